@@ -250,7 +250,17 @@ fn failed() {
             let launch = |index| NodeProcess::launch(site.launch(index, "always"));
             let mut nodes: Vec<NodeProcess> = (0..2).map(launch).collect();
             agree(&nodes);
-            let (mut expected, why) = write_until_refused(&nodes[0]);
+            let (mut expected, mut why) = write_until_refused(&nodes[0]);
+            if refuses_for_now(&why) {
+                // Some kernels pass on that there is no room behind the disk, which is no failure yet.
+                site.abort_file_system(0);
+                why = eventually("the disk to fail", || {
+                    match nodes[0].client().try_ask(&["SET", "k", "v"]) {
+                        Ok(Reply::Error(text)) if !refuses_for_now(&text) => Some(text),
+                        _ => None,
+                    }
+                });
+            }
             println!("{why}");
             assert!(why.starts_with("MISCONF"), "{why}");
             assert!(why.contains("restart"), "{why}");

@@ -253,6 +253,12 @@ impl Site {
         self.put_in_image(index, BEHIND_BYTES, &[]) && self.mount_image(index, "loop")
     }
 
+    /// Has the file system on a failing disk give up, as it does when it cannot write its own journal.
+    pub(crate) fn abort_file_system(&self, index: usize) {
+        // It fails where the file system has given up already.
+        finish(Command::new("mount").args(["-o", "remount,abort"]).arg(self.disk(index)));
+    }
+
     /// Gives a node a disk of which [`copy_what_reached_the_disk`](Self::copy_what_reached_the_disk)
     /// takes what a loss of power would leave; whether that can be done here.
     pub(crate) fn put_in_disk_without_power(&self, index: usize) -> bool {
