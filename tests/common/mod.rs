@@ -128,6 +128,17 @@ pub(crate) fn installed(program: &str) -> bool {
     probe.is_ok_and(|status| status.success())
 }
 
+/// What a server answers over HTTP, head included.
+pub(crate) fn http_get(server: SocketAddr, path: &str) -> String {
+    let mut stream = TcpStream::connect(server).expect("an open door");
+    stream.set_read_timeout(Some(PATIENCE)).expect("a timeout above zero");
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {server}\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).expect("an open connection");
+    let mut text = String::new();
+    stream.read_to_string(&mut text).expect("text");
+    text
+}
+
 /// How a node is started, each time.
 #[derive(Clone, Default)]
 pub(crate) struct Launch {
@@ -306,14 +317,7 @@ impl NodeProcess {
 
     /// What it answers over HTTP, head included.
     pub(crate) fn get(&self, path: &str) -> String {
-        let mut stream = TcpStream::connect(self.http).expect("an open door");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout above zero");
-        let request =
-            format!("GET {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", self.http);
-        stream.write_all(request.as_bytes()).expect("an open connection");
-        let mut text = String::new();
-        stream.read_to_string(&mut text).expect("text");
-        text
+        http_get(self.http, path)
     }
 
     /// What it says about itself.
