@@ -1,0 +1,149 @@
+//! Driving the log: what it wants sent, recorded and applied is done, and it is cut when it has become long.
+//!
+//! Source: the guide of the crate `quepaxa` on driving a replica.
+
+use std::collections::VecDeque;
+
+use super::super::boundary::Output;
+use super::super::id::NodeId;
+use super::super::shard::Shard;
+use super::super::time::Time;
+use super::group::{Done, Group, Voter};
+use super::{CUT_BYTES, CUT_SLOTS, KEPT_BYTES_MAX, Word};
+
+impl Shard {
+    /// Has a sync made for records that waited for the next one.
+    pub(super) fn hurry(&mut self, output: &mut Output) {
+        if std::mem::take(&mut self.strong.unhurried) {
+            output.append.urgent = true;
+            // Nobody looks at an output without records, unless it is to tell something.
+            self.be_told(output);
+        }
+    }
+
+    /// Does what the log wants done.
+    pub(super) fn advance_log(&mut self, now: Time, output: &mut Output) {
+        if self.strong.group.is_none() {
+            return;
+        }
+        if self.log_deadline().is_some_and(|at| at <= now)
+            && let Some(group) = &mut self.strong.group
+        {
+            group.wake(now);
+            // This voter may be about to take over, and what it says then waits for all that was recorded.
+            self.hurry(output);
+        }
+        let mut todo = VecDeque::new();
+        loop {
+            let mut done = Vec::new();
+            if let Some(group) = &mut self.strong.group {
+                group.take(&mut done);
+            }
+            todo.extend(done);
+            let Some(done) = todo.pop_front() else {
+                if !self.cut_log(now) && !self.hasten_seating(now, output) {
+                    return self.settle_question(output);
+                }
+                continue;
+            };
+            self.carry_on(now, done, &mut todo, output);
+        }
+    }
+
+    fn carry_on(&mut self, now: Time, done: Done, todo: &mut VecDeque<Done>, output: &mut Output) {
+        match done {
+            Done::Send(to, bytes) => {
+                let Some(group) = &self.strong.group else { return };
+                let from = (group.voter(), group.durable());
+                if let Some(node) = self.node_of(to) {
+                    if self.peers.live(node).is_some() {
+                        self.see_message(now, bytes.len());
+                    }
+                    let applied = self.slots_applied();
+                    self.say(node, Word::Core { to, from, applied, bytes }, output);
+                }
+            }
+            Done::Persist { number, replace, awaited, records } => {
+                if self.keeps_records() {
+                    self.record_group(number, replace, &records, output);
+                    #[cfg(test)]
+                    if self.is_careless(super::super::shard::Careless::SyncsLate) {
+                        if let Some(group) = &mut self.strong.group {
+                            todo.extend(group.persisted(now, number));
+                        }
+                        return;
+                    }
+                    // The next sync has it as well, and without one `look` asks for it.
+                    output.append.urgent |= awaited;
+                    self.strong.unhurried = !output.append.urgent;
+                    let token = self.be_told(output);
+                    self.strong.persisting.push_back((token, number));
+                } else if let Some(group) = &mut self.strong.group {
+                    todo.extend(group.persisted(now, number));
+                }
+            }
+            Done::Commit { slot, entries } => self.committed(now, slot, entries, output),
+            Done::Lacks => self.stop_following(output),
+            Done::Seated(voters) => {
+                self.seated(&voters, output);
+                self.ask_voters(now, output);
+            }
+        }
+    }
+
+    /// Records up to those with this token are durable.
+    pub(in crate::protocol) fn log_durable(&mut self, now: Time, token: u64, output: &mut Output) {
+        while self.strong.gated.front().is_some_and(|(waits, ..)| *waits <= token) {
+            let Some((_, to, word)) = self.strong.gated.pop_front() else { break };
+            self.say_or_hear(now, to, word, output);
+        }
+        let mut last = None;
+        while self.strong.persisting.front().is_some_and(|(waits, _)| *waits <= token) {
+            last = self.strong.persisting.pop_front().map(|(_, number)| number);
+        }
+        let (Some(number), Some(group)) = (last, &mut self.strong.group) else { return };
+        let mut todo: VecDeque<_> = group.persisted(now, number).into();
+        while let Some(done) = todo.pop_front() {
+            self.carry_on(now, done, &mut todo, output);
+        }
+    }
+
+    /// Drops what the log need not keep any more; says whether it did.
+    fn cut_log(&mut self, now: Time) -> bool {
+        let follows = self.follows() && self.strong.pending.is_empty();
+        let slot = self.strong.ledger().slot;
+        let Some(group) = &mut self.strong.group else { return false };
+        let kept = group.slots_kept();
+        let is_far = |(voter, node): (&Voter, &NodeId)| {
+            let applied = self.strong.heard.get(voter).map(|(_, applied)| *applied);
+            self.peers.live(*node).is_some()
+                && applied.is_some_and(|it| it.saturating_add(kept / 2) < slot)
+        };
+        // Who lacks most of it would have to be filled from another's state, and large entries come faster than that.
+        let bytes = match self.strong.standing.ledger.seats.iter().any(is_far) {
+            true => KEPT_BYTES_MAX,
+            false => CUT_BYTES,
+        };
+        let due = group.is_long(CUT_SLOTS, bytes);
+        if !follows || !due || group.decided() != slot {
+            return false;
+        }
+        group.cut(now);
+        true
+    }
+
+    /// Proposes an entry without anything in it while a change of the voters waits for slots to pass, of which
+    /// the primary drives one at a time; says whether it did.
+    fn hasten_seating(&mut self, now: Time, output: &mut Output) -> bool {
+        let slot = self.strong.ledger().slot;
+        let waits = |group: &Group| group.orders(slot).nth(1).is_some();
+        let is_due = self.strong.group.as_ref().is_some_and(waits)
+            && self.follows()
+            && self.is_primary()
+            && self.strong.requests.is_answered();
+        if is_due {
+            self.propose_calls(now, Vec::new(), Vec::new(), output);
+        }
+        is_due && !self.strong.requests.is_answered()
+    }
+}
