@@ -82,6 +82,7 @@ impl Shard {
                 if self.fill.is_some() { Reply::Begun } else { Reply::Nothing }
             }
             Request::Ask { peer, dot } => {
+                self.tell_decisions(now, output);
                 let round = RoundId(self.rng.u64(..));
                 if self.asked.len() == ASKED_MAX {
                     self.asked.pop_front();

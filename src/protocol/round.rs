@@ -338,12 +338,13 @@ impl Shard {
     }
 
     pub(super) fn receive_ask(
-        &self,
+        &mut self,
         peer: NodeId,
         round: RoundId,
         dot: Option<Dot>,
         output: &mut Output,
     ) {
+        self.tell_decisions(self.now(), output);
         let covers = dot.is_none_or(|dot| self.holds(dot));
         let (hash, fingerprint) = self.summary();
         let answer = Message::Answer { round, covers, hash, fingerprint };

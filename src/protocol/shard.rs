@@ -264,8 +264,7 @@ impl Shard {
             Input::Request(token, request) => {
                 let is_about_keys = request.is_about_keys();
                 if self.request(now, token, request, output) {
-                    // It has gathered with others.
-                    output.wake = self.next_wake();
+                    // It has gathered with others, and `finish` sees to them.
                     return;
                 }
                 if is_about_keys {

@@ -14,7 +14,7 @@ use super::super::shard::Shard;
 use super::super::stamp::{Dot, Epoch, Lamport, Stamp};
 use super::super::store::Fingerprint;
 use super::super::time::Time;
-use super::ledger::{Call, Entry, Opened, Phase, log_origin};
+use super::ledger::{Call, CallRef, Entry, Opened, Phase, log_origin};
 use super::requests::Outcome;
 use super::{PENDING_BYTES_MAX, PENDING_SLOTS_MAX, StrongEvent};
 
@@ -32,6 +32,7 @@ impl Shard {
         entries: Vec<Bytes>,
         output: &mut Output,
     ) {
+        self.strong.thrift.decide(now, slot);
         let next = self.strong.ledger().slot;
         if slot < next && self.strong.pending.is_empty() {
             // A start hands out again what was applied before it.
@@ -102,6 +103,8 @@ impl Shard {
         output.append.release();
         self.strong.applying = false;
         if std::mem::take(&mut self.strong.greets) {
+            // Voters believe the log only, and refuse what is pushed in an epoch that they do not know.
+            self.tell_decisions(now, output);
             self.greet_all(now, output);
         }
     }
@@ -116,7 +119,7 @@ impl Shard {
         }
     }
 
-    fn apply_entry(&mut self, now: Time, entry: Entry, output: &mut Output) {
+    fn apply_entry(&mut self, now: Time, entry: Entry<'_>, output: &mut Output) {
         match entry {
             Entry::Calls { by, number, epoch, calls } => {
                 self.apply_calls(now, (by, number), epoch, calls, output);
@@ -144,7 +147,7 @@ impl Shard {
         now: Time,
         (by, number): (u64, u64),
         epoch: Epoch,
-        calls: Vec<Call>,
+        calls: Vec<CallRef<'_>>,
         output: &mut Output,
     ) {
         let askers = match by == self.strong.life {
@@ -159,23 +162,23 @@ impl Shard {
         while !is_late && self.strong.slot_bytes <= SLOT_WRITES_BYTES_MAX {
             let Some(call) = calls.next() else { return };
             let asker = askers.next();
-            let outcome = self.apply_call(&call, asker.is_some(), output);
+            let outcome = self.apply_call(call, asker.is_some(), output);
             if let Some(asker) = asker {
                 self.answer(asker, outcome, output);
             }
         }
-        self.go_on_anew(now, askers.zip(calls), output);
+        self.go_on_anew(now, askers.zip(calls.map(Call::from)), output);
     }
 
     /// Does what a call asks for. Of one that only reads all voters take the time, and only the one whose
     /// client waits reads.
-    fn apply_call(&mut self, call: &Call, is_asked: bool, output: &mut Output) -> Outcome {
+    fn apply_call(&mut self, call: CallRef<'_>, is_asked: bool, output: &mut Output) -> Outcome {
         let Some(opened) = &self.strong.standing.ledger.opened else {
             let answer = Answer::Refused(Refused::Syntax);
             return Outcome::Executed { answer, written: None };
         };
         let origin = opened.origin;
-        let Ok(operation) = Operation::decode(&call.operation) else {
+        let Ok(operation) = Operation::decode(call.operation) else {
             let answer = Answer::Refused(Refused::Syntax);
             return Outcome::Executed { answer, written: None };
         };

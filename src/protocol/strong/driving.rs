@@ -9,7 +9,7 @@ use super::super::id::NodeId;
 use super::super::shard::Shard;
 use super::super::time::Time;
 use super::group::{Done, Group, Voter};
-use super::{CUT_BYTES, CUT_SLOTS, KEPT_BYTES_MAX, Word};
+use super::{CUT_BYTES, CUT_SLOTS, KEPT_BYTES_MAX};
 
 impl Shard {
     /// Has a sync made for records that waited for the next one.
@@ -52,17 +52,7 @@ impl Shard {
 
     fn carry_on(&mut self, now: Time, done: Done, todo: &mut VecDeque<Done>, output: &mut Output) {
         match done {
-            Done::Send(to, bytes) => {
-                let Some(group) = &self.strong.group else { return };
-                let from = (group.voter(), group.durable());
-                if let Some(node) = self.node_of(to) {
-                    if self.peers.live(node).is_some() {
-                        self.see_message(now, bytes.len());
-                    }
-                    let applied = self.slots_applied();
-                    self.say(node, Word::Core { to, from, applied, bytes }, output);
-                }
-            }
+            Done::Send(to, bytes) => self.say_of_log(now, to, bytes, output),
             Done::Persist { number, replace, awaited, records } => {
                 if self.keeps_records() {
                     self.record_group(number, replace, &records, output);

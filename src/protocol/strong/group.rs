@@ -7,6 +7,7 @@
 //!
 //! What must stay true:
 //! - a message that speaks of records leaves only when they are durable: [`Group::persisted`];
+//! - the primary asks for a slot with its priority only when a reservation of that slot is durable;
 //! - records are handed back after a restart in the order in which they were made, from the last
 //!   checkpoint on, and are numbered by their parts, so that those which stand twice in a journal and a
 //!   snapshot of it count once;
@@ -42,6 +43,9 @@ const ENTRY_BYTES_EXTRA: usize = 1024;
 /// How many slots a voter drives at once. What comes meanwhile from all voters shares the next one: more of them
 /// in flight were no faster, and took a third more processor time for each write.
 const SLOTS_IN_FLIGHT_MAX: u32 = 1;
+
+/// For how many slots beyond those that it knows to be decided the library takes requests.
+const SLOTS_RECORDED_MAX: u64 = 4 * SLOTS_IN_FLIGHT_MAX as u64;
 
 /// How long a record may wait for its answer before it is sent again: many round trips of a LAN, and
 /// longer than a slow disk takes for a sync.
@@ -94,6 +98,58 @@ pub(super) enum Done {
     Seated(Vec<Voter>),
 }
 
+/// What a message of the log is for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Purpose {
+    /// The primary asks for a slot to be recorded, in the step in which the replies of any majority decide it.
+    Request(u64),
+    /// Any voter asks for that in another step, or without the primary's priority.
+    SlowRequest(u64),
+    /// Answers a request for a slot.
+    Reply(u64),
+    /// Tells what a slot holds.
+    Decision(u64),
+    /// A backup hands entries to the primary.
+    Forward,
+    /// Anything else, and what is no message.
+    Other,
+}
+
+impl Purpose {
+    pub(super) fn of(message: &[u8]) -> Self {
+        Head::of(message).map_or(Self::Other, |head| head.purpose)
+    }
+}
+
+/// What a message of the log begins with.
+pub(super) struct Head {
+    /// Whom the library takes it to come from.
+    pub(super) from: Voter,
+    purpose: Purpose,
+}
+
+impl Head {
+    /// The library does not tell; it is read from the message, whose format the pinned version fixes. None if it is
+    /// no message.
+    pub(super) fn of(message: &[u8]) -> Option<Self> {
+        /// The first step, and the priority that only the primary has.
+        const FAST_PATH: &[u8] = b"\x04\0\0\0\xff\xff\xff\xff\xff\xff\xff\xff";
+        let (kind, rest) = message.strip_prefix(b"QP\x01")?.split_first()?;
+        // Behind cluster and epoch, and before the receiver and how far the sender is.
+        let (from, rest) = rest.get(16 + 8..)?.split_first_chunk()?;
+        let body = rest.get(4 + 8..)?.split_first_chunk();
+        let purpose = match (kind, body.map(|(slot, rest)| (u64::from_le_bytes(*slot), rest))) {
+            (1, Some((slot, rest))) if rest.starts_with(FAST_PATH) => Purpose::Request(slot),
+            (1, Some((slot, _))) => Purpose::SlowRequest(slot),
+            (2, Some((slot, _))) => Purpose::Reply(slot),
+            (3, Some((slot, _))) => Purpose::Decision(slot),
+            (6, _) => Purpose::Forward,
+            _ => Purpose::Other,
+        };
+        Some(Self { from: Voter(u32::from_le_bytes(*from)), purpose })
+    }
+}
+
 /// Why the log takes nothing now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Refused {
@@ -105,21 +161,32 @@ pub(super) enum Refused {
     Stopped,
 }
 
-/// Records that are not known to be durable: their number, the library's name for them, and what may be
-/// sent then.
-type Unsynced = (u64, PersistId, Vec<(Voter, Bytes)>);
+/// Records that are not known to be durable.
+struct Unsynced {
+    number: u64,
+    /// The library's name for them.
+    id: PersistId,
+    /// What may be sent then.
+    then: Vec<(Voter, Bytes)>,
+    /// The last slot that they reserve.
+    reserved: Option<u64>,
+}
 
 /// One voter's part of the log.
 pub(super) struct Group {
     replica: Replica,
     voter: Voter,
     actions: Vec<Action>,
+    /// The last request that came before this voter was so far, and its slot.
+    early: Option<(u64, Bytes)>,
     /// What waits for the disk.
     waiting: VecDeque<Unsynced>,
     /// The number of the last record.
     number: u64,
     /// The number of the last record that is durable.
     durable: u64,
+    /// The last slot that was durably reserved since the start; see [`reserve_ahead`].
+    reserved: Option<u64>,
     /// The records since the last checkpoint.
     records: Vec<Bytes>,
     records_bytes: usize,
@@ -180,9 +247,11 @@ impl Group {
             replica,
             voter,
             actions,
+            early: None,
             waiting: VecDeque::new(),
             number,
             durable: number,
+            reserved: None,
             records,
             records_bytes,
             slots: 0,
@@ -255,16 +324,34 @@ impl Group {
     }
 
     /// Takes in a message of another voter.
+    ///
+    /// A request that is too far ahead has the library catch up, and is dropped. Whoever takes over from a dead primary
+    /// would wait until it asks again; so the request is handed in once more when this voter is so far.
     pub(super) fn receive(&mut self, now: Time, bytes: Bytes) {
+        if let Purpose::Request(slot) | Purpose::SlowRequest(slot) = Purpose::of(&bytes)
+            && slot >= self.committed() + SLOTS_RECORDED_MAX
+        {
+            self.early = Some((slot, bytes.clone()));
+        }
         self.feed(now, Input::Message(bytes));
+        let next = self.committed();
+        if let Some((slot, bytes)) =
+            self.early.take_if(|(slot, _)| *slot < next + SLOTS_RECORDED_MAX)
+            && slot >= next
+        {
+            self.feed(now, Input::Message(bytes));
+        }
     }
 
     /// All records up to this number are durable.
     pub(super) fn persisted(&mut self, now: Time, number: u64) -> Vec<Done> {
         let mut done = Vec::new();
-        while self.waiting.front().is_some_and(|(waits, ..)| *waits <= number) {
-            let Some((number, id, then)) = self.waiting.pop_front() else { break };
+        while self.waiting.front().is_some_and(|first| first.number <= number) {
+            let Some(Unsynced { number, id, then, reserved }) = self.waiting.pop_front() else {
+                break;
+            };
             self.durable = number;
+            self.reserved = self.reserved.max(reserved);
             done.extend(then.into_iter().map(|(to, bytes)| Done::Send(to, bytes)));
             self.feed(now, Input::Persisted(id));
             self.take(&mut done);
@@ -359,6 +446,11 @@ impl Group {
         self.is_needed
     }
 
+    /// Whether a message is the primary's request for a slot that is durably reserved, and so waits for nothing.
+    fn is_reserved(&self, message: &[u8]) -> bool {
+        matches!(Purpose::of(message), Purpose::Request(slot) if Some(slot) <= self.reserved)
+    }
+
     fn learn_orders(&mut self) {
         // There is always one, and it could be read at the start.
         if let Some(orders) = orders(&self.core()) {
@@ -384,11 +476,14 @@ impl Group {
         for action in actions.drain(..) {
             match action {
                 Action::Send(out) => done.push(Done::Send(Voter(out.to.0), out.bytes)),
-                Action::Persist { id, records, then, replace } => {
+                Action::Persist { id, mut records, then, replace } => {
                     self.number += parts(&records).len() as u64;
                     let awaited = replace || !then.is_empty() || !are_decisions(&records);
                     let then = then.into_iter().map(|out| (Voter(out.to.0), out.bytes));
-                    self.waiting.push_back((self.number, id, then.collect()));
+                    let (free, then): (Vec<_>, _) = then.partition(|(_, it)| self.is_reserved(it));
+                    done.extend(free.into_iter().map(|(to, bytes)| Done::Send(to, bytes)));
+                    let reserved = records.iter_mut().filter_map(reserve_ahead).max();
+                    self.waiting.push_back(Unsynced { number: self.number, id, then, reserved });
                     if replace {
                         self.records.clear();
                         self.records_bytes = 0;
@@ -429,6 +524,23 @@ const DECIDED: &[u8] = b"QR\x01\x04";
 
 /// The same of what a voter has taken note of for a slot that is not decided.
 const RECORDED: &[u8] = b"QR\x01\x06";
+
+/// The same of a reservation.
+const RESERVED: &[u8] = b"QR\x01\x03";
+
+/// Makes a reservation reach one slot further, and answers that slot; leaves other records as they are.
+///
+/// A primary must not use its priority twice for a slot, so it reserves slots durably before it asks for them, and
+/// after a start does without the priority in all that were reserved. The library renews a reservation only when it has
+/// run out: every fifth slot would wait for the primary's sync before the backups begin theirs. With one slot more on
+/// the disk, that slot is asked for while the next reservation is synced. To reserve more than is used is always safe.
+fn reserve_ahead(record: &mut Bytes) -> Option<u64> {
+    let last = u64::from_le_bytes(*record.strip_prefix(RESERVED)?.first_chunk()?).checked_add(1)?;
+    let mut ahead = [RESERVED, &last.to_le_bytes()].concat();
+    ahead.extend(crc32c::crc32c(&ahead).to_le_bytes());
+    *record = ahead.into();
+    Some(last)
+}
 
 /// Whether records tell nothing but what is decided. A majority has made that durable before, so that a
 /// voter which loses them learns it again; one that votes alone decides the same again.
@@ -508,33 +620,105 @@ mod tests {
     /// it may be decided, and a read must not miss it.
     #[test]
     fn a_mark_is_past_what_is_not_decided() {
-        let voters: BTreeMap<_, _> = (1..=3).map(|it| (Voter(it), Node(it.into()))).collect();
-        let charter = Charter { id: [1; 16], voters, wanted: 3, succeeds: Vec::new() };
         let mut disks = [const { (0, Vec::new()) }; 2];
-        let begin = |voter: u32, disk: &mut (u64, Vec<Bytes>)| {
-            let seed = [voter as u8 + disk.0 as u8; 32];
-            let mut group =
-                Group::new(&charter, Voter(voter), seed, disk.clone(), Time::START).unwrap();
-            let mut done = Vec::new();
-            group.take(&mut done);
-            group_settles(&mut group, done, disk, &mut Vec::new());
-            group
-        };
         let mut primary = begin(1, &mut disks[0]);
         let mut backup = begin(2, &mut disks[1]);
         assert_eq!((primary.mark(), backup.mark()), (0, 0));
         primary.propose(Time::START, Bytes::from("entry")).unwrap();
-        let mut done = Vec::new();
-        primary.take(&mut done);
-        let said = group_settles(&mut primary, done, &mut disks[0], &mut Vec::new());
-        for (_, bytes) in said.into_iter().filter(|(to, _)| *to == Voter(2)) {
-            backup.receive(Time::START, bytes);
-            let mut done = Vec::new();
-            backup.take(&mut done);
-            group_settles(&mut backup, done, &mut disks[1], &mut Vec::new());
-        }
+        tell(&mut primary, &mut disks[0], &mut backup);
+        settle(&mut backup, &mut disks[1]);
         assert_eq!((backup.decided(), backup.committed(), backup.mark()), (0, 0, 1));
         assert_eq!(begin(2, &mut disks[1]).mark(), 1);
+    }
+
+    /// Only the first slot waits for the primary's disk. Whenever the primary is killed with a request on its way and
+    /// nothing of that slot durable, it never uses its priority for it again, with or without a checkpoint before.
+    #[test]
+    fn a_request_leaves_before_the_sync_and_never_twice() {
+        let requests = |said: &[(Voter, Bytes)]| {
+            said.iter().filter(|(_, it)| matches!(Purpose::of(it), Purpose::Request(_))).count()
+        };
+        for (slots, cuts) in (0..12).flat_map(|slots| [(slots, false), (slots, true)]) {
+            let [mut disk, mut other_disk] = [const { (0, Vec::new()) }; 2];
+            let (mut primary, mut backup) = (begin(1, &mut disk), begin(2, &mut other_disk));
+            for slot in 0..slots {
+                backup.propose(Time::START, Bytes::from("entry")).unwrap();
+                let mut purposes = Vec::new();
+                for _ in 0..2 {
+                    purposes.extend(tell(&mut backup, &mut other_disk, &mut primary));
+                    purposes.extend(tell(&mut primary, &mut disk, &mut backup));
+                }
+                use Purpose::{Decision, Forward, Reply, Request};
+                assert_eq!(purposes, [Forward, Request(slot), Reply(slot), Decision(slot)]);
+            }
+            if cuts {
+                primary.cut(Time::START);
+                settle(&mut primary, &mut disk);
+            }
+            primary.propose(Time::START, Bytes::from("one")).unwrap();
+            let mut done = Vec::new();
+            primary.take(&mut done);
+            let early = done.iter().filter(|done| matches!(done, Done::Send(..))).count();
+            assert_eq!(early, if slots == 0 { 0 } else { 2 }, "after {slots} slots");
+            let mut primary = begin(1, &mut disk);
+            primary.propose(Time::START, Bytes::from("another")).unwrap();
+            let said = settle(&mut primary, &mut disk);
+            assert_eq!((said.len(), requests(&said)), (2, 2 - early), "after {slots} slots");
+        }
+    }
+
+    /// A primary whose disk hangs goes on with the two backups exactly as far as its disk has a reservation.
+    #[test]
+    fn no_request_leaves_beyond_what_is_durably_reserved() {
+        let mut disks = [const { (0, Vec::new()) }; 3];
+        let [mut primary, mut backups @ ..] =
+            [0, 1, 2].map(|at| begin(at as u32 + 1, &mut disks[at]));
+        primary.propose(Time::START, Bytes::from("entry")).unwrap();
+        let mut said = settle(&mut primary, &mut disks[0]);
+        for _ in 0..20 {
+            for (to, bytes) in said.drain(..) {
+                let at = to.0 as usize - 1;
+                backups[at - 1].receive(Time::START, bytes);
+                tell(&mut backups[at - 1], &mut disks[at], &mut primary);
+            }
+            primary.propose(Time::START, Bytes::from("entry")).unwrap();
+            let mut done = Vec::new();
+            primary.take(&mut done);
+            for done in done {
+                if let Done::Send(to, bytes) = done {
+                    said.push((to, bytes));
+                }
+            }
+        }
+        let reserved = disks[0].1.iter().find_map(|it| it.strip_prefix(RESERVED)?.first_chunk());
+        assert_eq!(reserved, Some(&5u64.to_le_bytes()));
+        assert_eq!(backups.map(|backup| backup.mark()), [6, 6]);
+    }
+
+    /// One of three voters, with what its disk has.
+    fn begin(voter: u32, disk: &mut (u64, Vec<Bytes>)) -> Group {
+        let voters: BTreeMap<_, _> = (1..=3).map(|it| (Voter(it), Node(it.into()))).collect();
+        let charter = Charter { id: [1; 16], voters, wanted: 3, succeeds: Vec::new() };
+        let seed = [voter as u8 + disk.0 as u8; 32];
+        let mut group =
+            Group::new(&charter, Voter(voter), seed, disk.clone(), Time::START).unwrap();
+        settle(&mut group, disk);
+        group
+    }
+
+    /// Hands one voter what another has to say to it; answers what that was for.
+    fn tell(from: &mut Group, disk: &mut (u64, Vec<Bytes>), to: &mut Group) -> Vec<Purpose> {
+        let mut said = settle(from, disk);
+        said.retain(|(voter, _)| *voter == to.voter());
+        said.iter().for_each(|(_, bytes)| to.receive(Time::START, bytes.clone()));
+        said.iter().map(|(_, bytes)| Purpose::of(bytes)).collect()
+    }
+
+    /// Does all that a call has left; answers what is to be said.
+    fn settle(group: &mut Group, disk: &mut (u64, Vec<Bytes>)) -> Vec<(Voter, Bytes)> {
+        let mut done = Vec::new();
+        group.take(&mut done);
+        group_settles(group, done, disk, &mut Vec::new())
     }
 
     /// Makes durable what a group wants so; answers what it has to say then.

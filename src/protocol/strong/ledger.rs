@@ -112,9 +112,31 @@ pub struct Call {
     pub(super) in_order: bool,
 }
 
+/// A [`Call`] as it stands in an entry, whose bytes it borrows: every voter reads every one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct CallRef<'a> {
+    #[serde(with = "serde_bytes")]
+    pub(super) operation: &'a [u8],
+    pub(super) moment: Moment,
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(super) in_order: bool,
+}
+
+impl<'a> From<&'a Call> for CallRef<'a> {
+    fn from(call: &'a Call) -> Self {
+        Self { operation: &call.operation, moment: call.moment, in_order: call.in_order }
+    }
+}
+
+impl From<CallRef<'_>> for Call {
+    fn from(call: CallRef<'_>) -> Self {
+        Self { operation: call.operation.to_vec(), moment: call.moment, in_order: call.in_order }
+    }
+}
+
 /// An entry of the replicated log.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(super) enum Entry {
+pub(super) enum Entry<'a> {
     /// Clients' operations, in this order.
     Calls {
         /// The life of a voter that proposes it, and its number in that life: whoever waits for the
@@ -123,7 +145,8 @@ pub(super) enum Entry {
         number: u64,
         /// Only in this epoch.
         epoch: Epoch,
-        calls: Vec<Call>,
+        #[serde(borrow)]
+        calls: Vec<CallRef<'a>>,
     },
     /// Eventual mode is to end: `epoch` is to be the next one.
     Prepare {
@@ -197,7 +220,7 @@ pub(super) fn log_origin(group: &[u8; 16], epoch: Epoch) -> Origin {
     Origin(XxHash3_64::oneshot(&bytes))
 }
 
-impl Entry {
+impl<'a> Entry<'a> {
     /// The bytes that the log keeps.
     pub(super) fn encode(&self) -> Vec<u8> {
         let calls = if let Self::Calls { calls, .. } = self { &calls[..] } else { &[] };
@@ -209,7 +232,7 @@ impl Entry {
     }
 
     /// The entry that `bytes` are; none if they are not: every voter then passes it over alike.
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(super) fn decode(bytes: &'a [u8]) -> Option<Self> {
         let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
         deserializer.set_max_depth(DEPTH_MAX);
         Self::deserialize(&mut deserializer).ok()

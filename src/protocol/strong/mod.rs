@@ -5,7 +5,7 @@
 //! with everything decided that is not deterministic, and apply it in order (`apply`) by the same
 //! function that eventual mode uses. What an operation writes is an ordinary write under the log's own
 //! origin, so the other members get it by push, digest and delta like any other write. They pass their
-//! clients' operations to a voter (`requests`).
+//! clients' operations to a voter (`requests`). A primary that is busy saves messages and syncs (`thrift`).
 //!
 //! A voter takes the log's writes from the log only: an operation decides by what its keys hold, and
 //! that must be the same at every voter. If others have dropped the entries it lacks, it stops
@@ -54,6 +54,7 @@ mod switch;
 mod telling;
 #[cfg(test)]
 mod tests;
+mod thrift;
 mod wishes;
 mod word;
 
@@ -72,8 +73,8 @@ use super::operation::Mode;
 use super::shard::Shard;
 use super::stamp::{Dot, Epoch};
 use super::time::Time;
-use group::Group;
 pub use group::Voter;
+use group::{Group, Head, Purpose};
 pub use ledger::Call;
 pub use ledger::{Charter, VOTERS_MAX};
 use ledger::{Ledger, Phase};
@@ -155,6 +156,7 @@ pub(super) struct Strong {
     greets: bool,
     requests: Requests,
     clocks: clock::Clocks,
+    thrift: thrift::Thrift,
     /// Whether all that happened before the present epoch is here.
     ready: bool,
     /// What was heard of voters: the number of their last record, and how far they have come.
@@ -281,14 +283,16 @@ impl Shard {
         self.strong.standing.voter.is_some() && self.strong.standing.following
     }
 
-    /// Sends a word to a member.
+    /// Sends a word to a member, behind the decisions that were held back for it.
     pub(super) fn say(&mut self, to: NodeId, word: Word, output: &mut Output) {
-        let message = Message::Strong(Box::new(word));
-        let lane = match message.bytes() > PUSH_BYTES_MAX {
-            true => Lane::Exchange { round: RoundId(self.rng.u64(..)), last: true },
-            false => Lane::Vote,
-        };
-        self.sender().send(to, lane, message, output);
+        for word in self.strong.thrift.take_decisions(to).chain([word]) {
+            let message = Message::Strong(Box::new(word));
+            let lane = match message.bytes() > PUSH_BYTES_MAX {
+                true => Lane::Exchange { round: RoundId(self.rng.u64(..)), last: true },
+                false => Lane::Vote,
+            };
+            self.sender().send(to, lane, message, output);
+        }
     }
 
     /// Says a word to a member, which may be this one.
@@ -329,6 +333,11 @@ impl Shard {
         output: &mut Output,
     ) {
         match word {
+            Word::Core { from, bytes, .. }
+                if Head::of(&bytes).is_some_and(|it| it.from != from.0) =>
+            {
+                self.counters.messages_refused += 1;
+            }
             Word::Core { to, from: (from, records), applied, bytes } => {
                 match self.node_of(from) {
                     Some(node) if node != peer => {
@@ -344,6 +353,7 @@ impl Shard {
                     self.ask_greeting(now, peer, output);
                 }
                 self.see_message(now, bytes.len());
+                self.strong.thrift.hear(now, peer, Purpose::of(&bytes));
                 let follows = self.follows();
                 match &mut self.strong.group {
                     // The message is as good as lost: the log waits for this voter, or goes on without it.
@@ -358,7 +368,7 @@ impl Shard {
                 self.hear_of_primary(primary);
             }
             Word::Applied { .. } => self.counters.messages_refused += 1,
-            Word::Ask { to, number } => self.tell_mark(peer, to, number, output),
+            Word::Ask { to, number } => self.tell_mark(now, peer, to, number, output),
             Word::Mark { from, number, mark } => {
                 self.receive_mark(peer, from, (number, mark), output);
             }
@@ -397,6 +407,7 @@ impl Shard {
     pub(super) fn settle_strong(&mut self, now: Time, output: &mut Output) {
         self.begin_voting(now, output);
         self.advance_log(now, output);
+        self.settle_thrift(now, output);
         self.settle_ready();
         self.settle_hesitation(now);
         self.settle_posture(now, output);
@@ -447,7 +458,8 @@ impl Shard {
     pub(super) fn strong_deadline(&self) -> Option<Time> {
         let strong = &self.strong;
         let hesitates = self.config.hesitates.and(strong.hesitates_until);
-        self.log_deadline().into_iter().chain(strong.next).chain(hesitates).min()
+        let deadlines = [self.log_deadline(), strong.thrift.deadline(), strong.next, hesitates];
+        deadlines.into_iter().flatten().min()
     }
 
     /// Hesitates no longer than a start may.

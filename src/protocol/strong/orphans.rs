@@ -197,7 +197,7 @@ impl Orphan {
         !self.adopted && self.cell.field.is_whole_key() && fits
     }
 
-    fn into_entry(self) -> Entry {
+    fn into_entry(self) -> Entry<'static> {
         let Self { stamp, dot, cell, .. } = self;
         Entry::Adopt { stamp, dot, cell }
     }

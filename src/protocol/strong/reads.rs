@@ -95,9 +95,17 @@ impl Shard {
     }
 
     /// Answers a question.
-    pub(super) fn tell_mark(&mut self, peer: NodeId, to: Voter, number: u64, output: &mut Output) {
+    pub(super) fn tell_mark(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        to: Voter,
+        number: u64,
+        output: &mut Output,
+    ) {
         if let Some(group) = self.strong.group.as_ref().filter(|group| group.voter() == to) {
             let mark = group.mark();
+            self.strong.thrift.attend(now, peer);
             self.say(peer, Word::Mark { from: to, number, mark }, output);
         }
     }

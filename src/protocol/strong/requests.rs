@@ -28,7 +28,7 @@ use super::super::shard::Careless;
 use super::super::shard::Shard;
 use super::super::stamp::{Dot, Stamp};
 use super::super::time::Time;
-use super::ledger::{Call, Entry, Phase};
+use super::ledger::{Call, CallRef, Entry, Phase};
 use super::reads::Question;
 use super::{LOOK_INTERVAL, Posture, Voter, group};
 
@@ -540,18 +540,19 @@ impl Shard {
         requests.next_entry += 1;
         let calls = self.timed(now, calls);
         let (by, epoch) = (self.strong.life, self.strong.standing.ledger.epoch);
-        let entry = Entry::Calls { by, number, epoch, calls };
+        let entry =
+            Entry::Calls { by, number, epoch, calls: calls.iter().map(CallRef::from).collect() };
         let proposed = match &mut self.strong.group {
             Some(group) => group.propose(now, entry.encode().into()),
             None => Err(group::Refused::Stopped),
         };
-        let refusal = match (proposed, entry) {
-            (Ok(()), _) => {
+        let refusal = match proposed {
+            Ok(()) => {
                 self.strong.requests.proposed.insert(number, (now + PATIENCE, askers));
                 return;
             }
             // It votes no longer.
-            (Err(group::Refused::Stopped), Entry::Calls { calls, .. }) => {
+            Err(group::Refused::Stopped) => {
                 let calls = askers.into_iter().zip(calls);
                 let requests = &mut self.strong.requests;
                 if requests.proposed.is_empty() {
@@ -563,8 +564,8 @@ impl Shard {
                 requests.writes_left = true;
                 return;
             }
-            (Err(group::Refused::TooLarge), _) => Refusal::TooLarge,
-            (Err(_), _) => Refusal::Busy,
+            Err(group::Refused::TooLarge) => Refusal::TooLarge,
+            Err(group::Refused::Busy) => Refusal::Busy,
         };
         for asker in askers {
             self.answer(asker, Outcome::Refused(refusal), output);

@@ -125,7 +125,7 @@ impl Shard {
     }
 
     /// Proposes an entry that nobody waits for by itself; says whether it was taken.
-    pub(super) fn propose_entry(&mut self, now: Time, entry: &Entry) -> bool {
+    pub(super) fn propose_entry(&mut self, now: Time, entry: &Entry<'_>) -> bool {
         let Some(group) = &mut self.strong.group else { return false };
         group.propose(now, entry.encode().into()).is_ok()
     }
@@ -252,7 +252,7 @@ impl Shard {
         }
     }
 
-    fn propose_end(&mut self, now: Time, entry: &Entry) {
+    fn propose_end(&mut self, now: Time, entry: &Entry<'_>) {
         if self.propose_entry(now, entry)
             && let Some(drive) = &mut self.strong.drive
         {

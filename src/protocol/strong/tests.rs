@@ -12,6 +12,7 @@ mod start_tests;
 mod strangers_tests;
 mod succession_tests;
 mod switching_tests;
+mod thrift_tests;
 mod voters_tests;
 
 use std::time::Duration;

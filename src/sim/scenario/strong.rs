@@ -34,6 +34,11 @@ pub const STRONG: &[Scenario] = &[
         draw: log_long,
     },
     Scenario {
+        name: "log-busy",
+        about: "strong mode: nodes die while one slot follows upon the other, and only a majority is asked",
+        draw: log_busy,
+    },
+    Scenario {
         name: "log-seats",
         about: "strong mode: voters lose their disks, come back with old ones, or are retired",
         draw: log_seats,
@@ -266,6 +271,34 @@ fn log_long(draft: &mut Draft) {
     }
     let restarts = draft.dice.usize(1..8);
     draft.restarts(restarts);
+}
+
+/// Bursts of writes at one node that make the primary thrifty, with a death in each and reads elsewhere after it.
+fn log_busy(draft: &mut Draft) {
+    const WRITES: u32 = 300;
+    const PAUSE: Duration = Duration::from_micros(500);
+    draft.strong(true);
+    draft.link.latency = Duration::from_micros(draft.dice.u64(20..300));
+    draft.link.jitter = draft.link.latency / 4;
+    draft.link.loss = [0.0, 0.0, 0.01][draft.dice.usize(..3)];
+    draft.plan.faults_end = 6_000 * MS;
+    for burst in 0..4 {
+        let (began, node) = (burst * 1_500 * MS, draft.any_node());
+        for number in 0..WRITES {
+            let set = ClientRequest::Set(b"p0".to_vec(), format!("v{burst}.{number}").into_bytes());
+            draft.act(began + number * PAUSE, Act::Ask { node, requests: vec![set] });
+        }
+        let at = began + draft.dice.u32(WRITES / 2..WRITES) * PAUSE;
+        for _ in 0..draft.dice.usize(1..3) {
+            let (dies, away) = (draft.any_node(), MS * draft.dice.u32(1..500));
+            draft.act(at, Act::Crash(dies));
+            draft.act(at + away, Act::Restart(dies));
+        }
+        for later in [0, 2, 50, 800] {
+            let (node, requests) = (draft.any_node(), vec![ClientRequest::Get(b"p0".to_vec())]);
+            draft.act(at + later * MS, Act::Ask { node, requests });
+        }
+    }
 }
 
 /// Links that do what QUIC would hide.

@@ -48,7 +48,9 @@ pub(super) struct Cluster {
     pub(super) waiting: Vec<(NodeId, NodeId, Vec<u8>)>,
     /// Nodes whose disks do not sync: what they write is gone when they stop, and never durable.
     pub(super) slow: BTreeSet<usize>,
-    /// How long a byte takes to another node, beside the millisecond.
+    /// How long a message takes.
+    pub(super) hop: Duration,
+    /// How long a byte takes to another node, beside that.
     pub(super) time_per_byte: Duration,
     /// By how many milliseconds each node's clock is ahead; without them nodes have no clocks.
     pub(super) ahead: Vec<u64>,
@@ -78,6 +80,7 @@ impl Cluster {
             network: Box::new(|_, _, _| Passing::Arrives),
             waiting: Vec::new(),
             slow: BTreeSet::new(),
+            hop: Duration::from_millis(1),
             time_per_byte: Duration::ZERO,
             ahead: Vec::new(),
             other_version: None,
@@ -192,7 +195,7 @@ impl Cluster {
             let frame = codec::encode(&send.envelope);
             // What has a stream of its own takes longer.
             let is_alone = matches!(send.lane, Lane::Exchange { .. });
-            let due = self.now + Duration::from_millis(if is_alone { 3 } else { 1 });
+            let due = self.now + self.hop * if is_alone { 3 } else { 1 };
             let due = due + self.time_per_byte * frame.len() as u32;
             for to in send.to.iter() {
                 let frame = frame.clone();

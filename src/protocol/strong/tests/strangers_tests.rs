@@ -126,3 +126,48 @@ fn a_copied_directory_does_not_vote_as_before() {
     assert_eq!(cluster.value(2, "k").as_deref(), Some("19"));
     cluster.write(2, "k", "goes on");
 }
+
+/// A member that hands in another voter's message of the log under its own name is not believed.
+#[test]
+fn a_message_of_the_log_counts_from_its_sender_only() {
+    let mut cluster = Cluster::new(3, strong);
+    cluster.write(0, "k", "1");
+    cluster.pass(Duration::from_secs(2));
+    let primary = (0..3).find(|at| cluster.shard(*at).is_primary()).unwrap();
+    cluster.on_words(|_, _, _| Passing::Waits);
+    cluster.set(primary, "k", "2");
+    let (_, to, frame) = cluster.waiting[0].clone();
+    let at = to.0 as usize - 1;
+    let forger = 3 - primary - at;
+    let mut message = crate::protocol::codec::decode(&frame).unwrap().message;
+    let Message::Strong(word) = &mut message else { panic!("no word") };
+    let Word::Core { from, .. } = &mut **word else { panic!("not of the log") };
+    *from = (cluster.shard(forger).strong.standing.voter.unwrap(), 0);
+    let mark = |cluster: &Cluster| cluster.shard(at).strong.group.as_ref().unwrap().mark();
+    let (before, forged) = (mark(&cluster), cluster.shard(forger).wrap(message));
+    cluster.handle(at, Input::Message(Cluster::id(forger), forged));
+    assert_eq!(mark(&cluster), before);
+    cluster.let_go();
+    cluster.pass(Duration::from_millis(1));
+    assert_eq!(mark(&cluster), before + 1);
+}
+
+/// All that voters have said about the log comes once more after they were started again, and nothing is done twice.
+#[test]
+fn messages_of_an_earlier_life_change_nothing() {
+    let mut cluster = Cluster::new(3, strong);
+    cluster.write(0, "n", "0");
+    let again = |word: &Word| matches!(word, Word::Core { .. });
+    cluster.on_words(move |_, _, word| if again(word) { Passing::Again } else { Passing::Arrives });
+    for at in (0..3).cycle().take(9) {
+        let token = cluster.operate(at, &Operation::Text(Text::Add { key: Argument(b"n"), by: 1 }));
+        cluster.answer(token);
+        cluster.stop(at);
+        cluster.start(at);
+        cluster.pass(Duration::from_secs(1));
+    }
+    assert!(cluster.waiting.len() > 9);
+    cluster.let_go();
+    cluster.pass(Duration::from_secs(1));
+    (0..3).for_each(|at| assert_eq!(cluster.value(at, "n").as_deref(), Some("9")));
+}

@@ -1,0 +1,182 @@
+//! Stories of a primary that is busy: what it saves, and that nobody waits long for what it holds back.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use super::super::thrift::{BUSY_SLOTS, HELD_MAX, PROBE_SLOTS};
+use super::*;
+use crate::protocol::boundary::Token;
+
+/// How long a message takes.
+const HOP: Duration = Duration::from_micros(100);
+
+/// Voters with a client at the primary that writes again as soon as it is answered.
+struct Busy {
+    cluster: Cluster,
+    primary: usize,
+    /// Whom the primary has asked for the last write.
+    asked: Rc<RefCell<Vec<usize>>>,
+    writes: usize,
+}
+
+impl Busy {
+    fn new(voters: usize) -> Self {
+        let five: fn(&mut Config) = |config| (config.starts_strong, config.voters) = (true, 5);
+        let mut cluster = Cluster::new(voters, if voters == 5 { five } else { strong });
+        cluster.write(0, "key", "first");
+        cluster.pass(Duration::from_secs(2));
+        cluster.hop = HOP;
+        let primary = (0..voters).find(|at| cluster.shard(*at).is_primary()).unwrap();
+        let mut busy = Self { cluster, primary, asked: Rc::default(), writes: 0 };
+        busy.freeze(None);
+        for _ in 0..BUSY_SLOTS {
+            assert_eq!(busy.write(), (2 * HOP, voters - 1));
+        }
+        assert_eq!(busy.write(), (2 * HOP, voters / 2));
+        busy
+    }
+
+    /// From now on that voter hears nothing, and nobody is told so.
+    fn freeze(&mut self, frozen: Option<usize>) {
+        let asked = Rc::clone(&self.asked);
+        self.cluster.on_words(move |_, to, word| {
+            if let Word::Core { bytes, .. } = word
+                && let Purpose::Request(_) = Purpose::of(bytes)
+            {
+                asked.borrow_mut().push(to);
+            }
+            if Some(to) == frozen { Passing::Lost } else { Passing::Arrives }
+        });
+    }
+
+    /// How long a write takes, and how many backups are asked for it.
+    fn write(&mut self) -> (Duration, usize) {
+        self.asked.borrow_mut().clear();
+        self.writes += 1;
+        let token = self.cluster.set(self.primary, "key", &self.writes.to_string());
+        let (reply, took) = self.answer(token);
+        assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
+        (took, self.asked.borrow().len())
+    }
+
+    fn answer(&mut self, token: Token) -> (Reply, Duration) {
+        let began = self.cluster.now;
+        while !self.cluster.replies.contains_key(&token) {
+            assert!(self.cluster.now.since(began) < Duration::from_secs(10), "no answer");
+            self.cluster.pass(HOP);
+        }
+        (self.cluster.answer(token), self.cluster.now.since(began))
+    }
+
+    /// A backup that was not asked for the last write.
+    fn spared(&self) -> usize {
+        (0..).find(|at| *at != self.primary && !self.asked.borrow().contains(at)).unwrap()
+    }
+
+    fn is_applied_by_all(&self) -> bool {
+        self.cluster.status().windows(2).all(|two| two[0].applied == two[1].applied)
+    }
+}
+
+/// A majority is asked, and now and then all; soon after the last write everybody has it, and after a pause nothing is
+/// held back.
+#[test]
+fn a_busy_primary_asks_a_majority_and_tells_all() {
+    for voters in [3, 5] {
+        let mut busy = Busy::new(voters);
+        let mut writes: Vec<_> = (0..PROBE_SLOTS).map(|_| busy.write()).collect();
+        writes.retain(|write| *write != (2 * HOP, voters / 2));
+        assert_eq!(writes, [(2 * HOP, voters - 1)]);
+        busy.cluster.pass(HOP);
+        assert!(!busy.is_applied_by_all());
+        busy.cluster.pass(HELD_MAX);
+        assert!(busy.is_applied_by_all());
+        assert_eq!(busy.write(), (2 * HOP, voters - 1));
+        busy.cluster.pass(HOP);
+        assert!(busy.is_applied_by_all());
+    }
+}
+
+/// A backup of the quorum that falls silent holds up one write for a moment, and is spared from then on.
+#[test]
+fn who_fails_in_the_quorum_costs_one_wait() {
+    let mut busy = Busy::new(3);
+    let needed = busy.asked.borrow()[0];
+    busy.freeze(Some(needed));
+    let writes = [busy.write(), busy.write(), busy.write()];
+    assert_eq!(writes, [(HELD_MAX + 2 * HOP, 2), (2 * HOP, 2), (2 * HOP, 1)]);
+    assert_eq!(busy.spared(), needed);
+}
+
+/// Clients of a backup that is spared wait no longer than they ever do, and read what was acknowledged.
+#[test]
+fn clients_of_a_backup_wait_for_nothing_that_is_held_back() {
+    let mut busy = Busy::new(3);
+    let token = busy.cluster.set(busy.spared(), "other", "value");
+    assert_eq!(busy.answer(token).1, 4 * HOP);
+
+    let mut busy = Busy::new(3);
+    let token = busy.cluster.get(busy.spared(), "key");
+    // The read has to wait for this slot as well.
+    busy.cluster.set(busy.primary, "other", "value");
+    let answer = Answer::Bulk(busy.writes.to_string().into());
+    assert_eq!(busy.answer(token), (Reply::Operated { answer, written: None }, 3 * HOP));
+}
+
+/// Whoever asks who holds a write, at the primary or of it, has all backups told.
+#[test]
+fn a_question_about_writes_lets_decisions_go() {
+    for at_primary in [true, false] {
+        let mut busy = Busy::new(3);
+        let (primary, spared) = (busy.primary, busy.spared());
+        let (at, peer) = if at_primary { (primary, spared) } else { (spared, primary) };
+        busy.cluster.ask(at, Request::Ask { peer: Cluster::id(peer), dot: None });
+        busy.cluster.pass(2 * HOP);
+        assert!(busy.is_applied_by_all());
+    }
+}
+
+/// What was acknowledged outlives a primary that had told nobody of its last decisions, whether or not anybody asks.
+#[test]
+fn a_primary_dies_with_decisions_held_back() {
+    for (more, waits) in (0..8).flat_map(|more| [(more, false), (more, true)]) {
+        let mut busy = Busy::new(3);
+        (0..more).for_each(|_| assert_eq!(busy.write().1, 1));
+        let (spared, applied) = (busy.spared(), busy.cluster.status()[busy.primary].applied);
+        busy.cluster.stop(busy.primary);
+        if waits {
+            let has_all =
+                |cluster: &Cluster| cluster.status().iter().all(|it| it.applied >= applied);
+            busy.cluster.until("all to have it", has_all);
+        }
+        assert_eq!(busy.cluster.value(spared, "key"), Some(busy.writes.to_string()));
+    }
+}
+
+/// Either backup takes over from a dead primary without having to ask twice, however far behind the spared one is.
+#[test]
+fn a_backup_that_was_spared_does_not_hold_up_a_takeover() {
+    for (more, at_spared) in (0..24).flat_map(|more| [(more, false), (more, true)]) {
+        let mut busy = Busy::new(3);
+        (0..more).for_each(|_| assert_eq!(busy.write().1, 1));
+        let at = if at_spared { busy.spared() } else { busy.asked.borrow()[0] };
+        busy.cluster.stop(busy.primary);
+        let token = busy.cluster.set(at, "key", "after");
+        let (reply, took) = busy.answer(token);
+        assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
+        assert!(took < Duration::from_millis(200), "{took:?} after {more}, spared: {at_spared}");
+    }
+}
+
+/// The end of strong mode is told at once: the first write of eventual mode is not refused by the backups.
+#[test]
+fn a_switch_is_not_held_back() {
+    let mut busy = Busy::new(3);
+    let token = busy.cluster.wish(busy.primary, Mode::Eventual, &[]);
+    while busy.cluster.shard(busy.primary).mode() == Mode::Strong {
+        busy.write();
+    }
+    busy.cluster.pass(HOP);
+    assert!((0..3).all(|at| busy.cluster.shard(at).mode() == Mode::Eventual));
+    assert_eq!(busy.cluster.switched(token), Switched::Done { epoch: Epoch(2) });
+}
