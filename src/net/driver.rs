@@ -6,9 +6,12 @@
 //! wait, then all tasks that are ready, again and again until none is; a task that wakes another one
 //! on this thread costs no system call, and a wake from another thread costs one if this thread sleeps.
 //!
+//! What a client's write waits for does not wait for this thread to wake: whoever has sent it under a [`Cork`] runs
+//! the tasks that put it on the wire.
+//!
 //! What must stay true:
-//! - A task is run by this thread only, and never by two at a time. It must not block: the shard's
-//!   lock, which is short, is the longest that it may wait for.
+//! - A task is run by this thread only, unless it is *portable*, and never by two at a time. It must not block: the
+//!   shard's lock, which is short, is the longest that it may wait for, and a portable one does not take that.
 //! - Between looking for the last time and falling asleep nothing is missed: both sides write their own
 //!   flag before they read the other's, in one total order (`SeqCst`).
 //! - A task that panics ends by itself and takes nobody along.
@@ -16,9 +19,11 @@
 //! Left out: precision. The poll rounds up to whole milliseconds, which is fine for acknowledgements
 //! and losses; the emulated network keeps the finer timers of async-io.
 
-use std::collections::{BTreeMap, HashMap};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::future::Future;
 use std::io::{self, ErrorKind};
+use std::marker::PhantomData;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -38,10 +43,77 @@ const EVENTS_MAX: usize = 64;
 /// How often the tasks that are ready are run before sockets and timers are looked at again.
 const ROUNDS_MAX: usize = 16;
 
+/// For how many of these rounds a wake is deferred: one for a writer, one for its connection.
+const DEFERRED_ROUNDS_MAX: usize = 2;
+
+/// How many tasks another thread runs in place of this one: a writer and a connection for each of eight other voters.
+const STAND_IN_TASKS_MAX: usize = 16;
+
 /// What the poll calls a wake from another thread; sockets have their number.
 const WOKEN: Token = Token(usize::MAX);
 
 static DRIVER: OnceLock<Result<Driver, ErrorKind>> = OnceLock::new();
+
+thread_local! {
+    /// How many [`Cork`]s this thread has.
+    static CORKS: Cell<usize> = const { Cell::new(0) };
+    /// Whether it has put tasks into the line meanwhile.
+    static HAS_ENQUEUED: Cell<bool> = const { Cell::new(false) };
+    /// Whom it is to wake afterwards, each once.
+    static DEFERRED: RefCell<VecDeque<Waker>> = const { RefCell::new(VecDeque::new()) };
+}
+
+/// While a thread has one, what it sends wakes nobody. When its last one is dropped, it puts what is urgent on the
+/// wire by itself, and wakes the thread of QUIC for the rest.
+///
+/// For whoever sends under a lock, and drops this after the lock: a thread that is woken often takes the processor of
+/// the one that wakes it, and would then find the lock taken.
+pub(crate) struct Cork(PhantomData<*const ()>);
+
+impl Cork {
+    pub(crate) fn new() -> Self {
+        CORKS.set(CORKS.get() + 1);
+        Self(PhantomData)
+    }
+
+    /// Wakes somebody once what this thread has sent is on its way; at once if it has no cork.
+    pub(crate) fn wake_afterwards(waker: &Waker) {
+        if CORKS.get() == 0 {
+            return waker.wake_by_ref();
+        }
+        DEFERRED.with_borrow_mut(|deferred| {
+            if !deferred.iter().any(|known| known.will_wake(waker)) {
+                deferred.push_back(waker.clone());
+            }
+        });
+    }
+}
+
+impl Drop for Cork {
+    fn drop(&mut self) {
+        let others = CORKS.get() - 1;
+        // Still corked: tasks wake each other.
+        if others == 0
+            && HAS_ENQUEUED.get()
+            && let Ok(driver) = driver()
+        {
+            driver.stand_in();
+            HAS_ENQUEUED.set(false);
+        }
+        CORKS.set(others);
+        if others == 0 {
+            wake_deferred();
+        }
+    }
+}
+
+fn wake_deferred() {
+    // A thread that is ending has none.
+    while let Ok(Some(waker)) = DEFERRED.try_with(|deferred| deferred.borrow_mut().pop_front()) {
+        // As a task, one that panics takes nobody along.
+        let _ = catch_unwind(|| waker.wake());
+    }
+}
 
 /// What the thread and everybody who wakes it share.
 struct Driver {
@@ -88,11 +160,19 @@ fn driver() -> io::Result<&'static Driver> {
 
 /// Runs a task on the thread of QUIC.
 pub(super) fn spawn(future: impl Future<Output = ()> + Send + 'static) {
+    start(Box::pin(future), false);
+}
+
+/// The same for one that any thread may run, as it only moves bytes and never calls a node's handler.
+pub(super) fn spawn_portable(future: Pin<Box<dyn Future<Output = ()> + Send>>) {
+    start(future, true);
+}
+
+fn start(future: Pin<Box<dyn Future<Output = ()> + Send>>, is_portable: bool) {
     match driver() {
         Ok(driver) => {
-            let future: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(future);
             let (future, queued) = (Mutex::new(Some(future)), AtomicBool::new(true));
-            driver.enqueue(Arc::new(Task { future, queued }));
+            driver.enqueue(Arc::new(Task { future, queued, is_portable }));
         }
         // A node without it has not come so far as to have tasks.
         Err(error) => log::error!("no thread for QUIC: {error}"),
@@ -114,6 +194,8 @@ struct Task {
     future: Mutex<Option<Pin<Box<dyn Future<Output = ()> + Send>>>>,
     /// Whether it stands in the line.
     queued: AtomicBool,
+    /// Whether any thread may run it.
+    is_portable: bool,
 }
 
 impl Wake for Task {
@@ -150,6 +232,24 @@ impl Task {
 impl Driver {
     fn enqueue(&self, task: Arc<Task>) {
         self.ready.lock().push(task);
+        match CORKS.get() {
+            0 => self.rouse(),
+            _ => HAS_ENQUEUED.set(true),
+        }
+    }
+
+    /// Runs portable tasks in place of the thread while that sleeps, and wakes it for what is left.
+    fn stand_in(&self) {
+        for _ in 0..STAND_IN_TASKS_MAX {
+            let mut ready = self.ready.lock();
+            if ready.is_empty() || !self.asleep.load(Ordering::SeqCst) {
+                return;
+            }
+            let Some(at) = ready.iter().position(|task| task.is_portable) else { break };
+            let task = ready.remove(at);
+            drop(ready);
+            task.run();
+        }
         self.rouse();
     }
 
@@ -165,8 +265,16 @@ impl Driver {
         give_way();
         let mut events = Events::with_capacity(EVENTS_MAX);
         let mut ready = Vec::new();
+        // For good: this thread looks at the line by itself.
+        let _cork = Cork::new();
         loop {
             let timeout = self.doze();
+            // Who is woken here finds this thread asleep, and may stand in for it.
+            HAS_ENQUEUED.set(false);
+            wake_deferred();
+            if HAS_ENQUEUED.get() {
+                self.rouse();
+            }
             if let Err(error) = poll.poll(&mut events, timeout)
                 && error.kind() != ErrorKind::Interrupted
             {
@@ -181,10 +289,16 @@ impl Driver {
                 }
             }
             self.fire();
+            let mut deferred_rounds = 0;
             for _ in 0..ROUNDS_MAX {
                 std::mem::swap(&mut *self.ready.lock(), &mut ready);
                 if ready.is_empty() {
                     break;
+                }
+                deferred_rounds += usize::from(DEFERRED.with_borrow(|it| !it.is_empty()));
+                if deferred_rounds > DEFERRED_ROUNDS_MAX {
+                    deferred_rounds = 0;
+                    wake_deferred();
                 }
                 ready.drain(..).for_each(Task::run);
             }
@@ -385,6 +499,51 @@ mod tests {
                 assert!(Instant::now() >= at(millis));
             }
         });
+    }
+
+    /// Story: whatever is started under a cork runs, and a task that is not portable on the thread of QUIC only.
+    #[test]
+    fn a_cork_loses_no_task() {
+        let (ran, heard) = std::sync::mpsc::channel();
+        for round in 0..2_000 {
+            let count = 1 + round % (2 * STAND_IN_TASKS_MAX);
+            let cork = Cork::new();
+            for number in 0..count {
+                let (ran, is_portable) = (ran.clone(), number != round % 50);
+                let task = async move {
+                    futures_lite::future::yield_now().await;
+                    ran.send(is_portable || thread::current().name() == Some("quic")).unwrap();
+                };
+                start(Box::pin(task), is_portable);
+            }
+            drop(cork);
+            for _ in 0..count {
+                assert_eq!(heard.recv_timeout(Duration::from_secs(20)), Ok(true));
+            }
+        }
+    }
+
+    /// Story: who is to be woken afterwards is so once, with the last cork; also by a task on the thread of QUIC.
+    #[test]
+    fn the_last_cork_wakes_once() {
+        struct Bell(std::sync::mpsc::Sender<()>);
+        impl Wake for Bell {
+            fn wake(self: Arc<Self>) {
+                self.0.send(()).unwrap();
+            }
+        }
+        let (bell, rung) = std::sync::mpsc::channel();
+        let waker = Waker::from(Arc::new(Bell(bell)));
+        let (outer, inner) = (Cork::new(), Cork::new());
+        (0..3).for_each(|_| Cork::wake_afterwards(&waker));
+        drop(inner);
+        assert_eq!(rung.try_iter().count(), 0);
+        drop(outer);
+        assert_eq!(rung.try_iter().count(), 1);
+        Cork::wake_afterwards(&waker);
+        assert_eq!(rung.try_iter().count(), 1);
+        spawn(async move { Cork::wake_afterwards(&waker) });
+        assert_eq!(rung.recv_timeout(Duration::from_secs(20)), Ok(()));
     }
 
     /// Story: tasks on the thread and threads outside wake each other many times, and no wake is lost;

@@ -376,10 +376,14 @@ impl Link {
             exchanges.insert(id, Arc::clone(&queue));
         }
         let link = Arc::clone(self);
-        driver::spawn(async move {
+        let writer = async move {
             Arc::clone(&link).write_exchange(id, &queue).await;
             link.writers.fetch_sub(1, Ordering::Relaxed);
-        });
+        };
+        match id {
+            URGENT_EXCHANGE => driver::spawn_portable(Box::pin(writer)),
+            _ => driver::spawn(writer),
+        }
         true
     }
 

@@ -70,6 +70,7 @@ pub use boundary::{
     DATAGRAM_BYTES_MAX, Handler, Lane, Limits, NetConfig, NetError, NetEvent, NetStats, PeerInfo,
     Sent, URGENT_EXCHANGE,
 };
+pub(crate) use driver::Cork;
 pub use emulation::{Emulation, EmulationCount, load_profile};
 pub use hello::RefusedReason;
 pub use identity::{IdentityError, NodeIdentity, Secret, read_private};

@@ -260,7 +260,7 @@ impl Runtime for OwnThread {
     }
 
     fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        driver::spawn(future);
+        driver::spawn_portable(future);
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
+use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use async_std::channel::{self, Receiver, Sender};
@@ -21,6 +22,7 @@ use serde::Serialize;
 use super::entered::Entered;
 use super::node::Node;
 use crate::lock::Mutex;
+use crate::net::Cork;
 use crate::protocol::boundary::{Reply, Request, Token};
 use crate::protocol::digest::DigestHash;
 use crate::protocol::id::NodeId;
@@ -64,6 +66,7 @@ pub struct Answers {
     first: u64,
     next: Arc<AtomicU64>,
     take: Box<dyn Fn(Token, Reply) + Send + Sync>,
+    waker: Waker,
 }
 
 impl Answers {
@@ -166,6 +169,7 @@ impl Asked {
             drop(takers);
             if let Some(taker) = taker {
                 (taker.take)(token, reply);
+                Cork::wake_afterwards(&taker.waker);
             }
             return;
         }
@@ -175,7 +179,7 @@ impl Asked {
         }
     }
 
-    fn taker(&self, take: Box<dyn Fn(Token, Reply) + Send + Sync>) -> Arc<Answers> {
+    fn taker(&self, take: Box<dyn Fn(Token, Reply) + Send + Sync>, waker: Waker) -> Arc<Answers> {
         let mut takers = self.takers.write();
         // The place of one that has gone is free, but its tokens are not used again.
         let free = takers.iter().position(|taker| taker.answers.strong_count() == 0);
@@ -186,7 +190,7 @@ impl Asked {
         let taker = takers.get_mut(place).expect("found or made above");
         let first = (place as u64 + 1) << TAKER_SHIFT;
         let next = Arc::clone(&taker.handed_out);
-        let answers = Arc::new(Answers { first, next, take });
+        let answers = Arc::new(Answers { first, next, take, waker });
         taker.answers = Arc::downgrade(&answers);
         answers
     }
@@ -216,9 +220,14 @@ impl Drop for Question<'_> {
 impl Node {
     /// Takes answers that the shard gives later, for as long as the value is kept.
     ///
-    /// `take` is called by whatever thread is in the shard then: it takes a note and returns.
-    pub fn answers(&self, take: impl Fn(Token, Reply) + Send + Sync + 'static) -> Arc<Answers> {
-        self.inner().asked.taker(Box::new(take))
+    /// `take` is called by whatever thread is in the shard then: it takes a note and returns. `waker` is woken
+    /// afterwards, once for all answers that come together, when what peers are told with them is on its way.
+    pub fn answers(
+        &self,
+        take: impl Fn(Token, Reply) + Send + Sync + 'static,
+        waker: Waker,
+    ) -> Arc<Answers> {
+        self.inner().asked.taker(Box::new(take), waker)
     }
 
     /// Asks the shard, and waits for its answer if that comes later.
@@ -448,7 +457,10 @@ mod tests {
         let taken = Arc::new(Mutex::new(Vec::new()));
         let taker = |name: &'static str| {
             let taken = Arc::clone(&taken);
-            asked.taker(Box::new(move |token, _| taken.lock().push((name, token))))
+            asked.taker(
+                Box::new(move |token, _| taken.lock().push((name, token))),
+                Waker::noop().clone(),
+            )
         };
         let (first, second) = (taker("first"), taker("second"));
         let tokens = [first.token(), second.token(), first.token()];

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use super::node::{Inner, Slot};
 use super::operate::wall;
 use crate::lock::Mutex;
+use crate::net::Cork;
 use crate::protocol::boundary::Input;
 
 /// So many bytes of messages may stand in the line: a few of the largest. Who brings more waits.
@@ -57,7 +58,8 @@ impl Line {
 /// The inside of the shard. Whoever drops it works off the line.
 pub(super) struct Inside<'a> {
     slot: MutexGuard<'a, Slot>,
-    /// Dropped after the lock.
+    /// These are dropped after the lock, in this order.
+    _cork: Cork,
     _errand: Errand<'a>,
 }
 
@@ -86,7 +88,7 @@ impl DerefMut for Inside<'_> {
 impl Inner {
     /// Enters the shard; waits until it is free.
     pub(super) fn inside(&self) -> Inside<'_> {
-        Inside { slot: self.shard.lock(), _errand: Errand(self) }
+        Inside { slot: self.shard.lock(), _cork: Cork::new(), _errand: Errand(self) }
     }
 
     /// The same, once all that stands in the line has been taken in.
@@ -100,7 +102,7 @@ impl Inner {
 
     /// The same, if nobody is in it.
     pub(super) fn inside_if_free(&self) -> Option<Inside<'_>> {
-        Some(Inside { slot: self.shard.try_lock()?, _errand: Errand(self) })
+        Some(Inside { slot: self.shard.try_lock()?, _cork: Cork::new(), _errand: Errand(self) })
     }
 
     /// Takes one input into the shard and carries out what comes of it: at once, or when whoever is in the shard comes
@@ -132,6 +134,7 @@ impl Inner {
                 return;
             }
             let Some(mut slot) = self.shard.try_lock() else { return };
+            let cork = Cork::new();
             let began = *began.get_or_insert_with(Instant::now);
             while let Some(input) = self.line.pop() {
                 self.take_in(&mut slot, input);
@@ -140,6 +143,7 @@ impl Inner {
                 }
             }
             drop(slot);
+            drop(cork);
             if began.elapsed() >= ERRAND_MAX
                 && !self.line.is_empty()
                 && let Some(node) = self.this.get().and_then(Weak::upgrade)

@@ -357,9 +357,12 @@ impl Inner {
         }
     }
 
-    /// Sends the pushes that wait for others now.
+    /// Sends the pushes and decisions that wait for others now.
     pub(super) fn speak(&self) {
-        self.carry_out(&mut self.inside(), self.now());
+        let (mut slot, now) = (self.inside(), self.now());
+        let Slot { shard, output } = &mut *slot;
+        shard.tell_decisions(now, output);
+        self.carry_out(&mut slot, now);
     }
 
     /// Whether pushes wait for others.
@@ -376,7 +379,8 @@ impl Inner {
         // Before anything is said to anybody: who has answered a fence answers nothing past the log.
         self.posture.store(shard.posture() as u8, Ordering::Release);
         let durable = self.durable.as_ref();
-        let waits = durable.and_then(|durable| durable.append(&mut output.append));
+        let sends = !output.send.is_empty();
+        let waits = durable.and_then(|durable| durable.append(&mut output.append, sends));
         output.send.drain(..).for_each(|send| self.send_aside(send));
         self.answer(waits, &mut output.reply);
         self.tell_all(now, output.events.drain(..));
@@ -729,11 +733,12 @@ mod tests {
             let node = Node::start(config).await.unwrap();
             let (sender, receiver) = mpsc::channel();
             let weak = Arc::downgrade(&node.0);
-            let answers = node.answers(move |token, reply| {
+            let take = move |token, reply| {
                 let durable =
                     weak.upgrade().and_then(|it| Some(it.durable.as_ref()?.journal().durable()));
                 let _ = sender.send((token, reply, durable));
-            });
+            };
+            let answers = node.answers(take, std::task::Waker::noop().clone());
             for _ in 0..100 {
                 let token = answers.token();
                 let request = Request::Set { key: b"key", value: b"value" };

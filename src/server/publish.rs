@@ -94,7 +94,7 @@ impl Node {
             room = room.saturating_sub(bytes);
         }
         // What was written before is heard of before.
-        if self.inner().holds_back() {
+        if self.inner().holds_back() || !self.is_direct() {
             self.inner().speak();
         }
         let entered = self.enter();

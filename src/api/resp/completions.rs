@@ -12,7 +12,9 @@
 //! sides write their own flag before they read the other's, in one total order (`SeqCst`).
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::task::Wake;
 use std::time::Duration;
 
 use event_listener::{Event, Listener, listener};
@@ -95,8 +97,13 @@ impl Completions {
 
     /// Adds something that has come to pass.
     pub(super) fn push(&self, completion: Completion) {
-        self.queue.lock().push(completion);
+        self.note(completion);
         self.rouse();
+    }
+
+    /// The same for whoever has more to add, and [wakes](Wake) the door's thread at the end.
+    pub(super) fn note(&self, completion: Completion) {
+        self.queue.lock().push(completion);
     }
 
     /// Adds messages for subscribers, if not too many wait already.
@@ -158,9 +165,14 @@ impl Completions {
     }
 }
 
+impl Wake for Completions {
+    fn wake(self: Arc<Self>) {
+        self.rouse();
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::time::Duration;
 
     use mio::{Events, Poll};

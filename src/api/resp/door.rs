@@ -246,9 +246,8 @@ impl Door {
         let completions = Completions::new(poll.registry(), COMPLETIONS).map_err(failed)?;
         let completions = Arc::new(completions);
         let answering = Arc::clone(&completions);
-        let answers = node.answers(move |token, reply| {
-            answering.push(Completion::Answer(token, reply));
-        });
+        let take = move |token, reply| answering.note(Completion::Answer(token, reply));
+        let answers = node.answers(take, Arc::clone(&completions).into());
         let (hearing, noticing) = (Arc::clone(&completions), Arc::clone(&completions));
         let hearer = node.listen(
             move |messages| hearing.offer(Completion::Published(messages)),

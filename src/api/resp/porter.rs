@@ -19,7 +19,7 @@
 //! write it. An edge is told once, so a connection remembers that it may have more to read.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap, HashMap, VecDeque};
+use std::collections::{BTreeSet, BinaryHeap, VecDeque};
 use std::io::{self, ErrorKind, Write};
 use std::net::{Shutdown, SocketAddr};
 use std::sync::Arc;
@@ -124,7 +124,7 @@ pub(super) struct Porter {
     /// Whether those that were served last have only read, and nobody's replies wait.
     only_read: bool,
     /// Those whose replies the shard gives later.
-    awaited: HashMap<Token, Key>,
+    awaited: foldhash::HashMap<Token, Key>,
     timers: BinaryHeap<Reverse<(Instant, usize, u64)>>,
     /// Buffers for replies, the last used on top.
     outputs: Vec<Vec<u8>>,
@@ -160,7 +160,7 @@ impl Porter {
             parked: VecDeque::new(),
             mostly_writes: false,
             only_read: false,
-            awaited: HashMap::new(),
+            awaited: foldhash::HashMap::default(),
             timers: BinaryHeap::new(),
             outputs: Vec::new(),
             taken: Vec::new(),
