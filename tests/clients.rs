@@ -85,6 +85,18 @@ fn wait_counts_the_peers_that_hold_a_write() {
     assert_eq!(nodes[2].ask(&["GET", "k"]), Reply::Bulk("v".into()));
 }
 
+/// In strong mode a connection is told whether its reads are local.
+#[test]
+fn local_reads_are_labelled() {
+    let nodes = strong_cluster();
+    let mut client = nodes[0].client();
+    for (command, label) in [("READONLY", "reads:local"), ("READWRITE", "reads:linearizable")] {
+        client.ask(&[command]);
+        let told = client.ask(&["INFO", "log"]);
+        assert!(matches!(&told, Reply::Bulk(text) if text.contains(label)), "{told:?}");
+    }
+}
+
 /// Whoever reads at a peer sees all of a write that comes from another, or nothing of it.
 #[test]
 fn nobody_sees_a_part_of_a_write() {

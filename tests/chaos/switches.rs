@@ -187,6 +187,8 @@ fn the_same_is_asked_for_at_once() {
     let accounts = meanwhile(&site, &[0, 1, 2], |accounts| {
         for round in 1..=2 * ROUNDS {
             let to = if round % 2 == 1 { "strong" } else { "eventual" };
+            assert_eq!(ask(&nodes[2], to, &["--dry-run"]).outcome, "possible");
+            assert_eq!(mode(&all).1, u64::from(round - 1));
             let told = ask_all(&[(&nodes[0], to), (&nodes[1], to), (&nodes[0], to)]);
             for told in &told {
                 let fine = ["done", "already", "underway"].contains(&told.outcome.as_str());
