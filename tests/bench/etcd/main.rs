@@ -14,9 +14,8 @@
 //! | `beside` | | other builds of the program to be measured as well |
 //!
 //! Both get the same: the clients of `load`, each with a connection of its own, the same keys, and for each run a new
-//! cluster that has the machine to itself.
-//! etcd has its own default settings, and both make durable before they answer. For people; nothing passes or
-//! fails by it. Folders are made in `TMPDIR`: name one on the disk that is meant.
+//! cluster that has the machine to itself. etcd has its own default settings, and both make durable before they answer.
+//! For people; nothing passes or fails by it. Folders are made in `TMPDIR`: name one on the disk that is meant.
 
 #![allow(clippy::print_stdout, reason = "a bench prints what it measures")]
 #![allow(clippy::unwrap_used, reason = "a bench that cannot go on stops")]
