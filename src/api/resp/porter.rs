@@ -20,16 +20,14 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, VecDeque};
-use std::io::{self, ErrorKind, Write};
-use std::net::{Shutdown, SocketAddr};
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_std::task;
 use futures_lite::future;
-use mio::net::{TcpListener, TcpStream};
+use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Token as Source};
-use socket2::{SockRef, TcpKeepalive};
 
 use super::completions::{Completion, Completions, Key};
 use super::connection::{Connection, Turn};
@@ -44,6 +42,8 @@ use crate::protocol::change::Changes;
 use crate::protocol::message::Published;
 use crate::server::{Journaled, Position};
 
+mod accepting;
+
 /// How long a client may take none of its replies before it is given up: long enough for a laptop to
 /// change networks, short enough that what it holds is not held for ever.
 const WRITE_PATIENCE: Duration = Duration::from_secs(60);
@@ -56,9 +56,6 @@ const LINGER: Duration = Duration::from_secs(1);
 
 /// How long a closing door waits for replies that are under way.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
-
-/// How long accepting rests after an error that will not pass at once, such as too many open files.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a client that waits for peers may have closed its side before it is forgotten: it may only
 /// have said that it sends no more.
@@ -81,25 +78,12 @@ const REST_MAX: Duration = Duration::from_millis(1);
 /// 64 KiB in hand meanwhile.
 const SERVED_MAX: usize = 64;
 
-/// How many connections one turn accepts.
-const ACCEPTED_MAX: usize = 64;
-
 /// How many events one look at the poll brings.
 const EVENTS_MAX: usize = 256;
 
 /// What the poll calls the listener and the queue of completions; connections have their place.
 const LISTENER: Source = Source(usize::MAX - 1);
 pub(super) const COMPLETIONS: Source = Source(usize::MAX - 2);
-
-/// What a client from another machine is told while there is no password. Redis' words where they
-/// fit; it reads them as one line.
-const DENIED: &str = "-DENIED Quorumor is running in protected mode because protected mode is \
-    enabled and no password is set. In this mode connections are only accepted from the loopback \
-    interface. If you want to connect from other computers you may do one of the following: 1) Set a \
-    password: start the node with '--requirepass-file FILE'. 2) If everybody who can reach this \
-    address may read and change everything, start the node with '--protected-mode no'.\r\n";
-
-const TOO_MANY: &str = "-ERR max number of clients reached\r\n";
 
 /// What the door's thread owns.
 pub(super) struct Porter {
@@ -518,91 +502,6 @@ impl Porter {
 
     // --- who is there ---------------------------------------------------------------------------
 
-    /// Lets in those who stand outside.
-    fn accept(&mut self) {
-        let Some(listener) = self.listener.as_ref().filter(|_| self.knocking) else {
-            self.knocking = false;
-            return;
-        };
-        let mut arrived = Vec::new();
-        let mut failed = None;
-        while arrived.len() < ACCEPTED_MAX && self.knocking {
-            match listener.accept() {
-                Ok(both) => arrived.push(both),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => self.knocking = false,
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        ErrorKind::ConnectionAborted | ErrorKind::Interrupted
-                    ) => {}
-                Err(error) => {
-                    self.knocking = false;
-                    self.accept_at = Some(Instant::now() + ACCEPT_PAUSE);
-                    failed = Some(error);
-                }
-            }
-        }
-        for (stream, peer) in arrived {
-            self.welcome(stream, peer);
-        }
-        // Said once, not ten times a second for as long as it lasts.
-        if let Some(error) = failed
-            && !self.shared.accepting_fails(true)
-        {
-            log::warn!("cannot accept a Redis client: {error}");
-        } else if self.accept_at.is_none() {
-            self.shared.accepting_fails(false);
-        }
-    }
-
-    /// Starts serving a connection, or turns it away.
-    fn welcome(&mut self, mut stream: TcpStream, peer: SocketAddr) {
-        let settings = self.shared.settings();
-        // An IPv4 address may arrive dressed as IPv6.
-        let local = peer.ip().to_canonical().is_loopback();
-        if settings.protected && settings.password.is_none() && !local {
-            log::debug!("turned away {peer}: protected mode");
-            return turn_away(&self.shared, &stream, DENIED);
-        }
-        // Replies leave at once, and who has gone without a word is found out. A socket that refuses this
-        // works all the same.
-        let _ = stream.set_nodelay(true);
-        let keepalive =
-            TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3).with_retries(3);
-        let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
-        let place = self.free.pop().unwrap_or(self.connections.len());
-        let both = Interest::READABLE | Interest::WRITABLE;
-        if let Err(error) = self.lookout.registry().register(&mut stream, Source(place), both) {
-            log::warn!("cannot serve a Redis client: {error}");
-            self.vacate(place);
-            return;
-        }
-        match self.shared.clients().join(stream, peer, self.shared.clients_max()) {
-            Ok(card) => {
-                self.shared.count_connection();
-                let connection = Some(Box::new(Connection::new(&self.shared, card, place)));
-                match self.connections.get_mut(place) {
-                    Some(free) => *free = connection,
-                    None => self.connections.push(connection),
-                }
-                self.queue(place);
-            }
-            Err(mut stream) => {
-                turn_away(&self.shared, &stream, TOO_MANY);
-                // Closing ends it in any case.
-                let _ = self.lookout.registry().deregister(&mut stream);
-                self.vacate(place);
-            }
-        }
-    }
-
-    /// Makes a place free, if the table reaches so far.
-    fn vacate(&mut self, place: usize) {
-        if place < self.connections.len() {
-            self.free.push(place);
-        }
-    }
-
     /// Puts a connection into the line, unless it stands there.
     fn queue(&mut self, place: usize) {
         if let Some(connection) = self.connections.get_mut(place).and_then(Option::as_mut)
@@ -675,11 +574,4 @@ impl Drop for Porter {
 fn find(connections: &mut [Option<Box<Connection>>], key: Key) -> Option<&mut Connection> {
     let connection = connections.get_mut(key.place).and_then(Option::as_mut)?;
     (connection.card.id() == key.id).then_some(&mut **connection)
-}
-
-/// Says why and closes; whoever does not read fast enough does not learn it, as with Redis.
-fn turn_away(shared: &Shared, mut stream: &TcpStream, why: &str) {
-    shared.count_rejected();
-    let _ = stream.write(why.as_bytes());
-    let _ = stream.shutdown(Shutdown::Write);
 }
