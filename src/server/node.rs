@@ -8,10 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
-use async_io::Timer;
 use bytes::Bytes;
 use event_listener::Event as Signal;
-use futures_lite::future;
 
 use super::aside::Aside;
 use super::ask::Asked;
@@ -41,6 +39,8 @@ use crate::protocol::shard::Shard;
 use crate::protocol::store::Reader;
 use crate::protocol::time::Time;
 use crate::storage::{Position, Stopped, StorageError};
+
+mod timers;
 
 /// How often the measured round trips are told to the shard.
 const ROUND_TRIP_INTERVAL: Duration = Duration::from_secs(5);
@@ -244,8 +244,8 @@ impl Node {
         let _ = inner.net.set(net);
         // So that the shard says when it wants to be woken.
         inner.handle(Input::Wake(wall()));
-        async_std::task::spawn(keep_time(Arc::downgrade(&inner)));
-        async_std::task::spawn(keep_round_trips(Arc::downgrade(&inner)));
+        async_std::task::spawn(timers::keep_time(Arc::downgrade(&inner)));
+        async_std::task::spawn(timers::keep_round_trips(Arc::downgrade(&inner)));
         Ok(Self(inner))
     }
 
@@ -616,59 +616,6 @@ fn frame(envelope: &Envelope) -> Bytes {
 /// The time on a clock that showed zero at `epoch`.
 fn since(epoch: Instant) -> Time {
     Time::from_nanos(u64::try_from(epoch.elapsed().as_nanos()).unwrap_or(NEVER))
-}
-
-/// Wakes the shard and the failure detector when they want to be woken.
-async fn keep_time(node: Weak<Inner>) {
-    loop {
-        let Some(inner) = node.upgrade().filter(|inner| !inner.closed.load(Ordering::Acquire))
-        else {
-            return;
-        };
-        let sooner = inner.wake_sooner.listen();
-        let wakes = || (inner.wake_at.load(Ordering::SeqCst), inner.detector.wake_at());
-        let (shard_at, detector_at) = wakes();
-        let wake_at = shard_at.min(detector_at);
-        if wake_at <= inner.now().as_nanos() {
-            if wake_at == shard_at {
-                // It says anew when it wants to be woken, which may be later if it is busy.
-                inner.wake_at.store(NEVER, Ordering::SeqCst);
-                inner.handle(Input::Wake(wall()));
-            } else if let Some(net) = inner.net.get() {
-                inner.detector.wake(net, inner.now(), inner.epoch);
-            }
-            continue;
-        }
-        inner.alarm_at.store(wake_at, Ordering::SeqCst);
-        if wakes() != (shard_at, detector_at) {
-            // Whoever changed it may have seen the alarm before.
-            continue;
-        }
-        let deadline = inner.epoch.checked_add(Duration::from_nanos(wake_at));
-        drop(inner);
-        let woken = async {
-            match deadline {
-                Some(deadline) if wake_at != NEVER => drop(Timer::at(deadline).await),
-                _ => future::pending().await,
-            }
-        };
-        future::or(woken, sooner).await;
-    }
-}
-
-/// Tells the shard how long the links take, which sets how long a hub gathers.
-async fn keep_round_trips(node: Weak<Inner>) {
-    loop {
-        Timer::after(ROUND_TRIP_INTERVAL).await;
-        let Some(inner) = node.upgrade().filter(|inner| !inner.closed.load(Ordering::Acquire))
-        else {
-            return;
-        };
-        let peers = inner.net.get().map(Net::peers).unwrap_or_default();
-        for peer in peers {
-            inner.retime(peer.id, peer.round_trip);
-        }
-    }
 }
 
 impl Drop for Inner {

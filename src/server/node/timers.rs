@@ -1,0 +1,66 @@
+//! The tasks that tell a node that time has passed. None keeps it alive while it waits.
+
+use std::sync::Weak;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use async_io::Timer;
+use futures_lite::future;
+
+use super::super::operate::wall;
+use super::{Inner, NEVER, ROUND_TRIP_INTERVAL};
+use crate::net::Net;
+use crate::protocol::boundary::Input;
+
+/// Wakes the shard and the failure detector when they want to be woken.
+pub(super) async fn keep_time(node: Weak<Inner>) {
+    loop {
+        let Some(inner) = node.upgrade().filter(|inner| !inner.closed.load(Ordering::Acquire))
+        else {
+            return;
+        };
+        let sooner = inner.wake_sooner.listen();
+        let wakes = || (inner.wake_at.load(Ordering::SeqCst), inner.detector.wake_at());
+        let (shard_at, detector_at) = wakes();
+        let wake_at = shard_at.min(detector_at);
+        if wake_at <= inner.now().as_nanos() {
+            if wake_at == shard_at {
+                // It says anew when it wants to be woken, which may be later if it is busy.
+                inner.wake_at.store(NEVER, Ordering::SeqCst);
+                inner.handle(Input::Wake(wall()));
+            } else if let Some(net) = inner.net.get() {
+                inner.detector.wake(net, inner.now(), inner.epoch);
+            }
+            continue;
+        }
+        inner.alarm_at.store(wake_at, Ordering::SeqCst);
+        if wakes() != (shard_at, detector_at) {
+            // Whoever changed it may have seen the alarm before.
+            continue;
+        }
+        let deadline = inner.epoch.checked_add(Duration::from_nanos(wake_at));
+        drop(inner);
+        let woken = async {
+            match deadline {
+                Some(deadline) if wake_at != NEVER => drop(Timer::at(deadline).await),
+                _ => future::pending().await,
+            }
+        };
+        future::or(woken, sooner).await;
+    }
+}
+
+/// Tells the shard how long the links take, which sets how long a hub gathers.
+pub(super) async fn keep_round_trips(node: Weak<Inner>) {
+    loop {
+        Timer::after(ROUND_TRIP_INTERVAL).await;
+        let Some(inner) = node.upgrade().filter(|inner| !inner.closed.load(Ordering::Acquire))
+        else {
+            return;
+        };
+        let peers = inner.net.get().map(Net::peers).unwrap_or_default();
+        for peer in peers {
+            inner.retime(peer.id, peer.round_trip);
+        }
+    }
+}
