@@ -12,9 +12,7 @@
 //! sides write their own flag before they read the other's, in one total order (`SeqCst`).
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::task::Wake;
 use std::time::Duration;
 
 use event_listener::{Event, Listener, listener};
@@ -25,6 +23,7 @@ use crate::lock::Mutex;
 use crate::protocol::boundary::{Reply, Token};
 use crate::protocol::change::Changes;
 use crate::protocol::message::Published;
+use crate::protocol::operation::Answer;
 
 /// Names a connection: its place at the door, and its number, which no other connection ever has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,6 +65,9 @@ impl Completion {
 /// subscribers are promised nothing. As much as may wait for one of them.
 const OFFERED_BYTES_MAX: usize = 32 * 1024 * 1024;
 
+/// An answer up to this length is written and sent in less time than it takes to wake a thread.
+const SHORT_BYTES_MAX: usize = 4096;
+
 /// The queue.
 pub(super) struct Completions {
     queue: Mutex<Vec<Completion>>,
@@ -101,7 +103,7 @@ impl Completions {
         self.rouse();
     }
 
-    /// The same for whoever has more to add, and [wakes](Wake) the door's thread at the end.
+    /// The same for whoever has more to add, and [wakes](Self::rouse) the door's thread at the end.
     pub(super) fn note(&self, completion: Completion) {
         self.queue.lock().push(completion);
     }
@@ -132,7 +134,26 @@ impl Completions {
         self.synced.load(Ordering::SeqCst) || changed.wait_timeout(at_most).is_some()
     }
 
-    fn rouse(&self) {
+    /// Takes what has come, if that is one short answer.
+    pub(super) fn take_lone_answer(&self) -> Option<(Token, Reply)> {
+        let mut queue = self.queue.lock();
+        let [Completion::Answer(_, Reply::Operated { answer, .. })] = &queue[..] else {
+            return None;
+        };
+        let is_short = match answer {
+            Answer::Bulk(bytes) => bytes.len() <= SHORT_BYTES_MAX,
+            _ => {
+                matches!(answer, Answer::Ok | Answer::Nil | Answer::Integer(_) | Answer::Double(_))
+            }
+        };
+        match queue.pop_if(|_| is_short)? {
+            Completion::Answer(token, reply) => Some((token, reply)),
+            _ => None,
+        }
+    }
+
+    /// Wakes the door's thread, if it sleeps.
+    pub(super) fn rouse(&self) {
         if self.asleep.swap(false, Ordering::SeqCst)
             && let Err(error) = self.waker.wake()
         {
@@ -165,14 +186,9 @@ impl Completions {
     }
 }
 
-impl Wake for Completions {
-    fn wake(self: Arc<Self>) {
-        self.rouse();
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::time::Duration;
 
     use mio::{Events, Poll};
@@ -209,6 +225,24 @@ mod tests {
             }
         }
         thread.join().unwrap();
+    }
+
+    /// Only a short answer that has come alone is handed to who stands in; all else stays for the door's thread.
+    #[test]
+    fn what_is_not_lone_and_short_stays() {
+        let poll = Poll::new().unwrap();
+        let completions = Completions::new(poll.registry(), Source(0)).unwrap();
+        let long = Answer::Bulk(vec![0; SHORT_BYTES_MAX + 1]);
+        for (answers, stay) in [(vec![Answer::Ok], 0), (vec![long], 1), (vec![Answer::Ok; 2], 2)] {
+            for answer in answers {
+                completions
+                    .note(Completion::Answer(Token(0), Reply::Operated { answer, written: None }));
+            }
+            assert_eq!(completions.take_lone_answer().is_some(), stay == 0);
+            let mut taken = Vec::new();
+            completions.take(&mut taken);
+            assert_eq!(taken.len(), stay);
+        }
     }
 
     /// Story: who waits for the journal alone is woken by it and by nothing else, and not for ever.

@@ -20,6 +20,7 @@ use super::clients::Clients;
 use super::completions::{Completion, Completions};
 use super::notify::Notify;
 use super::parse::BULK_BYTES_MAX;
+use super::porter::post::Post;
 use super::porter::{COMPLETIONS, Porter};
 use super::process::Rate;
 use super::pubsub::Subscriptions;
@@ -247,7 +248,8 @@ impl Door {
         let completions = Arc::new(completions);
         let answering = Arc::clone(&completions);
         let take = move |token, reply| answering.note(Completion::Answer(token, reply));
-        let answers = node.answers(take, Arc::clone(&completions).into());
+        let post = Arc::new(Post::new(Arc::clone(&completions)));
+        let answers = node.answers(take, Arc::clone(&post).into());
         let (hearing, noticing) = (Arc::clone(&completions), Arc::clone(&completions));
         let hearer = node.listen(
             move |messages| hearing.offer(Completion::Published(messages)),
@@ -256,7 +258,8 @@ impl Door {
         let bulk_bytes_max = settings.bulk_bytes_max.min(BULK_BYTES_MAX);
         let settings = Settings { bulk_bytes_max, ..settings };
         let shared = Arc::new(Shared::new(node, settings, address, answers, hearer));
-        let porter = Porter::new(Arc::clone(&shared), poll, Arc::clone(&completions), listener);
+        let registry = poll.registry().try_clone().map_err(failed)?;
+        let porter = Porter::new(Arc::clone(&shared), registry, Arc::clone(&completions), listener);
         let porter = porter.map_err(failed)?;
         let ended = Arc::new(Ended::default());
         let ending = Ending(Arc::clone(&ended));
@@ -264,7 +267,7 @@ impl Door {
             .name("redis-door".to_owned())
             .spawn(move || {
                 let _ending = ending;
-                porter.run();
+                post.hold(porter, poll);
             })
             .map_err(failed)?;
         Ok(Self { shared, completions, ended })

@@ -7,7 +7,7 @@
 use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
 
-use mio::{Events, Poll, Registry};
+use mio::{Events, Poll};
 
 /// For how long it looks before it sleeps: about what it takes to wake a thread.
 const LOOK_MAX: Duration = Duration::from_micros(40);
@@ -22,11 +22,6 @@ pub(super) struct Lookout {
 impl Lookout {
     pub(super) fn new(poll: Poll) -> Self {
         Self { poll, is_brisk: false }
-    }
-
-    /// Where sockets are registered.
-    pub(super) fn registry(&self) -> &Registry {
-        self.poll.registry()
     }
 
     /// Waits for events, for no longer than `timeout` if there is one. With `may_look` it may keep a processor busy
@@ -71,7 +66,7 @@ mod tests {
     fn what_comes_is_found() {
         let (mut lookout, mut events) =
             (Lookout::new(Poll::new().unwrap()), Events::with_capacity(4));
-        let waker = Waker::new(lookout.registry(), Token(7)).unwrap();
+        let waker = Waker::new(lookout.poll.registry(), Token(7)).unwrap();
         for may_look in [false, true, true] {
             waker.wake().unwrap();
             lookout.wait(&mut events, None, may_look).unwrap();

@@ -27,22 +27,22 @@ use std::time::{Duration, Instant};
 use async_std::task;
 use futures_lite::future;
 use mio::net::TcpListener;
-use mio::{Events, Interest, Poll, Token as Source};
+use mio::{Events, Interest, Registry, Token as Source};
 
 use super::completions::{Completion, Completions, Key};
 use super::connection::{Connection, Turn};
 use super::door::Shared;
 use super::keys::Batch;
-use super::lookout::Lookout;
 use super::reply::Replies;
 use super::session::{Found, Wait};
 use super::{own, pubsub};
-use crate::protocol::boundary::Token;
+use crate::protocol::boundary::{Reply, Token};
 use crate::protocol::change::Changes;
 use crate::protocol::message::Published;
 use crate::server::{Journaled, Position};
 
 mod accepting;
+pub(super) mod post;
 
 /// How long a client may take none of its replies before it is given up: long enough for a laptop to
 /// change networks, short enough that what it holds is not held for ever.
@@ -78,17 +78,14 @@ const REST_MAX: Duration = Duration::from_millis(1);
 /// 64 KiB in hand meanwhile.
 const SERVED_MAX: usize = 64;
 
-/// How many events one look at the poll brings.
-const EVENTS_MAX: usize = 256;
-
 /// What the poll calls the listener and the queue of completions; connections have their place.
 const LISTENER: Source = Source(usize::MAX - 1);
 pub(super) const COMPLETIONS: Source = Source(usize::MAX - 2);
 
-/// What the door's thread owns.
+/// What the door's thread owns, and leaves at its [post](post::Post) while it sleeps.
 pub(super) struct Porter {
     shared: Arc<Shared>,
-    lookout: Lookout,
+    registry: Registry,
     completions: Arc<Completions>,
     listener: Option<TcpListener>,
     /// Whether somebody may stand outside.
@@ -119,20 +116,29 @@ pub(super) struct Porter {
     _journaled: Arc<Journaled>,
 }
 
+/// How the door's thread waits between two turns.
+struct Sleep {
+    timeout: Option<Duration>,
+    /// Whether it may keep a processor busy for a moment.
+    may_look: bool,
+    /// Whether the disk is so far behind that nobody is served afterwards.
+    crowded: bool,
+}
+
 impl Porter {
     /// A door that listens already.
     pub(super) fn new(
         shared: Arc<Shared>,
-        poll: Poll,
+        registry: Registry,
         completions: Arc<Completions>,
         mut listener: TcpListener,
     ) -> io::Result<Self> {
-        poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
+        registry.register(&mut listener, LISTENER, Interest::READABLE)?;
         let synced = Arc::clone(&completions);
         let journaled = shared.node().when_journaled(move || synced.synced());
         Ok(Self {
             shared,
-            lookout: Lookout::new(poll),
+            registry,
             completions,
             listener: Some(listener),
             knocking: true,
@@ -153,36 +159,26 @@ impl Porter {
         })
     }
 
-    /// Serves everybody until the door is closed.
-    pub(super) fn run(mut self) {
-        let mut events = Events::with_capacity(EVENTS_MAX);
-        loop {
-            if self.mostly_writes && self.parked.len() >= REST_FROM {
-                self.mostly_writes = self.completions.await_sync(REST_MAX);
-            }
-            let crowded = !self.line.is_empty() && self.shared.node().is_crowded();
-            if let Err(error) = self.sleep(&mut events, crowded) {
-                // Nothing that clients do brings this about.
-                log::error!("the door for Redis clients closes: {error}");
-                return;
-            }
-            if self.look_at_completions() {
-                return;
-            }
-            self.look_at_sockets(&events);
-            self.look_at_timers();
-            self.accept();
-            if !crowded {
-                self.serve();
-            }
-            if self.is_closed() {
-                return;
-            }
+    /// Does what is to be done after a sleep; whether the door is still open.
+    fn turn(&mut self, events: &Events, crowded: bool) -> bool {
+        if self.look_at_completions() {
+            return false;
         }
+        self.look_at_sockets(events);
+        self.look_at_timers();
+        self.accept();
+        if !crowded {
+            self.serve();
+        }
+        !self.is_closed()
     }
 
-    /// Waits until something happens, unless something is to be done already.
-    fn sleep(&mut self, events: &mut Events, crowded: bool) -> io::Result<()> {
+    /// Gets ready to sleep, unless something is to be done already.
+    fn doze(&mut self) -> Sleep {
+        if self.mostly_writes && self.parked.len() >= REST_FROM {
+            self.mostly_writes = self.completions.await_sync(REST_MAX);
+        }
+        let crowded = !self.line.is_empty() && self.shared.node().is_crowded();
         let speaks_at = self.shared.node().speak();
         let busy = self.knocking || (!self.line.is_empty() && !crowded);
         let for_sync = crowded || !self.parked.is_empty();
@@ -195,7 +191,7 @@ impl Porter {
             let next = next.into_iter().flatten().min();
             next.map(|at| at.saturating_duration_since(Instant::now()))
         };
-        self.lookout.wait(events, timeout, self.only_read && !crowded)
+        Sleep { timeout, may_look: self.only_read && !crowded, crowded }
     }
 
     // --- what has happened ----------------------------------------------------------------------
@@ -207,14 +203,7 @@ impl Porter {
         let mut at_once = false;
         for completion in taken.drain(..) {
             match completion {
-                Completion::Answer(token, reply) => {
-                    let key = self.awaited.remove(&token);
-                    let Some((key, connection)) = key.and_then(|key| self.find(key)) else {
-                        continue;
-                    };
-                    connection.answer(token, reply);
-                    self.go_on(key.place);
-                }
+                Completion::Answer(token, reply) => self.answer(token, reply),
                 Completion::Found(key, found) => {
                     let outputs = &mut self.outputs;
                     if let Some(connection) = find(&mut self.connections, key) {
@@ -233,6 +222,15 @@ impl Porter {
             self.look_at_journal();
         }
         at_once
+    }
+
+    /// Hands an answer of the shard to the connection that waits for it.
+    fn answer(&mut self, token: Token, reply: Reply) {
+        let key = self.awaited.remove(&token);
+        if let Some((key, connection)) = key.and_then(|key| self.find(key)) {
+            connection.answer(token, reply);
+            self.go_on(key.place);
+        }
     }
 
     /// Lets those go on whose replies waited for the journal.

@@ -558,3 +558,20 @@ fn leaving_ends_a_wait() {
     drop(other);
     until("it leaves", || door.clients() == 0);
 }
+
+/// Story: who sends a lone answer in place of the door's thread wakes it for the requests that have waited behind that.
+#[test]
+fn requests_behind_a_lone_answer_go_on() {
+    let (_nodes, doors) = pubsub_tests::strong_pair();
+    for door in &doors {
+        let mut client = Client::to(door);
+        for _ in 0..50 {
+            // A write waits for the read before it, and nothing more stirs the socket.
+            client
+                .send("EXISTS none\r\nSET key value\r\n")
+                .hears(":0\r\n+OK\r\n", "a read, then a write");
+        }
+        client.send("SET key value\r\nQUIT\r\n").hears("+OK\r\n+OK\r\n", "the last words");
+        assert_eq!(client.0.read(&mut [0]).unwrap(), 0);
+    }
+}

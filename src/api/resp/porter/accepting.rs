@@ -81,7 +81,7 @@ impl Porter {
         let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
         let place = self.free.pop().unwrap_or(self.connections.len());
         let both = Interest::READABLE | Interest::WRITABLE;
-        if let Err(error) = self.lookout.registry().register(&mut stream, Source(place), both) {
+        if let Err(error) = self.registry.register(&mut stream, Source(place), both) {
             log::warn!("cannot serve a Redis client: {error}");
             self.vacate(place);
             return;
@@ -99,7 +99,7 @@ impl Porter {
             Err(mut stream) => {
                 turn_away(&self.shared, &stream, TOO_MANY);
                 // Closing ends it in any case.
-                let _ = self.lookout.registry().deregister(&mut stream);
+                let _ = self.registry.deregister(&mut stream);
                 self.vacate(place);
             }
         }

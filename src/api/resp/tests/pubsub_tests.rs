@@ -203,7 +203,7 @@ fn changes_of_keys_are_told() {
 }
 
 /// The same in strong mode.
-fn strong_pair() -> ([Node; 2], [Door; 2]) {
+pub(super) fn strong_pair() -> ([Node; 2], [Door; 2]) {
     let (nodes, doors) = pair();
     // They are linked, and about to exchange writes.
     until("strong mode", || {
