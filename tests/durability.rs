@@ -8,7 +8,6 @@ mod common;
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -18,6 +17,8 @@ use common::{
     Client, HungDisk, Launch, NodeProcess, PATIENCE, Reply, eventually, finish, installed,
     quorumor, skip,
 };
+
+const NO_STRACE: &str = "there is no strace, or it may not trace here";
 
 /// What a node that does not sync was told of so long ago is with the system, however busy the machine
 /// is: a hundred times of what the README names.
@@ -138,7 +139,7 @@ fn interval_waits_for_a_disk_that_hangs() {
     let node = NodeProcess::start_with("hung", &[], &["--durability", "interval"]);
     assert_eq!(node.ask(&["SET", "before", "yes"]), Reply::Simple("OK".into()));
     let Some(hung) = HungDisk::of(&node) else {
-        return skip(test, "there is no strace, or it may not trace here");
+        return skip(test, NO_STRACE);
     };
     let mut writer = Client::connect_within(node.resp, HELD_BACK).expect("an open door");
     let began = Instant::now();
@@ -154,14 +155,50 @@ fn interval_waits_for_a_disk_that_hangs() {
     assert_eq!(writer.ask(&["SET", "after", "yes"]), Reply::Simple("OK".into()));
 }
 
-/// Has a program run under strace, which writes to a file what is asked of the system about names and
-/// syncs.
-fn strace(file: &str, program: &[&str]) -> Command {
-    let mut command = Command::new("strace");
-    // -D: the program is our child, and not strace.
-    command.args(["-D", "-f", "-y", "-s", "4096", "-o", file]);
-    command.args(["-e", "trace=rename,renameat,renameat2,fsync,fdatasync", "--"]).args(program);
-    command
+/// A node that always syncs, under strace.
+struct Traced {
+    node: NodeProcess,
+    data: String,
+    trace: String,
+    _folder: tempfile::TempDir,
+}
+
+impl Traced {
+    /// With these options of strace; none if that is missing or may not trace.
+    fn start(options: &[&str]) -> Option<Self> {
+        // -D: the program is our child, and not strace.
+        let strace = ["strace", "-D", "-f", "-y", "-s", "4096", "-o"];
+        let mut tried = Command::new("strace");
+        if !installed("strace")
+            || !finish(tried.args(&strace[1..]).args(["/dev/null", "true"])).status.success()
+        {
+            return None;
+        }
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let path = folder.path().canonicalize().expect("it is there");
+        let [data, trace] = ["data", "trace"].map(|name| path.join(name).display().to_string());
+        let words = |parts: &[&[&str]]| parts.concat().into_iter().map(str::to_owned).collect();
+        let doors = ["--listen", "127.0.0.1:0", "--resp", "127.0.0.1:0", "--http", "127.0.0.1:0"];
+        let node = NodeProcess::launch(Launch {
+            name: "traced".to_owned(),
+            through: words(&[&strace, &[&trace], options, &["--"]]),
+            arguments: words(&[&doors, &["--data", &data, "--durability", "always"]]),
+            ..Launch::default()
+        });
+        Some(Self { node, data, trace, _folder: folder })
+    }
+
+    /// Ends the node; what it has asked of the system.
+    fn end(&mut self) -> String {
+        self.node.end();
+        let last = format!("{} +++ exited with 0 +++", self.node.id());
+        eventually("the end of the trace", || {
+            let text = fs::read_to_string(&self.trace).unwrap_or_default();
+            text.lines()
+                .any(|line| line.split_whitespace().eq(last.split_whitespace()))
+                .then_some(text)
+        })
+    }
 }
 
 /// What each thread asked of the system, in its order, as strace tells it: the call and its arguments.
@@ -205,40 +242,69 @@ fn named_segments(calls: &[(&str, &str)], folder: &str) -> usize {
 /// lose a name whose folder was not synced, though not the one of `power::*`.
 #[test]
 fn a_name_is_synced_as_its_file_is() {
-    let test = "a_name_is_synced_as_its_file_is";
-    if !installed("strace") || !finish(&mut strace("/dev/null", &["true"])).status.success() {
-        return skip(test, "there is no strace, or it may not trace here");
-    }
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let path = folder.path().canonicalize().expect("it is there");
-    let (data, trace) = (path.join("data"), path.join("trace"));
-    let spelled = |path: &Path| path.display().to_string();
-    let through = strace(&spelled(&trace), &[]);
-    let through = std::iter::once(through.get_program()).chain(through.get_args());
-    let data_folder = spelled(&data);
-    let arguments = ["--listen", "127.0.0.1:0", "--resp", "127.0.0.1:0", "--http", "127.0.0.1:0"];
-    let more = ["--data", &data_folder, "--durability", "always"];
-    let mut node = NodeProcess::launch(Launch {
-        name: "traced".to_owned(),
-        through: through.map(|word| word.to_string_lossy().into_owned()).collect(),
-        arguments: [&arguments[..], &more[..]].concat().into_iter().map(str::to_owned).collect(),
-        ..Launch::default()
-    });
-    let mut client = node.client();
+    let Some(mut traced) = Traced::start(&["--trace=rename,renameat,renameat2,fsync,fdatasync"])
+    else {
+        return skip("a_name_is_synced_as_its_file_is", NO_STRACE);
+    };
+    let mut client = traced.node.client();
     let value = ".".repeat(48 * 1024);
     // The second segment is there, and the third is made.
     for number in 0..100 {
         assert_eq!(client.ask(&["SET", &number.to_string(), &value]), Reply::Simple("OK".into()));
     }
-    node.end();
-    let last = format!("{} +++ exited with 0 +++", node.id());
-    let text = eventually("the end of the trace", || {
-        let text = fs::read_to_string(&trace).unwrap_or_default();
-        text.lines().any(|line| line.split_whitespace().eq(last.split_whitespace())).then_some(text)
-    });
+    let text = traced.end();
     let threads = calls_by_thread(&text);
-    let segments: usize = threads.values().map(|calls| named_segments(calls, &data_folder)).sum();
+    let segments: usize = threads.values().map(|calls| named_segments(calls, &traced.data)).sum();
     assert!(segments >= 2, "{segments} segments were made:\n{text}");
+}
+
+/// Between the write of each value and its answer is a sync, or the write is one: through the page cache and past it,
+/// short and long. `power::*` cannot show that for direct writes, as its disk keeps all that it was handed.
+#[test]
+fn every_answer_follows_a_sync() {
+    let Some(mut traced) =
+        Traced::start(&["--trace=write,pwritev2,fdatasync,sendto", "-s", "9000"])
+    else {
+        return skip("every_answer_follows_a_sync", NO_STRACE);
+    };
+    let mut client = traced.node.client();
+    for number in 0..200 {
+        let value = format!("value{number}.").repeat(if number % 70 == 69 { 600 } else { 1 });
+        assert_eq!(client.ask(&["SET", "key", &value]), Reply::Simple("OK".into()));
+    }
+    let (mut answers, mut is_written, mut is_synced) = (0, false, false);
+    for line in traced.end().lines() {
+        if line.contains("+OK\\r\\n") {
+            assert!(is_synced, "answer {answers} came before its sync");
+            (answers, is_written, is_synced) = (answers + 1, false, false);
+        } else if !is_written && line.contains(&format!("value{answers}.")) {
+            (is_written, is_synced) = (true, line.contains("RWF_DSYNC"));
+        } else {
+            is_synced |= is_written && line.contains("fdatasync");
+        }
+    }
+    assert_eq!(answers, 200);
+}
+
+/// A direct write that fails is a failed sync, also where the disk calls itself full: it is not tried again.
+#[test]
+fn a_failed_direct_write_is_for_good() {
+    let test = "a_failed_direct_write_is_for_good";
+    let Some(traced) =
+        Traced::start(&["--trace=pwritev2", "--inject=pwritev2:error=ENOSPC:when=9"])
+    else {
+        return skip(test, NO_STRACE);
+    };
+    let mut client = traced.node.client();
+    if (0..200).all(|_| matches!(client.try_ask(&["SET", "key", "value"]), Ok(Reply::Simple(_)))) {
+        assert!(!fs::read_to_string(&traced.trace).expect("a trace").contains("INJECTED"));
+        return skip(test, "no direct IO here: set TMPDIR to a folder on ext4 or XFS");
+    }
+    let refused = traced.node.ask(&["SET", "key", "other"]);
+    assert!(
+        matches!(&refused, Reply::Error(why) if why.contains("restart the node")),
+        "{refused:?}"
+    );
 }
 
 /// A node that ends in order keeps everything; each life writes as another origin.

@@ -34,8 +34,8 @@
 //!
 //! - `directory`: lock, format, blobs; `error`: what can be wrong; `salvage`: opening one that is not
 //!   whole; `examine`: looking at one without changing it.
-//! - `frame`: how a record stands in a file; `segment`: the journal's files; `window`: reading large
-//!   ones.
+//! - `frame`: how a record stands in a file; `segment`: the journal's files; `direct`: writing them past the
+//!   page cache; `window`: reading large ones.
 //! - `journal`: the handle; `writer`: its thread; `prepare`: the next segment, made ahead; `reserve`: the
 //!   room that is left to a snapshot; `counts`.
 //! - `backup`: a stream of records that proves that it is whole, for people to keep.
@@ -47,11 +47,12 @@
 //! where it is missing. No bytes on disk, whoever wrote them, make this panic or take memory that is
 //! not there.
 //!
-//! Left out: compression and encryption (the disk's and the caller's matter), direct and asynchronous
+//! Left out: compression and encryption (the disk's and the caller's matter), asynchronous
 //! IO (one thread that syncs is bound by the disk), network file systems.
 
 mod backup;
 mod counts;
+mod direct;
 mod directory;
 mod error;
 mod examine;

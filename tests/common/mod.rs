@@ -365,9 +365,9 @@ impl HungDisk {
         }
         let id = node.id().to_string();
         let mut strace = Command::new("strace");
-        strace.args(["-f", "-q", "-o", "/dev/null", "-p", &id, "-e", "trace=fsync,fdatasync"]);
+        strace.args(["-f", "-q", "-o", "/dev/null", "-p", &id, "--trace=fsync,fdatasync,pwritev2"]);
         // In microseconds: an hour.
-        strace.args(["-e", "inject=fsync,fdatasync:delay_enter=3600000000"]);
+        strace.args(["-e", "inject=fsync,fdatasync,pwritev2:delay_enter=3600000000"]);
         let tracer = strace.stdin(Stdio::null()).stderr(Stdio::null()).spawn();
         let mut hung = Self { tracer: tracer.expect("it is installed") };
         let is_traced = |thread: io::Result<fs::DirEntry>| {
