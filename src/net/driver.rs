@@ -159,7 +159,7 @@ fn driver() -> io::Result<&'static Driver> {
 }
 
 /// Runs a task on the thread of QUIC.
-pub(super) fn spawn(future: impl Future<Output = ()> + Send + 'static) {
+pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) {
     start(Box::pin(future), false);
 }
 
@@ -406,7 +406,7 @@ impl Drop for Readiness {
 /// A connection moves its timer with almost every packet, nearly always to a later time, so moving it
 /// only notes the time; it fires at the old one, sees that it is early, and is armed again.
 #[derive(Debug)]
-pub(super) struct Alarm {
+pub(crate) struct Alarm {
     /// When it should fire.
     at: Instant,
     /// When it will be looked at, never after `at`, and by whom.
@@ -414,7 +414,7 @@ pub(super) struct Alarm {
 }
 
 impl Alarm {
-    pub(super) fn new(at: Instant) -> Self {
+    pub(crate) fn new(at: Instant) -> Self {
         Self { at, armed: None }
     }
 

@@ -70,7 +70,7 @@ pub use boundary::{
     DATAGRAM_BYTES_MAX, Handler, Lane, Limits, NetConfig, NetError, NetEvent, NetStats, PeerInfo,
     Sent, URGENT_EXCHANGE,
 };
-pub(crate) use driver::Cork;
+pub(crate) use driver::{Alarm, Cork, spawn};
 pub use emulation::{Emulation, EmulationCount, load_profile};
 pub use hello::RefusedReason;
 pub use identity::{IdentityError, NodeIdentity, Secret, read_private};
@@ -480,7 +480,7 @@ impl Net {
                 changed.await;
             }
         };
-        future::or(pause(length), closing).await;
+        future::or(Alarm::new(Instant::now() + length), closing).await;
     }
 
     /// Looks at every link now and then, and probes those that have gone silent.

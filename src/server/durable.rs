@@ -30,7 +30,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use async_io::Timer;
@@ -42,7 +42,7 @@ use self::lag::Lag;
 use super::identity::{Identified, Unkept, identify};
 use super::node::{Inner, Node, StartError};
 use crate::lock::Mutex;
-use crate::net::{Cork, NodeIdentity};
+use crate::net::NodeIdentity;
 use crate::protocol::boundary::{Reply, Token};
 use crate::protocol::config::{Config, Durability};
 use crate::protocol::record::{Append, PIECE_BYTES_MAX};
@@ -97,8 +97,6 @@ impl StorageConfig {
 /// The durable side of a node.
 pub(super) struct Durable {
     journal: Journal,
-    /// A [`SyncNow`].
-    sync_now: Waker,
     durability: Durability,
     sync_interval: Duration,
     tells: Mutex<Tells>,
@@ -118,15 +116,6 @@ pub(super) struct Durable {
     unkept: Unkept,
     /// Who is told after every sync, and when the state changes.
     told: Mutex<Vec<Weak<Journaled>>>,
-}
-
-/// Has a journal synced when it is woken.
-struct SyncNow(Journal);
-
-impl Wake for SyncNow {
-    fn wake(self: Arc<Self>) {
-        self.0.sync_now();
-    }
 }
 
 /// Told after every sync, and when the journal stops or goes on, for as long as it is kept.
@@ -255,7 +244,6 @@ pub(super) fn rise(
     }
     let took = started.elapsed();
     let durable = Durable {
-        sync_now: Arc::new(SyncNow(journal.unguarded())).into(),
         journal,
         durability: storage.durability,
         sync_interval: storage.sync_interval,
@@ -282,25 +270,19 @@ impl Durable {
 
     /// Appends an output's records; the place in the journal that the answers to clients wait for, if
     /// they do.
-    ///
-    /// If the output `sends` something, a sync for the log begins once that has left: the way to another voter's disk
-    /// is longer than to this one.
-    pub(super) fn append(&self, append: &mut Append, sends: bool) -> Option<Position> {
+    pub(super) fn append(&self, append: &mut Append) -> Option<Position> {
         let mut waits = None;
         if !append.records.is_empty() || append.tell.is_some() {
             // Locked until all is appended, so that places are in the order of the shard's outputs.
             let mut tells = self.tells.lock();
             let waited_for = self.durability == Durability::Always && append.awaited;
-            let at_once = waited_for || (append.urgent && !sends);
+            let at_once = waited_for || append.urgent;
             if let Some(records) = append.take_large(LARGE_RECORDS_BYTES) {
                 tells.last = self.journal.append_owned(records, at_once);
             } else if !append.records.is_empty() {
                 tells.last = self.journal.append_all(append.pieces(), at_once);
             } else if at_once {
                 self.journal.sync_now();
-            }
-            if append.urgent && !at_once {
-                Cork::wake_afterwards(&self.sync_now);
             }
             let last = tells.last;
             if let Some(token) = append.tell {

@@ -26,8 +26,8 @@ use super::status::{Damaged, MessageCount, Sent};
 use super::twin::Twin;
 use crate::lock::Mutex;
 use crate::net::{
-    IdentityError, Lane as Link, Limits, Net, NetConfig, NetError, NetEvent, NodeIdentity, Secret,
-    Sent as Queued, URGENT_EXCHANGE,
+    self, IdentityError, Lane as Link, Limits, Net, NetConfig, NetError, NetEvent, NodeIdentity,
+    Secret, Sent as Queued, URGENT_EXCHANGE,
 };
 use crate::protocol::boundary::{Input, Lane, Output, Send};
 use crate::protocol::codec;
@@ -244,7 +244,7 @@ impl Node {
         let _ = inner.net.set(net);
         // So that the shard says when it wants to be woken.
         inner.handle(Input::Wake(wall()));
-        async_std::task::spawn(timers::keep_time(Arc::downgrade(&inner)));
+        net::spawn(timers::keep_time(Arc::downgrade(&inner)));
         async_std::task::spawn(timers::keep_round_trips(Arc::downgrade(&inner)));
         Ok(Self(inner))
     }
@@ -379,8 +379,7 @@ impl Inner {
         // Before anything is said to anybody: who has answered a fence answers nothing past the log.
         self.posture.store(shard.posture() as u8, Ordering::Release);
         let durable = self.durable.as_ref();
-        let sends = !output.send.is_empty();
-        let waits = durable.and_then(|durable| durable.append(&mut output.append, sends));
+        let waits = durable.and_then(|durable| durable.append(&mut output.append));
         output.send.drain(..).for_each(|send| self.send_aside(send));
         self.answer(waits, &mut output.reply);
         self.tell_all(now, output.events.drain(..));

@@ -9,10 +9,14 @@ use futures_lite::future;
 
 use super::super::operate::wall;
 use super::{Inner, NEVER, ROUND_TRIP_INTERVAL};
-use crate::net::Net;
+use crate::net::{Alarm, Net};
 use crate::protocol::boundary::Input;
+use crate::protocol::strong::Posture;
 
-/// Wakes the shard and the failure detector when they want to be woken.
+/// Wakes the shard and the failure detector when they want to be woken; on the thread of QUIC, which sends what they say.
+///
+/// A busy voter's deadlines are always a few milliseconds away, and may be a millisecond late: that thread's own alarm wakes
+/// nobody else for them. Gossip has the fine timer, since a relay waits for less than that.
 pub(super) async fn keep_time(node: Weak<Inner>) {
     loop {
         let Some(inner) = node.upgrade().filter(|inner| !inner.closed.load(Ordering::Acquire))
@@ -31,6 +35,8 @@ pub(super) async fn keep_time(node: Weak<Inner>) {
             } else if let Some(net) = inner.net.get() {
                 inner.detector.wake(net, inner.now(), inner.epoch);
             }
+            drop(inner);
+            future::yield_now().await;
             continue;
         }
         inner.alarm_at.store(wake_at, Ordering::SeqCst);
@@ -39,11 +45,13 @@ pub(super) async fn keep_time(node: Weak<Inner>) {
             continue;
         }
         let deadline = inner.epoch.checked_add(Duration::from_nanos(wake_at));
+        let is_voter = inner.posture.load(Ordering::Acquire) == Posture::Log as u8;
         drop(inner);
         let woken = async {
-            match deadline {
-                Some(deadline) if wake_at != NEVER => drop(Timer::at(deadline).await),
-                _ => future::pending().await,
+            match deadline.filter(|_| wake_at != NEVER) {
+                Some(deadline) if is_voter => Alarm::new(deadline).await,
+                Some(deadline) => drop(Timer::at(deadline).await),
+                None => future::pending().await,
             }
         };
         future::or(woken, sooner).await;
