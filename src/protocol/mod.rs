@@ -16,6 +16,7 @@ pub mod event;
 pub mod expiry;
 pub mod glob;
 mod gossip;
+mod headroom;
 pub mod id;
 mod index;
 pub mod membership;

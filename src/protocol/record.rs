@@ -27,8 +27,8 @@ use super::stamp::{Epoch, Lamport, Stamp};
 use super::strong::{Applied, Orphan, Standing};
 use super::version::VersionVector;
 
-/// The number of the format of records; told with the beginning of every life.
-pub const RECORD_VERSION: u32 = 1;
+/// The number of the format of records; told with the beginning of every life. Older ones are read as well.
+pub const RECORD_VERSION: u32 = 2;
 
 /// The memory that is kept for the next records: many times what a batch of clients' writes takes.
 const KEPT_BYTES_MAX: usize = 1 << 20;
@@ -569,7 +569,7 @@ fn split(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
 fn decode(kind: u8, body: &[u8], last: Option<(Stamp, u64)>) -> Result<Record, RecordError> {
     Ok(match kind {
         1 => match of(body)? {
-            (RECORD_VERSION, begin) => Record::Begin(begin),
+            (1..=RECORD_VERSION, begin) => Record::Begin(begin),
             (other, _) => return Err(RecordError::Version(other)),
         },
         2 => Record::End,
@@ -635,6 +635,17 @@ mod tests {
         let mut append = Append::default();
         append.cell(stamp, 1, 0, &cell(PIECE_BYTES_MAX));
         assert!(std::panic::catch_unwind(|| append.check_pieces()).is_err());
+    }
+
+    /// A life that an older version has begun is read, and one of a newer version is not.
+    #[test]
+    fn older_records_are_read_and_newer_ones_refused() {
+        for version in 1..=RECORD_VERSION + 1 {
+            let mut append = Append::default();
+            append.add(1, &(version, Begin { incarnation: 7 }));
+            let record = read(&append.records, &mut None).next().unwrap();
+            assert_eq!(record.is_ok(), version <= RECORD_VERSION);
+        }
     }
 
     /// A vector of very many ranges is recorded in several records, of which each is far below what

@@ -43,6 +43,7 @@ use twox_hash::{XxHash3_64, XxHash3_128};
 
 use super::cell::{CellWrite, Content, Field, Key, Seen};
 use super::expiry::{self, Ripe};
+use super::headroom::Headroom;
 use super::id::Origin;
 use super::index::{Home, Index, Slot};
 use super::record::KeptCell;
@@ -62,10 +63,6 @@ const PASSED_MAX: usize = 1_000;
 
 /// About how much memory a cell takes beside its key and value; measured by the bench `protocol`.
 const CELL_BYTES_EXTRA: usize = 216;
-
-/// Each time that the cells have taken so much more memory than ever before, room is made for as much and half of it.
-/// That must stay below 128 KiB: glibc gives back at once what is larger.
-const STEP_BYTES: usize = 64 << 10;
 
 /// About how much memory the list of deadlines takes for a key.
 const DEADLINE_BYTES_EXTRA: usize = 48;
@@ -150,8 +147,7 @@ struct Books {
     keys_live: usize,
     cells: usize,
     bytes: usize,
-    /// When the cells take more memory than this, room is made for the next ones.
-    room_until: usize,
+    headroom: Headroom,
     /// Dots whose cells were replaced or covered lately.
     displaced: Vec<Dot>,
 }
@@ -514,21 +510,11 @@ impl Books {
         self.index.insert(new.dot(), Home { slot: new.slot, place });
         self.cells += 1;
         self.bytes += bytes_of(key, field, new);
-        if self.cells_bytes() > self.room_until {
-            self.make_room();
-        }
+        self.headroom.grow_to(self.cells_bytes());
     }
 
     fn cells_bytes(&self) -> usize {
         self.bytes + CELL_BYTES_EXTRA * self.cells
-    }
-
-    /// Has the allocator take memory for the next cells of this thread in one go, and gives it back at once. That of
-    /// glibc asks the system page by page in all threads but the first: 23,000 times for 400,000 elements of a list.
-    #[cold]
-    fn make_room(&mut self) {
-        self.room_until = self.cells_bytes() + STEP_BYTES;
-        drop(std::hint::black_box(Vec::<u8>::with_capacity(STEP_BYTES / 2 * 3)));
     }
 
     /// Strikes out a cell whose place another takes.

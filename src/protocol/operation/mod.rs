@@ -70,6 +70,10 @@ pub const BATCH_MAX: usize = 65_536;
 /// Room for an encoded operation at first: most need no more, and so one piece of memory.
 const USUAL_BYTES: usize = 192;
 
+/// The one byte that MessagePack never uses. It begins a `SET` without options, which goes on with the length of its key in
+/// one byte, the key and the value: the names of four variants took a fifth of the bytes, and every voter had to read them.
+const PLAIN_SET: u8 = 0xc1;
+
 /// One argument of an operation: bytes that somebody else owns.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -301,6 +305,12 @@ impl<'a> Operation<'a> {
 
     /// The bytes of an operation, as an entry of the log has them.
     pub fn encode(&self) -> Vec<u8> {
+        if let Self::Text(Text::Set { key, value, expiry, when, get }) = self
+            && matches!((expiry, when, get), (Expiry::None, When::Always, false))
+            && let Ok(length) = u8::try_from(key.len())
+        {
+            return [&[PLAIN_SET, length], key.0, value.0].concat();
+        }
         let mut bytes = Vec::with_capacity(USUAL_BYTES);
         let mut serializer = rmp_serde::Serializer::new(&mut bytes);
         self.serialize(&mut serializer).expect("an operation in memory can be encoded");
@@ -312,6 +322,12 @@ impl<'a> Operation<'a> {
     /// # Errors
     /// When the bytes are not exactly one operation. Memory is taken only for what is there.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
+        if let [PLAIN_SET, length, rest @ ..] = bytes
+            && let Some((key, value)) = rest.split_at_checked(usize::from(*length))
+        {
+            let (key, value, expiry, when) = (Word(key), Word(value), Expiry::None, When::Always);
+            return Ok(Self::Text(Text::Set { key, value, expiry, when, get: false }));
+        }
         let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
         deserializer.set_max_depth(DEPTH_MAX);
         let operation = Self::deserialize(&mut deserializer)?;

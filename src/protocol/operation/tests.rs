@@ -365,3 +365,16 @@ fn what_is_no_operation_is_refused() {
     let nested = batch(vec![batch(Vec::new())]).encode();
     assert!(matches!(Operation::decode(&nested), Err(DecodeError::Batch)));
 }
+
+/// A plain `SET` is read in its short form, and in the long one that long keys and older journals have.
+#[test]
+fn a_plain_set_has_a_short_form() {
+    for (key_bytes, value) in [(0, ""), (1, "value"), (255, ""), (256, "value")] {
+        let operation = set("k".repeat(key_bytes).leak(), value, Expiry::None);
+        let (bytes, long) = (operation.encode(), rmp_serde::to_vec(&operation).unwrap());
+        assert_eq!(bytes.len() == 2 + key_bytes + value.len(), key_bytes < 256);
+        assert_eq!(Operation::decode(&bytes).unwrap(), operation);
+        assert_eq!(Operation::decode(&long).unwrap(), operation);
+        assert!(Operation::decode(&bytes[..=key_bytes]).is_err());
+    }
+}

@@ -5,7 +5,11 @@
 //! voter. This file is the only one that names it. Everybody else sees a [`Group`] that is driven by
 //! calls and leaves what is to be done as [`Done`] values.
 //!
+//! In the library only the primary counts votes, and tells the others. Among three voters a backup can count as well:
+//! its own [`Vote`] and the primary's are a majority. So its clients wait for one round trip and not for two.
+//!
 //! What must stay true:
+//! - a vote counts, and is told, only when it is durable;
 //! - a message that speaks of records leaves only when they are durable: [`Group::persisted`];
 //! - the primary asks for a slot with its priority only when a reservation of that slot is durable;
 //! - records are handed back after a restart in the order in which they were made, from the last
@@ -25,11 +29,15 @@ use bytes::Bytes;
 use quepaxa::{Action, Config, Error, Input, NodeId, PersistId, Replica, Slot, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use super::super::headroom::Headroom;
 use super::super::time::Time;
-use super::ledger::Charter;
+use super::ledger::{Charter, Entry};
 use super::recording::parts;
+pub use format::Vote;
 pub(super) use format::{Head, Purpose};
-use format::{are_decisions, mark_of, orders, reserve_ahead};
+use format::{
+    abridge, are_decisions, decision_of, has_only, mark_of, orders, reserve_ahead, unabridge,
+};
 
 mod format;
 
@@ -50,6 +58,9 @@ const SLOTS_IN_FLIGHT_MAX: u32 = 1;
 
 /// For how many slots beyond those that it knows to be decided the library takes requests.
 const SLOTS_RECORDED_MAX: u64 = 4 * SLOTS_IN_FLIGHT_MAX as u64;
+
+/// About how many bytes of memory come with one of short records: what the library keeps, and the cells that are written.
+const MEMORY_PER_RECORDED_BYTE: usize = 4;
 
 /// How long a record may wait for its answer before it is sent again: many round trips of a LAN, and
 /// longer than a slow disk takes for a sync.
@@ -89,6 +100,8 @@ pub(super) enum Done {
         /// The records.
         records: Vec<Bytes>,
     },
+    /// This voter is the primary, and one more vote beside this one of its own decides.
+    Voted(Vote),
     /// Entries are decided; slots come in order.
     Commit {
         /// Where.
@@ -122,6 +135,8 @@ struct Unsynced {
     then: Vec<(Voter, Bytes)>,
     /// The last slot that they reserve.
     reserved: Option<u64>,
+    /// The last vote among them.
+    vote: Option<Vote>,
 }
 
 /// One voter's part of the log.
@@ -131,6 +146,12 @@ pub(super) struct Group {
     actions: Vec<Action>,
     /// The last request that came before this voter was so far, and its slot.
     early: Option<(u64, Bytes)>,
+    /// The primary's last request, until its slot is decided.
+    request: Option<(Vote, Bytes)>,
+    /// The last vote of this voter that is durable.
+    vote: Option<Vote>,
+    /// The same of the primary, as it has told.
+    primary_vote: Option<Vote>,
     /// What waits for the disk.
     waiting: VecDeque<Unsynced>,
     /// The number of the last record.
@@ -141,7 +162,9 @@ pub(super) struct Group {
     reserved: Option<u64>,
     /// The records since the last checkpoint.
     records: Vec<Bytes>,
+    /// How long they are unabridged: the library keeps what they leave out.
     records_bytes: usize,
+    headroom: Headroom,
     /// Slots since the last checkpoint.
     slots: u64,
     /// The first slot after all that the records tell of.
@@ -154,6 +177,12 @@ pub(super) struct Group {
 
 fn at(now: Time) -> Timestamp {
     Timestamp(now.as_nanos())
+}
+
+/// The vote that a record is, if it is on clients' operations. Of a change of the ledger all learn from the primary: what
+/// a backup pushed in the next epoch would be refused by those who are not there yet.
+fn countable_vote(record: &[u8]) -> Option<Vote> {
+    Vote::recorded(record).filter(|_| has_only(record, Entry::are_calls))
 }
 
 fn refused(error: Error) -> Refused {
@@ -186,9 +215,10 @@ impl Group {
         config.retransmit_interval = RETRANSMIT_INTERVAL_NS;
         config.hedge_min = HEDGE_MIN_NS;
         config.hedge_max = HEDGE_MAX_NS;
-        let records_bytes = records.iter().map(Bytes::len).sum();
-        let mark = mark_of(&records);
-        let replica = Replica::new(config, records.iter().cloned(), at(now));
+        let whole: Vec<_> =
+            (0..).zip(&records).map(|(at, it)| unabridge(it, &records[..at])).collect();
+        let (records_bytes, mark) = (whole.iter().map(Bytes::len).sum(), mark_of(&whole));
+        let replica = Replica::new(config, whole, at(now));
         let mut replica = replica.map_err(|error| error.to_string())?;
         let mut actions = Vec::new();
         replica.poll_actions(&mut actions);
@@ -200,12 +230,16 @@ impl Group {
             voter,
             actions,
             early: None,
+            request: None,
+            vote: None,
+            primary_vote: None,
             waiting: VecDeque::new(),
             number,
             durable: number,
             reserved: None,
             records,
             records_bytes,
+            headroom: Headroom::default(),
             slots: 0,
             mark,
             orders,
@@ -280,13 +314,22 @@ impl Group {
     /// A request that is too far ahead has the library catch up, and is dropped. Whoever takes over from a dead primary
     /// would wait until it asks again; so the request is handed in once more when this voter is so far.
     pub(super) fn receive(&mut self, now: Time, bytes: Bytes) {
-        if let Purpose::Request(slot) | Purpose::SlowRequest(slot) = Purpose::of(&bytes)
+        let purpose = Purpose::of(&bytes);
+        if let Purpose::Request(slot) = purpose
+            && slot >= self.committed()
+            && let Some(vote) = Vote::requested(&bytes)
+            && Head::of(&bytes).is_some_and(|head| head.from == vote.primary())
+        {
+            self.request = Some((vote, bytes.clone()));
+        }
+        if let Purpose::Request(slot) | Purpose::SlowRequest(slot) = purpose
             && slot >= self.committed() + SLOTS_RECORDED_MAX
         {
             self.early = Some((slot, bytes.clone()));
         }
         self.feed(now, Input::Message(bytes));
         let next = self.committed();
+        self.request.take_if(|(vote, _)| vote.slot < next);
         if let Some((slot, bytes)) =
             self.early.take_if(|(slot, _)| *slot < next + SLOTS_RECORDED_MAX)
             && slot >= next
@@ -295,17 +338,33 @@ impl Group {
         }
     }
 
+    /// Takes in a vote that the primary has told.
+    pub(super) fn receive_vote(&mut self, now: Time, from: Voter, vote: Vote) {
+        if from == vote.primary() && from != self.voter {
+            self.primary_vote = Some(vote);
+            self.count_votes(now);
+        }
+    }
+
     /// All records up to this number are durable.
     pub(super) fn persisted(&mut self, now: Time, number: u64) -> Vec<Done> {
         let mut done = Vec::new();
         while self.waiting.front().is_some_and(|first| first.number <= number) {
-            let Some(Unsynced { number, id, then, reserved }) = self.waiting.pop_front() else {
+            let Some(Unsynced { number, id, then, reserved, vote }) = self.waiting.pop_front()
+            else {
                 break;
             };
             self.durable = number;
             self.reserved = self.reserved.max(reserved);
             done.extend(then.into_iter().map(|(to, bytes)| Done::Send(to, bytes)));
             self.feed(now, Input::Persisted(id));
+            self.take(&mut done);
+            let Some(vote) = vote else { continue };
+            self.vote = Some(vote);
+            if vote.primary() == self.voter && self.needs_two(vote) {
+                done.push(Done::Voted(vote));
+            }
+            self.count_votes(now);
             self.take(&mut done);
         }
         done
@@ -403,6 +462,43 @@ impl Group {
         matches!(Purpose::of(message), Purpose::Request(slot) if Some(slot) <= self.reserved)
     }
 
+    /// Whether a vote of this voter is for an open slot, which it has a say on and any two decide. Who votes is known for
+    /// many more slots than the library takes requests for.
+    fn needs_two(&self, vote: Vote) -> bool {
+        let are_few = |voters: &[Voter]| voters.len() <= 3 && voters.contains(&vote.primary());
+        vote.slot >= self.committed()
+            && self.votes_on(vote.slot)
+            && self.orders(vote.slot).next().is_some_and(are_few)
+    }
+
+    /// Hands the library the decision that the primary is going to send, once both votes are there.
+    fn count_votes(&mut self, now: Time) {
+        if let Some(vote) = self.vote
+            && self.primary_vote == Some(vote)
+            && self.needs_two(vote)
+            && let Some((_, request)) = self.request.take_if(|(asked, _)| *asked == vote)
+        {
+            self.feed(now, Input::Message(decision_of(&request)));
+        }
+    }
+
+    /// Abridges new records, and keeps them behind the others or in their place; answers the number of their last part.
+    fn keep(&mut self, records: &mut [Bytes], replace: bool) -> u64 {
+        if replace {
+            self.records.clear();
+            (self.records_bytes, self.headroom) = (0, Headroom::default());
+        }
+        self.mark = self.mark.max(mark_of(records));
+        for record in &mut *records {
+            self.records_bytes += record.len();
+            *record = abridge(std::mem::take(record), &self.records);
+            self.records.push(record.clone());
+        }
+        self.headroom.grow_to(MEMORY_PER_RECORDED_BYTE * self.records_bytes);
+        self.number += parts(records).len() as u64;
+        self.number
+    }
+
     fn learn_orders(&mut self) {
         // There is always one, and it could be read at the start.
         if let Some(orders) = orders(&self.core()) {
@@ -429,21 +525,15 @@ impl Group {
             match action {
                 Action::Send(out) => done.push(Done::Send(Voter(out.to.0), out.bytes)),
                 Action::Persist { id, mut records, then, replace } => {
-                    self.number += parts(&records).len() as u64;
                     let awaited = replace || !then.is_empty() || !are_decisions(&records);
                     let then = then.into_iter().map(|out| (Voter(out.to.0), out.bytes));
                     let (free, then): (Vec<_>, _) = then.partition(|(_, it)| self.is_reserved(it));
                     done.extend(free.into_iter().map(|(to, bytes)| Done::Send(to, bytes)));
                     let reserved = records.iter_mut().filter_map(reserve_ahead).max();
-                    self.waiting.push_back(Unsynced { number: self.number, id, then, reserved });
-                    if replace {
-                        self.records.clear();
-                        self.records_bytes = 0;
-                    }
-                    self.mark = self.mark.max(mark_of(&records));
-                    self.records_bytes += records.iter().map(Bytes::len).sum::<usize>();
-                    self.records.extend(records.iter().cloned());
-                    done.push(Done::Persist { number: self.number, replace, awaited, records });
+                    let vote = records.iter().rev().find_map(|record| countable_vote(record));
+                    let number = self.keep(&mut records, replace);
+                    self.waiting.push_back(Unsynced { number, id, then, reserved, vote });
+                    done.push(Done::Persist { number, replace, awaited, records });
                 }
                 Action::Commit { slot, entries } => {
                     self.slots += 1;
@@ -477,6 +567,7 @@ mod tests {
     use super::format::RESERVED;
     use super::*;
     use crate::protocol::id::NodeId as Node;
+    use crate::protocol::stamp::Epoch;
 
     /// A group of one decides what it is given, and comes back from its records with all of it.
     #[test]
@@ -582,15 +673,70 @@ mod tests {
         assert_eq!(backups.map(|backup| backup.mark()), [6, 6]);
     }
 
+    /// A voter keeps an entry once, whether or not it was asked for its vote, and comes back with it. A decision that
+    /// refers to a record which is gone is refused.
+    #[test]
+    fn an_entry_is_kept_once() {
+        let mut disks = [const { (0, Vec::new()) }; 3];
+        let [mut primary, mut backup, mut spared] =
+            [0, 1, 2].map(|at| begin(at as u32 + 1, &mut disks[at]));
+        let entry = Bytes::from(vec![7; 1_000]);
+        primary.propose(Time::START, entry.clone()).unwrap();
+        tell(&mut primary, &mut disks[0], &mut backup);
+        tell(&mut backup, &mut disks[1], &mut primary);
+        for (to, decision) in settle(&mut primary, &mut disks[0]) {
+            let group = if to == Voter(2) { &mut backup } else { &mut spared };
+            group.receive(Time::START, decision);
+            settle(group, &mut disks[to.0 as usize - 1]);
+        }
+        for (voter, mut disk) in (1..).zip(disks) {
+            assert_eq!(disk.1.iter().filter(|record| record.len() > entry.len()).count(), 1);
+            let mut done = Vec::new();
+            rise(voter, &disk).unwrap().take(&mut done);
+            assert!(matches!(&done[0], Done::Commit { entries, .. } if *entries == [&entry]));
+            disk.1.retain(|record| record.len() < entry.len());
+            assert_eq!(rise(voter, &disk).is_err(), voter != 3);
+        }
+    }
+
+    /// A backup that has recorded a proposal of its own first has no vote for the primary's; the primary's is recorded
+    /// whole when it wins all the same.
+    #[test]
+    fn who_has_begun_to_take_over_counts_no_votes() {
+        let mut disks = [const { (0, Vec::new()) }; 3];
+        let [mut primary, mut backup, mut third] =
+            [0, 1, 2].map(|at| begin(at as u32 + 1, &mut disks[at]));
+        backup.propose(Time::START, Bytes::from("loses")).unwrap();
+        backup.wake(backup.deadline().unwrap());
+        let wins = Entry::Calls { by: 1, number: 0, epoch: Epoch(1), calls: Vec::new() }.encode();
+        primary.propose(Time::START, wins.clone().into()).unwrap();
+        for (to, request) in settle(&mut primary, &mut disks[0]) {
+            if to == Voter(2) { &mut backup } else { &mut third }.receive(Time::START, request);
+        }
+        settle(&mut backup, &mut disks[1]);
+        backup.receive_vote(Time::START, Voter(1), primary.vote.unwrap());
+        assert_eq!(backup.committed(), 0);
+        tell(&mut third, &mut disks[2], &mut primary);
+        tell(&mut primary, &mut disks[0], &mut backup);
+        settle(&mut backup, &mut disks[1]);
+        let mut done = Vec::new();
+        rise(2, &disks[1]).unwrap().take(&mut done);
+        assert!(matches!(&done[0], Done::Commit { entries, .. } if *entries == [&wins]));
+    }
+
     /// One of three voters, with what its disk has.
     fn begin(voter: u32, disk: &mut (u64, Vec<Bytes>)) -> Group {
+        let mut group = rise(voter, disk).unwrap();
+        settle(&mut group, disk);
+        group
+    }
+
+    /// The same before it has done anything.
+    fn rise(voter: u32, disk: &(u64, Vec<Bytes>)) -> Result<Group, String> {
         let voters: BTreeMap<_, _> = (1..=3).map(|it| (Voter(it), Node(it.into()))).collect();
         let charter = Charter { id: [1; 16], voters, wanted: 3, succeeds: Vec::new() };
         let seed = [voter as u8 + disk.0 as u8; 32];
-        let mut group =
-            Group::new(&charter, Voter(voter), seed, disk.clone(), Time::START).unwrap();
-        settle(&mut group, disk);
-        group
+        Group::new(&charter, Voter(voter), seed, disk.clone(), Time::START)
     }
 
     /// Hands one voter what another has to say to it; answers what that was for.

@@ -73,8 +73,8 @@ use super::operation::Mode;
 use super::shard::Shard;
 use super::stamp::{Dot, Epoch};
 use super::time::Time;
-pub use group::Voter;
 use group::{Group, Head, Purpose};
+pub use group::{Vote, Voter};
 pub use ledger::Call;
 pub use ledger::{Charter, VOTERS_MAX};
 use ledger::{Ledger, Phase};
@@ -367,7 +367,13 @@ impl Shard {
                 self.hear_of(from, slot);
                 self.hear_of_primary(primary);
             }
-            Word::Applied { .. } => self.counters.messages_refused += 1,
+            Word::Voted { from, vote } if self.node_of(from.0) == Some(peer) => {
+                self.hear_of(from, 0);
+                if let Some(group) = &mut self.strong.group {
+                    group.receive_vote(now, from.0, vote);
+                }
+            }
+            Word::Applied { .. } | Word::Voted { .. } => self.counters.messages_refused += 1,
             Word::Ask { to, number } => self.tell_mark(now, peer, to, number, output),
             Word::Mark { from, number, mark } => {
                 self.receive_mark(peer, from, (number, mark), output);

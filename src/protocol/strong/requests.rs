@@ -47,7 +47,10 @@ const ENTRY_BYTES: usize = 1 << 20;
 
 /// How many entries of one voter may be under way before what comes gathers for the next one: enough that a write
 /// reaches the primary before the next slot begins, and few messages.
-const ENTRIES_IN_FLIGHT_MAX: usize = 4;
+const ENTRIES_IN_FLIGHT_MAX: usize = 16;
+
+/// The same once they have [`ENTRY_BYTES`] together: so many of the longest fit into the queue of a link.
+const LARGE_ENTRIES_IN_FLIGHT_MAX: usize = 4;
 
 /// The most requests that wait at one member.
 pub(super) const WAITING_MAX: usize = 262_144;
@@ -173,7 +176,7 @@ pub(super) struct Requests {
     passing_left: bool,
     held: VecDeque<(Time, Asker, Call)>,
     /// Entries of this voter that are not decided.
-    proposed: BTreeMap<u64, (Time, Vec<Asker>)>,
+    proposed: BTreeMap<u64, Proposed>,
     pub(super) question: Option<Question>,
     /// What was passed to voters.
     passed: BTreeMap<u64, Passed>,
@@ -220,6 +223,13 @@ impl Taken {
         }
         true
     }
+}
+
+#[derive(Debug)]
+struct Proposed {
+    deadline: Time,
+    bytes: usize,
+    askers: Vec<Asker>,
 }
 
 #[derive(Debug)]
@@ -275,9 +285,18 @@ impl Requests {
         self.taken.get(&peer).is_some_and(|(_, taken)| taken.returns)
     }
 
+    /// How many entries may be under way.
+    fn in_flight_max(&self) -> usize {
+        match self.proposed.values().map(|entry| entry.bytes).sum() {
+            _ if self.writes_left => 1,
+            ..ENTRY_BYTES => ENTRIES_IN_FLIGHT_MAX,
+            _ => LARGE_ENTRIES_IN_FLIGHT_MAX,
+        }
+    }
+
     /// Who waits for this entry.
     pub(super) fn decided(&mut self, number: u64) -> Option<Vec<Asker>> {
-        self.proposed.remove(&number).map(|(_, askers)| askers)
+        self.proposed.remove(&number).map(|entry| entry.askers)
     }
 }
 
@@ -396,7 +415,7 @@ impl Shard {
         {
             requests.counts += 1;
         }
-        let proposed: usize = requests.proposed.values().map(|(_, askers)| askers.len()).sum();
+        let proposed: usize = requests.proposed.values().map(|entry| entry.askers.len()).sum();
         let asked = requests.question.as_ref().map_or(&[][..], |question| &question.reads);
         let gathered = requests.writes.len() + requests.reads.len() + requests.passing.len();
         let gathered = gathered + requests.returned.len();
@@ -505,8 +524,7 @@ impl Shard {
         // them may be decided in any order, so what one leaves over waits until it is decided: a client
         // that sends many writes at once sees them done in their order.
         let requests = &mut self.strong.requests;
-        let most = if requests.writes_left { 1 } else { ENTRIES_IN_FLIGHT_MAX };
-        if !requests.writes.is_empty() && requests.proposed.len() < most {
+        if !requests.writes.is_empty() && requests.proposed.len() < requests.in_flight_max() {
             let count = fitting(sizes(&requests.writes));
             let rest = requests.writes.split_off(count);
             requests.writes_left = !rest.is_empty();
@@ -542,13 +560,18 @@ impl Shard {
         let (by, epoch) = (self.strong.life, self.strong.standing.ledger.epoch);
         let entry =
             Entry::Calls { by, number, epoch, calls: calls.iter().map(CallRef::from).collect() };
+        let entry = entry.encode();
+        let bytes = entry.len();
         let proposed = match &mut self.strong.group {
-            Some(group) => group.propose(now, entry.encode().into()),
+            Some(group) => group.propose(now, entry.into()),
             None => Err(group::Refused::Stopped),
         };
         let refusal = match proposed {
             Ok(()) => {
-                self.strong.requests.proposed.insert(number, (now + PATIENCE, askers));
+                self.strong
+                    .requests
+                    .proposed
+                    .insert(number, Proposed { deadline: now + PATIENCE, bytes, askers });
                 return;
             }
             // It votes no longer.
@@ -625,7 +648,7 @@ impl Shard {
         let late: Vec<u64> = requests
             .proposed
             .iter()
-            .filter(|(_, (deadline, _))| *deadline <= now)
+            .filter(|(_, entry)| entry.deadline <= now)
             .map(|(number, _)| *number)
             .collect();
         if requests.writes_left && !late.is_empty() {

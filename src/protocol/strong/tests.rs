@@ -14,6 +14,7 @@ mod succession_tests;
 mod switching_tests;
 mod thrift_tests;
 mod voters_tests;
+mod votes_tests;
 
 use std::time::Duration;
 

@@ -7,6 +7,9 @@
 //! - a decision leaves at once for backups whose clients have lately written or read. For the others it goes along
 //!   with whatever they are told next.
 //!
+//! Among three, a backup whose clients wait is told the primary's vote, so that it learns the decision by itself (`group`). A busy
+//! primary does that only where a single backup has such clients; the decision can wait then. That backup is always asked.
+//!
 //! What must stay true:
 //! - Messages are only delayed or dropped, as a network may do: nothing here bears on what is decided.
 //! - Nothing is held back for longer than [`HELD_MAX`]. That is what a backup of the quorum costs when it fails, once:
@@ -25,7 +28,7 @@ use super::super::id::NodeId;
 use super::super::shard::Shard;
 use super::super::time::Time;
 use super::group::Purpose;
-use super::{Voter, Word};
+use super::{Vote, Voter, Word};
 
 /// How long a message is held back at the most: longer than a slot takes on a LAN, and a fraction of the time after
 /// which a backup takes over.
@@ -67,12 +70,16 @@ pub(super) struct Thrift {
 struct Backup {
     /// The last slot that it has replied to before that was decided.
     replied: Option<u64>,
+    /// The last slot for which it was told the primary's vote.
+    told: Option<u64>,
     /// Until when somebody is taken to wait for it to apply what is decided.
     awaited_until: Time,
     /// The request for the slot that is under way, and when it is due.
     request: Option<(Time, Word)>,
     /// The same of decisions.
     decisions: Vec<(Time, Word)>,
+    /// Whether it has had the votes to learn these by itself.
+    has_learned: bool,
 }
 
 impl Backup {
@@ -83,6 +90,11 @@ impl Backup {
     /// Whether it is of the quorum for this slot.
     fn is_needed(&self, slot: u64) -> bool {
         self.replied == slot.checked_sub(1)
+    }
+
+    /// Whether anybody waits for decisions that are held back.
+    fn misses_decisions(&self, now: Time) -> bool {
+        now < self.awaited_until && !self.has_learned
     }
 
     fn has_room(&self, decision: &Word) -> bool {
@@ -135,7 +147,9 @@ impl Thrift {
         if !self.is_under_way(slot) {
             self.begin(now, slot);
         }
-        let may_hold = self.is_thrifty(now, slot) && !slot.is_multiple_of(PROBE_SLOTS);
+        let may_hold = self.is_thrifty(now, slot)
+            && !slot.is_multiple_of(PROBE_SLOTS)
+            && !self.awaited(now).eq([to]);
         let backup = self.backups.entry(to).or_default();
         if may_hold && !backup.is_needed(slot) {
             backup.request = Some((now + HELD_MAX, word));
@@ -147,13 +161,30 @@ impl Thrift {
     /// Takes a decision, and hands it back if it is to be sent now.
     fn decision(&mut self, now: Time, to: NodeId, slot: u64, word: Word) -> Option<Word> {
         let may_hold = self.is_thrifty(now, slot);
-        match self.backups.get_mut(&to) {
-            Some(backup) if may_hold && backup.awaited_until <= now && backup.has_room(&word) => {
-                backup.decisions.push((now + HELD_MAX, word));
-                None
-            }
-            _ => Some(word),
+        let Some(backup) = self.backups.get_mut(&to) else { return Some(word) };
+        backup.has_learned = backup.told == Some(slot) && backup.replied == Some(slot);
+        if !may_hold || backup.misses_decisions(now) || !backup.has_room(&word) {
+            return Some(word);
         }
+        backup.decisions.push((now + HELD_MAX, word));
+        None
+    }
+
+    /// Who is to be told the primary's vote.
+    fn vote(&mut self, now: Time, slot: u64) -> Vec<NodeId> {
+        let awaited: Vec<NodeId> = self.awaited(now).collect();
+        if awaited.len() > 1 && self.is_thrifty(now, slot) {
+            return Vec::new();
+        }
+        for to in &awaited {
+            self.backups.entry(*to).and_modify(|backup| backup.told = Some(slot));
+        }
+        awaited
+    }
+
+    /// The backups whose clients wait.
+    fn awaited(&self, now: Time) -> impl Iterator<Item = NodeId> {
+        self.backups.iter().filter(move |(_, it)| now < it.awaited_until).map(|(node, _)| *node)
     }
 
     fn begin(&mut self, now: Time, slot: u64) {
@@ -169,7 +200,7 @@ impl Thrift {
     fn release(&mut self, now: Time) -> Vec<(NodeId, Word)> {
         let mut released = Vec::new();
         for (to, backup) in &mut self.backups {
-            if backup.deadline().is_some_and(|due| due <= now || now < backup.awaited_until) {
+            if backup.deadline().is_some_and(|due| due <= now || backup.misses_decisions(now)) {
                 let request = backup.request.take_if(|(due, _)| *due <= now);
                 let words = backup.decisions.drain(..).chain(request);
                 released.extend(words.map(|(_, word)| (*to, word)));
@@ -194,7 +225,7 @@ impl Shard {
     /// ledger has changed, or this node is about to end.
     pub(crate) fn tell_decisions(&mut self, now: Time, output: &mut Output) {
         for backup in self.strong.thrift.backups.values_mut() {
-            backup.awaited_until = now + AWAITED_TIME;
+            (backup.awaited_until, backup.has_learned) = (now + AWAITED_TIME, false);
         }
         self.settle_thrift(now, output);
     }
@@ -214,6 +245,15 @@ impl Shard {
             _ => [Some(word), None],
         };
         words.into_iter().flatten().for_each(|word| self.say(node, word, output));
+    }
+
+    /// Tells the primary's vote to the backups that have a use for it.
+    pub(super) fn tell_vote(&mut self, now: Time, vote: Vote, output: &mut Output) {
+        let Some(group) = &self.strong.group else { return };
+        let from = (group.voter(), group.durable());
+        for to in self.strong.thrift.vote(now, vote.slot) {
+            self.say(to, Word::Voted { from, vote }, output);
+        }
     }
 
     /// Sends what is not to be held back any longer.

@@ -15,7 +15,7 @@ use super::super::version::VersionVector;
 use super::catching_up::Install;
 use super::requests::Outcome;
 use super::succession::Proposal;
-use super::{Call, Charter, Orphan, SwitchOrder, Switched, Voter};
+use super::{Call, Charter, Orphan, SwitchOrder, Switched, Vote, Voter};
 
 /// What members say to each other about the log and the mode.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -30,6 +30,13 @@ pub enum Word {
         applied: u64,
         /// Opaque.
         bytes: Bytes,
+    },
+    /// The primary's own vote is durable; for backups whose clients wait. Lost: they wait for the decision.
+    Voted {
+        /// The sender, and the number of the last record that it has made durable.
+        from: (Voter, u64),
+        /// For what.
+        vote: Vote,
     },
     /// How far the sender has come; told from time to time while that changes. Lost: told again.
     Applied {
@@ -195,6 +202,7 @@ impl Word {
             Self::Found { .. }
             | Self::Founded { .. }
             | Self::Applied { .. }
+            | Self::Voted { .. }
             | Self::Ask { .. }
             | Self::Mark { .. }
             | Self::Unfound { .. }
@@ -209,6 +217,7 @@ impl Word {
 impl fmt::Display for Word {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Voted { vote, .. } => write!(f, "voted on slot {}", vote.slot),
             Self::Core { from, applied, bytes, .. } => write!(
                 f,
                 "{} bytes of the log from voter {}, which has applied {applied} slots",

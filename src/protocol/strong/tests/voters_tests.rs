@@ -300,7 +300,7 @@ fn the_records_of_a_voter_that_does_not_follow_are_bounded() {
 #[test]
 fn the_records_of_the_log_are_exported_in_pieces() {
     let mut cluster = Cluster::new(3, strong);
-    for number in 0..20 {
+    for number in 0..40 {
         cluster.write(0, &format!("k{number}"), &"v".repeat(200_000));
     }
     let shard = cluster.shard(1);
@@ -331,11 +331,20 @@ fn a_checkpoint_of_very_many_bytes_replaces_what_was_before_as_a_whole_or_not_at
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
     let value = "v".repeat(15 << 20);
-    let tokens: Vec<_> = (0..6).map(|at| cluster.set(at % 3, "k", &value)).collect();
-    for token in tokens {
-        let reply = cluster.answer(token);
-        assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
-    }
+    cluster.pass(Duration::from_secs(1));
+    let primary = (0..3).find(|at| cluster.shard(*at).is_primary()).unwrap();
+    // The backups record several slots before they hear that the first one is decided.
+    cluster.on_words(move |_, to, word| match word {
+        Word::Core { bytes, .. }
+            if to != primary && !matches!(Purpose::of(bytes), Purpose::Request(_)) =>
+        {
+            Passing::Waits
+        }
+        _ => Passing::Arrives,
+    });
+    (0..3).for_each(|_| cluster.write(primary, "k", &value));
+    cluster.let_go();
+    cluster.converge();
     let units = (0..3).flat_map(|at| units(&cluster.disks[at]).map(move |unit| (at, unit)));
     let bytes_of = |at: usize, unit: &Range<usize>| -> usize {
         cluster.disks[at][unit.clone()].iter().map(Vec::len).sum()
@@ -348,7 +357,7 @@ fn a_checkpoint_of_very_many_bytes_replaces_what_was_before_as_a_whole_or_not_at
         recovery.into_shard(cluster.shard(at).config().clone(), 9).0.strong.recovered
     };
     let (before, after) = (recovered(unit.start), recovered(unit.end));
-    assert!(after.0 > before.0 && after.1 != before.1);
+    assert!(after.0 > before.0 && !after.1.starts_with(&before.1));
     for end in [unit.start + 1, unit.end - 1] {
         assert_eq!(recovered(end), before);
     }
