@@ -26,11 +26,14 @@ use crate::net::{self, Emulation, NodeIdentity, Secret};
 use crate::protocol::cell::VALUE_BYTES_MAX;
 use crate::protocol::config::{Durability, FANOUT_DEFAULT, INTERVAL_DEFAULT, VOTERS_DEFAULT};
 use crate::protocol::profile::Profile;
-use crate::server::{Node, NodeConfig, StartError, StorageConfig};
+use crate::server::{Node, NodeConfig, StartError, StartOptions, StorageConfig};
 use crate::storage::StorageError;
 
 /// The port of the Redis protocol unless told otherwise.
 pub(super) const RESP_PORT: u16 = 7401;
+
+/// How many members a new strong cluster waits for without `--voters`: the fewest that survive a failure.
+const INITIAL_VOTERS: usize = 3;
 
 /// The data directory unless told otherwise.
 pub(super) const DATA_DIRECTORY: &str = "quorumor-data";
@@ -111,10 +114,14 @@ pub async fn run(args: NodeArgs) -> Exit {
 async fn open(settings: &Settings) -> Result<Opened, Exit> {
     let config = node_config(settings)?;
     let password = settings.requirepass_file.as_deref().map(read_password).transpose()?;
-    let node = Node::start(config).await.map_err(|error| match salvageable(&error) {
-        true => Exit::Failed.because(format!("{error} (--salvage starts with what is readable)")),
-        false => Exit::Failed.because(error),
-    })?;
+    let node =
+        Node::start_with(config, start_options(settings)).await.map_err(
+            |error| match salvageable(&error) {
+                true => Exit::Failed
+                    .because(format!("{error} (--salvage starts with what is readable)")),
+                false => Exit::Failed.because(error),
+            },
+        )?;
     for peer in settings.peer.iter().flatten() {
         async_std::task::spawn(find(node.clone(), peer.clone()));
     }
@@ -213,6 +220,14 @@ fn node_config(settings: &Settings) -> Result<NodeConfig, Exit> {
         config.value_bytes_max = bytes(size);
     }
     Ok(config)
+}
+
+fn start_options(settings: &Settings) -> StartOptions {
+    StartOptions {
+        consistency: settings.consistency,
+        initial_voters: settings.voters.is_none().then_some(INITIAL_VOTERS),
+        ..StartOptions::default()
+    }
 }
 
 fn storage_config(settings: &Settings) -> Result<Option<StorageConfig>, Exit> {

@@ -4,6 +4,7 @@
 
 mod anew;
 mod arrivals;
+mod backlog;
 pub mod boundary;
 pub mod cell;
 pub mod change;
@@ -21,6 +22,7 @@ pub mod id;
 mod index;
 pub mod membership;
 pub mod message;
+pub(crate) mod notice;
 pub mod operation;
 mod packed;
 pub mod profile;

@@ -23,6 +23,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::arrivals::Arrivals;
+use super::backlog::Backlog;
 use super::boundary::{Counters, Input, Output, Reply, Sender, Token};
 use super::cell::{CellWrite, Content, Field, Key, Write};
 use super::config::{Config, Durability, Strategy};
@@ -32,6 +33,7 @@ use super::expiry::{self, Expiry};
 use super::gossip::Peers;
 use super::id::NodeId;
 use super::message::{Envelope, Message, RoundId, Scope, WIRE_VERSION};
+use super::notice::Notices;
 use super::push::Pushes;
 use super::rebuild::{Anew, Fill};
 use super::recovery::{Recording, Rising};
@@ -44,6 +46,8 @@ use super::strong::Strong;
 use super::time::Time;
 use super::version::{Intervals, ORIGINS_MAX, VersionVector};
 use super::why::Conflicts;
+#[cfg(test)]
+pub(crate) use careless::Careless;
 
 /// The most cells of a write that readers see all of or nothing: merging them takes about a millisecond, for which they
 /// may have to wait.
@@ -94,40 +98,10 @@ pub struct Shard {
     /// Whether anybody was given or told anything under this origin.
     pub(super) gave: bool,
     pub(super) strong: Strong,
+    pub(super) backlog: Backlog,
+    pub(super) notices: Notices,
     #[cfg(test)]
     pub(crate) careless: Careless,
-}
-
-/// A rule that a shard breaks on purpose, to show that it is needed.
-#[cfg(test)]
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum Careless {
-    #[default]
-    No,
-    /// It lets everybody in.
-    OpensTheGate,
-    /// Damage is not mended.
-    LeavesDamage,
-    /// It passes on what has lost to something that it holds.
-    RelaysLosers,
-    /// What an earlier life of a member had counts for the present one.
-    KeepsOldRows,
-    /// It collects although it does not hold all that the members report.
-    IgnoresRows,
-    /// It collects what it holds itself, whoever else does.
-    CollectsEarly,
-    /// It never forgets keys that have expired.
-    KeepsExpired,
-    /// It forgets expired keys whatever others claim.
-    ForgetsEarly,
-    /// A voter answers reads without asking a majority.
-    ReadsAlone,
-    /// A voter answers writes before they are decided.
-    AnswersEarly,
-    /// A voter says that records are durable before they are.
-    SyncsLate,
-    /// A voter that is left alone goes on alone.
-    GoesOnAlone,
 }
 
 /// What became of a write of a peer.
@@ -201,6 +175,8 @@ impl Shard {
             leaving: false,
             forgot: false,
             is_unsettled: false,
+            backlog: Backlog::default(),
+            notices: Notices::default(),
             #[cfg(test)]
             careless: Careless::No,
         };
@@ -591,6 +567,7 @@ impl Shard {
     fn part_from(&mut self, peer: NodeId, output: &mut Output) {
         self.give_up(|other, _| other == peer, output);
         self.exchanges.forget(peer);
+        self.backlog.forget(peer);
         self.asked.retain(|(_, _, asked)| *asked != peer);
         if !self.peers.down(peer) {
             return;
@@ -700,6 +677,8 @@ impl fmt::Debug for Shard {
     }
 }
 
+#[cfg(test)]
+mod careless;
 #[cfg(test)]
 mod laws;
 

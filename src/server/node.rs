@@ -20,34 +20,32 @@ use super::entered::Entered;
 use super::line::Line;
 use super::members::Leaving;
 use super::operate::wall;
+use super::options::StartOptions;
 use super::progress::FillWords;
 use super::publish::Listeners;
 use super::status::{Damaged, MessageCount, Sent};
 use super::twin::Twin;
 use crate::lock::Mutex;
 use crate::net::{
-    self, IdentityError, Lane as Link, Limits, Net, NetConfig, NetError, NetEvent, NodeIdentity,
-    Secret, Sent as Queued, URGENT_EXCHANGE,
+    self, IdentityError, Lane as Link, Net, NetError, NetEvent, NodeIdentity, Sent as Queued,
+    URGENT_EXCHANGE,
 };
 use crate::protocol::boundary::{Input, Lane, Output, Send};
 use crate::protocol::codec;
-use crate::protocol::config::{Config, HESITATION};
-use crate::protocol::id::{NodeId, Origin};
-use crate::protocol::message::{Envelope, MEMBERS_MAX, Member, Message, WIRE_VERSION};
-use crate::protocol::operation::Mode;
+use crate::protocol::id::NodeId;
+use crate::protocol::message::{Envelope, MEMBERS_MAX, Member, Message};
 use crate::protocol::shard::Shard;
 use crate::protocol::store::Reader;
 use crate::protocol::time::Time;
 use crate::storage::{Position, Stopped, StorageError};
 
+mod setup;
 mod timers;
+
+use setup::{net_config, random, shard_config};
 
 /// How often the measured round trips are told to the shard.
 const ROUND_TRIP_INTERVAL: Duration = Duration::from_secs(5);
-
-/// How long a node that is to start strong looks for others on the LAN before it begins alone: they answer within
-/// a second.
-const DISCOVERY_TIME: Duration = Duration::from_secs(3);
 
 /// How long a peer that misbehaved is kept out.
 pub(super) const QUARANTINE: Duration = Duration::from_secs(60);
@@ -168,6 +166,16 @@ impl Node {
     /// # Errors
     /// As [`Node::start`].
     pub async fn start_at(config: NodeConfig, epoch: Instant) -> Result<Self, StartError> {
+        Self::start_with(config, StartOptions { epoch: Some(epoch), ..StartOptions::default() })
+            .await
+    }
+
+    /// Like [`Node::start`], with further options.
+    ///
+    /// # Errors
+    /// As [`Node::start`].
+    pub async fn start_with(config: NodeConfig, options: StartOptions) -> Result<Self, StartError> {
+        let epoch = options.epoch.unwrap_or_else(Instant::now);
         if config.secret.is_none() && !config.listen.ip().is_loopback() {
             return Err(StartError::NeedsSecret { listen: config.listen });
         }
@@ -383,6 +391,7 @@ impl Inner {
         output.send.drain(..).for_each(|send| self.send_aside(send));
         self.answer(waits, &mut output.reply);
         self.tell_all(now, output.events.drain(..));
+        shard.take_notices().into_iter().for_each(super::tell::log_notice);
         let speaks_at = shard.speaks_at().map_or(NEVER, Time::as_nanos);
         self.speaks_at.store(speaks_at, Ordering::Release);
         let wake_at = output.wake.take().map_or(NEVER, Time::as_nanos);
@@ -535,61 +544,6 @@ impl Inner {
 
     pub(super) fn frames_damaged(&self) -> u64 {
         self.damaged.frames()
-    }
-}
-
-fn random() -> Result<u64, StartError> {
-    let mut bytes = [0; 8];
-    getrandom::fill(&mut bytes).map_err(StartError::Random)?;
-    Ok(u64::from_le_bytes(bytes))
-}
-
-fn shard_config(config: &NodeConfig, identity: &NodeIdentity) -> Result<Config, StartError> {
-    let id = identity.node_id();
-    // Where nothing outlives the process, each start is an incarnation that never was before.
-    // Far below the greatest number that is believed.
-    let incarnation = random()? >> 16;
-    let origin = Origin::of(id, incarnation);
-    let seed = match config.seed {
-        Some(seed) => seed ^ (id.0 as u64),
-        None => random()?,
-    };
-    let mut shard = Config::new(id, origin, seed);
-    shard.incarnation = incarnation;
-    shard.name.clone_from(&config.name);
-    shard.strategy = config.strategy;
-    shard.eager = config.eager;
-    shard.interval = config.interval;
-    shard.fanout = config.fanout;
-    shard.relay_window = config.relay_window;
-    shard.trace = config.trace;
-    shard.starts_strong = config.consistency == Mode::Strong;
-    let has_peers = config.expects_peers || !config.peers.is_empty();
-    shard.alone_after = match (has_peers, config.discovery) {
-        (true, _) => None,
-        (false, true) => Some(DISCOVERY_TIME),
-        (false, false) => Some(Duration::ZERO),
-    };
-    shard.hesitates = has_peers.then_some(HESITATION);
-    shard.voters = config.voters;
-    shard.incarnation = incarnation;
-    shard.value_bytes_max = config.value_bytes_max;
-    shard.memory_bytes_max = config.memory_bytes_max;
-    shard.hash_seed = random()?;
-    Ok(shard)
-}
-
-fn net_config(config: &NodeConfig) -> NetConfig {
-    NetConfig {
-        listen: config.listen,
-        identity: config.identity.clone(),
-        secret: config.secret.clone().unwrap_or_else(Secret::public),
-        cluster: config.cluster.clone(),
-        name: config.name.clone(),
-        version: WIRE_VERSION,
-        hello: Vec::new(),
-        emulation: config.emulation.clone(),
-        limits: Limits::default(),
     }
 }
 

@@ -5,9 +5,19 @@ use std::sync::atomic::Ordering;
 use super::advice::awaited;
 use super::node::{Inner, QUARANTINE};
 use crate::protocol::event::Event;
+use crate::protocol::notice::Notice;
 use crate::protocol::roster::MEMBERS_MAX;
 use crate::protocol::strong::StrongEvent;
 use crate::protocol::time::Time;
+
+/// Logs a notice at its level.
+pub(super) fn log_notice(notice: Notice) {
+    match notice {
+        Notice::Info(text) => log::info!("{text}"),
+        Notice::Warning(text) => log::warn!("{text}"),
+        Notice::Error(text) => log::error!("{text}"),
+    }
+}
 
 impl Inner {
     /// Tells what happened, and those who listen which keys have changed.

@@ -213,6 +213,11 @@ impl Shard {
             () if self.roster.active(peer) == Some(origin) => Standing::Active,
             () => Standing::Unknown,
         };
+        if standing == Standing::Active && !greet.filling {
+            self.backlog.observe(peer, &held, &self.vector);
+        } else {
+            self.backlog.forget(peer);
+        }
         let mut answers = greet.asks;
         let said = greet.you.filter(|(you, _)| *you == self.config.origin).map(|(_, said)| said);
         match said {

@@ -1,0 +1,32 @@
+//! Deliberate faults, which tests switch on to show that the checkers catch them.
+
+/// A rule that a shard breaks on purpose, to show that it is needed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum Careless {
+    #[default]
+    No,
+    /// It lets everybody in.
+    OpensTheGate,
+    /// Damage is not mended.
+    LeavesDamage,
+    /// It passes on what has lost to something that it holds.
+    RelaysLosers,
+    /// What an earlier life of a member had counts for the present one.
+    KeepsOldRows,
+    /// It collects although it does not hold all that the members report.
+    IgnoresRows,
+    /// It collects what it holds itself, whoever else does.
+    CollectsEarly,
+    /// It never forgets keys that have expired.
+    KeepsExpired,
+    /// It forgets expired keys whatever others claim.
+    ForgetsEarly,
+    /// A voter answers reads without asking a majority.
+    ReadsAlone,
+    /// A voter answers writes before they are decided.
+    AnswersEarly,
+    /// A voter says that records are durable before they are.
+    SyncsLate,
+    /// A voter that is left alone goes on alone.
+    GoesOnAlone,
+}

@@ -1,0 +1,73 @@
+//! Turns a node's configuration into that of its shard and its links.
+
+use std::time::Duration;
+
+use super::super::config::NodeConfig;
+use super::StartError;
+use crate::net::{Limits, NetConfig, NodeIdentity, Secret};
+use crate::protocol::config::{Config, HESITATION};
+use crate::protocol::id::Origin;
+use crate::protocol::message::WIRE_VERSION;
+use crate::protocol::operation::Mode;
+
+/// How long a node that is to start strong looks for others on the LAN before it begins alone: they answer within
+/// a second.
+const DISCOVERY_TIME: Duration = Duration::from_secs(3);
+
+pub(super) fn random() -> Result<u64, StartError> {
+    let mut bytes = [0; 8];
+    getrandom::fill(&mut bytes).map_err(StartError::Random)?;
+    Ok(u64::from_le_bytes(bytes))
+}
+
+pub(super) fn shard_config(
+    config: &NodeConfig,
+    identity: &NodeIdentity,
+) -> Result<Config, StartError> {
+    let id = identity.node_id();
+    // Where nothing outlives the process, each start is an incarnation that never was before.
+    // Far below the greatest number that is believed.
+    let incarnation = random()? >> 16;
+    let origin = Origin::of(id, incarnation);
+    let seed = match config.seed {
+        Some(seed) => seed ^ (id.0 as u64),
+        None => random()?,
+    };
+    let mut shard = Config::new(id, origin, seed);
+    shard.incarnation = incarnation;
+    shard.name.clone_from(&config.name);
+    shard.strategy = config.strategy;
+    shard.eager = config.eager;
+    shard.interval = config.interval;
+    shard.fanout = config.fanout;
+    shard.relay_window = config.relay_window;
+    shard.trace = config.trace;
+    shard.starts_strong = config.consistency == Mode::Strong;
+    let has_peers = config.expects_peers || !config.peers.is_empty();
+    shard.alone_after = match (has_peers, config.discovery) {
+        (true, _) => None,
+        (false, true) => Some(DISCOVERY_TIME),
+        (false, false) => Some(Duration::ZERO),
+    };
+    shard.hesitates = has_peers.then_some(HESITATION);
+    shard.voters = config.voters;
+    shard.incarnation = incarnation;
+    shard.value_bytes_max = config.value_bytes_max;
+    shard.memory_bytes_max = config.memory_bytes_max;
+    shard.hash_seed = random()?;
+    Ok(shard)
+}
+
+pub(super) fn net_config(config: &NodeConfig) -> NetConfig {
+    NetConfig {
+        listen: config.listen,
+        identity: config.identity.clone(),
+        secret: config.secret.clone().unwrap_or_else(Secret::public),
+        cluster: config.cluster.clone(),
+        name: config.name.clone(),
+        version: WIRE_VERSION,
+        hello: Vec::new(),
+        emulation: config.emulation.clone(),
+        limits: Limits::default(),
+    }
+}

@@ -1,0 +1,18 @@
+//! Start-up options beyond [`NodeConfig`](super::NodeConfig), whose released fields are fixed.
+
+use std::time::Instant;
+
+use crate::protocol::operation::Mode;
+
+/// Options for [`Node::start_with`](super::Node::start_with). Begin with the default and set fields.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct StartOptions {
+    /// The mode that the operator asked for explicitly, as with `--consistency`. The cluster switches
+    /// once a majority of its members have restarted with a changed value.
+    pub consistency: Option<Mode>,
+    /// How many members a new strong cluster waits for; `None`: `NodeConfig::voters`.
+    pub initial_voters: Option<usize>,
+    /// The instant that the node's clock counts from; `None`: its start.
+    pub epoch: Option<Instant>,
+}
