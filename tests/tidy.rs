@@ -95,6 +95,7 @@ const TOP_LEVEL: &[&str] = &[
     "README.md",
     "clippy.toml",
     "deny.toml",
+    "docs",
     "examples",
     "netconfig",
     "rustfmt.toml",
@@ -493,6 +494,7 @@ fn says_nothing_forbidden(file: &str, text: &str) -> Vec<String> {
 fn no_forbidden_words() {
     let mut all = rust_files();
     all.extend([files("netconfig", ""), files("examples", ".md"), files(".ci", "")].concat());
+    all.extend(files("docs", ".md"));
     let top = TOP_LEVEL.iter().filter(|name| root().join(name).is_file() && **name != "Cargo.lock");
     all.extend(top.map(|name| (*name).to_owned()));
     none(judge(&all, says_nothing_forbidden));
@@ -670,14 +672,14 @@ fn dependencies(manifest: &toml::Table) -> Vec<(String, String)> {
     table.into_iter().flatten().map(|(name, value)| (name.clone(), version(value))).collect()
 }
 
-/// The architecture page has a row for every dependency, with the version that is asked for.
+/// The development page has a row for every dependency, with the version that is asked for.
 fn names_every_dependency(manifest: &toml::Table, page: &str) -> Vec<String> {
     let told = |name: &str, version: &str| {
         page.lines().any(|line| line.starts_with(&format!("| `{name}` | {version} |")))
     };
     let mut untold = dependencies(manifest);
     untold.retain(|(name, version)| !told(name, version));
-    untold.iter().map(|(n, v)| format!("ARCHITECTURE.md: no row `{n}` | {v} |")).collect()
+    untold.iter().map(|(n, v)| format!("docs/development.md: no row `{n}` | {v} |")).collect()
 }
 
 /// One crate, without switches: no workspace and no cargo features.
@@ -692,7 +694,7 @@ fn manifest() -> toml::Table {
 
 #[test]
 fn dependencies_are_explained_and_the_crate_is_one() {
-    none(names_every_dependency(&manifest(), &read("ARCHITECTURE.md")));
+    none(names_every_dependency(&manifest(), &read("docs/development.md")));
     none(is_one_crate(&manifest()));
 }
 
