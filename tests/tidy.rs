@@ -585,32 +585,75 @@ fn a_promise_that_nobody_keeps_is_seen() {
     assert_eq!(promises_what_is_run("cargo test", "cargo test").len(), 1);
 }
 
-/// Links to files lead somewhere.
-fn links_lead_somewhere(file: &str, text: &str) -> Vec<String> {
-    let folder = root().join(file).parent().map(Path::to_path_buf).unwrap_or_default();
-    let mut complaints = Vec::new();
-    for piece in text.split("](").skip(1) {
-        let target = piece.split([')', '#']).next().unwrap_or_default();
-        let outside = target.is_empty() || target.contains("://") || target.starts_with("mailto:");
-        if !outside && !folder.join(target).exists() {
-            complaints.push(format!("{file}: the link to `{target}` leads nowhere"));
+/// The lines of a Markdown document outside its fenced code blocks.
+fn prose(text: &str) -> impl Iterator<Item = &str> {
+    let mut fenced = false;
+    text.lines().filter(move |line| {
+        let is_fence = line.trim_start().starts_with("```");
+        fenced ^= is_fence;
+        !fenced && !is_fence
+    })
+}
+
+/// The anchors of a document's headings: lower case, hyphens for spaces, no other punctuation except
+/// underscores, and a numeric suffix on repeats.
+fn anchors(text: &str) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    let headings = prose(text)
+        .filter_map(|line| line.strip_prefix('#')?.trim_start_matches('#').strip_prefix(' '));
+    for heading in headings {
+        let mut slug = heading.trim().to_lowercase().replace(' ', "-");
+        slug.retain(|c| c.is_alphanumeric() || matches!(c, '-' | '_'));
+        let (mut anchor, mut repeats) = (slug.clone(), 0);
+        while !found.insert(anchor) {
+            repeats += 1;
+            anchor = format!("{slug}-{repeats}");
         }
     }
-    complaints
+    found
+}
+
+/// Relative links name existing files, and anchors into Markdown name existing headings.
+fn links_lead_somewhere(file: &str, text: &str) -> Vec<String> {
+    let folder = root().join(file).parent().map(Path::to_path_buf).unwrap_or_default();
+    let resolves = |link: &str| match link.split_once('#') {
+        Some(("", anchor)) => anchors(text).contains(anchor),
+        Some((path, anchor)) if path.ends_with(".md") => {
+            fs::read_to_string(folder.join(path)).is_ok_and(|page| anchors(&page).contains(anchor))
+        }
+        Some((path, _)) => folder.join(path).exists(),
+        None => folder.join(link).exists(),
+    };
+    prose(text)
+        .flat_map(|line| line.split("](").skip(1))
+        .filter_map(|piece| piece.split([')', ' ']).next())
+        .filter(|link| !link.contains("://") && !link.starts_with("mailto:") && !resolves(link))
+        .map(|link| format!("{file}: the link to `{link}` leads nowhere"))
+        .collect()
 }
 
 #[test]
 fn links_in_documents_lead_somewhere() {
     let mut all: Vec<String> =
         ["README.md", "ARCHITECTURE.md", "CHANGELOG.md"].iter().map(|s| (*s).to_owned()).collect();
-    all.extend([files("netconfig", ".md"), files("examples", ".md")].concat());
+    all.extend(["docs", "netconfig", "examples"].iter().flat_map(|folder| files(folder, ".md")));
     none(judge(&all, links_lead_somewhere));
 }
 
 #[test]
 fn a_dead_link_is_seen() {
-    let text = "[a](ARCHITECTURE.md#rooms) [b](https://example.org/x) [c](nowhere.md) [d](#here)";
-    assert_eq!(links_lead_somewhere("README.md", text).len(), 1);
+    let complaints = |link: &str| {
+        let page = "# The `a/b` flag\n## Twice\n## Twice\n```sh\n# comment\nf[0](x)\n```\n";
+        links_lead_somewhere("docs/page.md", &format!("{page}[text]({link})")).len()
+    };
+    let good =
+        ["#the-ab-flag", "#twice-1", "../README.md#quorumor", "../src", "https://example.org/x"];
+    for link in good {
+        assert_eq!(complaints(link), 0, "{link}");
+    }
+    for link in ["#comment", "#twice-2", "../README.md#nowhere", "nowhere.md", "nowhere.md#twice"] {
+        assert_eq!(complaints(link), 1, "{link}");
+    }
 }
 
 /// Every profile is a table, has a row in the folder's README and is compiled into the program; every
