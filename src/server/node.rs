@@ -594,8 +594,10 @@ mod tests {
     use super::*;
     use crate::protocol::boundary::{Reply, Request};
     use crate::protocol::config::Durability;
+    use crate::protocol::id::Origin;
     use crate::protocol::id::ShardId;
     use crate::protocol::message::Scope;
+    use crate::protocol::message::WIRE_VERSION;
     use crate::protocol::stamp::Epoch;
     use crate::server::config::NodeConfig;
     use crate::server::durable::StorageConfig;
