@@ -35,6 +35,9 @@ pub(super) const RESP_PORT: u16 = 7401;
 /// How many members a new strong cluster waits for without `--voters`: the fewest that survive a failure.
 const INITIAL_VOTERS: usize = 3;
 
+/// How long a stopping node hands data over: less than the 30 s that Kubernetes allows by default.
+const DRAIN_TIME: Duration = Duration::from_secs(25);
+
 /// The data directory unless told otherwise.
 pub(super) const DATA_DIRECTORY: &str = "quorumor-data";
 
@@ -107,6 +110,9 @@ pub async fn run(args: NodeArgs) -> Exit {
     }
     opened.resp.close().await;
     opened.http.close().await;
+    if exit == Exit::Ok {
+        opened.node.drain(DRAIN_TIME).await;
+    }
     opened.node.close().await;
     exit
 }

@@ -92,15 +92,14 @@ pub struct Settings {
     #[arg(long, value_name = "N", env = "QUORUMOR_MAX_CLIENTS")]
     pub(super) max_clients: Option<NonZeroUsize>,
 
-    /// The consistency mode of a new cluster: eventual, or strong as soon as --voters members are
-    /// there, of which one that says so suffices, also where the others run already. Once a cluster has been in strong
-    /// mode only `quorumor mode` switches it [default: eventual].
+    /// The consistency mode: eventual or strong. To switch a cluster, restart a majority of its members
+    /// with the other value, or run `quorumor mode` [default: the cluster's mode; eventual for a new one].
     #[arg(long, value_name = "MODE", env = "QUORUMOR_CONSISTENCY")]
     pub(super) consistency: Option<Mode>,
 
     /// How many members vote in strong mode, of which fewer than half may fail; an odd number up to 9,
     /// and of an even one one less. It counts when strong mode first begins; later on `quorumor mode strong --voters`
-    /// changes it [default: 5].
+    /// changes it [default: begin with 3, grow to 5].
     #[arg(long, value_name = "N", env = "QUORUMOR_VOTERS")]
     pub(super) voters: Option<Voters>,
 

@@ -19,7 +19,7 @@ use super::version::VersionVector;
 
 /// The number of the message format, and of what voters make of the same entry of the log: whoever has another one
 /// is refused.
-pub const WIRE_VERSION: u8 = 20;
+pub const WIRE_VERSION: u8 = 21;
 
 /// Names one round, or one question; drawn at random by whoever opens it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]

@@ -38,6 +38,7 @@ mod round;
 pub mod shard;
 pub mod stability;
 pub mod stamp;
+pub(crate) mod startup;
 pub mod store;
 pub mod strong;
 pub mod time;

@@ -31,7 +31,11 @@ use super::strong::{Knows, Start};
 use super::time::Time;
 use super::version::{Intervals, VersionVector};
 
+mod declaration;
 mod gate;
+mod replacement;
+
+pub(crate) use declaration::{Declaration, Site};
 
 /// The key of the roster.
 const ROSTER_KEY: &[u8] = cell::RESERVED_PREFIX;
@@ -161,6 +165,7 @@ struct Life {
 #[derive(Debug, Default)]
 pub(super) struct Roster {
     pub(super) members: BTreeMap<NodeId, (Stamp, Member)>,
+    pub(super) declarations: BTreeMap<NodeId, Declaration>,
     lives: BTreeMap<NodeId, Life>,
     /// Members whose entries have changed since they were last looked at, and the first for whose there was no
     /// room.
@@ -181,7 +186,7 @@ impl Roster {
     pub(super) fn note(&mut self, field: &Field, stamp: Stamp, content: &Content) {
         let id = <[u8; 16]>::try_from(field.as_bytes()).map(NodeId::from_bytes);
         let (Ok(node), Some(value)) = (id, content.value()) else { return };
-        let Ok(member) = rmp_serde::from_slice::<Member>(value) else { return };
+        let Some((member, declaration)) = declaration::decode(value) else { return };
         let room = self.members.len() < MEMBERS_MAX || self.members.contains_key(&node);
         let fits = member.name.len() <= NAME_BYTES_MAX && member.former.len() <= FORMER_MAX;
         if !fits || member.incarnation > INCARNATION_MAX {
@@ -200,6 +205,10 @@ impl Roster {
         let life = self.lives.entry(node).or_default();
         life.over = life.over.max(over);
         self.members.insert(node, (stamp, member));
+        match declaration {
+            Some(declaration) => self.declarations.insert(node, declaration),
+            None => self.declarations.remove(&node),
+        };
         self.changed.insert(node);
     }
 
@@ -338,7 +347,11 @@ impl Shard {
         output: &mut Output,
     ) -> Reply {
         let state = member.state;
-        let value = rmp_serde::to_vec(&member).expect("an entry in memory can be encoded");
+        let declaration = match node == self.config.node {
+            true => self.declaration(),
+            false => self.roster.declarations.get(&node).cloned(),
+        };
+        let value = declaration::encode(&member, declaration.as_ref());
         let field = Field::new(&node.to_bytes());
         let (key, seen) = self.store.prepare(ROSTER_KEY, &field, self.config.origin);
         let content = Content::from(&value[..]);

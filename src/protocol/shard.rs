@@ -41,6 +41,7 @@ use super::repair::Repair;
 use super::roster::Roster;
 use super::stability::{Collection, Durable};
 use super::stamp::{Dot, Epoch, Lamport, Stamp};
+use super::startup::Startup;
 use super::store::{Cell, Merged, Reader, Store};
 use super::strong::Strong;
 use super::time::Time;
@@ -100,6 +101,7 @@ pub struct Shard {
     pub(super) strong: Strong,
     pub(super) backlog: Backlog,
     pub(super) notices: Notices,
+    pub(super) startup: Option<Startup>,
     #[cfg(test)]
     pub(crate) careless: Careless,
 }
@@ -177,6 +179,7 @@ impl Shard {
             is_unsettled: false,
             backlog: Backlog::default(),
             notices: Notices::default(),
+            startup: None,
             #[cfg(test)]
             careless: Careless::No,
         };

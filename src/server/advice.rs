@@ -5,6 +5,9 @@ use super::node::Node;
 use crate::protocol::operation::Mode;
 use crate::protocol::shard::Shard;
 
+/// What a node that waits for the first voters adds to their names.
+pub(super) const TO_BEGIN: &str = " to begin strong mode; to begin with fewer pass a lower `--voters`, or cancel with `quorumor mode eventual`";
+
 /// Those for whom something waits, in words: so many that are not known yet, and these.
 pub(super) fn awaited(missing: usize, names: impl Iterator<Item = String>) -> String {
     let more = match missing {
@@ -25,10 +28,10 @@ pub(super) fn waits(shard: &Shard) -> Option<String> {
         false => "; `quorumor retire` takes out who has gone for good",
     };
     let begins = match status.is_awaited {
-        true => " to begin strong mode; `quorumor mode eventual` does without",
+        true => TO_BEGIN,
         false => "",
     };
-    (!who.is_empty()).then(|| format!("{who}{begins}{retire}"))
+    (!who.is_empty()).then(|| format!("{who}{begins}{retire}")).or_else(|| shard.flag_waits_for())
 }
 
 /// What somebody should know who relies on the voters.

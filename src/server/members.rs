@@ -14,7 +14,6 @@ use super::node::Node;
 use crate::protocol::boundary::Reply;
 use crate::protocol::id::NodeId;
 use crate::protocol::roster::State;
-use crate::protocol::stamp::Dot;
 
 /// The most candidates that an ambiguous name is answered with.
 const CANDIDATES_MAX: usize = 10;
@@ -345,11 +344,8 @@ impl Node {
             }
             // All that is here: what it wrote in earlier lives, and what only it has of others.
             let vector = self.enter().shard().vector().clone();
-            for (origin, held) in vector.iter() {
-                let last = Dot { origin, seq: held.dense() };
-                if last.seq > 0 && self.wait(last, 1, Some(deadline)).await == 0 {
-                    return Err(LeaveError::NotCovered { within });
-                }
+            if !self.is_copied(&vector, || deadline).await {
+                return Err(LeaveError::NotCovered { within });
             }
         }
         // It votes until the others have decided, with its help, that they need it no more, and know all that was

@@ -43,6 +43,7 @@ mod options;
 mod orphans;
 mod progress;
 mod publish;
+mod restart;
 mod status;
 mod tell;
 mod twin;

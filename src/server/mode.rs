@@ -102,7 +102,10 @@ impl StrongStatus {
             waiting_for: status.waiting_for.iter().map(|node| named(&name(*node), *node)).collect(),
             missing_to_start: status.missing_to_start,
             waits: advice::waits(shard),
-            warning: advice::warning(shard),
+            warning: advice::warning(shard)
+                .into_iter()
+                .chain(shard.flag_warning())
+                .reduce(|one, other| format!("{one}. Also, {other}")),
             primary: status.primary.map(|node| node.to_string()),
             voters: voters.collect(),
             reaches_voters: shard.reaches_voters(),

@@ -176,10 +176,12 @@ impl Node {
     /// As [`Node::start`].
     pub async fn start_with(config: NodeConfig, options: StartOptions) -> Result<Self, StartError> {
         let epoch = options.epoch.unwrap_or_else(Instant::now);
+        let consistency = options.consistency.unwrap_or(config.consistency);
+        let config = NodeConfig { consistency, ..config };
         if config.secret.is_none() && !config.listen.ip().is_loopback() {
             return Err(StartError::NeedsSecret { listen: config.listen });
         }
-        let (config, shard, durable) = match config.storage.clone() {
+        let (config, mut shard, durable) = match config.storage.clone() {
             None => {
                 let shard = Shard::new(shard_config(&config, &config.identity)?);
                 (config, shard, None)
@@ -197,13 +199,16 @@ impl Node {
             }
         };
         let id = config.identity.node_id();
+        // Carried out with the first input.
+        let mut output = Output::default();
+        shard.launch(since(epoch), setup::launch(&config, &options), &mut output);
         let (filling, posture) = (shard.is_filling(), shard.posture());
         let inner = Arc::new(Inner {
             id,
             epoch,
             reader: shard.reader(),
             detector: Detector::new(id, since(epoch)).map_err(StartError::Random)?,
-            shard: Mutex::new(Slot { shard, output: Output::default() }),
+            shard: Mutex::new(Slot { shard, output }),
             line: Line::default(),
             net: OnceLock::new(),
             wake_at: AtomicU64::new(NEVER),

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::advice::awaited;
+use super::advice::{TO_BEGIN, awaited};
 use super::node::{Inner, QUARANTINE};
 use crate::protocol::event::Event;
 use crate::protocol::notice::Notice;
@@ -108,7 +108,7 @@ impl Inner {
                  mode strong` switches it"
             ),
             StrongEvent::Awaits { missing, nodes } => log::info!(
-                "answers no client until strong mode begins, and waits for {}; `quorumor mode eventual` does without",
+                "holding client requests and waiting for {}{TO_BEGIN}",
                 awaited(*missing, nodes.iter().map(|node| format!("{node:?}")))
             ),
             StrongEvent::Founded => log::info!("has consented to the group of voters"),

@@ -114,7 +114,7 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
     match request.uri().path() {
         "/" => text(StatusCode::OK, INDEX),
         "/health" => text(StatusCode::OK, "ok\n"),
-        "/ready" => match node.status().unready() {
+        "/ready" => match node.unready().await {
             None => text(StatusCode::OK, ready(node)),
             Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
         },

@@ -37,6 +37,7 @@ mod apply;
 mod catching_up;
 mod clock;
 mod driving;
+mod flag;
 mod founding;
 mod group;
 mod large;
@@ -73,6 +74,7 @@ use super::operation::Mode;
 use super::shard::Shard;
 use super::stamp::{Dot, Epoch};
 use super::time::Time;
+pub(crate) use flag::ModeRequest;
 use group::{Group, Head, Purpose};
 pub use group::{Vote, Voter};
 pub use ledger::Call;
@@ -489,6 +491,8 @@ impl Shard {
                 && (!strong.standing.following || strong.standing.ledger.phase != Phase::Settled)
             || !strong.ready
             || strong.standing.ledger.seat_of(self.config.node) != strong.standing.voter
+            || self.is_starting()
+            || self.is_flag_pending()
             || self.awaits_strong()
             || strong.orphans.waits() && strong.standing.ledger.mode() == Mode::Strong
             || strong.standing.left_out
@@ -505,6 +509,8 @@ impl Shard {
         }
         self.hurry(output);
         self.give_up_requests(now, output);
+        self.advance_startup(now, output);
+        self.follow_flag(now, output);
         self.look_at_founding(now, output);
         self.look_at_succession(now, output);
         self.look_at_switch(now, output);

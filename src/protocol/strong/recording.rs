@@ -44,6 +44,9 @@ pub(crate) struct Standing {
     /// Where voters sit that are about to be seated.
     pub(super) guests: BTreeMap<Voter, NodeId>,
     pub(super) ledger: Ledger,
+    /// The last `--consistency`; absent in directories of 0.1.0.
+    #[serde(default)]
+    pub(super) flag: Option<super::flag::StoredFlag>,
 }
 
 /// How far the ledger has come.

@@ -628,7 +628,7 @@ impl Shard {
     /// Answers those who have waited too long.
     pub(super) fn give_up_requests(&mut self, now: Time, output: &mut Output) {
         let has_quorum = self.has_quorum();
-        let is_awaited = self.awaits_strong() && !self.has_begun();
+        let is_awaited = self.awaits_strong() && !self.is_switching();
         let is_switching = self.strong.ledger().phase != Phase::Settled;
         let requests = &mut self.strong.requests;
         let mut refused: Vec<(Asker, Refusal)> = Vec::new();

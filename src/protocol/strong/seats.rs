@@ -32,8 +32,37 @@ const REPLACED_AFTER: Duration = Duration::from_secs(5);
 impl Shard {
     /// How many voters there should be now.
     fn voters_wanted(&self) -> usize {
+        self.voters_among(self.roster.actives().count())
+    }
+
+    /// Whether the voter set should grow. Only live members count: a dead one would raise the majority
+    /// without adding a vote.
+    fn has_free_seat(&self) -> bool {
+        let live = self.roster.actives().filter(|(node, _)| self.is_linked(*node));
+        self.strong.ledger().seats.len() < self.voters_among(live.count())
+    }
+
+    /// Whether this member has yet to vote or the voter set is changing, so that stopping a voter is unsafe.
+    pub(in crate::protocol) fn owes_vote(&self) -> bool {
+        let ledger = self.strong.ledger();
+        let up = ledger.seats.values().filter(|node| self.is_linked(**node)).count();
+        // Eventual mode serves without a quorum, and no voter can join then.
+        if !self.has_group() || !self.has_log() && up < ledger.majority() {
+            return false;
+        }
+        if !self.votes(self.config.node) {
+            let is_changing = !self.strong.starting.voting.iter().eq(ledger.seats.keys());
+            return self.has_free_seat() || up < ledger.seats.len() || is_changing;
+        }
+        self.is_behind()
+            || !self.hears_what_it_puts()
+            || !self.votes_alone().iter().eq(ledger.seats.keys())
+    }
+
+    /// How many of so many members should vote.
+    fn voters_among(&self, members: usize) -> usize {
         let wanted = self.strong.ledger().wanted as usize;
-        let members = self.roster.actives().count().max(1);
+        let members = members.max(1);
         let wanted = wanted.clamp(1, super::VOTERS_MAX).min(members);
         if wanted.is_multiple_of(2) { wanted - 1 } else { wanted }
     }
@@ -134,7 +163,7 @@ impl Shard {
             return;
         }
         let may_replace = || self.seat_of_gone().or_else(|| self.seat_of_away(now)).is_some();
-        let room = ledger.seats.len() < self.voters_wanted() || may_replace();
+        let room = self.has_free_seat() || may_replace();
         if own.is_none() && !room {
             if self.strong.group.as_ref().is_some_and(|group| !group.is_needed()) {
                 // Somebody else was seated: without a seat the log tells it nothing.
@@ -175,7 +204,9 @@ impl Shard {
             return;
         }
         let seats: Vec<Voter> = ledger.seats.keys().copied().collect();
-        let too_many = ledger.seats.len() > self.voters_wanted();
+        let is_left_even =
+            seats.len() > 2 && seats.len().is_multiple_of(2) && !self.has_free_seat();
+        let too_many = ledger.seats.len() > self.voters_wanted() || is_left_even;
         let gone = self.seat_of_gone();
         let can_decide = self.has_quorum();
         // Without whoever is taken in nothing may be decided any more: it has to be there, under this number, and to
@@ -267,7 +298,7 @@ impl Shard {
         let away = self.seat_of_away(now).filter(|_| sees_to_seats);
         let old = ledger.seat_of(peer).or_else(|| self.seat_of_gone()).or(away);
         let is_member = self.roster.active(peer).is_some();
-        let room = ledger.seats.len() < self.voters_wanted();
+        let room = self.has_free_seat();
         if !is_member || old.is_none() && !(room && sees_to_seats) {
             return;
         }

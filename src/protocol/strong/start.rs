@@ -6,8 +6,8 @@
 //! begin at once would hold each other up (`founding`). The others consent, and need not have been told anything.
 //!
 //! How members were started counts only where nobody has decided about the mode yet. The ledger knows of the last
-//! strong epoch. That somebody asked to do without one, before there was any, is not recorded: it is told with every
-//! greeting, so it holds until the last member that has heard of it ends.
+//! strong epoch. That somebody asked to do without one, before there was any, is told with every greeting and
+//! stored with the flag. Later changes of the flag are the job of `flag`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::boundary::Output;
 use super::super::id::NodeId;
+use super::super::operation::Mode;
 use super::super::shard::Shard;
 use super::super::time::Time;
 use super::StrongEvent;
@@ -44,7 +45,11 @@ pub enum Start {
 #[derive(Debug, Default)]
 pub(super) struct Starting {
     /// Whether somebody has asked to do without strong mode.
-    is_declined: bool,
+    pub(super) is_declined: bool,
+    /// The advice about the flag that was logged last.
+    pub(super) advice: String,
+    /// Who votes in the log, by the last handshake of a voter.
+    pub(super) voting: BTreeSet<super::Voter>,
     /// Since when this member awaits strong mode.
     since: Option<Time>,
     /// When it last tried to begin, and how often it has.
@@ -53,9 +58,20 @@ pub(super) struct Starting {
     told: Option<(usize, Vec<NodeId>)>,
 }
 
+impl Starting {
+    /// The pause counts from the end of an attempt.
+    fn extend_attempt(&mut self, now: Time) {
+        self.tried.iter_mut().for_each(|(at, _)| *at = now);
+    }
+}
+
 impl Shard {
     /// Whether this member answers nobody until strong mode begins.
     pub fn awaits_strong(&self) -> bool {
+        self.awaits_first_strong() || self.flag_awaits_strong()
+    }
+
+    fn awaits_first_strong(&self) -> bool {
         let is_declined = self.strong.starting.is_declined;
         self.config.starts_strong && !is_declined && self.strong.ledger().opened.is_none()
     }
@@ -64,9 +80,10 @@ impl Shard {
     pub(in crate::protocol) fn start(&self) -> Start {
         // Who was told of peers does not begin without any.
         let least = if self.config.alone_after.is_none() { 2 } else { 1 };
+        let voters = self.launched().and_then(|it| it.initial_voters).unwrap_or(self.config.voters);
         match self.strong.ledger().opened {
             None if self.strong.starting.is_declined => Start::Eventual,
-            None if self.awaits_strong() => Start::Strong(self.config.voters.max(least)),
+            None if self.awaits_first_strong() => Start::Strong(voters.max(least)),
             _ => Start::Untold,
         }
     }
@@ -95,28 +112,36 @@ impl Shard {
     /// Has the cluster switched to strong mode, if that falls to this member and enough others are there.
     pub(super) fn begin_strong(&mut self, now: Time, output: &mut Output) {
         // Who lacks much would hold up all others until it has that.
-        if !self.awaits_strong() || self.fill.is_some() || self.progress().is_some() {
+        if !self.awaits_first_strong() || self.fill.is_some() || self.progress().is_some() {
             return;
         }
         if self.strong.wishes.waits() {
-            // The pause counts from the end of an attempt.
-            self.strong.starting.tried.iter_mut().for_each(|(at, _)| *at = now);
-            return;
+            return self.strong.starting.extend_attempt(now);
         }
         let since = *self.strong.starting.since.get_or_insert(now);
         self.tell_start(output);
-        let is_due = self.strong.starting.tried.is_none_or(|(at, times)| {
-            now.since(at) >= RETRY_INTERVAL * (1 << times.min(RETRY_DOUBLINGS_MAX))
-        });
-        let Some((members, starter)) = self.starter().filter(|_| is_due) else { return };
+        let Some((members, starter)) = self.starter() else { return };
         let linked = self.linked().len();
         // Others may have begun: two logs could never become one.
         let may_be_alone = self.config.alone_after.is_some_and(|pause| now.since(since) >= pause);
         let are_enough = linked >= members && (linked > 1 || may_be_alone);
         if starter == self.config.node && are_enough && self.start_waits_for().is_empty() {
+            self.try_switch(now, Mode::Strong);
+        }
+    }
+
+    /// Asks for a switch, with growing pauses between attempts.
+    pub(super) fn try_switch(&mut self, now: Time, to: Mode) {
+        if self.strong.wishes.waits() {
+            return self.strong.starting.extend_attempt(now);
+        }
+        let is_due = self.strong.starting.tried.is_none_or(|(at, times)| {
+            now.since(at) >= RETRY_INTERVAL * (1 << times.min(RETRY_DOUBLINGS_MAX))
+        });
+        if is_due {
             let times = self.strong.starting.tried.map_or(0, |(_, times)| times + 1);
             self.strong.starting.tried = Some((now, times));
-            self.wish_to_start(now);
+            self.wish_to_start(now, to);
         }
     }
 
@@ -134,7 +159,7 @@ impl Shard {
     /// Somebody asks for eventual mode: it holds here, and whoever hears of that goes along.
     pub(super) fn start_eventual(&mut self, now: Time, output: &mut Output) {
         if !self.has_begun() && !self.strong.starting.is_declined {
-            self.strong.starting.is_declined = true;
+            self.decline_strong_start(output);
             self.greet_all(now, output);
         }
     }
@@ -147,11 +172,13 @@ impl Shard {
         output: &mut Output,
     ) {
         if start == Start::Eventual && self.strong.ledger().opened.is_none() {
-            if self.awaits_strong() {
+            if self.awaits_first_strong() {
                 self.tell_strong(StrongEvent::StaysEventual { peer }, output);
             }
-            self.strong.starting.is_declined = true;
-            self.strong.wishes.forget_start();
+            if !self.strong.starting.is_declined {
+                self.decline_strong_start(output);
+                self.strong.wishes.forget_start();
+            }
         }
     }
 

@@ -106,6 +106,14 @@ impl Shard {
         self.strong.standing.fenced > self.epoch
     }
 
+    /// Whether a switch is under way.
+    pub(super) fn is_switching(&self) -> bool {
+        let ledger = self.strong.ledger();
+        ledger.phase != Phase::Settled
+            || self.strong.standing.fenced > ledger.epoch
+            || self.strong.founding.is_some()
+    }
+
     /// How the log and the mode stand here.
     pub fn strong_status(&self) -> StrongStatus {
         let standing = &self.strong.standing;
@@ -129,14 +137,11 @@ impl Shard {
         let heard = self.strong.heard.values().map(|(_, applied)| *applied).max().unwrap_or(0);
         let opened = ledger.opened.as_ref();
         let of_log = opened.and_then(|opened| self.vector.origin(opened.origin));
-        let switching = ledger.phase != Phase::Settled
-            || standing.fenced > ledger.epoch
-            || self.strong.founding.is_some();
         StrongStatus {
             mode: self.mode(),
             epoch: ledger.epoch.0,
             posture: self.posture(),
-            switching,
+            switching: self.is_switching(),
             waiting_for: self.waits_for(),
             is_awaited: self.is_awaited(),
             missing_to_start: self.missing_to_start(),

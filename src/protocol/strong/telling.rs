@@ -139,6 +139,9 @@ impl Shard {
         }
         self.hear_of_slots(theirs.slot);
         self.hear_of_primary(primary);
+        if !votes.is_empty() {
+            self.strong.starting.voting = votes;
+        }
         self.adopt(now, theirs, output);
         true
     }

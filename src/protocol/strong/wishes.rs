@@ -335,9 +335,9 @@ impl Shard {
         self.drive(now, output);
     }
 
-    /// Wishes for strong mode, as this member was started for that.
-    pub(super) fn wish_to_start(&mut self, now: Time) {
-        let order = SwitchOrder::to(Mode::Strong);
+    /// Wishes for the mode that this member was started for.
+    pub(super) fn wish_to_start(&mut self, now: Time, to: Mode) {
+        let order = SwitchOrder::to(to);
         self.strong.wishes.waiting.push(Wish::new(Wisher::Start, order, now + WISH_PATIENCE));
     }
 
@@ -351,6 +351,9 @@ impl Shard {
         if order.dry_run && is_awaited {
             return Switched::Possible { members: self.members_without(&[]), voters: Vec::new() };
         }
+        if !order.dry_run {
+            self.cancel_requests(now, output);
+        }
         if order.to == Mode::Eventual && !order.dry_run {
             self.start_eventual(now, output);
         }
@@ -358,7 +361,7 @@ impl Shard {
     }
 
     /// Whether writes go both ways between a member and this one.
-    pub(super) fn is_open_to(&self, node: NodeId) -> bool {
+    pub(in crate::protocol) fn is_open_to(&self, node: NodeId) -> bool {
         node == self.config.node
             || self.peers.live(node).is_some_and(|link| link.takes && link.gives)
     }

@@ -2,17 +2,45 @@
 
 use std::time::Duration;
 
+use twox_hash::XxHash3_64;
+
 use super::super::config::NodeConfig;
+use super::super::options::StartOptions;
 use super::StartError;
+use crate::net::discovery::interfaces;
 use crate::net::{Limits, NetConfig, NodeIdentity, Secret};
 use crate::protocol::config::{Config, HESITATION};
 use crate::protocol::id::Origin;
 use crate::protocol::message::WIRE_VERSION;
 use crate::protocol::operation::Mode;
+use crate::protocol::roster::Site;
+use crate::protocol::startup::Launch;
 
 /// How long a node that is to start strong looks for others on the LAN before it begins alone: they answer within
 /// a second.
 const DISCOVERY_TIME: Duration = Duration::from_secs(3);
+
+/// How long a node that looks for peers by mDNS holds requests unless it finds one. A responder answers at
+/// most once a second, and the cluster that it belongs to may be in strong mode.
+const DISCOVERY_HESITATION: Duration = Duration::from_secs(2);
+
+/// Describes where and with which flags the node runs.
+pub(super) fn launch(config: &NodeConfig, options: &StartOptions) -> Launch {
+    let mut address = config.listen;
+    if address.ip().is_unspecified() {
+        let mut own = interfaces().into_iter().flatten().flat_map(|card| card.addresses);
+        address.set_ip(own.next().unwrap_or(address.ip()));
+    }
+    let directory = config.storage.as_ref().map(|storage| {
+        let path = storage.directory.canonicalize().unwrap_or_else(|_| storage.directory.clone());
+        XxHash3_64::oneshot(path.as_os_str().as_encoded_bytes())
+    });
+    Launch {
+        site: Site { address, directory },
+        flag: options.consistency,
+        initial_voters: options.initial_voters,
+    }
+}
 
 pub(super) fn random() -> Result<u64, StartError> {
     let mut bytes = [0; 8];
@@ -49,7 +77,8 @@ pub(super) fn shard_config(
         (false, true) => Some(DISCOVERY_TIME),
         (false, false) => Some(Duration::ZERO),
     };
-    shard.hesitates = has_peers.then_some(HESITATION);
+    shard.hesitates =
+        if config.discovery { Some(DISCOVERY_HESITATION) } else { has_peers.then_some(HESITATION) };
     shard.voters = config.voters;
     shard.incarnation = incarnation;
     shard.value_bytes_max = config.value_bytes_max;

@@ -12,6 +12,7 @@ use crate::protocol::message::Envelope;
 use crate::protocol::operation::Word as Argument;
 use crate::protocol::operation::{Answer, Moment, Operation, Text};
 use crate::protocol::recovery::Recovery;
+use crate::protocol::startup::Launch;
 use crate::protocol::time::WallTime;
 
 /// What becomes of a message.
@@ -58,6 +59,8 @@ pub(super) struct Cluster {
     pub(super) other_version: Option<usize>,
     /// Why frames were not understood.
     pub(super) refused: Vec<String>,
+    /// How the operator starts each node.
+    pub(super) launches: BTreeMap<usize, Launch>,
     change: fn(&mut Config),
 }
 
@@ -85,6 +88,7 @@ impl Cluster {
             ahead: Vec::new(),
             other_version: None,
             refused: Vec::new(),
+            launches: BTreeMap::new(),
             change,
         };
         (0..started).for_each(|at| cluster.start(at));
@@ -120,6 +124,13 @@ impl Cluster {
         config.durability = Durability::Always;
         config.interval = Duration::from_millis(200);
         (self.change)(&mut config);
+        let launch = self.launches.get(&at).copied();
+        if let Some(launch) = launch {
+            config.starts_strong = launch.flag == Some(Mode::Strong);
+            if launch.site.directory.is_none() {
+                config.durability = Durability::None;
+            }
+        }
         let mut recovery = Recovery::new(config.hash_seed);
         for frame in &self.disks[at] {
             recovery.apply(frame).unwrap();
@@ -127,9 +138,15 @@ impl Cluster {
         if doubts {
             recovery.doubt();
         }
-        let (shard, append) = recovery.into_shard(config, seed as u32);
+        let (mut shard, append) = recovery.into_shard(config, seed as u32);
         self.disks[at].push(append.records);
+        let mut output = Output::default();
+        if let Some(launch) = launch {
+            shard.launch(self.now, launch, &mut output);
+        }
         self.shards[at] = Some(shard);
+        self.disks[at]
+            .extend(output.append.pieces().filter(|it| !it.is_empty()).map(<[u8]>::to_vec));
         for other in 0..self.shards.len() {
             if other != at && self.shards[other].is_some() && !self.is_cut(at, other) {
                 self.handle(at, Input::PeerUp(Self::id(other), Duration::from_millis(1)));

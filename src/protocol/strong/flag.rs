@@ -1,0 +1,331 @@
+//! Switching the mode by restarting with a changed `--consistency`.
+//!
+//! Each node stores its last explicit flag. A changed flag becomes a request in the node's roster entry, and
+//! when a majority of the members request a mode, one of them asks for the ordinary switch.
+//!
+//! A request names the last strong epoch, so any switch ends it for good. `quorumor mode` for the mode that
+//! already holds cancels the open requests. Hence only a flag changed after that command can undo it.
+
+use serde::{Deserialize, Serialize};
+
+use super::super::boundary::Output;
+use super::super::id::NodeId;
+use super::super::notice::Notice;
+use super::super::operation::Mode;
+use super::super::roster::Declaration;
+use super::super::shard::Shard;
+use super::super::stamp::Epoch;
+use super::super::time::Time;
+
+/// A member's vote for a switch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct ModeRequest {
+    id: u64,
+    to: Mode,
+    /// The last strong epoch when the request was made.
+    after: Option<Epoch>,
+}
+
+/// What a node stores about its flag.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct StoredFlag {
+    mode: Option<Mode>,
+    change: Change,
+    /// See [`Declaration::cancelled`].
+    cancelled: Vec<u64>,
+    /// Whether `quorumor mode eventual` was given before the cluster was ever strong.
+    declined: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+enum Change {
+    /// The flag has not changed, or the change has been dealt with.
+    Settled,
+    /// The node is new; it compares its flag with its predecessor's once it has the roster.
+    Unknown,
+    /// The flag changed, and the node does not know the cluster's current mode yet.
+    Changed,
+    Requested(ModeRequest),
+}
+
+/// What a requested switch waits for.
+#[derive(Debug)]
+enum Obstacle {
+    Contact,
+    Restarts(usize),
+    Members(Vec<NodeId>),
+    Quorum,
+}
+
+impl Shard {
+    /// Says what a switch requested by flag waits for, and what the operator can do.
+    pub(crate) fn flag_waits_for(&self) -> Option<String> {
+        let (mode, to) = (self.strong.ledger().mode(), self.other_mode());
+        if !self.has_changed_to(to) && self.requesters().is_empty() {
+            return None;
+        }
+        let (what, remedy) = match self.obstacle()? {
+            Obstacle::Contact => {
+                ("contact with a majority of the members".to_owned(), "start the others".to_owned())
+            }
+            Obstacle::Restarts(count) => (
+                format!(
+                    "{count} more member{} to restart with a changed `--consistency {to}`",
+                    if count == 1 { "" } else { "s" }
+                ),
+                format!("`quorumor mode {to}` switches now"),
+            ),
+            Obstacle::Members(nodes) => {
+                let name = |node: &NodeId| match self.roster.members.get(node) {
+                    Some((_, member)) => format!("{} ({node})", member.name.escape_debug()),
+                    None => node.to_string(),
+                };
+                let names: Vec<_> = nodes.iter().map(name).collect();
+                (
+                    format!("{} to come up", names.join(", ")),
+                    "`quorumor retire NODE` removes a lost member".to_owned(),
+                )
+            }
+            Obstacle::Quorum => (
+                "a majority of the voters".to_owned(),
+                "start them, or run `quorumor recover` if they are lost".to_owned(),
+            ),
+        };
+        Some(format!(
+            "{what} before switching to {to} mode; {remedy}; `quorumor mode {mode}` cancels the switch"
+        ))
+    }
+
+    /// Warns of a flag that disagrees with the cluster and will not switch it.
+    pub(crate) fn flag_warning(&self) -> Option<String> {
+        let (flag, mode) = (self.flag()?, self.strong.ledger().mode());
+        let is_ignored = flag != mode && !self.has_changed_to(flag) && !self.awaits_strong();
+        (is_ignored && self.knows_mode()).then(|| {
+            format!(
+                "this node runs with `--consistency {flag}`, but the cluster is in {mode} mode: run \
+                 `quorumor mode {flag}` to switch it, or restart this node with `--consistency {mode}`"
+            )
+        })
+    }
+
+    /// Compares the flag of this start with the stored one, and stores it.
+    pub(in crate::protocol) fn store_flag(&mut self, output: &mut Output) {
+        let flag = self.flag();
+        let stored = match self.strong.standing.flag.clone() {
+            Some(stored) if flag.is_none() || flag == stored.mode => stored,
+            Some(stored) => StoredFlag { mode: flag, change: Change::Changed, ..stored },
+            None => {
+                // A directory with data and no stored flag counts as unchanged.
+                let is_new = self.vector.is_empty() && !self.has_group();
+                let change = if is_new { Change::Unknown } else { Change::Settled };
+                StoredFlag { mode: flag, change, cancelled: Vec::new(), declined: false }
+            }
+        };
+        self.strong.starting.is_declined |= stored.declined;
+        self.record_flag(stored, output);
+    }
+
+    /// Compares a new node's flag with that of the member it replaces.
+    pub(in crate::protocol) fn inherit_flag(
+        &mut self,
+        predecessor: Option<NodeId>,
+        output: &mut Output,
+    ) {
+        if self.flag_change() != Change::Unknown {
+            return;
+        }
+        let before = predecessor.and_then(|node| self.roster.declarations.get(&node)).cloned();
+        self.update_flag(output, |stored| {
+            stored.change = Change::Settled;
+            let Some(before) = before else { return };
+            stored.mode = stored.mode.or(before.flag);
+            stored.change = match stored.mode == before.flag {
+                true => before.request.map_or(Change::Settled, Change::Requested),
+                false => Change::Changed,
+            };
+        });
+    }
+
+    /// The flag's part of this node's declaration.
+    pub(in crate::protocol) fn flag_declaration(&self) -> Declaration {
+        let Some(stored) = &self.strong.standing.flag else { return Declaration::default() };
+        let (flag, cancelled) = (stored.mode, stored.cancelled.clone());
+        Declaration { site: None, flag, request: self.own_request(), cancelled }
+    }
+
+    /// Whether a switch is under way, or the flags ask for one and nothing is in its way.
+    pub(in crate::protocol) fn is_switch_due(&self) -> bool {
+        self.is_switching()
+            || self.obstacle().is_none()
+            || self.is_awaited()
+                && self.missing_to_start() == 0
+                && self.start_waits_for().is_empty()
+    }
+
+    /// Whether this node holds requests because its flag asks for strong mode.
+    pub(super) fn flag_awaits_strong(&self) -> bool {
+        self.flag() == Some(Mode::Strong)
+            && self.flag_change() != Change::Settled
+            && !self.has_log()
+    }
+
+    /// Whether [`Self::follow_flag`] has work to do.
+    pub(super) fn is_flag_pending(&self) -> bool {
+        self.flag().is_some_and(|flag| self.has_changed_to(flag))
+    }
+
+    /// Publishes or ends this node's request, and asks for the switch when it is this node's turn.
+    pub(super) fn follow_flag(&mut self, now: Time, output: &mut Output) {
+        if self.launched().is_none() || self.fill.is_some() || self.leaving {
+            return;
+        }
+        let change = match (self.flag_change(), self.flag()) {
+            (Change::Changed, Some(to)) if self.knows_mode() => match to == self.other_mode() {
+                true => Change::Requested(ModeRequest {
+                    id: self.rng.u64(..),
+                    to,
+                    after: self.last_strong_epoch(),
+                }),
+                false => Change::Settled,
+            },
+            (Change::Requested(request), _) if !self.is_open_request(&request) => {
+                self.strong.wishes.forget_start();
+                Change::Settled
+            }
+            // A node that began strong mode on its own has no predecessor.
+            (Change::Unknown, _) if self.has_group() && self.roster.members.is_empty() => {
+                Change::Settled
+            }
+            (change, _) => change,
+        };
+        self.update_flag(output, |stored| stored.change = change);
+        let published = self.roster.declarations.get(&self.config.node);
+        let is_enrolled = self.roster.active(self.config.node) == Some(self.config.origin);
+        if is_enrolled && published != self.declaration().as_ref() {
+            self.enroll_self(now, output);
+        }
+        self.log_flag_advice();
+        let first = self.requesters().into_iter().find(|node| self.is_linked(*node));
+        if first == Some(self.config.node) && self.obstacle().is_none() {
+            self.try_switch(now, self.other_mode());
+        }
+    }
+
+    /// Cancels all open requests, because the operator confirmed the current mode.
+    pub(super) fn cancel_requests(&mut self, now: Time, output: &mut Output) {
+        let actives =
+            self.roster.actives().filter_map(|(node, _)| self.roster.declarations.get(&node));
+        let cancelled = actives.filter_map(|it| it.request).filter(|it| self.is_current(it));
+        let cancelled = cancelled.map(|request| request.id).collect();
+        self.update_flag(output, |stored| {
+            (stored.change, stored.cancelled) = (Change::Settled, cancelled)
+        });
+        self.strong.next = Some(now);
+    }
+
+    /// Remembers across restarts that the cluster is not to start in strong mode.
+    pub(super) fn decline_strong_start(&mut self, output: &mut Output) {
+        self.strong.starting.is_declined = true;
+        self.update_flag(output, |stored| stored.declined = true);
+    }
+
+    fn flag(&self) -> Option<Mode> {
+        self.launched()?.flag
+    }
+
+    fn flag_change(&self) -> Change {
+        self.strong.standing.flag.as_ref().map_or(Change::Settled, |stored| stored.change)
+    }
+
+    fn has_changed_to(&self, mode: Mode) -> bool {
+        self.flag() == Some(mode)
+            && matches!(self.flag_change(), Change::Changed | Change::Requested(_))
+    }
+
+    /// A start without the flag suspends the request.
+    fn own_request(&self) -> Option<ModeRequest> {
+        match self.flag_change() {
+            Change::Requested(request) if self.flag().is_some() => Some(request),
+            _ => None,
+        }
+    }
+
+    fn other_mode(&self) -> Mode {
+        if self.has_log() { Mode::Eventual } else { Mode::Strong }
+    }
+
+    fn last_strong_epoch(&self) -> Option<Epoch> {
+        self.strong.ledger().opened.as_ref().map(|opened| opened.epoch)
+    }
+
+    /// Whether the mode known here is the cluster's, rather than that from before the restart.
+    fn knows_mode(&self) -> bool {
+        let members = self.members_without(&[]);
+        let linked = members.iter().filter(|node| self.is_open_to(**node)).count();
+        match members.len() {
+            1 => self.has_group() || self.strong.starting.is_declined,
+            all => self.has_joined() && 2 * linked > all,
+        }
+    }
+
+    fn is_current(&self, request: &ModeRequest) -> bool {
+        request.to == self.other_mode() && request.after == self.last_strong_epoch()
+    }
+
+    fn is_open_request(&self, request: &ModeRequest) -> bool {
+        let mut declarations = self.roster.declarations.values();
+        self.is_current(request) && !declarations.any(|it| it.cancelled.contains(&request.id))
+    }
+
+    /// The active members with an open request, by id.
+    fn requesters(&self) -> Vec<NodeId> {
+        let request = |node: NodeId| match node == self.config.node {
+            true => self.own_request(),
+            false => self.roster.declarations.get(&node)?.request,
+        };
+        let mut members = self.members_without(&[]);
+        members.retain(|node| request(*node).is_some_and(|request| self.is_open_request(&request)));
+        members
+    }
+
+    fn obstacle(&self) -> Option<Obstacle> {
+        let mut members = self.members_without(&[]);
+        let missing = (members.len() / 2 + 1).saturating_sub(self.requesters().len());
+        members.retain(|node| !self.is_open_to(*node));
+        if !self.knows_mode() {
+            Some(Obstacle::Contact)
+        } else if missing > 0 {
+            Some(Obstacle::Restarts(missing))
+        } else if !self.has_log() && !members.is_empty() {
+            Some(Obstacle::Members(members))
+        } else {
+            (self.has_group() && !self.has_quorum()).then_some(Obstacle::Quorum)
+        }
+    }
+
+    fn log_flag_advice(&mut self) {
+        let holds = if self.flag_awaits_strong() { "holding client requests and " } else { "" };
+        let waits = self.flag_waits_for().filter(|_| self.is_flag_pending() && !self.is_awaited());
+        let advice =
+            waits.map(|what| format!("{holds}waiting for {what}")).or_else(|| self.flag_warning());
+        if let Some(advice) = advice.filter(|advice| *advice != self.strong.starting.advice) {
+            self.strong.starting.advice.clone_from(&advice);
+            self.notify(Notice::Warning(advice));
+        }
+    }
+
+    fn update_flag(&mut self, output: &mut Output, update: impl FnOnce(&mut StoredFlag)) {
+        if let Some(mut stored) = self.strong.standing.flag.clone() {
+            update(&mut stored);
+            self.record_flag(stored, output);
+        }
+    }
+
+    fn record_flag(&mut self, stored: StoredFlag, output: &mut Output) {
+        if self.strong.standing.flag.as_ref() != Some(&stored) {
+            self.strong.standing.flag = Some(stored);
+            self.record_standing(output);
+            output.append.urgent = true;
+        }
+    }
+}

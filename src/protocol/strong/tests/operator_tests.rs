@@ -1,0 +1,208 @@
+//! An operator restarts, replaces and reconfigures simulated nodes that run with default settings.
+
+use std::time::Duration;
+
+use super::*;
+use crate::protocol::config::{HESITATION, INTERVAL_DEFAULT};
+use crate::protocol::roster::Site;
+use crate::protocol::startup::Launch;
+
+/// Machines, and the identity that runs on each.
+pub(super) struct Fleet {
+    pub(super) cluster: Cluster,
+    pub(super) nodes: Vec<usize>,
+    pub(super) flags: Vec<Option<Mode>>,
+    in_memory: bool,
+    /// Keys written so far; every third was deleted again.
+    keys: usize,
+}
+
+impl Fleet {
+    pub(super) fn new(size: usize, flag: Option<Mode>, in_memory: bool) -> Self {
+        let cluster = Cluster::of(0, 0, |config| {
+            config.name = format!("node-{}", config.node.0);
+            (config.interval, config.hesitates) = (INTERVAL_DEFAULT, Some(HESITATION));
+            config.alone_after = None;
+        });
+        let mut fleet = Self { cluster, nodes: Vec::new(), flags: Vec::new(), in_memory, keys: 0 };
+        (0..size).for_each(|_| fleet.add(flag));
+        fleet
+    }
+
+    pub(super) fn add(&mut self, flag: Option<Mode>) {
+        let node = self.identity();
+        self.nodes.push(node);
+        self.flags.push(flag);
+        self.start(self.nodes.len() - 1);
+        self.await_ready(self.nodes.len() - 1);
+    }
+
+    fn identity(&mut self) -> usize {
+        self.cluster.shards.push(None);
+        self.cluster.disks.push(Vec::new());
+        self.cluster.shards.len() - 1
+    }
+
+    pub(super) fn shard(&self, machine: usize) -> &Shard {
+        self.cluster.shard(self.nodes[machine])
+    }
+
+    pub(super) fn start(&mut self, machine: usize) {
+        let address = ([127, 0, 0, 1], 7400 + machine as u16).into();
+        let site = Site { address, directory: (!self.in_memory).then_some(1) };
+        let launch = Launch { site, flag: self.flags[machine], initial_voters: Some(3) };
+        self.cluster.launches.insert(self.nodes[machine], launch);
+        self.cluster.start(self.nodes[machine]);
+    }
+
+    pub(super) fn stop(&mut self, machine: usize, wipe: bool) {
+        self.cluster.stop(self.nodes[machine]);
+        if wipe || self.in_memory {
+            self.nodes[machine] = self.identity();
+        }
+    }
+
+    fn await_ready(&mut self, machine: usize) {
+        let node = self.nodes[machine];
+        let deadline = self.cluster.now + Duration::from_secs(20);
+        while let Some(why) = self.cluster.shard(node).unready(self.cluster.now) {
+            assert!(self.cluster.now < deadline, "node {node}: {why}: {:?}", self.cluster.status());
+            self.cluster.pass(Duration::from_millis(10));
+        }
+    }
+
+    /// Restarts one machine and goes on the moment it is ready.
+    pub(super) fn restart(&mut self, machine: usize, flag: Option<Mode>, wipe: bool) {
+        self.stop(machine, wipe);
+        self.flags[machine] = flag;
+        self.start(machine);
+        self.await_ready(machine);
+    }
+
+    pub(super) fn restart_together(&mut self, flag: Option<Mode>) {
+        let machines = 0..self.nodes.len();
+        machines.clone().for_each(|machine| self.stop(machine, false));
+        self.flags.fill(flag);
+        machines.clone().for_each(|machine| self.start(machine));
+        machines.for_each(|machine| self.await_ready(machine));
+    }
+
+    pub(super) fn command(&mut self, machine: usize, to: Mode) {
+        let outcome = self.cluster.switch(self.nodes[machine], to, &[]);
+        assert!(matches!(outcome, Switched::Done { .. } | Switched::Already { .. }), "{outcome:?}");
+    }
+
+    /// The cluster settles in `mode`, takes writes everywhere, has all data and no dead member.
+    pub(super) fn check(&mut self, mode: Mode) {
+        self.cluster.pass(Duration::from_secs(5));
+        for &node in &self.nodes {
+            let shard = self.cluster.shard(node);
+            assert_eq!((shard.strong.ledger().mode(), shard.mode()), (mode, mode), "node {node}");
+            assert_eq!(shard.roster.actives().count(), self.nodes.len());
+            let voters = shard.strong_status().voters;
+            assert!(voters.iter().all(|voter| voter.up), "{voters:?}");
+            let key = self.keys.to_string();
+            self.cluster.write(node, &key, &key);
+            if self.keys.is_multiple_of(3) {
+                let token = self.cluster.ask(node, Request::Delete(&[key.as_bytes()]));
+                assert!(matches!(self.cluster.answer(token), Reply::Written { .. }));
+            }
+            self.keys += 1;
+        }
+        self.cluster.converge();
+        for key in 0..self.keys {
+            let node = self.nodes[key % self.nodes.len()];
+            let expected = (!key.is_multiple_of(3)).then(|| key.to_string());
+            assert_eq!(self.cluster.value(node, &key.to_string()), expected);
+        }
+    }
+}
+
+/// Replacing the third node again and again leaves three voters and nothing that blocks collection.
+#[test]
+fn replaced_nodes_do_not_count() {
+    for mode in [Mode::Eventual, Mode::Strong] {
+        let mut fleet = Fleet::new(3, None, false);
+        fleet.command(0, mode);
+        for _ in 0..4 {
+            fleet.restart(2, None, true);
+            fleet.check(mode);
+        }
+        assert_eq!(
+            fleet.shard(0).strong_status().voters.len(),
+            if mode == Mode::Strong { 3 } else { 0 }
+        );
+        fleet.cluster.until("collection", |cluster| cluster.shard(0).store().tombstones() == 0);
+    }
+}
+
+/// A newcomer on another machine replaces a dead voter, but no member that may be accepting writes.
+#[test]
+fn a_newcomer_elsewhere_replaces_only_a_dead_voter() {
+    for (mode, members) in [(Mode::Eventual, 4), (Mode::Strong, 3)] {
+        let mut fleet = Fleet::new(3, Some(mode), false);
+        fleet.check(mode);
+        fleet.stop(2, false);
+        fleet.add(None);
+        fleet.cluster.converge();
+        assert_eq!(fleet.shard(0).roster.actives().count(), members);
+        fleet.start(2);
+        fleet.check(mode);
+    }
+}
+
+/// Random operator actions lose no write and never leave the cluster stuck.
+///
+/// `QUORUMOR_TEST_SEEDS=FIRST..END` picks other seeds.
+#[test]
+#[allow(clippy::disallowed_methods, reason = "the variable only selects seeds")]
+fn random_operator_actions_lose_nothing() {
+    let seeds = std::env::var("QUORUMOR_TEST_SEEDS").unwrap_or_else(|_| "0..24".to_owned());
+    let (first, end) = seeds.split_once("..").unwrap();
+    (first.parse().unwrap()..end.parse().unwrap()).for_each(operate);
+}
+
+fn operate(seed: u64) {
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let flags = [None, Some(Mode::Eventual), Some(Mode::Strong)];
+    let mut stored = flags[rng.usize(..3)];
+    let mut mode = stored.unwrap_or_default();
+    let size = rng.usize(3..=6);
+    let mut fleet = Fleet::new(size, stored, rng.u8(..3) == 0);
+    fleet.check(mode);
+    for _ in 0..8 {
+        let mut order: Vec<_> = (0..size).collect();
+        rng.shuffle(&mut order);
+        let (action, flag, one) = (rng.u8(..6), flags[rng.usize(..3)], order[0]);
+        eprintln!("seed {seed}: action {action}, {flag:?}, {order:?}, in {mode} mode");
+        match action {
+            0..=2 => {
+                match action == 0 && !fleet.in_memory {
+                    true => fleet.restart_together(flag),
+                    false => order.iter().for_each(|it| fleet.restart(*it, flag, action == 2)),
+                }
+                if let Some(changed) = flag.filter(|_| flag != stored) {
+                    (mode, stored) = (changed, flag);
+                }
+            }
+            3 => fleet.restart(one, fleet.flags[one], true),
+            4 => {
+                mode = flag.unwrap_or(Mode::Strong);
+                fleet.command(one, mode);
+            }
+            _ if fleet.in_memory => {}
+            _ => {
+                // The old directory returns in place of its replacement.
+                let old = fleet.nodes[one];
+                fleet.restart(one, fleet.flags[one], true);
+                fleet.check(mode);
+                fleet.stop(one, false);
+                let node = Cluster::id(std::mem::replace(&mut fleet.nodes[one], old));
+                fleet.cluster.ask(fleet.nodes[order[1]], Request::Retire { node });
+                fleet.start(one);
+                fleet.await_ready(one);
+            }
+        }
+        fleet.check(mode);
+    }
+}

@@ -1,0 +1,102 @@
+//! The two ends of a safe restart: handing data over before a stop, and readiness after a start.
+
+use std::time::{Duration, Instant};
+
+use async_std::future::timeout;
+
+use super::node::Node;
+use crate::protocol::boundary::Reply;
+use crate::protocol::operation::{Keys, Operation};
+use crate::protocol::stamp::Dot;
+use crate::protocol::version::VersionVector;
+
+/// How long the readiness check waits for a linearizable read.
+const PROBE_TIME: Duration = Duration::from_secs(2);
+
+/// How long a stopping node waits for a transfer to begin: three rounds at the default interval.
+const IDLE_TIME: Duration = Duration::from_secs(3);
+
+/// How long peers get to confirm before a stopping node checks its links again.
+const CONFIRM_TIME: Duration = Duration::from_millis(250);
+
+impl Node {
+    /// Says why this node is not ready; `None` if it serves correctly and the next node may be restarted.
+    ///
+    /// In strong mode this performs a linearizable read, because linked voters may have lost their votes.
+    /// A node that only waits for other members to start counts as ready, or a rolling start would never
+    /// get to them.
+    pub async fn unready(&self) -> Option<String> {
+        let starting = self.enter().shard().unready(self.now());
+        let reason = self.status().unready().or(starting.map(|why| why.to_string()));
+        if reason.is_some() || self.is_direct() || self.waits_to_begin().is_some() {
+            return reason;
+        }
+        match timeout(PROBE_TIME, self.execute(&Operation::Keys(Keys::Exists(Vec::new())))).await {
+            Ok(Reply::Refused(why)) => Some(why.to_string()),
+            Ok(_) => None,
+            Err(_) => {
+                Some("a majority of the voters does not answer: see `quorumor status`".to_owned())
+            }
+        }
+    }
+
+    /// Hands over to a linked peer what only this node has, for at most `within`. Call it before
+    /// [`Node::close`], after clients have stopped writing.
+    ///
+    /// A node with a data directory only finishes running transfers. An in-memory node also waits for one
+    /// to begin, and passes its vote on if the others cannot decide without it.
+    pub async fn drain(&self, within: Duration) {
+        let deadline = Instant::now() + within;
+        let is_volatile = self.inner().durable.is_none();
+        let vector = self.enter().shard().vector().clone();
+        let mut idle_until = Instant::now() + if is_volatile { IDLE_TIME } else { Duration::ZERO };
+        let mut has_waited = false;
+        while self.enter().shard().peers().next().is_some() {
+            if self.enter().shard().exchanges().0 > 0 {
+                idle_until = Instant::now() + IDLE_TIME;
+            }
+            if Instant::now() >= idle_until.min(deadline) {
+                if has_waited {
+                    log::warn!(
+                        "stopping although no peer has confirmed a full copy of this node's data"
+                    );
+                }
+                return;
+            }
+            if self.is_copied(&vector, || Instant::now() + CONFIRM_TIME).await {
+                break;
+            }
+            if !std::mem::replace(&mut has_waited, true) {
+                log::info!("handing data over to a peer before stopping, for at most {within:?}");
+            }
+        }
+        if is_volatile && self.is_needed_for_quorum() {
+            let left = deadline.saturating_duration_since(Instant::now());
+            if let Err(error) = self.leave(left.min(IDLE_TIME)).await {
+                log::warn!("stopping without passing the vote on: {error}");
+            }
+        }
+    }
+
+    /// Whether some peer confirms each origin's writes in `vector` by the deadline.
+    pub(super) async fn is_copied(
+        &self,
+        vector: &VersionVector,
+        deadline: impl Fn() -> Instant,
+    ) -> bool {
+        for (origin, held) in vector.iter() {
+            let last = Dot { origin, seq: held.dense() };
+            if last.seq > 0 && self.wait(last, 1, Some(deadline())).await == 0 {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Whether this node is one of fewer than three voters and has a peer to take over.
+    fn is_needed_for_quorum(&self) -> bool {
+        let entered = self.enter();
+        let shard = entered.shard();
+        shard.has_vote() && shard.strong_status().voters.len() < 3 && shard.peers().next().is_some()
+    }
+}
