@@ -15,6 +15,7 @@ pub mod members;
 pub mod mode;
 pub mod node;
 pub mod orphans;
+mod recover;
 pub mod restore;
 pub mod settings;
 pub mod shutdown;
@@ -69,6 +70,12 @@ enum Command {
     Backup(backup::BackupArgs),
     /// Puts a backup back into a running peer, or into a new data directory.
     Restore(restore::RestoreArgs),
+    /// Continues with the surviving peers after the majority is lost for good.
+    ///
+    /// Start every node that survived, then run this once, against any of them. They merge their data and
+    /// become a new generation of the cluster. Writes that no survivor has applied are lost. Other members
+    /// can rejoin only with an empty data directory. Refuses while the cluster has a quorum.
+    Recover(recover::RecoverArgs),
     /// Runs a cluster in virtual time, breaks what can break, and checks that no rule is broken.
     Simulate(simulate::SimulateArgs),
     /// Looks whether this machine is fit for a peer, and says what to do where it is not.
@@ -107,6 +114,7 @@ pub fn main() -> ExitCode {
             Command::Retire(args) => members::retire(args).await,
             Command::Backup(args) => backup::run(args).await,
             Command::Restore(args) => restore::run(args).await,
+            Command::Recover(args) => recover::run(args).await,
             Command::Simulate(args) => simulate::run(&args),
             Command::Doctor(args) => doctor::run(&args),
             Command::Keygen(args) => keygen::run(&args),

@@ -28,7 +28,7 @@ use super::strong::{Applied, Orphan, Standing};
 use super::version::VersionVector;
 
 /// The number of the format of records; told with the beginning of every life. Older ones are read as well.
-pub const RECORD_VERSION: u32 = 2;
+pub const RECORD_VERSION: u32 = 3;
 
 /// The memory that is kept for the next records: many times what a batch of clients' writes takes.
 const KEPT_BYTES_MAX: usize = 1 << 20;

@@ -312,7 +312,10 @@ impl Recovery {
         let doubted = doubted && !fills;
         let rising =
             Rising { config, store, vector, lamport, horizon, doubted, attic, recording, strong };
-        (Shard::risen(rising), append)
+        let (mut shard, mut output) = (Shard::risen(rising), Output::default());
+        output.append = append;
+        shard.retire_backed_up_members(&mut output);
+        (shard, output.append)
     }
 }
 

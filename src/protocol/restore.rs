@@ -32,6 +32,7 @@ use super::stamp::{Dot, Epoch, Lamport, Stamp};
 use super::store::Cursor;
 use super::strong::Posture;
 use super::time::Time;
+use super::version::VersionVector;
 
 /// The bytes of cells of one key that are written anew in one write, give or take one cell.
 const WRITE_BYTES: usize = 256 * 1024;
@@ -41,7 +42,7 @@ const WRITE_CELLS_MAX: usize = 1_024;
 
 /// A cell of a backup, on its way back.
 #[derive(Clone, PartialEq, Debug)]
-pub struct BackedUp(KeptCell);
+pub struct BackedUp(pub(super) KeptCell);
 
 /// What became of the cells of a backup.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, serde::Serialize, serde::Deserialize)]
@@ -83,7 +84,7 @@ pub enum RestoreRefused {
         /// The counter of this node.
         ours: u64,
     },
-    /// It was written after a change of the consistency mode that this cluster has not seen.
+    /// No longer returned: cells of any epoch are restored.
     #[error(
         "{key} was written in a later epoch than this cluster has come to; restore into a new data directory instead"
     )]
@@ -91,7 +92,8 @@ pub enum RestoreRefused {
         /// The key.
         key: Key,
     },
-    /// The cluster is in strong mode, or about to be, where a restore would go past the log.
+    /// The cluster is in strong mode, or about to be, where a restore would go past the log. Only
+    /// [`Shard::restore`] returns this; a node restores through the log.
     #[error(
         "the cluster is in strong mode: switch it with `quorumor mode eventual`, restore, and switch back"
     )]
@@ -117,6 +119,13 @@ impl BackedUp {
 }
 
 impl Restored {
+    pub(crate) fn add(&mut self, more: Self) {
+        self.restored += more.restored;
+        self.known += more.known;
+        self.older += more.older;
+        self.deleted += more.deleted;
+    }
+
     /// How many cells there were.
     pub fn cells(&self) -> u64 {
         self.restored + self.known + self.older + self.deleted
@@ -134,7 +143,7 @@ pub fn cells(records: &[u8]) -> Result<Vec<BackedUp>, RecordError> {
         match record? {
             Record::Cells(run) => cells.extend(run.into_cells()?.into_iter().map(BackedUp)),
             // What the backed-up node held as a whole, and had come to.
-            Record::Held(_) | Record::Counter(_) | Record::Horizon(_) => {}
+            Record::Held(_) | Record::Counter(_) | Record::Horizon(_) | Record::Doubted => {}
             _ => return Err(RecordError::Impossible),
         }
     }
@@ -143,6 +152,28 @@ pub fn cells(records: &[u8]) -> Result<Vec<BackedUp>, RecordError> {
         (&one.0.cell.key, one.0.stamp).cmp(&(&other.0.cell.key, other.0.stamp))
     });
     Ok(cells)
+}
+
+/// The writes that a backup covers.
+#[derive(Debug, Default)]
+pub(crate) struct Extent {
+    pub(crate) held: VersionVector,
+    /// The latest epoch of a cell.
+    pub(crate) epoch: Epoch,
+}
+
+impl Extent {
+    /// Adds a piece of the backup and its [`cells`].
+    pub(crate) fn add(&mut self, records: &[u8], cells: &[BackedUp]) {
+        self.epoch = cells.iter().map(|it| it.0.stamp.epoch).fold(self.epoch, Epoch::max);
+        if cells.is_empty() {
+            for record in record::read(records, &mut None) {
+                if let Ok(Record::Held(held)) = record {
+                    self.held.merge(&held);
+                }
+            }
+        }
+    }
 }
 
 /// Records cells of a backup.
@@ -251,8 +282,8 @@ impl Shard {
     /// A stamp as it is to be compared with those of this cluster: the least if its writer is none of it.
     fn comparable(&self, stamp: Stamp) -> Stamp {
         match self.vector.origin(stamp.origin) {
-            Some(_) => stamp,
-            None => Stamp { epoch: Epoch(0), lamport: Lamport(0), ..stamp },
+            Some(_) if stamp.epoch <= self.epoch => stamp,
+            _ => Stamp { epoch: Epoch(0), lamport: Lamport(0), ..stamp },
         }
     }
 
@@ -266,9 +297,6 @@ impl Shard {
     ) -> Result<u64, RestoreRefused> {
         let Some(greatest) = cells.iter().map(|kept| kept.stamp).max() else { return Ok(0) };
         let key = cells.first().map(|kept| kept.cell.key.clone()).unwrap_or_else(|| "".into());
-        if greatest.epoch > self.epoch {
-            return Err(RestoreRefused::LaterEpoch { key });
-        }
         let (theirs, ours) = (greatest.lamport.0, self.lamport().0);
         if theirs.saturating_sub(ours) > self.config.lamport_jump_max {
             return Err(RestoreRefused::Runaway { key, theirs, ours });

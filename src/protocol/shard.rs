@@ -215,7 +215,7 @@ impl Shard {
 
     /// The peers that are up.
     pub fn peers(&self) -> impl Iterator<Item = NodeId> {
-        self.peers.ids()
+        self.peers.ids().filter(|peer| !self.is_foreign(*peer))
     }
 
     /// What was counted.

@@ -36,16 +36,38 @@ pub(super) fn waits(shard: &Shard) -> Option<String> {
 
 /// What somebody should know who relies on the voters.
 pub(super) fn warning(shard: &Shard) -> Option<String> {
+    if shard.is_superseded() {
+        return shard.generation_warning();
+    }
+    let warnings = [voters_warning(shard), shard.generation_warning()];
+    warnings.into_iter().flatten().reduce(|first, second| format!("{first}. Also, {second}"))
+}
+
+fn voters_warning(shard: &Shard) -> Option<String> {
+    if let Some(node) = shard.recovery_coordinator() {
+        return Some(format!(
+            "{} is merging the survivors' data; if that node is lost, run `quorumor recover` again",
+            called(shard, node)
+        ));
+    }
     let gone: Vec<_> = shard.votes_of_gone().iter().map(|node| called(shard, *node)).collect();
     let is_strong = shard.mode() == Mode::Strong;
     if !gone.is_empty() {
         let what = if is_strong { "nobody is answered" } else { "the mode cannot be switched" };
         return Some(format!(
             "{what}, as too few voters are up to take the vote of {} away: start those that are down, or, if they \
-             have gone for good, make a new cluster of what is here with `quorumor backup` and `quorumor restore \
-             --data`",
+             have gone for good, continue with the survivors by running `quorumor recover`",
             gone.join(", ")
         ));
+    }
+    let status = shard.strong_status();
+    let needs_quorum = (is_strong || status.switching) && !status.voters.is_empty();
+    if needs_quorum && !shard.has_working_majority() {
+        return Some(
+            "no quorum: start the voters that are down. If they or their data are lost for good, \
+             `quorumor recover` continues with the survivors"
+                .to_owned(),
+        );
     }
     (is_strong && shard.has_two_voters()).then(|| {
         "two members vote, and neither may fail: start one more, which votes then, or let one vote alone with \

@@ -21,9 +21,11 @@ use serde::{Deserialize, Serialize};
 use super::durable::IDENTITY_BLOB;
 use super::node::Node;
 use crate::net::{IdentityError, NodeIdentity};
+use crate::protocol::boundary::Reply;
 use crate::protocol::record::{Append, RECORD_VERSION, RecordError};
-use crate::protocol::restore::{self, BackedUp, RestoreRefused, Restored};
+use crate::protocol::restore::{self, BackedUp, Extent, RestoreRefused, Restored};
 use crate::protocol::store::Cursor;
+use crate::protocol::strong::{BackupSource, Batch, Refusal};
 use crate::storage::{
     BackupError, BackupPart, BackupReader, BackupWriter, Directory, Journal, JournalOptions,
     StorageError, Sync,
@@ -56,6 +58,21 @@ pub struct About {
     pub name: String,
     /// When it was begun, in seconds since 1970, by the node's clock.
     pub taken_unix: u64,
+}
+
+/// The JSON at the start of a backup.
+#[derive(Serialize)]
+struct Description<'a> {
+    #[serde(flatten)]
+    about: &'a About,
+    source: BackupSource,
+}
+
+/// The part of a [`Description`] that version 0.1.0 did not write.
+#[derive(Debug, Default, Deserialize)]
+struct Provenance {
+    #[serde(default)]
+    source: BackupSource,
 }
 
 /// A backup that is being taken, piece by piece; see the module's documentation.
@@ -129,6 +146,7 @@ pub struct Restore {
 struct Checked {
     reader: BackupReader,
     about: Option<About>,
+    provenance: Provenance,
     cells: u64,
 }
 
@@ -152,6 +170,8 @@ impl Checked {
                         return Err(RestoreError::NewerRecords { found, by });
                     }
                     self.about = Some(about);
+                    self.provenance =
+                        serde_json::from_slice(&bytes).map_err(RestoreError::About)?;
                 }
                 BackupPart::Records(records) => {
                     let offset = self.reader.bytes();
@@ -207,6 +227,7 @@ impl Node {
             name: config.name.clone(),
             taken_unix: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |it| it.as_secs()),
         };
+        let about = Description { about: &about, source: self.enter().shard().backup_source() };
         let about = serde_json::to_vec(&about).expect("strings and numbers have a JSON");
         let mut id = [0; 16];
         getrandom::fill(&mut id).map_err(|error| BackupRefused::Random(error.into()))?;
@@ -271,11 +292,59 @@ impl Restore {
             while !cells.is_empty() {
                 self.node.uncrowded().await;
                 let restored = self.node.enter().restore(&mut cells, BATCH_BYTES, &mut self.counts);
-                restored.map_err(|refused| self.refused(refused))?;
+                match restored {
+                    Err(RestoreRefused::Strong) => self.push_through_log(&mut cells).await?,
+                    restored => restored.map_err(|refused| self.refused(refused))?,
+                }
                 // Clients of this node have their turn.
                 async_std::task::yield_now().await;
             }
         }
+        Ok(())
+    }
+
+    /// Restores the first keys in strong mode and removes them, unless that mode ends first.
+    async fn push_through_log(
+        &mut self,
+        cells: &mut VecDeque<BackedUp>,
+    ) -> Result<(), RestoreError> {
+        let value_bytes_max = self.node.enter().shard().config().value_bytes_max;
+        let mut counts = Restored::default();
+        let (parts, taken) =
+            Batch::take(cells, value_bytes_max, &mut counts).map_err(RestoreError::Refused)?;
+        let is_split = parts.len() > 1;
+        for mut part in parts {
+            part.continues = counts.restored > 0;
+            let (key, moment) = (part.key(), self.node.moment());
+            let reply =
+                self.node.inquire(|it, token| it.propose_restore(token, &part, moment)).await;
+            let may_be_partial =
+                part.continues || is_split && reply == Reply::Refused(Refusal::Unknown);
+            let mut reason = match reply {
+                Reply::Operated { answer, .. } => match Batch::outcome(&answer) {
+                    Some(more) => {
+                        counts.add(more);
+                        continue;
+                    }
+                    None if !part.continues => return Ok(()),
+                    None => "the consistency mode was switched".to_owned(),
+                },
+                Reply::Refused(Refusal::TooLarge) => format!(
+                    "{key} has a value over the 16 MiB limit of strong mode; restore it after \
+                     `quorumor mode eventual`"
+                ),
+                Reply::Refused(refusal) => refusal.to_string(),
+                Reply::OutOfMemory => RestoreRefused::OutOfMemory.to_string(),
+                _ => self.node.refuses_writes().unwrap_or_default(),
+            };
+            if may_be_partial {
+                reason += &format!("; {key} may be incomplete: delete it before you restore again");
+            }
+            self.counts.add(counts);
+            return Err(RestoreError::Unwritable { reason });
+        }
+        self.counts.add(counts);
+        cells.drain(..taken);
         Ok(())
     }
 
@@ -362,15 +431,16 @@ pub enum MakeError {
 /// # Errors
 /// When it cannot be read or is no whole backup.
 pub fn check(source: impl Read, progress: impl FnMut(u64)) -> Result<Made, MakeError> {
-    read(source, progress, |_| Ok(()))
+    read(source, progress, |_, _| Ok(())).map(|(made, _)| made)
 }
 
 /// Makes a new data directory of a backup, with an identity of its own. Blocks.
 ///
 /// It is made under a temporary name beside it, and is there as a whole or not at all.
 ///
-/// The cells keep their stamps and dots: a node on this directory is to the cluster of the backup what
-/// a peer would be that was away since then. To put data back into a cluster that still runs, restore
+/// The cells keep their stamps and dots: a node on this directory starts a new generation, which
+/// members of the backed-up cluster cannot overwrite. If that cluster has been in eventual mode ever since
+/// the backup, the node joins it like a peer that was away. To put data back into a cluster that still runs, restore
 /// into one of its nodes.
 ///
 /// # Errors
@@ -419,7 +489,15 @@ fn fill_directory(
     let options = JournalOptions::new(Sync::Always);
     let (journal, _) = Journal::open(&directory, options, &mut |_| Ok(()), &mut |_| {})?;
     let mut writer = journal.begin_snapshot()?;
-    let made = read(source, progress, |records| Ok(writer.write(records)?))?;
+    let mut extent = Extent::default();
+    let (made, source) = read(source, progress, |records, cells| {
+        extent.add(records, cells);
+        Ok(writer.write(records)?)
+    })?;
+    let mut append = Append::default();
+    let id = getrandom::u64().map_err(IdentityError::from)?;
+    source.fork(id, extent.epoch, &extent.held, &mut append);
+    writer.write(&append.records)?;
     writer.finish()?;
     journal.close();
     Ok(made)
@@ -428,8 +506,8 @@ fn fill_directory(
 fn read(
     mut source: impl Read,
     mut progress: impl FnMut(u64),
-    mut take: impl FnMut(&[u8]) -> Result<(), MakeError>,
-) -> Result<Made, MakeError> {
+    mut take: impl FnMut(&[u8], &[BackedUp]) -> Result<(), MakeError>,
+) -> Result<(Made, BackupSource), MakeError> {
     let mut reader = Checked::default();
     let mut portion = vec![0; PORTION_BYTES];
     let (mut live, mut deleted, mut bytes) = (0, 0, 0);
@@ -446,10 +524,11 @@ fn read(
             let deletions = cells.iter().filter(|cell| cell.is_deletion()).count() as u64;
             deleted += deletions;
             live += cells.len() as u64 - deletions;
-            take(&records)?;
+            take(&records, &cells)?;
         }
         progress(bytes);
     }
+    let Provenance { source } = std::mem::take(&mut reader.provenance);
     let about = reader.finish()?;
-    Ok(Made { about, live, deleted, bytes })
+    Ok((Made { about, live, deleted, bytes }, source))
 }

@@ -7,10 +7,11 @@ use super::node::{Inner, Slot};
 use crate::protocol::boundary::{Input, Reply, Request, Token};
 use crate::protocol::cell::Key;
 use crate::protocol::id::NodeId;
+use crate::protocol::operation::{Mode, Moment};
 use crate::protocol::restore::{BackedUp, RestoreRefused, Restored};
 use crate::protocol::shard::Shard;
 use crate::protocol::store::Kind;
-use crate::protocol::strong::{Posture, Refusal};
+use crate::protocol::strong::{Batch, Posture, RecoveryPlan, RecoveryRefused, Refusal};
 use crate::protocol::time::{Time, WallTime};
 use crate::storage::Position;
 
@@ -188,6 +189,31 @@ impl<'a> Entered<'a> {
         self.touched = true;
         let Slot { shard, output } = &mut *self.slot;
         shard.restore(self.now, cells, bytes_max, counts, output)
+    }
+
+    /// Submits cells of a backup to the log; the reply, if it is refused at once.
+    pub(super) fn propose_restore(
+        &mut self,
+        token: Token,
+        batch: &Batch,
+        moment: Moment,
+    ) -> Option<Reply> {
+        let Slot { shard, output } = &mut *self.slot;
+        if !self.inner.takes_writes() {
+            return Some(Reply::Unwritable);
+        } else if shard.is_full() {
+            return Some(Reply::OutOfMemory);
+        }
+        self.touched = true;
+        shard.propose_restore(self.now, token, (batch, moment), output);
+        None
+    }
+
+    /// Starts a recovery; see [`Shard::recover`].
+    pub(super) fn recover(&mut self, to: Option<Mode>) -> Result<RecoveryPlan, RecoveryRefused> {
+        self.touched = true;
+        let Slot { shard, output } = &mut *self.slot;
+        shard.recover(self.now, to, output)
     }
 
     /// Asks a peer; the answer comes to whoever waits for the token.

@@ -206,7 +206,9 @@ impl Node {
             since_seconds: Some(self.inner().epoch.elapsed().as_secs_f64()),
             round_trip_ms: None,
         };
-        let peers = self.net().peers().into_iter().map(|peer| MemberStatus {
+        let peers = self.net().peers().into_iter();
+        let peers = peers.filter(|peer| !self.enter().shard().is_foreign(peer.id));
+        let peers = peers.map(|peer| MemberStatus {
             node: peer.id.to_string(),
             name: peer.name,
             address: Some(peer.address.to_string()),

@@ -307,7 +307,7 @@ impl Node {
             Switched::NoQuorum => {
                 let text = "fewer than a majority of the voters can be reached; nothing was changed. \
                             `quorumor status` shows which are down: start them. If they have gone for good, \
-                            `quorumor backup` and `quorumor restore --data` make a new cluster of what is here";
+                            `quorumor recover` continues with the survivors";
                 ("no-quorum", text.to_owned())
             }
             Switched::Aborted { epoch, nodes } => {

@@ -433,7 +433,9 @@ impl Node {
         let storage = self.inner().durable.as_ref().map(StorageStatus::of);
         let writes_refused = self.refuses_writes();
         let status = Status { storage, writes_refused, ..status };
-        let peers = net.peers().into_iter().map(|peer| PeerStatus {
+        let peers = net.peers().into_iter();
+        let peers = peers.filter(|peer| !self.enter().shard().is_foreign(peer.id));
+        let peers = peers.map(|peer| PeerStatus {
             node: peer.id.to_string(),
             name: peer.name,
             address: peer.address.to_string(),

@@ -39,6 +39,7 @@ const INDEX: &str = "quorumor\n\n/health      ok while the node runs\n\
     /retire      retires a member that is away; ?node=ID\n\
     /leave       the node leaves the cluster and ends\n\
     /mode        switches the consistency mode; ?to=strong, with &without=ID, &dry-run\n\
+    /recover     continues with the survivors after the majority is lost; ?to=MODE, &dry-run\n\
     /dismiss     forgets the writes in /orphans; ?count=N, as many as there are\n";
 
 /// What a response carries.
@@ -78,7 +79,8 @@ fn refused(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Option<
         return Some(text(StatusCode::SERVICE_UNAVAILABLE, "the node has been closed\n"));
     }
     let path = request.uri().path();
-    let changes = matches!(path, "/restore" | "/retire" | "/leave" | "/mode" | "/dismiss");
+    let changes =
+        matches!(path, "/restore" | "/retire" | "/leave" | "/mode" | "/dismiss" | "/recover");
     let is_right = match changes {
         true => request.method() == Method::POST,
         false => request.method() == Method::GET || request.method() == Method::HEAD,
@@ -121,6 +123,7 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
         "/status" => json(StatusCode::OK, &node.status()),
         "/members" => json(StatusCode::OK, &node.members()),
         "/orphans" => bulk::orphans(node, caller),
+        "/recover" => super::recover::answer(node, query).await,
         "/dismiss" => dismiss(node, query),
         "/mode" => match wanted_mode(query) {
             Ok((to, options)) => mode(node, to, &options).await,

@@ -37,6 +37,7 @@ mod answer;
 mod bulk;
 mod connection;
 mod metrics;
+mod recover;
 
 use std::io;
 use std::net::SocketAddr;

@@ -160,13 +160,20 @@ impl Shard {
         if !self.config.roster || self.peers.live(peer).is_none() {
             return;
         }
+        if !self.meet_generation(now, (peer, epoch), &greet, output) {
+            self.close(peer, output);
+            if greet.asks {
+                self.greet(now, peer, false, output);
+            }
+            return;
+        }
         if greet.yours > self.config.incarnation && greet.yours <= INCARNATION_MAX {
             // The directory is an old copy: nobody takes this life for the present one.
             self.renew(now, greet.yours, output);
             return;
         }
         let meets = match greet.knows.take() {
-            Some(knows) => self.receive_knows(now, peer, *knows, output),
+            Some(knows) => self.receive_knows(now, (peer, epoch), *knows, output),
             None => self.reach_epoch(epoch, output),
         };
         if !meets {

@@ -173,6 +173,9 @@ impl Shard {
     /// Does what a call asks for. Of one that only reads all voters take the time, and only the one whose
     /// client waits reads.
     fn apply_call(&mut self, call: CallRef<'_>, is_asked: bool, output: &mut Output) -> Outcome {
+        if let Some(outcome) = self.apply_restore(call, output) {
+            return outcome;
+        }
         let Some(opened) = &self.strong.standing.ledger.opened else {
             let answer = Answer::Refused(Refused::Syntax);
             return Outcome::Executed { answer, written: None };

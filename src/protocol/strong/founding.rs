@@ -45,7 +45,7 @@ impl Shard {
 
     /// Begins to found a group among the active members, but for those that the order leaves out.
     pub(super) fn found(&mut self, now: Time, order: &SwitchOrder, output: &mut Output) {
-        if self.strong.founding.is_some() || self.has_group() {
+        if self.strong.founding.is_some() || self.has_group() || self.is_recovering() {
             return;
         }
         let members: BTreeSet<NodeId> = self.members_without(&order.without).into_iter().collect();
@@ -169,7 +169,7 @@ impl Shard {
         let is_sound = !charter.voters.is_empty()
             && charter.voters.len() <= super::VOTERS_MAX
             && charter.voters.values().collect::<BTreeSet<_>>().len() == charter.voters.len();
-        if !is_sound || self.fill.is_some() {
+        if !is_sound || self.fill.is_some() || self.is_recovering() {
             return;
         }
         let wanted = charter.id;

@@ -39,6 +39,7 @@ mod clock;
 mod driving;
 mod flag;
 mod founding;
+mod generation;
 mod group;
 mod large;
 mod ledger;
@@ -46,7 +47,9 @@ mod orphans;
 mod progress;
 mod reads;
 mod recording;
+mod recover;
 mod requests;
+mod restoring;
 mod seats;
 mod start;
 mod status;
@@ -75,6 +78,7 @@ use super::shard::Shard;
 use super::stamp::{Dot, Epoch};
 use super::time::Time;
 pub(crate) use flag::ModeRequest;
+pub(crate) use generation::BackupSource;
 use group::{Group, Head, Purpose};
 pub use group::{Vote, Voter};
 pub use ledger::Call;
@@ -84,8 +88,10 @@ pub(super) use orphans::Fate;
 pub use orphans::Orphan;
 pub use recording::LogRecords;
 pub(super) use recording::{Applied, Standing};
+pub(crate) use recover::{RecoveryPlan, RecoveryRefused};
 pub use requests::Refusal;
 use requests::Requests;
+pub(crate) use restoring::Batch;
 pub use start::Start;
 pub use status::{StrongStatus, VoterStatus};
 pub use telling::Knows;
@@ -163,6 +169,7 @@ pub(super) struct Strong {
     ready: bool,
     /// What was heard of voters: the number of their last record, and how far they have come.
     heard: BTreeMap<Voter, (u64, u64)>,
+    generations: generation::Generations,
     founding: Option<founding::Founding>,
     succession: Option<succession::Succession>,
     /// For whom the only voter waits, as it was told last.
@@ -230,7 +237,7 @@ impl Shard {
     pub fn posture(&self) -> Posture {
         let standing = &self.strong.standing;
         let ledger = &standing.ledger;
-        if standing.fenced > ledger.epoch {
+        if standing.fenced > ledger.epoch || self.is_superseded() {
             return Posture::Held;
         }
         match ledger.mode() {
@@ -334,6 +341,9 @@ impl Shard {
         word: Word,
         output: &mut Output,
     ) {
+        if !self.shares_generation(peer, epoch) {
+            return;
+        }
         match word {
             Word::Core { from, bytes, .. }
                 if Head::of(&bytes).is_some_and(|it| it.from != from.0) =>
@@ -484,6 +494,7 @@ impl Shard {
         strong.requests.waits()
             || strong.founding.is_some()
             || self.is_bereft()
+            || self.is_recovering()
             || strong.drive.is_some()
             || strong.wishes.waits()
             || strong.fencing.waits()
@@ -513,6 +524,7 @@ impl Shard {
         self.follow_flag(now, output);
         self.look_at_founding(now, output);
         self.look_at_succession(now, output);
+        self.look_at_recovery(now, output);
         self.look_at_switch(now, output);
         self.look_at_fence(now, output);
         self.look_for_state(now, output);

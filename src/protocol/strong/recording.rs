@@ -15,6 +15,7 @@ use super::super::record::Append;
 use super::super::shard::Shard;
 use super::super::stamp::Epoch;
 use super::super::time::WallTime;
+use super::generation::Lineage;
 use super::group::{Group, Voter};
 use super::ledger::{Charter, Ledger};
 
@@ -47,6 +48,8 @@ pub(crate) struct Standing {
     /// The last `--consistency`; absent in directories of 0.1.0.
     #[serde(default)]
     pub(super) flag: Option<super::flag::StoredFlag>,
+    #[serde(default)]
+    pub(super) lineage: Lineage,
 }
 
 /// How far the ledger has come.

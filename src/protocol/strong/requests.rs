@@ -66,7 +66,8 @@ const TAKEN_MAX: usize = 8_192;
 pub enum Refusal {
     /// Fewer than a majority of the voters can be reached. Nothing was changed.
     #[error(
-        "NOQUORUM fewer than a majority of the voters can be reached; nothing was changed, try again later"
+        "NOQUORUM fewer than a majority of the voters can be reached; nothing was changed, try again later. \
+         See `quorumor status`; if they are lost for good, run `quorumor recover --dry-run`"
     )]
     NoQuorum,
     /// It was passed on or proposed, and what became of it is not known.
@@ -76,7 +77,8 @@ pub enum Refusal {
     Unknown,
     /// A switch of the mode takes too long. Nothing was changed.
     #[error(
-        "SWITCHING the consistency mode is being switched; nothing was changed, try again later"
+        "SWITCHING the consistency mode is being switched; nothing was changed, try again later. \
+         If most voters are lost for good, run `quorumor recover --dry-run`"
     )]
     Switching,
     /// Too much is under way. Nothing was changed.
@@ -378,6 +380,9 @@ impl Shard {
         self.strong.requests.waiting_bytes += call.operation.len();
         match self.posture() {
             Posture::Direct => self.execute_here(now, asker, &call, output),
+            Posture::Held if self.is_superseded() => {
+                self.answer(asker, Outcome::Refused(Refusal::NoQuorum), output);
+            }
             Posture::Held => {
                 self.strong.requests.held.push_back((now + HELD_PATIENCE, asker, call));
             }
@@ -444,12 +449,13 @@ impl Shard {
         let may_vote = |voter: &&Voter| self.node_of(**voter).is_none_or(here);
         let decides = |voters: &[Voter]| 2 * voters.iter().filter(may_vote).count() > voters.len();
         let mut orders = self.strong.group.iter().flat_map(|group| group.orders(ledger.slot));
-        up >= ledger.majority() && orders.all(decides) && !self.is_bereft()
+        up >= ledger.majority() && orders.all(decides) && !self.is_bereft() && !self.is_superseded()
     }
 
     /// Whether what clients ask can be done, as far as links tell: who does not vote needs one voter only.
     pub fn reaches_voters(&self) -> bool {
         match self.posture() {
+            _ if self.is_superseded() || self.is_recovering() => false,
             Posture::Direct => true,
             Posture::Forward => self.voter_for_requests().is_some(),
             Posture::Held | Posture::Log => {

@@ -213,7 +213,7 @@ impl Shard {
         true
     }
 
-    fn fetch_from(&mut self, now: Time, members: &[NodeId], output: &mut Output) {
+    pub(super) fn fetch_from(&mut self, now: Time, members: &[NodeId], output: &mut Output) {
         let brings = |node: &NodeId| self.exchanges.incoming.iter().any(|(from, _)| from == node);
         let nodes = members.iter().copied();
         let nodes = nodes.filter(|node| self.peers.live(*node).is_some() && !brings(node));
@@ -228,21 +228,31 @@ impl Shard {
         else {
             return;
         };
+        let Some(log) = log_after(self.strong.ledger().epoch) else { return };
+        self.lamport = lamport;
+        self.begin_log_alone(now, (log, epoch), output);
+    }
+
+    /// Enters `epoch` as the only voter of a new group. Its log has the epoch `log` and starts from
+    /// what this node holds.
+    pub(super) fn begin_log_alone(
+        &mut self,
+        now: Time,
+        (log, epoch): (Epoch, Epoch),
+        output: &mut Output,
+    ) {
         let old = std::mem::take(&mut self.strong.standing.ledger);
-        let (Some(log), Some(before)) = (log_after(old.epoch), self.strong.standing.charter.take())
-        else {
-            return;
-        };
+        let before = self.strong.standing.charter.take();
+        let wanted = before.as_ref().map_or(old.wanted, |before| before.wanted);
         let mut id = [0; 16];
         self.rng.fill(&mut id);
         let voter = self.fresh_voter(&old.seats);
         let voters: BTreeMap<_, _> = [(voter, self.config.node)].into();
-        let mut succeeds = before.succeeds;
-        succeeds.push(before.id);
+        let mut succeeds = before.map_or_else(Vec::new, |it| [it.succeeds, vec![it.id]].concat());
         succeeds.drain(..succeeds.len().saturating_sub(SUCCEEDED_MAX));
         let origin = log_origin(&id, log);
         let base = Digest(self.vector.clone());
-        let opened = Opened { epoch: log, base, lamport, origin, count: 0 };
+        let opened = Opened { epoch: log, base, lamport: self.lamport, origin, count: 0 };
         let standing = &mut self.strong.standing;
         standing.ledger = Ledger {
             epoch,
@@ -252,10 +262,9 @@ impl Shard {
             wall: old.wall,
             ..Ledger::default()
         };
-        standing.charter = Some(Charter { id, voters, wanted: before.wanted, succeeds });
+        standing.charter = Some(Charter { id, voters, wanted, succeeds });
         (standing.voter, standing.seated, standing.following) = (Some(voter), true, true);
         standing.guests.clear();
-        self.lamport = lamport;
         self.record_standing(output);
         output.append.urgent = true;
         self.tell_strong(StrongEvent::Succeeded { epoch }, output);

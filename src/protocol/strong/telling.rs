@@ -14,6 +14,7 @@ use super::super::id::NodeId;
 use super::super::shard::Shard;
 use super::super::stamp::Epoch;
 use super::super::time::{Time, WallTime};
+use super::generation::Lineage;
 use super::ledger::{Ledger, Phase};
 use super::{Charter, StrongEvent, Voter};
 
@@ -21,7 +22,7 @@ use super::{Charter, StrongEvent, Voter};
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Knows {
     /// The group that the sender has consented to.
-    charter: Charter,
+    charter: Option<Charter>,
     /// How far it has come, if it has begun.
     pub(super) ledger: Option<Ledger>,
     /// The number of the last record that the sender has heard of from the receiver, as a voter.
@@ -32,12 +33,20 @@ pub struct Knows {
     primary: Option<Voter>,
     /// Who votes on the next slot and those after it, if these need no other voter for what went before.
     votes: BTreeSet<Voter>,
+    /// The sender's generation.
+    pub(super) lineage: Lineage,
+    /// The sender's place among the voters, if it has lost that voter's records.
+    pub(super) lost_vote: Option<Voter>,
 }
 
 impl Shard {
     /// What to tell a peer.
     pub(in crate::protocol) fn knows(&self, peer: NodeId) -> Option<Box<Knows>> {
-        let charter = self.strong.standing.charter.clone()?;
+        let charter = self.strong.standing.charter.clone();
+        let lineage = self.strong.standing.lineage.clone();
+        if charter.is_none() && lineage == Lineage::default() {
+            return None;
+        }
         let ledger = self.strong.ledger();
         let seat = ledger.seat_of(peer);
         let heard = seat.and_then(|voter| Some((voter, self.strong.heard.get(&voter)?.0)));
@@ -53,7 +62,8 @@ impl Shard {
         }
         let (wall, primary) = (self.wall(), self.strong.primary);
         let votes = self.votes_alone();
-        Some(Box::new(Knows { charter, ledger, heard, wall, primary, votes }))
+        let lost_vote = self.lost_vote();
+        Some(Box::new(Knows { charter, ledger, heard, wall, primary, votes, lineage, lost_vote }))
     }
 
     /// Who votes from now on, once most of them have applied all slots that others voted on. Until then somebody
@@ -78,11 +88,12 @@ impl Shard {
     pub(in crate::protocol) fn receive_knows(
         &mut self,
         now: Time,
-        peer: NodeId,
+        (peer, epoch): (NodeId, Epoch),
         knows: Knows,
         output: &mut Output,
     ) -> bool {
-        let Knows { charter, ledger, heard, wall, primary, votes } = knows;
+        let Knows { charter, ledger, heard, wall, primary, votes, .. } = knows;
+        let Some(charter) = charter else { return self.reach_epoch(epoch, output) };
         self.strong.clocks.hear(now, peer, wall);
         self.recall(heard, output);
         let Some(theirs) = ledger else { return true };

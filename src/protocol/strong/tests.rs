@@ -9,6 +9,7 @@ mod holes_tests;
 mod knowing_tests;
 mod operator_tests;
 mod orphans_tests;
+mod recover_tests;
 mod requests_tests;
 mod start_tests;
 mod strangers_tests;

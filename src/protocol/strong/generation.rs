@@ -1,0 +1,411 @@
+//! Generations: keeping a recovered cluster apart from the members that it left behind.
+//!
+//! `quorumor recover` and `quorumor restore --data` fork a cluster's history. Each fork is a
+//! [`Generation`] with a random id; a cluster that was never forked is generation 0. Every handshake
+//! carries the sender's generation, and both sides evaluate the same [`relate`] on it. A link between
+//! two generations stays up but carries only handshakes, so neither side overwrites, retires or
+//! resyncs the other.
+//!
+//! A node changes generation only where that loses nothing; see [`Side::moves_to`].
+//!
+//! A node that learns that its generation was replaced is *superseded*. It keeps its data, but stops
+//! serving clients and accepts no new members: what it acknowledged would be lost when it rejoins.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::super::boundary::Output;
+use super::super::id::{NodeId, Origin};
+use super::super::notice::Notice;
+use super::super::operation::Mode;
+use super::super::record::Append;
+use super::super::roster::{Greet, MEMBERS_MAX};
+use super::super::shard::Shard;
+use super::super::stamp::Epoch;
+use super::super::time::Time;
+use super::super::version::VersionVector;
+use super::ledger::{Ledger, Phase};
+use super::recover::{Merging, epoch_after};
+use super::{Posture, Standing, Voter};
+
+/// How many origins identify the history before a fork: at most 9 KiB in a handshake.
+const ORIGINS_MAX: usize = 1_024;
+
+/// How many replaced generations are remembered. Older ones stay apart, but are not told to stop.
+const REPLACED_MAX: usize = 64;
+
+/// One fork of a cluster's history. The default is generation 0.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Generation {
+    id: u64,
+    pub(super) number: u32,
+    parent: u64,
+    /// The eventual epoch in which it began.
+    pub(super) epoch: Epoch,
+    kind: Kind,
+    /// The generations whose members must stop serving.
+    replaced: Vec<u64>,
+    /// Origins that wrote before the fork. They tell an old member of generation 0 from a new node.
+    origins: Vec<Origin>,
+}
+
+/// How a generation was made.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+enum Kind {
+    #[default]
+    Original,
+    Recovered,
+    /// From a backup taken in strong mode or during a switch.
+    Restored,
+    /// From a backup taken in eventual mode. It may seed a member of the cluster that it came from.
+    Seeded,
+}
+
+/// What a node stores about its generation, and sends in handshakes.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Lineage {
+    pub(super) generation: Generation,
+    /// The recovery that is still merging the survivors' data.
+    pub(super) merging: Option<Merging>,
+    /// The number of the generation that replaced this one.
+    superseded_by: Option<u32>,
+    /// Whether the roster is still that of a backup, whose members the first start retires.
+    has_old_roster: bool,
+}
+
+/// The state of the node that took a backup.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct BackupSource {
+    generation: Generation,
+    epoch: Epoch,
+    is_switching: bool,
+    has_lost_quorum: bool,
+}
+
+/// What the latest handshake of each peer said.
+#[derive(Debug, Default)]
+pub(super) struct Generations {
+    pub(super) peers: BTreeMap<NodeId, Seen>,
+    /// Since when this process has been merging the survivors' data.
+    pub(super) merging_since: Option<Time>,
+    /// The last warning that was logged.
+    warned: Option<String>,
+}
+
+#[derive(Debug)]
+pub(super) struct Seen {
+    pub(super) relation: Relation,
+    is_superseded: bool,
+    number: u32,
+    pub(super) epoch: Epoch,
+    /// The peer's place among the voters, if it has lost that voter's records.
+    pub(super) lost_vote: Option<Voter>,
+    /// What the peer held once it had joined the running recovery.
+    pub(super) held: Option<VersionVector>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Relation {
+    Same,
+    /// This node moves to the peer's generation.
+    Join,
+    /// One side is about to move to the other's generation.
+    Pending,
+    Foreign,
+}
+
+/// One end of a handshake.
+struct Side<'a> {
+    node: NodeId,
+    lineage: &'a Lineage,
+    ledger: Option<&'a Ledger>,
+    held: &'a VersionVector,
+}
+
+impl Generation {
+    /// The generation that a recovery makes of this one.
+    pub(super) fn recovered(&self, id: u64, epoch: Epoch, held: &VersionVector) -> Self {
+        let mut replaced = self.replaced.clone();
+        replaced.push(self.id);
+        replaced.drain(..replaced.len().saturating_sub(REPLACED_MAX));
+        Self {
+            id: id.max(1),
+            number: self.number.saturating_add(1),
+            parent: self.id,
+            epoch,
+            kind: Kind::Recovered,
+            replaced,
+            origins: origins(held),
+        }
+    }
+}
+
+fn origins(held: &VersionVector) -> Vec<Origin> {
+    held.iter().map(|(origin, _)| origin).take(ORIGINS_MAX).collect()
+}
+
+impl Lineage {
+    pub(super) fn new(generation: Generation, merging: Option<Merging>) -> Self {
+        Self { generation, merging, ..Self::default() }
+    }
+}
+
+impl BackupSource {
+    /// Records the generation of a directory that is made of the backup. `id` is random; `epoch` is
+    /// the latest of any cell, which is all that a backup of version 0.1.0 tells of the mode.
+    pub(crate) fn fork(&self, id: u64, epoch: Epoch, held: &VersionVector, append: &mut Append) {
+        let epoch = epoch.max(self.epoch);
+        let (kind, epoch) = match epoch.0.is_multiple_of(2) && !self.is_switching {
+            true => (Kind::Seeded, epoch),
+            false => (Kind::Restored, epoch_after(epoch)),
+        };
+        let mut generation = Generation { kind, ..self.generation.recovered(id, epoch, held) };
+        if !self.has_lost_quorum {
+            // Starting a copy of a healthy cluster must not stop the original.
+            generation.replaced.pop();
+        }
+        let has_old_roster = kind == Kind::Restored;
+        let lineage = Lineage { has_old_roster, ..Lineage::new(generation, None) };
+        let mut standing = Standing { lineage, ..Standing::default() };
+        standing.begin_at(epoch);
+        append.begin(super::super::record::Begin { incarnation: 0 });
+        append.standing(&standing);
+    }
+}
+
+impl Side<'_> {
+    fn generation(&self) -> &Generation {
+        &self.lineage.generation
+    }
+
+    fn last_strong_epoch(&self) -> Option<Epoch> {
+        Some(self.ledger?.opened.as_ref()?.epoch)
+    }
+
+    /// Whether this node holds writes from before `fork`.
+    fn predates(&self, fork: &Generation) -> bool {
+        fork.origins.iter().any(|origin| self.held.origin(*origin).is_some())
+    }
+
+    fn is_new_to(&self, other: &Self) -> bool {
+        *self.lineage == Lineage::default()
+            && self.last_strong_epoch().is_none()
+            && !self.predates(other.generation())
+            && other.lineage.superseded_by.is_none()
+    }
+
+    /// Whether this node moves to the other's generation. It does if it is
+    /// - a survivor that a running recovery names,
+    /// - a new node,
+    /// - seeded from the other's cluster, which has been in eventual mode ever since the backup, or
+    /// - restored from the same cluster as the other, and neither has voters yet.
+    fn moves_to(&self, other: &Self) -> bool {
+        let (ours, theirs) = (self.generation(), other.generation());
+        if let Some(merging) = &other.lineage.merging {
+            return merging.survivors.contains(&self.node) && theirs.replaced.contains(&ours.id);
+        }
+        if self.is_new_to(other) {
+            return true;
+        }
+        let is_superseded = self.lineage.superseded_by.or(other.lineage.superseded_by).is_some();
+        if is_superseded || self.ledger.is_some() {
+            return false;
+        }
+        if ours.kind == Kind::Seeded && ours.parent == theirs.id {
+            let is_eventual =
+                |it: &Ledger| it.mode() == Mode::Eventual && it.phase == Phase::Settled;
+            return other.predates(ours)
+                && other.ledger.is_none_or(is_eventual)
+                && other.last_strong_epoch() < Some(ours.epoch);
+        }
+        matches!(theirs.kind, Kind::Restored | Kind::Seeded)
+            && ours.parent == theirs.parent
+            && other.ledger.is_none()
+            && (theirs.kind, theirs.id) < (ours.kind, ours.id)
+    }
+
+    fn shares_writes_with(&self, other: &Self) -> bool {
+        self.held.iter().any(|(origin, _)| other.held.origin(origin).is_some())
+    }
+
+    /// The number of the generation that replaced this node's, if the other knows of one.
+    fn superseded_by(&self, other: &Self) -> Option<u32> {
+        let (ours, theirs) = (self.generation(), other.generation());
+        if ours.id == theirs.id {
+            return other.lineage.superseded_by.filter(|_| self.shares_writes_with(other));
+        }
+        // Unrelated clusters are all generation 0.
+        let is_related = ours.kind != Kind::Original || self.predates(theirs);
+        (is_related && theirs.replaced.contains(&ours.id)).then_some(theirs.number)
+    }
+}
+
+fn relate(ours: &Side<'_>, theirs: &Side<'_>) -> Relation {
+    if ours.generation().id == theirs.generation().id {
+        let agree = ours.lineage.superseded_by.is_some() == theirs.lineage.superseded_by.is_some();
+        if agree || ours.shares_writes_with(theirs) { Relation::Same } else { Relation::Foreign }
+    } else if ours.moves_to(theirs) {
+        Relation::Join
+    } else if theirs.moves_to(ours) || ours.is_new_to(theirs) || theirs.is_new_to(ours) {
+        Relation::Pending
+    } else {
+        Relation::Foreign
+    }
+}
+
+impl Shard {
+    /// How many times this cluster was recovered or restored into a new directory.
+    pub(crate) fn generation(&self) -> u32 {
+        self.strong.standing.lineage.generation.number
+    }
+
+    /// Whether the cluster was recovered without this node.
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.strong.standing.lineage.superseded_by.is_some()
+    }
+
+    /// Whether a peer belongs to another generation.
+    pub(crate) fn is_foreign(&self, peer: NodeId) -> bool {
+        self.strong.generations.peers.get(&peer).is_some_and(|it| it.relation == Relation::Foreign)
+    }
+
+    /// What the operator has to do about nodes of different generations.
+    pub(crate) fn generation_warning(&self) -> Option<String> {
+        const REJOIN: &str = "move its data directory aside and start it empty";
+        let ours = self.generation();
+        if let Some(theirs) = self.strong.standing.lineage.superseded_by {
+            return Some(format!(
+                "the cluster was recovered as generation {theirs} without this node, which keeps its \
+                 data (`quorumor backup` copies it) but serves no clients. To rejoin, stop this node, \
+                 {REJOIN}"
+            ));
+        }
+        let foreign = self.peers.ids().filter(|peer| self.is_foreign(*peer));
+        let foreign = foreign.filter_map(|peer| self.strong.generations.peers.get(&peer));
+        let (theirs, is_superseded) = foreign.map(|it| (it.number, it.is_superseded)).max()?;
+if is_superseded && theirs >= ours {
+return Some("this node does not join peers that a recovery has left behind; it needs a link to a \
+                 member of the recovered cluster (`--peer`)".to_owned());
+}
+        let (which, side) = match theirs.cmp(&ours) {
+            std::cmp::Ordering::Less => ("an older", "that generation"),
+            std::cmp::Ordering::Equal => ("a different", "the side that you give up"),
+            std::cmp::Ordering::Greater => ("a newer", "this generation"),
+        };
+        Some(format!(
+            "this node (generation {ours}) exchanges no data with peers of {which} generation \
+             ({theirs}). To rejoin, stop every node of {side}, {REJOIN}"
+        ))
+    }
+
+    /// What a backup records about this node.
+    pub(crate) fn backup_source(&self) -> BackupSource {
+        let needs_quorum = self.has_group() && self.posture() != Posture::Direct;
+        BackupSource {
+            generation: self.strong.standing.lineage.generation.clone(),
+            epoch: self.epoch,
+            is_switching: self.is_fenced() || needs_quorum,
+            has_lost_quorum: needs_quorum && !self.has_working_majority(),
+        }
+    }
+
+    /// Retires the members of the backed-up cluster at the first start of a restored directory.
+    pub(in crate::protocol) fn retire_backed_up_members(&mut self, output: &mut Output) {
+        if std::mem::take(&mut self.strong.standing.lineage.has_old_roster) {
+            for node in self.members_without(&[self.config.node]) {
+                self.retire(Time::START, node, output);
+            }
+            self.record_standing(output);
+        }
+    }
+
+    /// Whether a consensus message that a peer sent in `epoch` belongs to this generation.
+    pub(super) fn shares_generation(&self, peer: NodeId, epoch: Epoch) -> bool {
+        let generation = &self.strong.standing.lineage.generation;
+        match self.strong.generations.peers.get(&peer) {
+            Some(seen) => seen.relation == Relation::Same && epoch >= generation.epoch,
+            None => generation.kind == Kind::Original || peer == self.config.node,
+        }
+    }
+
+    /// Compares generations in a handshake, and returns whether the rest of it counts.
+    pub(in crate::protocol) fn meet_generation(
+        &mut self,
+        now: Time,
+        (peer, epoch): (NodeId, Epoch),
+        greet: &Greet,
+        output: &mut Output,
+    ) -> bool {
+        let (knows, original) = (greet.knows.as_deref(), Lineage::default());
+        let lineage = knows.map_or(&original, |knows| &knows.lineage);
+        let ledger = knows.and_then(|knows| knows.ledger.as_ref());
+        let theirs = Side { node: peer, lineage, ledger, held: &greet.digest.0 };
+        let ours = Side {
+            node: self.config.node,
+            lineage: &self.strong.standing.lineage,
+            ledger: self.has_group().then(|| self.strong.ledger()),
+            held: &self.vector,
+        };
+        let (mut relation, superseded_by) = (relate(&ours, &theirs), ours.superseded_by(&theirs));
+        if relation == Relation::Join {
+            let lineage = Lineage::new(lineage.generation.clone(), lineage.merging.clone());
+            self.join_generation(now, lineage, output);
+            relation = Relation::Same;
+        } else if superseded_by.is_some() && !self.is_superseded() {
+            self.strong.standing.lineage.superseded_by = superseded_by;
+            self.record_standing(output);
+            output.append.urgent = true;
+            self.greet_all(now, output);
+        }
+        let is_same = relation == Relation::Same;
+        if is_same && ledger.is_some() {
+            self.end_merging();
+        }
+        let seen = Seen {
+            relation,
+is_superseded: lineage.superseded_by.is_some(),
+            number: lineage.generation.number,
+            epoch,
+            lost_vote: knows.and_then(|knows| knows.lost_vote),
+            held: (is_same && self.is_recovering()).then(|| greet.digest.0.clone()),
+        };
+        self.remember(peer, seen);
+        is_same
+    }
+
+    fn remember(&mut self, peer: NodeId, seen: Seen) {
+        let may_warn = seen.relation == Relation::Foreign || self.is_superseded();
+        let peers = &mut self.strong.generations.peers;
+        if peers.len() >= MEMBERS_MAX {
+            peers.retain(|peer, _| self.peers.live(*peer).is_some());
+        }
+        peers.insert(peer, seen);
+        if may_warn
+            && let Some(warning) = self.generation_warning()
+            && self.strong.generations.warned.as_ref() != Some(&warning)
+        {
+            self.strong.generations.warned = Some(warning.clone());
+            self.notify(Notice::Warning(warning));
+        }
+    }
+
+    /// Moves this node to another generation. Every link needs a new handshake.
+    pub(super) fn join_generation(&mut self, now: Time, lineage: Lineage, output: &mut Output) {
+        self.notify(Notice::Info(format!("joined generation {}", lineage.generation.number)));
+        self.strong.standing.lineage = lineage;
+        for seen in self.strong.generations.peers.values_mut() {
+            seen.held = None;
+            if seen.relation == Relation::Same {
+                seen.relation = Relation::Pending;
+            }
+        }
+        self.close_all(output);
+        output.append.hold();
+        self.begin_merging(now, output);
+        self.record_standing(output);
+        output.append.release();
+        output.append.urgent = true;
+        self.greet_all(now, output);
+    }
+}

@@ -1,0 +1,159 @@
+//! Restoring a backup in strong mode: batches of keys go through the log like client writes.
+//!
+//! All voters must decide alike, so the rule uses only replicated state. A cell that this cluster's
+//! history contains is skipped, since it is either present or was replaced or deleted. A key that
+//! exists is left alone. Everything else is written.
+//!
+//! A key is restored atomically if it fits into one log entry, and otherwise in consecutive parts.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+use super::super::anew;
+use super::super::boundary::{Output, Token};
+use super::super::cell::{CellWrite, Content, Field, Key, Seen};
+use super::super::operation::{Answer, Moment};
+use super::super::restore::{BackedUp, RestoreRefused, Restored};
+use super::super::shard::Shard;
+use super::super::stamp::Dot;
+use super::super::time::Time;
+use super::group::CALL_BYTES_MAX;
+use super::ledger::{Call, CallRef};
+use super::requests::{Asker, Outcome, Shape};
+
+/// Starts an encoded batch: MessagePack's nil, which starts no operation.
+const TAG: u8 = 0xc0;
+
+/// A batch takes no further key beyond this many bytes, to keep client writes moving.
+const BATCH_BYTES: usize = 128 << 10;
+
+/// A key is split beyond this many bytes, well below the limit of a log entry.
+const PART_BYTES: usize = CALL_BYTES_MAX / 4;
+
+/// An upper bound of what a dot and framing add to an encoded cell.
+const CELL_BYTES_EXTRA: usize = 32;
+
+/// Live cells of a backup with their original dots, ordered by key and field.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Batch {
+    cells: Vec<(Dot, CellWrite)>,
+    /// Whether they belong to the key that the previous batch created.
+    pub(crate) continues: bool,
+}
+
+impl Batch {
+    /// Splits off the next keys. Returns one batch, or the parts of one large key, and how many of
+    /// `cells` they cover. Deletions are counted in `counts`.
+    pub(crate) fn take(
+        cells: &VecDeque<BackedUp>,
+        value_bytes_max: usize,
+        counts: &mut Restored,
+    ) -> Result<(Vec<Self>, usize), RestoreRefused> {
+        let size = |(_, cell): &(Dot, CellWrite)| cell.bytes() + CELL_BYTES_EXTRA;
+        let (mut live, mut taken, mut bytes) = (Vec::new(), 0, 0);
+        while let Some(first) = cells.get(taken) {
+            let key = &first.0.cell.key;
+            let of_key = cells.range(taken..).take_while(|it| it.0.cell.key == *key);
+            bytes += of_key.clone().map(|it| it.bytes() + CELL_BYTES_EXTRA).sum::<usize>();
+            if taken > 0 && bytes > BATCH_BYTES {
+                break;
+            }
+            taken += of_key.clone().count();
+            for BackedUp(kept) in of_key.filter(|_| !key.is_reserved()) {
+                let mut cell = CellWrite { seen: Seen::default(), ..kept.cell.clone() };
+                anew::count_from_now(&mut cell);
+                match cell.content.value() {
+                    None => counts.deleted += 1,
+                    Some(value) if value.len() > value_bytes_max || !cell.fits() => {
+                        return Err(RestoreRefused::TooLarge { key: key.clone() });
+                    }
+                    Some(_) => live.push((Dot { origin: kept.stamp.origin, seq: kept.seq }, cell)),
+                }
+            }
+        }
+        live.sort_by(|(_, a), (_, b)| (&a.key, &a.field).cmp(&(&b.key, &b.field)));
+        live.dedup_by(|(_, a), (_, b)| (&a.key, &a.field) == (&b.key, &b.field));
+        let (mut parts, mut part, mut bytes) = (Vec::new(), Self::default(), 0);
+        for cell in live {
+            // A part has more than a TTL, so the key exists after the first one.
+            if bytes > BATCH_BYTES && bytes + size(&cell) > PART_BYTES {
+                parts.push(std::mem::take(&mut part));
+                bytes = 0;
+            }
+            bytes += size(&cell);
+            part.cells.push(cell);
+        }
+        parts.extend((!part.cells.is_empty()).then_some(part));
+        Ok((parts, taken))
+    }
+
+    /// Its first key.
+    pub(crate) fn key(&self) -> Key {
+        self.cells.first().map_or_else(|| "".into(), |(_, cell)| cell.key.clone())
+    }
+
+    /// What became of a batch; `None` if strong mode ended before it was applied.
+    pub(crate) fn outcome(answer: &Answer) -> Option<Restored> {
+        let Answer::Bulk(bytes) = answer else { return None };
+        rmp_serde::from_slice(bytes).ok()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let batch: Self = rmp_serde::from_slice(bytes.strip_prefix(&[TAG])?).ok()?;
+        let cells = batch.cells.iter().map(|(_, cell)| cell);
+        let is_valid = cells.clone().all(|cell| cell.fits() && !cell.key.is_reserved())
+            && cells.map(|cell| (&cell.key, &cell.field)).is_sorted_by(|a, b| a < b);
+        is_valid.then_some(batch)
+    }
+}
+
+impl Shard {
+    /// Submits a batch to the log. The reply to `token` is read with [`Batch::outcome`].
+    pub(crate) fn propose_restore(
+        &mut self,
+        now: Time,
+        token: Token,
+        (batch, moment): (&Batch, Moment),
+        output: &mut Output,
+    ) {
+        let mut operation = vec![TAG];
+        rmp_serde::encode::write(&mut operation, batch).expect("a batch in memory can be encoded");
+        let call = Call { operation, moment, in_order: true };
+        self.dispatch(now, Asker::Client(token, Shape::Operated), call, output);
+    }
+
+    /// Applies a decided call if it is a batch.
+    pub(super) fn apply_restore(
+        &mut self,
+        call: CallRef<'_>,
+        output: &mut Output,
+    ) -> Option<Outcome> {
+        let batch = Batch::decode(call.operation)?;
+        let (mut counts, mut written) = (Restored::default(), None);
+        for cells in batch.cells.chunk_by(|(_, a), (_, b)| a.key == b.key) {
+            let ledger = self.strong.ledger();
+            let opened = ledger.opened.as_ref()?;
+            let is_known = |dot: Dot| dot.origin == opened.origin || opened.base.0.contains(dot);
+            let missing = cells.iter().filter(|(dot, _)| !is_known(*dot));
+            let missing: Vec<_> = missing.map(|(_, cell)| cell.clone()).collect();
+            counts.known += (cells.len() - missing.len()) as u64;
+            let Some(first) = missing.first() else { continue };
+            if self.store.reader().contains(&first.key, ledger.wall) != batch.continues {
+                counts.older += missing.len() as u64;
+                continue;
+            }
+            counts.restored += missing.len() as u64;
+            // Covers what is left of an expired key, which only some voters may still store.
+            let reset = (!batch.continues && !first.field.is_whole_key()).then(|| CellWrite {
+                key: first.key.clone(),
+                field: Field::whole_key(),
+                content: Content::Tombstone,
+                seen: Seen::default(),
+            });
+            written = self.write_log(reset.into_iter().chain(missing), output);
+        }
+        let answer = Answer::Bulk(rmp_serde::to_vec(&counts).expect("numbers can be encoded"));
+        Some(Outcome::Executed { answer, written })
+    }
+}

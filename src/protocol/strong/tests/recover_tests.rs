@@ -1,0 +1,245 @@
+//! Recovery after the majority is lost, and what old members may do afterwards.
+
+use super::*;
+use crate::protocol::notice::Notice;
+
+const MODES: [Mode; 2] = [Mode::Strong, Mode::Eventual];
+const A_WHILE: Duration = Duration::from_secs(15);
+
+fn five(config: &mut Config) {
+    (config.starts_strong, config.voters) = (true, 5);
+}
+
+impl Cluster {
+    fn begin_recovery(&mut self, at: usize, to: Mode) -> Result<RecoveryPlan, RecoveryRefused> {
+        let mut output = Output::default();
+        let plan = self.shards[at].as_mut().unwrap().recover(self.now, Some(to), &mut output);
+        self.carry_out(at, output);
+        plan
+    }
+
+    fn recover_to(&mut self, at: usize, to: Mode) {
+        self.begin_recovery(at, to).unwrap();
+        self.until("recovered", |it| !it.shard(at).is_recovering());
+        assert_eq!(self.shard(at).mode(), to);
+    }
+
+    fn start_empty(&mut self, at: usize) {
+        self.stop(at);
+        self.disks[at].clear();
+        self.start(at);
+    }
+
+    fn holds_key(&self, at: usize, key: &str) -> bool {
+        self.shard(at).reader().contains(key.as_bytes(), WallTime(0))
+    }
+}
+
+#[test]
+fn old_members_neither_overwrite_nor_wipe_and_rejoin_empty() {
+    for (mode, retires) in MODES.into_iter().flat_map(|mode| [(mode, false), (mode, true)]) {
+        let mut cluster = Cluster::new(3, strong);
+        cluster.write(0, "deleted", "v");
+        cluster.converge();
+        cluster.stop(1);
+        assert_eq!(cluster.begin_recovery(0, mode), Err(RecoveryRefused::HasQuorum));
+        cluster.stop(2);
+        for at in [1, 2].into_iter().filter(|_| retires) {
+            cluster.ask(0, Request::Retire { node: Cluster::id(at) });
+        }
+        cluster.recover_to(0, mode);
+        cluster.write(0, "new", "v");
+        cluster.ask(0, Request::Delete(&[b"deleted"]));
+        cluster.pass(A_WHILE);
+        cluster.stop(0);
+        (0..3).rev().for_each(|at| cluster.start(at));
+        cluster.pass(A_WHILE);
+        assert_eq!(cluster.shard(0).members_without(&[]), [Cluster::id(0)]);
+        for at in [1, 2] {
+            assert!(cluster.holds_key(at, "deleted") && !cluster.holds_key(at, "new"));
+            let token = cluster.set(at, "stale", "v");
+            assert_eq!(cluster.answer(token), Reply::Refused(Refusal::NoQuorum));
+            let mut notices = cluster.shards[at].as_mut().unwrap().take_notices();
+            notices.retain(|it| matches!(it, Notice::Warning(text) if text.contains("To rejoin")));
+            assert_eq!(notices.len(), 1);
+        }
+        for at in [1, 2] {
+            cluster.start_empty(at);
+            cluster.pass(A_WHILE);
+        }
+        cluster.converge();
+        cluster.stop(0);
+        assert_eq!(cluster.value(1, "new").as_deref(), Some("v"));
+        assert_eq!(cluster.value(2, "deleted"), None);
+    }
+}
+
+/// Five voters, of which 0 and 1 survive and only 1 has the key `late`.
+fn two_of_five() -> Cluster {
+    let mut cluster = Cluster::new(5, five);
+    cluster.write(0, "early", "v");
+    cluster.stop(0);
+    cluster.write(1, "late", "v");
+    (2..5).for_each(|at| cluster.stop(at));
+    cluster.start(0);
+    cluster.pass(Duration::from_millis(50));
+    assert!(!cluster.holds_key(0, "late"));
+    cluster
+}
+
+#[test]
+fn survivors_merge_their_data_whichever_restarts_when() {
+    for mode in MODES {
+        for (millis, restarts) in
+            [0, 1, 2, 4, 9, 50, 51, 200].into_iter().flat_map(|it| [(it, 0), (it, 1)])
+        {
+            let mut cluster = two_of_five();
+            assert_eq!(cluster.begin_recovery(0, mode).unwrap().lost.len(), 3);
+            cluster.pass(Duration::from_millis(millis));
+            cluster.stop(restarts);
+            cluster.start(restarts);
+            cluster.pass(Duration::from_secs(3));
+            for at in 0..2 {
+                assert_eq!(cluster.value(at, "late").as_deref(), Some("v"), "{millis} {restarts}");
+                cluster.write(at, "next", "v");
+                assert_eq!(cluster.shard(at).mode(), mode);
+            }
+            cluster.converge();
+        }
+    }
+}
+
+#[test]
+fn a_recovery_outlives_the_loss_of_either_survivor() {
+    for (lost, left) in [(0, 1), (1, 0)] {
+        let mut cluster = two_of_five();
+        cluster.begin_recovery(0, Mode::Strong).unwrap();
+        cluster.until("joined", |it| it.shard(1).is_recovering());
+        assert_eq!(cluster.begin_recovery(1, Mode::Strong), Err(RecoveryRefused::Underway));
+        cluster.stop(lost);
+        if lost == 0 {
+            cluster.recover_to(1, Mode::Strong);
+        }
+        cluster.pass(A_WHILE);
+        assert_eq!(cluster.value(left, "early").as_deref(), Some("v"));
+    }
+}
+
+#[test]
+fn a_survivor_recovers_from_every_step_of_a_switch() {
+    let mut fenced = 0;
+    for (millis, is_first) in (0..30).flat_map(|it| [(it, true), (it, false)]) {
+        let mut cluster = Cluster::new(3, plain);
+        if !is_first {
+            MODES.into_iter().for_each(|mode| drop(cluster.switch(0, mode, &[])));
+        }
+        cluster.write(0, "k", "old");
+        cluster.converge();
+        cluster.wish(1, Mode::Strong, &[]);
+        cluster.pass(Duration::from_millis(millis));
+        (1..3).for_each(|at| cluster.stop(at));
+        fenced += usize::from(cluster.shard(0).is_fenced());
+        cluster.recover_to(0, MODES[millis as usize % 2]);
+        assert_eq!(cluster.value(0, "k").as_deref(), Some("old"));
+        cluster.write(0, "k", "new");
+        (1..3).for_each(|at| cluster.start(at));
+        cluster.pass(Duration::from_secs(2));
+        assert_eq!(cluster.value(0, "k").as_deref(), Some("new"));
+        assert!((1..3).all(|at| cluster.shard(at).is_superseded() && cluster.holds_key(at, "k")));
+    }
+    assert!(fenced > 1);
+}
+
+#[test]
+fn a_running_majority_stops_and_a_new_node_is_no_bridge() {
+    for mode in MODES {
+        let mut cluster = Cluster::of(4, 3, strong);
+        cluster.write(0, "both", "v");
+        (1..3).for_each(|at| cluster.set_cut(0, at, true));
+        cluster.recover_to(0, mode);
+        cluster.write(0, "new", "v");
+        cluster.write(1, "old", "v");
+        cluster.start(3);
+        cluster.pass(A_WHILE);
+        for (at, is_new) in [true, false, false, true].into_iter().enumerate() {
+            assert_eq!(cluster.holds_key(at, "new"), is_new);
+            assert_eq!(cluster.holds_key(at, "old"), !is_new);
+            assert_eq!(cluster.shard(at).is_superseded(), !is_new);
+        }
+        // The operator can still choose the old side.
+        cluster.recover_to(1, mode);
+        cluster.pass(A_WHILE);
+        assert_eq!(cluster.value(2, "old").as_deref(), Some("v"));
+        assert_eq!(cluster.value(3, "old"), None);
+    }
+}
+
+#[test]
+fn voters_without_their_records_are_no_quorum() {
+    for (wipes, asked) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
+        let mut cluster = Cluster::new(3, strong);
+        (0..20).for_each(|key| cluster.write(0, &key.to_string(), "v"));
+        (1..3).for_each(|at| cluster.stop(at));
+        (1..3).for_each(|at| if wipes { cluster.start_empty(at) } else { cluster.salvage(at) });
+        cluster.pass(A_WHILE);
+        cluster.recover_to(asked, Mode::Strong);
+        cluster.pass(A_WHILE);
+        cluster.stop(asked);
+        assert!((0..20).all(|key| cluster.value(2, &key.to_string()).is_some()));
+    }
+}
+
+#[test]
+fn a_salvaged_survivor_keeps_what_it_could_read() {
+    let mut cluster = Cluster::of(4, 3, strong);
+    (0..20).for_each(|key| cluster.write(0, &key.to_string(), "v"));
+    (0..3).for_each(|at| cluster.stop(at));
+    cluster.salvage(0);
+    cluster.recover_to(0, Mode::Strong);
+    cluster.start(3);
+    cluster.pass(A_WHILE);
+    assert_eq!(cluster.value(3, "19").as_deref(), Some("v"));
+}
+
+/// Repeated recoveries with random survivors, while messages are lost, duplicated and replayed late.
+#[test]
+fn repeated_recoveries_keep_what_any_survivor_held() {
+    for seed in 0..8 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut cluster = Cluster::new(5, five);
+        let mut kept = Vec::new();
+        for round in 1..=3 {
+            let mut nodes = [0, 1, 2, 3, 4];
+            rng.shuffle(&mut nodes);
+            let (survivors, lost) = nodes.split_at(rng.usize(1..=2));
+            kept.push(format!("before {round}"));
+            cluster.write(survivors[survivors.len() - 1], &format!("before {round}"), "v");
+            let mut faults = rng.fork();
+            cluster.network = Box::new(move |_, _, _| match faults.u8(..10) {
+                0 => Passing::Lost,
+                1 => Passing::Twice,
+                2 | 3 => Passing::Again,
+                _ => Passing::Arrives,
+            });
+            lost.iter().for_each(|at| cluster.stop(*at));
+            cluster.recover_to(survivors[0], MODES[rng.usize(..2)]);
+            kept.push(format!("after {round}"));
+            cluster.write(survivors[0], &format!("after {round}"), "v");
+            lost.iter().for_each(|at| cluster.start(*at));
+            cluster.pass(Duration::from_secs(3));
+            cluster.let_go();
+            cluster.until("old members stop", |it| lost.iter().all(|at| it.shard(*at).is_superseded()));
+            cluster.pass(Duration::from_millis(50));
+            lost.iter().for_each(|at| cluster.start_empty(*at));
+            cluster.until("five voters", |it| {
+                let votes = |it: &StrongStatus| it.voters.iter().filter(|it| !it.joins).count();
+                it.status().iter().all(|it| it.following && votes(it) == 5)
+            });
+            cluster.converge();
+            for at in nodes {
+                assert_eq!(cluster.shard(at).generation(), round, "seed {seed}");
+                assert!(kept.iter().all(|key| cluster.holds_key(at, key)), "seed {seed}");
+            }
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! `quorumor recover` at a running node: starting the recovery, waiting for it, and reporting.
+
+use std::time::{Duration, Instant};
+
+use async_std::task::sleep;
+use serde::Serialize;
+
+use super::mode::called;
+use super::node::Node;
+use crate::protocol::id::NodeId;
+use crate::protocol::operation::Mode;
+use crate::protocol::strong::{RecoveryPlan, RecoveryRefused};
+
+/// How long a node runs before it decides that the peers it has not reached are lost.
+const UPTIME_MIN: Duration = Duration::from_secs(3);
+
+/// How long a refusal is retried: the failure detector needs seconds to notice a crash.
+const DETECTION_TIME: Duration = Duration::from_secs(5);
+
+/// How long the caller waits for the survivors' data to be merged.
+const MERGE_TIME: Duration = Duration::from_secs(20);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What a recovery did or would do.
+#[derive(Debug, Serialize)]
+pub(crate) struct RecoveryReport {
+    /// `done`, or `possible` for a dry run.
+    outcome: &'static str,
+    generation: u32,
+    mode: Mode,
+    survivors: Vec<String>,
+    lost: Vec<String>,
+    /// How many keys this node holds.
+    keys: usize,
+    /// The same for people, with what may be lost and what to do next.
+    text: String,
+}
+
+/// Why a recovery is not complete.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RecoverError {
+    #[error("{0}. Nothing was changed")]
+    Refused(#[from] RecoveryRefused),
+    #[error("this node cannot record a recovery: {0}")]
+    Unwritable(String),
+    #[error(
+        "the recovery is still merging the survivors' data and continues in the background; \
+         `quorumor status` shows when it has finished"
+    )]
+    Unfinished,
+}
+
+impl Node {
+    /// Continues as a new generation with the reachable peers, in mode `to` or else the current one.
+    pub(crate) async fn recover(
+        &self,
+        to: Option<Mode>,
+        dry_run: bool,
+    ) -> Result<RecoveryReport, RecoverError> {
+        sleep(UPTIME_MIN.saturating_sub(self.inner().epoch.elapsed())).await;
+        let plan = || self.enter().shard().plan_recovery(to);
+        wait_until(DETECTION_TIME, || plan().is_ok()).await;
+        if dry_run {
+            return Ok(self.recovery_report(&plan()?, true));
+        }
+        if let Some(reason) = self.refuses_writes() {
+            return Err(RecoverError::Unwritable(reason));
+        }
+        let mut plan = self.enter().recover(to)?;
+        if !wait_until(MERGE_TIME, || !self.enter().shard().is_recovering()).await {
+            return Err(RecoverError::Unfinished);
+        }
+        self.synced().await.map_err(|stopped| RecoverError::Unwritable(stopped.to_string()))?;
+        let up: Vec<_> = self.enter().shard().peers().chain([self.id()]).collect();
+        plan.lost.extend(plan.survivors.extract_if(.., |node| !up.contains(node)));
+        Ok(self.recovery_report(&plan, false))
+    }
+
+    fn recovery_report(&self, plan: &RecoveryPlan, dry_run: bool) -> RecoveryReport {
+        let wall = self.wall();
+        let entered = self.enter();
+        let names = |nodes: &[NodeId]| -> Vec<_> {
+            nodes.iter().map(|node| called(entered.shard(), *node)).collect()
+        };
+        let (survivors, lost) = (names(&plan.survivors), names(&plan.lost));
+        let (generation, mode, keys) = (plan.generation, plan.mode, entered.keys_shown(wall));
+        let (outcome, verb, next) = match dry_run {
+            true => (
+                "possible",
+                "Would recover",
+                "Nothing was changed. If the missing members can be started, start them instead: \
+                 that loses nothing.",
+            ),
+            false => (
+                "done",
+                "Recovered",
+                "Start empty nodes to restore redundancy. To let an old member rejoin, move its data \
+                 directory aside first.",
+            ),
+        };
+        let text = format!(
+            "{verb} as generation {generation} in {mode} mode.\n\
+             survivors    {}\n\
+             left behind  {}\n\
+             keys here    {keys}\n\
+             may be lost  acknowledged writes and deletions that no survivor has applied\n\
+             {next}",
+            survivors.join(", "),
+            if lost.is_empty() { "none".to_owned() } else { lost.join(", ") },
+        );
+        RecoveryReport { outcome, generation, mode, survivors, lost, keys, text }
+    }
+}
+
+/// Returns whether the condition came true in time.
+async fn wait_until(within: Duration, condition: impl Fn() -> bool) -> bool {
+    let deadline = Instant::now() + within;
+    while !condition() {
+        if Instant::now() >= deadline {
+            return false;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    true
+}
