@@ -154,11 +154,11 @@ fn released_backups_restore_into_a_directory_and_a_cluster_in_either_mode() {
 }
 
 #[test]
-fn strong_mode_restores_a_key_larger_than_a_log_entry_and_no_deleted_key() {
+fn strong_mode_restores_a_large_key_in_parts_and_no_deleted_key() {
     let (old, new) = (NodeProcess::start("old", &[]), cluster(3));
     run(&old, &["mode", "strong"]);
     run(&new[0], &["mode", "strong"]);
-    let value = "x".repeat(1 << 20);
+    let value = "x".repeat(128 << 10);
     for field in 0..18 {
         assert_eq!(ask(&old, &format!("HSET large {field} {value}")), "1");
     }

@@ -99,7 +99,7 @@ impl Node {
                  directory aside first.",
             ),
         };
-        let text = format!(
+        let mut text = format!(
             "{verb} as generation {generation} in {mode} mode.\n\
              survivors    {}\n\
              left behind  {}\n\
@@ -109,6 +109,9 @@ impl Node {
             survivors.join(", "),
             if lost.is_empty() { "none".to_owned() } else { lost.join(", ") },
         );
+        if let Some(warning) = entered.shard().generation_warning().filter(|_| dry_run) {
+            text += &format!("\nWarning: {warning}.");
+        }
         RecoveryReport { outcome, generation, mode, survivors, lost, keys, text }
     }
 }

@@ -4,7 +4,7 @@
 //! history contains is skipped, since it is either present or was replaced or deleted. A key that
 //! exists is left alone. Everything else is written.
 //!
-//! A key is restored atomically if it fits into one log entry, and otherwise in consecutive parts.
+//! A key is restored atomically up to [`PART_BYTES`], and otherwise in consecutive parts.
 
 use std::collections::VecDeque;
 
@@ -18,7 +18,6 @@ use super::super::restore::{BackedUp, RestoreRefused, Restored};
 use super::super::shard::Shard;
 use super::super::stamp::Dot;
 use super::super::time::Time;
-use super::group::CALL_BYTES_MAX;
 use super::ledger::{Call, CallRef};
 use super::requests::{Asker, Outcome, Shape};
 
@@ -28,8 +27,8 @@ const TAG: u8 = 0xc0;
 /// A batch takes no further key beyond this many bytes, to keep client writes moving.
 const BATCH_BYTES: usize = 128 << 10;
 
-/// A key is split beyond this many bytes, well below the limit of a log entry.
-const PART_BYTES: usize = CALL_BYTES_MAX / 4;
+/// A key is split beyond this many bytes, so that no log entry stalls the voters.
+const PART_BYTES: usize = 1 << 20;
 
 /// An upper bound of what a dot and framing add to an encoded cell.
 const CELL_BYTES_EXTRA: usize = 32;
@@ -130,6 +129,8 @@ impl Shard {
         output: &mut Output,
     ) -> Option<Outcome> {
         let batch = Batch::decode(call.operation)?;
+        let ledger = &mut self.strong.standing.ledger;
+        ledger.wall = ledger.wall.max(call.moment.wall);
         let (mut counts, mut written) = (Restored::default(), None);
         for cells in batch.cells.chunk_by(|(_, a), (_, b)| a.key == b.key) {
             let ledger = self.strong.ledger();
