@@ -284,10 +284,10 @@ impl Shard {
         let foreign = self.peers.ids().filter(|peer| self.is_foreign(*peer));
         let foreign = foreign.filter_map(|peer| self.strong.generations.peers.get(&peer));
         let (theirs, is_superseded) = foreign.map(|it| (it.number, it.is_superseded)).max()?;
-if is_superseded && theirs >= ours {
-return Some("this node does not join peers that a recovery has left behind; it needs a link to a \
+        if is_superseded && theirs >= ours {
+            return Some("this node does not join peers that a recovery has left behind; it needs a link to a \
                  member of the recovered cluster (`--peer`)".to_owned());
-}
+        }
         let (which, side) = match theirs.cmp(&ours) {
             std::cmp::Ordering::Less => ("an older", "that generation"),
             std::cmp::Ordering::Equal => ("a different", "the side that you give up"),
@@ -364,7 +364,7 @@ return Some("this node does not join peers that a recovery has left behind; it n
         }
         let seen = Seen {
             relation,
-is_superseded: lineage.superseded_by.is_some(),
+            is_superseded: lineage.superseded_by.is_some(),
             number: lineage.generation.number,
             epoch,
             lost_vote: knows.and_then(|knows| knows.lost_vote),

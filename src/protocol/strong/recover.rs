@@ -160,12 +160,15 @@ impl Shard {
         if self.strong.standing.voter.is_some() {
             self.forget_voter(StrongEvent::Unseated, output);
         }
+        // A flag that was changed earlier must not undo the mode chosen now.
+        self.cancel_requests(now, output);
         let strong = &mut self.strong;
         (strong.founding, strong.succession, strong.primary) = (None, None, None);
         (strong.ahead, strong.stuck, strong.seated_at) = (0, None, 0);
         strong.heard.clear();
         strong.greeted.clear();
         strong.gated.clear();
+        strong.starting.voting.clear();
         strong.thrift = Default::default();
         strong.generations.merging_since = None;
         strong.next = Some(now);

@@ -228,7 +228,9 @@ fn repeated_recoveries_keep_what_any_survivor_held() {
             lost.iter().for_each(|at| cluster.start(*at));
             cluster.pass(Duration::from_secs(3));
             cluster.let_go();
-            cluster.until("old members stop", |it| lost.iter().all(|at| it.shard(*at).is_superseded()));
+            cluster.until("old members stop", |it| {
+                lost.iter().all(|at| it.shard(*at).is_superseded())
+            });
             cluster.pass(Duration::from_millis(50));
             lost.iter().for_each(|at| cluster.start_empty(*at));
             cluster.until("five voters", |it| {
