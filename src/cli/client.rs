@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -10,16 +11,18 @@ use async_std::future::timeout;
 use async_std::net::TcpStream;
 use bytes::Bytes;
 use clap::Args;
+use data_encoding::BASE64;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::body::Incoming;
-use hyper::header::HOST;
+use hyper::header::{AUTHORIZATION, HOST};
 use hyper::{Method, Request, Response, StatusCode};
 use serde_json::Value;
 use smol_hyper::rt::FuturesIo;
 
 use super::Exit;
 use crate::api::http::HEADER;
+use crate::net::{IdentityError, read_private};
 
 /// The port of HTTP unless told otherwise.
 pub(super) const HTTP_PORT: u16 = 7402;
@@ -33,12 +36,69 @@ const ANSWER_BYTES_MAX: usize = 4 << 20;
 /// What a request carries.
 pub(super) type Body = UnsyncBoxBody<Bytes, io::Error>;
 
-/// The flag that says which peer is asked.
+/// The flags that say which peer is asked.
 #[derive(Debug, Clone, Args)]
 pub struct HttpArgs {
+    #[command(flatten)]
+    pub(super) http: Endpoint,
+}
+
+/// A node's HTTP API and the credentials for it.
+#[derive(Debug, Clone, Args)]
+pub(super) struct Endpoint {
     /// The HTTP address of the peer, like 127.0.0.1:7402 or localhost.
-    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7402", env = "QUORUMOR_HTTP")]
-    pub(super) http: HttpAddress,
+    #[arg(
+        long = "http",
+        id = "http",
+        value_name = "ADDR",
+        default_value = "127.0.0.1:7402",
+        env = "QUORUMOR_HTTP"
+    )]
+    pub(super) address: HttpAddress,
+
+    #[command(flatten)]
+    pub(super) credentials: Credentials,
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.address.fmt(f)
+    }
+}
+
+/// Where the password comes from. It is never a flag's value, which other users can see.
+#[derive(Debug, Clone, Default, Args)]
+pub(super) struct Credentials {
+    /// A file with the node's password (a copy of its --requirepass-file).
+    #[arg(long, alias = "requirepass-file", value_name = "FILE", env = "QUORUMOR_PASSWORD_FILE")]
+    password_file: Option<PathBuf>,
+}
+
+/// Why a password file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PasswordError {
+    #[error(transparent)]
+    File(#[from] IdentityError),
+    #[error("{} is empty: put the password into it", .0.display())]
+    Empty(PathBuf),
+}
+
+impl PasswordError {
+    /// Prints the error and returns the exit code.
+    pub(super) fn report(&self) -> Exit {
+        match self {
+            Self::File(_) => Exit::Refused.because(self),
+            Self::Empty(_) => Exit::Usage.because(self),
+        }
+    }
+}
+
+/// Reads a password, without trailing white space, from a file that only its owner can access.
+pub(super) fn read_password(path: &Path) -> Result<Vec<u8>, PasswordError> {
+    match read_private(path)?.trim_ascii_end() {
+        [] => Err(PasswordError::Empty(path.to_owned())),
+        password => Ok(password.to_vec()),
+    }
 }
 
 /// Where a peer's HTTP door is: a host or address, with or without a port.
@@ -100,12 +160,15 @@ pub(super) enum FetchError {
     Refused(StatusCode, String),
     #[error("the answer is not JSON: {0}")]
     Json(#[from] serde_json::Error),
+    #[error(transparent)]
+    Password(#[from] PasswordError),
 }
 
 impl FetchError {
     /// Says it, and how the command ends.
-    pub(super) fn report(&self, address: &HttpAddress) -> Exit {
+    pub(super) fn report(&self, address: &Endpoint) -> Exit {
         let exit = match self {
+            Self::Password(error) => return error.report(),
             Self::Unreachable(_) | Self::Silent => Exit::Unreachable,
             Self::Refused(StatusCode::NOT_FOUND, _) => Exit::NotFound,
             Self::Refused(StatusCode::GATEWAY_TIMEOUT, _) => Exit::NotConverged,
@@ -121,20 +184,22 @@ impl FetchError {
 pub(super) struct Connection {
     sender: hyper::client::conn::http1::SendRequest<Body>,
     address: SocketAddr,
+    password: Option<Vec<u8>>,
     driver: Option<async_std::task::JoinHandle<hyper::Result<()>>>,
 }
 
 impl Connection {
     /// Connects.
-    pub(super) async fn open(to: &HttpAddress) -> Result<Self, FetchError> {
+    pub(super) async fn open(to: &Endpoint) -> Result<Self, FetchError> {
         match timeout(PATIENCE, Self::connect(to)).await {
             Ok(connected) => connected,
             Err(_) => Err(FetchError::Silent),
         }
     }
 
-    async fn connect(to: &HttpAddress) -> Result<Self, FetchError> {
-        let (host, port) = (to.host.clone(), to.port);
+    async fn connect(to: &Endpoint) -> Result<Self, FetchError> {
+        let password = to.credentials.password_file.as_deref().map(read_password).transpose()?;
+        let (host, port) = (to.address.host.clone(), to.address.port);
         let look_up = move || {
             (host.as_str(), port).to_socket_addrs().map(Iterator::collect::<Vec<SocketAddr>>)
         };
@@ -145,7 +210,7 @@ impl Connection {
         let (sender, driver) =
             hyper::client::conn::http1::handshake(FuturesIo::new(stream)).await?;
         let driver = Some(async_std::task::spawn(driver));
-        Ok(Self { sender, address, driver })
+        Ok(Self { sender, address, password, driver })
     }
 
     /// Sends a request and answers the head of what comes back.
@@ -155,8 +220,32 @@ impl Connection {
         path: &str,
         body: Option<Body>,
     ) -> Result<Response<Incoming>, FetchError> {
+        if body.is_some() {
+            // A node that denies an upload closes the connection, and the write error would hide the
+            // reason. Access is checked before the method, so a GET finds out without side effects.
+            let probe = self.request(Method::GET, path, None).await?;
+            if matches!(probe.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+                return Ok(probe);
+            }
+            whole(probe).await?;
+            self.sender.ready().await?;
+        }
+        self.request(method, path, body).await
+    }
+
+    async fn request(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: Option<Body>,
+    ) -> Result<Response<Incoming>, FetchError> {
         let request = Request::builder().method(method).uri(path);
-        let request = request.header(HOST, self.address.to_string()).header(HEADER, "1");
+        let mut request = request.header(HOST, self.address.to_string()).header(HEADER, "1");
+        if let Some(password) = &self.password {
+            // Unlike Bearer, Basic can carry any bytes.
+            let pair = BASE64.encode(&[b"default:", password.as_slice()].concat());
+            request = request.header(AUTHORIZATION, format!("Basic {pair}"));
+        }
         let nothing = || Empty::new().map_err(|never| match never {}).boxed_unsync();
         let request = request.body(body.unwrap_or_else(nothing));
         let request = request.expect("a path of ours is well formed");
@@ -190,7 +279,7 @@ async fn refusal(response: Response<Incoming>) -> FetchError {
 /// Asks for what comes piece by piece, however long that takes from its beginning on. It comes as long as the
 /// connection is there.
 pub(super) async fn begin(
-    address: &HttpAddress,
+    address: &Endpoint,
     path: &str,
 ) -> Result<(Connection, Incoming), FetchError> {
     let asked = async {
@@ -206,7 +295,7 @@ pub(super) async fn begin(
 
 /// Asks for JSON, and waits for the answer as long as the peer was asked to wait and a little more.
 pub(super) async fn fetch(
-    address: &HttpAddress,
+    address: &Endpoint,
     method: Method,
     path: &str,
     within: Duration,

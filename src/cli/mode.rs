@@ -78,7 +78,10 @@ pub async fn run(args: ModeArgs) -> Exit {
     let switched = fetch(&args.peer.http, Method::POST, &path, PATIENCE);
     let answer = match future::or(switched, tell_progress(&args)).await {
         Ok(answer) => answer,
-        Err(error) => return error.report(&args.peer.http),
+        Err(error) => match failed_switch(&error) {
+            Some(report) => report,
+            None => return error.report(&args.peer.http),
+        },
     };
     let text = |name: &str| answer.get(name).and_then(Value::as_str).unwrap_or("?");
     let exit = match text("outcome") {
@@ -98,6 +101,12 @@ pub async fn run(args: ModeArgs) -> Exit {
         Exit::Ok => print(&format!("{}\n", text("text"))),
         exit => exit.because(text("text")),
     }
+}
+
+/// The report in the body of an error response, if the node attempted the switch.
+fn failed_switch(error: &FetchError) -> Option<Value> {
+    let FetchError::Refused(_, body) = error else { return None };
+    serde_json::from_str(body).ok().filter(|report: &Value| report.get("outcome").is_some())
 }
 
 /// Says on standard error for whom a switch waits; never ends.

@@ -14,11 +14,11 @@ use futures_lite::future;
 use serde::Serialize;
 
 use super::Exit;
-use super::client::HTTP_PORT;
+use super::client::{HTTP_PORT, read_password};
 use super::exit::{print, with_sources};
-use super::settings::{LookOnLan, PEER_PORT, PeerAddress, Settings, YesNo};
+use super::settings::{HttpAuth, LookOnLan, PEER_PORT, PeerAddress, Settings, YesNo};
 use super::shutdown::Shutdown;
-use crate::api::http::{HttpDoor, HttpSettings};
+use crate::api::http::{HttpAccess, HttpDoor, HttpSettings};
 use crate::api::resp::door::Door as RespDoor;
 use crate::api::resp::settings::{CLIENTS_MAX, Password, Settings as RespSettings};
 use crate::net::discovery::interfaces;
@@ -119,7 +119,7 @@ pub async fn run(args: NodeArgs) -> Exit {
 
 async fn open(settings: &Settings) -> Result<Opened, Exit> {
     let config = node_config(settings)?;
-    let password = settings.requirepass_file.as_deref().map(read_password).transpose()?;
+    let access = http_access(settings)?;
     let node =
         Node::start_with(config, start_options(settings)).await.map_err(
             |error| match salvageable(&error) {
@@ -136,8 +136,8 @@ async fn open(settings: &Settings) -> Result<Opened, Exit> {
         Exit::Failed.because(format!("{error}; choose another address with {flag}"))
     };
     let guard = RespSettings {
-        password,
-        protected: settings.protected_mode != Some(YesNo::No),
+        password: access.password.clone(),
+        protected: access.settings.protected,
         clients_max: settings.max_clients.map_or(CLIENTS_MAX, NonZeroUsize::get),
         ..RespSettings::default()
     };
@@ -145,10 +145,10 @@ async fn open(settings: &Settings) -> Result<Opened, Exit> {
     let resp = RespDoor::open(node.clone(), address, guard)
         .map_err(|error| taken("--resp", &with_sources(&error)))?;
     let address = settings.http.unwrap_or_else(|| local(HTTP_PORT));
-    let guard = HttpSettings { protected: settings.protected_mode != Some(YesNo::No) };
-    let http = HttpDoor::open_with(node.clone(), address, guard).await.map_err(|error| {
-        taken("--http", &format!("cannot listen for HTTP on {address}: {error}"))
-    })?;
+    let http =
+        HttpDoor::open_with_access(node.clone(), address, access).await.map_err(|error| {
+            taken("--http", &format!("cannot listen for HTTP on {address}: {error}"))
+        })?;
     Ok(Opened { node, resp, http })
 }
 
@@ -267,14 +267,15 @@ fn machine_name() -> String {
     if name.is_empty() { "node".to_owned() } else { name.to_owned() }
 }
 
-fn read_password(path: &Path) -> Result<Password, Exit> {
-    let name = path.display();
-    let bytes = net::read_private(path).map_err(|error| Exit::Refused.because(error))?;
-    let password = bytes.trim_ascii_end();
-    if password.is_empty() {
-        return Err(Exit::Usage.because(format!("{name} is empty: put the password into it")));
+fn http_access(settings: &Settings) -> Result<HttpAccess, Exit> {
+    let password = settings.requirepass_file.as_deref().map(read_password).transpose();
+    let password = password.map_err(|error| error.report())?.as_deref().map(Password::new);
+    let authenticates_local = settings.http_auth == Some(HttpAuth::Always);
+    if authenticates_local && password.is_none() {
+        return Err(Exit::Usage.because("--http-auth always needs --requirepass-file FILE"));
     }
-    Ok(Password::new(password))
+    let settings = HttpSettings { protected: settings.protected_mode != Some(YesNo::No) };
+    Ok(HttpAccess { settings, password, authenticates_local })
 }
 
 /// Looks a peer's name up until that works, then keeps its addresses dialled.
@@ -326,7 +327,16 @@ fn banner(opened: &Opened, settings: &Settings) -> String {
         (false, false) => "no password: clients of other machines are refused",
     };
     let seen = match http.address().ip().is_loopback() {
+        _ if settings.http_auth == Some(HttpAuth::Always) => {
+            "status is open; backup and admin need the password, on this machine too"
+        }
+        true if settings.requirepass_file.is_some() => {
+            "this machine only, without the password; --http-auth always requires it"
+        }
         true => "this machine only",
+        false if settings.requirepass_file.is_some() => {
+            "status is open; backup and admin need the password, except on this machine"
+        }
         false if open => "STATUS, BACKUP AND RESTORE are open to whoever can reach it",
         false => "status and metrics are open to whoever can reach it",
     };

@@ -115,9 +115,14 @@ pub struct Settings {
     #[arg(long, value_name = "N", env = "QUORUMOR_FANOUT")]
     pub(super) fanout: Option<Fanout>,
 
-    /// A file with the password that Redis clients must give.
+    /// A file with the password that Redis clients must give, and other machines for backups and
+    /// administration over HTTP.
     #[arg(long, value_name = "FILE", env = "QUORUMOR_REQUIREPASS_FILE")]
     pub(super) requirepass_file: Option<PathBuf>,
+
+    /// Who must send the password for backups and administration over HTTP [default: remote].
+    #[arg(long, value_enum, value_name = "REMOTE|ALWAYS", env = "QUORUMOR_HTTP_AUTH")]
+    pub(super) http_auth: Option<HttpAuth>,
 
     /// Whether clients from other machines are refused while there is no password [default: yes].
     #[arg(long, value_enum, value_name = "YES|NO", env = "QUORUMOR_PROTECTED_MODE")]
@@ -140,6 +145,16 @@ pub enum LookOnLan {
     Auto,
     /// Never.
     Off,
+}
+
+/// Who must send the password to the admin routes of the HTTP API.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum HttpAuth {
+    /// Other machines.
+    Remote,
+    /// This machine too.
+    Always,
 }
 
 /// Yes or no.
@@ -314,6 +329,7 @@ impl Settings {
             interval: self.interval.or(file.interval),
             fanout: self.fanout.or(file.fanout),
             requirepass_file: self.requirepass_file.or(file.requirepass_file),
+            http_auth: self.http_auth.or(file.http_auth),
             protected_mode: self.protected_mode.or(file.protected_mode),
             profile: self.profile.or(file.profile),
             ready_file: self.ready_file.or(file.ready_file),

@@ -8,7 +8,7 @@ use hyper::Method;
 use serde_json::Value;
 
 use super::Exit;
-use super::client::{HttpAddress, fetch};
+use super::client::{Credentials, Endpoint, HttpAddress, fetch};
 use super::exit::print;
 use super::mode::{counted, strong_text};
 use crate::api::http::WITHIN_MAX;
@@ -24,27 +24,30 @@ pub struct StatusArgs {
     #[arg(long = "http", value_name = "ADDR", id = "named", hide = true)]
     named: Option<HttpAddress>,
 
+    #[command(flatten)]
+    credentials: Credentials,
+
     /// Prints JSON.
     #[arg(long)]
     json: bool,
 
     /// Waits until all live peers hold the same, at most this long (up to 2m); exit code 5 if they
-    /// do not, or if there is no live peer.
+    /// do not, or if there is no live peer. Unreachable members are listed.
     #[arg(long, value_name = "TIME", value_parser = patience)]
     wait_converged: Option<Duration>,
 }
 
 /// Asks and prints.
-pub async fn run(mut args: StatusArgs) -> Exit {
-    args.http = args.named.take().unwrap_or(args.http);
+pub async fn run(args: StatusArgs) -> Exit {
+    let node = Endpoint { address: args.named.unwrap_or(args.http), credentials: args.credentials };
     let within = args.wait_converged.unwrap_or_default();
     let path = match args.wait_converged {
         Some(within) => format!("/agreement?within={}ms", within.as_millis()),
         None => "/status".to_owned(),
     };
-    let answer = match fetch(&args.http, Method::GET, &path, within).await {
+    let answer = match fetch(&node, Method::GET, &path, within).await {
         Ok(answer) => answer,
-        Err(error) => return error.report(&args.http),
+        Err(error) => return error.report(&node),
     };
     let text = match (args.json, args.wait_converged) {
         (true, _) => format!("{answer:#}\n"),
@@ -234,6 +237,11 @@ fn agreement_text(agreement: &Value) -> String {
         let node = peer.get("node").and_then(Value::as_str).unwrap_or("?");
         let what = if is(peer, "answered") { "holds something else" } else { "did not answer" };
         text.push_str(&format!("  {node} {what}\n"));
+    }
+    for member in agreement.get("unreachable").and_then(Value::as_array).into_iter().flatten() {
+        let field = |name: &str| member.get(name).and_then(Value::as_str).unwrap_or("?");
+        let (name, node) = (field("name"), field("node"));
+        text.push_str(&format!("  {name} ({node}) is unreachable and was not compared\n"));
     }
     text
 }

@@ -1,5 +1,6 @@
 //! What the HTTP door answers.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,12 +10,15 @@ use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 
+use super::access::{Denial, is_own_address};
 use super::bulk::{self, Pieces};
-use super::connection::{Lease, Shared, is_address};
+use super::connection::{Lease, Shared};
 use super::metrics;
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::VOTERS_MAX;
-use crate::server::{LeaveError, MemberError, MemberStatus, Node, SwitchOptions};
+use crate::server::{
+    Agreement, LeaveError, MemberError, MemberState, MemberStatus, Node, SwitchOptions,
+};
 
 /// The header that a POST needs, with any value.
 pub const HEADER: &str = "x-quorumor";
@@ -48,8 +52,9 @@ pub(super) type Body = Either<Full<Bytes>, Pieces>;
 /// Who asks.
 #[derive(Debug, Clone)]
 pub(super) struct Caller {
-    /// Whether from this machine.
-    pub(super) is_local: bool,
+    pub(super) source: IpAddr,
+    /// The address that it connected to.
+    pub(super) destination: Option<IpAddr>,
     pub(super) shared: Arc<Shared>,
     pub(super) lease: Arc<Lease>,
 }
@@ -68,12 +73,9 @@ pub(super) async fn answer(
 
 /// Why a request is not answered, if it is not.
 fn refused(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Option<Response<Body>> {
-    let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
-    if !host.is_some_and(is_local_name) {
-        return Some(text(
-            StatusCode::FORBIDDEN,
-            "the Host header must be an address or localhost: use the node's address in the URL\n",
-        ));
+    let is_local = || Some(caller.source) == caller.destination || is_own_address(caller.source);
+    if let Err(denial) = caller.shared.access.check(request, is_local) {
+        return Some(denied(denial));
     }
     if node.is_closed() {
         return Some(text(StatusCode::SERVICE_UNAVAILABLE, "the node has been closed\n"));
@@ -98,17 +100,20 @@ fn refused(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Option<
              curl, -H 'X-Quorumor: 1'; or use the commands quorumor mode, orphans, restore, retire and leave\n",
         ));
     }
-    if (changes || matches!(path, "/backup" | "/orphans"))
-        && !caller.is_local
-        && caller.shared.settings.protected
-    {
-        return Some(text(
-            StatusCode::FORBIDDEN,
-            "this is for the node's own machine: run the command there, or start the node with \
-             --protected-mode no, which opens it to whoever can reach the node\n",
-        ));
-    }
     None
+}
+
+fn denied(denial: Denial) -> Response<Body> {
+    let why = format!("{denial}\n");
+    match denial {
+        Denial::Host | Denial::Remote => text(StatusCode::FORBIDDEN, why),
+        Denial::MissingPassword | Denial::WrongPassword => {
+            let mut response = text(StatusCode::UNAUTHORIZED, why);
+            let challenge = HeaderValue::from_static(r#"Basic realm="quorumor", charset="UTF-8""#);
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+            response
+        }
+    }
 }
 
 async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Response<Body> {
@@ -135,7 +140,7 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
             respond(StatusCode::OK, kind, body.into())
         }
         "/agreement" => match within(query) {
-            Ok(within) => json(StatusCode::OK, &node.agreement(Instant::now() + within).await),
+            Ok(within) => agreement(node, within).await,
             Err(error) => text(StatusCode::BAD_REQUEST, error),
         },
         "/backup" => bulk::backup(node, caller),
@@ -211,7 +216,16 @@ fn not_meant(error: &MemberError) -> Response<Body> {
 /// Switches the mode; what came of it is in the answer.
 async fn mode(node: &Node, to: Mode, options: &SwitchOptions) -> Response<Body> {
     match node.switch_mode(to, options).await {
-        Ok(report) => json(StatusCode::OK, &report),
+        Ok(report) => {
+            let status = match report.outcome {
+                "done" | "already" | "possible" => StatusCode::OK,
+                "no-member" => StatusCode::NOT_FOUND,
+                "cannot-leave-out" | "underway" | "aborted" => StatusCode::CONFLICT,
+                "unreachable" | "no-quorum" => StatusCode::SERVICE_UNAVAILABLE,
+                _ => StatusCode::GATEWAY_TIMEOUT,
+            };
+            json(status, &report)
+        }
         Err(error) => not_meant(&error),
     }
 }
@@ -267,10 +281,21 @@ async fn leave(node: &Node) -> Response<Body> {
     }
 }
 
-/// Whether a `Host` header names an address or this machine, with or without a port.
-fn is_local_name(host: &str) -> bool {
-    let without_port = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
-    is_address(host) || without_port.is_some_and(|(name, _)| is_address(name))
+/// Waits for the live peers to agree, and lists the members that could not be compared.
+async fn agreement(node: &Node, within: Duration) -> Response<Body> {
+    #[derive(serde::Serialize)]
+    struct Report {
+        #[serde(flatten)]
+        agreement: Agreement,
+        unreachable: Vec<MemberStatus>,
+    }
+    let agreement = node.agreement(Instant::now() + within).await;
+    let mut unreachable = node.members();
+    unreachable.retain(|member| {
+        let opinion = agreement.theirs.iter().find(|it| it.node.to_string() == member.node);
+        opinion.map_or(member.state == MemberState::Down, |opinion| opinion.holds.is_none())
+    });
+    json(StatusCode::OK, &Report { agreement, unreachable })
 }
 
 fn within(query: Option<&str>) -> Result<Duration, String> {
@@ -326,19 +351,6 @@ fn secured(mut response: Response<Body>) -> Response<Body> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_addresses_and_local_names_are_hosts() {
-        for host in ["127.0.0.1", "127.0.0.1:7402", "localhost:1", "LOCALHOST", "[::1]:7402", "::1"]
-        {
-            assert!(is_local_name(host), "{host}");
-        }
-        for host in
-            ["", "evil.example", "evil.example:7402", "127.0.0.1.evil.example", "localhost.x"]
-        {
-            assert!(!is_local_name(host), "{host}");
-        }
-    }
 
     #[test]
     fn only_a_switch_to_strong_mode_leaves_somebody_out() {

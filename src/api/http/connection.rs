@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::future::Future;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -30,7 +30,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use smol_hyper::rt::FuturesIo;
 
-use super::{CLOSE_TIME_MAX, HttpSettings, answer};
+use super::{CLOSE_TIME_MAX, HttpAccess, answer};
 use crate::lock::Mutex;
 use crate::server::Node;
 
@@ -61,7 +61,7 @@ const TRANSFERS_MAX: usize = 8;
 /// What the connections of a door share.
 #[derive(Debug)]
 pub(super) struct Shared {
-    pub(super) settings: HttpSettings,
+    pub(super) access: HttpAccess,
     open: Arc<AtomicUsize>,
     refusals: Arc<AtomicUsize>,
     transfers: Arc<AtomicUsize>,
@@ -137,9 +137,9 @@ impl Lease {
 }
 
 impl Shared {
-    pub(super) fn new(settings: HttpSettings) -> Self {
+    pub(super) fn new(access: HttpAccess) -> Self {
         Self {
-            settings,
+            access,
             open: Arc::default(),
             refusals: Arc::default(),
             transfers: Arc::default(),
@@ -277,7 +277,8 @@ async fn serve(
     lease: &Arc<Lease>,
 ) {
     let caller = answer::Caller {
-        is_local: from.ip().to_canonical().is_loopback(),
+        source: from.ip(),
+        destination: stream.local_addr().ok().map(|address| address.ip()),
         shared: Arc::clone(shared),
         lease: Arc::clone(lease),
     };
@@ -320,12 +321,6 @@ async fn serve(
     if let Err(error) = ended {
         log::debug!("http: a connection of {from} ended with an error: {error}");
     }
-}
-
-/// Whether an address, as a `Host` header has it, is one of an interface or of this machine.
-pub(super) fn is_address(name: &str) -> bool {
-    let bare = name.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(name);
-    bare.eq_ignore_ascii_case("localhost") || bare.parse::<IpAddr>().is_ok()
 }
 
 /// hyper's timers.

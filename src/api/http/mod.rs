@@ -19,20 +19,16 @@
 //! | POST `/dismiss?count=…` | forgets the writes in `/orphans` |
 //!
 //! # Who may ask
-//! A page of some other site must not be able to ask through a browser. So the `Host` header has to be
-//! an address or a local name (that defeats DNS rebinding), nothing is shared across origins, the
-//! content policy allows nothing from anywhere, and a POST needs a header of our own, which a page
-//! cannot send elsewhere without being asked for permission first.
-//!
-//! There is no password at this door. Where it is open to other machines, they may look; what hands out
-//! all data, changes it, or changes the cluster is for this machine only, unless the node's protected
-//! mode is off.
+//! `access` has the rules for passwords, other machines and the `Host` header. To keep other sites out
+//! of a browser's session, nothing is shared across origins and a POST needs a custom header, which
+//! forces a CORS preflight.
 //!
 //! # Bounds
 //! `connection` has them: how many connections, how long for a request's head, and how long without
 //! progress. What a backup holds up is its own connection: the next slice is copied when the last one
 //! has been sent.
 
+mod access;
 mod answer;
 mod bulk;
 mod connection;
@@ -50,6 +46,7 @@ use async_std::task;
 use crate::server::Node;
 use connection::Shared;
 
+pub use access::HttpAccess;
 pub use answer::{HEADER, WITHIN_MAX};
 
 /// How a door is to work.
@@ -90,9 +87,22 @@ impl HttpDoor {
         address: SocketAddr,
         settings: HttpSettings,
     ) -> io::Result<Self> {
+        Self::open_with_access(node, address, HttpAccess { settings, ..HttpAccess::default() })
+            .await
+    }
+
+    /// Listens on `address` with access rules, which may include a password.
+    ///
+    /// # Errors
+    /// When the address cannot be used.
+    pub async fn open_with_access(
+        node: Node,
+        address: SocketAddr,
+        access: HttpAccess,
+    ) -> io::Result<Self> {
         let listener = TcpListener::bind(address).await?;
         let address = listener.local_addr()?;
-        let shared = Arc::new(Shared::new(settings));
+        let shared = Arc::new(Shared::new(access));
         task::spawn(connection::accept(node, listener, Arc::clone(&shared)));
         Ok(Self { address, shared })
     }

@@ -1,0 +1,189 @@
+//! Access rules of the HTTP API.
+//!
+//! | routes | `Host` check | allowed callers |
+//! |---|---|---|
+//! | probes: `/health`, `/ready`, `/metrics` | no | all |
+//! | status: `/`, `/status`, `/members`, `/agreement` | yes | all |
+//! | admin: every other route, so a new one is closed by default | yes | this machine |
+//!
+//! The right password (Basic, RFC 7617, or Bearer, RFC 6750) passes every check. If no password is
+//! set and protected mode is off, admin routes are open to all.
+//!
+//! The `Host` check defeats DNS rebinding, in which a web page points its own domain at the node.
+//! Probes skip it because monitors use host names, and probes reveal no keys or values.
+
+use std::net::IpAddr;
+
+use data_encoding::BASE64;
+use hyper::header::{AUTHORIZATION, HOST};
+use hyper::{Request, Version};
+
+use super::HttpSettings;
+use crate::api::resp::settings::Password;
+use crate::net::discovery::interfaces;
+
+/// Decides who may use which routes of an [`HttpDoor`](super::HttpDoor).
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct HttpAccess {
+    /// The rules that apply when there is no password.
+    pub settings: HttpSettings,
+    /// The password that other machines must send to admin routes.
+    pub password: Option<Password>,
+    /// Whether this machine must send the password too. Has no effect without a password.
+    pub authenticates_local: bool,
+}
+
+/// Why a request is denied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Denial {
+    #[error("the Host header must be an address or localhost: use the node's address in the URL")]
+    Host,
+    #[error(
+        "this is for the node's own machine: run the command there, or start the node with \
+         --requirepass-file FILE and send that password (--protected-mode no opens it to everyone)"
+    )]
+    Remote,
+    #[error(
+        "the node's password is required: pass --password-file FILE, or use HTTP Basic or Bearer \
+         authentication"
+    )]
+    MissingPassword,
+    #[error("wrong password: send the one in the node's --requirepass-file")]
+    WrongPassword,
+}
+
+impl HttpAccess {
+    /// Checks a request. `is_local` may be slow and is called only when its result matters.
+    pub(super) fn check<B>(
+        &self,
+        request: &Request<B>,
+        is_local: impl Fn() -> bool,
+    ) -> Result<(), Denial> {
+        let is_admin = match request.uri().path() {
+            "/health" | "/ready" | "/metrics" => return Ok(()),
+            "/" | "/status" | "/members" | "/agreement" => false,
+            _ => true,
+        };
+        let is_safe_host = match request.headers().get(HOST) {
+            Some(host) => host.to_str().is_ok_and(is_local_name),
+            // Browsers always send the header, and HTTP/1.1 requires it.
+            None => request.version() == Version::HTTP_10,
+        };
+        match &self.password {
+            None if !is_safe_host => Err(Denial::Host),
+            None if is_admin && self.settings.protected && !is_local() => Err(Denial::Remote),
+            None => Ok(()),
+            Some(_) if is_safe_host && !is_admin => Ok(()),
+            Some(_) if is_safe_host && !self.authenticates_local && is_local() => Ok(()),
+            Some(password) => {
+                let header = request.headers().get(AUTHORIZATION).ok_or(Denial::MissingPassword)?;
+                match password_in(header.as_bytes()) {
+                    Some(given) if password.matches(&given) => Ok(()),
+                    _ => Err(Denial::WrongPassword),
+                }
+            }
+        }
+    }
+}
+
+/// Whether a connection from `source` comes from this machine.
+pub(super) fn is_own_address(source: IpAddr) -> bool {
+    match source.to_canonical() {
+        source if source.is_loopback() => true,
+        // A machine on another link may have the same link-local address.
+        IpAddr::V6(source) if source.is_unicast_link_local() => false,
+        source => interfaces().is_ok_and(|all| all.iter().any(|it| it.addresses.contains(&source))),
+    }
+}
+
+/// The password in an `Authorization` header. The user name of Basic is ignored.
+fn password_in(header: &[u8]) -> Option<Vec<u8>> {
+    let mut parts = header.splitn(2, |byte| *byte == b' ');
+    let (scheme, value) = (parts.next()?, parts.next()?.trim_ascii());
+    match scheme.to_ascii_lowercase().as_slice() {
+        b"bearer" => Some(value.to_vec()),
+        b"basic" => {
+            let pair = BASE64.decode(value).ok()?;
+            pair.splitn(2, |byte| *byte == b':').nth(1).map(<[u8]>::to_vec)
+        }
+        _ => None,
+    }
+}
+
+/// Whether a `Host` header is an IP address or `localhost`, with or without a port.
+fn is_local_name(host: &str) -> bool {
+    let without_port = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
+    is_address(host) || without_port.is_some_and(|(name, _)| is_address(name))
+}
+
+fn is_address(name: &str) -> bool {
+    let bare = name.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(name);
+    bare.eq_ignore_ascii_case("localhost") || bare.parse::<IpAddr>().is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn access(password: Option<&str>, protected: bool, authenticates_local: bool) -> HttpAccess {
+        let password = password.map(|text| Password::new(text.as_bytes()));
+        HttpAccess { settings: HttpSettings { protected }, password, authenticates_local }
+    }
+
+    fn request(path: &str, host: &str, authorization: Option<&str>) -> Request<()> {
+        let mut request = Request::builder().uri(path).header(HOST, host);
+        if let Some(value) = authorization {
+            request = request.header(AUTHORIZATION, value);
+        }
+        request.body(()).unwrap()
+    }
+
+    #[test]
+    fn without_credentials_admin_routes_depend_on_the_caller() {
+        let missing = Err(Denial::MissingPassword);
+        for (access, local, remote) in [
+            (access(None, true, false), Ok(()), Err(Denial::Remote)),
+            (access(None, false, false), Ok(()), Ok(())),
+            (access(Some("pw"), true, false), Ok(()), missing),
+            (access(Some("pw"), false, false), Ok(()), missing),
+            (access(Some("pw"), false, true), missing, missing),
+        ] {
+            for path in ["/backup", "/orphans", "/restore", "/mode?to=strong", "/leave", "/new"] {
+                let by_address = request(path, "127.0.0.1", None);
+                assert_eq!(access.check(&by_address, || true), local, "{access:?} {path}");
+                assert_eq!(access.check(&by_address, || false), remote, "{access:?} {path}");
+                assert!(access.check(&request(path, "web.example", None), || true).is_err());
+            }
+            assert_eq!(access.check(&request("/status", "127.0.0.1", None), || false), Ok(()));
+            assert!(access.check(&request("/status", "web.example", None), || true).is_err());
+            assert_eq!(access.check(&request("/ready", "ada.local", None), || false), Ok(()));
+        }
+    }
+
+    #[test]
+    fn basic_and_bearer_carry_the_password() {
+        let access = access(Some("a:b c"), true, true);
+        let check = |it: &str| access.check(&request("/backup", "ada.local", Some(it)), || false);
+        let basic = |pair: &str| format!("Basic {}", BASE64.encode(pair.as_bytes()));
+        for right in ["Bearer a:b c", "bEARER  a:b c", &basic(":a:b c"), &basic("me:a:b c")] {
+            assert_eq!(check(right), Ok(()), "{right}");
+        }
+        for wrong in ["", "Bearer", "Bearer a:b", "Digest a:b c", "Basic !", &basic("a:b c")] {
+            assert_eq!(check(wrong), Err(Denial::WrongPassword), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn only_addresses_and_local_names_are_hosts() {
+        for host in ["127.0.0.1", "127.0.0.1:7402", "localhost:1", "LOCALHOST", "[::1]:7402", "::1"]
+        {
+            assert!(is_local_name(host), "{host}");
+        }
+        for host in
+            ["", "evil.example", "evil.example:7402", "127.0.0.1.evil.example", "localhost.x"]
+        {
+            assert!(!is_local_name(host), "{host}");
+        }
+    }
+}
