@@ -13,6 +13,7 @@ use serde::Serialize;
 use super::Exit;
 use super::client::{FetchError, HttpArgs, begin};
 use super::exit::print;
+use crate::net::sync_parent;
 use crate::storage::{BackupError, BackupPart, BackupReader, BackupSummary};
 
 /// Copies all that a running peer holds into a file, while it goes on.
@@ -53,6 +54,8 @@ enum Failed {
     Backup(#[from] BackupError),
     #[error("cannot write {}: {source}; nothing was kept", path.display())]
     Write { path: PathBuf, source: io::Error },
+    #[error("wrote {}, but a power cut may lose it: cannot sync its directory: {source}", path.display())]
+    Sync { path: PathBuf, source: io::Error },
 }
 
 /// Where it goes: a file under a temporary name, or standard output.
@@ -153,6 +156,10 @@ impl Target {
         let (finished, path) = match &mut self {
             Self::File { file, temporary, path } => {
                 let renamed = file.sync_all().and_then(|()| fs::rename(&*temporary, &*path));
+                if renamed.is_ok() {
+                    sync_parent(path)
+                        .map_err(|source| Failed::Sync { path: path.clone(), source })?;
+                }
                 (renamed, path.clone())
             }
             Self::Stdout => (io::stdout().lock().flush(), "standard output".into()),

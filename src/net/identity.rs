@@ -169,7 +169,8 @@ impl Secret {
             let mut file = options.open(path)?;
             writeln!(file, "# A Quorumor cluster secret: whoever holds it is a member.")?;
             writeln!(file, "{}", self.to_text())?;
-            file.sync_all()
+            file.sync_all()?;
+            sync_parent(path)
         };
         write().map_err(|source| IdentityError::File {
             action: "cannot write",
@@ -427,6 +428,19 @@ fn random() -> Result<[u8; 32], IdentityError> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes)?;
     Ok(bytes)
+}
+
+/// Syncs the directory that contains `path`, so that a new file's name survives a power cut.
+pub(crate) fn sync_parent(path: &Path) -> std::io::Result<()> {
+    use std::io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    match fs::File::open(parent.unwrap_or(Path::new("."))).and_then(|it| it.sync_all()) {
+        // A write-only directory cannot be opened, and some network file systems cannot sync one.
+        Err(error) if matches!(error.kind(), InvalidInput | PermissionDenied | Unsupported) => {
+            Ok(())
+        }
+        result => result,
+    }
 }
 
 /// Reads the text form; the error never repeats the text.
