@@ -62,6 +62,8 @@ pub(super) struct Announcement {
 pub(super) enum Heard {
     /// Somebody looks for nodes.
     Question,
+    /// Somebody asks for the SRV, TXT or address records of these nodes.
+    Lookup(Vec<NodeId>),
     /// Nodes say where they are.
     Nodes(Vec<Announcement>),
     /// Nothing for us.
@@ -89,7 +91,9 @@ impl Announcement {
         let instance = name(&[&instance, service, protocol, local]);
         let host = name(&[&id, local]);
         let addresses = self.addresses.iter().take(ADDRESSES_MAX);
-        let mut packet = header(FLAGS_ANSWER, 0, 1, 2 + addresses.len());
+        // Every record is in the answer section, so the same packet answers a question for any.
+        let records = u16::try_from(3 + addresses.len()).expect("at most 19 records");
+        let mut packet = header(FLAGS_ANSWER, 0, records, 0);
         put_record(&mut packet, &everybody, (TYPE_PTR, CLASS, lifetime), &instance);
         // Priority and weight say nothing here.
         let [high, low] = self.port.to_be_bytes();
@@ -111,9 +115,8 @@ impl Announcement {
     }
 }
 
-fn header(flags: u16, questions: u16, answers: u16, additional: usize) -> Vec<u8> {
+fn header(flags: u16, questions: u16, answers: u16, additional: u16) -> Vec<u8> {
     let mut packet = Vec::with_capacity(512);
-    let additional = u16::try_from(additional).expect("a handful of records");
     for number in [0, flags, questions, answers, 0, additional] {
         put_u16(&mut packet, number);
     }
@@ -155,14 +158,21 @@ pub(super) fn read(packet: &[u8]) -> Option<Heard> {
     let mut reader = Reader { packet, at: 0 };
     let [_, flags, questions, answers, authorities, additional] = reader.numbers()?;
     if flags & FLAG_ANSWER == 0 {
+        let mut nodes = Vec::new();
         for _ in 0..usize::from(questions).min(RECORDS_MAX) {
             let name = reader.name()?;
             let [kind, _class] = reader.numbers()?;
             if matches!(kind, TYPE_PTR | TYPE_ANY) && is_service(&name) {
                 return Some(Heard::Question);
             }
+            if matches!(kind, TYPE_SRV | TYPE_TXT | TYPE_ANY) {
+                nodes.extend(instance(&name).map(|(node, _)| node));
+            }
+            if matches!(kind, TYPE_A | TYPE_AAAA | TYPE_ANY) {
+                nodes.extend(host(&name));
+            }
         }
-        return Some(Heard::Other);
+        return Some(if nodes.is_empty() { Heard::Other } else { Heard::Lookup(nodes) });
     }
     for _ in 0..usize::from(questions).min(RECORDS_MAX) {
         reader.name()?;
@@ -221,6 +231,12 @@ fn instance(name: &[u8]) -> Option<(NodeId, Tag)> {
     let id = <[u8; 16]>::try_from(HEX.decode(id).ok()?).ok()?;
     let tag = Tag::try_from(HEX.decode(tag).ok()?).ok()?;
     Some((NodeId(u128::from_be_bytes(id)), tag))
+}
+
+/// The node that a host name, `<id>.local`, belongs to.
+fn host(name: &[u8]) -> Option<NodeId> {
+    let id = name.strip_prefix(&[32])?.strip_suffix(b"\x05local\0")?;
+    Some(NodeId(u128::from_be_bytes(HEX.decode(id).ok()?.try_into().ok()?)))
 }
 
 struct Reader<'a> {
@@ -306,6 +322,28 @@ mod tests {
         assert!(bytes.len() < 1232, "{} bytes fit into any packet", bytes.len());
         let heard = Announcement { addresses: crowd[..ADDRESSES_MAX].to_vec(), ..said };
         assert_eq!(read(&bytes), Some(Heard::Nodes(vec![heard])));
+    }
+
+    #[test]
+    fn questions_for_single_records_name_their_node() {
+        let id = "0123456789ABCDEF0011223344556677";
+        let instance = name(&[&format!("{id}-0908070605040302"), "_quorumor", "_udp", "local"]);
+        for (name, answered) in [
+            (instance, &[TYPE_SRV, TYPE_TXT, TYPE_ANY][..]),
+            (name(&[id, "local"]), &[TYPE_A, TYPE_AAAA, TYPE_ANY]),
+            (name(&["printer", "local"]), &[]),
+        ] {
+            for kind in [TYPE_A, TYPE_AAAA, TYPE_PTR, TYPE_SRV, TYPE_TXT, TYPE_ANY] {
+                let mut packet = [header(0, 1, 0, 0), name.clone()].concat();
+                put_u16(&mut packet, kind);
+                put_u16(&mut packet, CLASS);
+                let expected = match answered.contains(&kind) {
+                    true => Heard::Lookup(vec![announcement().node]),
+                    false => Heard::Other,
+                };
+                assert_eq!(read(&packet), Some(expected), "type {kind}");
+            }
+        }
     }
 
     /// Other programs write names with pointers, in big letters, and ask several things at once.

@@ -345,6 +345,12 @@ impl Net {
                         pause(Duration::from_millis(fastrand::u64(ANSWER_DELAY_MS))).await;
                         self.announce(&channel);
                     }
+                    // Only this node has these records, so the answer needs no random delay.
+                    Some(Heard::Lookup(nodes))
+                        if nodes.contains(&self.node_id()) && channel.may_answer(self.now()) =>
+                    {
+                        self.announce(&channel);
+                    }
                     Some(Heard::Nodes(nodes)) => {
                         let (ours, others): (Vec<_>, Vec<_>) =
                             nodes.into_iter().partition(|node| node.tag == tag);
@@ -353,7 +359,7 @@ impl Net {
                             self.take_in(node, from, channel.index);
                         }
                     }
-                    Some(Heard::Question | Heard::Other) | None => {}
+                    Some(Heard::Question | Heard::Lookup(_) | Heard::Other) | None => {}
                 },
                 Err(error) => log::debug!("{}: {error}", channel.name),
             }
@@ -402,19 +408,13 @@ impl Net {
         channel.say(&self.announcement(channel).to_bytes(false));
     }
 
-    /// Where this node is, seen from one of its cards: that card's addresses come first.
+    /// This node's addresses on the channel's interface, and no others (RFC 6762, section 6.2).
     fn announcement(&self, channel: &Channel) -> Announcement {
         let local = self.local_address();
         let state = self.inner.discovery.0.lock();
-        let mut interfaces: Vec<_> = state.interfaces.iter().collect();
-        interfaces.sort_by_key(|interface| interface.index != channel.index);
-        let all = interfaces.iter().flat_map(|interface| &interface.addresses).copied();
-        let fits = |address: &IpAddr| match (local.ip(), address) {
-            (IpAddr::V4(_), IpAddr::V6(_)) => false,
-            // Of these the packet's sender tells, and on which link.
-            (_, IpAddr::V6(address)) => !address.is_unicast_link_local(),
-            _ => true,
-        };
+        let interface = state.interfaces.iter().filter(|it| it.index == channel.index);
+        let all = interface.flat_map(|it| &it.addresses).copied();
+        let fits = |address: &IpAddr| local.is_ipv6() || address.is_ipv4();
         let addresses = match local.ip().is_unspecified() {
             true => all.filter(fits).take(ADDRESSES_MAX).collect(),
             false => vec![local.ip()],
