@@ -3,7 +3,7 @@
 use std::fmt;
 use std::fs;
 use std::io::Write;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use serde::Serialize;
 use super::Exit;
 use super::client::{HTTP_PORT, read_password};
 use super::exit::{print, with_sources};
-use super::settings::{HttpAuth, LookOnLan, PEER_PORT, PeerAddress, Settings, YesNo};
+use super::settings::{HttpAuth, LookOnLan, PEER_PORT, Settings, YesNo};
 use super::shutdown::Shutdown;
 use crate::api::http::{HttpAccess, HttpDoor, HttpSettings};
 use crate::api::resp::door::Door as RespDoor;
@@ -40,9 +40,6 @@ const DRAIN_TIME: Duration = Duration::from_secs(25);
 
 /// The data directory unless told otherwise.
 pub(super) const DATA_DIRECTORY: &str = "quorumor-data";
-
-/// How long to wait before a host name that did not resolve is tried again.
-const RESOLVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs one peer until it is told to end (Ctrl-C, SIGTERM).
 ///
@@ -129,7 +126,7 @@ async fn open(settings: &Settings) -> Result<Opened, Exit> {
             },
         )?;
     for peer in settings.peer.iter().flatten() {
-        async_std::task::spawn(find(node.clone(), peer.clone()));
+        node.dial_host(&peer.host, peer.port);
     }
     let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let taken = |flag: &str, error: &dyn fmt::Display| {
@@ -276,21 +273,6 @@ fn http_access(settings: &Settings) -> Result<HttpAccess, Exit> {
     }
     let settings = HttpSettings { protected: settings.protected_mode != Some(YesNo::No) };
     Ok(HttpAccess { settings, password, authenticates_local })
-}
-
-/// Looks a peer's name up until that works, then keeps its addresses dialled.
-async fn find(node: Node, peer: PeerAddress) {
-    loop {
-        let wanted = peer.clone();
-        let look_up = move || {
-            (wanted.host.as_str(), wanted.port).to_socket_addrs().map(Iterator::collect::<Vec<_>>)
-        };
-        match async_std::task::spawn_blocking(look_up).await {
-            Ok(addresses) => return addresses.into_iter().for_each(|address| node.dial(address)),
-            Err(error) => log::warn!("peer {peer}: {error}; trying again in {RESOLVE_INTERVAL:?}"),
-        }
-        async_std::task::sleep(RESOLVE_INTERVAL).await;
-    }
 }
 
 /// Writes the ready file whole or not at all.

@@ -1,7 +1,8 @@
 //! Which addresses are worth dialling, and how often: the table behind `dial`.
 //!
 //! Addresses come with three degrees of trust. A *seed* was named by whoever runs this node: it is
-//! kept for ever. An address that a member *told* of, and one that was *heard* on the LAN from
+//! kept for ever, or while its host name resolves to it.
+//! An address that a member *told* of, and one that was *heard* on the LAN from
 //! anybody at all, are hints: they are dialled at a bounded rate and forgotten when nobody answers.
 //! Each kind has a share of the table of its own, so that hints cannot push out seeds, nor what is
 //! shouted on the LAN what members say.
@@ -88,6 +89,8 @@ struct Candidate {
     dialled: Option<Instant>,
     /// Who answered there, once somebody did.
     met: Option<NodeId>,
+    /// How often it was added as a seed and not withdrawn: several names may share an address.
+    pins: usize,
 }
 
 impl Candidate {
@@ -121,6 +124,9 @@ impl Candidates {
             if better && self.has_room(source, now) {
                 self.entries.entry(address).and_modify(|known| known.source = source);
             }
+            if source == Source::Seed && self.is_seed(address) {
+                self.entries.entry(address).and_modify(|known| known.pins += 1);
+            }
             return Added::Known;
         }
         if !self.has_room(source, now) {
@@ -128,9 +134,33 @@ impl Candidates {
         }
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
-        let candidate = Candidate { ticket, source, since: now, dialled: None, met: None };
+        let pins = usize::from(source == Source::Seed);
+        let candidate = Candidate { ticket, source, since: now, dialled: None, met: None, pins };
         self.entries.insert(address, candidate);
         Added::New(ticket)
+    }
+
+    /// Adds a seed that a host name now resolves to; `None` if the table is full. A known address
+    /// gets a new ticket, because it may belong to a different node than before.
+    pub(super) fn pin(&mut self, address: SocketAddr, now: Instant) -> Option<Ticket> {
+        self.add(address, Source::Seed, now);
+        let seed = self.entries.get_mut(&address).filter(|it| it.source == Source::Seed)?;
+        self.tickets += 1;
+        seed.ticket = Ticket(self.tickets);
+        Some(seed.ticket)
+    }
+
+    /// Undoes one [`Self::pin`]. After the last, the address is dropped, or becomes a hint if a
+    /// member is still linked there.
+    pub(super) fn unpin(&mut self, address: SocketAddr, is_linked: bool, now: Instant) {
+        let becomes_hint = is_linked && self.has_room(Source::Told, now);
+        let Some(seed) = self.entries.get_mut(&address) else { return };
+        seed.pins = seed.pins.saturating_sub(1);
+        match seed.pins {
+            0 if becomes_hint => seed.source = Source::Told,
+            0 => drop(self.entries.remove(&address)),
+            _ => {}
+        }
     }
 
     /// Whether one more from there fits. Looks at what has expired only when it is full.
@@ -356,6 +386,21 @@ mod tests {
         assert_eq!(table.add(address(1), Source::Seed, now), Added::Known);
         assert_eq!(table.turn(address(1), ticket, now + HINT_LIFETIME), Turn::Dial);
         assert_eq!(table.hints(), 0);
+    }
+
+    /// A name that keeps moving leaves nothing behind and never withdraws another name's seed.
+    #[test]
+    fn stale_addresses_of_a_name_are_dropped() {
+        let now = Instant::now();
+        let mut table = Candidates::default();
+        table.add(address(1), Source::Seed, now);
+        table.pin(address(2), now).unwrap();
+        for number in 0..5_000 {
+            let ticket = table.pin(address(number), now).unwrap();
+            table.unpin(address(number), number == 3, now);
+            assert_eq!(table.holds(address(number), ticket), (1..=3).contains(&number));
+        }
+        assert_eq!((table.entries.len(), table.hints()), (3, 1));
     }
 
     /// A task whose address was forgotten and came back does not dial beside the new task.

@@ -65,7 +65,7 @@ impl Net {
             known = known.or_else(|| self.linked_at(address));
             if self.is_linked_at(address, known) {
                 self.met_at(address, ticket, known);
-                self.rest_while_linked(address, known).await;
+                self.rest_while_linked(address, ticket, known).await;
                 self.met_at(address, ticket, known);
                 pauses = Pauses::new();
                 self.pause(pauses.next(false)).await;
@@ -91,7 +91,7 @@ impl Net {
                     told = false;
                     self.met_at(address, ticket, known);
                     let since = self.now();
-                    self.rest_while_linked(address, known).await;
+                    self.rest_while_linked(address, ticket, known).await;
                     self.met_at(address, ticket, known);
                     // A link that held deserves a quick redial; one that broke at once does not.
                     if since.elapsed() > PAUSE_MAX {
@@ -119,10 +119,10 @@ impl Net {
     }
 
     /// Waits while the candidate's peer is linked.
-    async fn rest_while_linked(&self, address: SocketAddr, known: Option<NodeId>) {
+    async fn rest_while_linked(&self, address: SocketAddr, ticket: Ticket, known: Option<NodeId>) {
         loop {
             let changed = self.listen_for_links();
-            if !self.is_linked_at(address, known) || self.is_closing() {
+            if !self.is_linked_at(address, known) || !self.is_candidate(address, ticket) {
                 return;
             }
             changed.await;

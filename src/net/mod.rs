@@ -25,6 +25,7 @@
 //! - `candidates`: which addresses are worth dialling; `dial`: keeping them dialled; `discovery`:
 //!   finding them on the LAN; `outage` and `congestion`: a cut is survived, and that it has healed is
 //!   noticed at once.
+//! - `resolve`: peers given by host name.
 //! - `boundary`: the values that cross to the rooms above; `links`: which peers are linked.
 //! - `frame`: frames on a stream; `link`: one connection with its queues and tasks.
 //!
@@ -62,6 +63,7 @@ mod identity;
 mod link;
 mod links;
 mod outage;
+mod resolve;
 mod socket;
 mod tuning;
 mod twins;

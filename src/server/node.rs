@@ -292,6 +292,12 @@ impl Node {
         self.net().dial(address);
     }
 
+    /// Looks for members at a host name or IP address. A name is resolved again as long as the node
+    /// runs, at least every 5 seconds while one of its addresses has no link.
+    pub fn dial_host(&self, host: &str, port: u16) {
+        self.net().dial_host(host, port);
+    }
+
     /// Whether it fills itself anew from its peers: reads show only what has come so far.
     pub fn is_filling(&self) -> bool {
         self.0.filling.load(Ordering::Acquire)

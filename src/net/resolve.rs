@@ -1,0 +1,94 @@
+//! Peers given by host name: the dialled addresses follow the name's DNS records.
+//!
+//! A failed lookup keeps the previous addresses, so a DNS outage cannot split a cluster.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::time::Duration;
+
+use super::{Net, driver};
+
+/// The first pause between lookups while an address is unlinked. It doubles up to the maximum.
+const UNLINKED_INTERVAL_FIRST: Duration = Duration::from_secs(1);
+const UNLINKED_INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// The pause while all addresses are linked. Lookups continue because the name may gain an
+/// address, or its old address may now belong to another member.
+const LINKED_INTERVAL: Duration = Duration::from_secs(30);
+/// Addresses used per name. One reachable member is enough to learn the others.
+const ADDRESSES_MAX: usize = 64;
+
+impl Net {
+    /// Keeps the current addresses of `host` dialled until the node closes.
+    pub(crate) fn dial_host(&self, host: &str, port: u16) {
+        if let Ok(ip) = host.parse::<IpAddr>() {
+            self.dial((ip, port).into());
+        } else {
+            async_std::task::spawn(self.unguarded().keep_resolved(host.to_owned(), port));
+        }
+    }
+
+    /// Looks up the addresses of `host` that this node's socket can use; at least one.
+    pub(crate) fn resolve(
+        &self,
+        host: &str,
+        port: u16,
+    ) -> impl Future<Output = io::Result<BTreeSet<SocketAddr>>> + use<> {
+        let (name, has_ipv6) = ((host.to_owned(), port), self.local_address().is_ipv6());
+        async_std::task::spawn_blocking(move || {
+            let usable = name.to_socket_addrs()?.filter(|it| has_ipv6 || it.is_ipv4());
+            // Sorting before the cut keeps the result stable under round-robin DNS.
+            let sorted: BTreeSet<_> = usable.collect();
+            if sorted.is_empty() {
+                return Err(io::Error::other("no IPv4 address; for IPv6 use --listen [::]:PORT"));
+            }
+            Ok(sorted.into_iter().take(ADDRESSES_MAX).collect())
+        })
+    }
+
+    async fn keep_resolved(self, host: String, port: u16) {
+        let mut seeds = BTreeSet::new();
+        let mut interval = UNLINKED_INTERVAL_FIRST;
+        let mut was_failing = false;
+        while !self.is_closing() {
+            let resolved = self.resolve(&host, port).await;
+            match &resolved {
+                Ok(found) if *found != seeds => {
+                    log::info!("peer {host}:{port} resolves to {found:?}");
+                    self.replace_seeds(&mut seeds, found);
+                }
+                Err(error) if !was_failing => log::warn!("peer {host}:{port}: {error}; retrying"),
+                _ => {}
+            }
+            was_failing = resolved.is_err();
+            let due = self.now() + LINKED_INTERVAL;
+            self.pause(interval).await;
+            interval = (interval * 2).min(UNLINKED_INTERVAL_MAX);
+            while self.are_linked(&seeds) && self.now() < due && !self.is_closing() {
+                interval = UNLINKED_INTERVAL_FIRST;
+                self.pause(interval).await;
+            }
+        }
+    }
+
+    fn are_linked(&self, seeds: &BTreeSet<SocketAddr>) -> bool {
+        !seeds.is_empty() && seeds.iter().all(|seed| self.linked_at(*seed).is_some())
+    }
+
+    fn replace_seeds(&self, seeds: &mut BTreeSet<SocketAddr>, found: &BTreeSet<SocketAddr>) {
+        for stale in &*seeds - found {
+            let is_linked = self.linked_at(stale).is_some();
+            self.inner.candidates.lock().unpin(stale, is_linked, self.now());
+            seeds.remove(&stale);
+        }
+        for fresh in found - seeds {
+            let Some(ticket) = self.inner.candidates.lock().pin(fresh, self.now()) else {
+                continue;
+            };
+            driver::spawn(self.unguarded().keep_dialled(fresh, ticket));
+            seeds.insert(fresh);
+        }
+        // Ends the idle dial tasks whose tickets were withdrawn.
+        self.inner.links_changed.notify(usize::MAX);
+    }
+}
