@@ -7,6 +7,10 @@
 //! certificate of the connection and never from a message: holding the secret makes one a member,
 //! but does not let one pass for another member.
 //!
+//! During a rotation a node holds two secrets. It trusts both authorities, and issues its certificate
+//! from a random intermediate key that both have signed, so two nodes link if they share any secret.
+//! One authority must never sign the other: holders of the old secret could reuse that certificate.
+//!
 //! What must stay true:
 //! - A secret shows up in its own file and nowhere else: no `Debug`, no log line, no error text.
 //! - A secret file that others may read is refused rather than repaired: whoever could read it may
@@ -205,7 +209,7 @@ impl Secret {
         params
             .distinguished_name
             .push(rcgen::DnType::CommonName, format!("quorumor cluster {fingerprint}"));
-        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(0));
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(1));
         params.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
         for_ever(&mut params);
         Ok(Authority::self_signed(params, key)?)
@@ -280,20 +284,24 @@ pub(super) struct TlsConfigs {
     pub(super) server: rustls::ServerConfig,
 }
 
-/// Sets up mutual TLS 1.3 for `identity` in the cluster of `secret`.
+/// Sets up mutual TLS 1.3 for `identity` in the cluster of `secret`, and of `second` if given.
 pub(super) fn tls_configs(
     secret: &Secret,
+    second: Option<&Secret>,
     identity: &NodeIdentity,
 ) -> Result<TlsConfigs, IdentityError> {
     let tls = |error: &dyn fmt::Display| IdentityError::Tls(error.to_string());
-    let authority = secret.authority()?;
+    let authorities = std::iter::once(secret).chain(second).map(Secret::authority);
+    let authorities = authorities.collect::<Result<Vec<_>, _>>()?;
     let key = ed25519_key(&identity.derived(NODE_KEY))?;
-    let certificate = leaf(&authority, &key)?;
+    let chain = chain(&authorities, &key)?;
     let private_key =
         || PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialized_der().to_vec()));
 
     let mut roots = rustls::RootCertStore::empty();
-    roots.add(authority.der().clone()).map_err(|error| tls(&error))?;
+    for authority in &authorities {
+        roots.add(authority.der().clone()).map_err(|error| tls(&error))?;
+    }
     let roots = Arc::new(roots);
     let provider = crypto();
 
@@ -307,7 +315,7 @@ pub(super) fn tls_configs(
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|error| tls(&error))?
         .with_client_cert_verifier(verifier)
-        .with_single_cert(vec![certificate.clone()], private_key())
+        .with_single_cert(chain.clone(), private_key())
         .map_err(|error| tls(&error))?;
     server.alpn_protocols = vec![ALPN.to_vec()];
     server.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
@@ -318,7 +326,7 @@ pub(super) fn tls_configs(
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|error| tls(&error))?
         .with_root_certificates(roots)
-        .with_client_auth_cert(vec![certificate], private_key())
+        .with_client_auth_cert(chain, private_key())
         .map_err(|error| tls(&error))?;
     client.alpn_protocols = vec![ALPN.to_vec()];
     client.resumption = rustls::client::Resumption::disabled();
@@ -358,6 +366,28 @@ fn crypto() -> Arc<CryptoProvider> {
         provider::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
     ];
     Arc::new(CryptoProvider { cipher_suites, ..provider::default_provider() })
+}
+
+/// The certificates that prove `key` to a peer that trusts any one of `authorities`.
+fn chain(
+    authorities: &[Authority],
+    key: &rcgen::KeyPair,
+) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
+    if let [authority] = authorities {
+        return Ok(vec![leaf(authority, key)?]);
+    }
+    let mut params = rcgen::CertificateParams::new(Vec::<String>::new())?;
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    params.distinguished_name.push(rcgen::DnType::CommonName, "quorumor rotation");
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(0));
+    params.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
+    for_ever(&mut params);
+    let intermediate = Authority::self_signed(params.clone(), ed25519_key(&random()?)?)?;
+    let mut chain = vec![leaf(&intermediate, key)?];
+    for authority in authorities {
+        chain.push(params.signed_by(intermediate.key(), authority)?.der().clone());
+    }
+    Ok(chain)
 }
 
 /// A node's certificate for its own key.

@@ -161,6 +161,18 @@ impl Net {
     /// When the address is taken or cannot be listened on, when a name is not acceptable, or when
     /// no keys can be made. Nothing runs then.
     pub async fn bind(config: NetConfig, handler: Handler) -> Result<Self, NetError> {
+        Self::bind_with(config, None, handler).await
+    }
+
+    /// Like [`Net::bind`], but also links with and discovers peers that hold `second_secret`.
+    ///
+    /// # Errors
+    /// As [`Net::bind`].
+    pub async fn bind_with(
+        config: NetConfig,
+        second_secret: Option<&Secret>,
+        handler: Handler,
+    ) -> Result<Self, NetError> {
         boundary::check_config(&config)?;
         let address = config.listen;
         let listen_error = |source: io::Error| match source.kind() {
@@ -170,7 +182,7 @@ impl Net {
         // A network that changes nothing is left out altogether.
         let emulation = config.emulation.filter(|it| !it.profile().is_transparent());
         let emulated = emulation.is_some();
-        let quic = tuning::quic_configs(&config.secret, &config.identity, emulated)?;
+        let quic = tuning::quic_configs(&config.secret, second_secret, &config.identity, emulated)?;
         let socket = UdpSocket::bind(address).map_err(listen_error)?;
         let local_address = socket.local_addr().map_err(listen_error)?;
         let traffic = Arc::new(Traffic::default());
@@ -188,6 +200,7 @@ impl Net {
         .map_err(listen_error)?;
         let mut run = [0; 8];
         getrandom::fill(&mut run).map_err(IdentityError::from)?;
+        let discovery = Discovery::new(second_secret, &config.cluster);
         let inner = Arc::new(Inner {
             node_id: config.identity.node_id(),
             cluster: config.cluster,
@@ -205,7 +218,7 @@ impl Net {
             links: RwLock::default(),
             links_changed: Event::new(),
             candidates: Mutex::default(),
-            discovery: Discovery::default(),
+            discovery,
             quarantine: Mutex::default(),
             refusals: Mutex::default(),
             traffic,

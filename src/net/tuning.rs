@@ -101,10 +101,11 @@ impl Ends {
 /// packet holds for as many bytes as it would there.
 pub(super) fn quic_configs(
     secret: &Secret,
+    second: Option<&Secret>,
     identity: &NodeIdentity,
     emulated: bool,
 ) -> Result<QuicConfigs, IdentityError> {
-    let tls = tls_configs(secret, identity)?;
+    let tls = tls_configs(secret, second, identity)?;
     let no_suite =
         |error: quinn::crypto::rustls::NoInitialCipherSuite| IdentityError::Tls(error.to_string());
     let client = Arc::new(QuicClientConfig::try_from(tls.client).map_err(no_suite)?);

@@ -98,13 +98,20 @@ pub struct DiscoveryStatus {
 }
 
 /// What a node keeps for it.
-#[derive(Default)]
 pub(super) struct Discovery(Mutex<State>);
+
+impl Discovery {
+    pub(super) fn new(second_secret: Option<&Secret>, cluster: &str) -> Self {
+        let tags = second_secret.iter().map(|secret| secret.discovery_tag(cluster)).collect();
+        Self(Mutex::new(State { tags, ..State::default() }))
+    }
+}
 
 #[derive(Default)]
 struct State {
     state: DiscoveryState,
-    tag: Tag,
+    /// One per secret; the node announces and accepts each.
+    tags: Vec<Tag>,
     left: bool,
     channels: Vec<Arc<Channel>>,
     interfaces: Vec<Interface>,
@@ -190,7 +197,7 @@ impl Net {
             return;
         }
         state.state = DiscoveryState::On;
-        state.tag = secret.discovery_tag(self.cluster());
+        state.tags.push(secret.discovery_tag(self.cluster()));
         drop(state);
         async_std::task::spawn(self.unguarded().look_around());
     }
@@ -218,8 +225,7 @@ impl Net {
             std::mem::take(&mut state.channels)
         };
         for channel in channels {
-            let announcement = self.announcement(&channel);
-            channel.say(&announcement.to_bytes(true));
+            self.send_records(&channel, true);
         }
     }
 
@@ -334,7 +340,7 @@ impl Net {
     }
 
     async fn listen_on(self, channel: Arc<Channel>) {
-        let tag = self.inner.discovery.0.lock().tag;
+        let tags = self.inner.discovery.0.lock().tags.clone();
         let mut meter = Meter::new(self.now());
         let mut buffer = [0; PACKET_BYTES_MAX];
         loop {
@@ -353,7 +359,7 @@ impl Net {
                     }
                     Some(Heard::Nodes(nodes)) => {
                         let (ours, others): (Vec<_>, Vec<_>) =
-                            nodes.into_iter().partition(|node| node.tag == tag);
+                            nodes.into_iter().partition(|node| tags.contains(&node.tag));
                         self.inner.discovery.0.lock().strangers += others.len() as u64;
                         for node in &ours {
                             self.take_in(node, from, channel.index);
@@ -405,11 +411,18 @@ impl Net {
             return;
         }
         *channel.said.lock() = Some(self.now());
-        channel.say(&self.announcement(channel).to_bytes(false));
+        self.send_records(channel, false);
+    }
+
+    fn send_records(&self, channel: &Channel, leaving: bool) {
+        let tags = self.inner.discovery.0.lock().tags.clone();
+        for tag in tags {
+            channel.say(&self.announcement(channel, tag).to_bytes(leaving));
+        }
     }
 
     /// This node's addresses on the channel's interface, and no others (RFC 6762, section 6.2).
-    fn announcement(&self, channel: &Channel) -> Announcement {
+    fn announcement(&self, channel: &Channel, tag: Tag) -> Announcement {
         let local = self.local_address();
         let state = self.inner.discovery.0.lock();
         let interface = state.interfaces.iter().filter(|it| it.index == channel.index);
@@ -419,7 +432,7 @@ impl Net {
             true => all.filter(fits).take(ADDRESSES_MAX).collect(),
             false => vec![local.ip()],
         };
-        Announcement { node: self.node_id(), tag: state.tag, port: local.port(), addresses }
+        Announcement { node: self.node_id(), tag, port: local.port(), addresses }
     }
 }
 
