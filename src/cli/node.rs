@@ -116,15 +116,15 @@ pub async fn run(args: NodeArgs) -> Exit {
 
 async fn open(settings: &Settings) -> Result<Opened, Exit> {
     let config = node_config(settings)?;
+    let options = start_options(settings)?;
     let access = http_access(settings)?;
     let node =
-        Node::start_with(config, start_options(settings)).await.map_err(
-            |error| match salvageable(&error) {
-                true => Exit::Failed
-                    .because(format!("{error} (--salvage starts with what is readable)")),
-                false => Exit::Failed.because(error),
-            },
-        )?;
+        Node::start_with(config, options).await.map_err(|error| match salvageable(&error) {
+            true => {
+                Exit::Failed.because(format!("{error} (--salvage starts with what is readable)"))
+            }
+            false => Exit::Failed.because(error),
+        })?;
     for peer in settings.peer.iter().flatten() {
         node.dial_host(&peer.host, peer.port);
     }
@@ -225,12 +225,33 @@ fn node_config(settings: &Settings) -> Result<NodeConfig, Exit> {
     Ok(config)
 }
 
-fn start_options(settings: &Settings) -> StartOptions {
-    StartOptions {
+fn start_options(settings: &Settings) -> Result<StartOptions, Exit> {
+    Ok(StartOptions {
         consistency: settings.consistency,
         initial_voters: settings.voters.is_none().then_some(INITIAL_VOTERS),
+        advertise: advertised(settings)?,
+        second_secret: second_secret(settings)?,
         ..StartOptions::default()
+    })
+}
+
+fn advertised(settings: &Settings) -> Result<Option<(String, u16)>, Exit> {
+    let Some(address) = &settings.advertise else { return Ok(None) };
+    let ip = address.host.parse::<IpAddr>();
+    if address.port == 0 || ip.is_ok_and(|ip| ip.is_unspecified() || ip.is_multicast()) {
+        return Err(Exit::Usage.because(format!(
+            "--advertise {address} cannot be dialled: give the host and port that peers can reach"
+        )));
     }
+    Ok(Some((address.host.clone(), address.port)))
+}
+
+fn second_secret(settings: &Settings) -> Result<Option<Secret>, Exit> {
+    let Some(path) = &settings.second_secret_file else { return Ok(None) };
+    if settings.secret_file.is_none() {
+        return Err(Exit::Usage.because("--second-secret-file needs --secret-file FILE"));
+    }
+    Secret::read(path).map(Some).map_err(|error| Exit::Refused.because(error))
 }
 
 fn storage_config(settings: &Settings) -> Result<Option<StorageConfig>, Exit> {
@@ -294,6 +315,9 @@ fn banner(opened: &Opened, settings: &Settings) -> String {
     let config = node.config();
     let id = node.id().to_string();
     let security = match config.secret {
+        Some(_) if settings.second_secret_file.is_some() => {
+            "rotating: either of two secrets is accepted"
+        }
         Some(_) => "peers prove that they know the secret",
         None => "no secret: this machine only",
     };
@@ -371,17 +395,14 @@ fn next_peer(node: &Node, settings: &Settings) -> String {
             free_directory()
         );
     }
+    let peer = settings.advertise.as_ref().map_or_else(|| reachable(address), ToString::to_string);
     if node.config().discovery {
         return format!(
             "\non every other machine of this LAN, with a copy of the secret:\n  {command}\nif they do \
-             not find each other: `quorumor doctor`, or --peer {}",
-            reachable(address)
+             not find each other: `quorumor doctor`, or --peer {peer}"
         );
     }
-    format!(
-        "\non the next machine, with a copy of the secret:\n  {command} --peer {}",
-        reachable(address)
-    )
+    format!("\non the next machine, with a copy of the secret:\n  {command} --peer {peer}")
 }
 
 /// What every peer of a cluster is to be told alike.

@@ -38,6 +38,10 @@ pub struct Settings {
     #[arg(long, value_name = "IP:PORT", env = "QUORUMOR_LISTEN")]
     pub(super) listen: Option<SocketAddr>,
 
+    /// The address that other peers should dial, if a port mapping or NAT hides --listen.
+    #[arg(long, value_name = "HOST:PORT", env = "QUORUMOR_ADVERTISE")]
+    pub(super) advertise: Option<PeerAddress>,
+
     /// Where Redis clients connect [default: 127.0.0.1:7401].
     #[arg(long, value_name = "IP:PORT", env = "QUORUMOR_RESP")]
     pub(super) resp: Option<SocketAddr>,
@@ -55,6 +59,11 @@ pub struct Settings {
     /// The cluster's secret, from `quorumor keygen`.
     #[arg(long, value_name = "FILE", env = "QUORUMOR_SECRET_FILE")]
     pub(super) secret_file: Option<PathBuf>,
+
+    /// A second secret to accept during a rotation: restart every node with both secrets, then
+    /// every node with only the new one.
+    #[arg(long, value_name = "FILE", env = "QUORUMOR_SECOND_SECRET_FILE")]
+    pub(super) second_secret_file: Option<PathBuf>,
 
     /// Whether peers are looked for on the LAN (multicast DNS) [default: auto, which does so with a
     /// secret, unless only this machine can reach the peer].
@@ -278,7 +287,10 @@ fn peer_or_none(text: &str) -> Result<Option<PeerAddress>, String> {
 
 impl fmt::Display for PeerAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.host, self.port)
+        match self.host.contains(':') {
+            true => write!(f, "[{}]:{}", self.host, self.port),
+            false => write!(f, "{}:{}", self.host, self.port),
+        }
     }
 }
 
@@ -311,10 +323,12 @@ impl Settings {
             name: self.name.or(file.name),
             cluster: self.cluster.or(file.cluster),
             listen: self.listen.or(file.listen),
+            advertise: self.advertise.or(file.advertise),
             resp: self.resp.or(file.resp),
             http: self.http.or(file.http),
             peer: if self.peer.is_empty() { file.peer } else { self.peer },
             secret_file: self.secret_file.or(file.secret_file),
+            second_secret_file: self.second_secret_file.or(file.second_secret_file),
             discovery: self.discovery.or(file.discovery),
             data: self.data.or(file.data),
             durability: self.durability.or(file.durability),

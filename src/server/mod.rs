@@ -25,6 +25,7 @@
 //! - `twin`: giving way to a node with the same identity.
 //! - `backup`: all that it holds as one stream, and back.
 
+mod addresses;
 mod advice;
 mod aside;
 mod ask;

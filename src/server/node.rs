@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use event_listener::Event as Signal;
 
+use super::addresses::{self, Addresses};
 use super::aside::Aside;
 use super::ask::Asked;
 use super::config::NodeConfig;
@@ -33,7 +34,7 @@ use crate::net::{
 use crate::protocol::boundary::{Input, Lane, Output, Send};
 use crate::protocol::codec;
 use crate::protocol::id::NodeId;
-use crate::protocol::message::{Envelope, MEMBERS_MAX, Member, Message};
+use crate::protocol::message::{Envelope, Message};
 use crate::protocol::shard::Shard;
 use crate::protocol::store::Reader;
 use crate::protocol::time::Time;
@@ -134,6 +135,7 @@ pub(super) struct Inner {
     pub(super) leaving: Leaving,
     /// Whether another node has our identity and stays in place of this one.
     pub(super) twin: Twin,
+    pub(super) addresses: Addresses,
     pub(super) asked: Asked,
     pub(super) listeners: Listeners,
     pub(super) durable: Option<Durable>,
@@ -175,6 +177,7 @@ impl Node {
     /// # Errors
     /// As [`Node::start`].
     pub async fn start_with(config: NodeConfig, options: StartOptions) -> Result<Self, StartError> {
+        let (advertise, second_secret) = (options.advertise.clone(), options.second_secret.clone());
         let epoch = options.epoch.unwrap_or_else(Instant::now);
         let consistency = options.consistency.unwrap_or(config.consistency);
         let config = NodeConfig { consistency, ..config };
@@ -221,6 +224,7 @@ impl Node {
             posture: AtomicU8::new(posture as u8),
             leaving: Leaving::default(),
             twin: Twin::default(),
+            addresses: Addresses::default(),
             asked: Asked::default(),
             listeners: Listeners::default(),
             durable,
@@ -246,7 +250,9 @@ impl Node {
                 inner.link_event(net, event);
             }
         };
-        let net = Net::bind(net_config(&inner.config), Arc::new(handler)).await?;
+        let net =
+            Net::bind_with(net_config(&inner.config), second_secret.as_ref(), Arc::new(handler))
+                .await?;
         for peer in &inner.config.peers {
             net.dial(*peer);
         }
@@ -255,6 +261,9 @@ impl Node {
         }
         // Set once, here; what was to be sent before this line is made good by rounds.
         let _ = inner.net.set(net);
+        if let Some((host, port)) = advertise {
+            async_std::task::spawn(addresses::keep_advertising(Arc::downgrade(&inner), host, port));
+        }
         // So that the shard says when it wants to be woken.
         inner.handle(Input::Wake(wall()));
         net::spawn(timers::keep_time(Arc::downgrade(&inner)));
@@ -473,21 +482,15 @@ impl Inner {
             // The links have told their story themselves.
             NetEvent::Refused { .. } => {}
             NetEvent::GivesWay { why } => self.twin.meet(why),
-            NetEvent::Up { peer, name, address, round_trip, .. } => {
+            NetEvent::Up { peer, name, round_trip, .. } => {
                 self.handle(Input::PeerUp(peer, round_trip));
                 self.detector.linked(net, self.now(), peer, &name);
                 self.reset_timer(self.detector.wake_at());
-                if let Some(inside) = self.inside_if_free() {
-                    self.introduce(&inside.shard, net, peer, address);
-                } else if let Some(node) = self.this.get().and_then(Weak::upgrade) {
-                    let net = net.clone();
-                    async_std::task::spawn_blocking(move || {
-                        node.introduce(&node.inside().shard, &net, peer, address);
-                    });
-                }
+                self.addresses.introduce(self, net, peer);
             }
             NetEvent::Down { peer, .. } => {
                 self.handle(Input::PeerDown(peer));
+                self.addresses.unlinked(peer);
                 self.detector.unlinked(net, self.now(), peer);
                 self.reset_timer(self.detector.wake_at());
             }
@@ -502,7 +505,9 @@ impl Inner {
     /// Takes in what a peer says.
     pub(super) fn hear(&self, net: &Net, peer: NodeId, bytes: &[u8]) {
         match codec::decode(bytes) {
-            Ok(Envelope { message: Message::Members { members }, .. }) => self.meet(net, &members),
+            Ok(Envelope { message: Message::Members { members }, .. }) => {
+                self.addresses.receive(self, net, peer, &members);
+            }
             Ok(Envelope { message: Message::Publish { messages }, .. }) => {
                 self.heard_published(&messages);
             }
@@ -516,29 +521,6 @@ impl Inner {
                     log::warn!("dropped a frame of {peer:?}, {count} so far in all: {error}");
                 }
             }
-        }
-    }
-
-    /// Tells a new peer where the others are, and the others where it is.
-    fn introduce(&self, shard: &Shard, net: &Net, new: NodeId, address: SocketAddr) {
-        let others = net.peers().into_iter().filter(|peer| peer.id != new).take(MEMBERS_MAX);
-        let others: Vec<_> =
-            others.map(|peer| Member { node: peer.id, address: peer.address }).collect();
-        if others.is_empty() {
-            return;
-        }
-        let ids: Vec<_> = others.iter().map(|member| member.node).collect();
-        let members = |members| shard.wrap(Message::Members { members });
-        self.send(&ids, Link::Push, &members(vec![Member { node: new, address }]));
-        self.send(&[new], Link::Push, &members(others));
-    }
-
-    /// Looks for members that a peer told of.
-    fn meet(&self, net: &Net, members: &[Member]) {
-        let linked: Vec<_> = net.peers().into_iter().map(|peer| peer.id).chain([self.id]).collect();
-        let unknown = members.iter().filter(|member| !linked.contains(&member.node));
-        for member in unknown.take(MEMBERS_MAX) {
-            net.hint(member.address);
         }
     }
 

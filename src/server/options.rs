@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use crate::net::Secret;
 use crate::protocol::operation::Mode;
 
 /// Options for [`Node::start_with`](super::Node::start_with). Begin with the default and set fields.
@@ -15,4 +16,8 @@ pub struct StartOptions {
     pub initial_voters: Option<usize>,
     /// The instant that the node's clock counts from; `None`: its start.
     pub epoch: Option<Instant>,
+    /// The host (name or IP address) and port that other members should dial, behind a port mapping.
+    pub advertise: Option<(String, u16)>,
+    /// A second cluster secret, for a rotation. Two nodes link if they share any secret.
+    pub second_secret: Option<Secret>,
 }

@@ -1,0 +1,125 @@
+//! Address exchange: how members that share one peer become a full mesh.
+//!
+//! A node passes on the source address of each link. Behind NAT nobody else can dial that address,
+//! so a node may also advertise one, in a `Members` message that names the sender itself. Receivers
+//! pass on both. All of these are hints: the TLS handshake decides who is at an address.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Weak;
+use std::time::Duration;
+
+use super::node::Inner;
+use crate::lock::Mutex;
+use crate::net::{Lane, Net};
+use crate::protocol::id::NodeId;
+use crate::protocol::message::{MEMBERS_MAX, Member, Message};
+use crate::protocol::shard::Shard;
+
+/// Advertised addresses kept per node; a host name may have several.
+const ADVERTISED_MAX: usize = 4;
+
+/// How often the advertised name is resolved and sent again; a full queue may have dropped it.
+const ADVERTISE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The advertised addresses of this node and its linked peers.
+#[derive(Default)]
+pub(super) struct Addresses(Mutex<BTreeMap<NodeId, Vec<SocketAddr>>>);
+
+impl Addresses {
+    /// Tells a newly linked peer where the members are, and the members where it is.
+    pub(super) fn introduce(&self, node: &Inner, net: &Net, new: NodeId) {
+        let peers = net.peers();
+        let mut members = Vec::new();
+        self.0.lock().retain(|id, addresses| {
+            let is_current = *id == node.id || peers.iter().any(|peer| peer.id == *id);
+            if is_current {
+                members.extend(members_at(*id, addresses));
+            }
+            is_current
+        });
+        members.extend(peers.iter().map(|peer| Member { node: peer.id, address: peer.address }));
+        let (newcomer, others) = members.into_iter().partition(|member| member.node == new);
+        send(node, peers_except(net, new), newcomer);
+        send(node, vec![new], others);
+    }
+
+    /// Dials the unlinked members that `sender` reports, and passes on what it advertises.
+    pub(super) fn receive(&self, node: &Inner, net: &Net, sender: NodeId, members: &[Member]) {
+        let linked = peers_except(net, sender);
+        // The sender's own address is kept as a hint too, for redialling after a lost link.
+        let wanted = members.iter().filter(|it| it.node != node.id && !linked.contains(&it.node));
+        for member in wanted.take(MEMBERS_MAX) {
+            net.hint(member.address);
+        }
+        let own = members.iter().filter(|member| member.node == sender);
+        let own: Vec<_> = own.map(|member| member.address).take(ADVERTISED_MAX).collect();
+        if !own.is_empty() && self.update(sender, &own) {
+            send(node, linked, members_at(sender, &own));
+        }
+    }
+
+    /// Forgets what a peer advertised; it may return with other settings.
+    pub(super) fn unlinked(&self, peer: NodeId) {
+        self.0.lock().remove(&peer);
+    }
+
+    /// Stores a node's advertised addresses and returns whether they changed.
+    fn update(&self, node: NodeId, addresses: &[SocketAddr]) -> bool {
+        self.0.lock().insert(node, addresses.to_vec()).as_deref() != Some(addresses)
+    }
+}
+
+/// Advertises the current addresses of `host` to all peers until the node closes.
+pub(super) async fn keep_advertising(node: Weak<Inner>, host: String, port: u16) {
+    let running = || node.upgrade().filter(|node| !node.is_closed());
+    let resolve = || Some(running()?.net.get()?.resolve(&host, port));
+    let mut was_failing = false;
+    while let Some(lookup) = resolve() {
+        let resolved = lookup.await;
+        match (&resolved, running()) {
+            (Ok(found), Some(node)) => advertise(&node, found.iter().copied()),
+            (Err(error), _) if !was_failing => log::warn!("--advertise {host}: {error}; retrying"),
+            _ => {}
+        }
+        was_failing = resolved.is_err();
+        async_std::task::sleep(ADVERTISE_INTERVAL).await;
+    }
+}
+
+fn advertise(node: &Inner, addresses: impl Iterator<Item = SocketAddr>) {
+    let Some(net) = node.net.get() else { return };
+    let addresses: Vec<_> = addresses.take(ADVERTISED_MAX).collect();
+    if node.addresses.update(node.id, &addresses) {
+        log::info!("advertising {addresses:?} to peers");
+        let is_loopback = |address: &SocketAddr| address.ip().is_loopback();
+        if addresses.iter().all(is_loopback) && !is_loopback(&net.local_address()) {
+            log::warn!("other machines cannot dial {addresses:?}: give --advertise a LAN address");
+        }
+    }
+    send(node, peers_except(net, node.id), members_at(node.id, &addresses));
+}
+
+fn members_at(node: NodeId, addresses: &[SocketAddr]) -> Vec<Member> {
+    addresses.iter().map(|address| Member { node, address: *address }).collect()
+}
+
+fn peers_except(net: &Net, except: NodeId) -> Vec<NodeId> {
+    net.peers().into_iter().map(|peer| peer.id).filter(|id| *id != except).collect()
+}
+
+/// Sends `members` without making the calling thread wait for the shard's lock.
+fn send(node: &Inner, to: Vec<NodeId>, mut members: Vec<Member>) {
+    if to.is_empty() || members.is_empty() {
+        return;
+    }
+    members.truncate(MEMBERS_MAX);
+    let send = move |node: &Inner, shard: &Shard| {
+        node.send(&to, Lane::Push, &shard.wrap(Message::Members { members }));
+    };
+    if let Some(inside) = node.inside_if_free() {
+        send(node, &inside.shard);
+    } else if let Some(node) = node.this.get().and_then(Weak::upgrade) {
+        async_std::task::spawn_blocking(move || send(&node, &node.inside().shard));
+    }
+}
