@@ -4,12 +4,15 @@
 mod common;
 
 use std::fs;
-use std::net::{TcpListener, UdpSocket};
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-use common::{Finished, finish, quorumor};
+use common::{
+    Finished, NodeProcess, cluster, eventually, finish, installed, quorumor, skip, succeed,
+};
 
 fn run(arguments: &[&str]) -> Finished {
     // A peer that gets as far as its data directory makes it where it is started.
@@ -192,4 +195,108 @@ fn what_was_measured_before_a_failure_is_printed() {
     assert!(finished.stderr.contains("eventual push, loopback, 90 nodes: "), "{}", finished.stderr);
     let row = finished.stdout.lines().find(|line| line.contains(" push ")).expect("a row");
     assert!(row.contains(" 2 ") && row.contains(" ok "), "{row}");
+}
+
+/// Sends an HTTP/1.0 request with exactly these header lines and returns the whole response.
+fn http(node: &NodeProcess, request: &str, headers: &str) -> String {
+    let mut stream = TcpStream::connect(node.http).expect("a running node");
+    write!(stream, "{request} HTTP/1.0\r\n{headers}\r\n").expect("an open connection");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("a response");
+    response
+}
+
+#[test]
+fn incomplete_network_settings_are_refused() {
+    refuses(&["node", "--http-auth", "always"], 2, &["--requirepass-file"]);
+    refuses(&["node", "--second-secret-file", "old"], 2, &["needs --secret-file"]);
+    for address in ["0.0.0.0:7400", "[::]:7400", "localhost:0"] {
+        refuses(&["node", "--advertise", address], 2, &[address, "cannot be dialled"]);
+    }
+}
+
+#[test]
+fn probes_accept_any_host_or_none() {
+    let node = NodeProcess::start("ada", &[]);
+    for request in ["GET /health", "GET /ready", "GET /metrics"] {
+        for host in ["", "Host: ada.local\r\n"] {
+            eventually(request, || {
+                http(&node, request, host).starts_with("HTTP/1.0 200").then_some(())
+            });
+        }
+    }
+    assert!(http(&node, "GET /status", "").starts_with("HTTP/1.0 200"));
+    assert!(http(&node, "GET /backup", "Host: ada.local\r\n").starts_with("HTTP/1.0 403"));
+}
+
+#[test]
+fn every_command_can_send_the_password() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let right = file(&folder, "right", "pä:ss word\n", 0o600);
+    let wrong = file(&folder, "wrong", "guess\n", 0o600);
+    let backup = folder.path().join("backup").display().to_string();
+    let flags = ["--requirepass-file", &right, "--http-auth", "always"];
+    let node = NodeProcess::start_with("ada", &[], &flags);
+    // Larger than the socket buffers, so that a denied upload cannot finish.
+    let mut client = node.client();
+    client.ask(&["AUTH", "pä:ss word"]);
+    assert_eq!(
+        client.ask(&["SET", "k", &"v".repeat(16 << 20)]),
+        common::Reply::Simple("OK".into())
+    );
+    let address = format!("--http={}", node.http);
+    for (command, code) in [
+        (&["backup", &backup][..], 0),
+        (&["restore", &backup], 0),
+        (&["orphans"], 0),
+        (&["mode", "eventual"], 0),
+        (&["retire", "nobody"], 4),
+        (&["leave"], 7),
+    ] {
+        let with = |file| [command, &[&address, "--password-file", file]].concat();
+        refuses(&[command, &[&address]].concat(), 7, &["--password-file"]);
+        refuses(&with(&wrong), 7, &["wrong password"]);
+        let Finished { status, stderr, .. } = run(&with(&right));
+        assert!(status.code() == Some(code) && !stderr.contains("password"), "{stderr}");
+    }
+    for command in ["status", "members"] {
+        succeed(quorumor().args([command, &address, "--password-file", &right]));
+    }
+    let response = http(&node, "GET /orphans", "");
+    assert!(response.starts_with("HTTP/1.0 401") && response.contains("Basic realm"), "{response}");
+}
+
+#[test]
+fn an_unreachable_member_is_named_and_fails_a_switch() {
+    let mut nodes = cluster(3);
+    let address = format!("--http={}", nodes[0].http);
+    let converge = ["status", &address, "--wait-converged", "50s"];
+    assert!(!succeed(quorumor().args(converge)).contains("unreachable"));
+    nodes[2].end();
+    let text = succeed(quorumor().args(converge));
+    assert!(text.lines().any(|it| it.contains("node-2") && it.contains("unreachable")), "{text}");
+
+    let response = http(&nodes[0], "POST /mode?to=strong", "X-Quorumor: 1\r\n");
+    let outcome = r#""outcome": "unreachable""#;
+    assert!(response.starts_with("HTTP/1.0 503") && response.contains(outcome), "{response}");
+    refuses(&["mode", "strong", &address], 3, &["node-2"]);
+    let json = run(&["mode", "strong", &address, "--json"]);
+    assert!(json.status.code() == Some(3) && json.stdout.contains(outcome), "{}", json.stdout);
+}
+
+#[test]
+fn backup_and_keygen_sync_the_directory() {
+    if !installed("strace") || !finish(Command::new("strace").arg("true")).status.success() {
+        return skip("backup_and_keygen_sync_the_directory", "strace is not usable");
+    }
+    let node = NodeProcess::start("ada", &[]);
+    let folder = node.folder().canonicalize().expect("a folder");
+    for command in
+        [&["keygen", "secret"][..], &["backup", "copy", "--http", &node.http.to_string()]]
+    {
+        let mut strace = Command::new("strace");
+        strace.args(["-fy", "--trace=fsync"]).arg(quorumor().get_program()).args(command);
+        let trace = finish(strace.current_dir(&folder)).stderr;
+        assert!(trace.contains(&format!("<{}>", folder.display())), "{trace}");
+    }
 }

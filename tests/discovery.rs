@@ -6,6 +6,8 @@
 //! and `ip` (package iproute2); without them the tests say so and are skipped.
 
 mod common;
+#[path = "discovery/operation.rs"]
+mod operation;
 
 use std::fs;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -122,7 +124,10 @@ impl World {
         let secret = self.secret(secret);
         let ready = self.folder.path().join(format!("{machine}.ready"));
         let output = fs::File::create(self.output(machine)).expect("a file of ours");
-        let mut command = self.quorumor(machine);
+        // Nodes resolve names from the world's hosts file. `ip netns exec` keeps the mount private.
+        let script = r#"[ ! -f ../hosts ] || mount --bind ../hosts /etc/hosts && exec "$0" "$@""#;
+        let mut command = self.on(machine, Path::new("sh"));
+        command.args(["-c", script, env!("CARGO_BIN_EXE_quorumor")]);
         command.args(["node", "--secret-file", &secret, "--name", machine]).args(more);
         command.arg("--ready-file").arg(&ready);
         command.stdout(output.try_clone().expect("an open file")).stderr(output);
@@ -132,6 +137,14 @@ impl World {
         let child = command.current_dir(own).spawn().expect("ip is installed");
         self.nodes.push((machine.to_owned(), child));
         eventually(&format!("{machine} to be ready"), || ready.exists().then_some(()));
+    }
+
+    /// Shuts a machine's node down cleanly.
+    fn stop(&mut self, machine: &str) {
+        let at = self.nodes.iter().position(|(name, _)| name == machine).expect("it was started");
+        let (_, mut child) = self.nodes.remove(at);
+        succeed(Command::new("kill").arg(child.id().to_string()));
+        child.wait().expect("a child of ours");
     }
 
     fn output(&self, machine: &str) -> PathBuf {

@@ -73,13 +73,18 @@ impl Recipe {
     }
 
     fn start(self) -> Node {
+        self.start_with(None)
+    }
+
+    fn start_with(self, second_secret: Option<&Secret>) -> Node {
         let heard = Arc::new(Heard::default());
         let ear = Arc::clone(&heard);
         let handler = Arc::new(move |_: &Net, event: NetEvent| {
             ear.events.lock().push(event);
             ear.more.notify_all();
         });
-        let net = async_std::task::block_on(Net::bind(self.config(), handler)).unwrap();
+        let net = async_std::task::block_on(Net::bind_with(self.config(), second_secret, handler))
+            .unwrap();
         Node { net, heard }
     }
 }
@@ -708,5 +713,28 @@ fn a_long_cut_ends_the_link_and_heals_by_redialling() {
                 .collect();
             (story == ["up", "down", "up"]).then_some(())
         });
+    }
+}
+
+/// For all combinations of one or two secrets, in either direction of dialling.
+#[test]
+fn nodes_link_exactly_if_they_share_a_secret() {
+    let secrets = [secret(), secret(), secret(), secret()];
+    let holdings: [&[usize]; 6] = [&[0], &[0, 1], &[1, 0], &[1], &[1, 2], &[2, 3]];
+    let start = |held: &[usize], seed| {
+        Recipe::new(&secrets[held[0]], seed).start_with(held.get(1).map(|at| &secrets[*at]))
+    };
+    for ours in holdings {
+        for theirs in holdings {
+            let (a, b) = (start(ours, 1), start(theirs, 2));
+            a.net.dial(b.address());
+            if ours.iter().any(|secret| theirs.contains(secret)) {
+                a.wait_up(&b);
+                b.wait_up(&a);
+            } else {
+                assert_eq!(a.wait_refused().0, RefusedReason::WrongSecret, "{ours:?} {theirs:?}");
+                assert!(a.net.peers().is_empty() && b.net.peers().is_empty());
+            }
+        }
     }
 }
