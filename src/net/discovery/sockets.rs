@@ -131,6 +131,12 @@ pub(super) fn open(index: u32, via: Via) -> io::Result<UdpSocket> {
             // Other cards' packets are for other sockets.
             #[cfg(target_os = "linux")]
             socket.set_multicast_all_v4(false)?;
+            // Unless bound to a device, the sockets of all interfaces form one SO_REUSEPORT group,
+            // and Linux may deliver a packet to the wrong one. Older kernels require a privilege.
+            #[cfg(target_os = "linux")]
+            if let Err(error) = socket.bind_device_by_index_v4(std::num::NonZeroU32::new(index)) {
+                log::debug!("cannot bind the mDNS socket to interface {index}: {error}");
+            }
             socket.join_multicast_v4(&GROUP_V4, &address)?;
             socket.set_multicast_if_v4(&address)?;
             socket.set_multicast_ttl_v4(HOPS)?;
