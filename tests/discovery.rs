@@ -190,12 +190,25 @@ impl World {
 
     /// Sets a key at a machine's node, with what every machine has to speak TCP.
     fn set(&self, machine: &str, key: &str) {
+        let said = self.ask(machine, &format!("SET {key} x"));
+        assert!(said.starts_with("+OK"), "{said}");
+    }
+
+    /// Stops a machine's node with SIGTERM.
+    fn stop(&mut self, machine: &str) {
+        let at = self.nodes.iter().position(|(name, _)| name == machine).expect("a running node");
+        let (_, mut child) = self.nodes.remove(at);
+        succeed(Command::new("kill").arg(child.id().to_string()));
+        assert!(child.wait().expect("a child of ours").success());
+    }
+
+    /// Sends an inline command and returns the first line of the reply.
+    fn ask(&self, machine: &str, command: &str) -> String {
         let script = format!(
-            "exec 3<>/dev/tcp/127.0.0.1/7401; printf 'SET {key} x\\r\\n' >&3; read -r line <&3; \
+            "exec 3<>/dev/tcp/127.0.0.1/7401; printf '{command}\\r\\n' >&3; read -r line <&3; \
              echo \"$line\""
         );
-        let said = succeed(self.on(machine, Path::new("bash")).args(["-c", &script]));
-        assert!(said.starts_with("+OK"), "{said}");
+        succeed(self.on(machine, Path::new("bash")).args(["-c", &script])).trim_end().to_owned()
     }
 }
 
@@ -219,6 +232,45 @@ impl Drop for World {
 
 fn ip(namespace: &str, command: &str) {
     succeed(Command::new("ip").args(["-n", namespace]).args(command.split(' ')));
+}
+
+/// Three machines toggle the mode by flag four times and keep all data. A fourth that finds them in strong
+/// mode never answers from its empty store.
+#[test]
+fn the_flag_toggles_a_lan() {
+    let Some(mut world) = World::new("the_flag_toggles_a_lan", &["lan"]) else { return };
+    let names = ["ada", "bob", "cyd"];
+    for (number, name) in names.iter().chain(&["dan"]).enumerate() {
+        world.machine(name, &[("lan", &format!("10.77.0.{}/24", number + 1))]);
+    }
+    for (round, mode) in ["strong", "eventual", "strong", "eventual", "strong"].iter().enumerate() {
+        // Twice together, then twice one by one.
+        if matches!(round, 1 | 2) {
+            names.iter().for_each(|name| world.stop(name));
+        }
+        for name in names {
+            if round > 2 {
+                world.stop(name);
+            }
+            world.start(name, "secret", &["--consistency", mode]);
+        }
+        for name in names {
+            eventually(&format!("{mode} mode at {name}"), || {
+                let status = world.status(name);
+                (status["consistency"] == *mode && status["strong"]["posture"] != "held")
+                    .then_some(())
+            });
+            world.set(name, &format!("{name}-{round}"));
+        }
+        for name in names {
+            eventually("all keys", || {
+                (world.ask(name, "DBSIZE") == format!(":{}", 3 * (round + 1))).then_some(())
+            });
+        }
+    }
+    assert_eq!(world.ask("ada", "INCRBY visits 100"), ":100");
+    world.start("dan", "secret", &[]);
+    assert_eq!(world.ask("dan", "INCR visits"), ":101");
 }
 
 /// The same command on every machine of a LAN, and no address typed: all are linked with all. One
