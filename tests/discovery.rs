@@ -194,14 +194,6 @@ impl World {
         assert!(said.starts_with("+OK"), "{said}");
     }
 
-    /// Stops a machine's node with SIGTERM.
-    fn stop(&mut self, machine: &str) {
-        let at = self.nodes.iter().position(|(name, _)| name == machine).expect("a running node");
-        let (_, mut child) = self.nodes.remove(at);
-        succeed(Command::new("kill").arg(child.id().to_string()));
-        assert!(child.wait().expect("a child of ours").success());
-    }
-
     /// Sends an inline command and returns the first line of the reply.
     fn ask(&self, machine: &str, command: &str) -> String {
         let script = format!(

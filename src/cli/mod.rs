@@ -116,7 +116,9 @@ pub fn main() -> ExitCode {
             Command::Restore(args) => restore::run(args).await,
             Command::Recover(args) => recover::run(args).await,
             Command::Simulate(args) => simulate::run(&args),
-            Command::Doctor(args) => doctor::run(&args),
+            Command::Doctor(args) => {
+                async_std::task::spawn_blocking(move || doctor::run(&args)).await
+            }
             Command::Keygen(args) => keygen::run(&args),
         }
     }));

@@ -26,7 +26,14 @@ impl Node {
     /// A node that only waits for other members to start counts as ready, or a rolling start would never
     /// get to them.
     pub async fn unready(&self) -> Option<String> {
-        let starting = self.enter().shard().unready(self.now());
+        let starting = {
+            let entered = self.enter();
+            let shard = entered.shard();
+            if shard.is_superseded() {
+                return shard.generation_warning();
+            }
+            shard.unready(self.now())
+        };
         let reason = self.status().unready().or(starting.map(|why| why.to_string()));
         if reason.is_some() || self.is_direct() || self.waits_to_begin().is_some() {
             return reason;

@@ -8,6 +8,7 @@
 //! - `firewall`: the rules that packets pass.
 //! - `machine`: clock, limits, buffers.
 //! - `files`: the secret and the data directory.
+//! - `running`: the consistency mode of a running node.
 //!
 //! What is left out: what takes a second machine, like whether the clocks agree, or whether a switch
 //! passes multicast on. A node's status says what it hears.
@@ -16,6 +17,7 @@ mod files;
 mod firewall;
 mod machine;
 mod network;
+mod running;
 
 use std::io::Read;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -130,6 +132,7 @@ pub fn run(args: &DoctorArgs) -> Exit {
     findings.extend(machine::clock());
     findings.push(machine::open_files());
     findings.push(machine::buffers());
+    findings.extend(running::consistency(settings.http.unwrap_or_else(|| local(HTTP_PORT))));
     let verdict = findings.iter().map(|finding| finding.health).max().unwrap_or(Health::Ok);
     let report = Report { verdict, findings };
     let text = match args.json {

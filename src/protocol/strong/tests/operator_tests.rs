@@ -152,16 +152,19 @@ fn a_newcomer_elsewhere_replaces_only_a_dead_voter() {
 }
 
 /// Random operator actions lose no write and never leave the cluster stuck.
-///
-/// `QUORUMOR_TEST_SEEDS=FIRST..END` picks other seeds.
 #[test]
-#[allow(clippy::disallowed_methods, reason = "the variable only selects seeds")]
 fn random_operator_actions_lose_nothing() {
-    let seeds = std::env::var("QUORUMOR_TEST_SEEDS").unwrap_or_else(|_| "0..24".to_owned());
-    let (first, end) = seeds.split_once("..").unwrap();
-    (first.parse().unwrap()..end.parse().unwrap()).for_each(operate);
+    (0..16).for_each(operate);
 }
 
+/// The same on more seeds.
+#[test]
+#[ignore = "takes minutes"]
+fn random_operator_actions_on_many_seeds() {
+    (16..300).for_each(operate);
+}
+
+#[allow(clippy::disallowed_macros, reason = "a failure shows the seed and its actions")]
 fn operate(seed: u64) {
     let mut rng = fastrand::Rng::with_seed(seed);
     let flags = [None, Some(Mode::Eventual), Some(Mode::Strong)];
@@ -173,7 +176,7 @@ fn operate(seed: u64) {
     for _ in 0..8 {
         let mut order: Vec<_> = (0..size).collect();
         rng.shuffle(&mut order);
-        let (action, flag, one) = (rng.u8(..6), flags[rng.usize(..3)], order[0]);
+        let (action, flag, one) = (rng.u8(..7), flags[rng.usize(..3)], order[0]);
         eprintln!("seed {seed}: action {action}, {flag:?}, {order:?}, in {mode} mode");
         match action {
             0..=2 => {
@@ -189,6 +192,18 @@ fn operate(seed: u64) {
             4 => {
                 mode = flag.unwrap_or(Mode::Strong);
                 fleet.command(one, mode);
+            }
+            5 => {
+                let lost = &order[rng.usize(1..=(size - 1) / 2)..];
+                lost.iter().for_each(|it| fleet.stop(*it, false));
+                // The survivors may include most of the voters.
+                if !fleet.shard(one).has_working_majority() {
+                    mode = flag.unwrap_or(mode);
+                    fleet.cluster.recover_to(fleet.nodes[one], mode);
+                }
+                lost.iter().for_each(|it| fleet.start(*it));
+                fleet.cluster.pass(Duration::from_secs(10));
+                lost.iter().for_each(|it| fleet.restart(*it, fleet.flags[*it], true));
             }
             _ if fleet.in_memory => {}
             _ => {

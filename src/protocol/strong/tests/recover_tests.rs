@@ -18,7 +18,7 @@ impl Cluster {
         plan
     }
 
-    fn recover_to(&mut self, at: usize, to: Mode) {
+    pub(super) fn recover_to(&mut self, at: usize, to: Mode) {
         self.begin_recovery(at, to).unwrap();
         self.until("recovered", |it| !it.shard(at).is_recovering());
         assert_eq!(self.shard(at).mode(), to);
