@@ -15,6 +15,7 @@ use super::super::role::{self, NAME_BYTES_MAX, Role};
 use super::super::stamp::{Dot, Stamp};
 use super::super::store::{Entry, Kind, Reader, Shown, Store};
 use super::super::time::WallTime;
+use super::random::Sequence;
 use super::{Mode, Moment, Refused, Version, Writer};
 
 /// How many bytes of values a batch may write: a few dozen bytes can ask for a value of the longest kind, so a short
@@ -26,7 +27,7 @@ pub(super) struct Desk<'a> {
     reader: &'a Reader,
     store: Option<&'a Store>,
     now: WallTime,
-    dice: fastrand::Rng,
+    dice: Sequence,
     mode: Mode,
     writer: Writer,
     cells: Cells,
@@ -61,7 +62,7 @@ impl<'a> Desk<'a> {
         mode: Mode,
         writer: Writer,
     ) -> Self {
-        let dice = fastrand::Rng::with_seed(moment.dice);
+        let dice = Sequence::new(moment.dice);
         let (now, cells, end) = (moment.wall, Cells::new(), WallTime(0));
         let (stands, renewals, staged) = (None, 0, None);
         let bytes = 0;
@@ -105,7 +106,7 @@ impl<'a> Desk<'a> {
     /// A number below `end`, which is not zero.
     pub(super) fn below(&mut self, end: usize) -> usize {
         // As many bits on every machine: all replicas have to throw the same.
-        self.dice.u64(..end.max(1) as u64) as usize
+        self.dice.below(end as u64) as usize
     }
 
     /// The store, for what goes beyond single keys; only operations that say so may use it.

@@ -32,6 +32,7 @@ mod lists;
 mod number;
 mod part;
 mod perform;
+mod random;
 mod sets;
 mod sorted;
 mod text;
