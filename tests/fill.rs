@@ -149,3 +149,43 @@ fn a_node_that_fills_itself_anew_answers_no_reads() {
     assert_eq!(other.ask(&["GET", "key:99"]), Reply::Bulk(value.clone()));
     assert_eq!(other.ask(&["GET", "gone"]), Reply::Nothing);
 }
+
+/// After its handshake a node that is behind gives the right answer or `-LOADING`, never nil.
+#[test]
+fn a_node_that_catches_up_misses_no_key() {
+    let full = loaded(&[]);
+    let behind = NodeProcess::start("behind", &[full.listen]);
+    eventually("the handshake", || (behind.status()["lamport"].as_u64()? > 1_000).then_some(()));
+    let mut client = behind.client();
+    let deleted = eventually("an answer", || {
+        Some(client.ask(&["DEL", "key:019999"])).filter(|reply| !is_error(reply, "LOADING "))
+    });
+    assert_eq!(deleted, Reply::Integer(1));
+}
+
+/// A long catch-up refuses what depends on the data, and ends when the peer is lost.
+#[test]
+fn a_node_is_loading_only_while_its_peer_is_reachable() {
+    let folder = tempfile::tempdir().unwrap();
+    let slow = folder.path().join("slow.toml");
+    fs::write(&slow, "description = \"slow\"\n[default]\nbandwidth = \"1 Mbit/s\"\n").unwrap();
+    let mut full = loaded(&["--profile", &slow.display().to_string()]);
+    let behind = NodeProcess::start("behind", &[full.listen]);
+    let is_loading = |node: &NodeProcess| matches!(node.ask(&["INFO", "persistence"]), Reply::Bulk(text) if text.contains("loading:1"));
+    eventually("loading:1", || is_loading(&behind).then_some(()));
+    assert!(!is_loading(&full));
+    let mut client = behind.client();
+    for command in ["GET", "DEL", "INCR"] {
+        assert!(is_error(&client.ask(&[command, "key:019999"]), "LOADING "), "{command}");
+    }
+    assert_eq!(client.ask(&["MULTI"]), Reply::Simple("OK".into()));
+    assert!(is_error(&client.ask(&["INCR", "count"]), "LOADING "));
+    full.kill();
+    eventually("loading:0", || (!is_loading(&behind)).then_some(()));
+    assert!(is_error(&client.ask(&["EXEC"]), "EXECABORT "));
+    assert_eq!(client.ask(&["INCR", "count"]), Reply::Integer(1));
+}
+
+fn is_error(reply: &Reply, code: &str) -> bool {
+    matches!(reply, Reply::Error(text) if text.starts_with(code))
+}

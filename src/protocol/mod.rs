@@ -4,6 +4,7 @@
 
 mod anew;
 mod arrivals;
+pub(crate) mod availability;
 mod backlog;
 pub mod boundary;
 pub mod cell;

@@ -185,6 +185,7 @@ impl Shard {
         };
         shard.go_on_claiming();
         shard.settle_ready();
+        shard.publish_availability();
         shard
     }
 
@@ -277,6 +278,8 @@ impl Shard {
             self.schedule_expiry(now);
         }
         self.settle_strong(now, output);
+        self.backlog.advance(now, &self.vector, || self.exchanges.progress().is_some());
+        self.publish_availability();
         output.wake = self.next_wake();
     }
 
@@ -539,6 +542,9 @@ impl Shard {
     fn peer_up(&mut self, now: Time, peer: NodeId, round_trip: Duration, output: &mut Output) {
         if peer == self.config.node || self.quarantined.contains(&peer) {
             return;
+        }
+        if self.peers.is_empty() {
+            self.backlog.reconnect(now);
         }
         let is_new = self.peers.up(peer, round_trip, !self.config.roster);
         self.pushes.reroute();

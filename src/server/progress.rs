@@ -9,6 +9,8 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::mode::called;
+use super::node::Node;
+use crate::protocol::availability::Availability;
 use crate::protocol::delta::Progress;
 use crate::protocol::shard::Shard;
 use crate::protocol::time::Time;
@@ -47,6 +49,21 @@ impl FillStatus {
             bytes_expected: expected.bytes,
             seconds: now.since(*since).as_secs_f64(),
         }
+    }
+}
+
+impl Node {
+    /// Whether this node is catching up with a peer that is far ahead, or resyncing.
+    ///
+    /// Local reads may miss keys meanwhile. Redis clients are held and then answered `-LOADING`;
+    /// the library's own methods keep working on what has arrived.
+    pub fn is_loading(&self) -> bool {
+        self.availability() == Availability::Loading || self.is_filling()
+    }
+
+    #[inline]
+    pub(crate) fn availability(&self) -> Availability {
+        self.inner().reader.availability().load()
     }
 }
 

@@ -44,6 +44,8 @@ enum Next {
     Read,
     /// Execute what is there already.
     Execute,
+    /// Execute it after a pause: the node is catching up.
+    Held,
     /// Find out where a write is.
     Ask(Wait),
     /// That is being found out.
@@ -63,6 +65,8 @@ pub(super) enum Turn {
     Rest,
     /// Give it a turn: it has something to read or to execute.
     Serve,
+    /// Call [`Connection::resume`] after a pause.
+    Hold,
     /// See to it that the client takes more of its replies in time. Whether it took some just now.
     Blocked(bool),
     /// Ask where a write is.
@@ -138,7 +142,7 @@ impl Connection {
             }
             Next::Execute => self.outgoing.is_empty(),
             Next::Linger(_) => self.readable,
-            Next::Ask(_) | Next::Asked | Next::Close | Next::Leave => false,
+            Next::Held | Next::Ask(_) | Next::Asked | Next::Close | Next::Leave => false,
         }
     }
 
@@ -233,6 +237,7 @@ impl Connection {
         self.began = (batch.uses() != uses).then_some(place);
         self.next = match pause {
             Pause::Drained => Next::Read,
+            Pause::Full if self.session.loading.is_holding() => Next::Held,
             Pause::Full => Next::Execute,
             Pause::Wait(wait) => Next::Ask(wait),
             Pause::Close => Next::Close,
@@ -282,6 +287,15 @@ impl Connection {
         }
     }
 
+    /// Lets a held request be tried again; whether there was one.
+    pub(super) fn resume(&mut self) -> bool {
+        let is_held = self.next == Next::Held;
+        if is_held {
+            (self.next, self.until) = (Next::Execute, None);
+        }
+        is_held
+    }
+
     /// Notes the task that finds out where a write is.
     pub(super) fn asks(&mut self, asking: JoinHandle<()>) {
         self.asking = Some(asking);
@@ -302,7 +316,7 @@ impl Connection {
             Ok(Sent::Part { progress }) => return Turn::Blocked(progress),
             Err(error) => return self.fail(&error),
         }
-        if !matches!(self.next, Next::Linger(_) | Next::Asked) {
+        if !matches!(self.next, Next::Linger(_) | Next::Asked | Next::Held) {
             self.until = None;
         }
         let said_all = self.outgoing.is_empty();
@@ -321,6 +335,7 @@ impl Connection {
         match self.next {
             _ if self.card.is_closing() => Turn::Drop,
             Next::Leave => Turn::Drop,
+            Next::Held => Turn::Hold,
             Next::Ask(wait) => Turn::Ask(wait),
             Next::Close => match self.card.stream().shutdown(Shutdown::Write) {
                 Ok(()) => {

@@ -49,7 +49,7 @@ pub(super) fn text(shared: &Shared, card: &Card, wanted: Arguments<'_>) -> Strin
             "server" => server(&mut lines, shared, &node),
             "clients" => clients(&mut lines, shared),
             "memory" => memory(&mut lines, &node),
-            "persistence" => persistence(&mut lines),
+            "persistence" => persistence(&mut lines, shared),
             "stats" => stats(&mut lines, shared, &node),
             "replication" => replication(&mut lines, &node),
             "cpu" => cpu(&mut lines),
@@ -133,8 +133,8 @@ fn memory(lines: &mut Lines, node: &Status) {
     lines.line("maxmemory_policy", "noeviction");
 }
 
-fn persistence(lines: &mut Lines) {
-    lines.line("loading", 0);
+fn persistence(lines: &mut Lines, shared: &Shared) {
+    lines.line("loading", u8::from(shared.node().is_loading()));
     lines.line("aof_enabled", 0);
 }
 

@@ -41,6 +41,7 @@ pub mod describe;
 pub mod door;
 mod info;
 mod keys;
+mod loading;
 mod lookout;
 mod notify;
 mod operate;

@@ -33,6 +33,7 @@ use super::completions::{Completion, Completions, Key};
 use super::connection::{Connection, Turn};
 use super::door::Shared;
 use super::keys::Batch;
+use super::loading::RETRY_INTERVAL;
 use super::reply::Replies;
 use super::session::{Found, Wait};
 use super::{own, pubsub};
@@ -305,7 +306,10 @@ impl Porter {
                 connection.timer_at = None;
             }
             match connection.until {
-                Some(until) if until <= now => self.drop_connection(place),
+                Some(until) if until <= now => match connection.resume() {
+                    true => self.queue(place),
+                    false => self.drop_connection(place),
+                },
                 Some(until) => self.limit(place, until),
                 None => {}
             }
@@ -454,6 +458,11 @@ impl Porter {
                         self.limit(place, Instant::now() + WRITE_PATIENCE);
                     }
                     return;
+                }
+                Turn::Hold => {
+                    let retry = Instant::now() + RETRY_INTERVAL;
+                    let retry = connection.until.map_or(retry, |until| until.min(retry));
+                    return self.limit(place, retry);
                 }
                 Turn::Linger => {
                     self.limit(place, Instant::now() + LINGER);

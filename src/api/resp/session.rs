@@ -17,6 +17,7 @@ use super::command::{Command, Flags, Recent, Refusal, Verb};
 use super::completions::Key;
 use super::door::Shared;
 use super::keys::{self, Batch};
+use super::loading::{Admission, LOADING, LoadingGate};
 use super::ordered::{Ahead, Gathered};
 use super::parse::{Arguments, Requests, Trust, integer};
 use super::pubsub::{Subscribed, Topic};
@@ -38,11 +39,6 @@ const NOAUTH_HELLO: &str = "NOAUTH HELLO must be called with the client already 
 const WRONGPASS: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the \
     default user. Are you sure your configuration is correct?";
-
-/// What a client is told that reads from a node which does not have everything back yet; Redis' code for
-/// that.
-const LOADING: &str =
-    "LOADING this peer fills itself anew from its peers: ask another one, or wait";
 
 /// Why `Session::run` stopped.
 #[derive(Debug, PartialEq)]
@@ -129,6 +125,7 @@ pub struct Session {
     key: Key,
     subscribed: Subscribed,
     recent: Recent,
+    pub(super) loading: LoadingGate,
 }
 
 impl Session {
@@ -147,6 +144,7 @@ impl Session {
             key,
             subscribed: Subscribed::default(),
             recent: Recent::default(),
+            loading: LoadingGate::default(),
         }
     }
 
@@ -246,13 +244,16 @@ impl Session {
         // What it has subscribed to is told, whatever it wants to hear of its requests.
         let is_done = self.authenticated && !self.transaction.is_open();
         let tells = is_done && found.as_ref().is_ok_and(|command| command.verb.subscribes());
+        let admission = match found {
+            Ok(command) if self.authenticated => {
+                self.loading.admit(shared.node(), &self.card, command, arguments.len())
+            }
+            _ => Admission::Execute,
+        };
         let next = match found {
-            Ok(command)
-                if self.authenticated
-                    && command.flags.has(Flags::READONLY)
-                    && shared.node().is_filling()
-                    && (self.card.reads_locally() || batch.is_direct()) =>
-            {
+            _ if admission == Admission::Hold => Next::NotYet,
+            Ok(command) if admission == Admission::Refuse => {
+                self.transaction.abort(command);
                 replies.error(LOADING);
                 Next::Go
             }

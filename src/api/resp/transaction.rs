@@ -91,6 +91,15 @@ impl Transaction {
         }
     }
 
+    /// Fails the open transaction, as the node cannot serve one of its commands now.
+    pub(super) fn abort(&mut self, command: &Command) {
+        if command.verb == Verb::Exec {
+            *self = Self::default();
+        } else if let Some(queue) = &mut self.queued {
+            queue.spoilt = true;
+        }
+    }
+
     /// `MULTI`.
     pub(super) fn begin(&mut self, replies: &mut Replies) {
         if self.queued.is_some() {

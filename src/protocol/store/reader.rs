@@ -7,6 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::super::availability::SharedAvailability;
 use super::super::cell::{Content, Field, Key, Seen};
 use super::super::id::Origin;
 use super::super::operation::Version;
@@ -29,12 +30,19 @@ pub struct Reader {
     map: Arc<Map>,
     /// How often the merging of a write of several cells has begun or ended: odd while one is under way.
     several: Arc<AtomicU64>,
+    availability: SharedAvailability,
 }
 
 impl Reader {
     /// Answers reads from this map.
     pub(super) fn new(map: Arc<Map>) -> Self {
-        Self { map, several: Arc::default() }
+        Self { map, several: Arc::default(), availability: SharedAvailability::default() }
+    }
+
+    /// Whether the cells are fit to answer clients.
+    #[inline]
+    pub(crate) fn availability(&self) -> &SharedAvailability {
+        &self.availability
     }
 
     /// Says that a write of several cells is being merged, while the value is kept.

@@ -1,0 +1,51 @@
+//! Whether the local copy is fit to answer clients, in a form that is read without the shard's lock.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use super::operation::Mode;
+use super::shard::Shard;
+
+/// The state of the local copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Availability {
+    /// It is current as far as this node knows.
+    Serving,
+    /// The node waits, for a bounded time, for its first handshake.
+    Starting,
+    /// The node is catching up with a reachable peer that is far ahead.
+    Loading,
+}
+
+/// An [`Availability`] that the shard writes and its readers share.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct SharedAvailability(Arc<AtomicU8>);
+
+impl SharedAvailability {
+    #[inline]
+    pub(crate) fn load(&self) -> Availability {
+        match self.0.load(Ordering::Acquire) {
+            0 => Availability::Serving,
+            1 => Availability::Starting,
+            _ => Availability::Loading,
+        }
+    }
+}
+
+impl Shard {
+    /// Makes the current state visible to readers.
+    pub(super) fn publish_availability(&self) {
+        let has_donor = self.fill.as_ref().is_some_and(|fill| fill.donor().is_some());
+        let state = match () {
+            () if has_donor || self.backlog.is_far_behind() => Availability::Loading,
+            () if self.config.hesitates.is_some() && self.mode() == Mode::Eventual => {
+                Availability::Starting
+            }
+            () => Availability::Serving,
+        };
+        let shared = self.store.reader().availability();
+        if shared.load() != state {
+            shared.0.store(state as u8, Ordering::Release);
+        }
+    }
+}
