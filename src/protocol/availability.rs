@@ -15,6 +15,8 @@ pub(crate) enum Availability {
     Starting,
     /// The node is catching up with a reachable peer that is far ahead.
     Loading,
+    /// The node cannot read the replicated log and has stopped.
+    Halted,
 }
 
 /// An [`Availability`] that the shard writes and its readers share.
@@ -27,7 +29,8 @@ impl SharedAvailability {
         match self.0.load(Ordering::Acquire) {
             0 => Availability::Serving,
             1 => Availability::Starting,
-            _ => Availability::Loading,
+            2 => Availability::Loading,
+            _ => Availability::Halted,
         }
     }
 }
@@ -37,6 +40,7 @@ impl Shard {
     pub(super) fn publish_availability(&self) {
         let has_donor = self.fill.as_ref().is_some_and(|fill| fill.donor().is_some());
         let state = match () {
+            () if self.halted().is_some() => Availability::Halted,
             () if has_donor || self.backlog.is_far_behind() => Availability::Loading,
             () if self.config.hesitates.is_some() && self.mode() == Mode::Eventual => {
                 Availability::Starting

@@ -240,6 +240,9 @@ impl Shard {
     pub fn handle(&mut self, now: Time, input: Input<'_>, output: &mut Output) {
         self.now = now;
         self.pushes.take_up(output);
+        if self.halted().is_some() {
+            return self.handle_halted(&input, output);
+        }
         match input {
             Input::Request(token, request) => {
                 let is_about_keys = request.is_about_keys();
@@ -301,6 +304,9 @@ impl Shard {
     }
 
     pub(super) fn next_wake(&self) -> Option<Time> {
+        if self.halted().is_some() {
+            return self.halted_deadline();
+        }
         let deadlines = [
             self.exchanges.deadline(),
             self.pushes.deadline(),

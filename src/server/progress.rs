@@ -18,6 +18,9 @@ use crate::protocol::time::Time;
 /// How often at the most the log hears how far it is.
 const WORDS_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How often [`Node::halted`] looks. A halted node already refuses requests, so it need not be often.
+const HALT_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
 /// How far a node has come that is being filled by another.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct FillStatus {
@@ -59,6 +62,15 @@ impl Node {
     /// the library's own methods keep working on what has arrived.
     pub fn is_loading(&self) -> bool {
         self.availability() == Availability::Loading || self.is_filling()
+    }
+
+    /// Waits until this node stops because it cannot read the replicated log; answers the reason
+    /// and what to do. Its data is kept and it refuses requests. The caller should close it.
+    pub async fn halted(&self) -> String {
+        while self.availability() != Availability::Halted {
+            async_std::task::sleep(HALT_POLL_INTERVAL).await;
+        }
+        self.enter().shard().halted().unwrap_or_default().to_owned()
     }
 
     #[inline]

@@ -1,7 +1,7 @@
 //! Applying the log: every voter does the same, in the same order, to the same state.
 //!
 //! What an entry does depends on the entry, those before it in its slot, the ledger and the cells, and on
-//! nothing else. An entry that cannot be decoded does nothing, at every voter alike. The cells of a slot and
+//! nothing else. A voter that cannot decode all of a slot applies none of it and halts. The cells of a slot and
 //! the note that it was applied are recorded as one piece.
 
 use bytes::Bytes;
@@ -16,12 +16,19 @@ use super::super::store::Fingerprint;
 use super::super::time::Time;
 use super::ledger::{Call, CallRef, Entry, Opened, Phase, log_origin};
 use super::requests::Outcome;
+use super::restoring::Batch;
 use super::{PENDING_BYTES_MAX, PENDING_SLOTS_MAX, StrongEvent};
 
 /// How many bytes the operations of one slot may write before the rest waits for another one: a few dozen bytes
 /// can ask for a value of the longest kind, so an entry could ask for more than any memory. And what takes longer
 /// to write than clients wait has to be answered in parts.
 const SLOT_WRITES_BYTES_MAX: usize = 64 << 20;
+
+/// What a call asks for.
+enum Action<'a> {
+    Operate(Operation<'a>),
+    Restore(Batch),
+}
 
 impl Shard {
     /// A slot is decided.
@@ -82,14 +89,19 @@ impl Shard {
         entries: Vec<Bytes>,
         output: &mut Output,
     ) {
+        let entries: Vec<_> = match entries.iter().map(|bytes| decode(bytes)).collect() {
+            Ok(entries) => entries,
+            Err(what) => {
+                return self.halt(&format!("slot {slot} of the replicated log has {what}"));
+            }
+        };
         output.append.hold();
         self.strong.slot_bytes = 0;
         self.strong.applying = true;
         self.strong.standing.ledger.slot = slot + 1;
         self.see_decision(now);
-        for bytes in entries {
-            let Some(entry) = Entry::decode(&bytes) else { continue };
-            self.apply_entry(now, entry, output);
+        for (entry, operations) in entries {
+            self.apply_entry(now, entry, &operations, output);
             if !self.follows() {
                 // It could not be applied here: this voter goes on from another's state.
                 self.strong.standing.ledger.slot = slot;
@@ -119,10 +131,16 @@ impl Shard {
         }
     }
 
-    fn apply_entry(&mut self, now: Time, entry: Entry<'_>, output: &mut Output) {
+    fn apply_entry(
+        &mut self,
+        now: Time,
+        entry: Entry<'_>,
+        operations: &[Action<'_>],
+        output: &mut Output,
+    ) {
         match entry {
             Entry::Calls { by, number, epoch, calls } => {
-                self.apply_calls(now, (by, number), epoch, calls, output);
+                self.apply_calls(now, (by, number), epoch, (calls, operations), output);
             }
             Entry::Prepare { epoch, members, by, without } => {
                 self.apply_prepare(now, epoch, Phase::Preparing { members, by, without });
@@ -147,7 +165,7 @@ impl Shard {
         now: Time,
         (by, number): (u64, u64),
         epoch: Epoch,
-        calls: Vec<CallRef<'_>>,
+        (calls, operations): (Vec<CallRef<'_>>, &[Action<'_>]),
         output: &mut Output,
     ) {
         let askers = match by == self.strong.life {
@@ -157,41 +175,46 @@ impl Shard {
         let mut askers = askers.into_iter().flatten();
         let ledger = self.strong.ledger();
         let is_late = ledger.epoch != epoch || ledger.mode() != Mode::Strong;
-        let mut calls = calls.into_iter();
+        let mut calls = calls.into_iter().zip(operations);
         // What comes after the end of its epoch is not done.
         while !is_late && self.strong.slot_bytes <= SLOT_WRITES_BYTES_MAX {
-            let Some(call) = calls.next() else { return };
+            let Some((call, operation)) = calls.next() else { return };
             let asker = askers.next();
-            let outcome = self.apply_call(call, asker.is_some(), output);
+            let outcome = self.apply_call(operation, call.moment, asker.is_some(), output);
             if let Some(asker) = asker {
                 self.answer(asker, outcome, output);
             }
         }
-        self.go_on_anew(now, askers.zip(calls.map(Call::from)), output);
+        self.go_on_anew(now, askers.zip(calls.map(|(call, _)| Call::from(call))), output);
     }
 
     /// Does what a call asks for. Of one that only reads all voters take the time, and only the one whose
     /// client waits reads.
-    fn apply_call(&mut self, call: CallRef<'_>, is_asked: bool, output: &mut Output) -> Outcome {
-        if let Some(outcome) = self.apply_restore(call, output) {
-            return outcome;
-        }
+    fn apply_call(
+        &mut self,
+        action: &Action<'_>,
+        moment: Moment,
+        is_asked: bool,
+        output: &mut Output,
+    ) -> Outcome {
         let Some(opened) = &self.strong.standing.ledger.opened else {
             let answer = Answer::Refused(Refused::Syntax);
             return Outcome::Executed { answer, written: None };
         };
         let origin = opened.origin;
-        let Ok(operation) = Operation::decode(call.operation) else {
-            let answer = Answer::Refused(Refused::Syntax);
-            return Outcome::Executed { answer, written: None };
-        };
         let ledger = &mut self.strong.standing.ledger;
-        ledger.wall = ledger.wall.max(call.moment.wall);
-        let moment = Moment { wall: ledger.wall, ..call.moment };
+        ledger.wall = ledger.wall.max(moment.wall);
+        let moment = Moment { wall: ledger.wall, ..moment };
+        let operation = match action {
+            Action::Operate(operation) => operation,
+            Action::Restore(batch) => {
+                return self.apply_restore(batch, output).expect("the epoch is open");
+            }
+        };
         if !is_asked && !operation.is_write() {
             return Outcome::Executed { answer: Answer::Nil, written: None };
         }
-        let executed = execute(&self.store, &operation, moment, Mode::Strong, origin.into());
+        let executed = execute(&self.store, operation, moment, Mode::Strong, origin.into());
         let Executed { cells, answer, .. } = executed;
         if let Some(cell) = cells.iter().find(|it| it.bytes() > VALUE_BYTES_MAX || !it.fits()) {
             let is_named_too_long = cell.key.len() > KEY_BYTES_MAX;
@@ -325,5 +348,19 @@ impl Shard {
             self.write_log([CellWrite { seen: Seen::default(), ..cell }], output);
         }
         self.orphan_decided(dot, adopted, output);
+    }
+}
+
+/// Decodes an entry and the operations of its calls, or says what is unreadable.
+fn decode(bytes: &[u8]) -> Result<(Entry<'_>, Vec<Action<'_>>), String> {
+    let entry = Entry::decode(bytes).ok_or("an entry that this version cannot decode")?;
+    let calls = if let Entry::Calls { calls, .. } = &entry { &calls[..] } else { &[] };
+    let actions = calls.iter().map(|call| match Batch::decode(call.operation) {
+        Some(batch) => Ok(Action::Restore(batch)),
+        None => Operation::decode(call.operation).map(Action::Operate),
+    });
+    match actions.collect() {
+        Ok(operations) => Ok((entry, operations)),
+        Err(error) => Err(format!("an operation that this version cannot decode ({error})")),
     }
 }

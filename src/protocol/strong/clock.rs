@@ -80,14 +80,15 @@ impl Shard {
     /// Whether a request has to be an entry of the log: it writes, or comes behind writes, or it reads what may have
     /// ended, and the log decides the time.
     pub(super) fn goes_through_the_log(&self, call: &Call) -> bool {
-        if call.in_order {
-            return true;
-        }
-        let Ok(operation) = Operation::decode(&call.operation) else { return true };
+        // In the log an undecodable call would halt every voter. The read path refuses it.
+        let Ok(operation) = Operation::decode(&call.operation) else {
+            return super::restoring::Batch::decode(&call.operation).is_some();
+        };
         let ends = |key: &Word<'_>| {
             self.store.reader().look(key, WallTime(0), |shown| shown.deadline().is_some())
         };
-        operation.is_write()
+        call.in_order
+            || operation.is_write()
             || operation.needs_store() && self.store.first_deadline().is_some()
             || operation.keys().iter().any(ends)
     }

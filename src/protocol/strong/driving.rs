@@ -51,6 +51,9 @@ impl Shard {
     }
 
     fn carry_on(&mut self, now: Time, done: Done, todo: &mut VecDeque<Done>, output: &mut Output) {
+        if self.halted().is_some() && !matches!(done, Done::Persist { .. } | Done::Send(..)) {
+            return;
+        }
         match done {
             Done::Send(to, bytes) => self.say_of_log(now, to, bytes, output),
             Done::Persist { number, replace, awaited, records } => {

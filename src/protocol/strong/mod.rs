@@ -41,6 +41,7 @@ mod flag;
 mod founding;
 mod generation;
 mod group;
+mod halt;
 mod large;
 mod ledger;
 mod orphans;
@@ -145,6 +146,8 @@ pub(super) struct Strong {
     group: Option<Group>,
     /// Records that a start has found, until the group is made of them.
     recovered: (u64, Vec<Bytes>),
+    /// Why this member has stopped; see `halt`.
+    halted: Option<String>,
     /// Names this life as a proposer.
     life: u64,
     /// Tokens of records that are being made durable, with the record's number.
@@ -237,7 +240,7 @@ impl Shard {
     pub fn posture(&self) -> Posture {
         let standing = &self.strong.standing;
         let ledger = &standing.ledger;
-        if standing.fenced > ledger.epoch || self.is_superseded() {
+        if self.strong.halted.is_some() || standing.fenced > ledger.epoch || self.is_superseded() {
             return Posture::Held;
         }
         match ledger.mode() {
@@ -423,8 +426,11 @@ impl Shard {
 
     /// What the log and the mode want after anything has happened.
     pub(super) fn settle_strong(&mut self, now: Time, output: &mut Output) {
-        self.begin_voting(now, output);
+        self.begin_voting(now);
         self.advance_log(now, output);
+        if self.strong.halted.is_some() {
+            return;
+        }
         self.settle_thrift(now, output);
         self.settle_ready();
         self.settle_hesitation(now);
@@ -561,10 +567,10 @@ impl Shard {
     }
 
     /// Makes the log of what was recorded, if this member votes and has not begun to.
-    fn begin_voting(&mut self, now: Time, output: &mut Output) {
+    fn begin_voting(&mut self, now: Time) {
         let standing = &self.strong.standing;
-        let (None, Some(charter), Some(voter)) =
-            (&self.strong.group, &standing.charter, standing.voter)
+        let (None, None, Some(charter), Some(voter)) =
+            (&self.strong.halted, &self.strong.group, &standing.charter, standing.voter)
         else {
             return;
         };
@@ -575,14 +581,13 @@ impl Shard {
         }
         let mut seed = [0; 32];
         self.rng.fill(&mut seed);
-        let recovered = std::mem::take(&mut self.strong.recovered);
-        match Group::new(charter, voter, seed, recovered, now) {
+        match Group::new(charter, voter, seed, self.strong.recovered.clone(), now) {
             Ok(group) => {
+                self.strong.recovered = (0, Vec::new());
                 self.strong.group = Some(group);
                 self.strong.life = self.rng.u64(..);
             }
-            // As if they were gone: it votes under another number.
-            Err(_) => self.forget_voter(StrongEvent::Forgot, output),
+            Err(error) => self.halt(&format!("it cannot read its consensus records ({error})")),
         }
     }
 

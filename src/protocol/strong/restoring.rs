@@ -18,7 +18,7 @@ use super::super::restore::{BackedUp, RestoreRefused, Restored};
 use super::super::shard::Shard;
 use super::super::stamp::Dot;
 use super::super::time::Time;
-use super::ledger::{Call, CallRef};
+use super::ledger::Call;
 use super::requests::{Asker, Outcome, Shape};
 
 /// Starts an encoded batch: MessagePack's nil, which starts no operation.
@@ -122,15 +122,8 @@ impl Shard {
         self.dispatch(now, Asker::Client(token, Shape::Operated), call, output);
     }
 
-    /// Applies a decided call if it is a batch.
-    pub(super) fn apply_restore(
-        &mut self,
-        call: CallRef<'_>,
-        output: &mut Output,
-    ) -> Option<Outcome> {
-        let batch = Batch::decode(call.operation)?;
-        let ledger = &mut self.strong.standing.ledger;
-        ledger.wall = ledger.wall.max(call.moment.wall);
+    /// Applies a decided batch; `None` if no strong epoch is open.
+    pub(super) fn apply_restore(&mut self, batch: &Batch, output: &mut Output) -> Option<Outcome> {
         let (mut counts, mut written) = (Restored::default(), None);
         for cells in batch.cells.chunk_by(|(_, a), (_, b)| a.key == b.key) {
             let ledger = self.strong.ledger();

@@ -5,6 +5,7 @@ mod cluster_tests;
 mod damage_tests;
 mod faults_tests;
 mod flag_tests;
+mod halt_tests;
 mod holes_tests;
 mod knowing_tests;
 mod operator_tests;

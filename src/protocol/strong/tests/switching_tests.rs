@@ -508,22 +508,11 @@ fn how_many_vote_is_changed_while_the_cluster_runs() {
     }
 }
 
-/// Rubbish in the log is passed over by every voter alike, and rubbish from a member changes nothing.
+/// Rubbish from a member changes nothing, and never reaches the log.
 #[test]
 fn rubbish_is_passed_over() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
-    let now = cluster.now;
-    let rubbish = Bytes::from_static(b"\xc1 no entry");
-    cluster.shards[0]
-        .as_mut()
-        .unwrap()
-        .strong
-        .group
-        .as_mut()
-        .unwrap()
-        .propose(now, rubbish)
-        .unwrap();
     let call = Call { operation: b"\xff\xff".to_vec(), moment: Moment::default(), in_order: false };
     let to = cluster.shards[0].as_ref().unwrap().strong.standing.voter.unwrap();
     let from = (Voter(77), 9);

@@ -1,0 +1,60 @@
+//! A log that this version cannot read stops the node and stays on its disk.
+
+use super::super::ledger::CallRef;
+use super::*;
+
+/// The readable part of the slot is not applied either, and a restart stops at the same place.
+#[test]
+fn an_undecodable_entry_or_operation_halts_the_voters() {
+    let delete = Operation::Keys(Keys::Delete(vec![Argument(b"k")])).encode();
+    let call = |operation| CallRef { operation, moment: Moment::default(), in_order: false };
+    let calls = vec![call(&delete[..]), call(b"\x81\xa5Newer\x01")];
+    let calls = Entry::Calls { by: 1, number: 1, epoch: Epoch(1), calls };
+    for (entry, what) in
+        [(b"\x81\xa5Newer\x01".to_vec(), "an entry"), (calls.encode(), "an operation")]
+    {
+        let mut cluster = Cluster::new(3, strong);
+        cluster.write(0, "k", "1");
+        cluster.converge();
+        let strong = &mut cluster.shards[0].as_mut().unwrap().strong;
+        let slot = strong.ledger().slot;
+        strong.group.as_mut().unwrap().propose(cluster.now, entry.into()).unwrap();
+        for _ in 0..2 {
+            cluster.pass(Duration::from_secs(10));
+            let halted: Vec<_> =
+                cluster.shards.iter().flatten().filter_map(Shard::halted).collect();
+            assert!(!halted.is_empty() && halted.iter().all(|it| it.contains(what)), "{halted:?}");
+            for shard in cluster.shards.iter().flatten() {
+                assert_eq!(shard.strong.ledger().slot, slot);
+                assert!(
+                    shard.strong.standing.votes() && shard.reader().contains(b"k", WallTime(0))
+                );
+            }
+            (0..3).for_each(|at| cluster.stop(at));
+            (0..3).for_each(|at| cluster.start(at));
+        }
+    }
+}
+
+/// A start that can read the records goes on as the same voter.
+#[test]
+fn refused_records_are_kept() {
+    let mut cluster = Cluster::new(3, strong);
+    cluster.write(0, "k", "1");
+    cluster.converge();
+    cluster.stop(1);
+    cluster.start(1);
+    let strong = &mut cluster.shards[1].as_mut().unwrap().strong;
+    strong.recovered.1.push(Bytes::from_static(b"a record of a newer version"));
+    let (voter, records) = (strong.standing.voter, strong.recovered.clone());
+    cluster.pass(Duration::from_secs(3));
+    let shard = cluster.shards[1].as_ref().unwrap();
+    assert!(shard.halted().unwrap().contains("consensus records"));
+    assert_eq!(shard.strong.recovered, records);
+    let token = cluster.set(1, "k", "2");
+    assert_eq!(cluster.answer(token), Reply::Refused(Refusal::NoQuorum));
+    cluster.stop(1);
+    cluster.start(1);
+    assert_eq!(cluster.value(1, "k").as_deref(), Some("1"));
+    assert_eq!(cluster.shards[1].as_ref().unwrap().strong.standing.voter, voter);
+}
