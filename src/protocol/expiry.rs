@@ -66,12 +66,16 @@ use super::config::Config;
 use super::event::Event;
 use super::id::NodeId;
 use super::index::Slot;
+use super::pressure::HURRY_PERCENT;
 use super::shard::Shard;
 use super::stamp::Stamp;
 use super::store::Store;
 use super::store::deadlines::bound_before;
 use super::time::{Time, WallTime};
 use super::version::VersionVector;
+pub(super) use claim::{Claim, Ripe};
+
+mod claim;
 
 /// The key of the claims.
 pub(super) const CLAIMS_KEY: &[u8] = b"\0quorumor/passed";
@@ -79,6 +83,10 @@ pub(super) const CLAIMS_KEY: &[u8] = b"\0quorumor/passed";
 /// How long after its deadline a key is left alone: more than clocks of one cluster differ, and more than
 /// a clock is set back by what keeps it right.
 pub const GRACE: Duration = Duration::from_secs(60);
+
+/// The same under memory pressure, when keeping keys for [`GRACE`] would stop writes. A key is still
+/// purged only after it has expired by every member's clock.
+const GRACE_MIN: Duration = Duration::from_secs(1);
 
 /// How long a member waits after a claim before it makes the next one: what passes meanwhile shares it.
 const CLAIM_PAUSE: Duration = Duration::from_secs(4);
@@ -104,24 +112,6 @@ const TELL_PAUSE: Duration = Duration::from_millis(50);
 /// How long clients and peers have the node for themselves between two slices.
 const SLICE_PAUSE: Duration = Duration::from_millis(2);
 
-/// Which keys nobody writes any more who takes them for alive.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Ripe {
-    /// They end by then.
-    pub(super) until: WallTime,
-    /// All their cells have these dots.
-    pub(super) dots: VersionVector,
-}
-
-/// What a member claims. See the module's documentation.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Claim {
-    judged: WallTime,
-    held: VersionVector,
-    ripe: Ripe,
-    agreed: Ripe,
-}
-
 /// What a shard keeps in mind about keys that end.
 #[derive(Debug, Default)]
 pub(super) struct Expiry {
@@ -131,6 +121,10 @@ pub(super) struct Expiry {
     /// When to look next, and the first deadline that there was when that was decided.
     next: Option<Time>,
     scheduled: Option<WallTime>,
+    /// Whether that was decided under memory pressure.
+    was_hurried: bool,
+    /// Up to which deadline a member that is short of memory wants keys purged.
+    urged: WallTime,
     /// What this node claims, under which stamp, and when it was claimed.
     own: Claim,
     stamp: Option<Stamp>,
@@ -153,61 +147,6 @@ struct Slice {
 /// Whether a key is that of the claims.
 pub(super) fn is_claim(key: &[u8]) -> bool {
     key == CLAIMS_KEY
-}
-
-impl Claim {
-    /// Three times, 8 bytes each, and three vectors in MessagePack.
-    fn encode(&self) -> Vec<u8> {
-        let times = [self.judged, self.ripe.until, self.agreed.until];
-        let mut bytes = times.map(|time| time.0.to_be_bytes()).concat();
-        let vectors = (self.held.to_send(), self.ripe.dots.to_send(), self.agreed.dots.to_send());
-        rmp_serde::encode::write(&mut bytes, &vectors).expect("vectors in memory can be encoded");
-        bytes
-    }
-
-    /// What was encoded; none if the bytes are no claim.
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (judged, rest) = bytes.split_first_chunk::<8>()?;
-        let (ripe, rest) = rest.split_first_chunk::<8>()?;
-        let (agreed, vectors) = rest.split_first_chunk::<8>()?;
-        let (held, ripe_dots, agreed_dots) = rmp_serde::from_slice(vectors).ok()?;
-        let time = |bytes: &[u8; 8]| WallTime(u64::from_be_bytes(*bytes));
-        let ripe = Ripe { until: time(ripe), dots: ripe_dots };
-        let agreed = Ripe { until: time(agreed), dots: agreed_dots };
-        Some(Self { judged: time(judged), held, ripe, agreed })
-    }
-
-    /// Whether it claims all that an earlier one does.
-    fn covers(&self, other: &Self) -> bool {
-        let covers =
-            |one: &Ripe, other: &Ripe| one.until >= other.until && one.dots.covers(&other.dots);
-        self.judged >= other.judged
-            && self.held.covers(&other.held)
-            && covers(&self.ripe, &other.ripe)
-            && covers(&self.agreed, &other.agreed)
-    }
-
-    /// By when keys end of which an encoded claim says that they are ripe.
-    pub(super) fn bound(bytes: &[u8]) -> Option<WallTime> {
-        let until = bytes.get(8..16)?.try_into().ok()?;
-        Some(bound_before(WallTime(u64::from_be_bytes(until))))
-    }
-}
-
-impl Ripe {
-    /// What all of several say.
-    fn common(all: impl Iterator<Item = Self>) -> Option<Self> {
-        all.reduce(|one, other| Self {
-            until: one.until.min(other.until),
-            dots: one.dots.intersection(&other.dots),
-        })
-    }
-
-    /// Adds what else is so.
-    fn merge(&mut self, other: &Self) {
-        self.until = self.until.max(other.until);
-        self.dots.merge(&other.dots);
-    }
 }
 
 impl Expiry {
@@ -292,8 +231,22 @@ impl Shard {
 
     /// What ends by then is well past its deadline.
     fn well_passed(&self) -> WallTime {
-        let grace = u64::try_from(GRACE.as_millis()).unwrap_or(u64::MAX);
-        WallTime(self.wall().0.saturating_sub(grace))
+        let grace = if self.is_hurried() { GRACE_MIN } else { GRACE };
+        WallTime(self.wall().0.saturating_sub(grace.as_millis() as u64))
+    }
+
+    /// Whether this member, or another that waits for it, needs the memory of expired keys.
+    fn is_hurried(&self) -> bool {
+        let is_wanted = |first| first <= self.expiry.urged || self.uses_memory(HURRY_PERCENT);
+        self.store.first_deadline().is_some_and(is_wanted)
+    }
+
+    /// Takes note of a member's new claim.
+    pub(super) fn hear_claim(&mut self, content: &Content) {
+        if let Some(claim) = content.value().and_then(Claim::decode).filter(|claim| claim.urgent) {
+            let plausible = WallTime(self.wall().0.saturating_add(GRACE.as_millis() as u64));
+            self.expiry.urged = self.expiry.urged.max(claim.judged.min(plausible));
+        }
     }
 
     /// Whether keys have ended whose cells are kept.
@@ -315,10 +268,12 @@ impl Shard {
     pub(super) fn schedule_expiry(&mut self, now: Time) {
         let first = self.store.first_deadline();
         // After every input this is all there is to do.
-        if self.expiry.next.is_some() && self.expiry.scheduled == first && !self.tells_changes {
+        let is_hurried = self.is_hurried();
+        let is_same = (self.expiry.scheduled, self.expiry.was_hurried) == (first, is_hurried);
+        if self.expiry.next.is_some() && is_same && !self.tells_changes {
             return;
         }
-        self.expiry.scheduled = first;
+        (self.expiry.scheduled, self.expiry.was_hurried) = (first, is_hurried);
         let ends = first.map(|deadline| {
             let left = deadline.0.saturating_sub(self.well_passed().0);
             Duration::from_millis(left).min(LOOK_MAX)
@@ -438,7 +393,8 @@ impl Shard {
         claims: Option<&[(NodeId, Stamp, Claim)]>,
         output: &mut Output,
     ) {
-        let pause = self.expiry.claimed.is_some_and(|at| now.since(at) < CLAIM_PAUSE);
+        let pause =
+            self.expiry.claimed.is_some_and(|at| now.since(at) < CLAIM_PAUSE) && !self.is_hurried();
         let others = self.roster.actives().filter(|(node, _)| *node != self.config.node);
         let all_here = others.map(|(node, _)| node).all(|node| self.peers.live(node).is_some());
         // Who is being filled takes over what this node claims.
@@ -448,6 +404,7 @@ impl Shard {
         let own = &self.expiry.own;
         let mut claim = own.clone();
         claim.judged = claim.judged.max(bound_before(self.well_passed()));
+        claim.urgent = self.uses_memory(HURRY_PERCENT);
         claim.held.merge(&stable);
         if let Some(ripe) = self.ripens(claims) {
             claim.ripe.merge(&ripe);
@@ -603,5 +560,7 @@ impl Shard {
 mod cluster_tests;
 #[cfg(test)]
 mod laws;
+#[cfg(test)]
+mod pressure_tests;
 #[cfg(test)]
 mod tests;

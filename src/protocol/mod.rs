@@ -26,6 +26,7 @@ pub mod message;
 pub(crate) mod notice;
 pub mod operation;
 mod packed;
+mod pressure;
 pub mod profile;
 mod push;
 pub mod rebuild;

@@ -385,7 +385,7 @@ impl Shard {
             }
             if let Some(content) = reserved {
                 match merged {
-                    Merged::Won { .. } if expiry::is_claim(&key) => {}
+                    Merged::Won { .. } if expiry::is_claim(&key) => self.hear_claim(&content),
                     Merged::Won { .. } => self.roster.note(&field, stamp, &content),
                     Merged::Ended { .. } | Merged::Lost { .. } | Merged::Known => stands = false,
                 }
@@ -557,6 +557,7 @@ impl Shard {
         if !is_new {
             return;
         }
+        self.collection.evicted.linked(peer);
         // A new peer is met at once. If a round moves writes both ways, one of the two suffices.
         if self.config.roster {
             self.meet(now, peer, output);

@@ -42,6 +42,7 @@ use super::digest::{Digest, DigestHash};
 use super::event::Event;
 use super::id::{NodeId, Origin};
 use super::message::Message;
+use super::pressure::Evicted;
 use super::shard::Shard;
 use super::stamp::{Dot, Lamport};
 use super::time::Time;
@@ -102,6 +103,7 @@ pub(super) struct Collection {
     /// When to look next.
     pub(super) next: Option<Time>,
     slice: Option<Slice>,
+    pub(super) evicted: Evicted,
 }
 
 /// A part of the tombstones that is looked at in one waking.
@@ -380,6 +382,8 @@ impl Shard {
             let since = *self.roster.away.entry(node).or_insert(now);
             if retires && now.since(since) >= self.config.retire_after {
                 self.retire(now, node, output);
+            } else if retires {
+                self.retire_for_memory(now, node, since, output);
             }
         }
     }

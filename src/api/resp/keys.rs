@@ -73,6 +73,14 @@ impl<'a> Batch<'a> {
         self.node.is_direct()
     }
 
+    /// The error for a write that was just refused for lack of memory.
+    pub(super) fn out_of_memory(&self) -> String {
+        match self.entered.as_ref().and_then(|entered| entered.shard().memory_advice()) {
+            Some(advice) => format!("{OOM} {advice}"),
+            None => OOM.to_owned(),
+        }
+    }
+
     /// What decides what is random in one operation.
     pub(super) fn dice(&self) -> u64 {
         self.node.dice()
@@ -161,7 +169,7 @@ pub(super) fn outcome(
             None
         }
         Reply::OutOfMemory => {
-            replies.error(OOM);
+            replies.error(batch.out_of_memory());
             None
         }
         Reply::Unwritable => {

@@ -18,6 +18,7 @@ use super::reply::Replies;
 use super::session::{Next, Session};
 use crate::protocol::boundary::{Reply, Token};
 use crate::protocol::operation::{Moment, Operation, Refused};
+use crate::protocol::strong::Refusal;
 
 /// About how many bytes the replies may take that one client waits for at once, judged by those that it had lately: who
 /// reads much larger values than before may get sixteen of them, and as many as fitted before, into memory.
@@ -141,6 +142,9 @@ pub(super) fn write_now(batch: &Batch<'_>, reply: Reply, replies: &mut Replies) 
         Reply::Unwritable => {
             let why = batch.node.refuses_writes().unwrap_or_default();
             replies.error(format!("MISCONF writes are refused, reads go on: {why}"));
+        }
+        Reply::OutOfMemory | Reply::Refused(Refusal::OutOfMemory) => {
+            replies.error(batch.out_of_memory());
         }
         reply => write(reply, replies),
     }

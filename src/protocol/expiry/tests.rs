@@ -540,7 +540,7 @@ fn a_claim_survives_encoding() {
     dots.insert_all(Origin(7), 1, 9);
     let ripe = Ripe { until: WallTime(16_000), dots: dots.clone() };
     let agreed = Ripe { until: WallTime(8_000), dots: VersionVector::default() };
-    let claim = Claim { judged: WallTime(24_000), held: dots, ripe, agreed };
+    let claim = Claim { judged: WallTime(24_000), held: dots, ripe, agreed, urgent: true };
     let bytes = claim.encode();
     assert_eq!(Claim::decode(&bytes), Some(claim));
     assert_eq!(Claim::bound(&bytes), Some(WallTime(16_000)));

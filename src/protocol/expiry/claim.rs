@@ -1,0 +1,81 @@
+//! A member's claim about expired keys, and its encoding. The parent module explains the protocol.
+
+use super::super::store::deadlines::bound_before;
+use super::super::time::WallTime;
+use super::super::version::VersionVector;
+
+/// Which keys nobody writes any more who takes them for alive.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(in crate::protocol) struct Ripe {
+    /// They end by then.
+    pub(in crate::protocol) until: WallTime,
+    /// All their cells have these dots.
+    pub(in crate::protocol) dots: VersionVector,
+}
+
+/// What a member claims.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(in crate::protocol) struct Claim {
+    pub(super) judged: WallTime,
+    pub(super) held: VersionVector,
+    pub(super) ripe: Ripe,
+    pub(super) agreed: Ripe,
+    /// Whether the member is short of memory, and asks the others to claim `judged` too.
+    pub(super) urgent: bool,
+}
+
+impl Claim {
+    /// Three times, 8 bytes each, and three vectors in MessagePack; then a byte 1 if it is urgent.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let times = [self.judged, self.ripe.until, self.agreed.until];
+        let mut bytes = times.map(|time| time.0.to_be_bytes()).concat();
+        let vectors = (self.held.to_send(), self.ripe.dots.to_send(), self.agreed.dots.to_send());
+        rmp_serde::encode::write(&mut bytes, &vectors).expect("vectors in memory can be encoded");
+        bytes.extend(self.urgent.then_some(1));
+        bytes
+    }
+
+    /// What was encoded; none if the bytes are no claim.
+    pub(in crate::protocol) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (judged, rest) = bytes.split_first_chunk::<8>()?;
+        let (ripe, rest) = rest.split_first_chunk::<8>()?;
+        let (agreed, mut rest) = rest.split_first_chunk::<8>()?;
+        let (held, ripe_dots, agreed_dots) = rmp_serde::from_read(&mut rest).ok()?;
+        let time = |bytes: &[u8; 8]| WallTime(u64::from_be_bytes(*bytes));
+        let ripe = Ripe { until: time(ripe), dots: ripe_dots };
+        let agreed = Ripe { until: time(agreed), dots: agreed_dots };
+        Some(Self { judged: time(judged), held, ripe, agreed, urgent: rest == [1] })
+    }
+
+    /// Whether it claims all that an earlier one does.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        let covers =
+            |one: &Ripe, other: &Ripe| one.until >= other.until && one.dots.covers(&other.dots);
+        self.judged >= other.judged
+            && self.held.covers(&other.held)
+            && covers(&self.ripe, &other.ripe)
+            && covers(&self.agreed, &other.agreed)
+    }
+
+    /// By when keys end of which an encoded claim says that they are ripe.
+    pub(in crate::protocol) fn bound(bytes: &[u8]) -> Option<WallTime> {
+        let until = bytes.get(8..16)?.try_into().ok()?;
+        Some(bound_before(WallTime(u64::from_be_bytes(until))))
+    }
+}
+
+impl Ripe {
+    /// What all of several say.
+    pub(super) fn common(all: impl Iterator<Item = Self>) -> Option<Self> {
+        all.reduce(|one, other| Self {
+            until: one.until.min(other.until),
+            dots: one.dots.intersection(&other.dots),
+        })
+    }
+
+    /// Adds what else is so.
+    pub(super) fn merge(&mut self, other: &Self) {
+        self.until = self.until.max(other.until);
+        self.dots.merge(&other.dots);
+    }
+}
