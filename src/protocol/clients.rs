@@ -38,6 +38,9 @@ impl Shard {
             output.reply.push((token, Reply::Reserved));
             return false;
         }
+        if let Request::Operate { moment, .. } = request {
+            self.check_time(now, moment.wall);
+        }
         if self.defer(now, token, &request, output) {
             return true;
         }

@@ -71,11 +71,13 @@ use super::shard::Shard;
 use super::stamp::Stamp;
 use super::store::Store;
 use super::store::deadlines::bound_before;
+use super::strong::STEP_MILLISECONDS_MIN;
 use super::time::{Time, WallTime};
 use super::version::VersionVector;
 pub(super) use claim::{Claim, Ripe};
 
 mod claim;
+mod retraction;
 
 /// The key of the claims.
 pub(super) const CLAIMS_KEY: &[u8] = b"\0quorumor/passed";
@@ -168,7 +170,23 @@ impl Shard {
 
     /// Takes note of the time as people count it.
     pub(super) fn hear_time(&mut self, now: Time, wall: WallTime) {
+        let is_set_back = self.wall().0.saturating_sub(wall.0) > STEP_MILLISECONDS_MIN;
         (self.expiry.wall, self.expiry.heard) = (wall, now);
+        if is_set_back {
+            self.expiry.urged = self.expiry.urged.min(wall);
+            self.expiry.untold = self.expiry.untold.min((wall.0.saturating_add(1), Slot(0)));
+            self.expiry.next = self.expiry.next.map(|_| now);
+            self.report_clock();
+        }
+    }
+
+    /// Learns from a request that the clock was set back, which the next wake-up would show too late.
+    /// A smaller difference may be the time that the request has waited.
+    pub(super) fn check_time(&mut self, now: Time, wall: WallTime) {
+        let behind = self.expiry.wall.0.saturating_sub(wall.0);
+        if wall > WallTime(0) && behind > GRACE.as_millis() as u64 {
+            self.hear_time(now, wall);
+        }
     }
 
     /// Sees to it that listeners are told of deadlines that pass from now on, and of none before.
@@ -280,7 +298,7 @@ impl Shard {
         });
         let wait = match &self.expiry.slice {
             Some(_) => Some(SLICE_PAUSE),
-            None if self.claim_is_old() => Some(self.config.interval),
+            None if self.claim_is_old() || self.claim_is_ahead() => Some(self.config.interval),
             None => ends.map(|wait| wait.max(self.config.interval)),
         };
         let wait = wait.into_iter().chain(self.until_told()).min();
@@ -307,7 +325,7 @@ impl Shard {
             return self.take_out(slice, output);
         }
         let ended = self.has_ended_keys();
-        if !ended && !self.claim_is_old() {
+        if !ended && !self.claim_is_old() && !self.claim_is_ahead() {
             return;
         }
         if ended {
@@ -363,7 +381,8 @@ impl Shard {
     /// What this node can tell to be ripe, by what the members claim.
     fn ripens(&self, claims: Option<&[(NodeId, Stamp, Claim)]>) -> Option<Ripe> {
         let claims = claims?;
-        if claims.iter().any(|(_, stamp, _)| stamp.epoch != self.epoch) {
+        let rewinds = self.clocks_behind_log(self.now()).is_some();
+        if rewinds || claims.iter().any(|(_, stamp, _)| stamp.epoch != self.epoch) {
             return None;
         }
         let held =
@@ -393,12 +412,20 @@ impl Shard {
         claims: Option<&[(NodeId, Stamp, Claim)]>,
         output: &mut Output,
     ) {
-        let pause =
-            self.expiry.claimed.is_some_and(|at| now.since(at) < CLAIM_PAUSE) && !self.is_hurried();
+        let pause = self.expiry.claimed.is_some_and(|at| now.since(at) < CLAIM_PAUSE)
+            && !self.is_hurried()
+            && !self.claim_is_ahead();
         let others = self.roster.actives().filter(|(node, _)| *node != self.config.node);
         let all_here = others.map(|(node, _)| node).all(|node| self.peers.live(node).is_some());
         // Who is being filled takes over what this node claims.
         if pause || !all_here || self.leaving || self.is_fenced() || self.exchanges.fills() {
+            return;
+        }
+        if self.claim_is_ahead() {
+            let claim = self.retract(claims, output);
+            if claim != self.expiry.own || self.claim_is_old() {
+                self.make_claim(now, claim, output);
+            }
             return;
         }
         let own = &self.expiry.own;
@@ -556,6 +583,8 @@ impl Shard {
     }
 }
 
+#[cfg(test)]
+mod clock_tests;
 #[cfg(test)]
 mod cluster_tests;
 #[cfg(test)]

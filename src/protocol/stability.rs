@@ -191,7 +191,10 @@ impl Shard {
     /// Reports to a peer and asks for its report, as far as there is news, and
     /// tombstones, keys that have ended or a claim to be renewed wait for it.
     pub(super) fn exchange_reports(&mut self, peer: NodeId, output: &mut Output) {
-        let waits = self.store.tombstones() > 0 || self.has_ended_keys() || self.claim_is_old();
+        let waits = self.store.tombstones() > 0
+            || self.has_ended_keys()
+            || self.claim_is_old()
+            || self.claim_is_ahead();
         if !waits || !self.config.roster || self.fill.is_some() {
             return;
         }

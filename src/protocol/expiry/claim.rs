@@ -3,6 +3,7 @@
 use super::super::store::deadlines::bound_before;
 use super::super::time::WallTime;
 use super::super::version::VersionVector;
+use super::GRACE;
 
 /// Which keys nobody writes any more who takes them for alive.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -49,12 +50,10 @@ impl Claim {
 
     /// Whether it claims all that an earlier one does.
     pub(super) fn covers(&self, other: &Self) -> bool {
-        let covers =
-            |one: &Ripe, other: &Ripe| one.until >= other.until && one.dots.covers(&other.dots);
         self.judged >= other.judged
             && self.held.covers(&other.held)
-            && covers(&self.ripe, &other.ripe)
-            && covers(&self.agreed, &other.agreed)
+            && self.ripe.covers(&other.ripe)
+            && self.agreed.covers(&other.agreed)
     }
 
     /// By when keys end of which an encoded claim says that they are ripe.
@@ -73,8 +72,17 @@ impl Ripe {
         })
     }
 
-    /// Adds what else is so.
+    /// Whether it names all keys that another does.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        self.until >= other.until && self.dots.covers(&other.dots)
+    }
+
+    /// Adds what else is so. Dots that come with a much earlier time are left out: a clock was set
+    /// back, and they may belong to keys that are alive.
     pub(super) fn merge(&mut self, other: &Self) {
+        if self.until.0.saturating_sub(other.until.0) > 2 * GRACE.as_millis() as u64 {
+            return;
+        }
         self.until = self.until.max(other.until);
         self.dots.merge(&other.dots);
     }

@@ -6,7 +6,7 @@ use super::cluster_tests::{Cluster, LONG, SECOND, id};
 
 fn limited(mode: Mode) -> Cluster {
     let mut cluster =
-        Cluster::with(3, Careless::No, |config| config.memory_bytes_max = Some(60_000));
+        Cluster::with(3, Careless::No, |config| config.memory_bytes_max = Some(20_000));
     if mode == Mode::Strong {
         cluster.switch(mode);
     }
@@ -19,7 +19,7 @@ fn delete(cluster: &mut Cluster, key: &str) {
 
 /// Writes keys that are deleted or expire, until a write is refused.
 fn fill(cluster: &mut Cluster, deletes: bool) {
-    for number in 0..10_000 {
+    for number in 0..400 {
         let key = format!("key{number}");
         if !cluster.set(0, &key, 2) {
             return;
@@ -88,7 +88,7 @@ fn live_data_below_the_limit_retires_nobody() {
 #[test]
 fn members_without_a_limit_hurry_for_one_that_is_full() {
     let mut cluster = Cluster::new(3);
-    cluster.shards[0].as_mut().unwrap().limit_memory(Some(60_000));
+    cluster.shards[0].as_mut().unwrap().limit_memory(Some(20_000));
     fill(&mut cluster, false);
     cluster.pass(25 * SECOND);
     assert_eq!(cluster.cells(0), 0);

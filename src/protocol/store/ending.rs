@@ -7,6 +7,7 @@ use super::super::cell::{Content, Field, Key};
 use super::super::expiry::{self, Claim, Ripe};
 use super::super::id::NodeId;
 use super::super::index::Slot;
+use super::super::role;
 use super::super::stamp::{Dot, Stamp};
 use super::super::time::WallTime;
 use super::deadlines::Ending;
@@ -101,6 +102,11 @@ impl Store {
     /// The deadline of a key, if it has passed at `now`.
     pub(crate) fn ended(&self, key: &[u8], now: WallTime) -> Option<u64> {
         self.map.get(key)?.deadline().filter(|deadline| *deadline <= now.0)
+    }
+
+    /// The stamp of the write that set a key's deadline.
+    pub(in crate::protocol) fn deadline_stamp(&self, key: &[u8]) -> Option<Stamp> {
+        self.map.get(key)?.fields.as_ref()?.cells().get(&role::DEADLINE_NAME[..]).map(Cell::stamp)
     }
 
     /// How many keys show something at `now`.

@@ -17,6 +17,7 @@ use super::super::time::Time;
 use super::ledger::{Call, CallRef, Entry, Opened, Phase, log_origin};
 use super::requests::Outcome;
 use super::restoring::Batch;
+use super::rewind::LogTime;
 use super::{PENDING_BYTES_MAX, PENDING_SLOTS_MAX, StrongEvent};
 
 /// How many bytes the operations of one slot may write before the rest waits for another one: a few dozen bytes
@@ -139,7 +140,12 @@ impl Shard {
         output: &mut Output,
     ) {
         match entry {
-            Entry::Calls { by, number, epoch, calls } => {
+            Entry::Rewind(rewind) => self.apply_rewind(now, rewind, output),
+            Entry::Calls { by, number, epoch, mut calls, rewinds } => {
+                let ledger = self.strong.ledger();
+                if rewinds != ledger.rewinds {
+                    calls.iter_mut().for_each(|call| call.moment.wall = ledger.wall);
+                }
                 self.apply_calls(now, (by, number), epoch, (calls, operations), output);
             }
             Entry::Prepare { epoch, members, by, without } => {
@@ -202,9 +208,8 @@ impl Shard {
             return Outcome::Executed { answer, written: None };
         };
         let origin = opened.origin;
-        let ledger = &mut self.strong.standing.ledger;
-        ledger.wall = ledger.wall.max(moment.wall);
-        let moment = Moment { wall: ledger.wall, ..moment };
+        self.advance_log_time(self.now(), moment.wall);
+        let moment = Moment { wall: self.strong.ledger().wall, ..moment };
         let operation = match action {
             Action::Operate(operation) => operation,
             Action::Restore(batch) => {
@@ -295,8 +300,10 @@ impl Shard {
         let ledger = &mut self.strong.standing.ledger;
         (ledger.epoch, ledger.phase) = (epoch, Phase::Settled);
         ledger.opened = Some(opened);
-        // What was forgotten by then is over for the log as well.
-        ledger.wall = ledger.wall.max(self.store.bound());
+        // What was forgotten by then is over for the log as well. The time of the last strong epoch
+        // does not carry over: the clocks may have been set back since.
+        self.strong.standing.ledger.wall = self.purgeable_until();
+        self.strong.log_time = LogTime::default();
         self.enter(now, output);
         if !holds || differs {
             self.stop_following(output);

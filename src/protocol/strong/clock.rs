@@ -1,13 +1,10 @@
 //! The time of the log, by which keys end in strong mode.
 //!
-//! An entry carries its time, and the log's time is the latest that an entry had: it never goes back. The
+//! An entry carries its time, and the log's time is the latest that an entry had, but see `rewind`. The
 //! clock of one node must not decide it, as one that is years ahead would end all that has a deadline. So
 //! voters tell each other the time, and whoever proposes an entry gives it the time that the clocks of a
 //! majority of the voters show by then, or have passed: one wrong clock among three does nothing. Between
 //! two words of a voter its clock is reckoned to go on as this node's does.
-//!
-//! Left out: while a voter has not been heard of since this one was started, one of the others whose clock
-//! is behind holds the log's time back.
 
 use std::collections::BTreeMap;
 
@@ -20,6 +17,15 @@ use super::Posture;
 use super::ledger::Call;
 use super::progress::HEARD_MAX;
 use super::requests::Asker;
+
+/// The smallest difference that counts as a clock being set, rather than as delay.
+pub(in crate::protocol) const STEP_MILLISECONDS_MIN: u64 = 1_000;
+
+/// What a clock shows at `now`, given an earlier reading.
+pub(super) fn extrapolate((wall, at): (WallTime, Time), now: Time) -> WallTime {
+    let since = u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX);
+    WallTime(wall.0.saturating_add(since))
+}
 
 /// What the clocks of other members showed, and when they said so.
 #[derive(Debug, Default)]
@@ -35,15 +41,20 @@ impl Clocks {
 
     /// What a member's clock shows by now.
     fn show(&self, now: Time, node: NodeId) -> Option<WallTime> {
-        let (wall, heard) = self.0.get(&node)?;
-        let since = u64::try_from(now.since(*heard).as_millis()).unwrap_or(u64::MAX);
-        Some(WallTime(wall.0.saturating_add(since)))
+        self.0.get(&node).map(|reading| extrapolate(*reading, now))
+    }
+
+    /// Lowers readings that are ahead of `wall`: they may be from before the clocks were set back.
+    pub(super) fn cap(&mut self, now: Time, wall: WallTime) {
+        for reading in self.0.values_mut() {
+            *reading = (extrapolate(*reading, now).min(wall), now);
+        }
     }
 }
 
 impl Shard {
-    /// The time that the clocks of a majority of the voters have come to, as far as is known.
-    fn voters_time(&self, now: Time) -> Option<WallTime> {
+    /// The known clocks of the voters, latest first.
+    fn voters_clocks(&self, now: Time) -> Vec<WallTime> {
         let ledger = self.strong.ledger();
         let clock = |node: &NodeId| match *node == self.config.node {
             true => Some(self.wall()).filter(|wall| *wall > WallTime(0)),
@@ -51,13 +62,36 @@ impl Shard {
         };
         let mut clocks: Vec<WallTime> = ledger.seats.values().filter_map(clock).collect();
         clocks.sort_unstable_by(|one, other| other.cmp(one));
-        clocks.get(ledger.majority() - 1).copied()
+        clocks
+    }
+
+    /// The time that the clocks of a majority of the voters have come to, as far as is known.
+    fn voters_time(&self, now: Time) -> Option<WallTime> {
+        self.voters_clocks(now).get(self.strong.ledger().majority() - 1).copied()
+    }
+
+    /// The time by the clocks, if this node's and those of a majority are well behind the log.
+    pub(in crate::protocol) fn clocks_behind_log(&self, now: Time) -> Option<WallTime> {
+        let limit = WallTime(self.log_wall()?.0.saturating_sub(STEP_MILLISECONDS_MIN));
+        let own = Some(self.wall()).filter(|own| WallTime(0) < *own && *own < limit)?;
+        let most =
+            self.voters_clocks(now).into_iter().nth_back(self.strong.ledger().majority() - 1)?;
+        (most < limit).then_some(most.max(own))
+    }
+
+    /// Reports this node's clock to the voters soon, even if the log is idle.
+    pub(in crate::protocol) fn report_clock(&mut self) {
+        self.strong.told = (u64::MAX, None);
     }
 
     /// Calls with the time that is right for an entry that is proposed now; their own, that of the nodes
     /// where they were asked for, if too little is known.
     pub(super) fn timed(&self, now: Time, mut calls: Vec<Call>) -> Vec<Call> {
-        if let Some(wall) = self.voters_time(now) {
+        let most = self.voters_time(now);
+        let limit = self.strong.ledger().wall.0.saturating_sub(STEP_MILLISECONDS_MIN);
+        let running =
+            most.filter(|most| most.0 < limit).and_then(|_| self.strong.log_time.running(now));
+        if let Some(wall) = running.or(most) {
             calls.iter_mut().for_each(|call| call.moment.wall = wall);
         }
         calls

@@ -708,7 +708,9 @@ mod tests {
             [0, 1, 2].map(|at| begin(at as u32 + 1, &mut disks[at]));
         backup.propose(Time::START, Bytes::from("loses")).unwrap();
         backup.wake(backup.deadline().unwrap());
-        let wins = Entry::Calls { by: 1, number: 0, epoch: Epoch(1), calls: Vec::new() }.encode();
+        let wins =
+            Entry::Calls { by: 1, number: 0, epoch: Epoch(1), calls: Vec::new(), rewinds: 0 }
+                .encode();
         primary.propose(Time::START, wins.clone().into()).unwrap();
         for (to, request) in settle(&mut primary, &mut disks[0]) {
             if to == Voter(2) { &mut backup } else { &mut third }.receive(Time::START, request);

@@ -93,11 +93,14 @@ pub(super) struct Ledger {
     pub(super) wanted: u32,
     /// The number of slots applied.
     pub(super) slot: u64,
-    /// The greatest time that an entry has named: time does not go back.
+    /// The greatest time that an entry has named since the last rewind.
     pub(super) wall: WallTime,
     /// How often seats were taken or left.
     #[serde(default)]
     pub(super) seatings: u64,
+    /// How often the time was set back.
+    #[serde(default)]
+    pub(super) rewinds: u32,
 }
 
 /// A client's operation on its way to the log.
@@ -147,6 +150,9 @@ pub(super) enum Entry<'a> {
         epoch: Epoch,
         #[serde(borrow)]
         calls: Vec<CallRef<'a>>,
+        /// How many rewinds the proposer had applied. After another one the calls' times are void.
+        #[serde(default)]
+        rewinds: u32,
     },
     /// Eventual mode is to end: `epoch` is to be the next one.
     Prepare {
@@ -170,6 +176,8 @@ pub(super) enum Entry<'a> {
     Adopt { stamp: Stamp, dot: Dot, cell: CellWrite },
     /// There should be so many voters from now on. It is passed over unless there should be so many `before`.
     Voters { wanted: u32, before: u32 },
+    /// The clocks were set back, and the log follows them.
+    Rewind(super::rewind::Rewind),
 }
 
 impl Ledger {
@@ -236,7 +244,7 @@ impl<'a> Entry<'a> {
         bytes.starts_with(b"\x81\xa5Calls")
     }
 
-    /// The entry that `bytes` are; none if they are not: every voter then passes it over alike.
+    /// The entry that `bytes` are; none if they are not.
     pub(super) fn decode(bytes: &'a [u8]) -> Option<Self> {
         let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
         deserializer.set_max_depth(DEPTH_MAX);

@@ -51,6 +51,7 @@ mod recording;
 mod recover;
 mod requests;
 mod restoring;
+mod rewind;
 mod seats;
 mod start;
 mod status;
@@ -78,6 +79,7 @@ use super::operation::Mode;
 use super::shard::Shard;
 use super::stamp::{Dot, Epoch};
 use super::time::Time;
+pub(super) use clock::STEP_MILLISECONDS_MIN;
 pub(crate) use flag::ModeRequest;
 pub(crate) use generation::BackupSource;
 use group::{Group, Head, Purpose};
@@ -167,6 +169,7 @@ pub(super) struct Strong {
     greets: bool,
     requests: Requests,
     clocks: clock::Clocks,
+    log_time: rewind::LogTime,
     thrift: thrift::Thrift,
     /// Whether all that happened before the present epoch is here.
     ready: bool,
@@ -514,6 +517,7 @@ impl Shard {
             || strong.orphans.waits() && strong.standing.ledger.mode() == Mode::Strong
             || strong.standing.left_out
             || self.is_behind()
+            || strong.log_time.is_ahead()
             || strong.unhurried
             || strong.group.is_some() && strong.told.0 != strong.standing.ledger.slot
     }
@@ -538,6 +542,7 @@ impl Shard {
         self.ask_marks_again(now, output);
         self.look_at_seats(now, output);
         self.tell_applied(now, output);
+        self.look_at_log_time(now, output);
         self.look_at_orphans(now, output);
         self.look_at_what_was_left_out(now, output);
         if let Some(group) = &self.strong.group {

@@ -564,8 +564,13 @@ impl Shard {
         requests.next_entry += 1;
         let calls = self.timed(now, calls);
         let (by, epoch) = (self.strong.life, self.strong.standing.ledger.epoch);
-        let entry =
-            Entry::Calls { by, number, epoch, calls: calls.iter().map(CallRef::from).collect() };
+        let entry = Entry::Calls {
+            by,
+            number,
+            epoch,
+            calls: calls.iter().map(CallRef::from).collect(),
+            rewinds: self.strong.ledger().rewinds,
+        };
         let entry = entry.encode();
         let bytes = entry.len();
         let proposed = match &mut self.strong.group {

@@ -1,0 +1,149 @@
+//! Bringing the log's time back after the clocks of a majority were set back.
+//!
+//! Entries only move the log's time forward, so TTLs would stand still until the clocks caught up.
+//! While the log is ahead, proposers advance it by their monotonic clocks instead. Then a [`Rewind`]
+//! entry sets it back. At every voter alike, that entry
+//! - deletes the keys that had expired and would otherwise reappear;
+//! - moves back the deadlines that were set by the wrong time, so their TTLs keep running. These are
+//!   the ones written since the proposer saw the time jump forward, or since it started.
+//!
+//! A rewind waits until no member claims keys beyond the new time to be purgeable (`expiry`): of
+//! those, one voter may hold what another has purged, and they would delete different keys.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::super::boundary::Output;
+use super::super::cell::{CellWrite, Content, Field, Seen};
+use super::super::index::Slot;
+use super::super::notice::Notice;
+use super::super::operation::Mode;
+use super::super::role;
+use super::super::shard::Shard;
+use super::super::stamp::{Epoch, Lamport};
+use super::super::time::{Time, WallTime};
+use super::Posture;
+use super::clock::{STEP_MILLISECONDS_MIN, extrapolate};
+use super::ledger::Entry;
+
+/// How long the log must be ahead before a rewind, so that a delayed message cannot cause one.
+const CONFIRMATION: Duration = Duration::from_secs(2);
+
+/// A log entry that sets the log's time back.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+pub(super) struct Rewind {
+    /// It applies only in this epoch and after exactly so many rewinds: several voters propose it.
+    epoch: Epoch,
+    rewinds: u32,
+    /// One instant, by the log's time and by the clocks.
+    from: WallTime,
+    to: WallTime,
+    /// Deadlines with a greater counter move back too.
+    since: Lamport,
+}
+
+/// What one voter has seen of the log's time.
+#[derive(Debug, Default)]
+pub(super) struct LogTime {
+    /// A recent time of the log, and when it was seen.
+    anchor: Option<(WallTime, Time)>,
+    /// The log's counter when its time last jumped forward, or was first seen.
+    steady_since: Lamport,
+    /// Since when the log is ahead of the clocks, or when a rewind was last proposed.
+    ahead_since: Option<Time>,
+}
+
+impl LogTime {
+    /// The log's time if it had kept running.
+    pub(super) fn running(&self, now: Time) -> Option<WallTime> {
+        self.anchor.map(|anchor| extrapolate(anchor, now))
+    }
+
+    pub(super) fn is_ahead(&self) -> bool {
+        self.ahead_since.is_some()
+    }
+}
+
+impl Shard {
+    /// Moves the log's time forward to `wall`, if that is later.
+    pub(super) fn advance_log_time(&mut self, now: Time, wall: WallTime) {
+        let (ledger, time) = (&mut self.strong.standing.ledger, &mut self.strong.log_time);
+        if wall <= ledger.wall && time.anchor.is_some() {
+            return;
+        }
+        ledger.wall = ledger.wall.max(wall);
+        let is_steady =
+            |running: WallTime| ledger.wall.0.saturating_sub(running.0) <= STEP_MILLISECONDS_MIN;
+        let jumped = !time.running(now).is_some_and(is_steady);
+        if jumped && let Some(opened) = &ledger.opened {
+            time.steady_since = Lamport(opened.lamport.0.saturating_add(opened.count));
+        }
+        // A running time that was anchored anew would lose the latency of every commit.
+        if jumped || !time.is_ahead() {
+            time.anchor = Some((ledger.wall, now));
+        }
+    }
+
+    /// Proposes a rewind if the log has stayed ahead of the clocks.
+    pub(super) fn look_at_log_time(&mut self, now: Time, output: &mut Output) {
+        let Some(to) = self.clocks_behind_log(now).filter(|_| self.posture() == Posture::Log)
+        else {
+            self.strong.log_time.ahead_since = None;
+            return;
+        };
+        self.advance_log_time(now, to);
+        let time = &self.strong.log_time;
+        let (Some(ahead_since), Some(from)) = (time.ahead_since, time.running(now)) else {
+            self.strong.log_time.ahead_since = Some(now);
+            // The voters report their clocks again when they have applied it.
+            return self.propose_time(now, to, output);
+        };
+        if now.since(ahead_since) >= CONFIRMATION && self.purgeable_until() <= to {
+            let ledger = self.strong.ledger();
+            let (epoch, rewinds, since) = (ledger.epoch, ledger.rewinds, time.steady_since);
+            self.strong.log_time.ahead_since = Some(now);
+            self.propose_entry(now, &Entry::Rewind(Rewind { epoch, rewinds, from, to, since }));
+        }
+    }
+
+    pub(super) fn apply_rewind(&mut self, now: Time, rewind: Rewind, output: &mut Output) {
+        let ledger = &mut self.strong.standing.ledger;
+        if (ledger.mode(), ledger.epoch, ledger.rewinds)
+            != (Mode::Strong, rewind.epoch, rewind.rewinds)
+        {
+            return;
+        }
+        let step = rewind.from.0.saturating_sub(rewind.to.0);
+        let old = ledger.wall.max(rewind.from);
+        let new = WallTime(old.0 - step);
+        (ledger.wall, ledger.rewinds) = (new, ledger.rewinds.wrapping_add(1));
+        self.strong.changed = true;
+        self.strong.log_time = LogTime::default();
+        self.strong.clocks.cap(now, new);
+        let adjust = |(deadline, slot): (u64, Slot)| {
+            let key = self.store.key_at(slot)?;
+            let stamp = self.store.deadline_stamp(&key)?;
+            let (field, content) = if deadline <= old.0 {
+                (Field::whole_key(), Content::Tombstone)
+            } else if (stamp.epoch, stamp.lamport) > (rewind.epoch, rewind.since) {
+                (role::deadline_field(), Content::from(&role::deadline_value(deadline - step)[..]))
+            } else {
+                return None;
+            };
+            Some(CellWrite { key, field, content, seen: Seen::default() })
+        };
+        let later = self.store.ended_from((new.0.saturating_add(1), Slot(0)), WallTime(u64::MAX));
+        let mut cells: Vec<_> = later.filter_map(adjust).collect();
+        // The store's order differs between voters.
+        cells.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+        for cell in cells {
+            self.write_log([cell], output);
+        }
+        self.notify(Notice::Warning(format!(
+            "the clocks of most voters were set back by {:.1} s: the replicated log follows them, \
+             and keys that had expired stay deleted",
+            Duration::from_millis(step).as_secs_f64()
+        )));
+    }
+}
