@@ -1,5 +1,7 @@
 //! A member's claim about expired keys, and its encoding. The parent module explains the protocol.
 
+use serde::{Deserialize, Serialize};
+
 use super::super::store::deadlines::bound_before;
 use super::super::time::WallTime;
 use super::super::version::VersionVector;
@@ -25,14 +27,22 @@ pub(in crate::protocol) struct Claim {
     pub(super) urgent: bool,
 }
 
+/// The three vectors of a claim, and whether it is urgent, which version 0.1.0 did not store.
+#[derive(Serialize, Deserialize)]
+struct Tail(VersionVector, VersionVector, VersionVector, #[serde(default)] bool);
+
 impl Claim {
-    /// Three times, 8 bytes each, and three vectors in MessagePack; then a byte 1 if it is urgent.
+    /// Three times, 8 bytes each, and a [`Tail`] in MessagePack.
     pub(super) fn encode(&self) -> Vec<u8> {
         let times = [self.judged, self.ripe.until, self.agreed.until];
         let mut bytes = times.map(|time| time.0.to_be_bytes()).concat();
-        let vectors = (self.held.to_send(), self.ripe.dots.to_send(), self.agreed.dots.to_send());
-        rmp_serde::encode::write(&mut bytes, &vectors).expect("vectors in memory can be encoded");
-        bytes.extend(self.urgent.then_some(1));
+        let tail = Tail(
+            self.held.to_send(),
+            self.ripe.dots.to_send(),
+            self.agreed.dots.to_send(),
+            self.urgent,
+        );
+        rmp_serde::encode::write(&mut bytes, &tail).expect("vectors in memory can be encoded");
         bytes
     }
 
@@ -40,12 +50,12 @@ impl Claim {
     pub(in crate::protocol) fn decode(bytes: &[u8]) -> Option<Self> {
         let (judged, rest) = bytes.split_first_chunk::<8>()?;
         let (ripe, rest) = rest.split_first_chunk::<8>()?;
-        let (agreed, mut rest) = rest.split_first_chunk::<8>()?;
-        let (held, ripe_dots, agreed_dots) = rmp_serde::from_read(&mut rest).ok()?;
+        let (agreed, tail) = rest.split_first_chunk::<8>()?;
+        let Tail(held, ripe_dots, agreed_dots, urgent) = rmp_serde::from_slice(tail).ok()?;
         let time = |bytes: &[u8; 8]| WallTime(u64::from_be_bytes(*bytes));
         let ripe = Ripe { until: time(ripe), dots: ripe_dots };
         let agreed = Ripe { until: time(agreed), dots: agreed_dots };
-        Some(Self { judged: time(judged), held, ripe, agreed, urgent: rest == [1] })
+        Some(Self { judged: time(judged), held, ripe, agreed, urgent })
     }
 
     /// Whether it claims all that an earlier one does.

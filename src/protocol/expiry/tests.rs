@@ -549,3 +549,11 @@ fn a_claim_survives_encoding() {
         assert_eq!(Claim::decode(&bytes[..cut]), None);
     }
 }
+
+/// Version 0.1.0 stored three vectors and no flag.
+#[test]
+fn a_released_claim_is_read() {
+    let none = VersionVector::default();
+    let bytes = [vec![0; 24], rmp_serde::to_vec(&(&none, &none, &none)).unwrap()].concat();
+    assert_eq!(Claim::decode(&bytes), Some(Claim::default()));
+}
