@@ -33,7 +33,6 @@ fn run_ahead(cluster: &mut Cluster, seconds: u32) {
 #[test]
 fn ttls_keep_running_after_clocks_return() {
     for seed in 0..12 {
-        println!("seed {seed}");
         let mut random = fastrand::Rng::with_seed(seed);
         let (nodes, is_strong) = ([1, 3, 4][seed as usize % 3], seed % 2 == 0);
         let mut cluster = Cluster::with(nodes, Careless::No, |config| config.voters = 3);
@@ -54,26 +53,29 @@ fn ttls_keep_running_after_clocks_return() {
             let at = random.usize(..nodes);
             lock(&mut cluster, at, "lock", 2);
             cluster.pass(SECOND * 3 / 2);
-            assert!(shows(&mut cluster, at, "lock"));
+            assert!(shows(&mut cluster, at, "lock"), "seed {seed}");
             cluster.pass(SECOND);
-            assert!(!shows(&mut cluster, at, "lock"));
+            assert!(!shows(&mut cluster, at, "lock"), "seed {seed}");
         }
         cluster.pass(25 * SECOND);
-        assert!(shows(&mut cluster, 0, "lease"));
+        assert!(shows(&mut cluster, 0, "lease"), "seed {seed}");
         cluster.pass(10 * SECOND);
-        assert!(!shows(&mut cluster, 0, "lease"));
-        assert!(!is_strong || !shows(&mut cluster, 0, "overtaken"));
+        assert!(!shows(&mut cluster, 0, "lease"), "seed {seed}");
+        assert!(!is_strong || !shows(&mut cluster, 0, "overtaken"), "seed {seed}");
         // An absolute deadline, on a key that a stale claim would take for expired.
         cluster.hset(0, "hash", "a");
         cluster.expire(0, "hash", 600);
         cluster.pass(LONG);
         cluster.hset(0, "hash", "b");
         let fields = Answer::Array(vec![Answer::bulk("a"), Answer::bulk("b")]);
-        assert_eq!(cluster.hkeys(0, "hash"), fields);
+        assert_eq!(cluster.hkeys(0, "hash"), fields, "seed {seed}");
         cluster.pass(LONG);
-        assert!(shows(&mut cluster, 0, "long"));
-        assert!(cluster.agree());
-        assert!((0..nodes).all(|at| cluster.shard(at).store().dots_at(b"lease").is_empty()));
+        assert!(shows(&mut cluster, 0, "long"), "seed {seed}");
+        assert!(cluster.agree(), "seed {seed}");
+        assert!(
+            (0..nodes).all(|at| cluster.shard(at).store().dots_at(b"lease").is_empty()),
+            "seed {seed}"
+        );
     }
 }
 
