@@ -207,3 +207,17 @@ fn salvaged_voters_are_not_a_quorum() {
         assert!(said.starts_with("HTTP/1.1 503"), "{said}");
     }
 }
+
+/// An empty node whose peer refuses it is not ready, so a rollout with a wrong secret stops there.
+#[test]
+fn a_refused_empty_node_is_not_ready() {
+    let old = NodeProcess::start("old", &[]);
+    let secret = old.folder().join("secret");
+    succeed(quorumor().arg("keygen").arg(&secret));
+    let new =
+        NodeProcess::start_with("new", &[old.listen], &["--secret-file", secret.to_str().unwrap()]);
+    let said = eventually("the reason", || {
+        Some(new.get("/ready")).filter(|it| it.contains("another version or secret"))
+    });
+    assert!(said.starts_with("HTTP/1.1 503"), "{said}");
+}

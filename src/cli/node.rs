@@ -100,7 +100,8 @@ pub async fn run(args: NodeArgs) -> Exit {
         Exit::Ok
     };
     let gave_way = async { Exit::Refused.because(opened.node.gave_way().await) };
-    let exit = future::or(ended, gave_way).await;
+    let halted = async { Exit::Refused.because(opened.node.halted().await) };
+    let exit = future::or(ended, future::or(gave_way, halted)).await;
     if let Some(path) = &settings.ready_file {
         // Not ready any more; a file that somebody else removed is as good.
         let _ = fs::remove_file(path);

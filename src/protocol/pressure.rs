@@ -22,6 +22,9 @@ const RETIRE_PERCENT: usize = 75;
 /// How long a member may be unlinked under pressure: long enough to dial it again.
 const ABSENCE_MAX: Duration = Duration::from_secs(2);
 
+/// The same when a purge would free little: long enough for a restart.
+const RESTART_TIME: Duration = Duration::from_secs(60);
+
 /// Below the limit, a resync is worth its cost only if at least one cell in so many can be purged.
 const GARBAGE_RATIO: usize = 16;
 
@@ -54,15 +57,15 @@ impl Shard {
         since: Time,
         output: &mut Output,
     ) {
-        if now.since(since) < ABSENCE_MAX
-            || !self.needs_purge()
+        if self.absence_max().is_none_or(|most| now.since(since) < most)
             || !self.collection.evicted.0.insert(node)
         {
             return;
         }
         self.notify(Notice::Warning(format!(
             "retiring {}, which is down: deleted and expired keys kept for it are filling \
-             --max-memory. It resyncs when it returns, and keeps the writes that only it has",
+             --max-memory. It does not vote until it has returned and resynced, and keeps the writes \
+             that only it has",
             self.describe_member(node)
         )));
         self.retire(now, node, output);
@@ -89,14 +92,18 @@ impl Shard {
         ))
     }
 
-    fn needs_purge(&self) -> bool {
+    /// How long a member may be absent at the current pressure; `None` without pressure.
+    fn absence_max(&self) -> Option<Duration> {
         if !self.uses_memory(RETIRE_PERCENT) {
-            return false;
+            return None;
         }
         let expired = self.store.keys_live() - self.store.keys_shown(self.wall());
         // An expired key has at least a value and a deadline.
         let garbage = self.store.tombstones() + 2 * expired;
-        self.is_full() || garbage * GARBAGE_RATIO >= self.store.cells()
+        match garbage * GARBAGE_RATIO >= self.store.cells() {
+            true => Some(ABSENCE_MAX),
+            false => self.is_full().then_some(RESTART_TIME),
+        }
     }
 
     fn describe_member(&self, node: NodeId) -> String {

@@ -94,7 +94,7 @@ impl Shard {
     pub(crate) fn unready(&self, now: Time) -> Option<Unready> {
         match self.startup.as_ref()?.stage {
             Stage::Ready => None,
-            Stage::Alone { since } if self.peers.is_empty() => {
+            Stage::Alone { since } if self.peers().next().is_none() => {
                 let is_standalone = self.roster.actives().count() <= 1 && !self.vector.is_empty();
                 let patience = match self.keeps_records() {
                     true if is_standalone => Duration::ZERO,
@@ -133,22 +133,31 @@ impl Shard {
     /// Whether [`Self::advance_startup`] has work to do.
     pub(super) fn is_starting(&self) -> bool {
         self.startup.as_ref().is_some_and(|startup| match startup.stage {
-            Stage::Alone { .. } => !self.peers.is_empty(),
+            Stage::Alone { .. } => self.peers().next().is_some(),
             Stage::Linking { .. } | Stage::Joined { .. } => true,
             Stage::Ready => !startup.replaces.is_empty(),
         })
     }
 
     pub(super) fn advance_startup(&mut self, now: Time, output: &mut Output) {
+        let peers: Vec<_> = self.peers().collect();
         let (true, Some(startup)) = (self.is_starting(), &mut self.startup) else { return };
-        startup.met.extend(self.peers.ids());
+        startup.met.extend(peers);
         let mut replaces = std::mem::take(&mut startup.replaces);
         replaces.retain(|node| !startup.met.contains(node));
+        let is_new = startup.is_new;
         let stage = match startup.stage {
             Stage::Alone { .. } => Stage::Linking { since: now },
             stage => stage,
         };
         let stage = match stage {
+            // A new node that lost its donor has only part of the data, and waits for a member.
+            Stage::Linking { .. }
+                if self.peers().next().is_none()
+                    && !(is_new && self.roster.actives().count() > 1) =>
+            {
+                Stage::Alone { since: now }
+            }
             Stage::Linking { since } if self.has_linked(now.since(since)) => {
                 replaces = self.succeed_predecessors(output);
                 Stage::Joined { since: now }
@@ -158,7 +167,7 @@ impl Shard {
         };
         if self.unready(now) == Some(Unready::NotVoting) {
             // Only a voter's handshake says that a change of the voter set is complete.
-            let voters: Vec<_> = self.peers.ids().filter(|peer| self.votes(*peer)).collect();
+            let voters: Vec<_> = self.peers().filter(|peer| self.votes(*peer)).collect();
             voters.into_iter().for_each(|voter| self.ask_greeting(now, voter, output));
         }
         if self.fill.is_none() && self.replace(now, &replaces, output) {
@@ -175,8 +184,10 @@ impl Shard {
 
     fn has_linked(&self, waited: Duration) -> bool {
         let members = self.roster.actives().map(|(node, _)| node);
-        let has_all = members.chain(self.peers.ids()).all(|node| self.is_open_to(node));
-        !self.is_catching_up() && (has_all || waited >= LINK_TIME)
+        let has_all = members.chain(self.peers()).all(|node| self.is_open_to(node));
+        self.peers().any(|peer| self.is_open_to(peer))
+            && !self.is_catching_up()
+            && (has_all || waited >= LINK_TIME)
     }
 
     /// Takes over the flag of the latest predecessor, and returns the members to retire.
@@ -188,7 +199,7 @@ impl Shard {
             (self.roster.active(*node).is_some(), self.roster.members.get(node).map(|it| it.0))
         };
         let latest = nodes.iter().copied().max_by_key(recency);
-        if nodes.is_empty() && *is_new && self.has_log() {
+        if nodes.is_empty() && *is_new && self.has_log() && self.links_most_voters() {
             // Whatever its name, a newcomer takes the place of a voter that is down. In strong mode that
             // voter accepts no writes on its own.
             let mut members = self.roster.actives().map(|(node, _)| node);

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use async_std::future::timeout;
 
 use super::node::Node;
+use crate::net::RefusedReason;
 use crate::protocol::boundary::Reply;
 use crate::protocol::operation::{Keys, Operation};
 use crate::protocol::stamp::Dot;
@@ -26,15 +27,8 @@ impl Node {
     /// A node that only waits for other members to start counts as ready, or a rolling start would never
     /// get to them.
     pub async fn unready(&self) -> Option<String> {
-        let starting = {
-            let entered = self.enter();
-            let shard = entered.shard();
-            if shard.is_superseded() {
-                return shard.generation_warning();
-            }
-            shard.unready(self.now())
-        };
-        let reason = self.status().unready().or(starting.map(|why| why.to_string()));
+        let reason = self.blocked().or_else(|| self.status().unready());
+        let reason = reason.or_else(|| Some(self.enter().shard().unready(self.now())?.to_string()));
         if reason.is_some() || self.is_direct() || self.waits_to_begin().is_some() {
             return reason;
         }
@@ -98,6 +92,28 @@ impl Node {
             }
         }
         true
+    }
+
+    /// Names a condition that only the operator can end.
+    fn blocked(&self) -> Option<String> {
+        let refused = self.net().stats().refused;
+        let is_refused = [RefusedReason::Version, RefusedReason::WrongSecret]
+            .iter()
+            .any(|it| refused.contains_key(it));
+        let entered = self.enter();
+        let shard = entered.shard();
+        let is_empty_and_alone =
+            shard.store().keys_live() == 0 && shard.members().all(|(node, _)| node == self.id());
+        if let Some(reason) = shard.halted() {
+            Some(reason.to_owned())
+        } else if is_empty_and_alone && is_refused {
+            Some("is empty, and a peer has another version or secret: see the log".to_owned())
+        } else if shard.is_superseded() || is_empty_and_alone {
+            shard.generation_warning()
+        } else {
+            let what = shard.flag_waits_for().filter(|_| shard.is_flag_blocked())?;
+            Some(format!("waits for {what}"))
+        }
     }
 
     /// Whether this node is one of fewer than three voters and has a peer to take over.

@@ -109,3 +109,21 @@ fn a_rewind_corrects_deadlines_for_later_epochs() {
     cluster.pass(11 * SECOND);
     assert!(!shows(&mut cluster, 1, "lease"));
 }
+
+/// Clocks that step back briefly and are corrected expire nothing early.
+#[test]
+fn a_brief_step_back_expires_nothing() {
+    let mut cluster = Cluster::new(3);
+    let set_clocks = |cluster: &mut Cluster, ahead| {
+        cluster.ahead.fill(ahead);
+        (0..3).for_each(|at| cluster.wake(at));
+    };
+    set_clocks(&mut cluster, HOUR);
+    cluster.switch(Mode::Strong);
+    lock(&mut cluster, 0, "lease", 600);
+    for (ahead, seconds) in [(HOUR, 60), (0, 10), (HOUR, 5)] {
+        set_clocks(&mut cluster, ahead);
+        cluster.pass(seconds * SECOND);
+        assert!(shows(&mut cluster, 0, "lease"));
+    }
+}

@@ -96,6 +96,12 @@ impl Shard {
         ))
     }
 
+    /// Whether this node holds requests for a switch that restarting more members would not bring about.
+    pub(crate) fn is_flag_blocked(&self) -> bool {
+        let lacks_member = self.roster.actives().any(|(node, _)| !self.is_linked(node));
+        self.flag_awaits_strong() && self.is_flag_pending() && self.has_joined() && lacks_member
+    }
+
     /// Warns of a flag that disagrees with the cluster and will not switch it.
     pub(crate) fn flag_warning(&self) -> Option<String> {
         let (flag, mode) = (self.flag()?, self.strong.ledger().mode());

@@ -96,7 +96,7 @@ pub(super) struct Generations {
 #[derive(Debug)]
 pub(super) struct Seen {
     pub(super) relation: Relation,
-    is_superseded: bool,
+    pub(super) is_superseded: bool,
     number: u32,
     pub(super) epoch: Epoch,
     /// The peer's place among the voters, if it has lost that voter's records.

@@ -64,6 +64,12 @@ pub(crate) enum RecoveryRefused {
     Syncing,
     #[error("this node is leaving the cluster; run the command on another survivor")]
     Leaving,
+    #[error(
+        "the cluster has already been recovered without this node, and is running. To rejoin, stop this node, \
+         move its data directory aside and start it empty. To continue from this node instead, stop the \
+         recovered nodes first"
+    )]
+    Superseded,
 }
 
 /// An eventual epoch after `epoch`, and after any that a switch in `epoch` can have led to.
@@ -77,9 +83,15 @@ impl Shard {
         let survivors: Vec<_> = [self.config.node].into_iter().chain(self.peers()).collect();
         let merging = self.strong.standing.lineage.merging.as_ref();
         let is_unmet = |peer| !self.strong.generations.peers.contains_key(&peer);
+        let is_successor = |peer| {
+            self.is_foreign(peer)
+                && self.strong.generations.peers.get(&peer).is_some_and(|it| !it.is_superseded)
+        };
         let is_donor = |peer| self.is_filling() && !self.fills_itself(peer);
         if self.leaving {
             return Err(RecoveryRefused::Leaving);
+        } else if self.is_superseded() && self.peers.ids().any(is_successor) {
+            return Err(RecoveryRefused::Superseded);
         } else if merging.is_some_and(|it| survivors.contains(&it.coordinator)) {
             return Err(RecoveryRefused::Underway);
         } else if self.peers().any(|peer| is_unmet(peer) || is_donor(peer)) {

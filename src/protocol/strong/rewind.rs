@@ -30,6 +30,10 @@ use super::ledger::Entry;
 /// How long the log must be ahead before a rewind, so that a delayed message cannot cause one.
 const CONFIRMATION: Duration = Duration::from_secs(2);
 
+/// The clocks must keep their new time for as long as they kept the old one, up to this. Following a
+/// brief step back would expire live keys when the clocks are corrected.
+const CONFIRMATION_MAX: Duration = Duration::from_secs(600);
+
 /// A log entry that sets the log's time back.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub(super) struct Rewind {
@@ -50,6 +54,8 @@ pub(super) struct LogTime {
     anchor: Option<(WallTime, Time)>,
     /// The log's counter when its time last jumped forward, or was first seen.
     steady_since: Lamport,
+    /// When that was; `None` once a rewind has been proposed.
+    steady_at: Option<Time>,
     /// Since when the log is ahead of the clocks, or when a rewind was last proposed.
     ahead_since: Option<Time>,
 }
@@ -77,6 +83,7 @@ impl Shard {
             |running: WallTime| ledger.wall.0.saturating_sub(running.0) <= STEP_MILLISECONDS_MIN;
         let jumped = !time.running(now).is_some_and(is_steady);
         if jumped && let Some(opened) = &ledger.opened {
+            time.steady_at = Some(now);
             time.steady_since = Lamport(opened.lamport.0.saturating_add(opened.count));
         }
         // A running time that was anchored anew would lose the latency of every commit.
@@ -99,10 +106,13 @@ impl Shard {
             // The voters report their clocks again when they have applied it.
             return self.propose_time(now, to, output);
         };
-        if now.since(ahead_since) >= CONFIRMATION && self.purgeable_until() <= to {
+        let steady_for = time.steady_at.map_or(Duration::ZERO, |at| ahead_since.since(at));
+        let confirmation = steady_for.clamp(CONFIRMATION, CONFIRMATION_MAX);
+        if now.since(ahead_since) >= confirmation && self.purgeable_until() <= to {
             let ledger = self.strong.ledger();
             let (epoch, rewinds, since) = (ledger.epoch, ledger.rewinds, time.steady_since);
             self.strong.log_time.ahead_since = Some(now);
+            self.strong.log_time.steady_at = None;
             self.propose_entry(now, &Entry::Rewind(Rewind { epoch, rewinds, from, to, since }));
         }
     }

@@ -45,18 +45,26 @@ impl Shard {
     /// Whether this member has yet to vote or the voter set is changing, so that stopping a voter is unsafe.
     pub(in crate::protocol) fn owes_vote(&self) -> bool {
         let ledger = self.strong.ledger();
-        let up = ledger.seats.values().filter(|node| self.is_linked(**node)).count();
+
         // Eventual mode serves without a quorum, and no voter can join then.
-        if !self.has_group() || !self.has_log() && up < ledger.majority() {
+        if !self.has_group() || !self.has_log() && !self.links_most_voters() {
             return false;
         }
         if !self.votes(self.config.node) {
             let is_changing = !self.strong.starting.voting.iter().eq(ledger.seats.keys());
-            return self.has_free_seat() || up < ledger.seats.len() || is_changing;
+            return self.has_free_seat()
+                || ledger.seats.values().any(|node| !self.is_linked(*node))
+                || is_changing;
         }
         self.is_behind()
             || !self.hears_what_it_puts()
             || !self.votes_alone().iter().eq(ledger.seats.keys())
+    }
+
+    /// Whether this member is linked with a majority of the voters in its ledger.
+    pub(in crate::protocol) fn links_most_voters(&self) -> bool {
+        let ledger = self.strong.ledger();
+        ledger.seats.values().filter(|node| self.is_linked(**node)).count() >= ledger.majority()
     }
 
     /// How many of so many members should vote.

@@ -53,6 +53,7 @@ fn the_switch_waits_for_a_member_that_is_down() {
     fleet.stop(2, false);
     (0..2).for_each(|it| fleet.restart(it, Some(Strong), false));
     assert!(fleet.shard(1).flag_waits_for().unwrap().starts_with("node-3"));
+    assert!(fleet.shard(0).is_flag_blocked());
     fleet.start(2);
     fleet.check(Strong);
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::cluster_tests::Passing;
 use super::*;
 use crate::protocol::config::{HESITATION, INTERVAL_DEFAULT};
 use crate::protocol::roster::Site;
@@ -149,6 +150,37 @@ fn a_newcomer_elsewhere_replaces_only_a_dead_voter() {
         fleet.start(2);
         fleet.check(mode);
     }
+}
+
+/// A newcomer on the minority side retires no voter.
+#[test]
+fn a_newcomer_without_a_quorum_replaces_nobody() {
+    let mut fleet = Fleet::new(3, Some(Mode::Strong), false);
+    fleet.check(Mode::Strong);
+    (0..2).for_each(|it| fleet.stop(it, false));
+    let node = fleet.identity();
+    fleet.nodes.push(node);
+    fleet.flags.push(None);
+    fleet.start(3);
+    fleet.cluster.pass(Duration::from_secs(20));
+    assert_eq!(fleet.shard(3).roster.actives().count(), 4);
+}
+
+/// A new node that loses its only peer before it has the data does not turn ready.
+#[test]
+fn a_node_that_lost_its_donor_is_not_ready() {
+    let mut fleet = Fleet::new(2, None, true);
+    fleet.check(Mode::Eventual);
+    fleet.stop(1, true);
+    fleet.cluster.network =
+        Box::new(
+            |_, _, it| if it.message.brings_writes() { Passing::Lost } else { Passing::Arrives },
+        );
+    fleet.start(1);
+    fleet.cluster.pass(Duration::from_secs(1));
+    fleet.stop(0, true);
+    fleet.cluster.pass(Duration::from_secs(20));
+    assert!(fleet.shard(1).unready(fleet.cluster.now).is_some());
 }
 
 /// Random operator actions lose no write and never leave the cluster stuck.

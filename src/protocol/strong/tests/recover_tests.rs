@@ -57,6 +57,7 @@ fn old_members_neither_overwrite_nor_wipe_and_rejoin_empty() {
         assert_eq!(cluster.shard(0).members_without(&[]), [Cluster::id(0)]);
         for at in [1, 2] {
             assert!(cluster.holds_key(at, "deleted") && !cluster.holds_key(at, "new"));
+            assert_eq!(cluster.begin_recovery(at, mode), Err(RecoveryRefused::Superseded));
             let token = cluster.set(at, "stale", "v");
             assert_eq!(cluster.answer(token), Reply::Refused(Refusal::NoQuorum));
             let mut notices = cluster.shards[at].as_mut().unwrap().take_notices();
