@@ -22,13 +22,13 @@ use quorumor::sim::world::World;
 const NAMES: [&str; 3] = ["ada", "grace", "alan"];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    println!("two nodes, f+1, each of which goes on alone:");
+    println!("two nodes, f+1, each of which continues alone:");
     let last = flip_flop(2, None);
-    println!("  a client was told of \"second\", and reads {last:?}");
+    println!("  \"second\" was acknowledged, and a client reads {last:?}");
     println!("three nodes, 2f+1, with a log:");
     let strong = StrongSettings { starts: true, voters: 3, is_judged: true };
     let last = flip_flop(3, Some(strong));
-    println!("  a client was told of \"third\", and reads {last:?}");
+    println!("  \"third\" was acknowledged, and a client reads {last:?}");
     Ok(())
 }
 

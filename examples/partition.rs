@@ -115,7 +115,7 @@ fn main() {
     world.deliver();
     world.show("note");
 
-    println!("partitioned: both go on");
+    println!("partitioned: both accept writes");
     world.cut();
     world.set(0, "note", "lunch at one");
     world.set(1, "note", "no lunch");
@@ -129,5 +129,5 @@ fn main() {
         "  grace wrote twice, so the greater counter is hers; a tie goes to the higher origin"
     );
     let agree = world.shards[0].summary() == world.shards[1].summary();
-    println!("  both hold the same: {agree}");
+    println!("  both hold the same data: {agree}");
 }

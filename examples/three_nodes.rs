@@ -38,7 +38,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
 
     alan.delete("ada:note").await?;
     let agreement = ada.agreement(deadline).await;
-    println!("alan deleted; everybody agrees: {}", agreement.is_unanimous());
+    println!("alan deleted; all nodes agree: {}", agreement.is_unanimous());
     println!("ada reads: {:?}", ada.get("ada:note"));
     for node in &nodes {
         node.close().await;

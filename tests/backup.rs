@@ -197,8 +197,8 @@ fn what_is_wrong_with_a_backup_is_said_before_it_is_used() {
             assert!(finished.stderr.contains(word), "no {word:?} in {}", finished.stderr);
         }
     };
-    refuses(&good[..good.len() / 2], &["cut off"]);
-    refuses(&good[..good.len() - 1], &["cut off"]);
+    refuses(&good[..good.len() / 2], &["truncated"]);
+    refuses(&good[..good.len() - 1], &["truncated"]);
     refuses(b"", &["not a backup"]);
     refuses(b"some other file of some other program", &["not a backup"]);
     refuses(&[&good[..], b"x"].concat(), &["more bytes follow"]);
@@ -222,7 +222,7 @@ fn what_is_wrong_with_a_backup_is_said_before_it_is_used() {
     piped.stdin(Stdio::from(fs::File::open(&cut).expect("a file of ours")));
     let finished = finish(&mut piped);
     assert_eq!(finished.status.code(), Some(1));
-    for word in ["cut off", "until then", "restored 50 cells"] {
+    for word in ["truncated", "until then", "restored 50 cells"] {
         assert!(finished.stderr.contains(word), "no {word:?} in {}", finished.stderr);
     }
     assert_eq!(new.ask(&["DBSIZE"]), Reply::Integer(50));
@@ -367,7 +367,7 @@ fn a_node_that_left_and_is_started_again_is_a_member_again() {
     eventually("the deletion to be forgotten", || {
         (one.status()["collection"]["tombstones"] == 0).then_some(())
     });
-    let words = "had left its cluster and has been started again";
+    let words = "was restarted after leaving its cluster";
     assert!(!two.output().contains(words));
 
     two.start_again(&[]);

@@ -75,9 +75,9 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// What the nodes must never print.
 const FORBIDDEN: [&str; 5] = [
     "panicked at",
-    "one of us is damaged",
-    "is kept out for",
-    "dropped a frame of",
+    "one replica is damaged",
+    "is quarantined for",
+    "dropped a frame from",
     "a fault of this program",
 ];
 

@@ -39,7 +39,7 @@ fn who_is_being_filled_is_not_ready() {
     let empty = NodeProcess::start("empty", &[full.listen]);
     eventually("it not to be ready", || {
         let said = empty.get("/ready");
-        (said.starts_with("HTTP/1.1 503") && said.contains("% has come")).then_some(())
+        (said.starts_with("HTTP/1.1 503") && said.contains("% received")).then_some(())
     });
     // Writes go on meanwhile, at both.
     for key in 0..100 {
@@ -87,14 +87,14 @@ fn an_empty_node_says_how_far_it_is() {
     eventually("all keys", || (empty.ask(&["DBSIZE"]) == Reply::Integer(keys)).then_some(()));
     eventually("the end to be told", || {
         let output = empty.output();
-        let told: Vec<&str> = output.lines().filter(|it| it.contains("filled by node")).collect();
+        let told: Vec<&str> = output.lines().filter(|it| it.contains("sync from node")).collect();
         let (last, parts) = told.split_last()?;
         let (first, status) = (parts.first()?, full.status());
         let id = &status["node"].as_str()?[..8];
-        assert!(first.contains(&format!("filled by node {id}: ")), "{first}");
+        assert!(first.contains(&format!("sync from node {id}: ")), "{first}");
         // The roster counts as well.
         assert!(first.contains(" of about 2000"), "{first}");
-        last.contains("all has come").then_some(())
+        last.contains(" complete: ").then_some(())
     });
     // Another delta with the same may still be on its way.
     let status = eventually("the status to tell nothing of it", || {

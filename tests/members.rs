@@ -185,14 +185,19 @@ fn a_dead_voter_is_retired() {
         (finished.status.code(), finished.stderr)
     };
     let (code, warning) = retire(&id);
-    assert!(code == Some(0) && warning.contains("two members vote"), "{warning}");
+    assert!(code == Some(0) && warning.contains("two voters tolerate no failure"), "{warning}");
     assert_eq!(opinion(&nodes[0], "node-2"), None);
     assert_eq!(nodes[0].status()["gone"][0]["state"], "retired");
     assert_eq!(takes_writes(&nodes[1]), Some(()));
     eventually("its seat to be given up", || {
         (nodes[0].status()["strong"]["voters"].as_array()?.len() == 2).then_some(())
     });
-    assert!(nodes[0].status()["strong"]["warning"].as_str().unwrap().contains("two members vote"));
+    assert!(
+        nodes[0].status()["strong"]["warning"]
+            .as_str()
+            .unwrap()
+            .contains("two voters tolerate no failure")
+    );
     // Neither of the two that are left may fail, and to retire the one that did helps nobody.
     let id = nodes[1].status()["node"].as_str().unwrap().to_owned();
     nodes[1].kill();
@@ -200,7 +205,7 @@ fn a_dead_voter_is_retired() {
         (opinion(&nodes[0], "node-1")?.0 == "down").then_some(())
     });
     let (code, warning) = retire(&id);
-    assert!(code == Some(6) && warning.contains("nobody is answered"), "{code:?} {warning}");
+    assert!(code == Some(6) && warning.contains("no client is served"), "{code:?} {warning}");
 }
 
 /// The first client of a node that comes to a strong cluster is answered as the cluster does: it reads what was written

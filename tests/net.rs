@@ -516,7 +516,7 @@ fn a_peer_in_quarantine_stays_out() {
     b.net.dial(a.address());
     let (reason, why) = b.wait_refused();
     assert_eq!(reason, RefusedReason::Quarantined);
-    assert!(why.contains("sent away"), "{why}");
+    assert!(why.contains("quarantined for another"), "{why}");
     assert!(a.net.peers().is_empty());
 }
 

@@ -110,7 +110,7 @@ impl Net {
                 Met::Lost(why) => {
                     // Of hints nobody expects that they answer.
                     if self.is_seed(address) && !std::mem::replace(&mut told, true) {
-                        log::info!("cannot reach {address} yet ({why}); trying on");
+                        log::info!("cannot reach {address} yet ({why}); retrying");
                     }
                 }
             }

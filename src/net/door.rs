@@ -95,7 +95,11 @@ impl Net {
             if waiting >= HANDSHAKES_MAX {
                 let address = canonical(incoming.remote_address());
                 incoming.refuse();
-                self.refused(address, RefusedReason::Busy, "too many connections at the door");
+                self.refused(
+                    address,
+                    RefusedReason::Busy,
+                    "too many connections awaiting a handshake",
+                );
             } else if waiting >= HANDSHAKES_BEFORE_RETRY && incoming.may_retry() {
                 // Checked just before, so it may be asked to retry.
                 incoming.retry().ok();
@@ -128,7 +132,7 @@ impl Net {
             Some(Ok(connection)) => self.greet(connection, false).await,
             Some(Err(error)) => self.ended(address, &error),
             None => {
-                self.refused(address, RefusedReason::Silent, "no handshake in time");
+                self.refused(address, RefusedReason::Silent, "handshake timed out");
                 Met::Refused
             }
         }
@@ -139,7 +143,8 @@ impl Net {
         let address = canonical(connection.remote_address());
         let result = future::or(self.exchange_hellos(&connection, dialled), async {
             self.pause(GREETING_MAX).await;
-            Err(Farewell::new(FarewellCode::Silent, "no hello in time").into())
+            Err(Farewell::new(FarewellCode::Silent, "timed out waiting for the peer's hello")
+                .into())
         })
         .await;
         if result.is_err() {
@@ -228,9 +233,10 @@ impl Net {
         let mut reader = FrameReader::new(HELLO_BYTES_MAX);
         let mut kind = [0];
         if stream.read_exact(&mut kind).await.is_err() || kind != [STREAM_PUSH] {
-            return Err(connection
-                .close_reason()
-                .map_or_else(|| malformed("no hello came first").into(), NoHello::Ended));
+            return Err(connection.close_reason().map_or_else(
+                || malformed("the first message was not a hello").into(),
+                NoHello::Ended,
+            ));
         }
         let hello = loop {
             let frame = reader.next().map_err(|error| malformed(&error.to_string()))?;
@@ -242,7 +248,7 @@ impl Net {
                 Ok(None) | Err(_) => {
                     return Err(connection
                         .close_reason()
-                        .map_or_else(|| malformed("half a hello").into(), NoHello::Ended));
+                        .map_or_else(|| malformed("incomplete hello").into(), NoHello::Ended));
                 }
             }
         };
@@ -310,7 +316,7 @@ fn peer_of(connection: &Connection) -> Result<NodeId, Farewell> {
         .and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok());
     certificates
         .and_then(|certificates| node_id_of_certificate(certificates.first()?).ok())
-        .ok_or_else(|| Farewell::new(FarewellCode::Malformed, "no certificate that can be read"))
+        .ok_or_else(|| Farewell::new(FarewellCode::Malformed, "no readable certificate"))
 }
 
 /// Peers that break the rules: each is dealt with, and the node and its other peers do not notice.

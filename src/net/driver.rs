@@ -175,7 +175,7 @@ fn start(future: Pin<Box<dyn Future<Output = ()> + Send>>, is_portable: bool) {
             driver.enqueue(Arc::new(Task { future, queued, is_portable }));
         }
         // A node without it has not come so far as to have tasks.
-        Err(error) => log::error!("no thread for QUIC: {error}"),
+        Err(error) => log::error!("cannot start the QUIC thread: {error}"),
     }
 }
 
@@ -257,7 +257,7 @@ impl Driver {
         if self.asleep.swap(false, Ordering::SeqCst)
             && let Err(error) = self.waker.wake()
         {
-            log::error!("cannot wake the thread of QUIC: {error}");
+            log::error!("cannot wake the QUIC thread: {error}");
         }
     }
 
@@ -278,7 +278,7 @@ impl Driver {
             if let Err(error) = poll.poll(&mut events, timeout)
                 && error.kind() != ErrorKind::Interrupted
             {
-                log::error!("no more QUIC: {error}");
+                log::error!("the QUIC event loop failed: {error}; restart the node");
                 return;
             }
             self.asleep.store(false, Ordering::SeqCst);

@@ -188,10 +188,10 @@ impl Hello {
     /// A farewell to send: another version, or bytes that are no hello.
     pub(super) fn from_bytes(bytes: &[u8], words: u8) -> Result<Self, Farewell> {
         let malformed =
-            |what: &str| Farewell::new(FarewellCode::Malformed, format!("no hello: {what}"));
+            |what: &str| Farewell::new(FarewellCode::Malformed, format!("invalid hello: {what}"));
         let (magic, rest) = bytes.split_first_chunk().ok_or_else(|| malformed("too short"))?;
         if *magic != MAGIC {
-            return Err(malformed("it does not begin like one"));
+            return Err(malformed("unrecognized header"));
         }
         let (version, rest) = rest.split_first_chunk().ok_or_else(|| malformed("too short"))?;
         let [links, theirs] = *version;
@@ -210,7 +210,7 @@ impl Hello {
             return Err(malformed("a name is empty, too long or not printable"));
         }
         if hello.extra.len() > HELLO_EXTRA_BYTES_MAX {
-            return Err(malformed("too much is added to it"));
+            return Err(malformed("its extra data is too long"));
         }
         Ok(hello)
     }
@@ -269,7 +269,7 @@ impl Ending {
     pub(super) fn of(error: &ConnectionError) -> Self {
         match error {
             ConnectionError::LocallyClosed => Self::Ours,
-            ConnectionError::TimedOut => Self::Lost("nothing heard for too long"),
+            ConnectionError::TimedOut => Self::Lost("idle timeout"),
             ConnectionError::Reset => Self::Lost("the peer has restarted"),
             ConnectionError::CidsExhausted => Self::Lost("too many connections"),
             ConnectionError::VersionMismatch => {
@@ -314,7 +314,7 @@ impl Ending {
             let words = "the peer does not speak this version of Quorumor's protocol";
             (RefusedReason::Version, words, words)
         } else if code == TransportErrorCode::CONNECTION_REFUSED {
-            (RefusedReason::Busy, "too many connections", "the peer takes no connection now")
+            (RefusedReason::Busy, "too many connections", "the peer is not accepting connections")
         } else {
             return None;
         };

@@ -22,7 +22,7 @@ impl Net {
         match left {
             Some(left) if !left.is_zero() => Err(Farewell::new(
                 FarewellCode::Quarantined,
-                format!("sent away, not before another {} s", left.as_secs() + 1),
+                format!("quarantined for another {} s", left.as_secs() + 1),
             )),
             _ => Ok(()),
         }

@@ -158,20 +158,20 @@ pub enum Event {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Distrust {
     /// The others have collected tombstones that never came here.
-    #[error("the others have forgotten deletions that never came here")]
+    #[error("its peers have purged tombstones that this node never received")]
     Behind,
     /// Others hold writes of this origin that it does not know: the directory was rolled back, or
     /// there is a second one.
-    #[error("others hold writes of this origin that are not known here")]
+    #[error("its peers hold writes by this node that it has lost")]
     Amnesia,
     /// It was left out of a switch of the mode, or a switch did not wait for all that it has.
-    #[error("the cluster went on without some of what this node has")]
+    #[error("the cluster continued without some of this node's writes")]
     LeftOut,
     /// Most voters hold other cells under the same names.
-    #[error("its cells are not those of the voters: memory may be damaged")]
+    #[error("its data differs from that of the voters: memory may be damaged")]
     Differs,
     /// Somebody asked for it.
-    #[error("it was asked for")]
+    #[error("it was requested")]
     Asked,
 }
 
@@ -187,7 +187,7 @@ pub enum Misdeed {
         ours: Lamport,
     },
     /// A cell of ours that we never wrote, or the claim to hold one.
-    #[error("it holds number {} of ours, of which we made {made}", dot.seq)]
+    #[error("it holds our sequence number {}, but we issued only {made}", dot.seq)]
     Impostor {
         /// The name of the cell.
         dot: Dot,
@@ -195,18 +195,18 @@ pub enum Misdeed {
         made: u64,
     },
     /// A write with a size or number out of bounds.
-    #[error("it sent a write that is not well formed")]
+    #[error("it sent a malformed write")]
     Malformed,
     /// A version vector that names a cell which nobody can have written yet.
-    #[error("it claims to hold {dot}, a number that no counter has come to")]
+    #[error("it claims to hold {dot}, an impossible sequence number")]
     Overclaim {
         /// The name of the cell.
         dot: Dot,
     },
     /// It belongs to another group of voters, and both have been in use.
     #[error(
-        "two clusters that have both been in strong mode cannot become one; give one of the two another \
-         name, or empty directories"
+        "two clusters that have both been in strong mode cannot merge; give one of the two \
+         another name, or empty data directories"
     )]
     Stranger,
     /// A version vector with more origins than a correct one can have.

@@ -92,7 +92,7 @@ pub(super) fn deserialize<'a, D: Deserializer<'a>>(
     deserializer: D,
 ) -> Result<Vec<Write>, D::Error> {
     let mut packed = Packed::new(<&Bytes>::deserialize(deserializer)?);
-    packed.writes().ok_or_else(|| D::Error::custom("these are no packed writes"))
+    packed.writes().ok_or_else(|| D::Error::custom("invalid packed writes"))
 }
 
 /// Writes as they are packed.

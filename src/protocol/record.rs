@@ -102,7 +102,7 @@ pub enum RecordError {
     )]
     Version(u32),
     /// The bytes end within a record.
-    #[error("records end in the middle of one")]
+    #[error("the last record is truncated")]
     Short,
     /// A kind that this version does not know.
     #[error("a record of kind {0}, which this version does not know")]
@@ -111,7 +111,7 @@ pub enum RecordError {
     #[error("a record that cannot be decoded: {0}")]
     Malformed(#[from] rmp_serde::decode::Error),
     /// The numbers in it contradict each other.
-    #[error("a record with numbers that cannot be")]
+    #[error("a record with out-of-range numbers")]
     Impossible,
 }
 

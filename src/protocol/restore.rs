@@ -61,11 +61,11 @@ pub struct Restored {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RestoreRefused {
     /// The cells take as much memory as they may.
-    #[error("the memory that this node may use is full: raise --max-memory, then restore again")]
+    #[error("this node has reached its memory limit: raise --max-memory, then restore again")]
     OutOfMemory,
     /// The node takes no values of that length.
     #[error(
-        "the value of {key} is longer than this node takes: raise --max-value, then restore again"
+        "the value of {key} exceeds this node's size limit: raise --max-value, then restore again"
     )]
     TooLarge {
         /// The key.
@@ -73,7 +73,7 @@ pub enum RestoreRefused {
     },
     /// Its counter is further ahead than peers would believe.
     #[error(
-        "{key} was written with counter {theirs}, and this node has come to {ours}: more than the \
+        "{key} was written with counter {theirs}, and this node is at {ours}: more than the \
          allowed jump; restore into a new data directory instead"
     )]
     Runaway {
@@ -86,7 +86,8 @@ pub enum RestoreRefused {
     },
     /// No longer returned: cells of any epoch are restored.
     #[error(
-        "{key} was written in a later epoch than this cluster has come to; restore into a new data directory instead"
+        "{key} was written in a later epoch than this cluster has reached; restore into a new \
+         data directory instead"
     )]
     LaterEpoch {
         /// The key.
@@ -99,7 +100,7 @@ pub enum RestoreRefused {
     )]
     Strong,
     /// The node cannot count its writes any further.
-    #[error("the numbers of this node's writes are exhausted")]
+    #[error("this node has used up its sequence numbers")]
     Exhausted,
     /// The node cannot make anything durable now. Said by the node, not by its shard.
     #[error("writes are refused now")]

@@ -25,7 +25,7 @@ pub(super) fn waits(shard: &Shard) -> Option<String> {
     let who = awaited(status.missing_to_start, names);
     let retire = match status.waiting_for.is_empty() {
         true => "",
-        false => "; `quorumor retire` takes out who has gone for good",
+        false => "; `quorumor retire` removes a lost member",
     };
     let begins = match status.is_awaited {
         true => TO_BEGIN,
@@ -53,10 +53,10 @@ fn voters_warning(shard: &Shard) -> Option<String> {
     let gone: Vec<_> = shard.votes_of_gone().iter().map(|node| called(shard, *node)).collect();
     let is_strong = shard.mode() == Mode::Strong;
     if !gone.is_empty() {
-        let what = if is_strong { "nobody is answered" } else { "the mode cannot be switched" };
+        let what = if is_strong { "no client is served" } else { "the mode cannot be switched" };
         return Some(format!(
-            "{what}, as too few voters are up to take the vote of {} away: start those that are down, or, if they \
-             have gone for good, continue with the survivors by running `quorumor recover`",
+            "{what}, as too few voters are up to remove {} as a voter: start those that are down, \
+             or, if they are lost, continue with the survivors by running `quorumor recover`",
             gone.join(", ")
         ));
     }
@@ -70,8 +70,8 @@ fn voters_warning(shard: &Shard) -> Option<String> {
         );
     }
     (is_strong && shard.has_two_voters()).then(|| {
-        "two members vote, and neither may fail: start one more, which votes then, or let one vote alone with \
-         `quorumor mode strong --voters 1`, so that the other may"
+        "two voters tolerate no failure: start a third member, or run `quorumor mode strong \
+         --voters 1` so that the non-voter may fail"
             .to_owned()
     })
 }

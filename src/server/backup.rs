@@ -112,7 +112,7 @@ pub enum RestoreError {
         by: String,
     },
     /// A piece is whole but cannot be understood.
-    #[error("the piece of the backup before byte {offset} cannot be read: {source}")]
+    #[error("the backup chunk before byte {offset} cannot be read: {source}")]
     Records {
         /// Where it ends.
         offset: u64,
@@ -120,7 +120,7 @@ pub enum RestoreError {
         source: RecordError,
     },
     /// What it says about itself cannot be understood.
-    #[error("the backup does not say properly what it is: {0}")]
+    #[error("the backup's metadata is invalid: {0}")]
     About(serde_json::Error),
     /// A cell cannot be written.
     #[error(transparent)]
@@ -181,7 +181,7 @@ impl Checked {
                     return Ok(Some((records, cells)));
                 }
                 BackupPart::End(summary) if summary.cells != self.cells => {
-                    let what = "it has not as many cells as its end says";
+                    let what = "its cell count does not match its trailer";
                     return Err(BackupError::Damaged { offset: self.reader.bytes(), what }.into());
                 }
                 BackupPart::End(_) => {}
@@ -202,7 +202,7 @@ impl Checked {
 #[derive(Debug, thiserror::Error)]
 pub enum BackupRefused {
     /// The node has not all of its own data at hand.
-    #[error("this node fills itself anew from its peers: take the backup from another, or later")]
+    #[error("this node is resyncing from its peers: back up another node, or try again later")]
     Filling,
     /// The system gives no random numbers.
     #[error(transparent)]
@@ -262,7 +262,7 @@ impl Backup {
                 if entered.shard().counters().rebuilds != self.rebuilds {
                     // What the head claims is not here any more. Without an end, nobody takes it for
                     // whole.
-                    log::warn!("a backup was broken off, as this node begins anew");
+                    log::warn!("backup aborted: this node started a resync");
                     self.writer = None;
                     return None;
                 }
@@ -391,8 +391,8 @@ pub struct Made {
 pub enum MakeError {
     /// Something is there already.
     #[error(
-        "{} is there already and is not empty: name a new directory; to put a backup into a node that \
-         runs, use --http", path.display()
+        "{} already exists and is not empty: name a new directory; to restore into a running \
+         node, use --http", path.display()
     )]
     Exists {
         /// The directory.

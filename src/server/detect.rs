@@ -136,7 +136,7 @@ impl Detector {
                     log::debug!("{} ({peer:?}) does not answer at the moment", name(&peer));
                 }
                 MembershipEvent::Down(peer) => {
-                    log::warn!("{} ({peer:?}) is down: it answers nobody", name(&peer));
+                    log::warn!("{} ({peer:?}) is down: no peer can reach it", name(&peer));
                     net.give_up(peer, DOES_NOT_ANSWER);
                 }
                 MembershipEvent::Alive(peer) => log::debug!("{} ({peer:?}) answers", name(&peer)),

@@ -195,7 +195,7 @@ pub(super) fn rise(
     let cells = recovery.cells();
     if let Some(cut) = &found.cut {
         log::warn!(
-            "{}: cut {} bytes from byte {} on, of a write that was under way in a crash",
+            "{}: truncated {} bytes at byte {}: a crash left an incomplete write",
             cut.path.display(),
             cut.bytes,
             cut.offset
@@ -206,13 +206,13 @@ pub(super) fn rise(
     }
     if let Some(folder) = &found.set_aside {
         log::warn!(
-            "damaged snapshots were moved to {}: the older state was whole",
+            "damaged snapshots were moved to {}: the older state was intact",
             folder.display()
         );
     }
     if storage.salvage && had_journal && found.frames == 0 {
         log::warn!(
-            "no record could be read in {}: this node starts empty, and its peers fill it",
+            "no record could be read in {}: this node starts empty and syncs from its peers",
             storage.directory.display()
         );
     }
@@ -228,8 +228,8 @@ pub(super) fn rise(
         // To start it again is a wish as clear as the one to leave, and the later one. To refuse would
         // leave no way back from a `leave` that was a mistake but to give up the directory.
         log::warn!(
-            "this node had left its cluster and has been started again: it is a member again as soon \
-             as it meets another; to keep it out, end it and remove {}",
+            "this node was restarted after leaving its cluster and rejoins when it connects to a \
+             member; to keep it out, stop it and remove {}",
             storage.directory.display()
         );
     }
@@ -521,12 +521,12 @@ impl Node {
             return Some("the node is leaving the cluster".to_owned());
         }
         if let Some(why) = self.inner().twin.met() {
-            return Some(format!("the node gives way: {why}"));
+            return Some(format!("the node is stopping: {why}"));
         }
         let durable = self.inner().durable.as_ref()?;
         match durable.state() {
             State::Open => None,
-            State::Full { reason } => Some(format!("no room in the data directory: {reason}")),
+            State::Full { reason } => Some(format!("no space in the data directory: {reason}")),
             State::CatchingUp => Some(match &*durable.hindered.lock() {
                 None => "the data directory is being brought up to date, try again soon".to_owned(),
                 Some(why) => format!("the data directory cannot be brought up to date: {why}"),
@@ -576,16 +576,17 @@ pub(super) async fn keep_state(node: Weak<Inner>, journal: Journal) {
                 }
             }
             State::Full { reason } => log::error!(
-                "writes are refused, reads and gossip go on: no room in the data directory: {reason}"
+                "writes are refused, reads and gossip continue: no space in the data directory: \
+                 {reason}"
             ),
             State::Failed { reason } => log::error!(
-                "writes are refused for good, reads and gossip go on: {reason}; mend the disk and \
-                 restart"
+                "writes are refused until a restart, reads and gossip continue: {reason}; repair \
+                 the disk and restart"
             ),
         }
         let next = journal.state_changed(&seen).await;
         if next == State::Open {
-            log::info!("writes are taken again");
+            log::info!("writes are accepted again");
         }
         seen = next;
     }

@@ -33,7 +33,7 @@ pub(super) fn identify(
 ) -> Result<Identified, StartError> {
     let substitute = |why: &dyn std::fmt::Display| {
         log::warn!(
-            "{why}. This node goes on under a new id, {}, with what can be read: the one that it had \
+            "{why}. This node continues under a new id, {}, with the readable data; its old id \
              stays a member until it is retired (`quorumor members`, `quorumor retire NODE`)",
             fresh.node_id()
         );
@@ -80,7 +80,7 @@ impl Unkept {
         match kept {
             Ok(()) => *unkept = None,
             Err(error) => log::error!(
-                "the node's new identity could not be kept: {error}; trying again with the next \
+                "the node's new identity could not be saved: {error}; trying again with the next \
                  snapshot, until then a restart needs --salvage again"
             ),
         }

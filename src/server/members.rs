@@ -70,15 +70,13 @@ pub struct MemberStatus {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MemberError {
     /// Nobody has such a name or id.
-    #[error(
-        "no member is called {wanted:?}, nor has an id that begins so: `quorumor members` lists them"
-    )]
+    #[error("no member has the name or id prefix {wanted:?}: `quorumor members` lists them")]
     Unknown {
         /// What was asked for.
         wanted: String,
     },
     /// Several have.
-    #[error("{wanted:?} can be any of {}: take more digits of its id", candidates.join(", "))]
+    #[error("{wanted:?} is ambiguous, it matches {}: give more digits of its id", candidates.join(", "))]
     Ambiguous {
         /// What was asked for.
         wanted: String,
@@ -86,7 +84,7 @@ pub enum MemberError {
         candidates: Vec<String>,
     },
     /// It is the node that was asked.
-    #[error("{node} is the node that you are asking: use `quorumor leave` to take it out")]
+    #[error("{node} is the node that you are asking: use `quorumor leave` to remove it")]
     Itself {
         /// Its id.
         node: NodeId,
@@ -99,8 +97,8 @@ pub enum MemberError {
     },
     /// It is up.
     #[error(
-        "{name} ({node}) is up: only who is away for good is retired; run `quorumor leave` on its \
-         machine, or end it first"
+        "{name} ({node}) is up: only a member that is down can be retired; run `quorumor leave` \
+         on its machine, or stop it first"
     )]
     IsUp {
         /// Its id.
@@ -115,13 +113,13 @@ pub enum MemberError {
 pub enum LeaveError {
     /// There is nobody to leave anything to.
     #[error(
-        "no peer is up, so nobody would have what this node holds: to stop it, end its process \
-         (Ctrl-C); its data directory keeps everything"
+        "no peer is up to take over this node's data: to stop it, end its process (Ctrl-C); its \
+         data directory keeps everything"
     )]
     Alone,
     /// Nobody says that it holds what this node has written.
     #[error(
-        "no peer has confirmed within {within:?} that it holds all that this node has written: try \
+        "no peer has confirmed within {within:?} that it holds all of this node's writes: try \
          again when `quorumor status --wait-converged 30s` succeeds"
     )]
     NotCovered {
@@ -130,8 +128,8 @@ pub enum LeaveError {
     },
     /// Without its vote the others could decide nothing.
     #[error(
-        "without this node's vote no majority of the voters would be up: {} away. Start what is down, or take \
-         it out for good with `quorumor retire`, then try again",
+        "without this node's vote no majority of the voters would be up: {} down. Start the \
+         missing voters, or remove them with `quorumor retire`, then try again",
         list(missed)
     )]
     Needed {

@@ -127,7 +127,7 @@ fn name_in(shard: &Shard, node: NodeId) -> Option<&str> {
 
 /// A member for people, as far as this shard knows it: see [`named`].
 pub(super) fn called(shard: &Shard, node: NodeId) -> String {
-    named(name_in(shard, node).unwrap_or("a member without a name yet"), node)
+    named(name_in(shard, node).unwrap_or("an unnamed member"), node)
 }
 
 /// A member for people: its name and the beginning of its id.
@@ -196,26 +196,25 @@ impl Node {
             ("done" | "already", Some(voters)) => {
                 let odd = match voters.is_multiple_of(2) {
                     true => format!(
-                        " ({} will: one more survives no more failures)",
+                        " ({} will vote: an even number adds no fault tolerance)",
                         voters.saturating_sub(1)
                     ),
                     false => String::new(),
                 };
                 report.text += &format!(
-                    ". Voters wanted: {voters}{odd}; `quorumor mode` shows who votes by now"
+                    ". Voters wanted: {voters}{odd}; `quorumor mode` shows the current voters"
                 );
             }
             ("possible", Some(voters)) if voters != report.voters.len() => {
                 report.text += &format!(
-                    ". Voters wanted: {voters}; seats would be given up or taken one by one until an odd \
-                     number of at most so many vote"
+                    ". Voters wanted: {voters}; voters would be added or removed one at a time, \
+                     to an odd number no greater than that"
                 );
             }
             _ => {}
         }
         if report.outcome == "already" && !options.without.is_empty() {
-            report.text +=
-                ". Nobody was left out: `quorumor retire` takes out who has gone for good";
+            report.text += ". Nobody was left out: `quorumor retire` removes a lost member";
         }
         if let ("done" | "already", Some(warning)) = (report.outcome, self.warning()) {
             report.text += &format!(". But {warning}");
@@ -244,11 +243,11 @@ impl Node {
         (report.outcome, report.text) = match outcome {
             Switched::Done { epoch } => {
                 report.epoch = Some(epoch.0);
-                ("done", format!("{to} mode holds from epoch {} on", epoch.0))
+                ("done", format!("{to} mode is active from epoch {}", epoch.0))
             }
             Switched::Already { epoch } => {
                 report.epoch = Some(epoch.0);
-                ("already", format!("{to} mode holds already, since epoch {}", epoch.0))
+                ("already", format!("{to} mode is active already, since epoch {}", epoch.0))
             }
             Switched::Possible { members, voters } => {
                 report.nodes = named(&members);
@@ -256,7 +255,9 @@ impl Node {
                 let (all, vote) = (report.nodes.join(", "), report.voters.join(", "));
                 (
                     "possible",
-                    format!("it can be done with {all}; voters: {vote}. Nothing was changed"),
+                    format!(
+                        "the switch is possible with {all}; voters: {vote}. Nothing was changed"
+                    ),
                 )
             }
             Switched::Unreachable { nodes } => {
@@ -265,8 +266,8 @@ impl Node {
                 (
                     "unreachable",
                     format!(
-                        "cannot reach {who}; nothing was changed. Start them, or leave them out with \
-                         --without NODE: what only they have does not count then"
+                        "cannot reach {who}; nothing was changed. Start them, or leave them out \
+                         with --without NODE: writes that only they hold become orphans"
                     ),
                 )
             }
@@ -276,14 +277,15 @@ impl Node {
                 (
                     "cannot-leave-out",
                     format!(
-                        "{who} cannot be left out: it is up, or the node that you ask; nothing was changed. End \
-                         it first, or ask again in some seconds if it has just ended: the others notice it by then"
+                        "{who} cannot be left out: it is up, or the node that you ask; nothing \
+                         was changed. Stop it first; if it has just stopped, try again in a few \
+                         seconds"
                     ),
                 )
             }
             Switched::NoMember { node } => {
                 report.nodes = vec![node.to_string()];
-                ("no-member", format!("{node} is no member: `quorumor members` lists them"))
+                ("no-member", format!("{node} is not a member: `quorumor members` lists them"))
             }
             Switched::Underway => {
                 let text =
@@ -305,9 +307,9 @@ impl Node {
                 )
             }
             Switched::NoQuorum => {
-                let text = "fewer than a majority of the voters can be reached; nothing was changed. \
-                            `quorumor status` shows which are down: start them. If they have gone for good, \
-                            `quorumor recover` continues with the survivors";
+                let text = "fewer than a majority of the voters can be reached; nothing was \
+                            changed. `quorumor status` shows which are down: start them. If they \
+                            are lost, `quorumor recover` continues with the survivors";
                 ("no-quorum", text.to_owned())
             }
             Switched::Aborted { epoch, nodes } => {
@@ -320,14 +322,15 @@ impl Node {
                 (
                     "aborted",
                     format!(
-                        "it was given up, since {who} went away, joined meanwhile or took too long; nothing is lost, \
-                         eventual mode goes on as epoch {}. `quorumor status` shows who is down or behind",
+                        "the switch was aborted because {who} went down, joined meanwhile or took \
+                         too long; nothing is lost, eventual mode continues as epoch {}. \
+                         `quorumor status` shows who is down or behind",
                         epoch.0
                     ),
                 )
             }
             Switched::Unknown => {
-                let text = "how it ends is not known yet: look at `quorumor status`, and ask again";
+                let text = "the outcome is not known yet: check `quorumor status`, then try again";
                 ("unknown", text.to_owned())
             }
         };

@@ -84,8 +84,8 @@ pub enum StartError {
     Stopped(#[from] Stopped),
     /// The key in the data directory is none.
     #[error(
-        "the identity in {path} is damaged: bring the directory back from a backup, or move it away \
-         and start with an empty one, which is filled by the peers"
+        "the identity in {path} is damaged: restore the directory from a backup, or move it away \
+         and start with an empty one to sync from the peers"
     )]
     Identity {
         /// The directory.
@@ -95,7 +95,7 @@ pub enum StartError {
     #[error(transparent)]
     Key(#[from] IdentityError),
     /// The system gave no random numbers.
-    #[error("the system gave no random numbers: {0}")]
+    #[error("cannot get random numbers from the system: {0}")]
     Random(getrandom::Error),
 }
 
@@ -456,8 +456,8 @@ impl Inner {
         }
         if !durable.is_open() {
             log::error!(
-                "the data directory does not have all that this node has written: what is missing comes \
-                 back from peers that have it"
+                "the data directory lacks some of this node's writes: they are recovered from \
+                 peers that hold them"
             );
         }
         durable.journal().close();
@@ -518,7 +518,7 @@ impl Inner {
             Ok(envelope) => self.handle(Input::Message(peer, envelope)),
             Err(error) => {
                 if let Some(count) = self.damaged.count(self.now()) {
-                    log::warn!("dropped a frame of {peer:?}, {count} so far in all: {error}");
+                    log::warn!("dropped a frame from {peer:?} ({count} in total): {error}");
                 }
             }
         }

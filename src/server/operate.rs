@@ -28,10 +28,10 @@ pub enum WriteError {
     #[error(transparent)]
     Unanswered(#[from] Refusal),
     /// The node cannot make anything durable now; the text says why.
-    #[error("writes are refused, reads go on: {0}")]
+    #[error("writes are refused, reads continue: {0}")]
     Unwritable(String),
     /// The node has used up its sequence numbers, and writes no more.
-    #[error("this node has used up its sequence numbers and writes no more")]
+    #[error("this node has used up its sequence numbers and refuses writes")]
     Exhausted,
 }
 

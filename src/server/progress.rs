@@ -110,7 +110,7 @@ impl FillWords {
         self.begun.store(true, Ordering::Relaxed);
         let Progress { from, brought, expected, .. } = progress;
         Some(format!(
-            "filled by {from:?}: {} %, {} of about {} cells, {:.1} of {:.1} MB",
+            "sync from {from:?}: {} %, {} of about {} cells, {:.1} of {:.1} MB",
             percent(progress),
             brought.cells,
             expected.cells,

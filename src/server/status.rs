@@ -345,13 +345,13 @@ impl Status {
     pub fn unready(&self) -> Option<String> {
         if let Some(fill) = &self.fill {
             let FillStatus { from, percent, .. } = fill;
-            return Some(format!("{from} is sending what is missing here: {percent} % has come"));
+            return Some(format!("syncing from {from}: {percent} % received"));
         }
         if self.filling {
             let patience = LONELY_MAX.as_secs();
             return Some(format!(
-                "fills itself anew and waits for a peer that has everything; if all do, they go on with what \
-                 they have after {patience} seconds"
+                "is resyncing and waits for an up-to-date peer; if all peers are resyncing, they \
+                 continue with their own data after {patience} seconds"
             ));
         }
         if self.unmet && self.uptime_seconds < UNMET_SECONDS_MAX {
@@ -501,7 +501,7 @@ mod tests {
         let waited_in_vain = Status { uptime_seconds: UNMET_SECONDS_MAX, ..unmet };
         assert_eq!(waited_in_vain.unready(), None);
         let filling = Status { filling: true, ..alone.clone() };
-        assert!(filling.unready().unwrap().contains("fills itself anew"));
+        assert!(filling.unready().unwrap().contains("is resyncing"));
         let mut cut_off = alone.clone();
         cut_off.strong.reaches_voters = false;
         assert_eq!(cut_off.unready().as_deref(), Some("reaches too few voters"));

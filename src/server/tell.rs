@@ -48,48 +48,50 @@ impl Inner {
                 }
             }
             Event::Filled { peer, writes, .. } if self.fill_words.is_over() => {
-                log::info!("filled by {peer:?}: all has come; {writes} writes were missing");
+                log::info!("sync from {peer:?} complete: {writes} writes were missing");
             }
             Event::Filled { peer, writes, .. } => {
                 log::debug!("{peer:?} brought {writes} writes that were missing");
             }
             Event::GivenUp { peer, .. } => log::debug!("a delta with {peer:?} was given up"),
             Event::Damage { peer, hash } => log::warn!(
-                "{peer:?} holds the same writes ({hash}) but other cells: one of us is damaged; \
-                 comparing everything"
+                "{peer:?} holds the same writes ({hash}) but different data: one replica is damaged; \
+                 starting a full comparison"
             ),
             Event::Repaired { peer, cells } => {
-                log::warn!("compared everything with {peer:?}: {cells} cells were mended here");
+                log::warn!("full comparison with {peer:?}: repaired {cells} cells");
             }
             Event::Enrolled { node, state, .. } => {
                 log::info!("{node:?} is {state:?} in the roster")
             }
             Event::Unlisted { node } => log::error!(
-                "{node:?} is not let in, nor is any new member from now on: the cluster remembers \
-                 {MEMBERS_MAX} that were ever there, and no more. Begin a new one with `quorumor backup` and \
-                 `quorumor restore --data`"
+                "cannot admit {node:?} or any other new member: the cluster has reached its limit \
+                 of {MEMBERS_MAX} past and present members. Create a new cluster with `quorumor \
+                 backup` and `quorumor restore --data`"
             ),
             Event::Collected { count } => log::debug!("{count} tombstones were collected"),
             Event::Claimed { dot } => log::trace!("{dot} says by when deadlines have passed"),
             Event::Expired { count } => log::debug!("{count} keys had expired and were forgotten"),
-            Event::Renewed { origin } => log::info!("goes on as {origin:?}"),
+            Event::Renewed { origin } => log::info!("continuing as origin {origin:?}"),
             Event::Rebuilding { why } => {
                 self.filling.store(true, Ordering::Release);
-                log::warn!("fills itself anew: {why}");
+                log::warn!("starting a resync: {why}");
             }
-            Event::Refilling => log::info!("fills itself from another peer"),
+            Event::Refilling => log::info!("resyncing from another peer"),
             Event::Rewritten { of, stamp, .. } => log::debug!("{of} was made anew as {stamp}"),
             Event::Redeleted { of, stamp, .. } => log::debug!("{of} was deleted anew by {stamp}"),
             Event::Rebuilt { kept } => {
                 self.filling.store(false, Ordering::Release);
                 match kept {
-                    0 => log::info!("is filled"),
-                    _ => log::warn!("is filled; {kept} writes that only it had were made anew"),
+                    0 => log::info!("resync complete"),
+                    _ => log::warn!(
+                        "resync complete; reapplied {kept} writes that only this node held"
+                    ),
                 }
             }
             Event::Strong(event) => self.tell_strong(event),
             Event::Quarantined { peer, why } => {
-                log::warn!("{peer:?} is kept out for {QUARANTINE:?}: {why}");
+                log::warn!("{peer:?} is quarantined for {QUARANTINE:?}: {why}");
                 if let Some(net) = self.net.get() {
                     net.disconnect(*peer, &why.to_string(), QUARANTINE);
                 }
@@ -104,62 +106,63 @@ impl Inner {
     fn tell_strong(&self, event: &StrongEvent) {
         match event {
             StrongEvent::StaysEventual { peer } => log::warn!(
-                "{peer:?} says that the cluster is to stay in eventual mode, as somebody has asked for that: `quorumor \
+                "{peer:?} reports that an operator chose eventual mode for the cluster: `quorumor \
                  mode strong` switches it"
             ),
             StrongEvent::Awaits { missing, nodes } => log::info!(
                 "holding client requests and waiting for {}{TO_BEGIN}",
                 awaited(*missing, nodes.iter().map(|node| format!("{node:?}")))
             ),
-            StrongEvent::Founded => log::info!("has consented to the group of voters"),
+            StrongEvent::Founded => log::info!("accepted the initial voter configuration"),
             StrongEvent::Fenced { epoch } => {
-                log::info!("holds clients' writes until epoch {} begins", epoch.0);
+                log::info!("holding client writes until epoch {} begins", epoch.0);
             }
             StrongEvent::Entered { epoch, mode } => {
                 log::warn!("epoch {} has begun here: {mode} mode", epoch.0);
             }
             StrongEvent::Aborted { epoch } => {
-                log::warn!("the switch was given up; epoch {} begins", epoch.0);
+                log::warn!("the switch was aborted; epoch {} begins", epoch.0);
             }
             StrongEvent::Lagging => {
-                log::warn!("lacks entries of the log: fills itself from another voter");
+                log::warn!("log entries are missing: resyncing from another voter");
             }
-            StrongEvent::CaughtUp { slot } => log::info!("follows the log again from slot {slot}"),
+            StrongEvent::CaughtUp { slot } => {
+                log::info!("following the log again from slot {slot}")
+            }
             StrongEvent::Forgot => log::warn!(
-                "as the voter that it was this node never speaks again: others have heard more of it than it \
-                 remembers. It may vote under a new number"
+                "this node has lost consensus state that its peers have seen, so it stops using \
+                 its voter id; it may vote again under a new one"
             ),
-            StrongEvent::Unseated => log::info!("does not vote any more"),
+            StrongEvent::Unseated => log::info!("this node is no longer a voter"),
             StrongEvent::Bereft { nodes } => log::warn!(
-                "was the only voter and cannot go on as that: waits for {nodes:?} to say what they hold, \
-                 and begins a log anew once all members have; if one has gone for good, retire it with \
-                 `quorumor retire`"
+                "the only voter cannot continue its log: waiting for {nodes:?} to report their \
+                 data before starting a new log; remove a lost member with `quorumor retire`"
             ),
             StrongEvent::Succeeded { epoch } => log::warn!(
-                "votes again, in a log that begins with what the members hold, as epoch {}",
+                "voting again in epoch {}, with a new log that starts from the members' data",
                 epoch.0
             ),
             StrongEvent::Seated { nodes } => log::info!("the voters are {nodes:?}"),
             StrongEvent::Strangers { peer, ours, theirs } => log::error!(
-                "the cluster with the voters {ours:?}, which is this one, has met that of {peer:?} \
-                 with the voters {theirs:?}: both have been in strong mode, so they cannot become \
-                 one, and each goes on by itself"
+                "this cluster (voters {ours:?}) has met the cluster of {peer:?} (voters \
+                 {theirs:?}): both have been in strong mode, so they cannot merge and stay \
+                 separate"
             ),
             StrongEvent::Orphaned { count } => log::warn!(
-                "what only this node had does not count, as the others have begun an epoch without it; it is kept \
-                 (cells: {count}): see `quorumor orphans`"
+                "the cluster began an epoch without this node; writes that only it held are kept \
+                 as orphans (cells: {count}): see `quorumor orphans`"
             ),
             StrongEvent::Differing => log::error!(
-                "voters that hold the same writes hold other cells: the switch is given up, and this \
-                 node compares"
+                "voters with the same writes hold different data: aborting the switch and \
+                 starting a full comparison"
             ),
             StrongEvent::Away { nodes } => log::warn!(
-                "{nodes:?} went away while the mode was being switched: it is given up; start them and ask \
-                 again, or leave them out with --without"
+                "switch aborted: {nodes:?} went down; start them and try again, or leave them out \
+                 with --without"
             ),
-            StrongEvent::Joined { nodes } => log::warn!(
-                "{nodes:?} joined since the switch began: it is given up, ask for it again"
-            ),
+            StrongEvent::Joined { nodes } => {
+                log::warn!("switch aborted: {nodes:?} joined after it began; try again")
+            }
         }
     }
 }

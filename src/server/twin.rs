@@ -13,8 +13,8 @@ use super::node::Node;
 /// Why a node had to give way.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "this node gives way: {why}. What to do: {remedy}. Two nodes never run with one identity: to make \
-     one more, start it with an empty directory, and its peers fill it"
+    "this node is stopping: {why}. What to do: {remedy}. Two nodes cannot share an identity: to \
+     add a node, start it with an empty directory, and it syncs from its peers"
 )]
 pub struct GaveWay {
     /// Who has the same identity.
@@ -61,8 +61,8 @@ impl Node {
     fn remedy(&self) -> String {
         match &self.config().storage {
             Some(storage) => format!(
-                "if the data directory {} is the copy, remove it or start with another one; if it is \
-                 the original, end the other node first",
+                "if the data directory {} is the copy, remove it or start with another one; if it \
+                 is the original, stop the other node first",
                 storage.directory.display()
             ),
             None => "give one of the two another identity".to_owned(),

@@ -46,26 +46,30 @@ pub struct Scenario {
 
 /// The scenarios of eventual mode, the default one last.
 pub const SCENARIOS: &[Scenario] = &[
-    Scenario { name: "calm", about: "nothing goes wrong: whole links, moderate load", draw: calm },
+    Scenario { name: "calm", about: "no faults: healthy links, moderate load", draw: calm },
     Scenario { name: "lossy", about: "up to half of all messages never arrive", draw: lossy },
     Scenario {
         name: "duplicates",
         about: "up to half of all messages arrive twice",
         draw: duplicates,
     },
+    Scenario { name: "reorder", about: "messages are reordered on slow links", draw: reorder },
     Scenario {
-        name: "reorder",
-        about: "messages overtake each other on slow links",
-        draw: reorder,
+        name: "split",
+        about: "the cluster is partitioned into two halves, and heals",
+        draw: split,
     },
-    Scenario { name: "split", about: "the cluster falls into two halves, and heals", draw: split },
-    Scenario { name: "one-way", about: "some are heard but do not hear", draw: one_way },
-    Scenario { name: "flapping", about: "links come and go all the time", draw: flapping },
-    Scenario { name: "pause", about: "nodes freeze and then do everything at once", draw: pause },
+    Scenario {
+        name: "one-way",
+        about: "asymmetric partitions: links fail in one direction",
+        draw: one_way,
+    },
+    Scenario { name: "flapping", about: "links flap continuously", draw: flapping },
+    Scenario { name: "pause", about: "nodes pause, then process their backlog", draw: pause },
     Scenario { name: "crash", about: "a node or two die and come back empty", draw: crash },
     Scenario {
         name: "disks",
-        about: "nodes end or crash and come back with what was durable",
+        about: "nodes stop or crash and restart from their durable state",
         draw: disks,
     },
     Scenario {
@@ -78,12 +82,8 @@ pub const SCENARIOS: &[Scenario] = &[
         about: "nodes come back with an old copy of their disks",
         draw: deletion::restored,
     },
-    Scenario { name: "churn", about: "nodes die and come back all the time", draw: churn },
-    Scenario {
-        name: "hot-key",
-        about: "everybody writes the same few keys at once",
-        draw: hot_key,
-    },
+    Scenario { name: "churn", about: "nodes crash and restart continuously", draw: churn },
+    Scenario { name: "hot-key", about: "all nodes write the same few keys at once", draw: hot_key },
     Scenario { name: "batches", about: "writes and deletions of many keys at once", draw: batches },
     Scenario {
         name: "large",
@@ -122,7 +122,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "rebuild",
-        about: "nodes put away what they have and fill themselves anew",
+        about: "nodes discard their state and resync",
         draw: deletion::rebuild,
     },
     Scenario {
@@ -132,10 +132,10 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "deadlines",
-        about: "keys end all the time, and are written again, while links are cut and nodes die",
+        about: "keys expire all the time, and are written again, while links are cut and nodes die",
         draw: deadlines::deadlines,
     },
-    Scenario { name: "mixed", about: "anything of the above together", draw: mixed },
+    Scenario { name: "mixed", about: "a mix of the faults above", draw: mixed },
 ];
 
 /// All scenarios, those with a replicated log last.

@@ -55,7 +55,7 @@ pub enum BackupError {
         what: &'static str,
     },
     /// It ends before its footer.
-    #[error("the backup is cut off after {bytes} bytes: its end is missing; use another copy")]
+    #[error("the backup is truncated after {bytes} bytes: its end is missing; use another copy")]
     Truncated {
         /// How many bytes there are.
         bytes: u64,
@@ -196,14 +196,14 @@ impl BackupReader {
         }
         let damaged = |what| BackupError::Damaged { offset: self.offset, what };
         let header = frame::header_at(&self.buffer, salt, self.offset)
-            .ok_or_else(|| damaged("no valid piece begins here"))?;
+            .ok_or_else(|| damaged("no valid chunk begins here"))?;
         let most = match header.kind {
             Kind::About => ABOUT_BYTES_MAX,
             Kind::Footer => FOOTER_BYTES,
             _ => PAYLOAD_BYTES_MAX,
         };
         if header.length > most {
-            return Err(damaged("the piece that begins here is longer than any"));
+            return Err(damaged("the chunk that begins here exceeds the size limit"));
         }
         let length = FRAME_HEADER_BYTES + header.length;
         let Some(frame) = self.buffer.get(..length) else {
@@ -211,7 +211,7 @@ impl BackupReader {
         };
         let payload = frame.get(FRAME_HEADER_BYTES..).unwrap_or_default();
         if crc32c(payload) != header.payload_crc {
-            return Err(damaged("the piece that begins here has a wrong checksum"));
+            return Err(damaged("the chunk that begins here has a wrong checksum"));
         }
         let payload = payload.to_vec();
         let part = self.part(header, payload)?;
@@ -280,13 +280,13 @@ impl BackupReader {
                 });
                 let (pieces, cells, bytes) = (numbers.next(), numbers.next(), numbers.next());
                 if pieces != Some(self.seen.pieces) || bytes != Some(self.offset) {
-                    return Err(damaged("its end does not fit what came before"));
+                    return Err(damaged("its trailer does not match its contents"));
                 }
                 self.ended = true;
                 let cells = cells.unwrap_or_default();
                 Ok(BackupPart::End(BackupSummary { cells, ..self.seen }))
             }
-            _ => Err(damaged("a piece that does not belong here")),
+            _ => Err(damaged("unexpected chunk type")),
         }
     }
 }

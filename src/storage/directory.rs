@@ -273,7 +273,7 @@ pub(super) fn read_mark(path: &Path) -> Result<Option<u64>, StorageError> {
     number.map(Some).map_err(|_| StorageError::Damaged {
         path: mark_path(path),
         offset: 0,
-        what: "this small file holds no number",
+        what: "the metadata file holds no number",
     })
 }
 
@@ -349,7 +349,7 @@ fn begin(path: &Path) -> Result<[u8; 16], StorageError> {
 pub(super) fn draw_id(path: &Path) -> Result<[u8; 16], StorageError> {
     let mut id = [0; 16];
     getrandom::fill(&mut id)
-        .map_err(|error| StorageError::io("draw an id for", path, io::Error::other(error)))?;
+        .map_err(|error| StorageError::io("generate an id for", path, io::Error::other(error)))?;
     Ok(id)
 }
 
@@ -368,7 +368,7 @@ pub(super) fn read_format(path: &Path) -> Result<[u8; 16], StorageError> {
     let damaged = |what| StorageError::Damaged { path: path.clone(), offset: 0, what };
     let rest = bytes
         .strip_prefix(FORMAT_MAGIC)
-        .ok_or_else(|| damaged("it does not begin as a format file does"))?;
+        .ok_or_else(|| damaged("the format file has an invalid header"))?;
     let body =
         bytes.split_last_chunk::<4>().filter(|(body, crc)| crc32c(body).to_le_bytes() == **crc);
     let (version, id) = rest
@@ -415,7 +415,7 @@ pub fn read_blob(directory: &Path, name: &str) -> Result<Option<Vec<u8>>, Storag
         .and_then(|rest| rest.split_first_chunk::<4>())
         .filter(|(crc, content)| blob_crc(name, content).to_le_bytes() == **crc)
         .map(|(_, content)| content.to_vec());
-    let what = "this small file has a wrong checksum";
+    let what = "the metadata file has a wrong checksum";
     content.map(Some).ok_or(StorageError::Damaged { path, offset: 0, what })
 }
 

@@ -40,8 +40,8 @@ pub enum StorageError {
     },
     /// What stands at the path is a link to something that is not there. Nothing was changed.
     #[error(
-        "{} is a symbolic link to {}, which is not there: make that directory, or mount the disk \
-         that it is on, or remove the link", path.display(), target.display()
+        "{} is a symbolic link to {}, which does not exist: make that directory, or mount the \
+         disk that it is on, or remove the link", path.display(), target.display()
     )]
     DanglingLink {
         /// The link.
@@ -76,7 +76,7 @@ pub enum StorageError {
     /// A file that has to be there is not: the directory was copied or restored in part.
     #[error(
         "{} is missing: the directory was copied or restored in part; copy all of it, with the \
-         node stopped, or start with an empty directory and let the peers fill it", path.display()
+         node stopped, or start with an empty directory to sync from the peers", path.display()
     )]
     Incomplete {
         /// The file that is not there.
@@ -93,9 +93,9 @@ pub enum StorageError {
     },
     /// Bytes are not what was written. Nothing was cut.
     #[error(
-        "{} is damaged at byte {offset}: {what}; nothing was cut. Check the disk; then restore the \
-         directory from a backup, salvage what is readable, or start with an empty directory and \
-         let the peers fill it", path.display()
+        "{} is damaged at byte {offset}: {what}; nothing was truncated. Check the disk; then \
+         restore the directory from a backup, salvage what is readable, or start with an empty \
+         directory to sync from the peers", path.display()
     )]
     Damaged {
         /// The file.
@@ -107,8 +107,8 @@ pub enum StorageError {
     },
     /// Whoever reads the records did not accept one.
     #[error(
-        "a record in {} at byte {offset} cannot be applied: {reason}. It is whole, so another \
-         version of this program wrote it: run that version, or salvage the directory",
+        "a record in {} at byte {offset} cannot be applied: {reason}. Its checksum is valid, so \
+         another version of this program wrote it: run that version, or salvage the directory",
         path.display()
     )]
     Rejected {
@@ -120,7 +120,9 @@ pub enum StorageError {
         reason: Rejected,
     },
     /// A name that is not one of a blob: a fault of the caller.
-    #[error("`{name}` is no name for a blob: up to 32 lower-case letters, digits and hyphens")]
+    #[error(
+        "`{name}` is not a valid blob name: use up to 32 lower-case letters, digits and hyphens"
+    )]
     BlobName {
         /// The name.
         name: String,
@@ -148,7 +150,7 @@ pub enum StorageError {
     #[error("records were discarded while the snapshot was written; begin another one")]
     SnapshotOvertaken,
     /// There is no room. What was there before is unchanged.
-    #[error("no room for {}{}: {source}; free some space", path.display(), in_words(*needs))]
+    #[error("no space for {}{}: {source}; free some space", path.display(), in_words(*needs))]
     NoRoom {
         /// What was to be written.
         path: PathBuf,
@@ -212,7 +214,7 @@ pub(super) fn is_lack_of_room(kind: io::ErrorKind) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Stopped {
     /// There is no room on the disk: the record was discarded. Space is looked for every second.
-    #[error("the disk is full, writes are refused until there is room again: {reason}")]
+    #[error("the disk is full, writes are refused until space is freed: {reason}")]
     Full {
         /// What the system says, and about which file.
         reason: String,

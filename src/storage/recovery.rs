@@ -30,8 +30,7 @@ use super::snapshot::{header_error, read_snapshot};
 pub const SEGMENT_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + (1 << 20);
 /// Spots of damage that are remembered one by one: more tell a person nothing.
 const SKIPPED_MAX: usize = 1000;
-const SHORTENED: &str =
-    "the file is shorter than it was made, as if a copy of it had been broken off";
+const SHORTENED: &str = "the file is truncated, possibly by an interrupted copy";
 
 /// Where a record comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -171,7 +170,7 @@ pub(super) fn check_mark(
         // The very first start may have crashed before it wrote that there is a segment.
         Some(0) if snapshots.is_empty() && segments.iter().all(|number| *number == 1) => Ok(()),
         Some(0) => {
-            let what = "it says that no segment has been begun, and there are some";
+            let what = "it records no segments, but segments exist";
             Err(StorageError::Damaged { path: mark_path(path), offset: 0, what })
         }
         Some(mark) if segments.last().is_none_or(|last| *last < mark) => {
@@ -410,7 +409,7 @@ impl Reader<'_> {
         let mark = self.salvage_mark(segments);
         let begins = snapshots.last().copied().unwrap_or(1);
         if let Some(first) = segments.first().filter(|first| **first > begins) {
-            let what = format!("what comes before segment {first} is missing");
+            let what = format!("the data before segment {first} is missing");
             note(&mut self.plan.recovery.skipped, &snapshot_path(&path, *first), 0, what);
         }
         for number in snapshots {
@@ -458,7 +457,7 @@ impl Reader<'_> {
         match read_mark(path) {
             Ok(Some(mark)) => {
                 if segments.last().copied().unwrap_or(0) < mark {
-                    let what = "the segment is missing, and what came after it".to_owned();
+                    let what = "the segment is missing, and so are all later ones".to_owned();
                     note(skipped, &segment_path(path, mark), 0, what);
                 }
                 mark
@@ -503,7 +502,7 @@ impl Reader<'_> {
                     let next = frame::find_header(file, salt, at + 1, |_| true);
                     let what = match bad {
                         Found::Bad(what) => what,
-                        _ => "there is no record where one must be",
+                        _ => "an expected record is missing",
                     };
                     let rest = file.get(at..next.unwrap_or(file.len())).unwrap_or_default();
                     if next.is_some() || !is_zero(rest) {
@@ -528,7 +527,11 @@ fn load(path: &Path, bytes: &mut Vec<u8>) -> Result<(), StorageError> {
     let read = file.take(SEGMENT_BYTES_MAX as u64 + 1).read_to_end(bytes).map_err(io_error)?;
     if read > SEGMENT_BYTES_MAX {
         let (path, offset) = (path.to_owned(), SEGMENT_BYTES_MAX as u64);
-        return Err(StorageError::Damaged { path, offset, what: "no segment is as long as this" });
+        return Err(StorageError::Damaged {
+            path,
+            offset,
+            what: "the segment exceeds the size limit",
+        });
     }
     Ok(())
 }

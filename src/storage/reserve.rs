@@ -66,7 +66,7 @@ impl Reserve {
         if self.leaves_room(free, (all / MARGIN_PART).min(MARGIN_BYTES_MAX) + bytes, bytes) {
             return Ok(());
         }
-        let why = "what is left is kept for a snapshot, which will take the journal's place";
+        let why = "the remaining space is reserved for the snapshot that compacts the journal";
         Err(io::Error::new(io::ErrorKind::StorageFull, why))
     }
 

@@ -51,8 +51,8 @@ impl Directory {
         }
         write_format(path, id)?;
         let from = match found {
-            Some(_) => "made anew from what the other files say",
-            None => "made anew: no other file says what was in it",
+            Some(_) => "rebuilt from the other files",
+            None => "rebuilt without its old contents, which no other file records",
         };
         let mut skipped = Vec::new();
         note(&mut skipped, &path.join(FORMAT_FILE), 0, format!("{}; {from}", short(&fault)));

@@ -263,9 +263,9 @@ pub(super) fn scan<E>(
                 break Ending::Ended(kind);
             }
             Found::Frame(Kind::Footer | Kind::About, _) => {
-                break Ending::Damaged("no segment has such a record");
+                break Ending::Damaged("invalid record type for a segment");
             }
-            Found::End => break tail(file, salt, at, "there is no record where one must be"),
+            Found::End => break tail(file, salt, at, "an expected record is missing"),
             Found::Bad(what) => break tail(file, salt, at, what),
         }
     };

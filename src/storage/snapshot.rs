@@ -303,7 +303,7 @@ pub(super) fn read_snapshot(
                 return Ok(found);
             }
             Piece::Footer { .. } => {
-                let what = "its last record counts other records than there are";
+                let what = "the record count does not match the snapshot's trailer";
                 return Err(StorageError::Damaged { path: path.to_owned(), offset: at, what });
             }
             Piece::Bad(what) if !salvage => {
@@ -336,7 +336,7 @@ fn next_piece(window: &mut Window, salt: Salt) -> io::Result<Piece> {
     let at = window.offset();
     let start = window.peek(FRAME_HEADER_BYTES)?;
     if start.is_empty() {
-        return Ok(Piece::Bad("the file ends before the record that ends a snapshot"));
+        return Ok(Piece::Bad("the file ends before the snapshot's trailer"));
     }
     let Some(header) = frame::header_at(start, salt, at) else {
         return Ok(Piece::Bad("no valid record begins here"));
@@ -356,11 +356,11 @@ fn next_piece(window: &mut Window, salt: Salt) -> io::Result<Piece> {
             let frames = u64::from_le_bytes(*frames);
             window.skip(length);
             if !window.peek(1)?.is_empty() {
-                return Ok(Piece::Bad("something follows the record that ends a snapshot"));
+                return Ok(Piece::Bad("unexpected data after the snapshot's trailer"));
             }
             Ok(Piece::Footer { frames, bytes })
         }
-        _ => Ok(Piece::Bad("no snapshot has such a record")),
+        _ => Ok(Piece::Bad("invalid record type for a snapshot")),
     }
 }
 

@@ -351,7 +351,7 @@ impl Writer {
         // After a gap a snapshot is under way, which must not miss anything again.
         let next = self.preparer.take(segment.number + 1, bytes, !self.gap)?;
         let ended = segment.end(Kind::Rotated).map_err(|error| {
-            Trouble::Failed(format!("cannot end {}: {error}", segment.path.display()))
+            Trouble::Failed(format!("cannot finalize {}: {error}", segment.path.display()))
         })?;
         self.shared.counters.segment(segment.number, ended);
         self.shared.counters.segment(next.number, next.bytes);
@@ -415,7 +415,7 @@ impl Writer {
                     Err(error) if is_lack_of_room(error.kind()) => {}
                     Err(error) => {
                         let path = segment.path.display();
-                        trouble = Trouble::Failed(format!("cannot end {path}: {error}"));
+                        trouble = Trouble::Failed(format!("cannot finalize {path}: {error}"));
                     }
                 }
             }
@@ -506,7 +506,7 @@ impl Writer {
             if let Ok(bytes) = ended {
                 self.shared.counters.segment(segment.number, bytes);
             }
-            ended.map_err(|error| format!("cannot end {}: {error}", segment.path.display()))
+            ended.map_err(|error| format!("cannot finalize {}: {error}", segment.path.display()))
         });
         let mut queue = self.shared.queue.lock();
         match ended {

@@ -208,7 +208,7 @@ fn copied_by_half() {
     fs::write(&format, bytes).expect("a file of ours");
     refuses(&mut nodes[0], &site.data(0), &["format is damaged", "--salvage"]);
     nodes[0].start_again(&["--salvage"]);
-    assert!(nodes[0].output().contains("made anew"), "{}", nodes[0].output());
+    assert!(nodes[0].output().contains("rebuilt"), "{}", nodes[0].output());
     whole(&nodes);
 }
 
@@ -389,7 +389,9 @@ fn cloned() {
         println!("{status}: {}", said.trim());
         assert_eq!(status.code(), Some(7), "{said}");
         let directory = site.data(2).display().to_string();
-        for words in ["a data directory was copied", "gives way", &directory, "empty directory"] {
+        for words in
+            ["a data directory was copied", "node is stopping", &directory, "empty directory"]
+        {
             assert!(said.contains(words), "{words} is missing in: {said}");
         }
     }

@@ -30,7 +30,8 @@ type Expected = BTreeMap<String, Vec<String>>;
 /// Whether a write is refused only until a snapshot has made room: a disk that is full or being caught up with, and
 /// not one that has failed.
 pub(crate) fn refuses_for_now(text: &str) -> bool {
-    text.starts_with("MISCONF") && (text.contains("no room") || text.contains("brought up to date"))
+    text.starts_with("MISCONF")
+        && (text.contains("no space") || text.contains("brought up to date"))
 }
 
 /// Writes long values until they are refused; answers what is expected under each key, and why
@@ -135,9 +136,9 @@ fn full() {
                 let (load, why) = write_until_refused(&nodes[0]);
                 expected.extend(load);
                 assert!(why.starts_with("MISCONF"), "{why}");
-                assert!(why.contains("no room") && why.contains("segment-"), "{why}");
+                assert!(why.contains("no space") && why.contains("segment-"), "{why}");
                 let refused = nodes[0].status()["writes_refused"].to_string();
-                assert!(refused.contains("no room"), "{refused}");
+                assert!(refused.contains("no space"), "{refused}");
                 goes_on(&nodes[0], &nodes[1], &mut expected, round);
                 site.make_room(0);
                 let took = reopened(&nodes[0], &mut expected, round);
@@ -157,7 +158,7 @@ fn full() {
             nodes[0].start_again(&[]);
             shows(&nodes[0], &expected);
             let reply = nodes[0].ask(&["SET", "at-start", "no"]);
-            assert!(matches!(&reply, Reply::Error(why) if why.contains("no room")), "{reply:?}");
+            assert!(matches!(&reply, Reply::Error(why) if why.contains("no space")), "{reply:?}");
             site.make_room(0);
             let took = reopened(&nodes[0], &mut expected, "at start");
             println!("full at the start: writes taken {took:?} after there was room");

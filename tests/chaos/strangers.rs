@@ -109,7 +109,7 @@ pub(crate) fn switch(node: &NodeProcess, to: &str) {
     let http = node.http.to_string();
     let finished = finish(quorumor().args(["mode", to, "--http", &http]));
     assert!(finished.status.success(), "{}{}", finished.stdout, finished.stderr);
-    assert!(finished.stdout.contains(&format!("{to} mode holds")), "{}", finished.stdout);
+    assert!(finished.stdout.contains(&format!("{to} mode is active")), "{}", finished.stdout);
 }
 
 /// Two clusters that have each been founded for itself and have both been in strong mode meet, since a
@@ -140,7 +140,7 @@ fn two_strong_clusters_that_meet_stay_apart() {
                             line.contains(short(at)) || line.contains(&format!("node-{at} "))
                         };
                         (line.contains(" ERROR") || line.contains(" WARN"))
-                            && line.contains("cannot become one")
+                            && line.contains("cannot merge")
                             && strangers.into_iter().any(names)
                     };
                     eventually("each cluster to say that they stay apart", || {
@@ -203,7 +203,8 @@ fn a_copy_of_a_voter_gives_way() {
             println!("{status}: {}", said.trim());
             assert_eq!(status.code(), Some(7), "{said}");
             let directory = site.data(3).display().to_string();
-            for words in ["a data directory was copied", "gives way", &directory, "empty directory"]
+            for words in
+                ["a data directory was copied", "node is stopping", &directory, "empty directory"]
             {
                 assert!(said.contains(words), "{words} is missing in: {said}");
             }
@@ -276,13 +277,13 @@ fn an_old_copy_votes_under_another_number() {
         goes_on();
         let mut copied = NodeProcess::launch(launch(&site, 3, |_| true));
         let second = votes_anew(&copied, &[original]);
-        assert!(copied.output().contains("never speaks again"), "{}", copied.output());
+        assert!(copied.output().contains("stops using its voter id"), "{}", copied.output());
         eventually("the copy to be older", || {
             (copied.status()["uptime_seconds"].as_f64()? > 1.5).then_some(())
         });
         let (status, said) = nodes[0].start_in_vain();
         assert_eq!(status.code(), Some(7), "{said}");
-        assert!(said.contains("end the other node first"), "{said}");
+        assert!(said.contains("stop the other node first"), "{said}");
         goes_on();
         copied.end();
         goes_on();

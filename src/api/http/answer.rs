@@ -34,17 +34,17 @@ const MODE_QUERY: &str =
     "/mode?to=eventual, or /mode?to=strong with &without=ID and &voters=N; both with &dry-run";
 
 const INDEX: &str = "quorumor\n\n/health      ok while the node runs\n\
-    /ready       ok if clients should ask this node, 503 and the reason if rather another\n/status      status as JSON\n\
-    /members     who belongs to the cluster\n\
-    /agreement   whether all live peers hold the same; ?within=5s waits for it\n\
+    /ready       ok if clients should ask this node, 503 and the reason otherwise\n/status      status as JSON\n\
+    /members     the cluster's members\n\
+    /agreement   whether all live peers hold the same data; ?within=5s waits for it\n\
     /orphans     writes that a switch of the mode has left out\n\
-    /metrics     OpenMetrics\n/backup      all that the node holds, as a stream\n\n\
-    POST with the header X-Quorumor: 1\n/restore     takes a backup\n\
-    /retire      retires a member that is away; ?node=ID\n\
-    /leave       the node leaves the cluster and ends\n\
+    /metrics     OpenMetrics\n/backup      the node's data, as a stream\n\n\
+    POST with the header X-Quorumor: 1\n/restore     restores a backup\n\
+    /retire      retires a member that is down; ?node=ID\n\
+    /leave       the node leaves the cluster and stops\n\
     /mode        switches the consistency mode; ?to=strong, with &without=ID, &dry-run\n\
     /recover     continues with the survivors after the majority is lost; ?to=MODE, &dry-run\n\
-    /dismiss     forgets the writes in /orphans; ?count=N, as many as there are\n";
+    /dismiss     discards the writes in /orphans; ?count=N, their current number\n";
 
 /// What a response carries.
 pub(super) type Body = Either<Full<Bytes>, Pieces>;
@@ -147,10 +147,12 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
         "/restore" => bulk::restore(node, caller, request.into_body()).await,
         "/retire" => match query.and_then(|query| query.strip_prefix("node=")) {
             Some(wanted) => retire(node, wanted),
-            None => text(StatusCode::BAD_REQUEST, "which one? /retire?node=ID, as in /members\n"),
+            None => {
+                text(StatusCode::BAD_REQUEST, "missing node: use /retire?node=ID, as in /members\n")
+            }
         },
         "/leave" => leave(node).await,
-        _ => text(StatusCode::NOT_FOUND, format!("there is no such page; there are:\n\n{INDEX}")),
+        _ => text(StatusCode::NOT_FOUND, format!("no such page; available pages:\n\n{INDEX}")),
     }
 }
 
@@ -158,7 +160,7 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
 fn ready(node: &Node) -> String {
     match node.waits_to_begin() {
         None => "ok\n".to_owned(),
-        Some(whom) => format!("ok, but answers no client yet: waits for {whom}\n"),
+        Some(whom) => format!("ok, but not serving clients yet: waiting for {whom}\n"),
     }
 }
 
@@ -182,13 +184,13 @@ fn dismiss(node: &Node, query: Option<&str>) -> Response<Body> {
     let count = query.and_then(|query| query.strip_prefix("count=")?.parse().ok());
     match count.map(|count| (count, node.dismiss_orphans(count))) {
         Some((dismissed, true)) => json(StatusCode::OK, &Dismissed { dismissed }),
-        Some((_, false)) => text(
-            StatusCode::CONFLICT,
-            "there are more or fewer of them by now: look at /orphans again\n",
-        ),
-        None => {
-            text(StatusCode::BAD_REQUEST, "how many? /dismiss?count=N, as many as in /orphans\n")
+        Some((_, false)) => {
+            text(StatusCode::CONFLICT, "the number of orphans has changed: check /orphans again\n")
         }
+        None => text(
+            StatusCode::BAD_REQUEST,
+            "missing count: use /dismiss?count=N, with the number of writes in /orphans\n",
+        ),
     }
 }
 
@@ -247,11 +249,12 @@ fn wanted_mode(query: Option<&str>) -> Result<(Mode, SwitchOptions), String> {
     }
     match to {
         Some(Mode::Eventual) if !options.without.is_empty() || options.voters.is_some() => Err(
-            "a switch to eventual mode waits for no member, and nobody votes: leave out &without and &voters\n"
+            "a switch to eventual mode waits for no member, and has no voters: leave out &without \
+             and &voters\n"
                 .to_owned(),
         ),
         Some(to) => Ok((to, options)),
-        None => Err(format!("which mode? expected {MODE_QUERY}\n")),
+        None => Err(format!("missing mode: expected {MODE_QUERY}\n")),
     }
 }
 

@@ -96,7 +96,7 @@ pub(super) fn orphans(node: &Node, caller: &Caller) -> Response<Body> {
 }
 
 fn too_many() -> Response<Body> {
-    let why = "too many ask for all that is here: try again when one has ended\n";
+    let why = "too many concurrent bulk downloads: try again when one has ended\n";
     text(StatusCode::SERVICE_UNAVAILABLE, why)
 }
 
@@ -144,7 +144,7 @@ async fn take(
 ) -> Result<(), (StatusCode, String)> {
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| {
-            (StatusCode::BAD_REQUEST, format!("the backup broke off on its way: {error}"))
+            (StatusCode::BAD_REQUEST, format!("the backup upload was interrupted: {error}"))
         })?;
         caller.lease.renew();
         if let Some(bytes) = frame.data_ref() {

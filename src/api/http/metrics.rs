@@ -16,18 +16,14 @@ pub(super) fn render(status: &Status) -> String {
     let voters_up = strong.voters.iter().filter(|voter| voter.up).count();
     let in_state = |state| status.liveness.iter().filter(|peer| peer.state == state).count() as f64;
     let gauges = [
-        ("keys", "Keys that show something.", status.keys as f64),
-        (
-            "keys_with_deadline",
-            "Keys that show something and have a deadline.",
-            status.keys_with_deadline as f64,
-        ),
+        ("keys", "Live keys.", status.keys as f64),
+        ("keys_with_deadline", "Live keys with a TTL.", status.keys_with_deadline as f64),
         ("cells", "Cells, tombstones included.", status.cells as f64),
         ("cell_bytes", "Bytes of the keys and values of all cells.", status.cell_bytes as f64),
-        ("memory_bytes", "About how much memory the cells take.", status.memory_bytes as f64),
+        ("memory_bytes", "Estimated memory used by cells.", status.memory_bytes as f64),
         (
             "memory_limit_bytes",
-            "How much of it they may take; 0 for no limit.",
+            "Memory limit for cells; 0 for no limit.",
             status.memory_bytes_max.unwrap_or(0) as f64,
         ),
         (
@@ -35,22 +31,18 @@ pub(super) fn render(status: &Status) -> String {
             "Whether clients' writes are refused.",
             f64::from(u8::from(status.writes_refused.is_some())),
         ),
-        ("tombstones", "Deletions not forgotten yet.", status.collection.tombstones as f64),
+        ("tombstones", "Tombstones not yet purged.", status.collection.tombstones as f64),
         (
             "collection_blockers",
-            "Members that deletions and ended keys wait for.",
+            "Members that block purging of deleted and expired keys.",
             status.collection.blocked_by.len() as f64,
         ),
-        ("filling", "Whether it fills itself anew.", f64::from(u8::from(status.filling))),
-        ("peers", "Peers with which a link is up.", status.peers.len() as f64),
-        (
-            "peers_suspected",
-            "Peers that do not answer at the moment.",
-            in_state(PeerState::Suspected),
-        ),
-        ("peers_down", "Peers that answer nobody.", in_state(PeerState::Down)),
-        ("origins", "Origins of which writes are held.", status.origins as f64),
-        ("epoch", "Changes of the mode: odd in strong mode.", f64::from(strong.epoch)),
+        ("filling", "Whether this node is resyncing.", f64::from(u8::from(status.filling))),
+        ("peers", "Connected peers.", status.peers.len() as f64),
+        ("peers_suspected", "Peers suspected to be down.", in_state(PeerState::Suspected)),
+        ("peers_down", "Peers declared down.", in_state(PeerState::Down)),
+        ("origins", "Origins in the version vector.", status.origins as f64),
+        ("epoch", "Mode epoch: odd in strong mode.", f64::from(strong.epoch)),
         ("switching", "Whether the mode is being switched.", f64::from(u8::from(strong.switching))),
         ("voters", "Members that vote.", strong.voters.len() as f64),
         ("voters_up", "Voters that can be reached.", voters_up as f64),
@@ -60,7 +52,7 @@ pub(super) fn render(status: &Status) -> String {
             strong.applied.map_or(f64::NAN, |applied| applied as f64),
         ),
         ("log_committed", "Slots of the log known to be decided.", strong.committed as f64),
-        ("orphans", "Writes kept that do not count.", strong.orphans as f64),
+        ("orphans", "Orphaned writes excluded by a mode switch.", strong.orphans as f64),
         ("uptime_seconds", "Time since the start.", status.uptime_seconds),
     ];
     for (name, help, value) in gauges {
@@ -69,30 +61,30 @@ pub(super) fn render(status: &Status) -> String {
     }
     let totals = [
         ("writes_local", "Writes accepted from clients.", counters.writes_local),
-        ("writes_log", "Writes that the log has made here.", counters.writes_log),
+        ("writes_log", "Writes applied from the replicated log.", counters.writes_log),
         ("writes_remote", "Writes from peers that were missing here.", counters.writes_remote),
-        ("writes_repeated", "Writes from peers that were here already.", counters.writes_repeated),
-        ("conflicts", "Writes dropped for one made without knowledge of them.", counters.conflicts),
-        ("rounds_opened", "Rounds opened here.", counters.rounds_opened),
-        ("rounds_equal", "Rounds that found nothing different.", counters.rounds_equal),
-        ("deltas_filled", "Deltas received whole.", counters.deltas_filled),
-        ("deltas_given_up", "Deltas given up.", counters.deltas_given_up),
+        ("writes_repeated", "Duplicate writes received from peers.", counters.writes_repeated),
+        ("conflicts", "Writes that lost to a concurrent write.", counters.conflicts),
+        ("rounds_opened", "Anti-entropy rounds started here.", counters.rounds_opened),
+        ("rounds_equal", "Anti-entropy rounds that found no difference.", counters.rounds_equal),
+        ("deltas_filled", "Deltas received completely.", counters.deltas_filled),
+        ("deltas_given_up", "Deltas aborted.", counters.deltas_given_up),
         ("damage", "Equal vectors seen with different fingerprints.", counters.damage),
         ("messages_refused", "Messages refused.", counters.messages_refused),
         ("tombstones_collected", "Deletions forgotten.", counters.tombstones_collected),
-        ("keys_expired", "Expired keys forgotten.", counters.keys_expired),
-        ("rebuilds", "Times that it began to fill itself anew.", counters.rebuilds),
+        ("keys_expired", "Expired keys purged.", counters.keys_expired),
+        ("rebuilds", "Resyncs started.", counters.rebuilds),
         ("quarantined", "Peers quarantined.", counters.quarantined),
         ("writes_crowded_out", "Pushes dropped for gaps.", counters.writes_crowded_out),
         ("sends_dropped", "Messages that found a full queue.", status.sends_dropped),
         ("frames_damaged", "Frames that could not be decoded.", status.frames_damaged),
-        ("suspicions", "Times that a peer did not answer for a moment.", detector.suspected),
+        ("suspicions", "Times that a peer was suspected.", detector.suspected),
         ("downs", "Times that a peer was declared down.", detector.downs),
-        ("renewals", "Times that others held this node dead.", detector.renewals),
-        ("detector_datagrams", "Datagrams sent to find out who answers.", detector.datagrams),
-        ("detector_bytes", "Bytes of these datagrams.", detector.datagram_bytes),
-        ("detector_rubbish", "Such datagrams that were not understood.", detector.rubbish),
-        ("detector_late", "Times that this node found it had not run.", detector.late),
+        ("renewals", "Times that peers declared this node down.", detector.renewals),
+        ("detector_datagrams", "Failure detector datagrams sent.", detector.datagrams),
+        ("detector_bytes", "Bytes of failure detector datagrams sent.", detector.datagram_bytes),
+        ("detector_rubbish", "Invalid failure detector datagrams received.", detector.rubbish),
+        ("detector_late", "Process pauses detected on this node.", detector.late),
         ("refused", "Handshakes and peers refused.", status.refused),
     ];
     for (name, help, value) in totals {
@@ -112,7 +104,7 @@ pub(super) fn render(status: &Status) -> String {
         }
         let totals = [
             ("syncs", "Syncs of the journal.", storage.syncs),
-            ("records_discarded", "Records without room.", storage.records_discarded),
+            ("records_discarded", "Records dropped for lack of space.", storage.records_discarded),
         ];
         for (name, help, value) in totals {
             family(&mut text, name, "counter", help);
@@ -134,7 +126,8 @@ pub(super) fn render(status: &Status) -> String {
         let (node, seconds) = (&peer.node, peer.round_trip_ms / 1e3);
         let _ = writeln!(text, "quorumor_round_trip_seconds{{peer=\"{node}\"}} {seconds}");
     }
-    let help = "For how long each member that deletions and ended keys wait for has been away; 0 if it is up.";
+    let help =
+        "Downtime of each member that blocks purging of deleted and expired keys; 0 if it is up.";
     family(&mut text, "collection_blocked_seconds", "gauge", help);
     for blocker in &status.collection.blocked_by {
         let (node, seconds) = (&blocker.node, blocker.since_seconds.unwrap_or(0.0));

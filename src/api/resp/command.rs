@@ -453,15 +453,17 @@ impl Refusal {
             }
             // Begins as in a Redis that was not told to allow it, which test suites know.
             Self::NotYet("debug") => text.extend_from_slice(
-                b"ERR DEBUG command not allowed: it stops or changes a server for all its clients. Time is \
-                  not stopped here, nor a crash asked for, but by ending the process; OBJECT ENCODING and \
-                  MEMORY USAGE tell of a key, INFO and 'quorumor status' of this peer",
+                b"ERR DEBUG command not allowed: it stops or changes a server for all its \
+                  clients. Use OBJECT ENCODING or MEMORY USAGE to inspect a key, and INFO or \
+                  'quorumor status' to inspect this node",
             ),
             Self::NotYet(name) => {
                 let yet = if is_left_out(name) { "" } else { " yet" };
                 let name = name.to_ascii_uppercase().replace('|', " ");
-                let rest = "by Quorumor; COMMAND LIST names what is";
-                text.extend_from_slice(format!("ERR '{name}' is not supported{yet} {rest}").as_bytes());
+                let rest = "by Quorumor; COMMAND LIST lists the supported commands";
+                text.extend_from_slice(
+                    format!("ERR '{name}' is not supported{yet} {rest}").as_bytes(),
+                );
             }
             Self::OtherProtocol => text.extend_from_slice(b"ERR this is not an HTTP server"),
         }
@@ -760,12 +762,12 @@ mod tests {
             ("script load a", "SCRIPT"),
             ("module load a", "MODULE LOAD"),
         ] {
-            let text = "is not supported by Quorumor; COMMAND LIST names what is";
+            let text = "is not supported by Quorumor; COMMAND LIST lists the supported commands";
             assert_eq!(refusal(line).unwrap(), format!("-ERR '{name}' {text}\r\n"));
         }
         assert_eq!(
             refusal("acl Setuser x").unwrap(),
-            "-ERR 'ACL SETUSER' is not supported yet by Quorumor; COMMAND LIST names what is\r\n"
+            "-ERR 'ACL SETUSER' is not supported yet by Quorumor; COMMAND LIST lists the supported commands\r\n"
         );
         let debug = refusal("DEBUG SLEEP 0").unwrap();
         assert!(debug.starts_with("-ERR DEBUG command not allowed"), "{debug}");

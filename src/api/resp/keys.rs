@@ -159,8 +159,8 @@ pub(super) fn outcome(
         Reply::TooLarge => {
             let value_bytes_max = batch.node.config().value_bytes_max;
             replies.error(format!(
-                "ERR too large: a key may take {KEY_BYTES_MAX} bytes, a value {value_bytes_max}, and \
-                 one write, which travels to the peers as a whole, {WRITE_BYTES_MAX}"
+                "ERR too large: the limit is {KEY_BYTES_MAX} bytes for a key, {value_bytes_max} \
+                 for a value and {WRITE_BYTES_MAX} for one write"
             ));
             None
         }
@@ -174,7 +174,7 @@ pub(super) fn outcome(
         }
         Reply::Unwritable => {
             let why = batch.node.refuses_writes().unwrap_or_default();
-            replies.error(format!("MISCONF writes are refused, reads go on: {why}"));
+            replies.error(format!("MISCONF writes are refused, reads continue: {why}"));
             None
         }
         Reply::Refused(refusal) => {
@@ -186,7 +186,7 @@ pub(super) fn outcome(
         | Reply::Answer { .. }
         | Reply::Unknown
         | Reply::Begun => {
-            replies.error("ERR this node has used up its sequence numbers and writes no more");
+            replies.error("ERR this node has used up its sequence numbers and refuses writes");
             None
         }
     }

@@ -110,7 +110,7 @@ pub(super) fn read<'a>(
     let Some(ask) = &command.ask else {
         let name = spelled(command);
         replies.error(format!(
-            "ERR '{name}' cannot be part of a transaction here: commands on keys can"
+            "ERR '{name}' cannot be part of a transaction here: only commands on keys can"
         ));
         return None;
     };

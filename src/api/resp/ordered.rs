@@ -141,7 +141,7 @@ pub(super) fn write_now(batch: &Batch<'_>, reply: Reply, replies: &mut Replies) 
     match reply {
         Reply::Unwritable => {
             let why = batch.node.refuses_writes().unwrap_or_default();
-            replies.error(format!("MISCONF writes are refused, reads go on: {why}"));
+            replies.error(format!("MISCONF writes are refused, reads continue: {why}"));
         }
         Reply::OutOfMemory | Reply::Refused(Refusal::OutOfMemory) => {
             replies.error(batch.out_of_memory());
@@ -158,7 +158,7 @@ pub(super) fn write(reply: Reply, replies: &mut Replies) {
         Reply::OutOfMemory => replies.error(OOM),
         Reply::Reserved => replies.error(Refused::Reserved.to_string()),
         Reply::TooLarge => replies.error(Refused::TooLong.to_string()),
-        _ => replies.error("ERR this could not be done"),
+        _ => replies.error("ERR the command could not be executed"),
     }
 }
 

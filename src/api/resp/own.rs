@@ -22,7 +22,7 @@ use crate::server::{Holder, Node};
 /// How long `QUORUMOR.TRACE` waits for the answers of peers: many round trips on any link.
 const TRACE_PATIENCE: Duration = Duration::from_secs(1);
 
-const NOT_A_MARK: &str = "ERR this is not what QUORUMOR.STAMP answers: expected \
+const NOT_A_MARK: &str = "ERR invalid stamp (see QUORUMOR.STAMP): expected \
     <epoch>.<counter>@<origin>#<number>";
 
 /// What is written for one write.

@@ -416,7 +416,7 @@ impl Porter {
                 }));
                 if connection.deliver(bytes, &mut self.outputs) {
                     log::warn!(
-                        "client {} is closed: it does not read what it subscribed to",
+                        "disconnecting subscriber {}: output buffer limit exceeded",
                         connection.card.id()
                     );
                     touched.remove(&key.place);

@@ -34,9 +34,7 @@ pub(super) fn published(arguments: Arguments<'_>, replies: &mut Replies) -> Opti
     let published = Published { channel, message };
     let fits = published.bytes() <= PUBLISHED_BYTES_MAX;
     if !fits {
-        replies.error(format!(
-            "ERR too long: a message, which travels to all peers, may take {PUBLISHED_BYTES_MAX} bytes"
-        ));
+        replies.error(format!("ERR too long: a message is limited to {PUBLISHED_BYTES_MAX} bytes"));
     }
     fits.then_some(published)
 }
@@ -167,13 +165,13 @@ impl Subscriptions {
                 break;
             }
             if name.len() > KEY_BYTES_MAX {
-                replies.error(format!("ERR a channel's name may take {KEY_BYTES_MAX} bytes"));
+                replies.error(format!("ERR a channel name is limited to {KEY_BYTES_MAX} bytes"));
                 break;
             }
             let name = Name::from(name);
             if !own.of(topic).contains(&name) {
                 if !table.add(topic, &name, key) {
-                    replies.error("ERR the subscriptions at this peer take too much memory");
+                    replies.error("ERR the subscriptions on this node use too much memory");
                     break;
                 }
                 own.of(topic).insert(name.clone());

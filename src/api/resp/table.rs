@@ -93,9 +93,9 @@ pub(super) static SERVED: &[Command] = &[
         .taking("key value [NX|XX] [GET] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]"),
     row(Verb::Mget, "mget", -2, READ_FAST, Text, "1.0.0", "Returns the values of several keys.").all_keys(1).asking(text::mget)
         .taking("key [key ...]"),
-    on(text::setex, "setex", 4, WRITE_MEMORY, Text, "2.0.0", "Sets a value and its deadline in seconds.")
+    on(text::setex, "setex", 4, WRITE_MEMORY, Text, "2.0.0", "Sets a value and its TTL in seconds.")
         .taking("key seconds value"),
-    on(text::psetex, "psetex", 4, WRITE_MEMORY, Text, "2.6.0", "Sets a value and its deadline in milliseconds.")
+    on(text::psetex, "psetex", 4, WRITE_MEMORY, Text, "2.6.0", "Sets a value and its TTL in milliseconds.")
         .taking("key milliseconds value"),
     on(text::setnx, "setnx", 3, WRITE_MEMORY_FAST, Text, "1.0.0", "Sets a key that does not exist.")
         .taking("key value"),
@@ -103,7 +103,7 @@ pub(super) static SERVED: &[Command] = &[
         .taking("key value"),
     on(text::getdel, "getdel", 2, WRITE_FAST, Text, "6.2.0", "Returns a value and deletes its key.")
         .taking("key"),
-    on(text::getex, "getex", -2, WRITE_FAST, Text, "6.2.0", "Returns a value and sets its deadline.")
+    on(text::getex, "getex", -2, WRITE_FAST, Text, "6.2.0", "Returns a value and sets its expiry.")
         .taking("key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST]"),
     on(text::mset, "mset", -3, WRITE_MEMORY, Text, "1.0.1", "Sets several keys in one write.").all_keys(2)
         .taking("key value [key value ...]"),
@@ -125,15 +125,15 @@ pub(super) static SERVED: &[Command] = &[
         .taking("key offset value"),
     on(text::bitcount, "bitcount", -2, READ, Bits, "2.6.0", "Counts the bits that are set in a value.")
         .taking("key [start end [BYTE|BIT]]"),
-    on(text::incr, "incr", 2, WRITE_MEMORY_FAST, Text, "1.0.0", "Adds one to a number.")
+    on(text::incr, "incr", 2, WRITE_MEMORY_FAST, Text, "1.0.0", "Increments an integer by one.")
         .taking("key"),
-    on(text::decr, "decr", 2, WRITE_MEMORY_FAST, Text, "1.0.0", "Takes one from a number.")
+    on(text::decr, "decr", 2, WRITE_MEMORY_FAST, Text, "1.0.0", "Decrements an integer by one.")
         .taking("key"),
-    on(text::incrby, "incrby", 3, WRITE_MEMORY_FAST, Text, "1.0.0", "Adds to a number.")
+    on(text::incrby, "incrby", 3, WRITE_MEMORY_FAST, Text, "1.0.0", "Increments an integer.")
         .taking("key increment"),
-    on(text::decrby, "decrby", 3, WRITE_MEMORY_FAST, Text, "1.0.0", "Takes from a number.")
+    on(text::decrby, "decrby", 3, WRITE_MEMORY_FAST, Text, "1.0.0", "Decrements an integer.")
         .taking("key decrement"),
-    on(text::incrbyfloat, "incrbyfloat", 3, WRITE_MEMORY_FAST, Text, "2.6.0", "Adds to a number with a fraction.")
+    on(text::incrbyfloat, "incrbyfloat", 3, WRITE_MEMORY_FAST, Text, "2.6.0", "Increments a floating-point number.")
         .taking("key increment"),
     on(keys::del, "del", -2, WRITE, Generic, "1.0.0", "Deletes keys; says how many there were.").all_keys(1)
         .taking("key [key ...]"),
@@ -145,31 +145,31 @@ pub(super) static SERVED: &[Command] = &[
         .taking("key [key ...]"),
     on(keys::type_of, "type", 2, READ_FAST, Generic, "1.0.0", "Returns the type of a key.")
         .taking("key"),
-    on(keys::rename, "rename", 3, WRITE, Generic, "1.0.0", "Gives a key another name.").some_keys(1, 2)
+    on(keys::rename, "rename", 3, WRITE, Generic, "1.0.0", "Renames a key.").some_keys(1, 2)
         .taking("key newkey"),
-    on(keys::renamenx, "renamenx", 3, WRITE_FAST, Generic, "1.0.0", "Gives a key another name that is free.").some_keys(1, 2)
+    on(keys::renamenx, "renamenx", 3, WRITE_FAST, Generic, "1.0.0", "Renames a key unless the new name exists.").some_keys(1, 2)
         .taking("key newkey"),
     on(keys::copy, "copy", -3, WRITE_MEMORY, Generic, "6.2.0", "Copies a key.").some_keys(1, 2)
         .taking("source destination [DB destination-db] [REPLACE]"),
-    on(keys::expire, "expire", -3, WRITE_FAST, Generic, "1.0.0", "Sets a deadline in seconds from now.")
+    on(keys::expire, "expire", -3, WRITE_FAST, Generic, "1.0.0", "Sets a key's TTL in seconds.")
         .taking("key seconds [NX|XX|GT|LT]"),
-    on(keys::pexpire, "pexpire", -3, WRITE_FAST, Generic, "2.6.0", "Sets a deadline in milliseconds from now.")
+    on(keys::pexpire, "pexpire", -3, WRITE_FAST, Generic, "2.6.0", "Sets a key's TTL in milliseconds.")
         .taking("key milliseconds [NX|XX|GT|LT]"),
-    on(keys::expireat, "expireat", -3, WRITE_FAST, Generic, "1.2.0", "Sets a deadline in seconds since 1970.")
+    on(keys::expireat, "expireat", -3, WRITE_FAST, Generic, "1.2.0", "Sets a key's expiry in Unix seconds.")
         .taking("key unix-time-seconds [NX|XX|GT|LT]"),
-    on(keys::pexpireat, "pexpireat", -3, WRITE_FAST, Generic, "2.6.0", "Sets a deadline in milliseconds since 1970.")
+    on(keys::pexpireat, "pexpireat", -3, WRITE_FAST, Generic, "2.6.0", "Sets a key's expiry in Unix milliseconds.")
         .taking("key unix-time-milliseconds [NX|XX|GT|LT]"),
-    on(keys::persist, "persist", 2, WRITE_FAST, Generic, "2.2.0", "Takes a deadline away.")
+    on(keys::persist, "persist", 2, WRITE_FAST, Generic, "2.2.0", "Removes a key's TTL.")
         .taking("key"),
-    on(keys::ttl, "ttl", 2, READ_FAST, Generic, "1.0.0", "Returns the seconds to a key's deadline.")
+    on(keys::ttl, "ttl", 2, READ_FAST, Generic, "1.0.0", "Returns a key's TTL in seconds.")
         .taking("key"),
-    on(keys::pttl, "pttl", 2, READ_FAST, Generic, "2.6.0", "Returns the milliseconds to a key's deadline.")
+    on(keys::pttl, "pttl", 2, READ_FAST, Generic, "2.6.0", "Returns a key's TTL in milliseconds.")
         .taking("key"),
-    on(keys::expiretime, "expiretime", 2, READ_FAST, Generic, "7.0.0", "Returns a key's deadline in seconds since 1970.")
+    on(keys::expiretime, "expiretime", 2, READ_FAST, Generic, "7.0.0", "Returns a key's expiry in Unix seconds.")
         .taking("key"),
-    on(keys::pexpiretime, "pexpiretime", 2, READ_FAST, Generic, "7.0.0", "Returns a key's deadline in milliseconds since 1970.")
+    on(keys::pexpiretime, "pexpiretime", 2, READ_FAST, Generic, "7.0.0", "Returns a key's expiry in Unix milliseconds.")
         .taking("key"),
-    on(keys::randomkey, "randomkey", 1, READ, Generic, "1.0.0", "Returns any key.").no_key(),
+    on(keys::randomkey, "randomkey", 1, READ, Generic, "1.0.0", "Returns a random key.").no_key(),
     on(keys::flush, "flushall", -1, WRITE, Server, "1.0.0", "Deletes all keys.").no_key()
         .taking("[ASYNC|SYNC]"),
     on(keys::flush, "flushdb", -1, WRITE, Server, "1.0.0", "Deletes all keys.").no_key()
@@ -179,7 +179,7 @@ pub(super) static SERVED: &[Command] = &[
     on(keys::scan, "scan", -2, READ, Generic, "2.8.0", "Returns the keys, a few per call.").no_key()
         .taking("cursor [MATCH pattern] [COUNT count] [TYPE type]"),
     on(keys::dbsize, "dbsize", 1, READ_FAST, Server, "1.0.0", "Returns the number of keys.").no_key(),
-    row(Verb::Object, "object", -2, Flags::NONE, Generic, "2.2.3", "About the inside of values.").with(OBJECT),
+    row(Verb::Object, "object", -2, Flags::NONE, Generic, "2.2.3", "Inspects a key's internals.").with(OBJECT),
     on(hashes::hset, "hset", -4, WRITE_MEMORY_FAST, Hash, "2.0.0", "Sets fields of a hash.")
         .taking("key field value [field value ...]"),
     on(hashes::hmset, "hmset", -4, WRITE_MEMORY_FAST, Hash, "2.0.0", "Sets fields of a hash.")
@@ -204,9 +204,9 @@ pub(super) static SERVED: &[Command] = &[
         .taking("key"),
     on(hashes::hstrlen, "hstrlen", 3, READ_FAST, Hash, "3.2.0", "Returns the length of a field's value.")
         .taking("key field"),
-    on(hashes::hincrby, "hincrby", 4, WRITE_MEMORY_FAST, Hash, "2.0.0", "Adds to the number in a field.")
+    on(hashes::hincrby, "hincrby", 4, WRITE_MEMORY_FAST, Hash, "2.0.0", "Increments an integer field.")
         .taking("key field increment"),
-    on(hashes::hincrbyfloat, "hincrbyfloat", 4, WRITE_MEMORY_FAST, Hash, "2.6.0", "Adds to the number with a fraction in a field.")
+    on(hashes::hincrbyfloat, "hincrbyfloat", 4, WRITE_MEMORY_FAST, Hash, "2.6.0", "Increments a floating-point field.")
         .taking("key field increment"),
     on(hashes::hrandfield, "hrandfield", -2, READ, Hash, "6.2.0", "Returns fields at random.")
         .taking("key [count [WITHVALUES]]"),
@@ -224,25 +224,25 @@ pub(super) static SERVED: &[Command] = &[
         .taking("key member [member ...]"),
     on(sets::scard, "scard", 2, READ_FAST, Set, "1.0.0", "Counts the members of a set.")
         .taking("key"),
-    on(sets::spop, "spop", -2, WRITE_FAST, Set, "1.0.0", "Takes members out at random.")
+    on(sets::spop, "spop", -2, WRITE_FAST, Set, "1.0.0", "Pops random members.")
         .taking("key [count]"),
     on(sets::srandmember, "srandmember", -2, READ, Set, "1.0.0", "Returns members at random.")
         .taking("key [count]"),
     on(sets::smove, "smove", 4, WRITE_FAST, Set, "1.0.0", "Moves a member to another set.").some_keys(1, 2)
         .taking("source destination member"),
-    on(sets::sinter, "sinter", -2, READ, Set, "1.0.0", "Returns what is in all sets.").all_keys(1)
+    on(sets::sinter, "sinter", -2, READ, Set, "1.0.0", "Returns the intersection of sets.").all_keys(1)
         .taking("key [key ...]"),
-    on(sets::sunion, "sunion", -2, READ, Set, "1.0.0", "Returns what is in any set.").all_keys(1)
+    on(sets::sunion, "sunion", -2, READ, Set, "1.0.0", "Returns the union of sets.").all_keys(1)
         .taking("key [key ...]"),
-    on(sets::sdiff, "sdiff", -2, READ, Set, "1.0.0", "Returns what is in the first set only.").all_keys(1)
+    on(sets::sdiff, "sdiff", -2, READ, Set, "1.0.0", "Returns the difference of sets.").all_keys(1)
         .taking("key [key ...]"),
-    on(sets::sinterstore, "sinterstore", -3, WRITE_MEMORY, Set, "1.0.0", "Stores what is in all sets.").all_keys(1)
+    on(sets::sinterstore, "sinterstore", -3, WRITE_MEMORY, Set, "1.0.0", "Stores the intersection of sets.").all_keys(1)
         .taking("destination key [key ...]"),
-    on(sets::sunionstore, "sunionstore", -3, WRITE_MEMORY, Set, "1.0.0", "Stores what is in any set.").all_keys(1)
+    on(sets::sunionstore, "sunionstore", -3, WRITE_MEMORY, Set, "1.0.0", "Stores the union of sets.").all_keys(1)
         .taking("destination key [key ...]"),
-    on(sets::sdiffstore, "sdiffstore", -3, WRITE_MEMORY, Set, "1.0.0", "Stores what is in the first set only.").all_keys(1)
+    on(sets::sdiffstore, "sdiffstore", -3, WRITE_MEMORY, Set, "1.0.0", "Stores the difference of sets.").all_keys(1)
         .taking("destination key [key ...]"),
-    on(sets::sintercard, "sintercard", -3, READ, Set, "7.0.0", "Counts what is in all sets.").counted_keys()
+    on(sets::sintercard, "sintercard", -3, READ, Set, "7.0.0", "Counts the intersection of sets.").counted_keys()
         .taking("numkeys key [key ...] [LIMIT limit]"),
     on(sets::sscan, "sscan", -3, READ, Set, "2.8.0", "Returns the members, a few per call.")
         .taking("key cursor [MATCH pattern] [COUNT count]"),
@@ -254,11 +254,11 @@ pub(super) static SERVED: &[Command] = &[
         .taking("key element [element ...]"),
     on(lists::rpushx, "rpushx", -3, WRITE_MEMORY_FAST, List, "2.2.0", "Adds elements at the end of a list that exists.")
         .taking("key element [element ...]"),
-    on(lists::lpop, "lpop", -2, WRITE_FAST, List, "1.0.0", "Takes elements from the front.")
+    on(lists::lpop, "lpop", -2, WRITE_FAST, List, "1.0.0", "Pops elements from the front.")
         .taking("key [count]"),
-    on(lists::rpop, "rpop", -2, WRITE_FAST, List, "1.0.0", "Takes elements from the end.")
+    on(lists::rpop, "rpop", -2, WRITE_FAST, List, "1.0.0", "Pops elements from the end.")
         .taking("key [count]"),
-    on(lists::lmpop, "lmpop", -4, WRITE, List, "7.0.0", "Takes elements from the first list that exists.").counted_keys()
+    on(lists::lmpop, "lmpop", -4, WRITE, List, "7.0.0", "Pops elements from the first list that exists.").counted_keys()
         .taking("numkeys key [key ...] LEFT|RIGHT [COUNT count]"),
     on(lists::lrange, "lrange", 4, READ, List, "1.0.0", "Returns elements of a list.")
         .taking("key start stop"),
@@ -278,7 +278,7 @@ pub(super) static SERVED: &[Command] = &[
         .taking("source destination LEFT|RIGHT LEFT|RIGHT"),
     on(lists::rpoplpush, "rpoplpush", 3, WRITE_MEMORY, List, "1.2.0", "Moves the last element to the front of another list.").some_keys(1, 2)
         .taking("source destination"),
-    on(lists::lpos, "lpos", -3, READ, List, "6.0.6", "Says where elements stand.")
+    on(lists::lpos, "lpos", -3, READ, List, "6.0.6", "Returns indexes of matching elements.")
         .taking("key element [RANK rank] [COUNT num-matches] [MAXLEN len]"),
     on(sorted::zadd, "zadd", -4, WRITE_MEMORY_FAST, Sorted, "1.2.0", "Adds members with scores.")
         .taking("key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]"),
@@ -314,9 +314,9 @@ pub(super) static SERVED: &[Command] = &[
         .taking("key member [WITHSCORE]"),
     on(sorted::zrevrank, "zrevrank", -3, READ_FAST, Sorted, "2.0.0", "Returns the rank of a member from the end.")
         .taking("key member [WITHSCORE]"),
-    on(sorted::zpopmin, "zpopmin", -2, WRITE_FAST, Sorted, "5.0.0", "Takes the members with the least scores.")
+    on(sorted::zpopmin, "zpopmin", -2, WRITE_FAST, Sorted, "5.0.0", "Pops the members with the lowest scores.")
         .taking("key [count]"),
-    on(sorted::zpopmax, "zpopmax", -2, WRITE_FAST, Sorted, "5.0.0", "Takes the members with the greatest scores.")
+    on(sorted::zpopmax, "zpopmax", -2, WRITE_FAST, Sorted, "5.0.0", "Pops the members with the highest scores.")
         .taking("key [count]"),
     on(sorted::zremrangebyrank, "zremrangebyrank", 4, WRITE, Sorted, "2.0.0", "Removes members in a range of ranks.")
         .taking("key start stop"),
@@ -331,54 +331,54 @@ pub(super) static SERVED: &[Command] = &[
     row(Verb::Multi, "multi", 1, TOGETHER, Together, "1.2.0", "Begins a transaction."),
     row(Verb::Exec, "exec", 1, EXECUTES, Together, "1.2.0", "Executes a transaction."),
     row(Verb::Discard, "discard", 1, TOGETHER, Together, "2.0.0", "Drops a transaction."),
-    row(Verb::Watch, "watch", -2, TOGETHER, Together, "2.2.0", "Lets the next transaction depend on keys.").all_keys(1)
+    row(Verb::Watch, "watch", -2, TOGETHER, Together, "2.2.0", "Aborts the next transaction if keys change.").all_keys(1)
         .taking("key [key ...]"),
-    row(Verb::Unwatch, "unwatch", 1, TOGETHER, Together, "2.2.0", "Lets it depend on nothing."),
-    row(Verb::Subscribe, "subscribe", -2, ABOUT_TOPICS, Pubsub, "2.0.0", "Hears what is published on channels, at any peer.")
+    row(Verb::Unwatch, "unwatch", 1, TOGETHER, Together, "2.2.0", "Stops watching all keys."),
+    row(Verb::Subscribe, "subscribe", -2, ABOUT_TOPICS, Pubsub, "2.0.0", "Subscribes to channels, cluster-wide.")
         .taking("channel [channel ...]"),
-    row(Verb::Unsubscribe, "unsubscribe", -1, ABOUT_TOPICS, Pubsub, "2.0.0", "Hears it no longer.")
+    row(Verb::Unsubscribe, "unsubscribe", -1, ABOUT_TOPICS, Pubsub, "2.0.0", "Cancels subscriptions.")
         .taking("[channel [channel ...]]"),
-    row(Verb::Psubscribe, "psubscribe", -2, ABOUT_TOPICS, Pubsub, "2.0.0", "Hears what is published on channels that match.")
+    row(Verb::Psubscribe, "psubscribe", -2, ABOUT_TOPICS, Pubsub, "2.0.0", "Subscribes to channel patterns.")
         .taking("pattern [pattern ...]"),
-    row(Verb::Punsubscribe, "punsubscribe", -1, ABOUT_TOPICS, Pubsub, "2.0.0", "Hears it no longer.")
+    row(Verb::Punsubscribe, "punsubscribe", -1, ABOUT_TOPICS, Pubsub, "2.0.0", "Cancels subscriptions.")
         .taking("[pattern [pattern ...]]"),
-    row(Verb::Publish, "publish", 3, ALWAYS_FAST.and(Flags::PUBSUB), Pubsub, "2.0.0", "Tells subscribers at all peers; says how many are at this one.")
+    row(Verb::Publish, "publish", 3, ALWAYS_FAST.and(Flags::PUBSUB), Pubsub, "2.0.0", "Publishes cluster-wide; counts the receivers on this node.")
         .taking("channel message"),
-    row(Verb::Pubsub, "pubsub", -2, Flags::NONE, Pubsub, "2.8.0", "About subscriptions at this peer.").with(PUBSUB),
-    row(Verb::Slowlog, "slowlog", -2, Flags::NONE, Server, "2.2.12", "About slow commands, which are not kept.").with(SLOWLOG),
-    row(Verb::Latency, "latency", -2, Flags::NONE, Server, "2.8.13", "About delays, which are not kept.").with(LATENCY),
+    row(Verb::Pubsub, "pubsub", -2, Flags::NONE, Pubsub, "2.8.0", "Inspects subscriptions on this node.").with(PUBSUB),
+    row(Verb::Slowlog, "slowlog", -2, Flags::NONE, Server, "2.2.12", "The slow log, which is always empty.").with(SLOWLOG),
+    row(Verb::Latency, "latency", -2, Flags::NONE, Server, "2.8.13", "Latency events, which are not recorded.").with(LATENCY),
     row(Verb::Acl, "acl", -2, Flags::NONE, Server, "6.0.0", "About users.").with(ACL),
     row(Verb::Wait, "wait", 3, Flags::NOSCRIPT, Generic, "3.0.0", WAIT_SUMMARY)
         .taking("numreplicas timeout"),
     row(Verb::OwnWhy, "quorumor.why", -2, READ, Own, OURS, "Says which write a key or field shows, and which lost to it.").one_key()
         .taking("key [field]"),
     row(Verb::OwnStamp, "quorumor.stamp", 1, ALWAYS_FAST, Own, OURS, "Names this connection's last write."),
-    row(Verb::OwnWaitfor, "quorumor.waitfor", 3, Flags::NOSCRIPT, Own, OURS, "Waits until this peer holds a write.")
+    row(Verb::OwnWaitfor, "quorumor.waitfor", 3, Flags::NOSCRIPT, Own, OURS, "Waits until this node holds a write.")
         .taking("stamp milliseconds"),
     row(Verb::OwnTrace, "quorumor.trace", -1, Flags::NOSCRIPT, Own, OURS, "Says which peers hold a write.")
         .taking("[stamp]"),
     row(Verb::OwnMode, "quorumor.mode", 1, ALWAYS_FAST, Own, OURS, "Names the consistency mode."),
     row(Verb::OwnMembers, "quorumor.members", 1, ALWAYS, Own, OURS, "Lists the members of the cluster."),
-    row(Verb::OwnDigest, "quorumor.digest", 1, ALWAYS, Own, OURS, "Says what this peer holds."),
+    row(Verb::OwnDigest, "quorumor.digest", 1, ALWAYS, Own, OURS, "Says what this node holds."),
     row(Verb::Info, "info", -1, ALWAYS, Server, "1.0.0", "Returns facts and counters of this node.")
         .taking("[section [section ...]]"),
     row(Verb::Time, "time", 1, ALWAYS_FAST, Server, "2.6.0", "Returns this node's clock."),
     row(Verb::Role, "role", 1, ABOUT_CLIENT.and(Flags::FAST), Server, "2.8.12", ROLE_SUMMARY),
-    row(Verb::Auth, "auth", -2, DOOR, Connection, "1.0.0", "Gives the password.")
+    row(Verb::Auth, "auth", -2, DOOR, Connection, "1.0.0", "Authenticates the client.")
         .taking("[username] password"),
     row(Verb::Hello, "hello", -1, DOOR, Connection, "6.0.0", "Agrees on a protocol version.")
         .taking("[protover [AUTH username password] [SETNAME clientname]]"),
     row(Verb::Quit, "quit", -1, DOOR, Connection, "1.0.0", "Closes the connection."),
-    row(Verb::Reset, "reset", 1, DOOR, Connection, "6.2.0", "Makes the connection as new."),
+    row(Verb::Reset, "reset", 1, DOOR, Connection, "6.2.0", "Resets the connection."),
     row(Verb::Ping, "ping", -1, Flags::FAST, Connection, "1.0.0", "Answers PONG.")
         .taking("[message]"),
-    row(Verb::Readonly, "readonly", 1, ALWAYS_FAST, Connection, "3.0.0", "In strong mode, has reads answered by what this peer holds, however old."),
-    row(Verb::Readwrite, "readwrite", 1, ALWAYS_FAST, Connection, "3.0.0", "Takes READONLY back."),
-    row(Verb::Echo, "echo", 2, ALWAYS_FAST, Connection, "1.0.0", "Answers what it was given.")
+    row(Verb::Readonly, "readonly", 1, ALWAYS_FAST, Connection, "3.0.0", "In strong mode, allows local reads, which may be stale."),
+    row(Verb::Readwrite, "readwrite", 1, ALWAYS_FAST, Connection, "3.0.0", "Cancels READONLY."),
+    row(Verb::Echo, "echo", 2, ALWAYS_FAST, Connection, "1.0.0", "Returns its argument.")
         .taking("message"),
     row(Verb::Select, "select", 2, ALWAYS_FAST, Connection, "1.0.0", "Chooses database 0.")
         .taking("index"),
-    row(Verb::Client, "client", -2, Flags::NONE, Connection, "2.4.0", "About client connections.")
+    row(Verb::Client, "client", -2, Flags::NONE, Connection, "2.4.0", "Manages client connections.")
         .with(CLIENT),
     row(Verb::Command, "command", -1, ALWAYS, Server, "2.8.13", "Describes the commands.")
         .with(COMMAND),
@@ -401,7 +401,7 @@ static CLIENT: &[Command] = &[
     row(Verb::ClientGetname, "client|getname", 2, ABOUT_CLIENT, Connection, "2.6.9", "Returns the name of this connection."),
     row(Verb::ClientGetredir, "client|getredir", 2, ABOUT_CLIENT, Connection, "6.0.0", "Answers that nothing is tracked."),
     row(Verb::ClientHelp, "client|help", 2, ALWAYS, Connection, "5.0.0", HELP_SUMMARY),
-    row(Verb::ClientId, "client|id", 2, ABOUT_CLIENT, Connection, "5.0.0", "Returns the number of this connection."),
+    row(Verb::ClientId, "client|id", 2, ABOUT_CLIENT, Connection, "5.0.0", "Returns the id of this connection."),
     row(Verb::ClientInfo, "client|info", 2, ABOUT_CLIENT, Connection, "6.2.0", "Describes this connection."),
     row(Verb::ClientKill, "client|kill", -3, ADMIN, Connection, "2.4.0", "Closes connections.")
         .taking("<ip:port> | [ID id] [ADDR ip:port] [LADDR ip:port] [SKIPME yes|no] ..."),
@@ -409,9 +409,9 @@ static CLIENT: &[Command] = &[
         .taking("[TYPE normal|master|replica|pubsub] [ID id ...]"),
     row(Verb::ClientToggle, "client|no-evict", 3, ADMIN, Connection, "7.0.0", "Accepted: connections are never evicted.")
         .taking("(ON|OFF)"),
-    row(Verb::ClientToggle, "client|no-touch", 3, ABOUT_CLIENT, Connection, "7.2.0", "Accepted: reads leave no trace here.")
+    row(Verb::ClientToggle, "client|no-touch", 3, ABOUT_CLIENT, Connection, "7.2.0", "Accepted: access times are not tracked.")
         .taking("(ON|OFF)"),
-    row(Verb::ClientPause, "client|pause", -3, ADMIN, Connection, "3.0.0", "Refused: one peer would fall silent while others go on.")
+    row(Verb::ClientPause, "client|pause", -3, ADMIN, Connection, "3.0.0", "Refused: it would pause only one node.")
         .taking("<timeout> [WRITE|ALL]"),
     row(Verb::ClientReply, "client|reply", 3, ABOUT_CLIENT, Connection, "3.2.0", "Chooses whether this connection gets replies.")
         .taking("(ON|OFF|SKIP)"),
@@ -422,9 +422,9 @@ static CLIENT: &[Command] = &[
     row(Verb::ClientTracking, "client|tracking", -3, ABOUT_CLIENT, Connection, "6.0.0", "Accepts OFF: what clients cache is not tracked.")
         .taking("(ON|OFF)"),
     row(Verb::ClientTrackinginfo, "client|trackinginfo", 2, ABOUT_CLIENT, Connection, "6.2.0", "Answers that nothing is tracked."),
-    row(Verb::ClientUnblock, "client|unblock", -3, ADMIN, Connection, "5.0.0", "Ends the waiting of a connection.")
+    row(Verb::ClientUnblock, "client|unblock", -3, ADMIN, Connection, "5.0.0", "Unblocks a blocked client.")
         .taking("<clientid> [TIMEOUT|ERROR]"),
-    row(Verb::ClientUnpause, "client|unpause", 2, ADMIN, Connection, "6.2.0", "Does nothing: nobody is ever paused."),
+    row(Verb::ClientUnpause, "client|unpause", 2, ADMIN, Connection, "6.2.0", "Does nothing: clients are never paused."),
 ];
 
 #[rustfmt::skip]
@@ -446,7 +446,7 @@ static CONFIG: &[Command] = &[
     row(Verb::ConfigGet, "config|get", -3, ADMIN, Server, "2.0.0", "Returns the settings that match a pattern.")
         .taking("<pattern> [<pattern> ...]"),
     row(Verb::ConfigHelp, "config|help", 2, ALWAYS, Server, "5.0.0", HELP_SUMMARY),
-    row(Verb::ConfigResetstat, "config|resetstat", 2, ADMIN, Server, "2.0.0", "Sets the counters of this door to zero."),
+    row(Verb::ConfigResetstat, "config|resetstat", 2, ADMIN, Server, "2.0.0", "Resets this listener's statistics."),
     row(Verb::ConfigRewrite, "config|rewrite", 2, ADMIN, Server, "2.8.0", "Refused: settings are given at the start."),
     row(Verb::ConfigSet, "config|set", -4, ADMIN, Server, "2.0.0", "Changes maxclients, maxmemory and notify-keyspace-events; all else is given at the start.")
         .taking("<setting> <value> ..."),
@@ -454,11 +454,11 @@ static CONFIG: &[Command] = &[
 
 #[rustfmt::skip]
 static MEMORY: &[Command] = &[
-    row(Verb::MemoryDoctor, "memory|doctor", 2, Flags::NONE, Server, "4.0.0", "Says what is counted, and how close that is to the limit."),
+    row(Verb::MemoryDoctor, "memory|doctor", 2, Flags::NONE, Server, "4.0.0", "Reports memory use against the limit."),
     row(Verb::MemoryHelp, "memory|help", 2, ALWAYS, Server, "5.0.0", HELP_SUMMARY),
-    row(Verb::MemoryMallocStats, "memory|malloc-stats", 2, Flags::NONE, Server, "4.0.0", "Answers that the allocator tells nothing."),
-    row(Verb::MemoryPurge, "memory|purge", 2, Flags::NONE, Server, "4.0.0", "Does nothing: the allocator gives back by itself."),
-    row(Verb::MemoryStats, "memory|stats", 2, Flags::NONE, Server, "4.0.0", "Returns what the keys take together."),
+    row(Verb::MemoryMallocStats, "memory|malloc-stats", 2, Flags::NONE, Server, "4.0.0", "Reports that allocator stats are unavailable."),
+    row(Verb::MemoryPurge, "memory|purge", 2, Flags::NONE, Server, "4.0.0", "Does nothing: the allocator frees memory by itself."),
+    row(Verb::MemoryStats, "memory|stats", 2, Flags::NONE, Server, "4.0.0", "Returns total memory use."),
     on(keys::memory_usage, "memory|usage", -3, READ, Server, "4.0.0", "Estimates the bytes that a key takes.")
         .taking("<key> [SAMPLES <count>]")
         .second_key(),
@@ -473,10 +473,10 @@ static OBJECT: &[Command] = &[
         .taking("<key>")
         .second_key(),
     row(Verb::ObjectHelp, "object|help", 2, ALWAYS, Generic, "6.2.0", HELP_SUMMARY),
-    on(keys::object_idletime, "object|idletime", 3, READ, Generic, "2.2.3", "Refused: a read leaves no trace.")
+    on(keys::object_idletime, "object|idletime", 3, READ, Generic, "2.2.3", "Refused: access times are not tracked.")
         .taking("<key>")
         .second_key(),
-    on(keys::object_refcount, "object|refcount", 3, READ, Generic, "2.2.3", "Answers 1: each value is its key's own.")
+    on(keys::object_refcount, "object|refcount", 3, READ, Generic, "2.2.3", "Returns 1: values are not shared.")
         .taking("<key>")
         .second_key(),
 ];
@@ -502,7 +502,7 @@ static SLOWLOG: &[Command] = &[
 
 #[rustfmt::skip]
 static LATENCY: &[Command] = &[
-    row(Verb::LatencyDoctor, "latency|doctor", 2, ADMIN, Server, "2.8.13", "Says that delays are not kept."),
+    row(Verb::LatencyDoctor, "latency|doctor", 2, ADMIN, Server, "2.8.13", "Reports that latency is not recorded."),
     row(Verb::LatencyGraph, "latency|graph", 3, ADMIN, Server, "2.8.13", "Answers that there are none.")
         .taking("<event>"),
     row(Verb::LatencyHelp, "latency|help", 2, ALWAYS, Server, "2.8.13", HELP_SUMMARY),

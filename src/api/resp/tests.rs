@@ -146,9 +146,9 @@ fn set_has_options() {
     let door = open(Settings::default());
     let strong = |what: &str| {
         format!(
-            "-NEEDSSTRONG '{what}' decides by what the key holds now, and two peers could decide \
-             differently at the same time. It needs strong mode, to which `quorumor mode \
-             strong` switches the cluster\r\n"
+            "-NEEDSSTRONG '{what}' depends on the key's current value, and two peers could decide \
+             differently at the same time. It needs strong mode: run `quorumor mode \
+             strong`\r\n"
         )
     };
     let syntax = "-ERR syntax error\r\n";
@@ -240,7 +240,7 @@ fn small_talk() {
         )
         .says(
             "XADD a b",
-            "-ERR 'XADD' is not supported by Quorumor; COMMAND LIST names what is\r\n",
+            "-ERR 'XADD' is not supported by Quorumor; COMMAND LIST lists the supported commands\r\n",
         )
         .says("FOO a", "-ERR unknown command 'FOO', with args beginning with: 'a' \r\n")
         .says("COMMAND GETKEYS GET k", "*1\r\n$1\r\nk\r\n")

@@ -36,7 +36,7 @@ pub(super) fn answer(
         Verb::ModuleList | Verb::LatencyEmpty => replies.array(0),
         Verb::LatencyHistogram => replies.map(0),
         Verb::LatencyDoctor => {
-            replies.verbatim("Delays are not kept here.\n");
+            replies.verbatim("Latency events are not recorded.\n");
         }
         Verb::LatencyGraph => {
             let shown = String::from_utf8_lossy(&rest.at(0)[..rest.at(0).len().min(64)]);
@@ -132,9 +132,9 @@ fn pause(arguments: Arguments<'_>, replies: &mut Replies) {
         Some(..0) => replies.error("ERR timeout is negative"),
         Some(0) => replies.ok(),
         Some(_) => replies.error(
-            "ERR 'CLIENT PAUSE' is not supported by Quorumor: this peer would fall silent while the others \
-             go on. A switch of the mode holds requests at all of them by itself; a peer that is to take \
-             none is ended",
+            "ERR 'CLIENT PAUSE' is not supported by Quorumor: it would pause only this node. A \
+             mode switch holds requests on all nodes automatically; to take a node out of \
+             service, stop it",
         ),
     }
 }
@@ -142,13 +142,12 @@ fn pause(arguments: Arguments<'_>, replies: &mut Replies) {
 /// `MEMORY DOCTOR`.
 fn doctor(node: &Status) -> String {
     let bytes = node.memory_bytes;
-    let told =
-        "what keys, values and their bookkeeping take is counted; the allocator is not looked into";
+    let told = "this counts keys, values and their metadata, and is not measured at the allocator";
     match node.memory_bytes_max {
         None => format!("{bytes} bytes, without a limit: {told}.\n"),
         Some(max) if bytes >= max - max / 10 => format!(
-            "{bytes} bytes of {max}: {told}. From the limit on writes are refused with OOM: delete keys, or \
-             raise maxmemory at every peer.\n"
+            "{bytes} bytes of {max}: {told}. At the limit, writes are refused with OOM: delete \
+             keys, or raise maxmemory on every node.\n"
         ),
         Some(max) => format!("{bytes} bytes of {max}: {told}.\n"),
     }
@@ -175,8 +174,8 @@ fn tracking(rest: Arguments<'_>, replies: &mut Replies) {
     match rest.at(0).to_ascii_lowercase().as_slice() {
         b"off" => replies.ok(),
         b"on" => replies.error(
-            "ERR 'CLIENT TRACKING' is not supported yet by Quorumor: nobody tells clients which of \
-             what they have cached has changed",
+            "ERR 'CLIENT TRACKING' is not supported yet by Quorumor: it sends no invalidation \
+             messages, so turn off client-side caching",
         ),
         _ => replies.error("ERR syntax error"),
     }

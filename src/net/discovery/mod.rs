@@ -263,7 +263,7 @@ impl Net {
     ) -> bool {
         let mut trouble = None;
         let mut seen = seen.unwrap_or_else(|error| {
-            trouble = Some(format!("the network cards are not known: {error}"));
+            trouble = Some(format!("cannot list network interfaces: {error}"));
             Vec::new()
         });
         let own = self.local_address().ip();
@@ -305,7 +305,7 @@ impl Net {
         }
         let new = ears.len() > before;
         if seen.is_empty() && trouble.is_none() {
-            trouble = Some("no network card is up".to_owned());
+            trouble = Some("no network interface is up".to_owned());
         }
         self.note(ears, seen, trouble) || new
     }

@@ -96,10 +96,10 @@ pub enum Refused {
     #[error("ERR reserved: keys that begin with \\0quorumor belong to the store itself")]
     Reserved,
     /// A name is longer than a cell may have.
-    #[error("ERR too large: a field or member may take about 65,500 bytes")]
+    #[error("ERR too large: a field or member is limited to about 65,500 bytes")]
     NameTooLong,
     /// A key is longer than a cell may have.
-    #[error("ERR too large: a key may take 65,536 bytes")]
+    #[error("ERR too large: a key is limited to 65,536 bytes")]
     KeyTooLong,
     /// A key that was watched has changed.
     #[error("EXECABORT Transaction discarded because a watched key has changed.")]
@@ -120,7 +120,7 @@ pub enum Refused {
     )]
     NoFrequency,
     /// Nobody notes when a key is used.
-    #[error("ERR idle time not tracked: a read leaves no trace here, and nothing is evicted")]
+    #[error("ERR idle time not tracked: access times are not recorded, and nothing is evicted")]
     NoIdleTime,
 }
 
@@ -143,9 +143,7 @@ impl Why {
     /// The error for clients: what needs an order, why, and what to do.
     pub fn refusal(self, what: &str) -> String {
         let why = self.text();
-        format!(
-            "NEEDSSTRONG {what} {why}. It needs strong mode, to which `quorumor mode strong` switches the cluster"
-        )
+        format!("NEEDSSTRONG {what} {why}. It needs strong mode: run `quorumor mode strong`")
     }
 }
 
@@ -167,22 +165,22 @@ impl Why {
     pub fn text(self) -> &'static str {
         match self {
             Self::Condition => {
-                "decides by what the key holds now, and two peers could decide differently at the \
-                 same time"
+                "depends on the key's current value, and two peers could decide differently at \
+                 the same time"
             }
             Self::Count => {
-                "answers an exact count, and two peers could give the same number at the same time"
-            }
-            Self::Take => {
-                "gives an element to one client only, and two peers could give it away at the same \
+                "returns an exact count, and two peers could return the same number at the same \
                  time"
             }
+            Self::Take => {
+                "gives an element to one client only, and two peers could pop it at the same time"
+            }
             Self::Together => {
-                "makes several commands one, and another peer's writes could fall between them"
+                "makes several commands atomic, and another peer's writes could fall between them"
             }
             Self::Position => {
-                "names an element by where it stands, and another peer's elements could come before \
-                 it at the same time"
+                "addresses an element by index, and another peer's elements could come before it \
+                 at the same time"
             }
         }
     }

@@ -223,7 +223,7 @@ impl Group {
         let mut actions = Vec::new();
         replica.poll_actions(&mut actions);
         let orders = orders(&replica.core_state()).filter(|orders| !orders.is_empty());
-        let orders = orders.ok_or("its state does not say who votes")?;
+        let orders = orders.ok_or("its state lists no voters")?;
         let is_needed = orders.iter().any(|(_, voters)| voters.contains(&voter));
         Ok(Self {
             replica,

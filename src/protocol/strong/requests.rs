@@ -85,7 +85,7 @@ pub enum Refusal {
     #[error("BUSY too many requests are under way; nothing was changed, try again later")]
     Busy,
     /// It is longer than an entry of the log may be. Nothing was changed.
-    #[error("ERR too large: one request in strong mode may take 16 MiB")]
+    #[error("ERR too large: one request in strong mode is limited to 16 MiB")]
     TooLarge,
     /// The cells take more memory than a member may use. Nothing was changed.
     #[error("OOM command not allowed when used memory > 'maxmemory'.")]
@@ -95,8 +95,9 @@ pub enum Refusal {
     Later,
     /// The cluster is to start strong and has not yet: members are missing. Nothing was changed.
     #[error(
-        "NOQUORUM strong mode has not begun, as members are missing; nothing was changed. `quorumor status` tells for \
-         whom it waits: start them, or do without strong mode by `quorumor mode eventual`"
+        "NOQUORUM strong mode has not begun, as members are missing; nothing was changed. \
+         `quorumor status` lists them: start them, or cancel strong mode with `quorumor mode \
+         eventual`"
     )]
     NotBegun,
 }

@@ -123,12 +123,12 @@ pub(super) async fn snapshot(node: &Weak<Inner>) {
                 durable.unkept.keep();
                 *durable.hindered.lock() = None;
             }
-            Ok(None) => log::debug!("no snapshot while this node fills itself anew"),
+            Ok(None) => log::debug!("no snapshot while this node is resyncing"),
             Err(error) => {
                 // It is tried again every second.
                 let why = error.to_string();
                 if durable.hindered.lock().replace(why.clone()).as_ref() != Some(&why) {
-                    log::warn!("a snapshot was given up: {why}; trying again");
+                    log::warn!("snapshot aborted: {why}; retrying");
                 }
             }
         }

@@ -20,7 +20,7 @@ pub const STRONG: &[Scenario] = &[
     },
     Scenario {
         name: "log-lossy",
-        about: "strong mode over links that lose, double and reorder what is said",
+        about: "strong mode over links that lose, duplicate and reorder messages",
         draw: log_lossy,
     },
     Scenario {
@@ -35,7 +35,7 @@ pub const STRONG: &[Scenario] = &[
     },
     Scenario {
         name: "log-busy",
-        about: "strong mode: nodes die while one slot follows upon the other, and only a majority is asked",
+        about: "strong mode: nodes die while log slots commit back to back, and only a majority is asked",
         draw: log_busy,
     },
     Scenario {
@@ -50,7 +50,7 @@ pub const STRONG: &[Scenario] = &[
     },
     Scenario {
         name: "log-alone",
-        about: "strong mode with one voter, which is retired or has to fill itself anew, and comes back",
+        about: "strong mode with one voter, which is retired or has to resync, and comes back",
         draw: log_alone,
     },
     Scenario {
@@ -60,7 +60,7 @@ pub const STRONG: &[Scenario] = &[
     },
     Scenario {
         name: "seats-brief",
-        about: "a voter of a tiny cluster loses its seat while other things go wrong: quick, for many seeds",
+        about: "a voter of a tiny cluster loses its vote while other things go wrong: quick, for many seeds",
         draw: seats_brief,
     },
     Scenario {
@@ -80,7 +80,7 @@ pub const STRONG: &[Scenario] = &[
     },
     Scenario {
         name: "toggle-deadlines",
-        about: "keys end in either mode, and while it is switched, and are written again",
+        about: "keys expire in either mode, and while it is switched, and are written again",
         draw: toggle_deadlines,
     },
     Scenario {

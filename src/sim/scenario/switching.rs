@@ -17,7 +17,7 @@ use crate::sim::turns::{Step, Turn, Whom};
 pub const SWITCHING: &[Scenario] = &[
     Scenario {
         name: "switch-straggler",
-        about: "what was said before a fence arrives long after it",
+        about: "messages sent before a fence arrive long after it",
         draw: straggler,
     },
     Scenario {
@@ -32,12 +32,12 @@ pub const SWITCHING: &[Scenario] = &[
     },
     Scenario {
         name: "switch-primary",
-        about: "the primary, or who drives the switch, dies or freezes at any of its steps",
+        about: "the primary or the switch coordinator dies or freezes at any step",
         draw: primary,
     },
     Scenario {
         name: "switch-answers",
-        about: "answers of fenced members are lost, doubled and late",
+        about: "answers of fenced members are lost, duplicated and late",
         draw: answers,
     },
     Scenario {
@@ -47,12 +47,12 @@ pub const SWITCHING: &[Scenario] = &[
     },
     Scenario {
         name: "switch-locks",
-        about: "clients take locks as soon as strong mode begins, at voters that lack what was written before",
+        about: "clients take locks as soon as strong mode begins, at voters that lack earlier writes",
         draw: locks,
     },
     Scenario {
         name: "switch-deletes",
-        about: "what was deleted is forgotten while the mode is switched and members are away",
+        about: "tombstones are purged while the mode is switched and members are down",
         draw: deletes,
     },
     Scenario {
@@ -72,7 +72,7 @@ pub const SWITCHING: &[Scenario] = &[
     },
     Scenario {
         name: "switch-trimmed",
-        about: "a voter is away until the log has been cut beyond the switch",
+        about: "a voter is down until the log has been truncated beyond the switch",
         draw: trimmed,
     },
     Scenario {

@@ -40,7 +40,7 @@ impl Post {
             porter = self.porter.lock().take().expect("nobody else takes it away");
             if let Err(error) = slept {
                 // Nothing that clients do brings this about.
-                return log::error!("the door for Redis clients closes: {error}");
+                return log::error!("the Redis listener is closing: {error}");
             }
             if !porter.turn(&events, crowded) {
                 return;

@@ -29,7 +29,7 @@ fn a_client_reads_its_writes_at_another_peer() {
     let never = format!("{}#999", mark.split_once('#').unwrap().0);
     reader
         .says(&format!("QUORUMOR.WAITFOR {never} 1\r\nPING"), ":0\r\n+PONG\r\n")
-        .says("QUORUMOR.WAITFOR x 1", "-ERR this is not what QUORUMOR.STAMP answers: expected <epoch>.<counter>@<origin>#<number>\r\n")
+        .says("QUORUMOR.WAITFOR x 1", "-ERR invalid stamp (see QUORUMOR.STAMP): expected <epoch>.<counter>@<origin>#<number>\r\n")
         .says(&format!("QUORUMOR.WAITFOR {mark} -1"), "-ERR timeout is negative\r\n")
         .says(&format!("QUORUMOR.WAITFOR {mark} x"), "-ERR timeout is not an integer or out of range\r\n");
     // Whoever waits for ever for what never comes leaves nothing behind.

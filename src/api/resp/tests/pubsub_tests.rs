@@ -74,10 +74,9 @@ fn messages_reach_subscribers_at_every_peer() {
     publisher.says("PUBLISH news end", ":1\r\n");
     far.hears(&words('*', &["pmessage", "n*", "news", "end"]), "one subscription less");
     let long = "x".repeat(1_000_000);
-    publisher.send(format!("*3\r\n$7\r\nPUBLISH\r\n$4\r\nnews\r\n$1000000\r\n{long}\r\n")).hears(
-        "-ERR too long: a message, which travels to all peers, may take 1000000 bytes\r\n",
-        "a long message",
-    );
+    publisher
+        .send(format!("*3\r\n$7\r\nPUBLISH\r\n$4\r\nnews\r\n$1000000\r\n{long}\r\n"))
+        .hears("-ERR too long: a message is limited to 1000000 bytes\r\n", "a long message");
 }
 
 /// Story: a subscriber of RESP2 may only change its subscriptions, and is as others after the last.
@@ -144,7 +143,7 @@ fn messages_leave_with_their_transaction() {
         .says(
             "MULTI\r\nPUBLISH c refused\r\nTIME\r\nEXEC",
             &format!(
-                "{}-ERR 'TIME' cannot be part of a transaction here: commands on keys can\r\n\
+                "{}-ERR 'TIME' cannot be part of a transaction here: only commands on keys can\r\n\
                  -EXECABORT Transaction discarded because of previous errors.\r\n",
                 queued(1)
             ),

@@ -55,7 +55,9 @@ fn some_settings_change() {
 fn there_is_none_of_it() {
     let door = open(Settings::default());
     let not_yet = |what: &str| {
-        format!("-ERR '{what}' is not supported yet by Quorumor; COMMAND LIST names what is\r\n")
+        format!(
+            "-ERR '{what}' is not supported yet by Quorumor; COMMAND LIST lists the supported commands\r\n"
+        )
     };
     let count = "-ERR count should be greater than or equal to -1\r\n";
     let mut client = Client::to(&door);
@@ -72,7 +74,7 @@ fn there_is_none_of_it() {
         .says("ACL SETUSER x", &not_yet("ACL SETUSER"))
         .says("CLIENT TRACKING off", "+OK\r\n")
         .says("CLIENT TRACKING x", "-ERR syntax error\r\n")
-        .says("CLIENT TRACKING on BCAST", "-ERR 'CLIENT TRACKING' is not supported yet by Quorumor: nobody tells clients which of what they have cached has changed\r\n")
+        .says("CLIENT TRACKING on BCAST", "-ERR 'CLIENT TRACKING' is not supported yet by Quorumor: it sends no invalidation messages, so turn off client-side caching\r\n")
         .says("CLIENT TRACKINGINFO", "*6\r\n$5\r\nflags\r\n*1\r\n$3\r\noff\r\n$8\r\nredirect\r\n:-1\r\n$8\r\nprefixes\r\n*0\r\n")
         .says("CLIENT GETREDIR\r\nCLIENT UNBLOCK 1", ":-1\r\n:0\r\n")
         .says("CLIENT CACHING YES", &not_yet("CLIENT CACHING"))
@@ -80,7 +82,7 @@ fn there_is_none_of_it() {
         .says("CLUSTER NODES", "-ERR This instance has cluster support disabled\r\n")
         .says("COMMAND INFO nosuch", "*1\r\n$-1\r\n")
         .says("COMMAND GETKEYS LMPOP 2 a b LEFT", "*2\r\n$1\r\na\r\n$1\r\nb\r\n");
-    assert!(client.asks("LATENCY DOCTOR").contains("not kept"));
+    assert!(client.asks("LATENCY DOCTOR").contains("not recorded"));
     // The password is in no answer.
     let door = with_password();
     let mut guarded = Client::to(&door);

@@ -10,13 +10,13 @@ fn transactions_are_one_write() {
     let abort = "-EXECABORT Transaction discarded because of previous errors.\r\n";
     let strong = |what: &str, why: &str| {
         format!(
-            "-NEEDSSTRONG '{what}' {why}. It needs strong mode, to which `quorumor mode \
-             strong` switches the cluster\r\n"
+            "-NEEDSSTRONG '{what}' {why}. It needs strong mode: run `quorumor mode \
+             strong`\r\n"
         )
     };
-    let take =
-        "gives an element to one client only, and two peers could give it away at the same time";
-    let together = "makes several commands one, and another peer's writes could fall between them";
+    let take = "gives an element to one client only, and two peers could pop it at the same time";
+    let together =
+        "makes several commands atomic, and another peer's writes could fall between them";
     Client::to(&door)
         .says("MULTI\r\nSET k v\r\nGET k\r\nINCR n\r\nINCR k\r\nEXEC", "+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*4\r\n+OK\r\n$1\r\nv\r\n:1\r\n-ERR value is not an integer or out of range\r\n")
         .says("MULTI\r\nSET k w\r\nDISCARD\r\nGET k", "+OK\r\n+QUEUED\r\n+OK\r\n$1\r\nv\r\n")
@@ -24,7 +24,7 @@ fn transactions_are_one_write() {
         .says("MULTI\r\nGET\r\nSET k w\r\nEXEC", &format!("+OK\r\n-ERR wrong number of arguments for 'get' command\r\n+QUEUED\r\n{abort}"))
         .says("MULTI\r\nLPOP l\r\nEXEC\r\nGET k", &format!("+OK\r\n{}{abort}$1\r\nv\r\n", strong("LPOP", take)))
         .says("MULTI\r\nMULTI\r\nEXEC", "+OK\r\n-ERR MULTI calls can not be nested\r\n*0\r\n")
-        .says("MULTI\r\nTIME\r\nEXEC", &format!("+OK\r\n-ERR 'TIME' cannot be part of a transaction here: commands on keys can\r\n{abort}"))
+        .says("MULTI\r\nTIME\r\nEXEC", &format!("+OK\r\n-ERR 'TIME' cannot be part of a transaction here: only commands on keys can\r\n{abort}"))
         .says("MULTI\r\nSET y 1\r\nINCRBY y abc\r\nSET z 1 EX 0\r\nSELECT 1\r\nSET z 1\r\nEXEC", &format!("+OK\r\n{}*5\r\n+OK\r\n-ERR value is not an integer or out of range\r\n-ERR invalid expire time in 'set' command\r\n-ERR DB index is out of range\r\n+OK\r\n", "+QUEUED\r\n".repeat(5)))
         .says("MULTI\r\nEXPIRE y abc\r\nEXEC\r\nMGET y z", "+OK\r\n+QUEUED\r\n*1\r\n-ERR value is not an integer or out of range\r\n*2\r\n$1\r\n1\r\n$1\r\n1\r\n")
         .says("EXEC", "-ERR EXEC without MULTI\r\n")
@@ -145,8 +145,8 @@ fn writes_are_bounded() {
     let door = open(Settings::default());
     let long = "k".repeat(KEY_BYTES_MAX + 1);
     let refused = format!(
-        "-ERR too large: a key may take {KEY_BYTES_MAX} bytes, a value {VALUE_BYTES_MAX}, and one \
-         write, which travels to the peers as a whole, {WRITE_BYTES_MAX}\r\n"
+        "-ERR too large: the limit is {KEY_BYTES_MAX} bytes for a key, {VALUE_BYTES_MAX} for a \
+         value and {WRITE_BYTES_MAX} for one write\r\n"
     );
     let set = |key: &str| format!("*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n$1\r\nv\r\n", key.len());
     let mset = format!(
