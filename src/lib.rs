@@ -38,3 +38,4 @@ pub mod protocol;
 pub mod server;
 pub mod sim;
 pub mod storage;
+mod text;

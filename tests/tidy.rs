@@ -23,6 +23,7 @@ use source::{code, paths, without_tests};
 /// height do not know each other.
 const ROOMS: &[(&str, u8)] = &[
     ("lock", 0),
+    ("text", 0),
     ("protocol", 0),
     ("net", 1),
     ("storage", 1),

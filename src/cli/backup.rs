@@ -11,8 +11,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
 use super::Exit;
-use super::client::{FetchError, HttpArgs, begin};
+use super::client::{FetchError, HttpAddress, HttpArgs, begin};
 use super::exit::print;
+use super::settings::parse;
 use crate::net::sync_parent;
 use crate::storage::{BackupError, BackupPart, BackupReader, BackupSummary};
 
@@ -26,6 +27,7 @@ pub struct BackupArgs {
 
     /// The file, or - for standard output.
     #[arg(value_name = "FILE")]
+    #[arg(value_parser = parse::path())]
     file: PathBuf,
 
     /// Replaces the file if it is there already.
@@ -35,6 +37,10 @@ pub struct BackupArgs {
     /// Prints JSON; on standard error, if the backup goes to standard output.
     #[arg(long)]
     json: bool,
+
+    /// The node's HTTP address: HOST:PORT, HOST or PORT. Overrides --http.
+    #[arg(value_name = "ADDR")]
+    address: Option<HttpAddress>,
 }
 
 /// What was backed up.
@@ -75,7 +81,8 @@ pub(super) fn bytes_bar(total: Option<u64>) -> ProgressBar {
 }
 
 /// Fetches the backup.
-pub async fn run(args: BackupArgs) -> Exit {
+pub async fn run(mut args: BackupArgs) -> Exit {
+    args.peer.select(args.address.take());
     let path = &args.file;
     let shown = path.display();
     if path != Path::new("-") && path.exists() && !args.overwrite {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
@@ -21,8 +21,10 @@ use serde_json::Value;
 use smol_hyper::rt::FuturesIo;
 
 use super::Exit;
+use super::settings::parse;
 use crate::api::http::HEADER;
 use crate::net::{IdentityError, read_private};
+use crate::text;
 
 /// The port of HTTP unless told otherwise.
 pub(super) const HTTP_PORT: u16 = 7402;
@@ -33,6 +35,9 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// The most bytes of an answer: a status of a thousand peers has a tenth of it.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 
+/// How much of a password file counts; clients of 0.1.0 know only this prefix.
+const PASSWORD_BYTES_MAX: usize = 4096;
+
 /// What a request carries.
 pub(super) type Body = UnsyncBoxBody<Bytes, io::Error>;
 
@@ -41,6 +46,15 @@ pub(super) type Body = UnsyncBoxBody<Bytes, io::Error>;
 pub struct HttpArgs {
     #[command(flatten)]
     pub(super) http: Endpoint,
+}
+
+impl HttpArgs {
+    /// Applies the positional ADDR, which overrides `--http` and its environment variable.
+    pub(super) fn select(&mut self, address: Option<HttpAddress>) {
+        if let Some(address) = address {
+            self.http.address = address;
+        }
+    }
 }
 
 /// A node's HTTP API and the credentials for it.
@@ -71,6 +85,7 @@ impl fmt::Display for Endpoint {
 pub(super) struct Credentials {
     /// A file with the node's password (a copy of its --requirepass-file).
     #[arg(long, alias = "requirepass-file", value_name = "FILE", env = "QUORUMOR_PASSWORD_FILE")]
+    #[arg(value_parser = parse::path())]
     password_file: Option<PathBuf>,
 }
 
@@ -84,18 +99,26 @@ pub(super) enum PasswordError {
 }
 
 impl PasswordError {
-    /// Prints the error and returns the exit code.
-    pub(super) fn report(&self) -> Exit {
+    /// The exit code for this error.
+    pub(super) fn exit(&self) -> Exit {
         match self {
-            Self::File(_) => Exit::Refused.because(self),
-            Self::Empty(_) => Exit::Usage.because(self),
+            Self::File(_) => Exit::Refused,
+            Self::Empty(_) => Exit::Usage,
         }
     }
 }
 
 /// Reads a password, without trailing white space, from a file that only its owner can access.
 pub(super) fn read_password(path: &Path) -> Result<Vec<u8>, PasswordError> {
-    match read_private(path)?.trim_ascii_end() {
+    let bytes = read_private(path)?;
+    // A file that is not text is a binary password. UTF-16 text is recognised by its zero bytes.
+    let is_text = bytes.contains(&0) || str::from_utf8(&bytes).is_ok();
+    let mut bytes = text::decode(&bytes).ok().filter(|_| is_text).map_or(bytes, String::into_bytes);
+    if bytes.trim_ascii_end().len() > PASSWORD_BYTES_MAX {
+        log::warn!("only the first {PASSWORD_BYTES_MAX} bytes of {path:?} are the password");
+        bytes.truncate(PASSWORD_BYTES_MAX);
+    }
+    match bytes.trim_ascii_end() {
         [] => Err(PasswordError::Empty(path.to_owned())),
         password => Ok(password.to_vec()),
     }
@@ -112,25 +135,7 @@ impl FromStr for HttpAddress {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if let Ok(address) = text.parse::<SocketAddr>() {
-            return Ok(Self { host: address.ip().to_string(), port: address.port() });
-        }
-        let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
-        if bare.parse::<IpAddr>().is_ok() {
-            return Ok(Self { host: bare.to_owned(), port: HTTP_PORT });
-        }
-        let (host, port) = match text.rsplit_once(':') {
-            Some((host, port)) => match port.parse() {
-                Ok(port) => (host, port),
-                Err(_) => return Err(format!("{port:?} in {text:?} is not a port")),
-            },
-            None => (text, HTTP_PORT),
-        };
-        let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
-        if host.is_empty() || !host.bytes().all(is_name) {
-            return Err(format!("{text:?} is not an address: expected HOST:PORT, without http://"));
-        }
-        Ok(Self { host: host.to_owned(), port })
+        parse::host_and_port(text, HTTP_PORT).map(|(host, port)| Self { host, port })
     }
 }
 
@@ -168,7 +173,7 @@ impl FetchError {
     /// Says it, and how the command ends.
     pub(super) fn report(&self, address: &Endpoint) -> Exit {
         let exit = match self {
-            Self::Password(error) => return error.report(),
+            Self::Password(error) => return error.exit().because(error),
             Self::Unreachable(_) | Self::Silent => Exit::Unreachable,
             Self::Refused(StatusCode::NOT_FOUND, _) => Exit::NotFound,
             Self::Refused(StatusCode::GATEWAY_TIMEOUT, _) => Exit::NotConverged,
@@ -331,7 +336,7 @@ mod tests {
             let address = text.parse::<HttpAddress>();
             assert_eq!(address.map(|it| it.to_string()).as_deref(), Ok(shown), "{text}");
         }
-        for text in ["", ":1", "http://localhost:1", "a b", "localhost:x", "localhost:99999"] {
+        for text in ["", ":", "http://localhost:1", "a b", "localhost:x", "localhost:99999"] {
             assert!(text.parse::<HttpAddress>().is_err(), "{text}");
         }
     }

@@ -18,6 +18,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::Exit;
 use super::exit::{print, with_sources};
+use super::settings::parse;
 use crate::lab::baseline::Baseline;
 use crate::lab::cluster::{self, MeasureError};
 use crate::lab::config::{
@@ -78,6 +79,7 @@ pub struct CompareArgs {
 
     /// The cluster sizes [default: the profile's own if it names one, else 3,5; with --quick: 5].
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
+    #[arg(value_parser = parse::count)]
     pub nodes: Option<Vec<usize>>,
 
     /// The modes: eventual, strong. In strong mode all that vote take writes from the log, so it is
@@ -103,11 +105,11 @@ pub struct CompareArgs {
     pub keys: usize,
 
     /// The length of each value.
-    #[arg(long, value_name = "BYTES", default_value_t = 100)]
+    #[arg(long, value_name = "SIZE", default_value_t = 100, value_parser = parse::bytes)]
     pub values: usize,
 
     /// How often each node opens a round.
-    #[arg(long, value_name = "DURATION", default_value = "100ms", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "100ms", value_parser = parse::duration)]
     pub interval: Duration,
 
     /// To how many peers a node pushes a write eagerly [default: the node's own choice].
@@ -123,7 +125,7 @@ pub struct CompareArgs {
     pub seed: u64,
 
     /// How long after the last write to wait until all nodes have everything.
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse::duration)]
     pub deadline: Duration,
 
     /// Run in virtual time: hundreds of nodes, and the same numbers every time.
@@ -132,10 +134,12 @@ pub struct CompareArgs {
 
     /// Write every run and the summaries as JSON to FILE, or to standard output if it is -.
     #[arg(long, value_name = "FILE")]
+    #[arg(value_parser = parse::path())]
     pub json: Option<PathBuf>,
 
     /// Write one line per run as CSV to FILE, or to standard output if it is -.
     #[arg(long, value_name = "FILE")]
+    #[arg(value_parser = parse::path())]
     pub csv: Option<PathBuf>,
 
     /// Fail (exit code 5) if a condition holds: p99>500ms, lost>0, ack.p50>=2ms, p99>1.2x (times
@@ -150,6 +154,7 @@ pub struct CompareArgs {
 
     /// Show ratios to an earlier comparison's --json (exit code 8 if it has too few samples).
     #[arg(long, value_name = "FILE")]
+    #[arg(value_parser = parse::path())]
     pub baseline: Option<PathBuf>,
 }
 
@@ -221,7 +226,7 @@ impl CompareArgs {
         let names = self.profiles.as_deref().unwrap_or_default();
         let names: Vec<&str> = match names {
             [] => PROFILES_ASSUMED.to_vec(),
-            names => names.iter().map(String::as_str).collect(),
+            names => names.iter().map(|name| name.trim()).collect(),
         };
         distinct("--profiles", &names)?;
         distinct("--nodes", self.nodes.as_deref().unwrap_or(assumed))?;
@@ -339,10 +344,6 @@ fn distinct<T: PartialEq + std::fmt::Display>(
         Some((_, twice)) => Err(CompareArgsError::List { flag, what: format!("{twice} twice") }),
         None => Ok(()),
     }
-}
-
-fn duration(text: &str) -> Result<Duration, humantime::DurationError> {
-    humantime::parse_duration(text)
 }
 
 /// Makes the comparison and reports it.

@@ -4,6 +4,11 @@ use std::fmt;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
+use crate::text::printable;
+
+/// Parse errors quote the offending line, which can be as long as the file.
+const LINE_CHARS_MAX: usize = 2000;
+
 /// The exit codes, the same for every command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
@@ -31,7 +36,8 @@ pub enum Exit {
 impl Exit {
     /// Says why on standard error, and is this code.
     pub fn because(self, why: impl fmt::Display) -> Self {
-        eprintln!("quorumor: {why}");
+        let lines: Vec<_> = why.to_string().lines().map(shortened).collect();
+        eprintln!("quorumor: {}", lines.join("\n"));
         self
     }
 }
@@ -57,8 +63,18 @@ pub fn printed(written: io::Result<()>) -> Exit {
 /// An error and what caused it, in one line.
 pub fn with_sources(error: &dyn std::error::Error) -> String {
     match error.source() {
-        Some(source) => format!("{error}: {}", with_sources(source)),
-        None => error.to_string(),
+        Some(source) if !error.to_string().ends_with(&source.to_string()) => {
+            format!("{error}: {}", with_sources(source))
+        }
+        _ => error.to_string(),
+    }
+}
+
+/// One line of an error, made safe for a terminal.
+fn shortened(line: &str) -> String {
+    match line.char_indices().nth(LINE_CHARS_MAX) {
+        Some((end, _)) => printable(&line[..end]) + "...",
+        None => printable(line),
     }
 }
 

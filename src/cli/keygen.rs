@@ -6,6 +6,7 @@ use clap::Args;
 
 use super::Exit;
 use super::exit::print;
+use super::settings::parse;
 use crate::net::Secret;
 
 /// Writes a new cluster secret into a file that only its owner can read.
@@ -16,6 +17,7 @@ use crate::net::Secret;
 pub struct KeygenArgs {
     /// The file; it must not exist yet.
     #[arg(value_name = "FILE", default_value = "quorumor.secret")]
+    #[arg(value_parser = parse::path())]
     file: PathBuf,
 }
 

@@ -7,7 +7,7 @@ use hyper::Method;
 use serde_json::Value;
 
 use super::Exit;
-use super::client::{HttpArgs, fetch};
+use super::client::{HttpAddress, HttpArgs, fetch};
 use super::exit::print;
 
 /// How long a node that leaves may wait for its peers to have everything.
@@ -25,6 +25,10 @@ pub struct MembersArgs {
     /// Prints JSON, with whole ids.
     #[arg(long)]
     json: bool,
+
+    /// The node's HTTP address: HOST:PORT, HOST or PORT. Overrides --http.
+    #[arg(value_name = "ADDR")]
+    address: Option<HttpAddress>,
 }
 
 /// Takes a running peer out of the cluster for good, and ends it.
@@ -39,6 +43,10 @@ pub struct LeaveArgs {
     /// Prints JSON.
     #[arg(long)]
     json: bool,
+
+    /// The node's HTTP address: HOST:PORT, HOST or PORT. Overrides --http.
+    #[arg(value_name = "ADDR")]
+    address: Option<HttpAddress>,
 }
 
 /// Takes a member that is away for good out of the cluster, so that nobody waits for it.
@@ -56,10 +64,15 @@ pub struct RetireArgs {
     /// Prints JSON.
     #[arg(long)]
     json: bool,
+
+    /// The node's HTTP address: HOST:PORT, HOST or PORT. Overrides --http.
+    #[arg(value_name = "ADDR")]
+    address: Option<HttpAddress>,
 }
 
 /// Lists the members.
-pub async fn list(args: MembersArgs) -> Exit {
+pub async fn list(mut args: MembersArgs) -> Exit {
+    args.peer.select(args.address.take());
     let answer = match fetch(&args.peer.http, Method::GET, "/members", Duration::ZERO).await {
         Ok(answer) => answer,
         Err(error) => return error.report(&args.peer.http),
@@ -71,7 +84,8 @@ pub async fn list(args: MembersArgs) -> Exit {
 }
 
 /// Has a node leave.
-pub async fn leave(args: LeaveArgs) -> Exit {
+pub async fn leave(mut args: LeaveArgs) -> Exit {
+    args.peer.select(args.address.take());
     let answer = match fetch(&args.peer.http, Method::POST, "/leave", LEAVE_TIME).await {
         Ok(answer) => answer,
         Err(error) => return error.report(&args.peer.http),
@@ -83,7 +97,8 @@ pub async fn leave(args: LeaveArgs) -> Exit {
 }
 
 /// Retires a member.
-pub async fn retire(args: RetireArgs) -> Exit {
+pub async fn retire(mut args: RetireArgs) -> Exit {
+    args.peer.select(args.address.take());
     let path = format!("/retire?node={}", args.node);
     let answer = match fetch(&args.peer.http, Method::POST, &path, Duration::ZERO).await {
         Ok(answer) => answer,
@@ -110,6 +125,7 @@ fn say_gone(answer: &Value, how: &str) -> Exit {
 
 /// What a member is called by in a request: its name, its id or the beginning of that.
 pub(super) fn member(text: &str) -> Result<String, String> {
+    let text = text.trim();
     let is_fine = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
     match !text.is_empty() && text.bytes().all(is_fine) {
         true => Ok(text.to_owned()),

@@ -9,9 +9,9 @@ use hyper::Method;
 use serde_json::Value;
 
 use super::Exit;
-use super::client::{FetchError, HttpArgs, fetch};
+use super::client::{FetchError, HttpAddress, HttpArgs, fetch};
 use super::exit::print;
-use super::settings::Voters;
+use super::settings::{Voters, parse};
 use crate::protocol::operation::Mode;
 
 /// How long a switch may take until it is given up.
@@ -29,14 +29,15 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 pub struct ModeArgs {
     /// The mode to switch to; without it the present one is shown.
     #[arg(value_name = "eventual|strong")]
-    to: Option<Mode>,
+    #[arg(value_parser = mode_or_address)]
+    to: Option<ModeOrAddress>,
 
     #[command(flatten)]
     peer: HttpArgs,
 
     /// Leaves out a member that cannot be reached, by its name, its id or the first digits of that; may be
     /// repeated. It is retired, and what only it has becomes an orphan.
-    #[arg(long, value_name = "NODE", value_parser = super::members::member, requires = "to")]
+    #[arg(long, value_name = "NODE", value_delimiter = ',', value_parser = super::members::member, requires = "to")]
     without: Vec<String>,
 
     /// How many members vote from now on, also if strong mode holds already [default: as many as before].
@@ -50,11 +51,57 @@ pub struct ModeArgs {
     /// Prints JSON.
     #[arg(long)]
     json: bool,
+
+    /// The node's HTTP address: HOST:PORT, HOST or PORT. Overrides --http.
+    #[arg(value_name = "ADDR")]
+    address: Option<HttpAddress>,
+}
+
+/// The first argument of `[MODE] [ADDR]`.
+#[derive(Debug, Clone)]
+pub(super) enum ModeOrAddress {
+    Mode(Mode),
+    Address(HttpAddress),
+}
+
+/// Reads a bare word as a mode, so that a typo is reported and not dialled.
+pub(super) fn mode_or_address(text: &str) -> Result<ModeOrAddress, String> {
+    if text.contains(['.', ':']) || text == "localhost" || parse::port_only(text)?.is_some() {
+        return text.parse().map(ModeOrAddress::Address);
+    }
+    text.parse().map(ModeOrAddress::Mode).map_err(|error| format!("{error}, or HOST:PORT"))
+}
+
+/// Points `peer` at the ADDR of `[MODE] [ADDR]` and returns the MODE.
+pub(super) fn select(
+    peer: &mut HttpArgs,
+    first: Option<ModeOrAddress>,
+    second: Option<HttpAddress>,
+) -> Result<Option<Mode>, Exit> {
+    let (mode, address) = match (first, second) {
+        (Some(ModeOrAddress::Address(_)), Some(_)) => {
+            return Err(Exit::Usage.because("put the mode first and the address last"));
+        }
+        (Some(ModeOrAddress::Address(address)), None) => (None, Some(address)),
+        (Some(ModeOrAddress::Mode(mode)), address) => (Some(mode), address),
+        (None, address) => (None, address),
+    };
+    peer.select(address);
+    Ok(mode)
 }
 
 /// Shows or switches the mode.
-pub async fn run(args: ModeArgs) -> Exit {
-    let Some(to) = args.to else { return show(&args).await };
+pub async fn run(mut args: ModeArgs) -> Exit {
+    let to = match select(&mut args.peer, args.to.take(), args.address.take()) {
+        Ok(to) => to,
+        Err(exit) => return exit,
+    };
+    let Some(to) = to else {
+        if args.dry_run || args.voters.is_some() || !args.without.is_empty() {
+            return Exit::Usage.because("name the mode first: `quorumor mode strong ADDR`");
+        }
+        return show(&args).await;
+    };
     if let (Mode::Eventual, Some(node)) = (to, args.without.first()) {
         return Exit::Usage.because(format!(
             "--without is for a switch to strong mode; one to eventual mode waits for no member. To take {node} \

@@ -16,7 +16,7 @@ use serde::Serialize;
 use super::Exit;
 use super::client::{HTTP_PORT, read_password};
 use super::exit::{print, with_sources};
-use super::settings::{HttpAuth, LookOnLan, PEER_PORT, Settings, YesNo};
+use super::settings::{HttpAuth, LookOnLan, Settings, YesNo, parse};
 use super::shutdown::Shutdown;
 use crate::api::http::{HttpAccess, HttpDoor, HttpSettings};
 use crate::api::resp::door::Door as RespDoor;
@@ -52,7 +52,30 @@ pub struct NodeArgs {
 
     /// A TOML file with the same names (name = "ada", peer = ["10.0.0.1"], …).
     #[arg(long, value_name = "FILE", env = "QUORUMOR_CONFIG")]
+    #[arg(value_parser = parse::path())]
     config: Option<PathBuf>,
+}
+
+/// A setting that prevents a start. Converting it to [`Exit`] prints the message.
+struct Invalid {
+    exit: Exit,
+    message: String,
+}
+
+impl Invalid {
+    fn new(exit: Exit, message: impl fmt::Display) -> Self {
+        Self { exit, message: message.to_string() }
+    }
+
+    fn usage(message: impl fmt::Display) -> Self {
+        Self::new(Exit::Usage, message)
+    }
+}
+
+impl From<Invalid> for Exit {
+    fn from(invalid: Invalid) -> Self {
+        invalid.exit.because(invalid.message)
+    }
 }
 
 /// What a ready file says.
@@ -166,16 +189,15 @@ pub(super) fn salvageable(error: &StartError) -> bool {
 
 /// Which node of the profile this one is: the one at the address where it listens. A profile without
 /// addresses has nothing but its default link here, so that any number will do.
-fn number_in(profile: &Profile, settings: &Settings) -> Result<usize, Exit> {
+fn number_in(profile: &Profile, settings: &Settings) -> Result<usize, Invalid> {
     let addresses = profile.addresses();
     if addresses.is_empty() {
         return Ok(0);
     }
-    let number = settings.listen.and_then(|listen| addresses.get(&listen));
+    let number = addresses.get(&settings.listen());
     number.copied().ok_or_else(|| {
         let name = profile.name();
-        Exit::Usage
-            .because(format!("profile {name:?} has [addresses], but not this node's --listen"))
+        Invalid::usage(format!("profile {name:?} has [addresses], but not this node's --listen"))
     })
 }
 
@@ -185,22 +207,15 @@ fn node_config(settings: &Settings) -> Result<NodeConfig, Exit> {
         Some(path) => Some(Secret::read(path).map_err(|error| Exit::Refused.because(error))?),
         None => None,
     };
-    let emulation = match &settings.profile {
-        Some(name) => {
-            let profile = net::load_profile(name).map_err(|error| Exit::Usage.because(error))?;
-            Some(Emulation::new(profile.clone(), number_in(&profile, settings)?, fastrand::u64(..)))
-        }
-        None => None,
-    };
+
     let name = settings.name.clone().unwrap_or_else(machine_name);
     let mut config = NodeConfig::new(name, identity);
-    let everywhere = if secret.is_some() { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
-    config.listen = settings.listen.unwrap_or_else(|| (everywhere, PEER_PORT).into());
+    config.listen = settings.listen();
     config.discovery = settings.discovery != Some(LookOnLan::Off)
         && secret.is_some()
         && !config.listen.ip().is_loopback();
     config.secret = secret;
-    config.emulation = emulation;
+    config.emulation = emulation(settings)?;
     if let Some(cluster) = &settings.cluster {
         config.cluster.clone_from(cluster);
     }
@@ -214,16 +229,38 @@ fn node_config(settings: &Settings) -> Result<NodeConfig, Exit> {
     let bytes = |size: ByteSize| usize::try_from(size.as_u64()).unwrap_or(usize::MAX);
     // As with Redis' maxmemory, 0 is no limit.
     config.memory_bytes_max = settings.max_memory.map(bytes).filter(|most| *most > 0);
-    if let Some(size) = settings.max_value.filter(|size| size.as_u64() > 0) {
-        if bytes(size) > VALUE_BYTES_MAX {
-            let most = ByteSize::b(VALUE_BYTES_MAX as u64);
-            return Err(
-                Exit::Usage.because(format!("--max-value {size} is too much: at most {most}"))
-            );
-        }
-        config.value_bytes_max = bytes(size);
-    }
+    config.value_bytes_max = value_limit(settings)?.map_or(config.value_bytes_max, bytes);
     Ok(config)
+}
+
+fn value_limit(settings: &Settings) -> Result<Option<ByteSize>, Invalid> {
+    let most = ByteSize::b(VALUE_BYTES_MAX as u64);
+    match settings.max_value.filter(|size| size.as_u64() > 0) {
+        Some(size) if size > most => {
+            Err(Invalid::usage(format!("--max-value {size} is too large: at most {most}")))
+        }
+        size => Ok(size),
+    }
+}
+
+fn emulation(settings: &Settings) -> Result<Option<Emulation>, Invalid> {
+    let Some(name) = &settings.profile else { return Ok(None) };
+    let profile = net::load_profile(name).map_err(Invalid::usage)?;
+    let number = number_in(&profile, settings)?;
+    Ok(Some(Emulation::new(profile, number, fastrand::u64(..))))
+}
+
+/// The settings that would stop a start, each with the name of its `doctor` check.
+pub(super) fn problems(settings: &Settings) -> impl Iterator<Item = (&'static str, String)> {
+    let checks = [
+        ("password", http_access(settings).err()),
+        ("profile", emulation(settings).err()),
+        ("secret", second_secret(settings).err()),
+        ("settings", advertised(settings).err()),
+        ("settings", storage_config(settings).err()),
+        ("settings", value_limit(settings).err()),
+    ];
+    checks.into_iter().filter_map(|(check, invalid)| Some((check, invalid?.message)))
 }
 
 fn start_options(settings: &Settings) -> Result<StartOptions, Exit> {
@@ -236,26 +273,26 @@ fn start_options(settings: &Settings) -> Result<StartOptions, Exit> {
     })
 }
 
-fn advertised(settings: &Settings) -> Result<Option<(String, u16)>, Exit> {
+fn advertised(settings: &Settings) -> Result<Option<(String, u16)>, Invalid> {
     let Some(address) = &settings.advertise else { return Ok(None) };
     let ip = address.host.parse::<IpAddr>();
     if address.port == 0 || ip.is_ok_and(|ip| ip.is_unspecified() || ip.is_multicast()) {
-        return Err(Exit::Usage.because(format!(
+        return Err(Invalid::usage(format!(
             "--advertise {address} cannot be dialled: give the host and port that peers can reach"
         )));
     }
     Ok(Some((address.host.clone(), address.port)))
 }
 
-fn second_secret(settings: &Settings) -> Result<Option<Secret>, Exit> {
+fn second_secret(settings: &Settings) -> Result<Option<Secret>, Invalid> {
     let Some(path) = &settings.second_secret_file else { return Ok(None) };
     if settings.secret_file.is_none() {
-        return Err(Exit::Usage.because("--second-secret-file needs --secret-file FILE"));
+        return Err(Invalid::usage("--second-secret-file needs --secret-file FILE"));
     }
-    Secret::read(path).map(Some).map_err(|error| Exit::Refused.because(error))
+    Secret::read(path).map(Some).map_err(|error| Invalid::new(Exit::Refused, error))
 }
 
-fn storage_config(settings: &Settings) -> Result<Option<StorageConfig>, Exit> {
+fn storage_config(settings: &Settings) -> Result<Option<StorageConfig>, Invalid> {
     let durability = settings.durability.unwrap_or_default();
     if durability == Durability::None {
         let contradiction = match (&settings.data, settings.salvage) {
@@ -264,7 +301,7 @@ fn storage_config(settings: &Settings) -> Result<Option<StorageConfig>, Exit> {
             (None, false) => None,
         };
         return match contradiction {
-            Some(flag) => Err(Exit::Usage.because(format!(
+            Some(flag) => Err(Invalid::usage(format!(
                 "{flag} contradicts --durability none, which keeps nothing on disk: leave one out"
             ))),
             None => Ok(None),
@@ -281,17 +318,19 @@ fn storage_config(settings: &Settings) -> Result<Option<StorageConfig>, Exit> {
 }
 
 fn machine_name() -> String {
-    let name = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let system = rustix::system::uname();
+    let name = system.nodename().to_string_lossy();
     let name = name.trim();
     if name.is_empty() { "node".to_owned() } else { name.to_owned() }
 }
 
-fn http_access(settings: &Settings) -> Result<HttpAccess, Exit> {
+fn http_access(settings: &Settings) -> Result<HttpAccess, Invalid> {
     let password = settings.requirepass_file.as_deref().map(read_password).transpose();
-    let password = password.map_err(|error| error.report())?.as_deref().map(Password::new);
+    let password =
+        password.map_err(|error| Invalid::new(error.exit(), error))?.as_deref().map(Password::new);
     let authenticates_local = settings.http_auth == Some(HttpAuth::Always);
     if authenticates_local && password.is_none() {
-        return Err(Exit::Usage.because("--http-auth always needs --requirepass-file FILE"));
+        return Err(Invalid::usage("--http-auth always needs --requirepass-file FILE"));
     }
     let settings = HttpSettings { protected: settings.protected_mode != Some(YesNo::No) };
     Ok(HttpAccess { settings, password, authenticates_local })

@@ -14,7 +14,7 @@ use hyper::body::Incoming;
 use serde_json::Value;
 
 use super::Exit;
-use super::client::{FetchError, HttpArgs, begin, fetch};
+use super::client::{FetchError, HttpAddress, HttpArgs, begin, fetch};
 use super::exit::{print, printed};
 use super::mode::counted;
 use crate::protocol::cell::WRITE_BYTES_MAX;
@@ -45,10 +45,15 @@ pub struct OrphansArgs {
     /// Prints JSON, one on each line, with whole values; what is no text is in base64.
     #[arg(long)]
     json: bool,
+
+    /// The node's HTTP address: HOST:PORT, HOST or PORT. Overrides --http.
+    #[arg(value_name = "ADDR")]
+    address: Option<HttpAddress>,
 }
 
 /// Lists or dismisses orphans.
-pub async fn run(args: OrphansArgs) -> Exit {
+pub async fn run(mut args: OrphansArgs) -> Exit {
+    args.peer.select(args.address.take());
     if let Some(count) = args.dismiss {
         return dismiss(&args, count).await;
     }

@@ -7,9 +7,9 @@ use hyper::Method;
 use serde_json::Value;
 
 use super::Exit;
-use super::client::{HttpArgs, fetch};
+use super::client::{HttpAddress, HttpArgs, fetch};
 use super::exit::print;
-use crate::protocol::operation::Mode;
+use super::mode::{ModeOrAddress, mode_or_address, select};
 
 /// Longer than the node takes to answer.
 const PATIENCE: Duration = Duration::from_secs(40);
@@ -18,7 +18,8 @@ const PATIENCE: Duration = Duration::from_secs(40);
 pub(super) struct RecoverArgs {
     /// The mode to continue in [default: the current one].
     #[arg(value_name = "eventual|strong")]
-    to: Option<Mode>,
+    #[arg(value_parser = mode_or_address)]
+    to: Option<ModeOrAddress>,
 
     #[command(flatten)]
     peer: HttpArgs,
@@ -30,10 +31,18 @@ pub(super) struct RecoverArgs {
     /// Prints JSON.
     #[arg(long)]
     json: bool,
+
+    /// The node's HTTP address: HOST:PORT, HOST or PORT. Overrides --http.
+    #[arg(value_name = "ADDR")]
+    address: Option<HttpAddress>,
 }
 
-pub(super) async fn run(args: RecoverArgs) -> Exit {
-    let to = args.to.map(|to| format!("to={to}"));
+pub(super) async fn run(mut args: RecoverArgs) -> Exit {
+    let to = match select(&mut args.peer, args.to.take(), args.address.take()) {
+        Ok(to) => to,
+        Err(exit) => return exit,
+    };
+    let to = to.map(|to| format!("to={to}"));
     let query: Vec<_> =
         to.as_deref().into_iter().chain(args.dry_run.then_some("dry-run")).collect();
     let path = format!("/recover?{}", query.join("&"));

@@ -18,8 +18,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Exit;
 use super::backup::bytes_bar;
-use super::client::{Body, Connection, FetchError, HttpArgs, whole};
+use super::client::{Body, Connection, FetchError, HttpAddress, HttpArgs, whole};
 use super::exit::print;
+use super::settings::parse;
 use crate::server::{self, MakeError, Restored};
 
 /// How many bytes are read at a time.
@@ -41,15 +42,21 @@ pub struct RestoreArgs {
 
     /// Makes this new data directory instead, for the first peer of a new cluster.
     #[arg(long, value_name = "DIR")]
+    #[arg(value_parser = parse::path())]
     data: Option<PathBuf>,
 
     /// The backup, or - for standard input.
     #[arg(value_name = "FILE")]
+    #[arg(value_parser = parse::path())]
     file: PathBuf,
 
     /// Prints JSON.
     #[arg(long)]
     json: bool,
+
+    /// The node's HTTP address: HOST:PORT, HOST or PORT. Overrides --http.
+    #[arg(value_name = "ADDR", conflicts_with = "data")]
+    address: Option<HttpAddress>,
 }
 
 /// What a peer says of a restore.
@@ -62,7 +69,8 @@ struct Answer {
 }
 
 /// Restores.
-pub async fn run(args: RestoreArgs) -> Exit {
+pub async fn run(mut args: RestoreArgs) -> Exit {
+    args.peer.select(args.address.take());
     match args.data.clone() {
         Some(data) => async_std::task::spawn_blocking(move || make(&args, &data)).await,
         None => send(args).await,

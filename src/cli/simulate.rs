@@ -76,7 +76,7 @@ fn print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<Exit> {
         }
         return Ok(Exit::Ok);
     }
-    let scenario = match Scenario::named(&args.scenario) {
+    let scenario = match Scenario::named(&args.scenario.trim().to_ascii_lowercase()) {
         Ok(scenario) => scenario,
         Err(error) => return Ok(Exit::Usage.because(error)),
     };

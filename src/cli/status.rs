@@ -11,6 +11,7 @@ use super::Exit;
 use super::client::{Credentials, Endpoint, HttpAddress, fetch};
 use super::exit::print;
 use super::mode::{counted, strong_text};
+use super::settings::parse;
 use crate::api::http::WITHIN_MAX;
 
 /// Shows what a running peer says about itself.
@@ -21,7 +22,7 @@ pub struct StatusArgs {
     http: HttpAddress,
 
     /// The same, as other commands take it.
-    #[arg(long = "http", value_name = "ADDR", id = "named", hide = true)]
+    #[arg(long = "http", value_name = "ADDR", id = "named")]
     named: Option<HttpAddress>,
 
     #[command(flatten)]
@@ -66,7 +67,7 @@ pub async fn run(args: StatusArgs) -> Exit {
 }
 
 fn patience(text: &str) -> Result<Duration, String> {
-    match humantime::parse_duration(text) {
+    match parse::duration(text) {
         Ok(time) if time <= WITHIN_MAX => Ok(time),
         Ok(_) => Err(format!("at most {WITHIN_MAX:?}")),
         Err(error) => Err(error.to_string()),

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use super::report::Report;
 use super::result::{RunResult, Summarised, grouped, summarised};
 use super::statistics::{Spread, ratio};
+use crate::text;
 
 /// Fewer writes than this, over all runs of a configuration, are too few: below it nearest rank
 /// makes p99 the maximum.
@@ -93,7 +94,7 @@ impl Baseline {
         if bytes > FILE_BYTES_MAX {
             return Err(BaselineError::TooLarge { path: path.to_owned(), bytes });
         }
-        let text = std::fs::read_to_string(path).map_err(read_error)?;
+        let text = text::read(path, FILE_BYTES_MAX).map_err(read_error)?;
         let runs = Report::runs_from_json(&text)
             .map_err(|source| BaselineError::Format { path: path.to_owned(), source })?;
         Ok(Self { runs })
@@ -110,17 +111,30 @@ impl Baseline {
         let groups = grouped(runs).into_iter().zip(summarised(runs));
         groups
             .map(|(group, now)| {
+                let run = group[0];
+                // An exact name wins: a baseline can hold one file under two spellings.
+                let is_exact = self.runs.iter().any(|old| old.profile == run.profile);
                 let same: Vec<RunResult> = self
                     .runs
                     .iter()
-                    .filter(|run| run.same_configuration(group[0]))
-                    .cloned()
+                    .filter(|old| {
+                        old.profile == run.profile
+                            || (!is_exact && same_file(&old.profile, &run.profile))
+                    })
+                    .map(|old| RunResult { profile: run.profile.clone(), ..old.clone() })
+                    .filter(|old| old.same_configuration(run))
                     .collect();
                 let before = summarised(&same).into_iter().next()?;
                 Some(Match { now, before })
             })
             .collect()
     }
+}
+
+/// Whether two profile names are paths to the same file.
+fn same_file(one: &str, other: &str) -> bool {
+    let resolve = |name: &str| text::expand_home(name.into()).canonicalize().ok();
+    resolve(one).is_some_and(|one| Some(one) == resolve(other))
 }
 
 impl Match {

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use super::workload::{Arrivals, Workload};
 use crate::protocol::config::Strategy;
 use crate::protocol::profile::Profile;
+use crate::text::printable;
 
 /// The promise that readers get.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -174,7 +175,7 @@ impl CompareConfig {
             joined(&self.strategies),
             self.links
                 .iter()
-                .map(|links| quoted(links.profile.name()))
+                .map(|links| quoted(&printable(links.profile.name())))
                 .collect::<Vec<_>>()
                 .join(","),
             self.nodes_flag(),
@@ -243,7 +244,8 @@ impl FromStr for Spreading {
     type Err = ConfigError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (eager, rounds) = match text.strip_prefix("eager+") {
+        let name = text.trim().to_ascii_lowercase();
+        let (eager, rounds) = match name.strip_prefix("eager+") {
             Some(rounds) => (true, rounds),
             None => (false, text),
         };
@@ -261,7 +263,7 @@ impl fmt::Display for Spreading {
 impl fmt::Display for Configuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { consistency, spreading, profile, nodes } = self;
-        write!(f, "{consistency} {spreading}, {}, {nodes} nodes", profile.name())
+        write!(f, "{consistency} {spreading}, {}, {nodes} nodes", printable(profile.name()))
     }
 }
 
@@ -269,7 +271,7 @@ impl FromStr for Consistency {
     type Err = ConfigError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text {
+        match text.trim().to_ascii_lowercase().as_str() {
             "eventual" => Ok(Consistency::Eventual),
             "strong" => Ok(Consistency::Strong),
             _ => Err(ConfigError::Consistency(text.to_owned())),

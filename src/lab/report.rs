@@ -18,6 +18,7 @@ use super::result::{RunResult, Summarised, Verdict, summarised};
 use super::statistics::{Spread, Summary};
 use super::table;
 use super::threshold::{Finding, Threshold};
+use crate::text::{printable, spreadsheet_cell};
 
 /// The definitions that stand under every table and in every JSON.
 pub const DEFINITIONS: &[(&str, &str)] = &[
@@ -209,7 +210,7 @@ impl Report {
         for found in &self.configurations {
             let to_all = &found.converge_ms;
             let mut row = vec![
-                found.profile.clone(),
+                printable(&found.profile),
                 found.nodes.to_string(),
                 Spreading { eager: found.eager, strategy: found.strategy }.to_string(),
             ];
@@ -241,7 +242,7 @@ impl Report {
         for (found, summary) in matches.iter().zip(&self.configurations) {
             let strategy = Spreading { eager: summary.eager, strategy: summary.strategy };
             let mut row = vec![
-                summary.profile.clone(),
+                printable(&summary.profile),
                 summary.nodes.to_string(),
                 strategy.to_string(),
                 summary.consistency.to_string(),
@@ -331,7 +332,7 @@ impl Report {
                 let note = format!(
                     "No partition was met: {} cuts its links after {} s, when all writes had been \
                      issued; more --writes show it.",
-                    profile.name(),
+                    printable(profile.name()),
                     cut.as_secs_f64()
                 );
                 write_wrapped(text, "", &note, "");
@@ -474,7 +475,7 @@ fn csv_values(run: &RunResult) -> Vec<String> {
         run.consistency.to_string(),
         run.strategy.to_string(),
         run.eager.to_string(),
-        run.profile.clone(),
+        spreadsheet_cell(&run.profile),
         run.nodes.to_string(),
         run.interval_ms.to_string(),
         run.fanout.to_string(),

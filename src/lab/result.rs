@@ -15,6 +15,7 @@ use super::record::Measured;
 use super::statistics::{Spread, Summary};
 use super::theory::RoundsExpected;
 use crate::protocol::config::Strategy;
+use crate::text::printable;
 
 /// How a run ended, from good to worst.
 #[derive(
@@ -350,7 +351,12 @@ impl Summarised {
     /// The configuration in words, as tables and messages name it.
     pub fn name(&self) -> String {
         let strategy = Spreading { eager: self.eager, strategy: self.strategy };
-        format!("{} {strategy}, {}, {} nodes", self.consistency, self.profile, self.nodes)
+        format!(
+            "{} {strategy}, {}, {} nodes",
+            self.consistency,
+            printable(&self.profile),
+            self.nodes
+        )
     }
 }
 

@@ -229,7 +229,7 @@ impl FromStr for Threshold {
             .ok_or_else(|| ThresholdError::Operator(text.to_owned()))?;
         let metric: Metric = name.trim().parse()?;
         let bound = parse_bound(metric, name.trim(), bound.trim())?;
-        Ok(Self { metric, operator, bound, text: text.to_owned() })
+        Ok(Self { metric, operator, bound, text: text.trim().to_owned() })
     }
 }
 
@@ -238,7 +238,7 @@ fn parse_bound(metric: Metric, name: &str, text: &str) -> Result<Bound, Threshol
     let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
     let number: f64 = number.parse().map_err(|_| ThresholdError::Number(text.to_owned()))?;
-    match (unit.trim(), metric.is_time()) {
+    match (unit.trim().to_ascii_lowercase().as_str(), metric.is_time()) {
         ("x", _) => Ok(Bound::TimesBaseline(number)),
         ("", _) | ("ms", true) => Ok(Bound::Absolute(number)),
         ("us" | "µs", true) => Ok(Bound::Absolute(number / 1_000.0)),
@@ -263,7 +263,8 @@ impl FromStr for Metric {
             "max" => Ok(Percentile::Max),
             _ => Err(unknown()),
         };
-        match (text.split_once('.'), text) {
+        let text = text.to_ascii_lowercase();
+        match (text.split_once('.'), text.as_str()) {
             (Some(("ack", name)), _) => Ok(Metric::Ack(percentile(name)?)),
             (Some(("issue", name)), _) => Ok(Metric::Issue(percentile(name)?)),
             (Some(("converge", name)), _) => Ok(Metric::Converge(percentile(name)?)),

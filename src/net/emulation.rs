@@ -22,7 +22,7 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 use std::fmt;
 use std::future::{Future, poll_fn};
-use std::io::{self, Read};
+use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -37,13 +37,14 @@ use super::NetError;
 use super::socket::{FULL_PAUSE, Socket, pause};
 use crate::lock::Mutex;
 use crate::protocol::profile::{DropReason, Fate, LinkState, Profile};
+use crate::text;
 
 /// What one node's emulated links may hold back together: half a second of 1 Gbit/s.
 const HELD_BYTES_MAX: usize = 64 << 20;
 /// Addresses with a link state of their own; strangers beyond this share one.
 const LINKS_MAX: usize = 4096;
-/// A profile is a page of text.
-const PROFILE_BYTES_MAX: u64 = 1 << 20;
+/// Enough for a generated profile with the maximum number of tables and addresses.
+const PROFILE_BYTES_MAX: u64 = 4 << 20;
 /// How early packets are handed over, against timers that wake late.
 const LEAD: Duration = Duration::from_micros(60);
 
@@ -346,14 +347,12 @@ impl fmt::Debug for Emulation {
 /// # Errors
 /// When there is no such name or file, or the file is no profile; the error says what would be.
 pub fn load_profile(name_or_path: &str) -> Result<Profile, NetError> {
-    if !name_or_path.ends_with(".toml") {
+    if !name_or_path.to_ascii_lowercase().ends_with(".toml") {
         return Ok(Profile::builtin(name_or_path)?);
     }
-    let path = PathBuf::from(name_or_path);
+    let path = text::expand_home(PathBuf::from(name_or_path));
     let read = || -> io::Result<String> {
-        let mut text = String::new();
-        std::fs::File::open(&path)?.take(PROFILE_BYTES_MAX).read_to_string(&mut text)?;
-        Ok(text)
+        text::decode_or_latin1(&text::read_bounded(std::fs::File::open(&path)?, PROFILE_BYTES_MAX)?)
     };
     let text = read().map_err(|source| NetError::ProfileFile { path: path.clone(), source })?;
     Ok(Profile::parse(name_or_path, &text)?)

@@ -28,7 +28,7 @@
 
 use std::fmt;
 use std::fs;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::Arc;
@@ -39,6 +39,7 @@ use rustls::crypto::{CryptoProvider, ring as provider};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use crate::protocol::id::NodeId;
+use crate::text::{self, SMALL_FILE_BYTES_MAX};
 
 /// The name that every certificate carries and every dialler asks for. Who the peer is follows from
 /// its key; the name only has to match, because TLS insists on one.
@@ -51,8 +52,6 @@ const SECRET_PREFIX: &str = "quorumor-secret-1:";
 const NODE_KEY: &[u8] = b"quorumor node key, version 1";
 /// Bytes of checksum behind a secret in text: a typing error passes once in 4 billion.
 const CHECKSUM_BYTES: usize = 4;
-/// A secret file holds one line; more than this is some other file.
-const SECRET_FILE_BYTES_MAX: u64 = 4096;
 
 /// The secret that the nodes of one cluster share.
 #[derive(Clone, PartialEq, Eq)]
@@ -141,8 +140,10 @@ impl Secret {
     pub fn read(path: &Path) -> Result<Self, IdentityError> {
         let bytes = read_private(path)?;
         let place = || format!("the secret file {}", path.display());
-        let text = std::str::from_utf8(&bytes)
-            .map_err(|_| IdentityError::Malformed { place: place(), problem: "it is not text" })?;
+        let text = text::decode(&bytes).map_err(|_| IdentityError::Malformed {
+            place: place(),
+            problem: "it is not text (save it as UTF-8)",
+        })?;
         let mut lines =
             text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         let secret = parse(lines.next().unwrap_or_default())
@@ -365,7 +366,10 @@ fn crypto() -> Arc<CryptoProvider> {
         provider::cipher_suite::TLS13_AES_256_GCM_SHA384,
         provider::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
     ];
-    Arc::new(CryptoProvider { cipher_suites, ..provider::default_provider() })
+    // rustls deprecates this because ring has no post-quantum key exchange.
+    #[allow(deprecated, reason = "the only constructor of the ring provider")]
+    let defaults = provider::default_provider();
+    Arc::new(CryptoProvider { cipher_suites, ..defaults })
 }
 
 /// The certificates that prove `key` to a peer that trusts any one of `authorities`.
@@ -504,9 +508,7 @@ pub fn read_private(path: &Path) -> Result<Vec<u8>, IdentityError> {
         |source| IdentityError::File { action: "cannot read", path: path.to_owned(), source };
     let file = fs::File::open(path).map_err(file_error)?;
     refuse_open_to_others(&file, path)?;
-    let mut bytes = Vec::new();
-    file.take(SECRET_FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(file_error)?;
-    Ok(bytes)
+    text::read_bounded(file, SMALL_FILE_BYTES_MAX).map_err(file_error)
 }
 
 fn refuse_open_to_others(file: &fs::File, path: &Path) -> Result<(), IdentityError> {

@@ -189,7 +189,7 @@ impl FromStr for Durability {
     type Err = ParseDurabilityError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text {
+        match text.trim().to_ascii_lowercase().as_str() {
             "always" => Ok(Self::Always),
             "interval" => Ok(Self::Interval),
             "none" => Ok(Self::None),
@@ -212,7 +212,7 @@ impl FromStr for Strategy {
     type Err = ParseStrategyError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text {
+        match text.trim().to_ascii_lowercase().as_str() {
             "push" => Ok(Self::Push),
             "pull" => Ok(Self::Pull),
             "push-pull" => Ok(Self::PushPull),

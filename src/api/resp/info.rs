@@ -13,6 +13,7 @@ use super::door::Shared;
 use super::parse::Arguments;
 use super::process::{Memory, Processors};
 use crate::server::Status;
+use crate::text::printable;
 
 /// The version of Redis whose texts and commands this door follows.
 pub(super) const REDIS_VERSION: &str = "7.0.15";
@@ -61,6 +62,11 @@ pub(super) fn text(shared: &Shared, card: &Card, wanted: Arguments<'_>) -> Strin
         }
     }
     lines.text
+}
+
+/// Percent-encodes the separators at which clients split a value into fields.
+fn escaped(name: &str) -> String {
+    printable(name).replace(',', "%2C").replace('=', "%3D")
 }
 
 /// Bytes as Redis writes them for people.
@@ -197,21 +203,25 @@ fn log(lines: &mut Lines, card: &Card, node: &Status) {
             (true, false) => "up",
         };
         let behind = voter.behind.map_or_else(|| "?".to_owned(), |behind| behind.to_string());
-        let value = format!("node={},name={},state={up},behind={behind}", voter.node, voter.name);
+        let value =
+            format!("node={},name={},state={up},behind={behind}", voter.node, escaped(&voter.name));
         lines.line(&format!("voter{at}"), value);
     }
 }
 
 fn gossip(lines: &mut Lines, node: &Status) {
-    lines.line("name", &node.name);
-    lines.line("cluster", &node.cluster);
+    lines.line("name", escaped(&node.name));
+    lines.line("cluster", escaped(&node.cluster));
     lines.line("strategy", &node.strategy);
     lines.line("peers", node.peers.len());
     for (at, peer) in node.peers.iter().enumerate() {
         let behind = peer.behind_writes.map_or_else(|| "?".to_owned(), |writes| writes.to_string());
         let seconds = peer.behind_seconds.unwrap_or_default();
-        let value =
-            format!("node={},name={},behind={behind},seconds={seconds:.1}", peer.node, peer.name);
+        let value = format!(
+            "node={},name={},behind={behind},seconds={seconds:.1}",
+            peer.node,
+            escaped(&peer.name)
+        );
         lines.line(&format!("peer{at}"), value);
     }
     lines.line("cells", node.cells);

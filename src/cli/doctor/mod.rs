@@ -32,9 +32,10 @@ use serde::Serialize;
 use super::Exit;
 use super::client::HTTP_PORT;
 use super::exit::print;
-use super::node::{DATA_DIRECTORY, RESP_PORT};
-use super::settings::{PEER_PORT, Settings};
+use super::node::{DATA_DIRECTORY, RESP_PORT, problems};
+use super::settings::{Settings, parse};
 use crate::protocol::config::Durability;
+use crate::text::printable;
 
 /// How long a program that is asked something may take.
 const ASK_MAX: Duration = Duration::from_secs(5);
@@ -54,6 +55,7 @@ pub struct DoctorArgs {
 
     /// The node's TOML file.
     #[arg(long, value_name = "FILE", env = "QUORUMOR_CONFIG")]
+    #[arg(value_parser = parse::path())]
     config: Option<PathBuf>,
 
     /// Prints JSON.
@@ -113,14 +115,17 @@ pub fn run(args: &DoctorArgs) -> Exit {
     };
     let settings = args.settings.clone().or(file);
     let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let everywhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, PEER_PORT));
-    let assumed = if settings.secret_file.is_some() { everywhere } else { local(PEER_PORT) };
-    let listen = settings.listen.unwrap_or(assumed);
+    let listen = settings.listen();
     let doors = [
         ("redis port", "--resp", settings.resp.unwrap_or_else(|| local(RESP_PORT))),
         ("http port", "--http", settings.http.unwrap_or_else(|| local(HTTP_PORT))),
     ];
     let mut findings = vec![files::secret(settings.secret_file.as_deref(), listen)];
+    findings.extend(
+        problems(&settings).map(|(check, problem)| {
+            Finding::fail(check, problem, "correct or remove this setting")
+        }),
+    );
     if settings.durability != Some(Durability::None) {
         let data = settings.data.as_deref();
         findings.extend(files::data(data.unwrap_or(Path::new(DATA_DIRECTORY)), data.is_some()));
@@ -157,6 +162,7 @@ pub fn run(args: &DoctorArgs) -> Exit {
 fn as_text(report: &Report) -> String {
     let mut text = String::new();
     for Finding { check, health, what, fix } in &report.findings {
+        let (what, fix) = (printable(what), fix.as_deref().map(printable));
         let health = match health {
             Health::Ok => "ok",
             Health::Warn => "warn",

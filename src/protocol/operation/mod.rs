@@ -141,7 +141,7 @@ impl FromStr for Mode {
     type Err = ParseModeError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text {
+        match text.trim().to_ascii_lowercase().as_str() {
             "eventual" => Ok(Self::Eventual),
             "strong" => Ok(Self::Strong),
             _ => Err(ParseModeError { text: text.to_owned() }),

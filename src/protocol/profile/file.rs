@@ -398,14 +398,16 @@ impl<'de> Deserialize<'de> for Rate {
         let form = "a rate in quotes from \"1 kbit/s\" to \"1000 Gbit/s\", such as \
                     \"100 Mbit/s\", or \"unlimited\"";
         deserialize_words(source, form, |text| {
-            if text == "unlimited" {
+            if text.trim().eq_ignore_ascii_case("unlimited") {
                 return Some(Self(None));
             }
-            let text = text.trim().strip_suffix("bit/s")?;
+            // A capital B means bytes in "MBps" and "MB/s", so those stay errors.
+            let units = ["bit/s", "Bit/s", "bits/s", "bit", "Bit", "bps", "b/s"];
+            let text = units.iter().find_map(|unit| text.trim().strip_suffix(unit))?;
             let (digits, factor) = match text.char_indices().next_back()? {
-                (at, 'k') => (&text[..at], 1e3),
-                (at, 'M') => (&text[..at], 1e6),
-                (at, 'G') => (&text[..at], 1e9),
+                (at, 'k' | 'K') => (&text[..at], 1e3),
+                (at, 'M' | 'm') => (&text[..at], 1e6),
+                (at, 'G' | 'g') => (&text[..at], 1e9),
                 _ => (text, 1.0),
             };
             let bytes = digits.trim().parse::<f64>().ok()? * factor / 8.0;

@@ -174,7 +174,7 @@ impl Profile {
     pub fn builtin(name: &str) -> Result<Self, ProfileError> {
         let (name, text) = BUILTIN
             .iter()
-            .find(|(known, _)| *known == name)
+            .find(|(known, _)| known.eq_ignore_ascii_case(name.trim()))
             .ok_or_else(|| ProfileError::Unknown { name: name.to_owned() })?;
         Self::parse(name, text)
     }

@@ -1,9 +1,11 @@
 //! The settings of a node: one struct, read from flags, from `QUORUMOR_*` variables and from the file
 //! that `--config` names, so that a name means the same everywhere.
 
+mod file;
+pub(super) mod parse;
+
 use std::fmt;
-use std::fs;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -13,10 +15,12 @@ use bytesize::ByteSize;
 use clap::{Args, ValueEnum};
 use serde::Deserialize;
 
+use self::parse::Listen;
 use super::Exit;
 use crate::protocol::config::{Durability, Strategy};
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::VOTERS_MAX;
+use crate::text::{self, SMALL_FILE_BYTES_MAX};
 
 /// The port that peers use unless told otherwise.
 pub(super) const PEER_PORT: u16 = 7400;
@@ -35,52 +39,69 @@ pub struct Settings {
 
     /// Where peers reach this one, over QUIC (UDP) [default: 0.0.0.0:7400, without a secret
     /// 127.0.0.1:7400].
-    #[arg(long, value_name = "IP:PORT", env = "QUORUMOR_LISTEN")]
-    pub(super) listen: Option<SocketAddr>,
+    #[arg(long, value_name = "ADDR", env = "QUORUMOR_LISTEN")]
+    #[serde(deserialize_with = "file::value")]
+    pub(super) listen: Option<Listen>,
 
     /// The address that other peers should dial, if a port mapping or NAT hides --listen.
     #[arg(long, value_name = "HOST:PORT", env = "QUORUMOR_ADVERTISE")]
+    #[serde(deserialize_with = "file::value")]
     pub(super) advertise: Option<PeerAddress>,
 
     /// Where Redis clients connect [default: 127.0.0.1:7401].
-    #[arg(long, value_name = "IP:PORT", env = "QUORUMOR_RESP")]
+    #[arg(long, value_name = "ADDR", env = "QUORUMOR_RESP", value_parser = parse::resp)]
+    #[serde(deserialize_with = "file::resp")]
     pub(super) resp: Option<SocketAddr>,
 
     /// Where status and metrics are served [default: 127.0.0.1:7402].
-    #[arg(long, value_name = "IP:PORT", env = "QUORUMOR_HTTP")]
+    #[arg(long, value_name = "ADDR", env = "QUORUMOR_HTTP", value_parser = parse::http)]
+    #[serde(deserialize_with = "file::http")]
     pub(super) http: Option<SocketAddr>,
 
     /// Other peers, host or host:port, separated by commas or repeated. One that is up is enough;
     /// its own address and unreachable ones are fine.
     #[arg(long, value_name = "ADDR", value_delimiter = ',', env = "QUORUMOR_PEER",
           value_parser = peer_or_none)]
+    #[serde(deserialize_with = "file::peers")]
     pub(super) peer: Vec<Option<PeerAddress>>,
 
     /// The cluster's secret, from `quorumor keygen`.
-    #[arg(long, value_name = "FILE", env = "QUORUMOR_SECRET_FILE")]
+    #[arg(long, value_name = "FILE", env = "QUORUMOR_SECRET_FILE", value_parser = parse::path())]
+    #[serde(deserialize_with = "file::path")]
     pub(super) secret_file: Option<PathBuf>,
 
     /// A second secret to accept during a rotation: restart every node with both secrets, then
     /// every node with only the new one.
-    #[arg(long, value_name = "FILE", env = "QUORUMOR_SECOND_SECRET_FILE")]
+    #[arg(long, value_name = "FILE", env = "QUORUMOR_SECOND_SECRET_FILE", value_parser = parse::path())]
+    #[serde(deserialize_with = "file::path")]
     pub(super) second_secret_file: Option<PathBuf>,
 
     /// Whether peers are looked for on the LAN (multicast DNS) [default: auto, which does so with a
     /// secret, unless only this machine can reach the peer].
-    #[arg(long, value_enum, value_name = "AUTO|OFF", env = "QUORUMOR_DISCOVERY")]
+    #[arg(
+        long,
+        value_enum,
+        ignore_case = true,
+        value_name = "AUTO|OFF",
+        env = "QUORUMOR_DISCOVERY"
+    )]
+    #[serde(deserialize_with = "file::choice")]
     pub(super) discovery: Option<LookOnLan>,
 
     /// The data directory; made if it is not there [default: quorumor-data].
-    #[arg(long, value_name = "DIR", env = "QUORUMOR_DATA")]
+    #[arg(long, value_name = "DIR", env = "QUORUMOR_DATA", value_parser = parse::path())]
+    #[serde(deserialize_with = "file::path")]
     pub(super) data: Option<PathBuf>,
 
     /// When a write is durable: always (before it is answered), interval (within --sync-interval),
     /// none (in memory only, no data directory) [default: interval].
     #[arg(long, value_name = "WHEN", env = "QUORUMOR_DURABILITY")]
+    #[serde(deserialize_with = "file::value")]
     pub(super) durability: Option<Durability>,
 
     /// The time between two syncs with --durability interval [default: 1s].
     #[arg(long, value_name = "TIME", env = "QUORUMOR_SYNC_INTERVAL")]
+    #[serde(deserialize_with = "file::value")]
     pub(super) sync_interval: Option<Interval>,
 
     /// Starts in spite of a damaged data directory, with what can be read; the peers bring the rest.
@@ -89,52 +110,75 @@ pub struct Settings {
 
     /// How much memory keys and values may take, like 2GiB; beyond it writes that may take more are
     /// refused; 0 for no limit [default: no limit].
-    #[arg(long, value_name = "SIZE", env = "QUORUMOR_MAX_MEMORY")]
+    #[arg(long, value_name = "SIZE", env = "QUORUMOR_MAX_MEMORY", value_parser = parse::size)]
+    #[serde(deserialize_with = "file::size")]
     pub(super) max_memory: Option<ByteSize>,
 
     /// The longest value that clients may write in eventual mode; 0 is the default [default and most: 64MiB].
     /// In strong mode one request may take 16MiB, whatever this says.
-    #[arg(long, value_name = "SIZE", env = "QUORUMOR_MAX_VALUE")]
+    #[arg(long, value_name = "SIZE", env = "QUORUMOR_MAX_VALUE", value_parser = parse::size)]
+    #[serde(deserialize_with = "file::size")]
     pub(super) max_value: Option<ByteSize>,
 
     /// How many clients the Redis door lets in at the same time; more are told so [default: 10000].
     #[arg(long, value_name = "N", env = "QUORUMOR_MAX_CLIENTS")]
+    #[serde(deserialize_with = "file::value")]
     pub(super) max_clients: Option<NonZeroUsize>,
 
     /// The consistency mode: eventual or strong. To switch a cluster, restart a majority of its members
     /// with the other value, or run `quorumor mode` [default: the cluster's mode; eventual for a new one].
     #[arg(long, value_name = "MODE", env = "QUORUMOR_CONSISTENCY")]
+    #[serde(deserialize_with = "file::value")]
     pub(super) consistency: Option<Mode>,
 
     /// How many members vote in strong mode, of which fewer than half may fail; an odd number up to 9,
     /// and of an even one one less. It counts when strong mode first begins; later on `quorumor mode strong --voters`
     /// changes it [default: begin with 3, grow to 5].
     #[arg(long, value_name = "N", env = "QUORUMOR_VOTERS")]
+    #[serde(deserialize_with = "file::value")]
     pub(super) voters: Option<Voters>,
 
     /// The direction of rounds: push, pull or push-pull [default: push-pull].
     #[arg(long, env = "QUORUMOR_STRATEGY")]
+    #[serde(deserialize_with = "file::value")]
     pub(super) strategy: Option<Strategy>,
 
     /// The time between two rounds, like 1s or 100ms [default: 1s].
     #[arg(long, value_name = "TIME", env = "QUORUMOR_INTERVAL")]
+    #[serde(deserialize_with = "file::value")]
     pub(super) interval: Option<Interval>,
 
     /// The most peers that get a write straight from here; beyond it relays help [default: 16].
     #[arg(long, value_name = "N", env = "QUORUMOR_FANOUT")]
+    #[serde(deserialize_with = "file::value")]
     pub(super) fanout: Option<Fanout>,
 
     /// A file with the password that Redis clients must give, and other machines for backups and
     /// administration over HTTP.
-    #[arg(long, value_name = "FILE", env = "QUORUMOR_REQUIREPASS_FILE")]
+    #[arg(long, value_name = "FILE", env = "QUORUMOR_REQUIREPASS_FILE", value_parser = parse::path())]
+    #[serde(deserialize_with = "file::path")]
     pub(super) requirepass_file: Option<PathBuf>,
 
     /// Who must send the password for backups and administration over HTTP [default: remote].
-    #[arg(long, value_enum, value_name = "REMOTE|ALWAYS", env = "QUORUMOR_HTTP_AUTH")]
+    #[arg(
+        long,
+        value_enum,
+        ignore_case = true,
+        value_name = "REMOTE|ALWAYS",
+        env = "QUORUMOR_HTTP_AUTH"
+    )]
+    #[serde(deserialize_with = "file::choice")]
     pub(super) http_auth: Option<HttpAuth>,
 
     /// Whether clients from other machines are refused while there is no password [default: yes].
-    #[arg(long, value_enum, value_name = "YES|NO", env = "QUORUMOR_PROTECTED_MODE")]
+    #[arg(
+        long,
+        value_enum,
+        ignore_case = true,
+        value_name = "YES|NO",
+        env = "QUORUMOR_PROTECTED_MODE"
+    )]
+    #[serde(deserialize_with = "file::choice")]
     pub(super) protected_mode: Option<YesNo>,
 
     /// Makes the links to peers worse, as a profile says: lan, wifi, wan, … or a file.
@@ -142,7 +186,8 @@ pub struct Settings {
     pub(super) profile: Option<String>,
 
     /// A file to write the addresses into, as JSON, once everything is open.
-    #[arg(long, value_name = "FILE", env = "QUORUMOR_READY_FILE")]
+    #[arg(long, value_name = "FILE", env = "QUORUMOR_READY_FILE", value_parser = parse::path())]
+    #[serde(deserialize_with = "file::path")]
     pub(super) ready_file: Option<PathBuf>,
 }
 
@@ -151,8 +196,10 @@ pub struct Settings {
 #[serde(rename_all = "kebab-case")]
 pub enum LookOnLan {
     /// When there is a secret and other machines can reach this one.
+    #[value(aliases = ["on", "yes", "true"])]
     Auto,
     /// Never.
+    #[value(aliases = ["no", "false"])]
     Off,
 }
 
@@ -171,8 +218,10 @@ pub(super) enum HttpAuth {
 #[serde(rename_all = "kebab-case")]
 pub enum YesNo {
     /// Yes.
+    #[value(aliases = ["on", "true"])]
     Yes,
     /// No.
+    #[value(aliases = ["off", "false"])]
     No,
 }
 
@@ -243,7 +292,7 @@ impl FromStr for Interval {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match humantime::parse_duration(text) {
+        match parse::duration(text) {
             Ok(time) if time >= Duration::from_millis(1) => Ok(Self(time)),
             Ok(_) => Err(format!("{text:?} is too short: at least 1ms")),
             Err(error) => Err(format!("{text:?} is not a time like 1s or 100ms: {error}")),
@@ -255,25 +304,10 @@ impl FromStr for PeerAddress {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        if let Ok(address) = text.parse::<SocketAddr>() {
-            return Ok(Self { host: address.ip().to_string(), port: address.port() });
+        if let Some(port) = parse::port_only(text)? {
+            return Err(format!("{text:?} has no host: use HOST:{port}, such as localhost:{port}"));
         }
-        let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
-        if bare.parse::<IpAddr>().is_ok() {
-            return Ok(Self { host: bare.to_owned(), port: PEER_PORT });
-        }
-        let (host, port) = match text.rsplit_once(':') {
-            Some((host, port)) => match port.parse() {
-                Ok(port) => (host, port),
-                Err(_) => return Err(format!("{port:?} in {text:?} is not a port")),
-            },
-            None => (text, PEER_PORT),
-        };
-        let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
-        if host.is_empty() || !host.bytes().all(is_name) {
-            return Err(format!("{text:?} is not a peer: expected HOST or HOST:PORT"));
-        }
-        Ok(Self { host: host.to_owned(), port })
+        parse::host_and_port(text, PEER_PORT).map(|(host, port)| Self { host, port })
     }
 }
 
@@ -309,10 +343,21 @@ deserialize_as_text!(Interval);
 deserialize_as_text!(PeerAddress);
 
 impl Settings {
+    /// The QUIC address. The default host is loopback unless a secret authenticates peers.
+    pub(super) fn listen(&self) -> SocketAddr {
+        match self.listen.unwrap_or(Listen::Port(PEER_PORT)) {
+            Listen::Address(address) => address,
+            Listen::Port(port) if self.secret_file.is_some() => {
+                (Ipv4Addr::UNSPECIFIED, port).into()
+            }
+            Listen::Port(port) => (Ipv4Addr::LOCALHOST, port).into(),
+        }
+    }
+
     /// The settings in a file.
     pub(super) fn read(path: &Path) -> Result<Self, Exit> {
         let name = path.display();
-        let text = fs::read_to_string(path)
+        let text = text::read(path, SMALL_FILE_BYTES_MAX)
             .map_err(|error| Exit::Usage.because(format!("cannot read {name}: {error}")))?;
         toml::from_str(&text).map_err(|error| Exit::Usage.because(format!("{name}: {error}")))
     }

@@ -1,0 +1,87 @@
+//! Deserializers that read a configuration value with the parser of its flag.
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use bytesize::ByteSize;
+use clap::ValueEnum;
+use serde::de::Error;
+use serde::{Deserialize, Deserializer};
+
+use super::{PeerAddress, parse, peer_or_none};
+use crate::text::expand_home;
+
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "expected a string, a whole number or a boolean")]
+enum Scalar {
+    Text(String),
+    Number(i64),
+    Boolean(bool),
+}
+
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "expected \"HOST:PORT\" or a list of such strings")]
+enum Peers {
+    One(String),
+    Many(Vec<Option<String>>),
+}
+
+pub(super) fn value<'de, D: Deserializer<'de>, T: FromStr<Err: Display>>(
+    from: D,
+) -> Result<Option<T>, D::Error> {
+    scalar(from, str::parse)
+}
+
+pub(super) fn choice<'de, D: Deserializer<'de>, T: ValueEnum>(
+    from: D,
+) -> Result<Option<T>, D::Error> {
+    scalar(from, |text| {
+        T::from_str(text.trim(), true).map_err(|_| {
+            let values = T::value_variants().iter().filter_map(T::to_possible_value);
+            let names: Vec<_> = values.map(|value| format!("{:?}", value.get_name())).collect();
+            format!("invalid value {text:?}: expected {}", names.join(" or "))
+        })
+    })
+}
+
+pub(super) fn resp<'de, D: Deserializer<'de>>(from: D) -> Result<Option<SocketAddr>, D::Error> {
+    scalar(from, parse::resp)
+}
+
+pub(super) fn http<'de, D: Deserializer<'de>>(from: D) -> Result<Option<SocketAddr>, D::Error> {
+    scalar(from, parse::http)
+}
+
+pub(super) fn size<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ByteSize>, D::Error> {
+    scalar(from, parse::size)
+}
+
+pub(super) fn path<'de, D: Deserializer<'de>>(from: D) -> Result<Option<PathBuf>, D::Error> {
+    Ok(Option::<PathBuf>::deserialize(from)?.map(expand_home))
+}
+
+pub(super) fn peers<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Vec<Option<PeerAddress>>, D::Error> {
+    let lists = match Peers::deserialize(from)? {
+        Peers::One(list) => vec![Some(list)],
+        Peers::Many(lists) => lists,
+    };
+    let peers = lists.iter().flatten().flat_map(|list| list.split(','));
+    peers.map(|peer| peer_or_none(peer).map_err(D::Error::custom)).collect()
+}
+
+fn scalar<'de, D: Deserializer<'de>, T, E: Display>(
+    from: D,
+    parse: impl FnOnce(&str) -> Result<T, E>,
+) -> Result<Option<T>, D::Error> {
+    let text = match Option::<Scalar>::deserialize(from)? {
+        None => return Ok(None),
+        Some(Scalar::Text(text)) => text,
+        Some(Scalar::Number(number)) => number.to_string(),
+        Some(Scalar::Boolean(boolean)) => boolean.to_string(),
+    };
+    parse(&text).map(Some).map_err(D::Error::custom)
+}

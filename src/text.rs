@@ -1,0 +1,89 @@
+//! Text that users supply: bounded file reads, encodings, `~` in paths, and names in output.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
+use std::path::{Path, PathBuf};
+
+use bytesize::ByteSize;
+
+/// The size limit of a configuration, secret or password file, all of which are a few lines long.
+pub(crate) const SMALL_FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Reads and decodes a text file of at most `bytes_max` bytes.
+pub(crate) fn read(path: &Path, bytes_max: u64) -> io::Result<String> {
+    decode(&read_bounded(File::open(path)?, bytes_max)?)
+}
+
+/// Reads a whole file or pipe, and fails as soon as it exceeds `bytes_max`.
+pub(crate) fn read_bounded(file: File, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if file.take(bytes_max + 1).read_to_end(&mut bytes)? as u64 > bytes_max {
+        let problem = format!("the file is too large: the limit is {}", ByteSize::b(bytes_max));
+        return Err(io::Error::new(ErrorKind::FileTooLarge, problem));
+    }
+    Ok(bytes)
+}
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark. The mark is removed; line endings are kept.
+pub(crate) fn decode(bytes: &[u8]) -> io::Result<String> {
+    let decoded = match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        _ => utf8(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)),
+    };
+    let problem = match decoded {
+        Ok(text) if !text.contains('\0') => return Ok(text),
+        Ok(_) => "the file contains NUL bytes".to_owned(),
+        Err(problem) => problem,
+    };
+    Err(io::Error::new(ErrorKind::InvalidData, format!("{problem}; save it as UTF-8")))
+}
+
+/// Like [`decode`], but falls back to Latin-1. For files in which a wrong guess can only affect prose.
+pub(crate) fn decode_or_latin1(bytes: &[u8]) -> io::Result<String> {
+    match decode(bytes) {
+        Err(_) if !bytes.contains(&0) => Ok(bytes.iter().copied().map(char::from).collect()),
+        decoded => decoded,
+    }
+}
+
+/// Expands a leading `~`, unless the literal path exists: 0.1.0 created such data directories.
+pub(crate) fn expand_home(path: PathBuf) -> PathBuf {
+    match (path.strip_prefix("~"), std::env::home_dir()) {
+        (Ok(rest), Some(home)) if !path.exists() => home.join(rest),
+        _ => path,
+    }
+}
+
+/// Escapes control characters, so that a name cannot send commands to a terminal.
+pub(crate) fn printable(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for character in text.chars() {
+        match character.is_control() {
+            true => shown.extend(character.escape_default()),
+            false => shown.push(character),
+        }
+    }
+    shown
+}
+
+/// Prefixes an apostrophe if a spreadsheet would evaluate the text as a formula.
+pub(crate) fn spreadsheet_cell(text: &str) -> String {
+    let is_formula = text.trim_start().starts_with(['=', '+', '-', '@']);
+    format!("{}{}", if is_formula { "'" } else { "" }, printable(text))
+}
+
+fn utf8(bytes: &[u8]) -> Result<String, String> {
+    str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
+        let newlines = bytes.iter().take(error.valid_up_to()).filter(|byte| **byte == b'\n');
+        format!("line {} is not valid UTF-8", newlines.count() + 1)
+    })
+}
+
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
+    let (pairs, rest) = bytes.as_chunks();
+    match char::decode_utf16(pairs.iter().copied().map(unit)).collect() {
+        Ok(text) if rest.is_empty() => Ok(text),
+        _ => Err("the file is not valid UTF-16".to_owned()),
+    }
+}
