@@ -322,7 +322,7 @@ pub(crate) mod tests {
         for name in ["push", "pull", "push-pull", "eager+push", "eager+pull", "eager+push-pull"] {
             assert_eq!(name.parse::<Spreading>().unwrap().to_string(), name);
         }
-        for name in ["", "eager", "eager+", "pushpull", "eager+eager+push", "PUSH"] {
+        for name in ["", "eager", "eager+", "pushpull", "eager+eager+push", "SHOVE"] {
             assert_eq!(name.parse::<Spreading>(), Err(ConfigError::Spreading(name.to_owned())));
         }
     }
