@@ -222,7 +222,7 @@ fn what_is_wrong_with_a_backup_is_said_before_it_is_used() {
     piped.stdin(Stdio::from(fs::File::open(&cut).expect("a file of ours")));
     let finished = finish(&mut piped);
     assert_eq!(finished.status.code(), Some(1));
-    for word in ["truncated", "until then", "restored 50 cells"] {
+    for word in ["truncated", "before the error", "restored 50 cells"] {
         assert!(finished.stderr.contains(word), "no {word:?} in {}", finished.stderr);
     }
     assert_eq!(new.ask(&["DBSIZE"]), Reply::Integer(50));
@@ -262,7 +262,7 @@ fn a_new_directory_is_made_of_a_backup() {
     fs::write(&cut, &bytes[..bytes.len() - 5]).expect("a file of ours");
     let broken = run(&["restore", "--data", &other, &cut]);
     assert_eq!(broken.status.code(), Some(1), "{}", broken.stderr);
-    assert!(broken.stderr.contains("was not made"), "{}", broken.stderr);
+    assert!(broken.stderr.contains("was not created"), "{}", broken.stderr);
     let left = fs::read_dir(&folder).expect("a folder of ours");
     let left = left.map(|entry| entry.expect("an entry").file_name());
     assert!(!left.into_iter().any(|name| name.to_string_lossy().contains("other")));
@@ -318,7 +318,7 @@ fn members_leave_and_are_named_by_name_or_digits() {
     retire(&other[..10], 7, &["is up", &other]);
     retire(&"0".repeat(32), 4, &["quorumor members"]);
     retire("eve", 4, &["\"eve\"", "quorumor members"]);
-    retire("eve&", 2, &["digits of its id"]);
+    retire("eve&", 2, &["member's id"]);
 
     set(&nodes[2], "last", "words");
     let leaver = nodes[2].http.to_string();

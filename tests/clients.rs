@@ -257,7 +257,7 @@ fn a_peer_at_its_limits_goes_on() {
     assert_eq!(client.ask(&["EXPIRE", "k", "1000"]), Reply::Integer(1));
     assert_eq!(client.ask(&["GET", "k"]), Reply::Bulk("v".into()));
     let text = succeed(quorumor().args(["status", &small.http.to_string()]));
-    assert!(text.contains("20.0 KiB: writes that may take more are refused with -OOM"), "{text}");
+    assert!(text.contains("20.0 KiB: writes that add data are refused with -OOM"), "{text}");
     let second = small.client();
     let mut third = Client::connect(small.resp);
     match third.reply() {

@@ -284,7 +284,7 @@ fn peers_find_each_other_without_an_address() {
     for name in &names[..3] {
         assert_eq!(world.status(name)["discovery"]["state"], "on");
         let said = fs::read_to_string(world.output(name)).expect("a file of ours");
-        assert!(said.contains("looks for more on the LAN"), "{said}");
+        assert!(said.contains("LAN discovery on"), "{said}");
     }
 
     world.plug("cyd", None);
@@ -476,7 +476,7 @@ fn the_doctor_names_what_is_wrong() {
     assert_eq!(code, Some(0), "{report:#}");
     let (_, what, _) = &of(&report, "peer port")[0];
     let process = world.process("ada").to_string();
-    assert!(what.contains("a node has it") && what.contains(&process), "{what}");
+    assert!(what.contains("in use by a node") && what.contains(&process), "{what}");
 
     ip(&ada, "link set eth0 mtu 1000");
     let (code, report) = examine(&world);

@@ -105,7 +105,7 @@ fn an_empty_node_says_how_far_it_is() {
     let seconds = status["uptime_seconds"].as_f64().unwrap();
     assert!((lines as f64) <= seconds + 2.0, "{lines} lines in {seconds} s");
     let text = succeed(common::quorumor().args(["status", &empty.http.to_string()]));
-    assert!(!text.contains("filled "), "{text}");
+    assert!(!text.contains("full sync "), "{text}");
 }
 
 /// A node that joins others which have forgotten deletions that it never heard of fills itself anew. As

@@ -17,9 +17,9 @@ use super::settings::parse;
 use crate::net::sync_parent;
 use crate::storage::{BackupError, BackupPart, BackupReader, BackupSummary};
 
-/// Copies all that a running peer holds into a file, while it goes on.
+/// Writes a backup of a running node to a file.
 ///
-/// The file is there whole or not at all, readable for you alone, and checked as it is written.
+/// The node keeps serving. The file is verified, created atomically and readable only by its owner.
 #[derive(Debug, Args)]
 pub struct BackupArgs {
     #[command(flatten)]
@@ -30,7 +30,7 @@ pub struct BackupArgs {
     #[arg(value_parser = parse::path())]
     file: PathBuf,
 
-    /// Replaces the file if it is there already.
+    /// Replaces the file if it exists.
     #[arg(long)]
     overwrite: bool,
 
@@ -87,7 +87,7 @@ pub async fn run(mut args: BackupArgs) -> Exit {
     let shown = path.display();
     if path != Path::new("-") && path.exists() && !args.overwrite {
         return Exit::Refused
-            .because(format!("{shown} is there already: name another file, or use --overwrite"));
+            .because(format!("{shown} already exists: name another file, or use --overwrite"));
     }
     let fetched = fetch(&args).await;
     let summary = match fetched {

@@ -60,7 +60,7 @@ impl HttpArgs {
 /// A node's HTTP API and the credentials for it.
 #[derive(Debug, Clone, Args)]
 pub(super) struct Endpoint {
-    /// The HTTP address of the peer, like 127.0.0.1:7402 or localhost.
+    /// The node's HTTP address: HOST:PORT, HOST or PORT.
     #[arg(
         long = "http",
         id = "http",
@@ -151,19 +151,19 @@ impl fmt::Display for HttpAddress {
 /// Why there is no answer.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FetchError {
-    #[error("cannot reach a peer: {0}; is it running, and is this its --http address?")]
+    #[error("cannot reach the node: {0}; is it running, and is this its --http address?")]
     Unreachable(#[from] io::Error),
-    #[error("does not answer")]
+    #[error("the node does not answer; check its log and its --http address")]
     Silent,
     #[error(
-        "what answers does not speak HTTP, or broke off: {0}; if it was to change something that may have happened: another peer knows"
+        "the server does not speak HTTP or closed the connection: {0}; a requested change may have been applied, so check with `quorumor status`"
     )]
     Http(#[from] hyper::Error),
-    #[error("the answer cannot be read: {0}")]
+    #[error("cannot read the response: {0}")]
     Body(Box<dyn std::error::Error + Send + Sync>),
     #[error("{1}")]
     Refused(StatusCode, String),
-    #[error("the answer is not JSON: {0}")]
+    #[error("the response is not JSON: {0}; check the --http address")]
     Json(#[from] serde_json::Error),
     #[error(transparent)]
     Password(#[from] PasswordError),

@@ -61,19 +61,18 @@ const COLUMNS_USUAL: usize = 100;
 /// --nodes, issues writes at a fixed rate and reports when the last node had each of them.
 #[derive(Debug, Clone, Args)]
 pub struct CompareArgs {
-    /// About 20 seconds: 5 nodes, two profiles, two strategies, few writes.
+    /// Runs a short comparison: 5 nodes, 2 profiles, 2 strategies, few writes.
     ///
-    /// Changes defaults only: every other flag still says what it says.
+    /// Changes only defaults; other flags override it.
     #[arg(long)]
     pub quick: bool,
 
-    /// How writes spread: push, pull or push-pull rounds, each alone or with eager push in front
-    /// (eager+push-pull) [default: eager+push-pull,push-pull].
+    /// Gossip strategies: push, pull or push-pull. Prefix eager+ to also push each write
+    /// immediately [default: eager+push-pull,push-pull].
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub strategies: Option<Vec<Spreading>>,
 
-    /// The links: names of built-in profiles, or files like netconfig/*.toml
-    /// [default: loopback,lan].
+    /// Network profiles: built-in names or .toml files [default: loopback,lan].
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub profiles: Option<Vec<String>>,
 
@@ -82,8 +81,8 @@ pub struct CompareArgs {
     #[arg(value_parser = parse::count)]
     pub nodes: Option<Vec<usize>>,
 
-    /// The modes: eventual, strong. In strong mode all that vote take writes from the log, so it is
-    /// measured with the first of the strategies only.
+    /// Consistency modes: eventual, strong. Strong mode replicates through the log, so it runs with
+    /// the first strategy only.
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "eventual,strong")]
     pub consistency: Vec<Consistency>,
 
@@ -91,8 +90,8 @@ pub struct CompareArgs {
     #[arg(long, value_name = "N")]
     pub writes: Option<usize>,
 
-    /// Writes per second over all nodes, issued whatever becomes of earlier ones
-    /// [default: 200; with --quick: 300].
+    /// Writes per second across all nodes, issued without waiting for replies [default: 200; with
+    /// --quick: 300].
     #[arg(long, value_name = "PER_SECOND")]
     pub rate: Option<f64>,
 
@@ -100,35 +99,35 @@ pub struct CompareArgs {
     #[arg(long)]
     pub even: bool,
 
-    /// How many distinct keys are written; the fewer, the more writes meet on one key.
+    /// Number of distinct keys. Fewer keys cause more conflicts.
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     pub keys: usize,
 
-    /// The length of each value.
+    /// Size of each value, such as 100, 1kb (1000 bytes) or 1KiB (1024 bytes).
     #[arg(long, value_name = "SIZE", default_value_t = 100, value_parser = parse::bytes)]
     pub values: usize,
 
-    /// How often each node opens a round.
+    /// Time between anti-entropy rounds.
     #[arg(long, value_name = "DURATION", default_value = "100ms", value_parser = parse::duration)]
     pub interval: Duration,
 
-    /// To how many peers a node pushes a write eagerly [default: the node's own choice].
+    /// Number of peers that receive each eager push [default: the node's default].
     #[arg(long, value_name = "N")]
     pub fanout: Option<usize>,
 
-    /// How often each configuration is run, to show the spread.
+    /// Number of runs per configuration.
     #[arg(long, value_name = "N", default_value_t = 3)]
     pub runs: usize,
 
-    /// Decides keys, instants and nodes of all writes; run n uses the seed plus n.
+    /// Random seed of the workload; run n uses the seed plus n.
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub seed: u64,
 
-    /// How long after the last write to wait until all nodes have everything.
+    /// Time to wait for convergence after the last write.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse::duration)]
     pub deadline: Duration,
 
-    /// Run in virtual time: hundreds of nodes, and the same numbers every time.
+    /// Run in deterministic virtual time, which supports hundreds of nodes.
     #[arg(long)]
     pub simulate: bool,
 
@@ -375,7 +374,7 @@ pub async fn run(args: CompareArgs) -> Exit {
         Err(error) => return Exit::Failed.because(error),
     };
     if let Some(error) = failed {
-        return Exit::Failed.because(format!("{error}; the table has what was measured before"));
+        return Exit::Failed.because(format!("{error}; the table shows the completed runs"));
     }
     match report.outcome() {
         Outcome::Ok => written,

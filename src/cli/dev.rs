@@ -26,29 +26,29 @@ const PORT_STEP: u16 = 10;
 /// The most peers: one more and their ports leave the range set aside for them.
 const NODES_MAX: u16 = 25;
 
-/// Runs a few peers in this process, in memory, with nothing to configure.
+/// Runs a local in-memory cluster in one process.
 ///
-/// They speak real QUIC to each other on this machine, with a secret made for this run.
+/// The nodes use QUIC over loopback with a temporary secret.
 #[derive(Debug, Args)]
 pub struct DevArgs {
-    /// How many peers.
+    /// Number of nodes.
     #[arg(long, value_name = "N", default_value_t = 3,
           value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: u16,
 
-    /// What the links are like: loopback, lan, wifi, wan, … or a file.
+    /// Network profile to emulate: loopback, lan, wifi, wan, … or a .toml file.
     #[arg(long, value_name = "NAME|FILE", default_value = "loopback")]
     profile: String,
 
-    /// How writes are ordered: eventual or strong.
+    /// Consistency mode: eventual or strong.
     #[arg(long, value_name = "MODE", default_value = "eventual")]
     consistency: Mode,
 
-    /// The direction of rounds: push, pull or push-pull.
+    /// Anti-entropy strategy: push, pull or push-pull.
     #[arg(long, default_value = "push-pull")]
     strategy: Strategy,
 
-    /// The time between two rounds.
+    /// Time between anti-entropy rounds.
     #[arg(long, value_name = "TIME", default_value = "1s")]
     interval: super::settings::Interval,
 }
@@ -171,7 +171,7 @@ fn banner(peers: &[Peer]) -> String {
     }
     if peers.first().is_some_and(|peer| peer.http.address().port() != RESP_PORT + 1) {
         lines.push(format!(
-            "\nport {} is another program's: `quorumor status` and the like need these addresses here",
+            "\nport {} is in use: pass one of the HTTP addresses above to `quorumor status` and other commands",
             RESP_PORT + 1
         ));
     }

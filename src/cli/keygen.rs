@@ -9,10 +9,10 @@ use super::exit::print;
 use super::settings::parse;
 use crate::net::Secret;
 
-/// Writes a new cluster secret into a file that only its owner can read.
+/// Writes a new cluster secret to a file that only its owner can read.
 ///
-/// Whoever holds the secret is a member: copy the file to each machine over a safe way, and name it
-/// with --secret-file.
+/// Anyone with the secret can join the cluster. Copy it securely to each machine and pass it with
+/// --secret-file.
 #[derive(Debug, Args)]
 pub struct KeygenArgs {
     /// The file; it must not exist yet.
@@ -29,7 +29,7 @@ pub fn run(args: &KeygenArgs) -> Exit {
         return Exit::Failed.because(error);
     }
     print(&format!(
-        "wrote {file}: whoever holds it is a member of the cluster\n\n  scp -p {file} \
+        "wrote {file}: anyone with this file can join the cluster\n\n  scp -p {file} \
          OTHER-MACHINE:\n  quorumor node --secret-file {file}\n"
     ))
 }

@@ -16,13 +16,13 @@ const LEAVE_TIME: Duration = Duration::from_secs(10);
 /// The digits of an id that are shown: enough to tell members apart, and to name one.
 const ID_DIGITS: usize = 12;
 
-/// Lists who belongs to the cluster, as one peer sees it.
+/// Lists the cluster's members as one node sees them.
 #[derive(Debug, Args)]
 pub struct MembersArgs {
     #[command(flatten)]
     peer: HttpArgs,
 
-    /// Prints JSON, with whole ids.
+    /// Prints JSON, with full ids.
     #[arg(long)]
     json: bool,
 
@@ -31,10 +31,10 @@ pub struct MembersArgs {
     address: Option<HttpAddress>,
 }
 
-/// Takes a running peer out of the cluster for good, and ends it.
+/// Permanently removes a running node from the cluster and stops it.
 ///
-/// It takes no more writes, waits until another peer has all that it wrote, and ends. To only stop it
-/// for a while, end its process.
+/// The node rejects new writes and waits until a peer has its data. To stop a node temporarily,
+/// send it SIGTERM instead.
 #[derive(Debug, Args)]
 pub struct LeaveArgs {
     #[command(flatten)]
@@ -49,15 +49,15 @@ pub struct LeaveArgs {
     address: Option<HttpAddress>,
 }
 
-/// Takes a member that is away for good out of the cluster, so that nobody waits for it.
+/// Permanently removes an unreachable member, so that the cluster stops waiting for it.
 ///
-/// Should it come back it fills itself anew from the others.
+/// If the member returns, it resyncs from its peers.
 #[derive(Debug, Args)]
 pub struct RetireArgs {
     #[command(flatten)]
     peer: HttpArgs,
 
-    /// The member's name or id, or as many of its first digits as tell it from the others.
+    /// The member's name, id or unique id prefix.
     #[arg(value_name = "NODE", value_parser = member)]
     node: String,
 
@@ -129,7 +129,7 @@ pub(super) fn member(text: &str) -> Result<String, String> {
     let is_fine = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
     match !text.is_empty() && text.bytes().all(is_fine) {
         true => Ok(text.to_owned()),
-        false => Err("take the digits of its id, as in `quorumor members`".to_owned()),
+        false => Err("use the member's id from `quorumor members`".to_owned()),
     }
 }
 

@@ -20,14 +20,13 @@ const PATIENCE: Duration = Duration::from_secs(40);
 /// How often it is looked how far it is.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Shows the consistency mode of a running cluster, or switches it.
+/// Shows or switches the consistency mode of a running cluster.
 ///
-/// Eventual: every peer accepts writes, and all converge. Strong: one replicated log orders them, so
-/// that every read at any peer sees all that was acknowledged before. A switch loses nothing that was
-/// acknowledged, in either direction.
+/// Eventual: every node accepts writes and the nodes converge. Strong: a replicated log orders
+/// writes and reads are linearizable. A switch in either direction keeps all acknowledged writes.
 #[derive(Debug, Args)]
 pub struct ModeArgs {
-    /// The mode to switch to; without it the present one is shown.
+    /// The mode to switch to. Omit it to show the current mode.
     #[arg(value_name = "eventual|strong")]
     #[arg(value_parser = mode_or_address)]
     to: Option<ModeOrAddress>,
@@ -35,16 +34,16 @@ pub struct ModeArgs {
     #[command(flatten)]
     peer: HttpArgs,
 
-    /// Leaves out a member that cannot be reached, by its name, its id or the first digits of that; may be
-    /// repeated. It is retired, and what only it has becomes an orphan.
+    /// Excludes an unreachable member (name, id or id prefix); may be repeated. The member is
+    /// retired, and its unreplicated writes become orphans.
     #[arg(long, value_name = "NODE", value_delimiter = ',', value_parser = super::members::member, requires = "to")]
     without: Vec<String>,
 
-    /// How many members vote from now on, also if strong mode holds already [default: as many as before].
+    /// Sets the number of voters, also when already in strong mode [default: unchanged].
     #[arg(long, value_name = "N", requires = "to")]
     voters: Option<Voters>,
 
-    /// Only says what would be done.
+    /// Shows the plan and changes nothing.
     #[arg(long, requires = "to")]
     dry_run: bool,
 
@@ -104,8 +103,7 @@ pub async fn run(mut args: ModeArgs) -> Exit {
     };
     if let (Mode::Eventual, Some(node)) = (to, args.without.first()) {
         return Exit::Usage.because(format!(
-            "--without is for a switch to strong mode; one to eventual mode waits for no member. To take {node} \
-             out of the cluster for good: `quorumor retire {node}`"
+            "--without is for a switch to strong mode; a switch to eventual mode waits for no member. To remove {node} permanently, run `quorumor retire {node}`"
         ));
     }
     let mut path = format!("/mode?to={to}");
@@ -114,8 +112,7 @@ pub async fn run(mut args: ModeArgs) -> Exit {
     }
     if let Some(Voters(count)) = args.voters {
         if to == Mode::Eventual {
-            return Exit::Usage
-                .because("--voters is for strong mode: in eventual mode nobody votes");
+            return Exit::Usage.because("--voters is for strong mode: eventual mode has no voters");
         }
         path.push_str(&format!("&voters={count}"));
     }
@@ -178,7 +175,7 @@ fn progress(strong: &Value) -> Option<String> {
         return Some(format!("waiting for {}", waits_for.join(", ")));
     }
     let is_held = strong.get("posture").and_then(Value::as_str) == Some("held");
-    is_held.then(|| "clients' requests are held".to_owned())
+    is_held.then(|| "client requests are paused".to_owned())
 }
 
 async fn show(args: &ModeArgs) -> Exit {
@@ -239,7 +236,7 @@ pub(super) fn strong_text(strong: &Value) -> Vec<String> {
             };
             let behind = match voter.get("behind").and_then(Value::as_u64) {
                 Some(behind) => format!("{} behind", counted(behind, "slot")),
-                None => "not heard of yet".to_owned(),
+                None => "no report yet".to_owned(),
             };
             let joins = voter.get("joins").and_then(Value::as_bool) == Some(true);
             let state = match (up, joins) {
@@ -257,7 +254,7 @@ pub(super) fn strong_text(strong: &Value) -> Vec<String> {
     }
     if number("orphans") > 0 {
         lines.push(format!(
-            "orphans      {} came too late for this epoch: `quorumor orphans` says which count",
+            "orphans      {} came too late for this epoch: list them with `quorumor orphans`",
             counted(number("orphans"), "write")
         ));
     }
@@ -288,7 +285,7 @@ mod tests {
         );
         assert_eq!(lines[3], "  ada          aa  primary  1 slot behind");
         assert_eq!(lines[4], "  bob          bb  backup   down");
-        assert_eq!(lines[5], "  cyd          cc  backup   not heard of yet");
+        assert_eq!(lines[5], "  cyd          cc  backup   no report yet");
         assert!(lines[6].starts_with("orphans      2 "));
     }
 
@@ -301,7 +298,7 @@ mod tests {
         let names = ["ada (aa)", "bob (bb)"];
         assert_eq!(words("held", &names).as_deref(), Some("waiting for ada (aa), bob (bb)"));
         assert_eq!(words("direct", &names[..1]).as_deref(), Some("waiting for ada (aa)"));
-        assert_eq!(words("held", &[]).as_deref(), Some("clients' requests are held"));
+        assert_eq!(words("held", &[]).as_deref(), Some("client requests are paused"));
         assert_eq!(words("log", &[]), None);
     }
 }

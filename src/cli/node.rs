@@ -41,16 +41,16 @@ const DRAIN_TIME: Duration = Duration::from_secs(25);
 /// The data directory unless told otherwise.
 pub(super) const DATA_DIRECTORY: &str = "quorumor-data";
 
-/// Runs one peer until it is told to end (Ctrl-C, SIGTERM).
+/// Runs one node until Ctrl-C or SIGTERM.
 ///
-/// Without a secret it serves only this machine. What it holds is kept in its data directory, and
-/// what it missed while it was away comes from the others.
+/// Without a secret it serves only this machine. It stores data in its data directory and catches
+/// up from its peers after a restart.
 #[derive(Debug, Args)]
 pub struct NodeArgs {
     #[command(flatten)]
     settings: Settings,
 
-    /// A TOML file with the same names (name = "ada", peer = ["10.0.0.1"], …).
+    /// A TOML file whose keys are these flags' names (name = "ada", peer = ["10.0.0.1"], …).
     #[arg(long, value_name = "FILE", env = "QUORUMOR_CONFIG")]
     #[arg(value_parser = parse::path())]
     config: Option<PathBuf>,
@@ -145,7 +145,7 @@ async fn open(settings: &Settings) -> Result<Opened, Exit> {
     let node =
         Node::start_with(config, options).await.map_err(|error| match salvageable(&error) {
             true => {
-                Exit::Failed.because(format!("{error} (--salvage starts with what is readable)"))
+                Exit::Failed.because(format!("{error} (--salvage starts with the readable data)"))
             }
             false => Exit::Failed.because(error),
         })?;
@@ -302,7 +302,7 @@ fn storage_config(settings: &Settings) -> Result<Option<StorageConfig>, Invalid>
         };
         return match contradiction {
             Some(flag) => Err(Invalid::usage(format!(
-                "{flag} contradicts --durability none, which keeps nothing on disk: leave one out"
+                "{flag} contradicts --durability none, which keeps nothing on disk: remove one of them"
             ))),
             None => Ok(None),
         };
@@ -358,18 +358,18 @@ fn banner(opened: &Opened, settings: &Settings) -> String {
         Some(_) if settings.second_secret_file.is_some() => {
             "rotating: either of two secrets is accepted"
         }
-        Some(_) => "peers prove that they know the secret",
+        Some(_) => "peers authenticate with the secret",
         None => "no secret: this machine only",
     };
     let discovery = match config.discovery {
-        true => "looks for more on the LAN",
-        false => "looks for none on the LAN",
+        true => "LAN discovery on",
+        false => "LAN discovery off",
     };
     let open = settings.protected_mode == Some(YesNo::No);
     let guard = match (settings.requirepass_file.is_some(), resp.address().ip().is_loopback()) {
         (true, _) => "password required",
         (false, true) => "no password: this machine only",
-        (false, false) if open => "NO PASSWORD: open to whoever can reach it",
+        (false, false) if open => "NO PASSWORD: open to anyone who can connect",
         (false, false) => "no password: clients of other machines are refused",
     };
     let seen = match http.address().ip().is_loopback() {
@@ -383,8 +383,8 @@ fn banner(opened: &Opened, settings: &Settings) -> String {
         false if settings.requirepass_file.is_some() => {
             "status is open; backup and admin need the password, except on this machine"
         }
-        false if open => "STATUS, BACKUP AND RESTORE are open to whoever can reach it",
-        false => "status and metrics are open to whoever can reach it",
+        false if open => "STATUS, BACKUP AND RESTORE are open to anyone who can connect",
+        false => "status and metrics are open to anyone who can connect",
     };
     format!(
         "quorumor {} · {} ({}) in cluster {} · {} consistency\n  data   {}\n  \
@@ -407,10 +407,10 @@ fn banner(opened: &Opened, settings: &Settings) -> String {
 /// Where the data is and how safe.
 fn data(node: &Node) -> String {
     let Some(storage) = node.status().storage else {
-        return "in memory only: gone when this peer ends, but for what the others have".to_owned();
+        return "in memory only: unreplicated data is lost when this node stops".to_owned();
     };
     let when = match storage.durability {
-        Durability::Always => "durable before it is answered".to_owned(),
+        Durability::Always => "durable before the reply".to_owned(),
         _ => format!("durable within {}", humantime::format_duration(storage.sync_interval)),
     };
     let found = match storage.recovered_cells {
@@ -427,7 +427,9 @@ fn next_peer(node: &Node, settings: &Settings) -> String {
     if address.ip().is_loopback() {
         let elsewhere = match settings.secret_file {
             Some(_) => "on other machines: listen on an address that they can reach",
-            None => "on other machines: `quorumor keygen` first, and --secret-file here and there",
+            None => {
+                "on other machines: run `quorumor keygen`, then pass --secret-file to every node"
+            }
         };
         return format!(
             "\none more peer on this machine:\n  {command} --data {} --listen 127.0.0.1:0 \

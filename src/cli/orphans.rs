@@ -25,24 +25,24 @@ const SHOWN_CHARS_MAX: usize = 256;
 /// The longest line: the longest write, in which each byte may take two.
 const LINE_BYTES_MAX: usize = 2 * WRITE_BYTES_MAX;
 
-/// Lists writes of earlier epochs that do not count, at one peer, or dismisses them.
+/// Lists or dismisses a node's orphans: acknowledged writes that strong mode did not include.
 ///
-/// They were acknowledged by a member that a switch to strong mode was told to leave out, or by one that joined a
-/// cluster in strong mode with data of its own, and are listed at that member. The log has made those again that were
-/// all that was written to one key, if the key still shows something, all of which their writers had seen; the others
-/// are kept until they are dismissed. Each is told as a command of Redis would write it; what is long is cut, which an
-/// ellipsis says, and whole with --json.
+/// They come from a member that was excluded from a switch, or that joined a strong cluster with
+/// its own data. Run this against that member. An orphan is reapplied if it is the only one for its
+/// key, the key still exists, and its writer had seen the key's current contents. Others are kept
+/// until dismissed. Each is shown as a Redis command; long values are truncated unless you pass
+/// --json.
 #[derive(Debug, Args)]
 pub struct OrphansArgs {
     #[command(flatten)]
     peer: HttpArgs,
 
-    /// Forgets all of them, for good: to be said when you have looked after so many. If others have come since, nothing
-    /// is forgotten.
+    /// Permanently discards all orphans. COUNT must match the listed count, so that new ones are
+    /// not discarded unseen.
     #[arg(long, value_name = "COUNT")]
     dismiss: Option<u64>,
 
-    /// Prints JSON, one on each line, with whole values; what is no text is in base64.
+    /// Prints JSON, one orphan per line, with full values. Binary data is base64.
     #[arg(long)]
     json: bool,
 
@@ -71,7 +71,7 @@ async fn dismiss(args: &OrphansArgs, count: u64) -> Exit {
     };
     match args.json {
         true => print(&format!("{answer:#}\n")),
-        false => print(&format!("{} forgotten\n", counted(count, "orphan"))),
+        false => print(&format!("{} dismissed\n", counted(count, "orphan"))),
     }
 }
 
@@ -91,7 +91,7 @@ async fn list(args: &OrphansArgs) -> Result<io::Result<()>, FetchError> {
     let rest = match count {
         _ if args.json => String::new(),
         0 => "no orphans at this peer\n".to_owned(),
-        _ => format!("{}; `--dismiss {count}` forgets them\n", counted(count, "orphan")),
+        _ => format!("{}; `--dismiss {count}` discards them\n", counted(count, "orphan")),
     };
     Ok(stdout.write_all(rest.as_bytes()).and_then(|()| stdout.flush()))
 }
@@ -109,7 +109,7 @@ async fn next_line(body: &mut Incoming, read: &mut BytesMut) -> Result<Option<By
             read.extend_from_slice(&bytes);
         }
     }
-    Err(FetchError::Body("a line of it is too long".into()))
+    Err(FetchError::Body("a line is too long".into()))
 }
 
 /// An orphan for people, if the line has one and is not an end of the list.
@@ -125,7 +125,7 @@ fn line(json: &[u8]) -> Result<Option<String>, serde_json::Error> {
     let [key, field, value] =
         ["key", "field", "value"].map(|name| quoted(name).unwrap_or_default());
     let adopted = orphan.get("adopted").and_then(Value::as_bool) == Some(true);
-    let state = if adopted { "made again" } else { "does not count" };
+    let state = if adopted { "reapplied" } else { "not applied" };
     let (stamp, change) = (text("stamp"), text("change"));
     Ok(Some(format!("{stamp}  {state:<14}  {change}{key}{field}{value}\n")))
 }
@@ -160,7 +160,7 @@ mod tests {
             });
             line(format!("{orphan},\n").as_bytes()).unwrap().unwrap()
         };
-        let begins = "0.1@aa  does not count  set";
+        let begins = "0.1@aa  not applied     set";
         assert_eq!(
             orphan("k".into(), "a \"b\"".into()),
             format!("{begins} \"k\" \"a \\\"b\\\"\"\n")

@@ -29,18 +29,19 @@ const PORTION_BYTES: usize = 256 * 1024;
 /// How many portions may wait to be sent.
 const PORTIONS_MAX: usize = 4;
 
-/// Puts a backup back into a running peer, or into a new data directory.
+/// Restores a backup into a running node or a new data directory.
 ///
-/// Into a running peer: only what nobody there has seen is written; nothing newer is replaced, nothing
-/// that was deleted comes back, and deletions of the backup are not applied. So into the cluster that
-/// it came from it brings back what was lost, and into an empty one everything; a
-/// second time there, also what was deleted in between.
+/// A running node applies only writes that it has not seen. Newer values and deletions stay, and
+/// the backup's deletions are not applied. The original cluster regains what it lost; an empty
+/// cluster gets everything. Restoring into that new cluster again also brings back keys deleted in
+/// between.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
     #[command(flatten)]
     peer: HttpArgs,
 
-    /// Makes this new data directory instead, for the first peer of a new cluster.
+    /// Creates this data directory for the first node of a new cluster, instead of contacting a
+    /// node.
     #[arg(long, value_name = "DIR")]
     #[arg(value_parser = parse::path())]
     data: Option<PathBuf>,
@@ -120,7 +121,7 @@ fn make(args: &RestoreArgs, data: &Path) -> Exit {
         Err(error @ (MakeError::Exists { .. } | MakeError::Unfinished { .. })) => {
             Exit::Refused.because(error)
         }
-        Err(error) => Exit::Failed.because(format!("{error}; {} was not made", data.display())),
+        Err(error) => Exit::Failed.because(format!("{error}; {} was not created", data.display())),
     }
 }
 
@@ -154,8 +155,7 @@ async fn send(args: RestoreArgs) -> Exit {
     };
     let Restored { restored, known, older, deleted } = answer.counts;
     let counts = format!(
-        "restored {restored} cells; {known} were there or were replaced or deleted since, {older} gave \
-         way to something newer, {deleted} deletions were not applied"
+        "restored {restored} cells; {known} were already known, {older} were superseded, {deleted} deletions were not applied"
     );
     let printed = match args.json {
         true => {
@@ -169,7 +169,7 @@ async fn send(args: RestoreArgs) -> Exit {
         Some(error) if restored + known + older + deleted == 0 => {
             Exit::Failed.because(format!("{error}; nothing was restored"))
         }
-        Some(error) => Exit::Failed.because(format!("{error}; until then: {counts}")),
+        Some(error) => Exit::Failed.because(format!("{error}; before the error: {counts}")),
         None => printed,
     }
 }

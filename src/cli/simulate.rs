@@ -17,29 +17,29 @@ use crate::sim::scenario::{self, NODES_MAX, Scenario};
 use crate::sim::story::Story;
 use crate::sim::trial::{self, Verdict, VerdictJson};
 
-/// Runs a whole cluster in virtual time, breaks what can break, and checks that no rule is broken.
+/// Simulates a cluster in virtual time, injects faults and checks invariants.
 ///
-/// Every run is drawn from its seed: the links, the load, and the faults. After the faults all nodes
-/// must agree and then be quiet. Exit code 1 if any rule was broken.
+/// The seed determines the network, workload and faults. After the faults, all nodes must converge
+/// and go idle. Exits with code 1 if an invariant is violated.
 #[derive(Debug, Args)]
 pub struct SimulateArgs {
-    /// What the run is drawn from.
+    /// Random seed.
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
 
-    /// How many seeds to run, from --seed on.
+    /// Number of consecutive seeds to run, starting at --seed.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
 
-    /// The kind of trouble; see --list.
+    /// Fault scenario; see --list.
     #[arg(long, value_name = "NAME", default_value = "mixed")]
     scenario: String,
 
-    /// How many nodes [default: as the seed says].
+    /// Number of nodes [default: derived from the seed].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=NODES_MAX as u64))]
     nodes: Option<u64>,
 
-    /// Tells the story of the run, in virtual time.
+    /// Prints every event with its virtual time.
     #[arg(long)]
     trace: bool,
 
@@ -115,7 +115,7 @@ fn print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<Exit> {
 fn describe(verdict: &Verdict) -> String {
     let total = verdict.tally.total();
     let mut text = format!(
-        "scenario {}, seed {}, {} nodes: {} writes, {} lost updates told, {} messages of {} bytes\n",
+        "scenario {}, seed {}, {} nodes: {} writes, {} lost updates reported, {} messages of {} bytes\n",
         verdict.scenario,
         verdict.seed,
         verdict.nodes,
@@ -125,16 +125,16 @@ fn describe(verdict: &Verdict) -> String {
         total.bytes,
     );
     if verdict.died > 0 {
-        text += &format!("{} versions died with the last node that had them\n", verdict.died);
+        text += &format!("{} versions were lost with their last replica\n", verdict.died);
     }
     if verdict.switches > 0 {
         text += &format!("the mode was switched {} times\n", verdict.switches);
     }
     if let Some(after) = verdict.converged_after {
-        text += &format!("everybody had the same {after:.0?} after the faults had ended\n");
+        text += &format!("converged {after:.0?} after the last fault\n");
     }
     text += &match &verdict.fault {
-        None => "ok: no rule was broken\n".to_owned(),
+        None => "ok: all invariants held\n".to_owned(),
         Some(fault) => format!("BROKEN: {fault}\nreplay: {}\n", verdict.replay()),
     };
     text
@@ -167,7 +167,7 @@ impl fmt::Display for Sum {
         let Self { runs, failed, writes, conflicts, switches, steps } = self;
         write!(
             f,
-            "{runs} runs, {failed} broken; {writes} writes, {conflicts} lost updates told, \
+            "{runs} runs, {failed} broken; {writes} writes, {conflicts} lost updates reported, \
              {switches} switches of the mode, {steps} steps"
         )
     }

@@ -14,14 +14,14 @@ use super::mode::{counted, strong_text};
 use super::settings::parse;
 use crate::api::http::WITHIN_MAX;
 
-/// Shows what a running peer says about itself.
+/// Shows the status of a running node.
 #[derive(Debug, Args)]
 pub struct StatusArgs {
-    /// The HTTP address of the peer, like 127.0.0.1:7402 or localhost.
+    /// The node's HTTP address: HOST:PORT, HOST or PORT.
     #[arg(value_name = "ADDR", default_value = "127.0.0.1:7402", env = "QUORUMOR_HTTP")]
     http: HttpAddress,
 
-    /// The same, as other commands take it.
+    /// Alternative to the ADDR argument.
     #[arg(long = "http", value_name = "ADDR", id = "named")]
     named: Option<HttpAddress>,
 
@@ -32,8 +32,8 @@ pub struct StatusArgs {
     #[arg(long)]
     json: bool,
 
-    /// Waits until all live peers hold the same, at most this long (up to 2m); exit code 5 if they
-    /// do not, or if there is no live peer. Unreachable members are listed.
+    /// Waits up to this long (at most 2m) for all live peers to converge. Exits with code 5 on
+    /// timeout or if there is no live peer. Unreachable members are listed.
     #[arg(long, value_name = "TIME", value_parser = patience)]
     wait_converged: Option<Duration>,
 }
@@ -80,7 +80,7 @@ fn memory_text(status: &Value) -> Option<String> {
     let (taken, most) = (bytes("memory_bytes")?, bytes("memory_bytes_max")?);
     let (taken_text, most_text) = (ByteSize::b(taken), ByteSize::b(most));
     let full = match taken >= most {
-        true => ": writes that may take more are refused with -OOM",
+        true => ": writes that add data are refused with -OOM",
         false => "",
     };
     Some(format!("memory       {taken_text} of {most_text}{full}"))
@@ -138,20 +138,19 @@ fn status_text(status: &Value) -> String {
     }
     lines.extend(memory_text(status));
     if status.get("filling").and_then(Value::as_bool) == Some(true) {
-        lines
-            .push("filling      itself anew from its peers; shows what has come so far".to_owned());
+        lines.push("resync       in progress; reads see only the data received so far".to_owned());
     }
     lines.extend(fill_text(status));
     lines.extend(collection_text(status));
     if status.get("roster_full").and_then(Value::as_bool) == Some(true) {
-        lines.push("roster       full: new members are not let in, see the log".to_owned());
+        lines.push("roster       full: new members are rejected; see the log".to_owned());
     }
     lines.push(format!("peers        {}", peers.len()));
     for peer in peers {
         let text = |name: &str| peer.get(name).and_then(Value::as_str).unwrap_or("?").to_owned();
         let round_trip = peer.get("round_trip_ms").and_then(Value::as_f64).unwrap_or_default();
         let filling = match peer.get("filling").and_then(Value::as_bool) {
-            Some(true) => ", fills itself anew",
+            Some(true) => ", resyncing",
             _ => "",
         };
         let writes = peer.get("behind_writes").and_then(Value::as_u64);
@@ -188,7 +187,7 @@ fn fill_text(status: &Value) -> Option<String> {
     let fill = status.get("fill")?.as_object()?;
     let number = |name: &str| fill.get(name).and_then(Value::as_f64).unwrap_or_default();
     Some(format!(
-        "filled       {} %: {} of about {} cells, {:.1} of {:.1} MB, in {:.1} s, from {}",
+        "full sync    {} %: {} of about {} cells, {:.1} of {:.1} MB, in {:.1} s, from {}",
         number("percent"),
         number("cells"),
         number("cells_expected"),
@@ -205,9 +204,9 @@ fn collection_text(status: &Value) -> Vec<String> {
     let tombstones = collection.get("tombstones").and_then(Value::as_u64).unwrap_or_default();
     let advice = match collection.get("retires").and_then(Value::as_bool) {
         Some(false) => {
-            "; it stays a member until you say `quorumor retire`, as no more than half of them are up"
+            "; it stays a member until you run `quorumor retire`, because no majority is up"
         }
-        _ => ": `quorumor retire` if for good",
+        _ => ": run `quorumor retire` if it will not return",
     };
     let blockers = collection.get("blocked_by").and_then(Value::as_array);
     let lines = blockers.into_iter().flatten().map(|blocker| {
@@ -229,14 +228,14 @@ fn agreement_text(agreement: &Value) -> String {
     let is = |peer: &Value, name: &str| peer.get(name).and_then(Value::as_bool) == Some(true);
     let mut text = match agreement.get("converged").and_then(Value::as_bool) {
         Some(true) => {
-            format!("converged: this peer and its {} live peers hold the same\n", peers.len())
+            format!("converged: this peer and its {} live peers hold the same data\n", peers.len())
         }
         _ if peers.is_empty() => "there is no live peer to agree with\n".to_owned(),
         _ => "not converged\n".to_owned(),
     };
     for peer in peers.iter().filter(|peer| !is(peer, "agrees")) {
         let node = peer.get("node").and_then(Value::as_str).unwrap_or("?");
-        let what = if is(peer, "answered") { "holds something else" } else { "did not answer" };
+        let what = if is(peer, "answered") { "has different data" } else { "did not answer" };
         text.push_str(&format!("  {node} {what}\n"));
     }
     for member in agreement.get("unreachable").and_then(Value::as_array).into_iter().flatten() {

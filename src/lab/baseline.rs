@@ -65,7 +65,7 @@ pub enum BaselineError {
         source: std::io::Error,
     },
     /// The file is too large to be a comparison.
-    #[error("the baseline {} has {bytes} bytes: no comparison is that long", path.display())]
+    #[error("the baseline {} is too large ({bytes} bytes): the limit is 64 MiB", path.display())]
     TooLarge {
         /// The file.
         path: PathBuf,

@@ -121,7 +121,7 @@ pub enum ThresholdError {
     #[error("{0:?} is not a number with a unit: expected one such as 500ms, 0.5s, 20 or 1.2x")]
     Number(String),
     /// A unit that the metric does not have.
-    #[error("{metric} cannot be held against {bound:?}: its unit is {expected}")]
+    #[error("{metric} cannot be compared with {bound:?}: its unit is {expected}")]
     Unit {
         /// The metric.
         metric: String,

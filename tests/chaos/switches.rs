@@ -273,7 +273,7 @@ fn who_was_left_out_shows_its_orphans() {
             text.lines()
                 .any(|line| line.contains(state) && line.ends_with(&format!("{key:?} \"alone\"")))
         };
-        (says("made again", "known") && says("does not count", "unknown")).then_some(text)
+        (says("reapplied", "known") && says("not applied", "unknown")).then_some(text)
     });
     println!("{lines}");
     assert_eq!(nodes[2].status()["strong"]["orphans"], 2);

@@ -30,7 +30,7 @@ pub(super) fn secret(path: Option<&Path>, listen: SocketAddr) -> Finding {
     };
     let name = path.display();
     match Secret::read(path) {
-        Ok(_) => Finding::ok("secret", format!("{name} holds one, and only its owner can read it")),
+        Ok(_) => Finding::ok("secret", format!("{name} is valid, and only its owner can read it")),
         Err(error) if path.exists() => {
             let fix = match &error {
                 IdentityError::Permissions { .. } => format!("`chmod 600 {name}`"),
@@ -38,7 +38,7 @@ pub(super) fn secret(path: Option<&Path>, listen: SocketAddr) -> Finding {
                     "run this as the owner of the file, or give this account a copy of its own"
                         .to_owned()
                 }
-                _ => "copy it once more from another machine of the cluster".to_owned(),
+                _ => "copy it again from another machine of the cluster".to_owned(),
             };
             Finding::fail("secret", error.to_string(), fix)
         }
@@ -46,7 +46,7 @@ pub(super) fn secret(path: Option<&Path>, listen: SocketAddr) -> Finding {
             "secret",
             error.to_string(),
             format!(
-                "copy it from another machine; the first one of a cluster: `quorumor keygen {name}`"
+                "copy it from another machine, or for a new cluster run `quorumor keygen {name}`"
             ),
         ),
     }
@@ -67,7 +67,7 @@ pub(super) fn data(path: &Path, is_named: bool) -> Vec<Finding> {
         _ => Path::new("."),
     };
     let what = match examined {
-        Examined::Absent => format!("{name} does not exist yet and can be made"),
+        Examined::Absent => format!("{name} does not exist yet and can be created"),
         Examined::New => format!("{name} is empty and can be written"),
         Examined::Begun => format!("{name} holds a node's data and can be written"),
     };
@@ -83,7 +83,9 @@ pub(super) fn data(path: &Path, is_named: bool) -> Vec<Finding> {
             let fix = format!("{fix}, or choose another one with --data");
             match is_named || examined != Examined::Absent {
                 true => Finding::fail("data", what, fix),
-                false => Finding::warn("data", format!("{name} cannot be made here: {what}"), fix),
+                false => {
+                    Finding::warn("data", format!("{name} cannot be created here: {what}"), fix)
+                }
             }
         }
     }];
@@ -110,7 +112,7 @@ fn refused(path: &Path, error: &StartError) -> Vec<Finding> {
         }
         StartError::Storage(StorageError::ReadOnly { source, .. }) => unlock(source, path),
         error if salvageable(error) => {
-            "bring it back from a copy, or `quorumor node --salvage` with what is readable"
+            "restore a backup, or run `quorumor node --salvage` to keep the readable data"
                 .to_owned()
         }
         _ => format!("look at {name}, or choose another one with --data"),
@@ -170,7 +172,7 @@ fn locks(path: &Path) -> Option<Finding> {
     let what = format!("{} is locked by {name} (process {process})", file.display());
     Some(match name {
         "quorumor" => Finding::ok("data", format!("{what}: a node runs on it")),
-        _ => Finding::fail("data", what, "end that program, or choose another directory"),
+        _ => Finding::fail("data", what, "stop that program, or choose another directory"),
     })
 }
 
@@ -200,7 +202,7 @@ fn space(folder: &Path) -> Option<Finding> {
         Finding::warn(
             "data",
             format!("only {what}; a node refuses writes when its disk is full"),
-            "make room, or choose another disk with --data",
+            "free some space, or choose another disk with --data",
         )
     } else {
         Finding::ok("data", what)
@@ -252,7 +254,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let missing = folder.path().join("a").join("b");
         let findings = data(&missing, true);
-        assert!(findings[0].what.contains("can be made"), "{findings:?}");
+        assert!(findings[0].what.contains("can be created"), "{findings:?}");
         assert!(!missing.exists() && !folder.path().join("a").exists());
 
         fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755)).unwrap();

@@ -43,7 +43,7 @@ pub(super) fn firewall(listen: SocketAddr) -> Vec<Finding> {
 
 fn finding(chains: &[Chain], port: u16, manager: Option<&str>) -> Finding {
     let Some((chain, why)) = closed(chains, port) else {
-        return Finding::ok("firewall", format!("nothing seems to stop UDP port {port}"));
+        return Finding::ok("firewall", format!("no visible rule blocks UDP port {port}"));
     };
     let what = match why {
         Closed::Named(rule) => format!("UDP port {port} is closed by `{rule}` ({chain})"),
@@ -58,7 +58,7 @@ fn finding(chains: &[Chain], port: u16, manager: Option<&str>) -> Finding {
         table => format!("nft insert rule {table} {} udp dport PORT accept", chain.name),
     };
     let command = manager.unwrap_or(&own).replace("PORT", &port.to_string());
-    Finding::warn("firewall", what, format!("if peers do not meet: `{command}`"))
+    Finding::warn("firewall", what, format!("if peers cannot connect: `{command}`"))
 }
 
 /// Stands for the family and name of a table where the rules came from `iptables`.

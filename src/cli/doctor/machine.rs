@@ -17,7 +17,7 @@ const BUFFER_BYTES: u64 = 2 << 20;
 /// What Linux grants where nobody has changed it.
 const BUFFER_BYTES_MIN: u64 = 208 << 10;
 
-/// Whether the clock can be right, and is kept right.
+/// Whether the clock can be right, and is synchronized.
 pub(super) fn clock() -> Vec<Finding> {
     let now = SystemTime::now();
     let since = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
@@ -25,7 +25,7 @@ pub(super) fn clock() -> Vec<Finding> {
     if since < MADE_AFTER {
         return vec![Finding::warn(
             "clock",
-            format!("it shows {shown}, before this program was made; keys would expire wrongly"),
+            format!("it shows {shown}, which predates this release; keys would expire wrongly"),
             "`timedatectl set-ntp true`, or set it with `date -s`",
         )];
     }
@@ -33,11 +33,11 @@ pub(super) fn clock() -> Vec<Finding> {
     vec![match synchronized.as_deref().map(str::trim) {
         Some("no") => Finding::warn(
             "clock",
-            format!("it shows {shown} and nothing keeps it right; keys may expire early or late"),
+            format!("it shows {shown} and is not synchronized; keys may expire early or late"),
             "`timedatectl set-ntp true`, or install chrony",
         ),
-        Some("yes") => Finding::ok("clock", format!("it shows {shown} and is kept right")),
-        _ => Finding::ok("clock", format!("it shows {shown}; what keeps it right is not known")),
+        Some("yes") => Finding::ok("clock", format!("it shows {shown} and is synchronized")),
+        _ => Finding::ok("clock", format!("it shows {shown}; synchronization status unknown")),
     }]
 }
 
@@ -80,7 +80,7 @@ fn judge_buffers(most: Option<u64>) -> Finding {
     match most {
         Some(most) if most < BUFFER_BYTES_MIN => Finding::warn(
             "udp buffers",
-            format!("at most {}: bursts are lost and sent again", size(most)),
+            format!("at most {}: bursts are dropped and retransmitted", size(most)),
             fix,
         ),
         Some(most) if most < BUFFER_BYTES => Finding::ok(
@@ -112,6 +112,6 @@ mod tests {
 
     #[test]
     fn the_clock_of_whoever_runs_this_is_later_than_the_program() {
-        assert!(clock().iter().all(|finding| !finding.what.contains("before this program")));
+        assert!(clock().iter().all(|finding| !finding.what.contains("predates")));
     }
 }

@@ -44,10 +44,10 @@ const ASK_POLL: Duration = Duration::from_millis(10);
 /// The most that is read of its answer: the rules of a large firewall.
 const ANSWER_BYTES_MAX: u64 = 4 << 20;
 
-/// Looks whether this machine is fit for a node, and says what to do where it is not.
+/// Checks whether a node can run on this machine and suggests fixes.
 ///
-/// Give it the settings of the node. Exit code 1 if anything keeps a node from working; what only
-/// makes it work less well is a warning.
+/// Pass the node's settings. Exits with code 1 if a check fails; warnings do not affect the exit
+/// code.
 #[derive(Debug, Args)]
 pub struct DoctorArgs {
     #[command(flatten)]
@@ -151,9 +151,9 @@ pub fn run(args: &DoctorArgs) -> Exit {
     let failed = report.findings.iter().filter(|it| it.health == Health::Fail).count();
     match (printed, failed) {
         (Exit::Ok, 0) => Exit::Ok,
-        (Exit::Ok, 1) => Exit::Failed.because("one thing keeps a node from working here"),
+        (Exit::Ok, 1) => Exit::Failed.because("1 check failed; apply the fix shown for it"),
         (Exit::Ok, _) => {
-            Exit::Failed.because(format!("{failed} things keep a node from working here"))
+            Exit::Failed.because(format!("{failed} checks failed; apply the fixes shown for them"))
         }
         (failed_to_print, _) => failed_to_print,
     }

@@ -47,18 +47,18 @@ fn port(
         io::ErrorKind::AddrInUse => match holder(protocol, address.port()) {
             Some((process, name)) if name == "quorumor" => Finding::ok(
                 check,
-                format!("{address} ({protocol}): a node has it (process {process})"),
+                format!("{address} ({protocol}): in use by a node (process {process})"),
             ),
             Some((process, name)) => Finding::fail(
                 check,
                 format!("{address} ({protocol}) is taken by {name} (process {process})"),
-                format!("end that program, or choose another address with {flag}"),
+                format!("stop that program, or choose another address with {flag}"),
             ),
             None => Finding::fail(
                 check,
                 format!("{address} ({protocol}) is taken by another program"),
                 format!(
-                    "`ss -lpn 'sport = :{}'` as root names it; end it, or choose another address \
+                    "`ss -lpn 'sport = :{}'` as root shows which; stop it, or choose another address \
                      with {flag}",
                     address.port()
                 ),
@@ -66,13 +66,13 @@ fn port(
         },
         io::ErrorKind::AddrNotAvailable => Finding::fail(
             check,
-            format!("no network card of this machine has the address {}", address.ip()),
-            format!("choose one that it has with {flag}, or 0.0.0.0 for all"),
+            format!("no network interface of this machine has the address {}", address.ip()),
+            format!("choose a local address with {flag}, or 0.0.0.0 for all"),
         ),
         io::ErrorKind::PermissionDenied => Finding::fail(
             check,
-            format!("{address} ({protocol}) needs more rights"),
-            format!("choose a port from 1024 on with {flag}"),
+            format!("{address} ({protocol}) is a privileged port"),
+            format!("choose a port of 1024 or higher with {flag}"),
         ),
         _ => Finding::fail(
             check,
@@ -122,7 +122,7 @@ fn sockets_on(table: &str, port: u16) -> Vec<String> {
 /// What the network cards are and can do.
 pub(super) fn cards(listen: SocketAddr) -> Vec<Finding> {
     if listen.ip().is_loopback() {
-        let what = format!("not looked at: only this machine can reach {listen}");
+        let what = format!("skipped: only this machine can reach {listen}");
         return vec![Finding::ok("network", what)];
     }
     let found = match interfaces() {
@@ -130,7 +130,7 @@ pub(super) fn cards(listen: SocketAddr) -> Vec<Finding> {
         Err(error) => {
             return vec![Finding::warn(
                 "network",
-                format!("the system does not say which network cards there are: {error}"),
+                format!("cannot list network interfaces: {error}"),
                 "name the other peers with --peer ADDR",
             )];
         }
@@ -142,7 +142,7 @@ pub(super) fn cards(listen: SocketAddr) -> Vec<Finding> {
     if found.is_empty() {
         return vec![Finding::fail(
             "network",
-            "no network card is up that others could reach",
+            "no external network interface is up",
             "`ip -brief address` lists them; plug a cable in, or `ip link set NAME up`",
         )];
     }
@@ -159,10 +159,10 @@ fn network(card: &Interface) -> Finding {
     match mtu.ok().and_then(|text| text.trim().parse::<u32>().ok()) {
         Some(mtu) if mtu < MTU_MIN => Finding::fail(
             "network",
-            format!("{what}; its packets of {mtu} bytes are too short for QUIC"),
+            format!("{what}; MTU {mtu} is too small for QUIC"),
             format!("`ip link set {} mtu {MTU_MIN}` or more", card.name),
         ),
-        Some(mtu) => Finding::ok("network", format!("{what}; packets of {mtu} bytes")),
+        Some(mtu) => Finding::ok("network", format!("{what}; MTU {mtu}")),
         None => Finding::ok("network", what),
     }
 }
@@ -179,7 +179,7 @@ fn multicast(card: &Interface) -> Vec<Finding> {
     let worked: Vec<_> =
         probes.iter().filter(|(_, result)| matches!(result, Ok(true))).map(|(ip, _)| *ip).collect();
     if !worked.is_empty() {
-        let what = format!("{name}: a question came back ({})", worked.join(", "));
+        let what = format!("{name}: multicast loopback works ({})", worked.join(", "));
         return vec![Finding::ok("multicast", what)];
     }
     let judge = |(ip, result): (&str, io::Result<bool>)| match result {
@@ -190,7 +190,7 @@ fn multicast(card: &Interface) -> Vec<Finding> {
         ),
         Ok(_) => Finding::warn(
             "multicast",
-            format!("{name} ({ip}): what is sent to everybody does not come back"),
+            format!("{name} ({ip}): a multicast probe was not received"),
             fix(&format!("let UDP port {MDNS_PORT} through the firewall")),
         ),
     };
@@ -215,7 +215,7 @@ fn reach(card: &Interface) -> Vec<Finding> {
         Err(error) => Finding::warn(
             "udp",
             format!("no packet can be sent to {own}: {error}"),
-            "`ip route get` with that address says which way it would take",
+            "`ip route get` with that address shows the route",
         ),
     }]
 }
@@ -264,7 +264,7 @@ mod tests {
         assert!(finding.what.contains(&process), "{finding:?}");
         assert!(finding.fix.unwrap().contains("--resp"));
         let nowhere = udp_port("198.51.100.77:7400".parse().unwrap());
-        assert!(nowhere.what.contains("no network card"), "{nowhere:?}");
+        assert!(nowhere.what.contains("no network interface"), "{nowhere:?}");
     }
 
     #[test]

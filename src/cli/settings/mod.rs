@@ -29,16 +29,16 @@ pub(super) const PEER_PORT: u16 = 7400;
 #[derive(Debug, Default, Clone, Args, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Settings {
-    /// A name for people [default: this machine's].
+    /// The node's display name [default: the host name].
     #[arg(long, env = "QUORUMOR_NAME")]
     pub(super) name: Option<String>,
 
-    /// The name of the cluster; peers of another one are refused [default: quorumor].
+    /// The cluster's name; peers with another cluster name are rejected [default: quorumor].
     #[arg(long, env = "QUORUMOR_CLUSTER")]
     pub(super) cluster: Option<String>,
 
-    /// Where peers reach this one, over QUIC (UDP) [default: 0.0.0.0:7400, without a secret
-    /// 127.0.0.1:7400].
+    /// QUIC (UDP) address for peers: HOST:PORT, HOST or PORT [default: 0.0.0.0:7400 with a secret,
+    /// otherwise 127.0.0.1:7400].
     #[arg(long, value_name = "ADDR", env = "QUORUMOR_LISTEN")]
     #[serde(deserialize_with = "file::value")]
     pub(super) listen: Option<Listen>,
@@ -48,18 +48,18 @@ pub struct Settings {
     #[serde(deserialize_with = "file::value")]
     pub(super) advertise: Option<PeerAddress>,
 
-    /// Where Redis clients connect [default: 127.0.0.1:7401].
+    /// Address for Redis clients: HOST:PORT, HOST or PORT [default: 127.0.0.1:7401].
     #[arg(long, value_name = "ADDR", env = "QUORUMOR_RESP", value_parser = parse::resp)]
     #[serde(deserialize_with = "file::resp")]
     pub(super) resp: Option<SocketAddr>,
 
-    /// Where status and metrics are served [default: 127.0.0.1:7402].
+    /// Address of the HTTP API: HOST:PORT, HOST or PORT [default: 127.0.0.1:7402].
     #[arg(long, value_name = "ADDR", env = "QUORUMOR_HTTP", value_parser = parse::http)]
     #[serde(deserialize_with = "file::http")]
     pub(super) http: Option<SocketAddr>,
 
-    /// Other peers, host or host:port, separated by commas or repeated. One that is up is enough;
-    /// its own address and unreachable ones are fine.
+    /// Peers to dial, as HOST or HOST:PORT, comma-separated or repeated. One reachable peer is
+    /// enough; the list may include this node.
     #[arg(long, value_name = "ADDR", value_delimiter = ',', env = "QUORUMOR_PEER",
           value_parser = peer_or_none)]
     #[serde(deserialize_with = "file::peers")]
@@ -76,8 +76,7 @@ pub struct Settings {
     #[serde(deserialize_with = "file::path")]
     pub(super) second_secret_file: Option<PathBuf>,
 
-    /// Whether peers are looked for on the LAN (multicast DNS) [default: auto, which does so with a
-    /// secret, unless only this machine can reach the peer].
+    /// LAN discovery by multicast DNS [default: auto].
     #[arg(
         long,
         value_enum,
@@ -88,13 +87,13 @@ pub struct Settings {
     #[serde(deserialize_with = "file::choice")]
     pub(super) discovery: Option<LookOnLan>,
 
-    /// The data directory; made if it is not there [default: quorumor-data].
+    /// The data directory; created if missing [default: quorumor-data].
     #[arg(long, value_name = "DIR", env = "QUORUMOR_DATA", value_parser = parse::path())]
     #[serde(deserialize_with = "file::path")]
     pub(super) data: Option<PathBuf>,
 
-    /// When a write is durable: always (before it is answered), interval (within --sync-interval),
-    /// none (in memory only, no data directory) [default: interval].
+    /// When writes are synced to disk: always (before the reply), interval (within
+    /// --sync-interval), none (memory only) [default: interval].
     #[arg(long, value_name = "WHEN", env = "QUORUMOR_DURABILITY")]
     #[serde(deserialize_with = "file::value")]
     pub(super) durability: Option<Durability>,
@@ -104,23 +103,26 @@ pub struct Settings {
     #[serde(deserialize_with = "file::value")]
     pub(super) sync_interval: Option<Interval>,
 
-    /// Starts in spite of a damaged data directory, with what can be read; the peers bring the rest.
+    /// Starts with the readable part of a damaged data directory and fetches the rest from peers.
     #[arg(long)]
     pub(super) salvage: bool,
 
-    /// How much memory keys and values may take, like 2GiB; beyond it writes that may take more are
-    /// refused; 0 for no limit [default: no limit].
+    /// Memory limit for keys and values; above it, writes that add data are rejected [default: 0,
+    /// no limit].
+    ///
+    /// Here 512mb is 512 × 1000² bytes and 512MiB is 512 × 1024². `CONFIG SET maxmemory` follows
+    /// Redis, where 512mb means 512MiB.
     #[arg(long, value_name = "SIZE", env = "QUORUMOR_MAX_MEMORY", value_parser = parse::size)]
     #[serde(deserialize_with = "file::size")]
     pub(super) max_memory: Option<ByteSize>,
 
-    /// The longest value that clients may write in eventual mode; 0 is the default [default and most: 64MiB].
-    /// In strong mode one request may take 16MiB, whatever this says.
+    /// Largest value in eventual mode; 0 selects the default [default and maximum: 64MiB]. Strong
+    /// mode has a fixed limit of 16MiB per request.
     #[arg(long, value_name = "SIZE", env = "QUORUMOR_MAX_VALUE", value_parser = parse::size)]
     #[serde(deserialize_with = "file::size")]
     pub(super) max_value: Option<ByteSize>,
 
-    /// How many clients the Redis door lets in at the same time; more are told so [default: 10000].
+    /// Maximum number of Redis client connections [default: 10000].
     #[arg(long, value_name = "N", env = "QUORUMOR_MAX_CLIENTS")]
     #[serde(deserialize_with = "file::value")]
     pub(super) max_clients: Option<NonZeroUsize>,
@@ -131,30 +133,30 @@ pub struct Settings {
     #[serde(deserialize_with = "file::value")]
     pub(super) consistency: Option<Mode>,
 
-    /// How many members vote in strong mode, of which fewer than half may fail; an odd number up to 9,
-    /// and of an even one one less. It counts when strong mode first begins; later on `quorumor mode strong --voters`
-    /// changes it [default: begin with 3, grow to 5].
+    /// Number of voters in strong mode, up to 9; an even number is rounded down. A majority must be
+    /// up. Applies when strong mode first starts; change it later with `quorumor mode strong
+    /// --voters` [default: begin with 3, grow to 5].
     #[arg(long, value_name = "N", env = "QUORUMOR_VOTERS")]
     #[serde(deserialize_with = "file::value")]
     pub(super) voters: Option<Voters>,
 
-    /// The direction of rounds: push, pull or push-pull [default: push-pull].
+    /// Anti-entropy strategy: push, pull or push-pull [default: push-pull].
     #[arg(long, env = "QUORUMOR_STRATEGY")]
     #[serde(deserialize_with = "file::value")]
     pub(super) strategy: Option<Strategy>,
 
-    /// The time between two rounds, like 1s or 100ms [default: 1s].
+    /// Time between anti-entropy rounds, such as 100ms [default: 1s].
     #[arg(long, value_name = "TIME", env = "QUORUMOR_INTERVAL")]
     #[serde(deserialize_with = "file::value")]
     pub(super) interval: Option<Interval>,
 
-    /// The most peers that get a write straight from here; beyond it relays help [default: 16].
+    /// Maximum number of peers that receive a write directly; the rest get it through relays
+    /// [default: 16].
     #[arg(long, value_name = "N", env = "QUORUMOR_FANOUT")]
     #[serde(deserialize_with = "file::value")]
     pub(super) fanout: Option<Fanout>,
 
-    /// A file with the password that Redis clients must give, and other machines for backups and
-    /// administration over HTTP.
+    /// A file with the password for Redis clients and for remote HTTP backup and administration.
     #[arg(long, value_name = "FILE", env = "QUORUMOR_REQUIREPASS_FILE", value_parser = parse::path())]
     #[serde(deserialize_with = "file::path")]
     pub(super) requirepass_file: Option<PathBuf>,
@@ -181,11 +183,11 @@ pub struct Settings {
     #[serde(deserialize_with = "file::choice")]
     pub(super) protected_mode: Option<YesNo>,
 
-    /// Makes the links to peers worse, as a profile says: lan, wifi, wan, … or a file.
+    /// Network profile to emulate on peer links: lan, wifi, wan, … or a .toml file.
     #[arg(long, value_name = "NAME|FILE", env = "QUORUMOR_PROFILE")]
     pub(super) profile: Option<String>,
 
-    /// A file to write the addresses into, as JSON, once everything is open.
+    /// A file that receives the bound addresses as JSON once all listeners are open.
     #[arg(long, value_name = "FILE", env = "QUORUMOR_READY_FILE", value_parser = parse::path())]
     #[serde(deserialize_with = "file::path")]
     pub(super) ready_file: Option<PathBuf>,
@@ -246,7 +248,7 @@ impl TryFrom<usize> for Fanout {
 
     fn try_from(peers: usize) -> Result<Self, Self::Error> {
         match peers {
-            0 => Err("a fan-out of 0 would push nothing to anybody: at least 1"),
+            0 => Err("the fan-out must be at least 1"),
             _ => Ok(Self(peers)),
         }
     }

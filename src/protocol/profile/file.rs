@@ -168,7 +168,9 @@ impl Check<'_> {
                 return Err(self.refuse(key, problem));
             };
             if let Some(other) = addresses.insert(*address, number) {
-                return Err(self.refuse(key, format!("{address} is node {other}'s already")));
+                return Err(
+                    self.refuse(key, format!("{address} is already assigned to node {other}"))
+                );
             }
         }
         Ok(addresses)
@@ -334,7 +336,7 @@ impl Check<'_> {
             return Err(self.refuse(format!("{table}.every"), problem));
         }
         if start.max(length).max(every.unwrap_or_default()) > TIMETABLE_MAX {
-            return Err(self.refuse(table, "no time may be more than a day"));
+            return Err(self.refuse(table, "times are limited to a day"));
         }
         Ok(Cut { start, length, every })
     }
