@@ -10,6 +10,7 @@ pub mod compare;
 pub mod dev;
 pub mod doctor;
 pub mod exit;
+mod generate;
 pub mod keygen;
 pub mod members;
 pub mod mode;
@@ -24,13 +25,13 @@ pub mod status;
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use futures_lite::future;
 
 pub use exit::Exit;
 
 /// A replicated key-value store for a LAN: every peer accepts writes, and peers gossip over QUIC
-/// until all hold the same. Any Redis client can talk to any peer.
+/// until all hold the same data. Any Redis client can talk to any peer.
 #[derive(Debug, Parser)]
 #[command(name = "quorumor", version, propagate_version = true, after_help = AFTER_HELP)]
 struct Cli {
@@ -41,34 +42,34 @@ struct Cli {
 const AFTER_HELP: &str = "\
 Start here:
   quorumor dev                 three peers on this machine, nothing to configure
-  quorumor compare --quick     how long writes take to reach everybody
+  quorumor compare --quick     how long writes take to reach every node
 
 Exit codes: 0 ok, 1 failed, 2 usage, 3 unreachable, 4 not found, 5 not converged or a threshold was
-crossed, 6 wrong mode or no quorum, 7 refused, 8 too few samples for a verdict. QUORUMOR_LOG=debug says more.";
+crossed, 6 wrong mode or no quorum, 7 refused, 8 too few samples for a verdict. QUORUMOR_LOG=debug logs more detail.";
 
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Runs three peers in this process, in memory, with nothing to configure.
     Dev(dev::DevArgs),
-    /// Runs one peer.
+    /// Runs one node.
     Node(Box<node::NodeArgs>),
     /// Measures how long writes take to reach all peers, and what that costs.
     Compare(Box<compare::CompareArgs>),
-    /// Shows what a running peer says about itself.
+    /// Shows the status of a running node.
     Status(status::StatusArgs),
-    /// Lists who belongs to the cluster.
+    /// Lists the members of the cluster.
     Members(members::MembersArgs),
     /// Shows the consistency mode of a running cluster, or switches it.
     Mode(mode::ModeArgs),
-    /// Lists writes that a switch of the mode has left out, or dismisses them.
+    /// Lists or discards writes that missed a switch to strong mode.
     Orphans(orphans::OrphansArgs),
-    /// Takes a running peer out of the cluster for good, and ends it.
+    /// Removes a running node from the cluster and stops it.
     Leave(members::LeaveArgs),
-    /// Takes a member that is away for good out of the cluster.
+    /// Removes a member that is permanently down.
     Retire(members::RetireArgs),
-    /// Copies all that a running peer holds into a file.
+    /// Backs up a running node to a file.
     Backup(backup::BackupArgs),
-    /// Puts a backup back into a running peer, or into a new data directory.
+    /// Restores a backup into a running node or a new data directory.
     Restore(restore::RestoreArgs),
     /// Continues with the surviving peers after the majority is lost for good.
     ///
@@ -76,12 +77,16 @@ enum Command {
     /// become a new generation of the cluster. Writes that no survivor has applied are lost. Other members
     /// can rejoin only with an empty data directory. Refuses while the cluster has a quorum.
     Recover(recover::RecoverArgs),
-    /// Runs a cluster in virtual time, breaks what can break, and checks that no rule is broken.
+    /// Injects faults into a simulated cluster and checks its invariants.
     Simulate(simulate::SimulateArgs),
-    /// Looks whether this machine is fit for a peer, and says what to do where it is not.
+    /// Checks this machine and the settings, and suggests fixes.
     Doctor(Box<doctor::DoctorArgs>),
     /// Writes a new cluster secret into a file.
     Keygen(keygen::KeygenArgs),
+    /// Prints a shell completion script.
+    Completions(generate::CompletionsArgs),
+    /// Prints or writes the man pages.
+    Man(generate::ManArgs),
 }
 
 /// Runs the program and says how it ended.
@@ -119,6 +124,8 @@ pub fn main() -> ExitCode {
             Command::Doctor(args) => {
                 async_std::task::spawn_blocking(move || doctor::run(&args)).await
             }
+            Command::Completions(args) => generate::completions(&args, Cli::command()),
+            Command::Man(args) => generate::man(&args, Cli::command()),
             Command::Keygen(args) => keygen::run(&args),
         }
     }));
