@@ -50,7 +50,7 @@ impl Default for Settings {
 #[derive(Clone)]
 pub struct Password {
     key: hmac::Key,
-    tag: hmac::Tag,
+    tags: Vec<hmac::Tag>,
 }
 
 impl Password {
@@ -62,13 +62,18 @@ impl Password {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).expect("the operating system gives random bytes");
         let key = hmac::Key::new(hmac::HMAC_SHA256, &seed);
-        let tag = hmac::sign(&key, text);
-        Self { key, tag }
+        Self { key, tags: Vec::new() }.or(text)
+    }
+
+    /// Also accepts `text`, another encoding of the same password.
+    pub(crate) fn or(mut self, text: &[u8]) -> Self {
+        self.tags.push(hmac::sign(&self.key, text));
+        self
     }
 
     /// Whether `given` is the password; takes equally long wherever they differ.
     pub fn matches(&self, given: &[u8]) -> bool {
-        hmac::verify(&self.key, given, self.tag.as_ref()).is_ok()
+        self.tags.iter().any(|tag| hmac::verify(&self.key, given, tag.as_ref()).is_ok())
     }
 }
 
