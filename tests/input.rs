@@ -55,7 +55,8 @@ fn encodings(text: &str) -> [Vec<u8>; 3] {
 fn passwords_and_secrets_are_read_in_every_encoding() {
     let home = Home::new();
     let text = encodings("example\n").map(|file| (file, &b"example"[..]));
-    let binary = [&b"\xff\xfeab"[..], b"\xe4\0\r\nx"].map(|bytes| (bytes.to_vec(), bytes));
+    let binary = [&b"\xff\xfeab"[..], b"\xef\xbb\xbfab", b"\xff\xfea\0", b"\xe4\0\r\nx"]
+        .map(|bytes| (bytes.to_vec(), bytes));
     for (file, password) in text.into_iter().chain(binary) {
         let node =
             NodeProcess::start_with("a", &[], &["--requirepass-file", &home.file("p", file)]);
@@ -156,4 +157,13 @@ fn every_client_command_takes_the_address_last() {
         home.expect(&format!("{command} :0"), 3, "127.0.0.1:0");
     }
     home.expect("mode strnog", 2, "eventual or strong");
+}
+
+#[test]
+fn ambiguous_nodes_and_unusable_settings_are_refused() {
+    let home = Home::new();
+    home.expect("leave --http 127.0.0.1:0 localhost:0", 2, "either ADDR or --http");
+    for (flag, said) in [("--name=", "it is empty"), ("--ready-file=no/x", "not a directory")] {
+        home.expect(&format!("{DOCTOR} {flag}"), 1, said);
+    }
 }

@@ -38,7 +38,7 @@ pub struct BackupArgs {
     #[arg(long)]
     json: bool,
 
-    /// The node's HTTP address: HOST:PORT, HOST or PORT. Overrides --http.
+    /// The node's HTTP address: HOST:PORT, HOST or PORT. Same as --http.
     #[arg(value_name = "ADDR")]
     address: Option<HttpAddress>,
 }
@@ -82,6 +82,14 @@ pub(super) fn bytes_bar(total: Option<u64>) -> ProgressBar {
 
 /// Fetches the backup.
 pub async fn run(mut args: BackupArgs) -> Exit {
+    if args.address.is_none() && args.file.to_string_lossy().parse::<std::net::SocketAddr>().is_ok()
+    {
+        eprintln!(
+            "warning: backing up {} to a file named {}; the form is `quorumor backup FILE ADDR`",
+            args.peer.http,
+            args.file.display()
+        );
+    }
     args.peer.select(args.address.take());
     let path = &args.file;
     let shown = path.display();

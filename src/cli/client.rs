@@ -109,19 +109,28 @@ impl PasswordError {
 }
 
 /// Reads a password, without trailing white space, from a file that only its owner can access.
-pub(super) fn read_password(path: &Path) -> Result<Vec<u8>, PasswordError> {
+pub(super) fn read_password(path: &Path) -> Result<PasswordFile, PasswordError> {
     let bytes = read_private(path)?;
-    // A file that is not text is a binary password. UTF-16 text is recognised by its zero bytes.
-    let is_text = bytes.contains(&0) || str::from_utf8(&bytes).is_ok();
-    let mut bytes = text::decode(&bytes).ok().filter(|_| is_text).map_or(bytes, String::into_bytes);
-    if bytes.trim_ascii_end().len() > PASSWORD_BYTES_MAX {
+    // A file that is not text is a binary password.
+    let text = text::decode(&bytes).ok();
+    let decoded = text.as_ref().map_or(bytes.as_slice(), String::as_bytes);
+    if decoded.trim_ascii_end().len() > PASSWORD_BYTES_MAX {
         log::warn!("only the first {PASSWORD_BYTES_MAX} bytes of {path:?} are the password");
-        bytes.truncate(PASSWORD_BYTES_MAX);
     }
-    match bytes.trim_ascii_end() {
-        [] => Err(PasswordError::Empty(path.to_owned())),
-        password => Ok(password.to_vec()),
+    let [decoded, raw] = [decoded, bytes.as_slice()]
+        .map(|all| all.get(..PASSWORD_BYTES_MAX).unwrap_or(all).trim_ascii_end().to_vec());
+    match decoded.is_empty() {
+        true => Err(PasswordError::Empty(path.to_owned())),
+        false => Ok(PasswordFile { decoded, raw }),
     }
+}
+
+/// The two forms of a password that a node accepts.
+pub(super) struct PasswordFile {
+    /// As a user types it.
+    pub(super) decoded: Vec<u8>,
+    /// As stored, with any byte order mark. Clients set up for 0.1.0 send this.
+    pub(super) raw: Vec<u8>,
 }
 
 /// Where a peer's HTTP door is: a host or address, with or without a port.
@@ -204,6 +213,7 @@ impl Connection {
 
     async fn connect(to: &Endpoint) -> Result<Self, FetchError> {
         let password = to.credentials.password_file.as_deref().map(read_password).transpose()?;
+        let password = password.map(|file| file.decoded);
         let (host, port) = (to.address.host.clone(), to.address.port);
         let look_up = move || {
             (host.as_str(), port).to_socket_addrs().map(Iterator::collect::<Vec<SocketAddr>>)

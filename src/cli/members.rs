@@ -26,7 +26,7 @@ pub struct MembersArgs {
     #[arg(long)]
     json: bool,
 
-    /// The node's HTTP address: HOST:PORT, HOST or PORT. Overrides --http.
+    /// The node's HTTP address: HOST:PORT, HOST or PORT. Same as --http.
     #[arg(value_name = "ADDR")]
     address: Option<HttpAddress>,
 }
@@ -44,7 +44,7 @@ pub struct LeaveArgs {
     #[arg(long)]
     json: bool,
 
-    /// The node's HTTP address: HOST:PORT, HOST or PORT. Overrides --http.
+    /// The node's HTTP address: HOST:PORT, HOST or PORT. Same as --http.
     #[arg(value_name = "ADDR")]
     address: Option<HttpAddress>,
 }
@@ -65,7 +65,7 @@ pub struct RetireArgs {
     #[arg(long)]
     json: bool,
 
-    /// The node's HTTP address: HOST:PORT, HOST or PORT. Overrides --http.
+    /// The node's HTTP address: HOST:PORT, HOST or PORT. Same as --http.
     #[arg(value_name = "ADDR")]
     address: Option<HttpAddress>,
 }

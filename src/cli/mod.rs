@@ -25,7 +25,8 @@ pub mod status;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::parser::ValueSource;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use futures_lite::future;
 
 pub use exit::Exit;
@@ -89,9 +90,27 @@ enum Command {
     Man(generate::ManArgs),
 }
 
+/// Parses the command line, or exits. A command that names two nodes is refused, since it might stop the wrong one.
+fn parse_command() -> Command {
+    let matches = Cli::command().get_matches();
+    let names_two = matches.subcommand().is_some_and(|(name, given)| {
+        let is_typed = |id: &str| {
+            given.ids().any(|it| it == id)
+                && given.value_source(id) == Some(ValueSource::CommandLine)
+        };
+        name != "status" && is_typed("http") && is_typed("address")
+    });
+    if names_two {
+        Cli::command()
+            .error(clap::error::ErrorKind::ArgumentConflict, "give either ADDR or --http, not both")
+            .exit();
+    }
+    Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command
+}
+
 /// Runs the program and says how it ended.
 pub fn main() -> ExitCode {
-    let command = Cli::parse().command;
+    let command = parse_command();
     let assumed = match command {
         Command::Dev(_) | Command::Node(_) => "warn,quorumor=info,quinn=error,rustls=error",
         // Nodes come and go by the dozen here, and the report says what matters.

@@ -51,7 +51,7 @@ pub struct ModeArgs {
     #[arg(long)]
     json: bool,
 
-    /// The node's HTTP address: HOST:PORT, HOST or PORT. Overrides --http.
+    /// The node's HTTP address: HOST:PORT, HOST or PORT. Same as --http.
     #[arg(value_name = "ADDR")]
     address: Option<HttpAddress>,
 }

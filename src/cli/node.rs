@@ -259,8 +259,27 @@ pub(super) fn problems(settings: &Settings) -> impl Iterator<Item = (&'static st
         ("settings", advertised(settings).err()),
         ("settings", storage_config(settings).err()),
         ("settings", value_limit(settings).err()),
+        ("settings", name_problem("--name", settings.name.as_deref())),
+        ("settings", name_problem("--cluster", settings.cluster.as_deref())),
+        ("settings", ready_file_problem(settings)),
     ];
     checks.into_iter().filter_map(|(check, invalid)| Some((check, invalid?.message)))
+}
+
+fn name_problem(flag: &str, name: Option<&str>) -> Option<Invalid> {
+    let problem = match name? {
+        "" => "it is empty",
+        name => net::check_name(name).err()?,
+    };
+    Some(Invalid::usage(format!("{flag} cannot be used: {problem}")))
+}
+
+fn ready_file_problem(settings: &Settings) -> Option<Invalid> {
+    let parent = settings.ready_file.as_ref()?.parent()?;
+    let is_created =
+        settings.data.as_deref().unwrap_or(Path::new(DATA_DIRECTORY)).starts_with(parent);
+    (!is_created && !parent.is_dir())
+        .then(|| Invalid::usage(format!("--ready-file: {} is not a directory", parent.display())))
 }
 
 fn start_options(settings: &Settings) -> Result<StartOptions, Exit> {
@@ -326,8 +345,9 @@ fn machine_name() -> String {
 
 fn http_access(settings: &Settings) -> Result<HttpAccess, Invalid> {
     let password = settings.requirepass_file.as_deref().map(read_password).transpose();
-    let password =
-        password.map_err(|error| Invalid::new(error.exit(), error))?.as_deref().map(Password::new);
+    let password = password
+        .map_err(|error| Invalid::new(error.exit(), error))?
+        .map(|file| Password::new(&file.decoded).or(&file.raw));
     let authenticates_local = settings.http_auth == Some(HttpAuth::Always);
     if authenticates_local && password.is_none() {
         return Err(Invalid::usage("--http-auth always needs --requirepass-file FILE"));

@@ -46,7 +46,7 @@ pub struct OrphansArgs {
     #[arg(long)]
     json: bool,
 
-    /// The node's HTTP address: HOST:PORT, HOST or PORT. Overrides --http.
+    /// The node's HTTP address: HOST:PORT, HOST or PORT. Same as --http.
     #[arg(value_name = "ADDR")]
     address: Option<HttpAddress>,
 }

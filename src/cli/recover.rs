@@ -32,7 +32,7 @@ pub(super) struct RecoverArgs {
     #[arg(long)]
     json: bool,
 
-    /// The node's HTTP address: HOST:PORT, HOST or PORT. Overrides --http.
+    /// The node's HTTP address: HOST:PORT, HOST or PORT. Same as --http.
     #[arg(value_name = "ADDR")]
     address: Option<HttpAddress>,
 }

@@ -55,7 +55,7 @@ pub struct RestoreArgs {
     #[arg(long)]
     json: bool,
 
-    /// The node's HTTP address: HOST:PORT, HOST or PORT. Overrides --http.
+    /// The node's HTTP address: HOST:PORT, HOST or PORT. Same as --http.
     #[arg(value_name = "ADDR", conflicts_with = "data")]
     address: Option<HttpAddress>,
 }

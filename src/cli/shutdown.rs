@@ -27,7 +27,7 @@ impl Shutdown {
     pub async fn requested(self) {
         let Self(mut signals) = self;
         if let Some(Ok(signal)) = signals.next().await {
-            log::info!("ending, as {signal:?} asks; once more to end at once");
+            log::info!("shutting down on signal {signal:?}; send it again to exit immediately");
         }
         async_std::task::spawn(async move {
             if signals.next().await.is_some() {

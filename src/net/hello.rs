@@ -233,7 +233,7 @@ impl Hello {
 }
 
 /// Whether this may be the name of a cluster or a node: short, and nothing that garbles a terminal.
-pub(super) fn check_name(name: &str) -> Result<(), &'static str> {
+pub(crate) fn check_name(name: &str) -> Result<(), &'static str> {
     if name.len() > NAME_BYTES_MAX {
         return Err("it is longer than 128 bytes");
     }

@@ -75,6 +75,7 @@ pub use boundary::{
 pub(crate) use driver::{Alarm, Cork, spawn};
 pub use emulation::{Emulation, EmulationCount, load_profile};
 pub use hello::RefusedReason;
+pub(crate) use hello::check_name;
 pub(crate) use identity::sync_parent;
 pub use identity::{IdentityError, NodeIdentity, Secret, read_private};
 pub use socket::DatagramCount;
