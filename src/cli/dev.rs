@@ -13,9 +13,10 @@ use crate::api::http::HttpDoor;
 use crate::api::resp::door::{Door as RespDoor, OpenError};
 use crate::api::resp::settings::Settings as RespSettings;
 use crate::net::{self, Emulation, NodeIdentity, Secret};
+use crate::protocol::clock::Clock;
 use crate::protocol::config::{Strategy, VOTERS_DEFAULT};
 use crate::protocol::operation::Mode;
-use crate::server::{Node, NodeConfig};
+use crate::server::{Node, NodeConfig, StartOptions};
 
 /// The Redis port of the first peer; the next ones are ten higher each.
 const RESP_PORT: u16 = 7401;
@@ -43,6 +44,10 @@ pub struct DevArgs {
     /// Consistency mode: eventual or strong.
     #[arg(long, value_name = "MODE", default_value = "eventual")]
     consistency: Mode,
+
+    /// How writes are stamped in eventual mode: lamport or hybrid.
+    #[arg(long, default_value = "lamport")]
+    clock: Clock,
 
     /// Anti-entropy strategy: push, pull or push-pull.
     #[arg(long, default_value = "push-pull")]
@@ -126,7 +131,8 @@ async fn open(args: &DevArgs) -> Result<Vec<Peer>, Exit> {
             emulation.place(peer.node.address(), at);
         }
         config.emulation = Some(emulation.clone());
-        let node = Node::start(config).await.map_err(|error| failed(&error))?;
+        let options = StartOptions { clock: args.clock, ..StartOptions::default() };
+        let node = Node::start_with(config, options).await.map_err(|error| failed(&error))?;
         for peer in &peers {
             if let Some(theirs) = &peer.node.config().emulation {
                 theirs.place(node.address(), usize::from(number));

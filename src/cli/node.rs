@@ -287,6 +287,7 @@ fn start_options(settings: &Settings) -> Result<StartOptions, Exit> {
         consistency: settings.consistency,
         initial_voters: settings.voters.is_none().then_some(INITIAL_VOTERS),
         advertise: advertised(settings)?,
+        clock: settings.clock.unwrap_or_default(),
         second_secret: second_secret(settings)?,
         ..StartOptions::default()
     })
@@ -474,6 +475,7 @@ fn shared_flags(settings: &Settings) -> String {
         ("cluster", settings.cluster.clone()),
         ("secret-file", secret),
         ("consistency", settings.consistency.map(|mode| mode.to_string())),
+        ("clock", settings.clock.map(|clock| clock.to_string())),
         ("voters", settings.voters.map(|voters| voters.0.to_string())),
     ];
     let given = flags.into_iter().filter_map(|(name, value)| Some((name, value?)));

@@ -44,6 +44,9 @@ impl Shard {
         if self.defer(now, token, &request, output) {
             return true;
         }
+        if request.is_about_keys() {
+            self.tick(now);
+        }
         let reply = match request {
             Request::Operate { operation, moment }
             | Request::OperateInOrder { operation, moment } => {

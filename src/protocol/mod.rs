@@ -10,6 +10,7 @@ pub mod boundary;
 pub mod cell;
 pub mod change;
 mod clients;
+pub mod clock;
 pub mod codec;
 pub mod config;
 pub mod delta;

@@ -299,7 +299,7 @@ impl Shard {
         let Some(greatest) = cells.iter().map(|kept| kept.stamp).max() else { return Ok(0) };
         let key = cells.first().map(|kept| kept.cell.key.clone()).unwrap_or_else(|| "".into());
         let (theirs, ours) = (greatest.lamport.0, self.lamport().0);
-        if theirs.saturating_sub(ours) > self.config.lamport_jump_max {
+        if self.is_runaway(greatest.lamport) {
             return Err(RestoreRefused::Runaway { key, theirs, ours });
         }
         self.reach(greatest.lamport);

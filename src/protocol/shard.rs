@@ -26,8 +26,9 @@ use super::arrivals::Arrivals;
 use super::backlog::Backlog;
 use super::boundary::{Counters, Input, Output, Reply, Sender, Token};
 use super::cell::{CellWrite, Content, Field, Key, Write};
+use super::clock::Hybrid;
 use super::config::{Config, Durability, Strategy};
-use super::delta::{Captured, Exchanges};
+use super::delta::Exchanges;
 use super::event::{Conflict, Distrust, Event, Misdeed};
 use super::expiry::{self, Expiry};
 use super::gossip::Peers;
@@ -45,10 +46,12 @@ use super::startup::Startup;
 use super::store::{Cell, Merged, Reader, Store};
 use super::strong::Strong;
 use super::time::Time;
-use super::version::{Intervals, ORIGINS_MAX, VersionVector};
+use super::version::{Intervals, VersionVector};
 use super::why::Conflicts;
 #[cfg(test)]
 pub(crate) use careless::Careless;
+
+mod validation;
 
 /// The most cells of a write that readers see all of or nothing: merging them takes about a millisecond, for which they
 /// may have to wait.
@@ -101,6 +104,7 @@ pub struct Shard {
     pub(super) strong: Strong,
     pub(super) backlog: Backlog,
     pub(super) notices: Notices,
+    pub(super) hybrid: Option<Hybrid>,
     pub(super) startup: Option<Startup>,
     #[cfg(test)]
     pub(crate) careless: Careless,
@@ -179,6 +183,7 @@ impl Shard {
             is_unsettled: false,
             backlog: Backlog::default(),
             notices: Notices::default(),
+            hybrid: None,
             startup: None,
             #[cfg(test)]
             careless: Careless::No,
@@ -262,6 +267,7 @@ impl Shard {
             Input::Durable(token) => self.made_durable(now, token, output),
             Input::Wake(wall) => {
                 self.hear_time(now, wall);
+                self.read_clocks(now);
                 self.wake(now, output);
             }
         }
@@ -440,70 +446,6 @@ impl Shard {
         output.events.push(Event::Conflict(conflict));
     }
 
-    /// Whether `write`, which a peer sent, may be applied.
-    pub(super) fn judge(&self, write: &Write) -> Result<(), Misdeed> {
-        let (theirs, ours) = (write.stamp.lamport, self.lamport);
-        // Nobody is in a later epoch than the messages that we accept.
-        if !write.is_well_formed() || write.stamp.epoch > self.epoch {
-            return Err(Misdeed::Malformed);
-        }
-        if theirs.0.saturating_sub(ours.0) > self.config.lamport_jump_max {
-            return Err(Misdeed::Runaway { theirs, ours });
-        }
-        self.judge_origin(write.last_dot())
-    }
-
-    /// Whether there is room for all origins that a message names.
-    fn judge_origins(&self, writes: &[Write]) -> Result<(), Misdeed> {
-        let origins = writes.iter().map(|write| write.stamp.origin);
-        let unknown = origins.filter(|origin| self.vector.origin(*origin).is_none());
-        // Nearly every message names none that is unknown.
-        let unknown: BTreeSet<_> = unknown.collect();
-        let origins = self.vector.len() + unknown.len();
-        if unknown.is_empty() || origins <= ORIGINS_MAX {
-            return Ok(());
-        }
-        Err(Misdeed::Crowd { origins })
-    }
-
-    /// Whether `dot`, which a peer has, is not one of ours that we never made.
-    fn judge_origin(&self, dot: Dot) -> Result<(), Misdeed> {
-        match dot.origin == self.config.origin && dot.seq > self.seq {
-            true => Err(Misdeed::Impostor { dot, made: self.seq }),
-            false => Ok(()),
-        }
-    }
-
-    /// Whether a peer can hold what it claims to, as far as we can know.
-    pub(super) fn judge_claim(&self, theirs: &VersionVector) -> Result<(), Misdeed> {
-        let origin = self.config.origin;
-        let seq = theirs.origin(origin).map_or(0, Intervals::last);
-        self.judge_origin(Dot { origin, seq })
-    }
-
-    /// Whether the vector that ends a delta may be merged: from then on we do not ask for what it
-    /// names.
-    ///
-    /// No dot has a number above the Lamport counter of its stamp, and that counter is told along
-    /// with the vector: the cell with the greatest stamp may have been a tombstone that is collected.
-    pub(super) fn judge_capture(&mut self, captured: &Captured) -> Result<(), Misdeed> {
-        let (theirs, ours) = (captured.lamport, self.lamport);
-        if theirs.0.saturating_sub(ours.0) > self.config.lamport_jump_max {
-            return Err(Misdeed::Runaway { theirs, ours });
-        }
-        let theirs = &captured.vector;
-        let origins = self.vector.len_with(theirs);
-        if origins > ORIGINS_MAX {
-            return Err(Misdeed::Crowd { origins });
-        }
-        let dots = theirs.iter().map(|(origin, held)| Dot { origin, seq: held.last() });
-        self.lamport = self.lamport.max(captured.lamport);
-        match dots.into_iter().find(|dot| dot.seq > self.lamport.0) {
-            Some(dot) => Err(Misdeed::Overclaim { dot }),
-            None => Ok(()),
-        }
-    }
-
     /// Applies a peer's writes; says what became of each, or `None` if the peer is quarantined.
     pub(super) fn apply(
         &mut self,
@@ -668,7 +610,9 @@ impl Shard {
                     self.open_round(now, partner, output);
                     self.exchange_reports(partner, output);
                 }
-                if link != Some((true, true)) {
+                // A skewed clock may only look so by old readings, which a handshake renews.
+                if link != Some((true, true)) || self.hybrid.as_ref().is_some_and(|it| it.is_skewed)
+                {
                     self.greet(now, partner, true, output);
                 }
                 if self.config.roster {

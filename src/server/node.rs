@@ -202,6 +202,7 @@ impl Node {
             }
         };
         let id = config.identity.node_id();
+        shard.use_clock(options.clock);
         // Carried out with the first input.
         let mut output = Output::default();
         shard.launch(since(epoch), setup::launch(&config, &options), &mut output);

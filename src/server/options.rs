@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use crate::net::Secret;
+use crate::protocol::clock::Clock;
 use crate::protocol::operation::Mode;
 
 /// Options for [`Node::start_with`](super::Node::start_with). Begin with the default and set fields.
@@ -14,6 +15,8 @@ pub struct StartOptions {
     pub consistency: Option<Mode>,
     /// How many members a new strong cluster waits for; `None`: `NodeConfig::voters`.
     pub initial_voters: Option<usize>,
+    /// The clock that stamps this node's writes in eventual mode.
+    pub clock: Clock,
     /// The instant that the node's clock counts from; `None`: its start.
     pub epoch: Option<Instant>,
     /// The host (name or IP address) and port that other members should dial, behind a port mapping.

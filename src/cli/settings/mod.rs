@@ -17,6 +17,7 @@ use serde::Deserialize;
 
 use self::parse::Listen;
 use super::Exit;
+use crate::protocol::clock::Clock;
 use crate::protocol::config::{Durability, Strategy};
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::VOTERS_MAX;
@@ -139,6 +140,12 @@ pub struct Settings {
     #[arg(long, value_name = "N", env = "QUORUMOR_VOTERS")]
     #[serde(deserialize_with = "file::value")]
     pub(super) voters: Option<Voters>,
+
+    /// How writes are stamped in eventual mode: lamport (after a partition the busier side wins) or hybrid
+    /// (the later write wins) [default: lamport].
+    #[arg(long, env = "QUORUMOR_CLOCK")]
+    #[serde(deserialize_with = "file::value")]
+    pub(super) clock: Option<Clock>,
 
     /// Anti-entropy strategy: push, pull or push-pull [default: push-pull].
     #[arg(long, env = "QUORUMOR_STRATEGY")]
@@ -386,6 +393,7 @@ impl Settings {
             max_clients: self.max_clients.or(file.max_clients),
             consistency: self.consistency.or(file.consistency),
             voters: self.voters.or(file.voters),
+            clock: self.clock.or(file.clock),
             strategy: self.strategy.or(file.strategy),
             interval: self.interval.or(file.interval),
             fanout: self.fanout.or(file.fanout),

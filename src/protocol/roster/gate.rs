@@ -195,7 +195,7 @@ impl Shard {
             return;
         };
         let (theirs, ours) = (greet.lamport, self.lamport);
-        if theirs.0.saturating_sub(ours.0) > self.config.lamport_jump_max {
+        if self.is_runaway(theirs) {
             return self.quarantine(peer, Misdeed::Runaway { theirs, ours }, output);
         }
         self.lamport = ours.max(theirs);
@@ -214,6 +214,7 @@ impl Shard {
         if !over && (covered || greet.filling) {
             self.take_entry(peer, origin, greet.entry, output);
         }
+        self.read_clocks(now);
         let standing = match () {
             () if self.roster.is_over(peer, greet.incarnation) => Standing::Retired,
             () if !covered && !greet.filling => Standing::Behind,

@@ -7,6 +7,7 @@ use crate::protocol::boundary::{Lane, Request};
 use crate::protocol::cell::{CellWrite, Content};
 use crate::protocol::cell::{KEY_BYTES_MAX, Seen, WRITE_BYTES_MAX};
 use crate::protocol::codec;
+use crate::protocol::delta::Captured;
 use crate::protocol::delta::{Chunk, Load};
 use crate::protocol::digest::{Digest, DigestHash};
 use crate::protocol::id::Origin;

@@ -53,6 +53,11 @@ impl Clocks {
 }
 
 impl Shard {
+    /// What another member's clock shows, if it has said.
+    pub(in crate::protocol) fn clock_of(&self, now: Time, node: NodeId) -> Option<WallTime> {
+        self.strong.clocks.show(now, node)
+    }
+
     /// The known clocks of the voters, latest first.
     fn voters_clocks(&self, now: Time) -> Vec<WallTime> {
         let ledger = self.strong.ledger();

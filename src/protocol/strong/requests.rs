@@ -471,6 +471,7 @@ impl Shard {
             let answer = Answer::Refused(Declined::Syntax);
             return self.answer(asker, Outcome::Executed { answer, written: None }, output);
         };
+        self.tick(now);
         let outcome = match self.operate(now, &operation, call.moment, output) {
             Reply::Operated { answer, written } => Outcome::Executed { answer, written },
             Reply::OutOfMemory => Outcome::Refused(Refusal::OutOfMemory),

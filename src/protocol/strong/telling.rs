@@ -44,7 +44,7 @@ impl Shard {
     pub(in crate::protocol) fn knows(&self, peer: NodeId) -> Option<Box<Knows>> {
         let charter = self.strong.standing.charter.clone();
         let lineage = self.strong.standing.lineage.clone();
-        if charter.is_none() && lineage == Lineage::default() {
+        if charter.is_none() && lineage == Lineage::default() && self.hybrid.is_none() {
             return None;
         }
         let ledger = self.strong.ledger();
@@ -93,8 +93,8 @@ impl Shard {
         output: &mut Output,
     ) -> bool {
         let Knows { charter, ledger, heard, wall, primary, votes, .. } = knows;
-        let Some(charter) = charter else { return self.reach_epoch(epoch, output) };
         self.strong.clocks.hear(now, peer, wall);
+        let Some(charter) = charter else { return self.reach_epoch(epoch, output) };
         self.recall(heard, output);
         let Some(theirs) = ledger else { return true };
         let ours = self.strong.standing.charter.as_ref().map(|charter| charter.id);

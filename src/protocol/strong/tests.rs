@@ -1,6 +1,7 @@
 //! Stories of the replicated log and the switch, with shards in memory.
 
 mod anew_tests;
+mod clock_tests;
 mod cluster_tests;
 mod damage_tests;
 mod faults_tests;

@@ -165,8 +165,7 @@ impl Shard {
                 && let Some(passed) = passed.remove(&number)
             {
                 if let Outcome::Executed { written: Some((stamp, _)), .. } = &outcome
-                    && stamp.lamport.0.saturating_sub(self.lamport.0)
-                        <= self.config.lamport_jump_max
+                    && !self.is_runaway(stamp.lamport)
                 {
                     // What the client asks for next may be done here, and comes after it.
                     self.reach(stamp.lamport);

@@ -1,0 +1,48 @@
+//! Which of two concurrent writes wins under each clock.
+
+use super::*;
+use crate::protocol::clock::Clock;
+
+fn use_clock(cluster: &mut Cluster, clock: Clock) {
+    cluster.shards.iter_mut().flatten().for_each(|shard| shard.use_clock(clock));
+    cluster.pass(Duration::from_secs(1));
+    for (one, other) in [(0, 1), (0, 2), (1, 2)] {
+        cluster.set_cut(one, other, true);
+        cluster.set_cut(one, other, false);
+    }
+    cluster.pass(Duration::from_secs(1));
+}
+
+/// Node 0 is cut off and busy; node 1 writes once, 3 s later.
+fn winner(cluster: &mut Cluster) -> String {
+    (1..3).for_each(|other| cluster.set_cut(0, other, true));
+    (0..50).for_each(|_| cluster.write(0, "key", "older"));
+    cluster.pass(Duration::from_secs(3));
+    cluster.write(1, "key", "newer");
+    (1..3).for_each(|other| cluster.set_cut(0, other, false));
+    cluster.converge();
+    cluster.value(2, "key").unwrap()
+}
+
+/// The hybrid clock lets the later write win, also if one node's clock is a day ahead or behind. It can be
+/// turned on and off for existing data, and strong mode and empty nodes go on from its stamps.
+#[test]
+fn the_clock_decides_which_write_wins() {
+    const DAY: u64 = 86_400_000;
+    for ahead in [[0, 0, 0], [DAY, 0, 0], [DAY, 0, DAY]] {
+        let mut cluster = Cluster::of(4, 3, plain);
+        cluster.ahead = ahead.to_vec();
+        for (clock, wins) in
+            [(Clock::Lamport, "older"), (Clock::Hybrid, "newer"), (Clock::Lamport, "older")]
+        {
+            use_clock(&mut cluster, clock);
+            assert_eq!(winner(&mut cluster), wins, "{clock}, {ahead:?}");
+        }
+        cluster.stop(0);
+        [0, 3].into_iter().for_each(|at| cluster.start(at));
+        cluster.converge();
+        assert_eq!(cluster.switch(3, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
+        cluster.write(3, "key", "strong");
+        assert_eq!(cluster.value(0, "key").as_deref(), Some("strong"));
+    }
+}
