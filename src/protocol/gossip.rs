@@ -34,7 +34,7 @@ const RELAY_WINDOW_MAX: Duration = Duration::from_millis(100);
 pub(super) struct Peer {
     /// Whether a round with it has happened.
     met: bool,
-    round_trip: Duration,
+    pub(super) round_trip: Duration,
     /// Whether its writes are taken, and whether ours are given to it.
     pub(super) takes: bool,
     pub(super) gives: bool,

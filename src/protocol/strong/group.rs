@@ -23,7 +23,6 @@
 //! crate's guide.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use bytes::Bytes;
 use quepaxa::{Action, Config, Error, Input, NodeId, PersistId, Replica, Slot, Timestamp};
@@ -39,7 +38,10 @@ use format::{
     abridge, are_decisions, decision_of, has_only, mark_of, orders, reserve_ahead, unabridge,
 };
 
+pub(super) use timing::Timing;
+
 mod format;
+mod timing;
 
 /// The most bytes of one entry of the log, and of one slot: eight times the longest batch of requests
 /// that is made of several, so that only a single large request comes near it.
@@ -52,30 +54,8 @@ pub(super) const CALL_BYTES_MAX: usize = ENTRY_BYTES_MAX - 4096;
 /// What an entry takes in a slot beside its own bytes, with room to spare.
 const ENTRY_BYTES_EXTRA: usize = 1024;
 
-/// How many slots a voter drives at once. What comes meanwhile from all voters shares the next one: more of them
-/// in flight were no faster, and took a third more processor time for each write.
-const SLOTS_IN_FLIGHT_MAX: u32 = 1;
-
-/// For how many slots beyond those that it knows to be decided the library takes requests.
-const SLOTS_RECORDED_MAX: u64 = 4 * SLOTS_IN_FLIGHT_MAX as u64;
-
 /// About how many bytes of memory come with one of short records: what the library keeps, and the cells that are written.
 const MEMORY_PER_RECORDED_BYTE: usize = 4;
-
-/// How long a record may wait for its answer before it is sent again: many round trips of a LAN, and
-/// longer than a slow disk takes for a sync.
-const RETRANSMIT_INTERVAL_NS: u64 = 250_000_000;
-
-/// The shortest time after which a voter proposes by itself what the primary has not got decided: a stall of a
-/// disk must not have it do the primary's work again.
-const HEDGE_MIN_NS: u64 = 25_000_000;
-
-/// The longest such time.
-const HEDGE_MAX_NS: u64 = 200_000_000;
-
-/// How much later a voter does what is due that the log has not taken in. Of nine that vote at most four are down, so by
-/// then one has driven what has stalled: each waits for the longest hedge more than the one before.
-const OUTSIDER_PAUSE: Duration = Duration::from_secs(1);
 
 /// A voter, by a number that is never used again.
 #[derive(
@@ -142,6 +122,7 @@ struct Unsynced {
 /// One voter's part of the log.
 pub(super) struct Group {
     replica: Replica,
+    timing: Timing,
     voter: Voter,
     actions: Vec<Action>,
     /// The last request that came before this voter was so far, and its slot.
@@ -205,16 +186,14 @@ impl Group {
         seed: [u8; 32],
         (number, records): (u64, Vec<Bytes>),
         now: Time,
+        timing: Timing,
     ) -> Result<Self, String> {
         let members = charter.voters.keys().map(|voter| NodeId(voter.0)).collect();
         let mut config = Config::new(charter.id, NodeId(voter.0), members, seed);
         let bytes_max = ENTRY_BYTES_MAX + ENTRY_BYTES_EXTRA;
         config.max_batch_bytes = u32::try_from(bytes_max).expect("a few megabytes");
         config.max_message_bytes = 2 * config.max_batch_bytes + 64 * 1024;
-        config.max_in_flight_slots = SLOTS_IN_FLIGHT_MAX;
-        config.retransmit_interval = RETRANSMIT_INTERVAL_NS;
-        config.hedge_min = HEDGE_MIN_NS;
-        config.hedge_max = HEDGE_MAX_NS;
+        timing.configure(&mut config);
         let whole: Vec<_> =
             (0..).zip(&records).map(|(at, it)| unabridge(it, &records[..at])).collect();
         let (records_bytes, mark) = (whole.iter().map(Bytes::len).sum(), mark_of(&whole));
@@ -227,6 +206,7 @@ impl Group {
         let is_needed = orders.iter().any(|(_, voters)| voters.contains(&voter));
         Ok(Self {
             replica,
+            timing,
             voter,
             actions,
             early: None,
@@ -323,7 +303,7 @@ impl Group {
             self.request = Some((vote, bytes.clone()));
         }
         if let Purpose::Request(slot) | Purpose::SlowRequest(slot) = purpose
-            && slot >= self.committed() + SLOTS_RECORDED_MAX
+            && slot >= self.committed() + self.timing.slots_recorded()
         {
             self.early = Some((slot, bytes.clone()));
         }
@@ -331,7 +311,7 @@ impl Group {
         let next = self.committed();
         self.request.take_if(|(vote, _)| vote.slot < next);
         if let Some((slot, bytes)) =
-            self.early.take_if(|(slot, _)| *slot < next + SLOTS_RECORDED_MAX)
+            self.early.take_if(|(slot, _)| *slot < next + self.timing.slots_recorded())
             && slot >= next
         {
             self.feed(now, Input::Message(bytes));
@@ -377,7 +357,11 @@ impl Group {
     /// else.
     pub(super) fn deadline(&self) -> Option<Time> {
         let deadline = self.replica.next_deadline().map(|deadline| Time::from_nanos(deadline.0));
-        if self.is_needed { deadline } else { deadline.map(|deadline| deadline + OUTSIDER_PAUSE) }
+        if self.is_needed {
+            deadline
+        } else {
+            deadline.map(|deadline| deadline + self.timing.outsider_pause())
+        }
     }
 
     /// Lets time pass.
@@ -576,8 +560,15 @@ mod tests {
         let charter = Charter { id: [1; 16], voters, wanted: 1, succeeds: Vec::new() };
         let mut disk: (u64, Vec<Bytes>) = (0, Vec::new());
         for life in 1..=3u8 {
-            let mut group =
-                Group::new(&charter, Voter(9), [life; 32], disk.clone(), Time::START).unwrap();
+            let mut group = Group::new(
+                &charter,
+                Voter(9),
+                [life; 32],
+                disk.clone(),
+                Time::START,
+                Timing::default(),
+            )
+            .unwrap();
             let mut done = Vec::new();
             group.take(&mut done);
             let mut decided = Vec::new();
@@ -738,7 +729,7 @@ mod tests {
         let voters: BTreeMap<_, _> = (1..=3).map(|it| (Voter(it), Node(it.into()))).collect();
         let charter = Charter { id: [1; 16], voters, wanted: 3, succeeds: Vec::new() };
         let seed = [voter as u8 + disk.0 as u8; 32];
-        Group::new(&charter, Voter(voter), seed, disk.clone(), Time::START)
+        Group::new(&charter, Voter(voter), seed, disk.clone(), Time::START, Timing::default())
     }
 
     /// Hands one voter what another has to say to it; answers what that was for.

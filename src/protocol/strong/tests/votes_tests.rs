@@ -128,3 +128,26 @@ fn counting_follows_the_seats() {
         assert_eq!((0..5).filter(is_quick).count(), quick);
     }
 }
+
+/// With 200 ms round trips, overlapping writes at any of five voters take two round trips at most.
+#[test]
+fn slow_links_cost_two_round_trips() {
+    let mut cluster = Cluster::new(5, plain);
+    cluster.hop = Duration::from_millis(100);
+    for (at, peer) in (0..25).map(|pair| (pair / 5, Cluster::id(pair % 5))) {
+        cluster.handle(at, crate::protocol::boundary::Input::PeerUp(peer, 2 * cluster.hop));
+    }
+    assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
+    cluster.pass(Duration::from_secs(3));
+    let mut tokens = Vec::new();
+    for write in 0..100 {
+        tokens.push(cluster.set(write % 5, "key", "value"));
+        cluster.pass(Duration::from_millis(41));
+        if let Some(due) = write.checked_sub(9) {
+            assert!(
+                matches!(cluster.replies.get(&tokens[due]), Some(Reply::Written { .. })),
+                "write {due}"
+            );
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! The log's timers and pipeline depth, scaled to the links between voters.
+//!
+//! None of these affects safety (quepaxa's tuning guide). They are fixed when a voter starts.
+
+use std::time::Duration;
+
+/// How long a request waits for its answer before it is resent, on a LAN: longer than a slow disk's sync.
+const RETRANSMIT: Duration = Duration::from_millis(250);
+
+/// The least time that a backup waits for the primary, on a LAN: a disk stall must not start a takeover.
+const HEDGE_MIN: Duration = Duration::from_millis(25);
+
+/// The longest such time on a LAN.
+const HEDGE_MAX: Duration = Duration::from_millis(200);
+
+/// From this round trip on, slots are pipelined. On a LAN that is no faster and takes a third more CPU.
+const PIPELINE_FROM: Duration = Duration::from_millis(20);
+
+/// The deepest pipeline that the library allows.
+const PIPELINE_SLOTS: u32 = 64;
+
+/// Timing for a given round trip between voters; the default suits a LAN.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::protocol::strong) struct Timing {
+    round_trip: Duration,
+}
+
+impl Timing {
+    /// Uses the median round trip to the other voters, the upper one of two.
+    pub(in crate::protocol::strong) fn of(mut round_trips: Vec<Duration>) -> Self {
+        round_trips.sort_unstable();
+        Self { round_trip: round_trips.get(round_trips.len() / 2).copied().unwrap_or_default() }
+    }
+
+    pub(super) fn configure(self, config: &mut quepaxa::Config) {
+        let nanoseconds = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+        config.max_in_flight_slots = self.slots_in_flight();
+        config.retransmit_interval = nanoseconds(RETRANSMIT.max(2 * self.round_trip));
+        // A write at a backup takes two round trips when all is well.
+        config.hedge_min = nanoseconds(HEDGE_MIN.max(3 * self.round_trip));
+        config.hedge_max = nanoseconds(self.hedge_max());
+    }
+
+    /// For how many slots beyond the decided ones the library takes requests.
+    pub(super) fn slots_recorded(self) -> u64 {
+        4 * u64::from(self.slots_in_flight())
+    }
+
+    /// How much later a voter acts that the log has not taken in yet. At most four of nine voters are down,
+    /// and each waits one hedge longer than the one before, so by then one has driven what stalled.
+    pub(super) fn outsider_pause(self) -> Duration {
+        5 * self.hedge_max()
+    }
+
+    fn hedge_max(self) -> Duration {
+        HEDGE_MAX.max(3 * self.round_trip)
+    }
+
+    fn slots_in_flight(self) -> u32 {
+        if self.round_trip < PIPELINE_FROM { 1 } else { PIPELINE_SLOTS }
+    }
+}
