@@ -32,7 +32,13 @@ use crate::protocol::stamp::Stamp;
 use crate::protocol::time::Time;
 use crate::server::{Node, NodeConfig, Observer, StartError};
 
-/// How long the nodes may take to link up; with a hundred of them on slow links, some seconds.
+/// How many handshakes are started at once. All nodes share one network thread, where thousands would time out.
+const HANDSHAKES_MAX: usize = 32;
+
+/// How long linked nodes may take to agree on the roster before the load begins anyway.
+const SETTLING_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// How long linking may go without progress.
 const LINKING_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// How often the cluster is looked at while something is awaited.
@@ -198,18 +204,25 @@ fn place(nodes: &[Node], parts: &[usize]) {
 /// Tells every node which node is where, and waits until each is linked with all others.
 async fn link(nodes: &[Node]) -> Result<(), MeasureError> {
     place(nodes, &(0..nodes.len()).collect::<Vec<_>>());
-    for (at, node) in nodes.iter().enumerate() {
-        nodes[..at].iter().for_each(|peer| node.dial(peer.address()));
-    }
     let wanted = nodes.len() * nodes.len().saturating_sub(1);
-    let deadline = Instant::now() + LINKING_TIME_MAX;
+    let mut dials = (0..nodes.len()).flat_map(|at| (0..at).map(move |peer| (at, peer)));
+    let (mut dialled, mut most, mut progressed) = (0, 0, Instant::now());
     loop {
-        let linked = nodes.iter().map(|node| node.enter().shard().peers().count()).sum();
+        let linked: usize = nodes.iter().map(|node| node.enter().shard().peers().count()).sum();
         if linked == wanted {
+            // The roster spreads by ordinary writes, which must not be measured with the load.
+            converge(nodes, Instant::now() + SETTLING_TIME_MAX).await;
             return Ok(());
         }
-        if Instant::now() > deadline {
+        if linked > most {
+            (most, progressed) = (linked, Instant::now());
+        } else if progressed.elapsed() > LINKING_TIME_MAX {
             return Err(MeasureError::NotLinked { linked, wanted });
+        }
+        for (at, peer) in dials.by_ref().take((linked / 2 + HANDSHAKES_MAX).saturating_sub(dialled))
+        {
+            nodes[at].dial(nodes[peer].address());
+            dialled += 1;
         }
         Timer::after(LOOK_INTERVAL).await;
     }

@@ -244,7 +244,7 @@ impl Link {
                 peer: self.peer,
                 name: self.name.clone(),
                 address: self.address,
-                round_trip: self.connection.rtt(),
+                round_trip: self.connection.min_rtt(),
                 hello: extra,
             };
             (self.handler)(net, event);

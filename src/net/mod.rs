@@ -300,6 +300,16 @@ impl Net {
         peers
     }
 
+    /// The address of each linked peer; much cheaper than [`Self::peers`].
+    pub(crate) fn addresses(&self) -> std::collections::BTreeMap<NodeId, SocketAddr> {
+        self.inner.links.read().values().map(|link| (link.peer, link.address)).collect()
+    }
+
+    /// The shortest round trip seen on each link.
+    pub(crate) fn round_trips(&self) -> Vec<(NodeId, Duration)> {
+        self.links().iter().map(|link| (link.peer, link.connection.min_rtt())).collect()
+    }
+
     /// When something was last read from each linked peer.
     pub fn heard(&self) -> Vec<(NodeId, Instant)> {
         self.inner.links.read().values().map(|link| (link.peer, link.heard_at())).collect()

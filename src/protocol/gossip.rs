@@ -160,11 +160,10 @@ impl Peers {
         }
     }
 
-    /// How long a relay gathers by default: the median time of a hop.
+    /// How long a relay gathers by default: the shortest hop. Load only ever inflates a measured round trip.
     pub(super) fn relay_window(&self) -> Duration {
-        let mut hops: Vec<_> = self.live.values().map(|peer| peer.round_trip / 2).collect();
-        hops.sort_unstable();
-        hops.get(hops.len() / 2).copied().unwrap_or_default().min(RELAY_WINDOW_MAX)
+        let hop = self.live.values().map(|peer| peer.round_trip / 2).min();
+        hop.unwrap_or_default().min(RELAY_WINDOW_MAX)
     }
 
     /// The messages by which a write of `me` reaches everybody.

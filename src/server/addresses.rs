@@ -19,6 +19,10 @@ use crate::protocol::shard::Shard;
 /// Advertised addresses kept per node; a host name may have several.
 const ADVERTISED_MAX: usize = 4;
 
+/// How many members, those with the lowest ids, announce a newcomer. It dials the others itself, so this only
+/// serves members that it cannot reach. If all announced, forming a cluster would take n³ messages.
+const ANNOUNCERS: usize = 4;
+
 /// How often the advertised name is resolved and sent again; a full queue may have dropped it.
 const ADVERTISE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -29,18 +33,21 @@ pub(super) struct Addresses(Mutex<BTreeMap<NodeId, Vec<SocketAddr>>>);
 impl Addresses {
     /// Tells a newly linked peer where the members are, and the members where it is.
     pub(super) fn introduce(&self, node: &Inner, net: &Net, new: NodeId) {
-        let peers = net.peers();
+        let peers = net.addresses();
         let mut members = Vec::new();
         self.0.lock().retain(|id, addresses| {
-            let is_current = *id == node.id || peers.iter().any(|peer| peer.id == *id);
+            let is_current = *id == node.id || peers.contains_key(id);
             if is_current {
                 members.extend(members_at(*id, addresses));
             }
             is_current
         });
-        members.extend(peers.iter().map(|peer| Member { node: peer.id, address: peer.address }));
+        members
+            .extend(peers.iter().map(|(node, address)| Member { node: *node, address: *address }));
         let (newcomer, others) = members.into_iter().partition(|member| member.node == new);
-        send(node, peers_except(net, new), newcomer);
+        if peers.range(..node.id).filter(|(id, _)| **id != new).count() < ANNOUNCERS {
+            send(node, peers_except(net, new), newcomer);
+        }
         send(node, vec![new], others);
     }
 
@@ -105,7 +112,7 @@ fn members_at(node: NodeId, addresses: &[SocketAddr]) -> Vec<Member> {
 }
 
 fn peers_except(net: &Net, except: NodeId) -> Vec<NodeId> {
-    net.peers().into_iter().map(|peer| peer.id).filter(|id| *id != except).collect()
+    net.addresses().into_keys().filter(|id| *id != except).collect()
 }
 
 /// Sends `members` without making the calling thread wait for the shard's lock.

@@ -46,7 +46,7 @@ mod timers;
 use setup::{net_config, random, shard_config};
 
 /// How often the measured round trips are told to the shard.
-const ROUND_TRIP_INTERVAL: Duration = Duration::from_secs(5);
+const ROUND_TRIP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a peer that misbehaved is kept out.
 pub(super) const QUARANTINE: Duration = Duration::from_secs(60);
@@ -375,15 +375,16 @@ impl Inner {
     }
 
     /// Tells the shard the latest round trip to a peer, unless its link has gone down meanwhile.
-    fn retime(&self, peer: NodeId, round_trip: Duration) {
+    /// Returns false if the shard was busy.
+    fn retime(&self, peer: NodeId, round_trip: Duration) -> bool {
         let now = self.now();
-        // It will be told the next one.
-        let Some(mut slot) = self.inside_if_free() else { return };
+        let Some(mut slot) = self.inside_if_free() else { return false };
         let Slot { shard, output } = &mut *slot;
         if shard.peers().any(|live| live == peer) {
             shard.handle(now, Input::PeerUp(peer, round_trip), output);
             self.carry_out(&mut slot, now);
         }
+        true
     }
 
     /// Sends the pushes and decisions that wait for others now.

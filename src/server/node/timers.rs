@@ -1,5 +1,6 @@
 //! The tasks that tell a node that time has passed. None keeps it alive while it waits.
 
+use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -60,15 +61,16 @@ pub(super) async fn keep_time(node: Weak<Inner>) {
 
 /// Tells the shard how long the links take, which sets how long a hub gathers.
 pub(super) async fn keep_round_trips(node: Weak<Inner>) {
+    let mut told = BTreeMap::new();
     loop {
         Timer::after(ROUND_TRIP_INTERVAL).await;
         let Some(inner) = node.upgrade().filter(|inner| !inner.closed.load(Ordering::Acquire))
         else {
             return;
         };
-        let peers = inner.net.get().map(Net::peers).unwrap_or_default();
-        for peer in peers {
-            inner.retime(peer.id, peer.round_trip);
-        }
+        let links = inner.net.get().map(Net::round_trips).unwrap_or_default().into_iter();
+        told = links
+            .filter(|(peer, time)| told.get(peer) == Some(time) || inner.retime(*peer, *time))
+            .collect();
     }
 }
