@@ -6,6 +6,8 @@
 //! Tables go to standard output; if JSON or CSV goes there (`-`), the table goes to standard error.
 //! Progress is shown on standard error and only on a terminal.
 
+mod options;
+
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
@@ -25,12 +27,15 @@ use crate::lab::config::{
     CompareConfig, Consistency, Links, NODES_ASSUMED, NODES_QUICK, Spreading,
 };
 use crate::lab::report::{Outcome, Report};
-use crate::lab::result::RunResult;
+use crate::lab::run::Measurements;
 use crate::lab::simulated;
 use crate::lab::threshold::Threshold;
 use crate::lab::workload::Arrivals;
 use crate::net::{NetError, load_profile};
+use crate::protocol::clock::Clock;
 use crate::sim::experiment;
+
+pub(super) use options::Options;
 
 /// The most real nodes in one process: each has its own socket, timers and connections to all
 /// others, and 100 nodes are 4,950 connections.
@@ -347,7 +352,20 @@ fn distinct<T: PartialEq + std::fmt::Display>(
 
 /// Makes the comparison and reports it.
 pub async fn run(args: CompareArgs) -> Exit {
-    let config = match args.config() {
+    match distinct("--consistency", &args.consistency) {
+        Ok(()) => run_with(args.into()).await,
+        Err(error) => Exit::Usage.because(error),
+    }
+}
+
+/// Like [`run`], with all flags.
+pub(super) async fn run_with(mut options: Options) -> Exit {
+    let is_mode_explicit = !options.args.consistency.is_empty();
+    if !is_mode_explicit {
+        options.args.consistency = vec![Consistency::Eventual, Consistency::Strong];
+    }
+    let args = &options.args;
+    let config = match distinct("--clock", &options.clock).and_then(|()| args.config()) {
         Ok(config) => config,
         Err(error) => return Exit::Usage.because(error),
     };
@@ -357,24 +375,35 @@ pub async fn run(args: CompareArgs) -> Exit {
         Err(error) => return Exit::Usage.because(with_sources(&error)),
     };
     // So is a file that cannot be written.
-    let files = [&args.json, &args.csv].into_iter().flatten().filter(|path| !is_dash(path));
-    for path in files {
+    for path in options.outputs().filter(|path| !is_dash(path)) {
         if let Err(error) = File::options().append(true).create(true).open(path) {
             return Exit::Usage.because(format!("cannot write {}: {error}", path.display()));
         }
     }
-    let mut runs = Vec::new();
-    let failed = measure(&config, &mut runs).await.err();
-    if let (Some(error), true) = (&failed, runs.is_empty()) {
-        return Exit::Failed.because(error);
+    if let Some(html) = &options.html
+        && [&args.json, &args.csv, &args.baseline]
+            .into_iter()
+            .flatten()
+            .any(|it| same_file(it, html))
+    {
+        return Exit::Usage.because(format!(
+            "--html {} is also used by another flag: choose another file",
+            html.display()
+        ));
     }
-    let report = Report::new(&config, runs, &args.fail_if, baseline.as_ref());
-    let written = match write_report(&args, &report) {
+    let mut measurements = Measurements::default();
+    let measured = measure(&config, &options.clock, &mut measurements).await;
+    let failed = measured.err().map(|error| (Exit::Failed, error.to_string()));
+    if let (Some((exit, error)), true) = (&failed, measurements.runs.is_empty()) {
+        return exit.because(error);
+    }
+    let report = Report::of(&config, measurements, &args.fail_if, baseline.as_ref());
+    let written = match write_report(&options, &report) {
         Ok(written) => written,
         Err(error) => return Exit::Failed.because(error),
     };
-    if let Some(error) = failed {
-        return Exit::Failed.because(format!("{error}; the table shows the completed runs"));
+    if let Some((exit, error)) = failed {
+        return exit.because(format!("{error}; the table shows the completed runs"));
     }
     match report.outcome() {
         Outcome::Ok => written,
@@ -399,18 +428,30 @@ pub(super) fn runs_bar(total: u64) -> ProgressBar {
 ///
 /// # Errors
 /// When a run cannot be made: `results` has those before it.
-async fn measure(config: &CompareConfig, results: &mut Vec<RunResult>) -> Result<(), RunError> {
-    let configurations = config.configurations();
-    let total = configurations.len() * config.runs;
-    let progress = runs_bar(total as u64);
+async fn measure(
+    config: &CompareConfig,
+    clocks: &[Clock],
+    results: &mut Measurements,
+) -> Result<(), RunError> {
+    if clocks != [Clock::default()] {
+        let names: Vec<_> = clocks.iter().map(Clock::to_string).collect();
+        results.command = Some(format!("{} --clock {}", config.command_line(), names.join(",")));
+    }
+    let mut points = Vec::new();
+    for point in config.configurations() {
+        // The log orders strong writes, whatever the clock.
+        let count = if point.consistency == Consistency::Strong { 1 } else { clocks.len() };
+        points.extend(clocks.iter().take(count).map(|clock| (point.clone(), *clock)));
+    }
+    let progress = runs_bar((points.len() * config.runs) as u64);
     for run in 0..config.runs {
-        for point in &configurations {
+        for (point, clock) in &points {
             let name = point.to_string();
             progress.set_message(name.clone());
-            results.push(if config.simulate {
-                simulated::measure(config, point, run)
+            results.runs.push(if config.simulate {
+                simulated::measure_with(config, point, *clock, run)
             } else {
-                let measured = cluster::measure(config, point, run).await;
+                let measured = cluster::measure_with(config, point, *clock, run).await;
                 measured.map_err(|source| RunError { name, source })?
             });
             progress.inc(1);
@@ -433,6 +474,11 @@ fn is_dash(path: &Path) -> bool {
     path.as_os_str() == "-"
 }
 
+/// Whether two paths are equal or lead to the same existing file.
+pub(super) fn same_file(one: &Path, other: &Path) -> bool {
+    one == other || one.canonicalize().is_ok_and(|one| Some(one) == other.canonicalize().ok())
+}
+
 /// How wide a terminal is; none if it is none.
 fn columns(output: impl IsTerminal + AsFd) -> Option<usize> {
     let size = || rustix::termios::tcgetwinsize(&output).ok().map(|size| usize::from(size.ws_col));
@@ -440,13 +486,18 @@ fn columns(output: impl IsTerminal + AsFd) -> Option<usize> {
 }
 
 /// Writes the table, and what else was asked for.
-fn write_report(args: &CompareArgs, report: &Report) -> Result<Exit, WriteError> {
-    let stdout_taken = [&args.json, &args.csv].into_iter().flatten().any(|path| is_dash(path));
+fn write_report(options: &Options, report: &Report) -> Result<Exit, WriteError> {
+    let args = &options.args;
+    let stdout_taken = options.outputs().any(|path| is_dash(path));
+    let text = |columns| match columns {
+        Some(columns) if !options.wide => report.brief(columns),
+        _ => report.text(columns),
+    };
     let mut printed = Exit::Ok;
     if stdout_taken {
-        eprint!("{}", report.text(columns(io::stderr())));
+        eprint!("{}", text(columns(io::stderr())));
     } else {
-        printed = print(&report.text(columns(io::stdout())));
+        printed = print(&text(columns(io::stdout())));
     }
     if let Some(path) = &args.json {
         write_to(path, |to| to.write_all(report.json().as_bytes()))?;

@@ -55,7 +55,7 @@ enum Command {
     /// Runs one node.
     Node(Box<node::NodeArgs>),
     /// Measures how long writes take to reach all peers, and what that costs.
-    Compare(Box<compare::CompareArgs>),
+    Compare(Box<compare::Options>),
     /// Shows the status of a running node.
     Status(status::StatusArgs),
     /// Lists the members of the cluster.
@@ -129,7 +129,7 @@ pub fn main() -> ExitCode {
         match command {
             Command::Dev(args) => dev::run(args).await,
             Command::Node(args) => node::run(*args).await,
-            Command::Compare(args) => compare::run(*args).await,
+            Command::Compare(args) => compare::run_with(*args).await,
             Command::Status(args) => status::run(args).await,
             Command::Members(args) => members::list(args).await,
             Command::Mode(args) => mode::run(args).await,

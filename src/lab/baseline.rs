@@ -12,9 +12,10 @@
 
 use std::path::{Path, PathBuf};
 
-use super::report::Report;
 use super::result::{RunResult, Summarised, grouped, summarised};
+use super::run::{Measurements, Run};
 use super::statistics::{Spread, ratio};
+use crate::protocol::clock::Clock;
 use crate::text;
 
 /// Fewer writes than this, over all runs of a configuration, are too few: below it nearest rank
@@ -25,13 +26,13 @@ pub const SAMPLES_MIN: usize = 100;
 /// fail to touch by chance once in three times, of three each once in ten.
 pub const RUNS_CLEAR: usize = 3;
 
-/// The largest baseline file that is read: a run takes about 1.5 kB, so this is 40,000 of them.
-const FILE_BYTES_MAX: u64 = 64 << 20;
+/// The largest baseline file that is read: a run takes about 2 kB, or up to 40 kB with plot data.
+pub(super) const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// An earlier comparison.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Baseline {
-    runs: Vec<RunResult>,
+    runs: Vec<Run>,
 }
 
 /// One configuration, now and then.
@@ -95,28 +96,33 @@ impl Baseline {
             return Err(BaselineError::TooLarge { path: path.to_owned(), bytes });
         }
         let text = text::read(path, FILE_BYTES_MAX).map_err(read_error)?;
-        let runs = Report::runs_from_json(&text)
+        let Measurements { runs, .. } = serde_json::from_str(&text)
             .map_err(|source| BaselineError::Format { path: path.to_owned(), source })?;
         Ok(Self { runs })
     }
 
     /// A baseline of runs that are at hand.
     pub fn of(runs: Vec<RunResult>) -> Self {
-        Self { runs }
+        Self { runs: runs.into_iter().map(Run::from).collect() }
     }
 
     /// What the baseline measured for each configuration of `runs`, in their order; `None` where
     /// it has none.
     pub fn matches(&self, runs: &[RunResult]) -> Vec<Option<Match>> {
+        self.matches_with(runs, Clock::default())
+    }
+
+    /// Like [`Baseline::matches`], for runs that used `clock`.
+    pub(super) fn matches_with(&self, runs: &[RunResult], clock: Clock) -> Vec<Option<Match>> {
+        let earlier =
+            || self.runs.iter().filter(|old| old.detail.clock == clock).map(|old| &old.result);
         let groups = grouped(runs).into_iter().zip(summarised(runs));
         groups
             .map(|(group, now)| {
                 let run = group[0];
                 // An exact name wins: a baseline can hold one file under two spellings.
-                let is_exact = self.runs.iter().any(|old| old.profile == run.profile);
-                let same: Vec<RunResult> = self
-                    .runs
-                    .iter()
+                let is_exact = earlier().any(|old| old.profile == run.profile);
+                let same: Vec<RunResult> = earlier()
                     .filter(|old| {
                         old.profile == run.profile
                             || (!is_exact && same_file(&old.profile, &run.profile))

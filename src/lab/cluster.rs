@@ -19,18 +19,22 @@ use std::time::{Duration, Instant};
 use async_io::Timer;
 
 use super::config::{CompareConfig, Configuration, Consistency};
+use super::read_probe;
 use super::record::{NodeEnd, Recorder};
 use super::result::{Costs, RunResult};
+use super::run::{Observed, Run};
+use super::saturation::LoadMeter;
 use super::workload::{PlannedWrite, Workload, key_name, key_number};
 use crate::lock::Mutex;
 use crate::net::{Emulation, IdentityError, NodeIdentity, Secret};
 use crate::protocol::boundary::Reply;
+use crate::protocol::clock::Clock;
 use crate::protocol::config::{FANOUT_DEFAULT, VOTERS_DEFAULT};
 use crate::protocol::event::Event;
 use crate::protocol::operation::{Expiry, Mode, Operation, Text, When, Word};
 use crate::protocol::stamp::Stamp;
 use crate::protocol::time::Time;
-use crate::server::{Node, NodeConfig, Observer, StartError};
+use crate::server::{Node, NodeConfig, Observer, StartError, StartOptions};
 
 /// How many handshakes are started at once. All nodes share one network thread, where thousands would time out.
 const HANDSHAKES_MAX: usize = 32;
@@ -102,6 +106,16 @@ pub async fn measure(
     configuration: &Configuration,
     run: usize,
 ) -> Result<RunResult, MeasureError> {
+    Ok(measure_with(config, configuration, Clock::default(), run).await?.result)
+}
+
+/// Like [`measure`], with a choice of clock and all details of the run.
+pub(crate) async fn measure_with(
+    config: &CompareConfig,
+    configuration: &Configuration,
+    clock: Clock,
+    run: usize,
+) -> Result<Run, MeasureError> {
     let workload = config.workload(configuration.nodes, run);
     let plan = workload.plan();
     let notes = Arc::new(Notes {
@@ -109,7 +123,7 @@ pub async fn measure(
         losers: Mutex::default(),
         start: Mutex::default(),
     });
-    let nodes = start(config, configuration, run, &notes).await?;
+    let nodes = start(config, configuration, clock, run, &notes).await?;
     let linked = link(&nodes).await;
     let ready = match (linked, configuration.consistency) {
         (Ok(()), Consistency::Strong) => open(&nodes).await,
@@ -119,6 +133,7 @@ pub async fn measure(
         stop(&nodes).await;
         return Err(error);
     }
+    let load = LoadMeter::start();
     let before = sent(&nodes);
     let began = nodes.first().map(Node::now).unwrap_or_default();
     *notes.start.lock() = began;
@@ -143,7 +158,12 @@ pub async fn measure(
     converge(&nodes, Instant::now() + config.deadline).await;
     let seconds = instant.elapsed().as_secs_f64();
     let after = sent(&nodes);
+    let busy_percent = load.busy_percent();
     let ends: Vec<_> = nodes.iter().map(|node| Some(end(node, config.keys))).collect();
+    let reads = match configuration.consistency {
+        Consistency::Eventual => Vec::new(),
+        Consistency::Strong => read_probe::real(&nodes, config.run_seed(run)).await,
+    };
     stop(&nodes).await;
 
     let costs = Costs {
@@ -152,14 +172,16 @@ pub async fn measure(
         conflicts: notes.losers.lock().len() as u64,
         seconds,
     };
-    let fanout = config.fanout.unwrap_or(FANOUT_DEFAULT);
-    let measured = notes.recorder.finish(&ends);
-    Ok(RunResult::new(config, configuration, run, fanout, &measured, costs))
+    let observed = Observed { ends, costs, clock, reads, ..Observed::default() };
+    let mut run = Run::new(config, configuration, run, &notes.recorder, observed);
+    run.detail.busy_percent = busy_percent;
+    Ok(run)
 }
 
 async fn start(
     config: &CompareConfig,
     configuration: &Configuration,
+    clock: Clock,
     run: usize,
     notes: &Arc<Notes>,
 ) -> Result<Vec<Node>, MeasureError> {
@@ -185,7 +207,8 @@ async fn start(
         let notes = Arc::clone(notes);
         let observer: Observer = Arc::new(move |now, event| notes.observe(number, now, event));
         node.observer = Some(observer);
-        nodes.push(Node::start_at(node, epoch).await?);
+        let options = StartOptions { epoch: Some(epoch), clock, ..StartOptions::default() };
+        nodes.push(Node::start_with(node, options).await?);
     }
     Ok(nodes)
 }

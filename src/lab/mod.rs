@@ -24,13 +24,22 @@
 //! Left out, so far: measuring peers that already run on a LAN, where there is no common clock.
 
 pub mod baseline;
+pub(crate) mod brief;
 pub mod cluster;
 pub mod config;
+mod finding;
+mod inversions;
 pub mod parallel;
+mod plots;
+mod read_probe;
 pub mod record;
 pub mod report;
 pub mod result;
+pub(crate) mod row;
+pub(crate) mod run;
+mod saturation;
 pub mod simulated;
+pub(crate) mod staleness;
 pub mod statistics;
 mod table;
 pub mod theory;

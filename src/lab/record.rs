@@ -44,10 +44,34 @@ pub struct Recorder {
 
 /// One write's story, as far as its issuer knows it.
 #[derive(Debug, Clone, Copy)]
-struct Trace {
-    planned: PlannedWrite,
-    issued: Option<Duration>,
-    acked: Option<(Duration, Stamp)>,
+pub(super) struct Trace {
+    pub(super) planned: PlannedWrite,
+    pub(super) issued: Option<Duration>,
+    pub(super) acked: Option<(Duration, Stamp)>,
+}
+
+/// Every write of a finished run, and when it became visible where.
+pub(super) struct History {
+    pub(super) writes: Vec<Trace>,
+    /// Each live node's number, and its time for each write.
+    pub(super) visible: Vec<(usize, Vec<Option<Duration>>)>,
+}
+
+impl History {
+    /// The time from `start` to visibility, for each write at each peer other than its writer.
+    pub(super) fn delays(&self, start: fn(&Trace) -> Option<Duration>) -> Samples {
+        let (mut finished, mut censored) = (Vec::new(), 0);
+        for (node, visible) in &self.visible {
+            for (write, visible) in self.writes.iter().zip(visible) {
+                match (start(write).filter(|_| write.planned.node != *node), visible) {
+                    (Some(start), Some(at)) => finished.push(at.saturating_sub(start)),
+                    (Some(_), None) => censored += 1,
+                    (None, _) => {}
+                }
+            }
+        }
+        Samples::new(finished, censored)
+    }
 }
 
 /// A node held this stamp for this key from this instant on.
@@ -152,6 +176,14 @@ impl Recorder {
         judge(&traces, &visible_everywhere, &ends)
     }
 
+    /// Matches writes with sightings at the nodes that are alive at the end.
+    pub(super) fn history(&self, ends: &[Option<NodeEnd>]) -> History {
+        let writes: Vec<Trace> = self.writes.iter().map(|trace| *trace.lock()).collect();
+        let live = (0..ends.len()).filter(|node| ends[*node].is_some());
+        let visible = live.map(|node| (node, self.first_visible(node, &writes))).collect();
+        History { writes, visible }
+    }
+
     /// When each write became visible at `node`: the earliest sighting of its key with its stamp or
     /// a greater one.
     fn first_visible(&self, node: usize, traces: &[Trace]) -> Vec<Option<Duration>> {
@@ -249,14 +281,20 @@ fn diverged(ends: &[&NodeEnd]) -> usize {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use proptest::prelude::*;
 
     use super::*;
     use crate::protocol::id::Origin;
     use crate::protocol::stamp::{Epoch, Lamport};
 
-    fn ms(milliseconds: u64) -> Duration {
+    /// An acknowledged write at node 0, with times in ms.
+    pub(in crate::lab) fn trace(key: usize, issued: u64, acked: u64, counter: u64) -> Trace {
+        let acked = Some((ms(acked), stamp(counter)));
+        Trace { planned: plan(&[key])[0], issued: Some(ms(issued)), acked }
+    }
+
+    pub(in crate::lab) fn ms(milliseconds: u64) -> Duration {
         Duration::from_millis(milliseconds)
     }
 

@@ -10,15 +10,22 @@
 use std::fmt::Write as _;
 use std::io;
 
+use serde::ser::SerializeStruct;
 use serde::{Deserialize, Serialize};
 
 use super::baseline::{Baseline, Change, Match, RUNS_CLEAR, SAMPLES_MIN};
+use super::brief;
 use super::config::{CompareConfig, Consistency, Spreading};
-use super::result::{RunResult, Summarised, Verdict, summarised};
+use super::result::{RunResult, Summarised, Verdict};
+use super::row::{Row, Totals};
+use super::run::{Detail, Measurements, Run};
 use super::statistics::{Spread, Summary};
 use super::table;
 use super::threshold::{Finding, Threshold};
 use crate::text::{printable, spreadsheet_cell};
+
+/// The version of the JSON and CSV formats. Reports without one have version 1.
+pub(super) const FORMAT_VERSION: u32 = 2;
 
 /// The definitions that stand under every table and in every JSON.
 pub const DEFINITIONS: &[(&str, &str)] = &[
@@ -61,6 +68,23 @@ pub const DEFINITIONS: &[(&str, &str)] = &[
          write was never acknowledged, though no node had been cut off in strong mode, where it \
          takes none; else ok",
     ),
+    ("issue to all", "from the issue of a write until the last live node holds it"),
+    (
+        "stale reads",
+        "the share of reads at another peer that miss an acknowledged write (t-visibility). \
+         Eventual mode: at the acknowledgement, computed from when each peer applied each write. \
+         Strong mode: linearizable reads of extra writes, which do not count towards the costs",
+    ),
+    (
+        "older won",
+        "of the overwrites (writes issued after another write to their key was acknowledged), \
+         those that lost because the earlier write has the higher stamp; summed over runs",
+    ),
+    (
+        "saturated",
+        "in some run, writes were issued over 10 ms late (p99), or a thread ran or waited for a \
+         core over 80 % of the time; the times then reflect the measuring machine",
+    ),
 ];
 
 /// What the theory columns are; printed where there are any.
@@ -70,7 +94,7 @@ const DEFINITION_THEORY: &str = "theory: p50 and p99 of the rounds that this sch
      the phases of a run are fixed";
 
 /// A comparison, done.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone)]
 pub struct Report {
     /// The worst that happened.
     pub verdict: Verdict,
@@ -88,12 +112,47 @@ pub struct Report {
     pub version: &'static str,
     /// What the words mean.
     pub definitions: Vec<(&'static str, &'static str)>,
-    #[serde(skip)]
     config: CompareConfig,
-    #[serde(skip)]
     baseline: Option<Vec<Option<Match>>>,
-    #[serde(skip)]
     unknown: Vec<String>,
+    /// Parallel to `runs`.
+    details: Vec<Detail>,
+    /// Parallel to `configurations`.
+    pub(super) rows: Vec<Row>,
+    pub(super) notes: Vec<String>,
+}
+
+/// An object of format 1, followed by the fields that format 2 adds.
+#[derive(Serialize)]
+struct Extended<'a, Base, More> {
+    #[serde(flatten)]
+    base: &'a Base,
+    #[serde(flatten)]
+    more: Option<&'a More>,
+}
+
+impl Serialize for Report {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let runs = self.runs.iter().enumerate();
+        let runs: Vec<_> =
+            runs.map(|(at, base)| Extended { base, more: self.details.get(at) }).collect();
+        let totals = |at: usize| self.rows.get(at).map(|row| &row.totals);
+        let rows = self.configurations.iter().enumerate();
+        let rows: Vec<Extended<'_, _, Totals>> =
+            rows.map(|(at, base)| Extended { base, more: totals(at) }).collect();
+        let mut report = serializer.serialize_struct("Report", 10)?;
+        report.serialize_field("verdict", &self.verdict)?;
+        report.serialize_field("runs", &runs)?;
+        report.serialize_field("configurations", &rows)?;
+        report.serialize_field("crossed", &self.crossed)?;
+        report.serialize_field("seed", &self.seed)?;
+        report.serialize_field("command", &self.command)?;
+        report.serialize_field("version", self.version)?;
+        report.serialize_field("definitions", &self.definitions)?;
+        report.serialize_field("notes", &self.notes)?;
+        report.serialize_field("format_version", &FORMAT_VERSION)?;
+        report.end()
+    }
 }
 
 /// A condition that made a comparison fail.
@@ -124,9 +183,29 @@ impl Report {
         thresholds: &[Threshold],
         baseline: Option<&Baseline>,
     ) -> Self {
-        let configurations = summarised(&runs);
-        let matches = baseline.map(|baseline| baseline.matches(&runs));
-        let (crossed, unknown) = check_all(thresholds, &configurations, matches.as_deref());
+        let runs = runs.into_iter().map(Run::from).collect();
+        Self::of(config, Measurements { runs, ..Measurements::default() }, thresholds, baseline)
+    }
+
+    /// Like [`Report::new`], with the details of each run.
+    pub(crate) fn of(
+        config: &CompareConfig,
+        measurements: Measurements,
+        thresholds: &[Threshold],
+        baseline: Option<&Baseline>,
+    ) -> Self {
+        let Measurements { runs, mut notes, command } = measurements;
+        notes.extend(missed_partitions(config));
+        let rows = Row::group(&runs);
+        let (runs, details): (Vec<_>, _) =
+            runs.into_iter().map(|run| (run.result, run.detail)).unzip();
+        let configurations = rows.iter().map(|row| row.summary.clone()).collect();
+        let matches: Option<Vec<_>> = baseline.map(|baseline| {
+            rows.iter()
+                .flat_map(|row| baseline.matches_with(&row.results(), row.totals.clock))
+                .collect()
+        });
+        let (crossed, unknown) = check_all(thresholds, &rows, matches.as_deref());
         let worst = runs.iter().map(|run| run.verdict).max().unwrap_or_default();
         let crossing = if crossed.is_empty() { Verdict::Ok } else { Verdict::Threshold };
         Self {
@@ -135,12 +214,15 @@ impl Report {
             configurations,
             crossed,
             seed: config.seed,
-            command: config.command_line(),
+            command: command.unwrap_or_else(|| config.command_line()),
             version: env!("CARGO_PKG_VERSION"),
             definitions: DEFINITIONS.to_vec(),
             config: config.clone(),
             baseline: matches,
             unknown,
+            details,
+            rows,
+            notes,
         }
     }
 
@@ -160,8 +242,24 @@ impl Report {
         let mut text = format!("{}\n\n", self.measured(columns));
         self.write_baseline(&mut text, columns);
         self.write_findings(&mut text);
+        for row in &self.rows {
+            if let Some(saturation) = row.saturation() {
+                write_wrapped(&mut text, "", &format!("note: {}: {saturation}", row.name()), "  ");
+            }
+        }
         self.write_notes(&mut text);
         text
+    }
+
+    /// The short form of [`Report::text`], for a terminal with so many `columns`.
+    pub(crate) fn brief(&self, columns: usize) -> String {
+        let mut text = brief::table(&self.rows);
+        text.push_str("--wide shows every column and definition; --html FILE draws charts.\n");
+        self.write_baseline(&mut text, Some(columns.min(TEXT_COLUMNS)));
+        let mut findings = String::new();
+        self.write_findings(&mut findings);
+        findings.lines().for_each(|line| write_wrapped(&mut text, "", line, "  "));
+        text + &brief::conclusion(&self.rows, &self.notes)
     }
 
     /// The report for programs, ending with a line break.
@@ -189,8 +287,9 @@ impl Report {
     pub fn write_csv(&self, to: impl io::Write) -> io::Result<()> {
         let mut csv = csv::Writer::from_writer(to);
         csv.write_record(csv_names())?;
-        for run in &self.runs {
-            csv.write_record(csv_values(run))?;
+        for (at, run) in self.runs.iter().enumerate() {
+            let details = csv_details(self.details.get(at).unwrap_or(&Detail::default()));
+            csv.write_record(csv_values(run).into_iter().chain(details))?;
         }
         csv.flush()
     }
@@ -206,8 +305,14 @@ impl Report {
         names.extend(["available", "gap", "msgs/write", "bytes/write", "conflicts"]);
         names.extend(if several { &["p50 of runs", "p99 of runs"][..] } else { &[] });
         names.extend(if theory { &["theory p50", "p99"][..] } else { &[] });
+        // Later columns go last, because scripts count the earlier ones.
+        let (earlier, has_details) =
+            (names.len(), self.rows.iter().any(|row| row.totals.inversions.is_some()));
+        if has_details {
+            names.extend(["issue to all p50", "p99", "stale %", "clock", "older won", "saturated"]);
+        }
         let mut rows = Vec::new();
-        for found in &self.configurations {
+        for (at, found) in self.configurations.iter().enumerate() {
             let to_all = &found.converge_ms;
             let mut row = vec![
                 printable(&found.profile),
@@ -229,6 +334,13 @@ impl Report {
                 row.push(format!("{} [{low}..{high}]", short(expected.p50)));
                 row.push(short(expected.p99));
             }
+            if let Some(more) = self.rows.get(at).filter(|_| has_details) {
+                row.resize(earlier, "-".to_owned());
+                let from_issue = found.converge_from_issue_ms;
+                row.extend([from_issue.p50, from_issue.p99].map(median));
+                row.extend([more.stale(), more.totals.clock.to_string(), more.older_won()]);
+                row.push(if more.totals.saturated { "yes" } else { "no" }.to_owned());
+            }
             rows.push(row);
         }
         table::fitted(&names, &rows, if modes { 5 } else { 4 }, columns)
@@ -239,13 +351,14 @@ impl Report {
         let names =
             ["profile", "nodes", "strategy", "mode", "p50", "p99", "ack p50", "msgs", "bytes"];
         let mut rows = Vec::new();
-        for (found, summary) in matches.iter().zip(&self.configurations) {
+        for (found, now) in matches.iter().zip(&self.rows) {
+            let summary = &now.summary;
             let strategy = Spreading { eager: summary.eager, strategy: summary.strategy };
             let mut row = vec![
                 printable(&summary.profile),
                 summary.nodes.to_string(),
                 strategy.to_string(),
-                summary.consistency.to_string(),
+                summary.consistency.to_string() + &now.clock_suffix(),
             ];
             match found {
                 Some(found) => row.extend([
@@ -278,12 +391,13 @@ impl Report {
     }
 
     fn write_findings(&self, text: &mut String) {
-        for found in self.configurations.iter().filter(|found| found.verdict != Verdict::Ok) {
+        for row in self.rows.iter().filter(|row| row.summary.verdict != Verdict::Ok) {
+            let found = &row.summary;
             let _ = writeln!(
                 text,
                 "{}: {}: {} lost, {} diverged, {} unfinished of {} writes in the worst run",
                 found.verdict.word(),
-                found.name(),
+                row.name(),
                 found.lost,
                 found.diverged,
                 found.unfinished,
@@ -295,16 +409,6 @@ impl Report {
         }
         for unknown in &self.unknown {
             let _ = writeln!(text, "too few samples for a verdict: {unknown}");
-        }
-        for found in &self.configurations {
-            if found.issue_lag_p99_ms.is_some_and(|lag| lag > ISSUE_LAG_MS_MAX) {
-                let _ = writeln!(
-                    text,
-                    "note: {}: writes were issued up to {} ms late (p99), as the machine was busy",
-                    found.name(),
-                    number(found.issue_lag_p99_ms)
-                );
-            }
         }
     }
 
@@ -327,36 +431,35 @@ impl Report {
             config.deadline.as_secs_f64(),
         );
         write_wrapped(text, "", &shared, "");
-        for profile in config.links.iter().map(|links| &links.profile) {
-            if let Some(cut) = profile.first_cut().filter(|cut| *cut >= config.issuing()) {
-                let note = format!(
-                    "No partition was met: {} cuts its links after {} s, when all writes had been \
-                     issued; more --writes show it.",
-                    printable(profile.name()),
-                    cut.as_secs_f64()
-                );
-                write_wrapped(text, "", &note, "");
-            }
-        }
         for (word, meaning) in DEFINITIONS {
             write_wrapped(text, "  ", &format!("{word}: {meaning}."), "    ");
         }
         if self.configurations.iter().any(|found| found.theory_ms.is_some()) {
             write_wrapped(text, "  ", &format!("{DEFINITION_THEORY}."), "    ");
         }
+        let _ = writeln!(text, "{}", brief::conclusion(&self.rows, &self.notes));
         let _ = writeln!(text, "Seed {}, version {}. Repeat with:", self.seed, self.version);
         let _ = writeln!(text, "  {}", self.command);
     }
 }
 
-/// Above this many milliseconds at p99 the load was not what the table says, and it says so: five
-/// times the overshoot of timers on a machine that is merely busy.
-const ISSUE_LAG_MS_MAX: f64 = 10.0;
+/// A note for each profile whose first partition comes after the last write.
+fn missed_partitions(config: &CompareConfig) -> impl Iterator<Item = String> {
+    config.links.iter().filter_map(|links| {
+        let cut = links.profile.first_cut().filter(|cut| *cut >= config.issuing())?;
+        Some(format!(
+            "No partition was met: {} cuts its links after {} s, when all writes had been \
+             issued; more --writes show it.",
+            printable(links.profile.name()),
+            cut.as_secs_f64()
+        ))
+    })
+}
 
 /// Holds every condition against every configuration: what was crossed, and what is unknown.
 fn check_all(
     thresholds: &[Threshold],
-    configurations: &[Summarised],
+    configurations: &[Row],
     matches: Option<&[Option<Match>]>,
 ) -> (Vec<Crossed>, Vec<String>) {
     let (mut crossed, mut unknown) = (Vec::new(), Vec::new());
@@ -364,7 +467,7 @@ fn check_all(
         for (index, found) in configurations.iter().enumerate() {
             let matched = matches.and_then(|matches| matches[index].as_ref());
             let enough = !threshold.needs_baseline() || matched.is_some_and(Match::enough);
-            match threshold.check(found, matched.map(|matched| &matched.before)) {
+            match threshold.check(&found.summary, matched.map(|matched| &matched.before)) {
                 Finding::Crossed if enough => crossed.push(Crossed {
                     condition: threshold.to_string(),
                     configuration: found.name(),
@@ -382,7 +485,7 @@ const TEXT_COLUMNS: usize = 100;
 
 /// Adds a paragraph, broken between words. Its first line begins with `head`, the others with
 /// `indent`.
-fn write_wrapped(text: &mut String, head: &str, paragraph: &str, indent: &str) {
+pub(super) fn write_wrapped(text: &mut String, head: &str, paragraph: &str, indent: &str) {
     text.push_str(head);
     let mut column = head.len();
     let mut at_start = true;
@@ -403,25 +506,25 @@ fn write_wrapped(text: &mut String, head: &str, paragraph: &str, indent: &str) {
     text.push('\n');
 }
 
-fn median(spread: Spread) -> String {
+pub(super) fn median(spread: Spread) -> String {
     number(spread.median)
 }
 
-fn range(spread: Spread) -> String {
+pub(super) fn range(spread: Spread) -> String {
     format!("{}..{}", number(spread.min), number(spread.max))
 }
 
-fn change(change: Change) -> String {
+pub(super) fn change(change: Change) -> String {
     let sign = if change.clear { "!" } else { "" };
     change.ratio.map_or("-".to_owned(), |ratio| format!("{ratio:.2}{sign}"))
 }
 
-fn number(number: Option<f64>) -> String {
+pub(super) fn number(number: Option<f64>) -> String {
     number.map_or("-".to_owned(), short)
 }
 
 /// A number with three significant digits, never in powers of ten.
-fn short(number: f64) -> String {
+pub(super) fn short(number: f64) -> String {
     let places = match number.abs() {
         size if size >= 99.95 => 0,
         size if size >= 9.995 => 1,
@@ -462,7 +565,33 @@ fn csv_names() -> Vec<String> {
     names.extend(nested("converge_from_issue_ms"));
     names.extend(nested("issue_lag_ms"));
     names.extend(["available_percent", "gap_ms", "acked_per_second"].map(str::to_owned));
+    names.extend(CSV_DETAILS.map(str::to_owned));
     names
+}
+
+const CSV_DETAILS: [&str; 8] = [
+    "clock",
+    "clock_error_ms",
+    "busy_percent",
+    "stale_reads.reads",
+    "stale_reads.stale",
+    "inversions.overwrites",
+    "inversions.older_won",
+    "format_version",
+];
+
+fn csv_details(detail: &Detail) -> [String; CSV_DETAILS.len()] {
+    [
+        Some(detail.clock.to_string()),
+        detail.clock_error_ms.map(|bound| bound.to_string()),
+        detail.busy_percent.map(|busy| busy.to_string()),
+        detail.stale_reads.map(|count| count.reads.to_string()),
+        detail.stale_reads.map(|count| count.stale.to_string()),
+        detail.inversions.map(|count| count.overwrites.to_string()),
+        detail.inversions.map(|count| count.older_won.to_string()),
+        Some(FORMAT_VERSION.to_string()),
+    ]
+    .map(Option::unwrap_or_default)
 }
 
 fn csv_values(run: &RunResult) -> Vec<String> {
@@ -525,6 +654,22 @@ mod tests {
             assert!(table.clone().all(|line| line.chars().count() <= columns), "{text}");
             assert!(table.clone().count() > 7, "{text}");
         }
+    }
+
+    /// The short report fits 100 columns, keeps clocks apart, marks the saturated row and ends with
+    /// the result.
+    #[test]
+    fn the_brief_report_fits_and_marks_saturation() {
+        let mut runs = vec![Run::from(sample_run(0, 1)), Run::from(sample_run(0, 1_000))];
+        runs[1].detail.clock = "hybrid".parse().unwrap();
+        runs[1].detail.busy_percent = Some(97.0);
+        let measurements = Measurements { runs, ..Measurements::default() };
+        let text = Report::of(&small_config(), measurements, &[], None).brief(200);
+        let lines: Vec<_> = text.lines().collect();
+        assert!(lines.iter().all(|line| line.len() <= 100), "{text}");
+        assert!(lines[3].contains("lamport") && lines[4].contains("hybrid"), "{text}");
+        assert!(lines[5].contains("machine saturated: busiest thread at 97 %"), "{text}");
+        assert!(text.rsplit("\n\n").next().unwrap().starts_with("Result (lan, 3 nodes)"), "{text}");
     }
 
     /// Numbers keep three significant digits at every size.

@@ -314,7 +314,7 @@ impl RunResult {
 
 impl Summarised {
     /// The runs of one configuration; at least one.
-    fn of(runs: &[&RunResult]) -> Self {
+    pub(super) fn of(runs: &[&RunResult]) -> Self {
         let first = runs[0];
         let spread =
             |number: fn(&RunResult) -> f64| Spread::of_numbers(runs.iter().map(|run| number(run)));

@@ -5,9 +5,12 @@
 //! measured is the protocol over the links. The same seed gives the same numbers on every machine.
 
 use super::config::{CompareConfig, Configuration, Consistency};
+use super::read_probe;
 use super::record::{NodeEnd, Recorder};
 use super::result::{Costs, RunResult};
+use super::run::{Observed, Run};
 use super::workload::{key_name, key_number};
+use crate::protocol::clock::Clock;
 use crate::protocol::config::{
     DELTA_BYTES_MAX_DEFAULT, Durability, FANOUT_DEFAULT, VOTERS_DEFAULT,
 };
@@ -17,6 +20,16 @@ use crate::sim::plan::{Settings, StrongSettings};
 
 /// Makes run number `run` of one configuration.
 pub fn measure(config: &CompareConfig, configuration: &Configuration, run: usize) -> RunResult {
+    measure_with(config, configuration, Clock::default(), run).result
+}
+
+/// Like [`measure`], with a choice of clock and all details of the run.
+pub(crate) fn measure_with(
+    config: &CompareConfig,
+    configuration: &Configuration,
+    clock: Clock,
+    run: usize,
+) -> Run {
     let workload = config.workload(configuration.nodes, run);
     let plan = workload.plan();
     let recorder = Recorder::new(configuration.nodes, &plan);
@@ -53,14 +66,15 @@ pub fn measure(config: &CompareConfig, configuration: &Configuration, run: usize
     for write in &plan {
         recorder.issued(write.index, write.at);
     }
-    let outcome = experiment::run(&experiment, |observation| match observation {
-        Observation::Written { write, stamp, at } => recorder.acked(write, stamp, at),
-        Observation::Visible { node, key, stamp, at } => {
-            if let Some(key) = key_number(key) {
-                recorder.seen(node, key, stamp, at);
+    let mut outcome =
+        experiment::run_with(&experiment, clock, &mut |observation| match observation {
+            Observation::Written { write, stamp, at } => recorder.acked(write, stamp, at),
+            Observation::Visible { node, key, stamp, at } => {
+                if let Some(key) = key_number(key) {
+                    recorder.seen(node, key, stamp, at);
+                }
             }
-        }
-    });
+        });
     let ends: Vec<_> = (0..configuration.nodes)
         .map(|node| outcome.world.shard(node).map(|shard| end(shard, config.keys)))
         .collect();
@@ -71,8 +85,12 @@ pub fn measure(config: &CompareConfig, configuration: &Configuration, run: usize
         conflicts: outcome.conflicts as u64,
         seconds: outcome.lasted.as_secs_f64(),
     };
-    let measured = recorder.finish(&ends);
-    RunResult::new(config, configuration, run, fanout, &measured, costs)
+    let reads = match configuration.consistency {
+        Consistency::Eventual => Vec::new(),
+        Consistency::Strong => read_probe::simulated(&mut outcome.world, experiment.seed),
+    };
+    let observed = Observed { ends, costs, clock, reads, ..Observed::default() };
+    Run::new(config, configuration, run, &recorder, observed)
 }
 
 fn end(shard: &Shard, keys: usize) -> NodeEnd {

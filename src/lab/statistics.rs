@@ -100,6 +100,11 @@ impl Samples {
         self.finished.get(rank).copied()
     }
 
+    /// How many samples exceed `limit`, including the censored ones.
+    pub(super) fn above(&self, limit: Duration) -> usize {
+        self.len() - self.finished.partition_point(|sample| *sample <= limit)
+    }
+
     /// The summary that tables and reports show.
     pub fn summary(&self) -> Summary {
         let at = |percent| self.percentile(percent).map(milliseconds);

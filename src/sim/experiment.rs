@@ -19,6 +19,7 @@ use super::tally::Tally;
 use super::world::World;
 use crate::protocol::boundary::Reply;
 use crate::protocol::cell::Key;
+use crate::protocol::clock::Clock;
 use crate::protocol::event::Event;
 use crate::protocol::profile::Profile;
 use crate::protocol::stamp::Stamp;
@@ -107,11 +108,24 @@ pub struct Outcome {
 
 /// Runs an experiment; `observe` is told what happens, in the order of time.
 pub fn run(experiment: &Experiment, mut observe: impl FnMut(Observation<'_>)) -> Outcome {
+    run_with(experiment, Clock::default(), &mut observe)
+}
+
+/// Like [`run`], with every node stamping its writes by `clock`.
+pub(crate) fn run_with(
+    experiment: &Experiment,
+    clock: Clock,
+    observe: &mut dyn FnMut(Observation<'_>),
+) -> Outcome {
     let plan = experiment.plan();
     let begin = Time::START + plan.warm_up;
     let load_end = experiment.writes.last().map_or(Duration::ZERO, |write| write.at);
     let deadline = begin + load_end + experiment.deadline;
     let mut world = World::new(plan, false);
+    // No node restarts in an experiment, so setting the clock once is enough.
+    for shard in world.nodes.iter_mut().filter_map(|node| node.shard.as_mut()) {
+        shard.use_clock(clock);
+    }
     let mut losers = BTreeSet::new();
     let (mut converged, mut answered) = (false, 0);
     while world.now() < deadline {

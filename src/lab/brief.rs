@@ -1,0 +1,75 @@
+//! The short report for a terminal: the writer's wait, the time from issue to all, and the trade-off.
+
+use std::fmt::Write as _;
+
+use super::finding;
+use super::report::{median, write_wrapped};
+use super::result::Verdict;
+use super::row::{Row, split_by};
+use crate::text::printable;
+
+const LEGEND: &str = "Times in ms. Writer waits: from issue to acknowledgement. Issue to all: until \
+    the last node has the write. Stale: reads at another peer that miss a write just acknowledged. \
+    A dash: not reached, or not measured.";
+
+/// The table and its legend. It takes 80 columns, and under 100 when clocks are compared.
+pub(crate) fn table(rows: &[Row]) -> String {
+    let width = rows.iter().map(|row| row.variant().len()).max().unwrap_or(0);
+    let has_clocks = rows.iter().any(|row| row.names_clock);
+    let line = |name: &str, cells: [&str; 7], older: &str| {
+        let cells = cells.map(|cell| format!(" {cell:>6}")).concat();
+        let older = if has_clocks { format!(" {older:>11}") } else { String::new() };
+        format!("  {name:width$}{cells}{older}")
+    };
+    let mut text = format!(
+        "  {:width$}  writer waits  issue to all  stale  acked  msgs/{}\n{}\n",
+        "",
+        if has_clocks { "  older won/" } else { "" },
+        line("", ["p50", "p99", "p50", "p99", "reads", "in 1s", "write"], "overwrites")
+    );
+    let percent = |cell: String| if cell == "-" { cell } else { cell + "%" };
+    for (setting, rows) in split_by(rows, |row| row.setting()) {
+        write_wrapped(&mut text, "", &setting, "");
+        for row in rows {
+            let summary = &row.summary;
+            let cells = [
+                median(summary.ack_ms.p50),
+                median(summary.ack_ms.p99),
+                median(summary.converge_from_issue_ms.p50),
+                median(summary.converge_from_issue_ms.p99),
+                percent(row.stale()),
+                percent(median(summary.available_percent)),
+                median(summary.messages_per_write),
+            ];
+            text += &line(&row.variant(), cells.each_ref().map(String::as_str), &row.older_won());
+            let _ = match summary.verdict {
+                Verdict::Ok => writeln!(text, "  ok"),
+                verdict => writeln!(text, "\n    ^ {}", verdict.word()),
+            };
+            if let Some(saturation) = row.saturation() {
+                let _ = writeln!(text, "    ^ {saturation}");
+            }
+        }
+    }
+    text.push('\n');
+    write_wrapped(
+        &mut text,
+        "",
+        &format!("{LEGEND} {}", finding::method(rows).unwrap_or_default()),
+        "",
+    );
+    text
+}
+
+/// The notes, then the sentence that states the trade-off.
+pub(crate) fn conclusion(rows: &[Row], notes: &[String]) -> String {
+    let mut text = String::new();
+    for note in notes.iter().chain(&finding::clock_error(rows)) {
+        write_wrapped(&mut text, "", &printable(note), "  ");
+    }
+    if let Some(headline) = finding::headline(rows) {
+        text.push('\n');
+        write_wrapped(&mut text, "", &headline, "");
+    }
+    text
+}

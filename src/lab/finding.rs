@@ -1,0 +1,128 @@
+//! States the results in sentences, for the terminal and the HTML report.
+
+use super::report::short;
+use super::result::Verdict;
+use super::row::Row;
+use super::statistics::Spread;
+
+/// The trade-off between the modes in the last setting, which by default is the largest and slowest.
+pub(super) fn headline(rows: &[Row]) -> Option<String> {
+    let last = rows.last()?.setting();
+    trade_off(&rows.iter().filter(|row| row.setting() == last).collect::<Vec<_>>())
+}
+
+/// One sentence on the first row of each mode. All `rows` share a setting.
+pub(super) fn trade_off(rows: &[&Row]) -> Option<String> {
+    let first = |strong| rows.iter().find(|row| row.is_strong() == strong);
+    let body = match (first(false), first(true)) {
+        (Some(eventual), Some(strong)) => format!(
+            "a writer waits {} in eventual mode and {} in strong mode, and the write is on every \
+             node {} and {} after its issue (medians){}",
+            time(eventual.summary.ack_ms.p50),
+            time(strong.summary.ack_ms.p50),
+            time(eventual.summary.converge_from_issue_ms.p50),
+            time(strong.summary.converge_from_issue_ms.p50),
+            stale(strong).zip(stale(eventual)).map_or(String::new(), |(strong, eventual)| {
+                format!("; in return for the wait, {strong} in strong mode, while in eventual mode {eventual}")
+            }),
+        ),
+        (Some(row), None) | (None, Some(row)) => format!(
+            "with {} replication a writer waits {}, and the write is on every node {} after its issue (medians){}",
+            row.variant(),
+            time(row.summary.ack_ms.p50),
+            time(row.summary.converge_from_issue_ms.p50),
+            stale(row).map_or(String::new(), |stale| format!("; {stale}")),
+        ),
+        (None, None) => return None,
+    };
+    Some(format!("Result ({}): {body}.", rows[0].setting()))
+}
+
+/// What else distinguishes the rows of one setting: strategies, clocks, availability and failures.
+pub(super) fn details(rows: &[&Row]) -> Vec<String> {
+    let mut sentences = Vec::new();
+    let reference = rows.iter().find(|row| !row.is_strong());
+    for row in rows {
+        let (summary, variant) = (&row.summary, row.variant());
+        if let Some(other) = reference
+            .filter(|other| other.totals.clock == row.totals.clock && other.variant() != variant)
+        {
+            let cost = |row: &Row| {
+                let bytes = super::report::number(row.summary.bytes_per_write.median);
+                format!("{} and {bytes} bytes", time(row.summary.converge_from_issue_ms.p50))
+            };
+            sentences.push(format!(
+                "Reaching every node takes {} per write with {variant}, against {} with {}.",
+                cost(row),
+                cost(other),
+                other.variant()
+            ));
+        }
+        if let Some(count) = row.totals.inversions.filter(|it| row.names_clock || it.older_won > 0)
+        {
+            sentences.push(format!(
+                "With {variant}, the older write won {} of {} overwrites.",
+                count.older_won, count.overwrites
+            ));
+        }
+        if let Some(share) = summary.available_percent.median.filter(|share| *share < 99.95) {
+            sentences.push(format!(
+                "With {variant}, only {} % of writes were acknowledged within 1 s.",
+                short(share)
+            ));
+        }
+        if summary.verdict != Verdict::Ok {
+            sentences.push(format!(
+                "With {variant}, the verdict is \"{}\": {} lost, {} diverged and {} unfinished in the worst run.",
+                summary.verdict.word(), summary.lost, summary.diverged, summary.unfinished
+            ));
+        }
+    }
+    sentences
+}
+
+/// The error bound of an attached comparison.
+pub(super) fn clock_error(rows: &[Row]) -> Option<String> {
+    let bound = rows.iter().filter_map(|row| row.totals.clock_error_ms).reduce(f64::max)?;
+    Some(format!(
+        "The peers share no clock: times between two peers have an error bound of {} ms.",
+        short(bound)
+    ))
+}
+
+/// The workload and the kind of cluster.
+pub(super) fn method(rows: &[Row]) -> Option<String> {
+    let row = rows.first()?;
+    let run = &row.runs[0].result;
+    let cluster = match (run.simulated, row.totals.clock_error_ms) {
+        (true, _) => "Simulated in virtual time, where processing takes no time",
+        (false, Some(_)) => "Measured on a running cluster",
+        (false, None) => "Measured on real nodes in one process, over QUIC on emulated links",
+    };
+    let runs = match row.runs.len() {
+        1 => "One run".to_owned(),
+        runs => format!("Medians of {runs} runs"),
+    };
+    Some(format!(
+        "{cluster}. {runs} of {} writes at {}/s to {} keys, with {}-byte values, rounds every {} ms and seed {}.",
+        run.writes, run.rate, run.keys, run.value_bytes, run.interval_ms, run.seed
+    ))
+}
+
+fn time(spread: Spread) -> String {
+    match spread.median {
+        Some(0.0) => "0 ms".to_owned(),
+        Some(ms) => format!("{} ms", short(ms)),
+        None => "longer than the deadline".to_owned(),
+    }
+}
+
+fn stale(row: &Row) -> Option<String> {
+    let count = row.totals.stale_reads?;
+    Some(match row.is_strong() {
+        true => format!("{} of {} reads at another peer were stale", count.stale, count.reads),
+        false => {
+            format!("{} % of reads at another peer are stale at the acknowledgement", row.stale())
+        }
+    })
+}

@@ -1,0 +1,183 @@
+//! The data behind the charts, reduced to a size that depends on neither writes nor nodes.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::record::{AVAILABLE_WITHIN, History, Measured};
+use super::run::Observed;
+use super::statistics::{Samples, milliseconds};
+use crate::protocol::profile::Profile;
+
+/// The most peers in a timeline or space-time diagram; more lanes are unreadable.
+const LANES_MAX: usize = 10;
+
+/// Time slots of a timeline.
+const SLOTS: usize = 80;
+
+/// Plot data of one run. Distributions hold percentiles 0 to 100 in ms and end early if censored.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Plots {
+    pub(super) ack_ms: Vec<f64>,
+    pub(super) issue_to_all_ms: Vec<f64>,
+    /// From issue to visibility, over all pairs of a write and another peer.
+    pub(super) issue_to_peer_ms: Vec<f64>,
+    /// Pairs of ms since the acknowledgement and the percentage of stale reads.
+    pub(super) stale: Vec<(f64, f64)>,
+    pub(super) timeline: Option<Timeline>,
+    pub(super) median_write: Option<Propagation>,
+    pub(super) worst_write: Option<Propagation>,
+}
+
+/// How far each peer lagged during a run.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Timeline {
+    pub(super) seconds: f64,
+    /// Start and end of each partition, in seconds.
+    pub(super) partitions: Vec<(f64, f64)>,
+    pub(super) peers: Vec<Lane>,
+}
+
+/// One peer of a [`Timeline`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Lane {
+    pub(super) name: String,
+    /// Per slot, the greatest age of a write that the peer lacked.
+    pub(super) lag_ms: Vec<f64>,
+    /// Slots in which a write issued here was not acknowledged within a second.
+    pub(super) unavailable: BTreeSet<usize>,
+}
+
+/// How one write spread, in ms from its issue.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Propagation {
+    pub(super) ack_ms: f64,
+    /// Peer names and arrival times: the writer, then the others in order of arrival.
+    pub(super) arrivals: Vec<(String, Option<f64>)>,
+}
+
+impl Plots {
+    pub(super) fn new(measured: &Measured, history: &History, stale: Vec<(f64, f64)>) -> Self {
+        let percentiles = |samples: &Samples| {
+            (0..=100).map_while(|percent| samples.percentile(percent)).map(milliseconds).collect()
+        };
+        Self {
+            ack_ms: percentiles(&measured.ack),
+            issue_to_all_ms: percentiles(&measured.converge_from_issue),
+            issue_to_peer_ms: percentiles(&history.delays(|write| write.acked.and(write.issued))),
+            stale,
+            ..Self::default()
+        }
+    }
+
+    /// Adds the timeline and the median and worst writes.
+    pub(super) fn with_peers(self, history: &History, profile: &Profile, run: &Observed) -> Self {
+        let name =
+            |node: usize| run.peers.get(node).cloned().unwrap_or_else(|| format!("n{}", node + 1));
+        let mut ranked = Vec::new();
+        for (index, write) in history.writes.iter().enumerate() {
+            let Some(issued) = write.acked.and(write.issued) else { continue };
+            let arrivals = history.visible.iter().map(|(_, at)| at[index].unwrap_or(Duration::MAX));
+            ranked.extend(arrivals.max().map(|last| (last.saturating_sub(issued), index)));
+        }
+        ranked.sort_unstable();
+        let at_rank = |rank: usize| Propagation::new(history, ranked.get(rank)?.1, &name);
+        let last = ranked.len().saturating_sub(1);
+
+        let last_issue = history.writes.iter().filter_map(|write| write.issued).max();
+        let seconds = run.costs.seconds.max(last_issue.unwrap_or_default().as_secs_f64()).max(1e-3);
+        let lanes = history
+            .visible
+            .iter()
+            .map(|(node, at)| Lane::new(name(*node), *node, history, at, seconds));
+        let mut peers: Vec<Lane> = lanes.collect();
+        if peers.len() > LANES_MAX {
+            peers.sort_by_cached_key(|lane| (lane.lag_ms.iter().sum::<f64>() * 1e3) as u64);
+        }
+        let partitions = partitions(profile, run.ends.len(), seconds);
+        Self {
+            timeline: Some(Timeline { seconds, partitions, peers: thinned(peers) }),
+            median_write: at_rank(last / 2),
+            worst_write: at_rank(last),
+            ..self
+        }
+    }
+}
+
+impl Lane {
+    fn new(
+        name: String,
+        node: usize,
+        history: &History,
+        visible: &[Option<Duration>],
+        seconds: f64,
+    ) -> Self {
+        let width = seconds / SLOTS as f64;
+        let slot = |at: f64| ((at / width) as usize).min(SLOTS - 1);
+        let mut lane = Self { name, lag_ms: vec![0.0; SLOTS], unavailable: BTreeSet::new() };
+        for (write, visible) in history.writes.iter().zip(visible) {
+            let Some(issued) = write.issued else { continue };
+            let is_late = write.acked.is_none_or(|(at, _)| at > issued + AVAILABLE_WITHIN);
+            let from = issued.as_secs_f64();
+            if is_late && write.planned.node == node {
+                lane.unavailable.insert(slot(from));
+            }
+            // A write that is still waiting for its quorum is not missing anywhere.
+            let Some((acked, _)) = write.acked else { continue };
+            let from = if is_late { acked.as_secs_f64() } else { from };
+            let until = visible.map_or(seconds, |at| at.as_secs_f64());
+            for at in slot(from)..=slot(until) {
+                let age = until.min((at + 1) as f64 * width) - from;
+                lane.lag_ms[at] = lane.lag_ms[at].max((age * 1e6).round() / 1e3);
+            }
+        }
+        lane
+    }
+}
+
+impl Propagation {
+    fn new(history: &History, index: usize, name: &dyn Fn(usize) -> String) -> Option<Self> {
+        let write = &history.writes[index];
+        let (issued, writer) = (write.issued?, write.planned.node);
+        let since = |at: Duration| milliseconds(at.saturating_sub(issued));
+        let mut arrivals: Vec<_> =
+            history.visible.iter().map(|(node, at)| (*node, at[index])).collect();
+        if arrivals.iter().all(|(node, _)| *node != writer) {
+            arrivals.push((writer, None));
+        }
+        arrivals.sort_by_key(|(node, at)| (*node != writer, at.unwrap_or(Duration::MAX)));
+        let arrivals = thinned(arrivals).into_iter().map(|(node, at)| (name(node), at.map(since)));
+        Some(Self { ack_ms: since(write.acked?.0), arrivals: arrivals.collect() })
+    }
+}
+
+/// At most [`LANES_MAX`] evenly spaced items, including the first and the last.
+fn thinned<T: Clone>(items: Vec<T>) -> Vec<T> {
+    if items.len() <= LANES_MAX {
+        return items;
+    }
+    (0..LANES_MAX).map(|at| items[at * (items.len() - 1) / (LANES_MAX - 1)].clone()).collect()
+}
+
+/// The periods in which any link was cut, at most [`SLOTS`] per partition of the profile.
+fn partitions(profile: &Profile, nodes: usize, seconds: f64) -> Vec<(f64, f64)> {
+    let mut cuts = BTreeSet::new();
+    if profile.first_cut().is_some() {
+        for from in 0..nodes {
+            for to in (0..nodes).filter(|to| *to != from) {
+                cuts.extend(
+                    profile.link(from, to).cuts.iter().map(|it| (it.start, it.length, it.every)),
+                );
+            }
+        }
+    }
+    let mut periods = Vec::new();
+    for (start, length, every) in cuts {
+        let starts = std::iter::successors(Some(start), |at| at.checked_add(every?));
+        let starts = starts.map(|at| at.as_secs_f64()).take_while(|at| *at < seconds).take(SLOTS);
+        periods.extend(starts.map(|at| (at, seconds.min(at + length.as_secs_f64()))));
+    }
+    periods
+}
