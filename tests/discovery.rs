@@ -5,6 +5,8 @@
 //! names are unique, and everything is taken down when the test ends, however it ends. It takes root
 //! and `ip` (package iproute2); without them the tests say so and are skipped.
 
+#[path = "discovery/attach.rs"]
+mod attach;
 mod common;
 #[path = "discovery/operation.rs"]
 mod operation;
@@ -32,6 +34,8 @@ struct World {
     folder: tempfile::TempDir,
     namespaces: Vec<String>,
     nodes: Vec<(String, Child)>,
+    /// Added to the environment of the nodes that start from now on.
+    environment: Vec<(&'static str, String)>,
 }
 
 /// Where a machine is plugged in, and with which address.
@@ -52,6 +56,7 @@ impl World {
             folder: tempfile::tempdir().expect("a temporary folder"),
             namespaces: Vec::new(),
             nodes: Vec::new(),
+            environment: Vec::new(),
         };
         let made = finish(Command::new("ip").args(["netns", "add", &world.namespace("switch")]));
         if !made.status.success() {
@@ -129,7 +134,7 @@ impl World {
         let mut command = self.on(machine, Path::new("sh"));
         command.args(["-c", script, env!("CARGO_BIN_EXE_quorumor")]);
         command.args(["node", "--secret-file", &secret, "--name", machine]).args(more);
-        command.arg("--ready-file").arg(&ready);
+        command.arg("--ready-file").arg(&ready).envs(self.environment.clone());
         command.stdout(output.try_clone().expect("an open file")).stderr(output);
         // Where its data goes.
         let own = self.folder.path().join(machine);

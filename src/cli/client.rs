@@ -13,7 +13,7 @@ use bytes::Bytes;
 use clap::Args;
 use data_encoding::BASE64;
 use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Empty, Limited};
+use http_body_util::{BodyExt, Empty, Full, Limited};
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, HOST};
 use hyper::{Method, Request, Response, StatusCode};
@@ -181,16 +181,23 @@ pub(super) enum FetchError {
 impl FetchError {
     /// Says it, and how the command ends.
     pub(super) fn report(&self, address: &Endpoint) -> Exit {
-        let exit = match self {
-            Self::Password(error) => return error.exit().because(error),
+        match self {
+            Self::Password(error) => self.exit().because(error),
+            _ => self.exit().because(format!("{address}: {self}")),
+        }
+    }
+
+    /// The exit code for this error.
+    pub(super) fn exit(&self) -> Exit {
+        match self {
+            Self::Password(error) => error.exit(),
             Self::Unreachable(_) | Self::Silent => Exit::Unreachable,
             Self::Refused(StatusCode::NOT_FOUND, _) => Exit::NotFound,
             Self::Refused(StatusCode::GATEWAY_TIMEOUT, _) => Exit::NotConverged,
             Self::Refused(StatusCode::BAD_REQUEST, _) => Exit::Usage,
             Self::Refused(..) => Exit::Refused,
             Self::Http(_) | Self::Body(_) | Self::Json(_) => Exit::Failed,
-        };
-        exit.because(format!("{address}: {self}"))
+        }
     }
 }
 
@@ -306,6 +313,25 @@ pub(super) async fn begin(
         }
     };
     timeout(PATIENCE, asked).await.unwrap_or(Err(FetchError::Silent))
+}
+
+/// Posts a body and returns that of the response, which the node may take `within` to produce.
+pub(super) async fn post(
+    address: &Endpoint,
+    path: &str,
+    body: Bytes,
+    within: Duration,
+) -> Result<Bytes, FetchError> {
+    let body = Full::new(body).map_err(|never| match never {}).boxed_unsync();
+    let asked = async {
+        let mut connection = Connection::open(address).await?;
+        let response = connection.send(Method::POST, path, Some(body)).await?;
+        match response.status() {
+            StatusCode::OK => whole(response).await,
+            _ => Err(refusal(response).await),
+        }
+    };
+    timeout(within + PATIENCE, asked).await.unwrap_or(Err(FetchError::Silent))
 }
 
 /// Asks for JSON, and waits for the answer as long as the peer was asked to wait and a little more.

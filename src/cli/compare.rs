@@ -6,6 +6,7 @@
 //! Tables go to standard output; if JSON or CSV goes there (`-`), the table goes to standard error.
 //! Progress is shown on standard error and only on a terminal.
 
+mod attach;
 mod options;
 
 use std::fs::File;
@@ -365,7 +366,7 @@ pub(super) async fn run_with(mut options: Options) -> Exit {
         options.args.consistency = vec![Consistency::Eventual, Consistency::Strong];
     }
     let args = &options.args;
-    let config = match distinct("--clock", &options.clock).and_then(|()| args.config()) {
+    let mut config = match distinct("--clock", &options.clock).and_then(|()| args.config()) {
         Ok(config) => config,
         Err(error) => return Exit::Usage.because(error),
     };
@@ -392,8 +393,13 @@ pub(super) async fn run_with(mut options: Options) -> Exit {
         ));
     }
     let mut measurements = Measurements::default();
-    let measured = measure(&config, &options.clock, &mut measurements).await;
-    let failed = measured.err().map(|error| (Exit::Failed, error.to_string()));
+    let failed = if let Some(endpoint) = options.endpoint() {
+        let modes = is_mode_explicit.then_some(&args.consistency[..]);
+        attach::measure(&endpoint, args, &mut config, modes, &mut measurements).await.err()
+    } else {
+        let measured = measure(&config, &options.clock, &mut measurements).await;
+        measured.err().map(|error| (Exit::Failed, error.to_string()))
+    };
     if let (Some((exit, error)), true) = (&failed, measurements.runs.is_empty()) {
         return exit.because(error);
     }

@@ -21,8 +21,9 @@
 //! table; the load of a run follows from its parameters and seed alone; a write is never dropped
 //! from the statistics because it was slow.
 //!
-//! Left out, so far: measuring peers that already run on a LAN, where there is no common clock.
+//! `attached` measures peers that already run on a LAN, where there is no common clock.
 
+pub(crate) mod attached;
 pub mod baseline;
 pub(crate) mod brief;
 pub mod cluster;

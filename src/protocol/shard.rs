@@ -199,6 +199,11 @@ impl Shard {
         &self.config
     }
 
+    /// Changes how writes spread, and whether they are traced, until the next restart.
+    pub(crate) fn retune(&mut self, strategy: Strategy, eager: bool, trace: bool) {
+        (self.config.strategy, self.config.eager, self.config.trace) = (strategy, eager, trace);
+    }
+
     /// The cells.
     pub fn store(&self) -> &Store {
         &self.store

@@ -22,6 +22,8 @@
 //! - `mode`: the consistency mode, and switching it.
 //! - `orphans`: the writes that it keeps and that do not count.
 //! - `members`: who belongs to the cluster, and leaving it.
+//! - `rpc`: requests and responses between servers.
+//! - `probe`: its part in `compare --attach`.
 //! - `twin`: giving way to a node with the same identity.
 //! - `backup`: all that it holds as one stream, and back.
 
@@ -42,10 +44,12 @@ mod node;
 mod operate;
 mod options;
 mod orphans;
+pub(crate) mod probe;
 mod progress;
 mod publish;
 mod recover;
 mod restart;
+pub(crate) mod rpc;
 mod status;
 mod tell;
 mod twin;

@@ -22,8 +22,10 @@ use super::line::Line;
 use super::members::Leaving;
 use super::operate::wall;
 use super::options::StartOptions;
+use super::probe::{self, Probes};
 use super::progress::FillWords;
 use super::publish::Listeners;
+use super::rpc::{self, Calls};
 use super::status::{Damaged, MessageCount, Sent};
 use super::twin::Twin;
 use crate::lock::Mutex;
@@ -143,6 +145,8 @@ pub(super) struct Inner {
     damaged: Damaged,
     pub(super) fill_words: FillWords,
     pub(super) aside: Aside,
+    pub(super) calls: Calls,
+    pub(super) probes: Probes,
     /// The node itself, for work that goes on elsewhere.
     pub(super) this: OnceLock<Weak<Inner>>,
 }
@@ -233,6 +237,8 @@ impl Node {
             damaged: Damaged::default(),
             fill_words: FillWords::default(),
             aside: Aside::default(),
+            calls: Calls::default(),
+            probes: Probes::default(),
             this: OnceLock::new(),
             config,
         });
@@ -245,6 +251,8 @@ impl Node {
             async_std::task::spawn(durable::keep_state(Arc::downgrade(&inner), journal));
             async_std::task::spawn(durable::compact::keep_compact(Arc::downgrade(&inner)));
         }
+        // Before a peer can delete the marker of an interrupted session.
+        probe::resume(&Self(Arc::clone(&inner)));
         let weak = Arc::downgrade(&inner);
         let handler = move |net: &Net, event: NetEvent| {
             if let Some(inner) = weak.upgrade() {
@@ -370,6 +378,11 @@ impl Node {
 }
 
 impl Inner {
+    /// A handle to this node, once it has started.
+    pub(super) fn node(&self) -> Option<Node> {
+        self.net.get().and(self.this.get())?.upgrade().map(Node)
+    }
+
     pub(super) fn now(&self) -> Time {
         since(self.epoch)
     }
@@ -499,6 +512,9 @@ impl Inner {
             NetEvent::Frame { peer, lane: Link::Datagram, bytes } => {
                 self.detector.datagram(net, self.now(), peer, &bytes);
                 self.reset_timer(self.detector.wake_at());
+            }
+            NetEvent::Frame { peer, lane: Link::Exchange { id: rpc::EXCHANGE, .. }, bytes } => {
+                self.receive_rpc(peer, &bytes);
             }
             NetEvent::Frame { peer, lane, bytes } => self.hear_aside(net, peer, lane, bytes),
         }

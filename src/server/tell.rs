@@ -34,7 +34,10 @@ impl Inner {
 
     /// Prints an event, draws its consequences for the links, and hands it to the observer.
     fn tell(&self, now: Time, event: &Event) {
+        self.probes.observe(now, event);
         match event {
+            // Traced for an attached comparison only; the observer has not asked for these.
+            Event::Visible { .. } | Event::RoundOpened { .. } if !self.config.trace => return,
             Event::Visible { .. } | Event::RoundOpened { .. } | Event::Changed { .. } => {}
             Event::Conflict(conflict) => log::debug!(
                 "{}: {} lost to {}, written without knowledge of it",

@@ -11,7 +11,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::common::{Launch, eventually, finish, quorumor, succeed};
+use crate::common::{Launch, eventually, faketime, finish, quorumor, succeed};
 use crate::nemesis;
 
 const PEER_PORT: u16 = 7400;
@@ -367,13 +367,6 @@ fn partition(from: usize, to: usize, start_ms: u64, for_ms: u64) -> String {
         "[[partition]]\nfrom = {from}\nto = {to}\none_way = true\nstart = \"{start_ms}ms\"\nfor = \
          \"{for_ms}ms\"\n"
     )
-}
-
-/// The library that sets a process' clock, where there is one.
-fn faketime() -> Option<PathBuf> {
-    let folders = fs::read_dir("/usr/lib").ok()?.filter_map(Result::ok);
-    let files = folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1"));
-    files.into_iter().find(|file| file.exists())
 }
 
 fn run(program: &str, arguments: &[&str]) {

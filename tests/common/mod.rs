@@ -70,6 +70,13 @@ pub(crate) fn quorumor() -> Command {
     command
 }
 
+/// The library that sets a process' clock, where there is one.
+pub(crate) fn faketime() -> Option<PathBuf> {
+    let folders = fs::read_dir("/usr/lib").ok()?.filter_map(Result::ok);
+    let files = folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1"));
+    files.into_iter().find(|file| file.exists())
+}
+
 /// What a finished program left behind.
 pub(crate) struct Finished {
     pub(crate) status: ExitStatus,

@@ -44,6 +44,7 @@ const INDEX: &str = "quorumor\n\n/health      ok while the node runs\n\
     /leave       the node leaves the cluster and stops\n\
     /mode        switches the consistency mode; ?to=strong, with &without=ID, &dry-run\n\
     /recover     continues with the survivors after the majority is lost; ?to=MODE, &dry-run\n\
+    /probe       used by quorumor compare --attach\n\
     /dismiss     discards the writes in /orphans; ?count=N, their current number\n";
 
 /// What a response carries.
@@ -81,8 +82,10 @@ fn refused(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Option<
         return Some(text(StatusCode::SERVICE_UNAVAILABLE, "the node has been closed\n"));
     }
     let path = request.uri().path();
-    let changes =
-        matches!(path, "/restore" | "/retire" | "/leave" | "/mode" | "/dismiss" | "/recover");
+    let changes = matches!(
+        path,
+        "/restore" | "/retire" | "/leave" | "/mode" | "/dismiss" | "/recover" | "/probe"
+    );
     let is_right = match changes {
         true => request.method() == Method::POST,
         false => request.method() == Method::GET || request.method() == Method::HEAD,
@@ -129,6 +132,7 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
         "/members" => json(StatusCode::OK, &node.members()),
         "/orphans" => bulk::orphans(node, caller),
         "/recover" => super::recover::answer(node, query).await,
+        "/probe" => super::probe::answer(node, request.into_body()).await,
         "/dismiss" => dismiss(node, query),
         "/mode" => match wanted_mode(query) {
             Ok((to, options)) => mode(node, to, &options).await,
@@ -327,7 +331,7 @@ pub(super) fn text(status: StatusCode, body: impl Into<String>) -> Response<Body
     respond(status, "text/plain; charset=utf-8", body.into().into())
 }
 
-fn respond(status: StatusCode, kind: &'static str, body: Bytes) -> Response<Body> {
+pub(super) fn respond(status: StatusCode, kind: &'static str, body: Bytes) -> Response<Body> {
     with_kind(status, kind, Either::Left(Full::new(body)))
 }
 

@@ -33,6 +33,7 @@ mod answer;
 mod bulk;
 mod connection;
 mod metrics;
+mod probe;
 mod recover;
 
 use std::io;

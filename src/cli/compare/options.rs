@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::CompareArgs;
+use crate::cli::client::{Credentials, Endpoint, HttpAddress};
 use crate::cli::settings::parse;
 use crate::protocol::clock::Clock;
 
@@ -26,6 +27,17 @@ pub(crate) struct Options {
     /// Clocks that stamp writes: lamport, hybrid. Strong mode runs with the first only.
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "lamport")]
     pub(super) clock: Vec<Clock>,
+
+    /// Measure the running cluster of the node with this HTTP address.
+    ///
+    /// Measures the current mode and strategy. An explicit --consistency or --strategies switches
+    /// the whole cluster, for its clients too, and restores it afterwards.
+    #[arg(long, value_name = "HTTP_ADDR")]
+    #[arg(conflicts_with_all = ["simulate", "profiles", "nodes", "clock", "interval", "fanout"])]
+    attach: Option<HttpAddress>,
+
+    #[command(flatten)]
+    credentials: Credentials,
 }
 
 const CONSISTENCY_HELP: &str = "Consistency modes: eventual, strong. Strong mode replicates through \
@@ -33,11 +45,23 @@ const CONSISTENCY_HELP: &str = "Consistency modes: eventual, strong. Strong mode
 
 impl From<CompareArgs> for Options {
     fn from(args: CompareArgs) -> Self {
-        Self { args, html: None, wide: false, clock: vec![Clock::default()] }
+        Self {
+            args,
+            html: None,
+            wide: false,
+            clock: vec![Clock::default()],
+            attach: None,
+            credentials: Credentials::default(),
+        }
     }
 }
 
 impl Options {
+    /// The node to attach to, if any.
+    pub(super) fn endpoint(&self) -> Option<Endpoint> {
+        Some(Endpoint { address: self.attach.clone()?, credentials: self.credentials.clone() })
+    }
+
     /// The files to write; `-` is standard output.
     pub(super) fn outputs(&self) -> impl Iterator<Item = &PathBuf> {
         [&self.args.json, &self.args.csv, &self.html].into_iter().flatten()

@@ -1,0 +1,29 @@
+//! `POST /probe`: relays the commands of `compare --attach` to the members.
+//!
+//! Both bodies are MessagePack and private to one version of the program.
+
+use std::time::Duration;
+
+use async_std::future::timeout;
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use hyper::{Response, StatusCode};
+
+use super::answer::{Body, respond, text};
+use crate::protocol::message::MEMBERS_MAX;
+use crate::server::{Node, rpc};
+
+const UPLOAD_TIME_MAX: Duration = Duration::from_secs(10);
+
+pub(super) async fn answer(node: &Node, body: Incoming) -> Response<Body> {
+    let upload = timeout(UPLOAD_TIME_MAX, Limited::new(body, rpc::FRAME_BYTES_MAX).collect());
+    let bytes = upload.await.ok().and_then(Result::ok).map(|body| body.to_bytes());
+    let requests = bytes.and_then(|bytes| rmp_serde::from_slice::<Vec<_>>(&bytes).ok());
+    let Some(requests) = requests.filter(|requests| requests.len() <= MEMBERS_MAX) else {
+        let why =
+            "cannot read the request: use `quorumor compare --attach` of the node's version\n";
+        return text(StatusCode::BAD_REQUEST, why);
+    };
+    let body = rmp_serde::to_vec(&node.call_all(requests).await).expect("responses can be encoded");
+    respond(StatusCode::OK, "application/vnd.msgpack", body.into())
+}

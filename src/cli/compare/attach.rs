@@ -1,0 +1,94 @@
+//! `quorumor compare --attach`: drives an attached comparison over a node's HTTP API.
+
+use std::time::Duration;
+
+use hyper::Method;
+
+use super::{CompareArgs, runs_bar};
+use crate::cli::Exit;
+use crate::cli::client::{self, Endpoint, FetchError};
+use crate::cli::shutdown::Shutdown;
+use crate::lab::attached::{AttachError, Attached, Relay, Update};
+use crate::lab::config::{CompareConfig, Consistency};
+use crate::lab::run::Measurements;
+use crate::protocol::id::NodeId;
+use crate::server::rpc::{Request, Responses};
+
+impl Relay for Endpoint {
+    async fn call_all(&self, requests: Vec<(NodeId, Request)>) -> Result<Responses, AttachError> {
+        let within = requests.iter().map(|it| it.1.time_limit()).max().unwrap_or_default();
+        let body = rmp_serde::to_vec(&requests).expect("requests can be encoded");
+        match client::post(self, "/probe", body.into(), within).await {
+            Ok(bytes) => rmp_serde::from_slice(&bytes)
+                .ok()
+                .filter(|responses: &Responses| responses.each.len() == requests.len())
+                .ok_or_else(other_version),
+            Err(FetchError::Refused(status, _)) if matches!(status.as_u16(), 404 | 405) => {
+                Err(other_version())
+            }
+            Err(FetchError::Refused(_, why)) => Err(AttachError::Refused(why)),
+            Err(error) => Err(AttachError::Unreachable(error.to_string())),
+        }
+    }
+}
+
+fn other_version() -> AttachError {
+    AttachError::Refused("--attach needs a node of the same Quorumor version".to_owned())
+}
+
+/// Measures the cluster of the node at `endpoint`, and sets the interval in `config` to the cluster's.
+/// Finished runs stay in `into` after an error.
+pub(super) async fn measure(
+    endpoint: &Endpoint,
+    args: &CompareArgs,
+    config: &mut CompareConfig,
+    consistency: Option<&[Consistency]>,
+    into: &mut Measurements,
+) -> Result<(), (Exit, String)> {
+    let failed = |error: AttachError| {
+        let exit = match error {
+            AttachError::TooLarge => Exit::Usage,
+            AttachError::Unreachable(_) => Exit::Unreachable,
+            AttachError::Refused(_) => Exit::Refused,
+            AttachError::ModeChanged => Exit::WrongMode,
+            AttachError::Interrupted | AttachError::NotRestored => Exit::Failed,
+        };
+        (exit, format!("{endpoint}: {error}"))
+    };
+    let status = client::fetch(endpoint, Method::GET, "/status", Duration::ZERO).await;
+    let status = status.map_err(|error| (error.exit(), format!("{endpoint}: {error}")))?;
+    let coordinator = status["node"].as_str().and_then(|id| id.parse().ok());
+    let coordinator = coordinator.ok_or_else(|| failed(other_version()))?;
+    let shutdown = Shutdown::listen().map_err(|error| (Exit::Failed, error.to_string()))?;
+
+    let progress = runs_bar(0);
+    let report = |update: Update<'_>| match update {
+        Update::Notice(sentence) => progress.suspend(|| eprintln!("{sentence}")),
+        Update::Run { configuration, total } => {
+            progress.set_length(total as u64);
+            progress.set_message(configuration.to_string());
+            progress.inc(1);
+        }
+    };
+    let strategies = args.strategies.as_deref();
+    let attached = Attached { coordinator, config, consistency, strategies, report: &report };
+    into.command = Some(command_line(endpoint, &attached));
+    let result = Box::pin(attached.measure(endpoint, shutdown.requested(), into)).await;
+    progress.finish_and_clear();
+    if let Some(run) = into.runs.first() {
+        config.interval = Duration::from_secs_f64(run.result.interval_ms / 1e3);
+    }
+    result.map_err(failed)
+}
+
+/// The command that repeats the comparison: the usual one without the flags that the cluster decides.
+fn command_line(endpoint: &Endpoint, attached: &Attached<'_>) -> String {
+    let usual = attached.config.command_line();
+    let flags = usual.split(" --").skip(1).filter(|flag| match flag.split(' ').next() {
+        Some("profiles" | "nodes" | "interval" | "fanout") => false,
+        Some("consistency") => attached.consistency.is_some(),
+        Some("strategies") => attached.strategies.is_some(),
+        _ => true,
+    });
+    flags.fold(format!("quorumor compare --attach {endpoint}"), |line, flag| line + " --" + flag)
+}

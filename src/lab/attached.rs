@@ -1,0 +1,244 @@
+//! Measures a running cluster through one of its members, the coordinator.
+//!
+//! The coordinator only relays commands and provides the reference clock; `server::probe` is the nodes'
+//! side. All runs in the cluster's current mode come first, so the mode changes at most once and back.
+
+mod clock;
+mod run;
+mod session;
+mod slowest;
+
+use std::sync::Arc;
+
+use futures_lite::future;
+
+use super::config::{CompareConfig, Configuration, Consistency, Links, Spreading};
+use super::run::{Measurements, Run};
+use super::staleness::Read;
+use crate::protocol::id::NodeId;
+use crate::protocol::operation::Mode;
+use crate::protocol::profile::Profile;
+use crate::server::probe::{Command, Description, LEASE, OPERATIONS_MAX, Terms, VALUES_BYTES_MAX};
+use crate::server::rpc::{Request, Responses};
+use run::{READ_KEYS, Runner};
+use session::Session;
+use slowest::Delays;
+
+/// The most writes and keys of a run. A node's limit leaves room for late writes of the previous run.
+const WRITES_MAX: usize = OPERATIONS_MAX / 2;
+
+/// Reaches `Node::call_all` of the coordinator.
+pub(crate) trait Relay {
+    async fn call_all(&self, requests: Vec<(NodeId, Request)>) -> Result<Responses, AttachError>;
+}
+
+/// Why an attached comparison is incomplete.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AttachError {
+    #[error(
+        "--attach takes at most {WRITES_MAX} --writes and --keys, and {} MiB of values in either: \
+         lower --writes, --keys or --values",
+        VALUES_BYTES_MAX >> 20
+    )]
+    TooLarge,
+    #[error("{0}")]
+    Unreachable(String),
+    #[error("{0}")]
+    Refused(String),
+    #[error("the mode was switched during a run, so that run was discarded")]
+    ModeChanged,
+    #[error("interrupted")]
+    Interrupted,
+    #[error(
+        "the cluster is not restored yet, and its nodes keep trying: start the members that \
+         `quorumor members` shows as down, then check `quorumor mode`"
+    )]
+    NotRestored,
+}
+
+/// What a comparison reports while it runs.
+pub(crate) enum Update<'a> {
+    /// Something that the operator should know now.
+    Notice(&'a str),
+    /// A run begins.
+    Run { configuration: &'a Configuration, total: usize },
+}
+
+/// A comparison on a running cluster.
+pub(crate) struct Attached<'a> {
+    pub(crate) coordinator: NodeId,
+    /// The workload; its axes, interval and fanout are replaced with the cluster's.
+    pub(crate) config: &'a CompareConfig,
+    /// `None` measures the current mode.
+    pub(crate) consistency: Option<&'a [Consistency]>,
+    /// `None` measures the current strategy.
+    pub(crate) strategies: Option<&'a [Spreading]>,
+    pub(crate) report: &'a (dyn Fn(Update<'_>) + Sync),
+}
+
+impl Attached<'_> {
+    /// Measures until done or `stop` completes, then restores the cluster. Finished runs stay in `into`
+    /// after an error.
+    pub(crate) async fn measure(
+        &self,
+        relay: &impl Relay,
+        stop: impl Future<Output = ()>,
+        into: &mut Measurements,
+    ) -> Result<(), AttachError> {
+        let count = self.config.writes.max(self.config.keys);
+        if count > WRITES_MAX || count.saturating_mul(self.config.value_bytes) > VALUES_BYTES_MAX {
+            return Err(AttachError::TooLarge);
+        }
+        let mut stop = std::pin::pin!(stop);
+        let survey = Box::pin(self.survey(relay, into));
+        let (session, cluster) = future::or(interrupt(&mut stop), survey).await?;
+        let runs = Box::pin(self.run_all(&session, &cluster, into));
+        let result = future::or(interrupt(stop), future::or(runs, session.keep_alive())).await;
+        into.notes.extend(session.losses());
+        let closed = session.close().await;
+        match &closed {
+            Ok(()) if self.switches(&cluster) || self.strategies.is_some() => {
+                if matches!(result, Ok(()) | Err(AttachError::Interrupted)) {
+                    let mode = cluster.mode;
+                    self.announce(format!("Restored {mode} mode and each node's strategy."), into);
+                }
+            }
+            Ok(()) | Err(AttachError::NotRestored) => {}
+            Err(_) => self.announce(
+                format!("The nodes undo the comparison when their lease ends, in {LEASE:?}."),
+                into,
+            ),
+        }
+        if let (Err(error), Err(AttachError::NotRestored)) = (&result, &closed) {
+            self.announce(format!("Stopped early: {error}."), into);
+            return closed;
+        }
+        result.and(closed)
+    }
+
+    /// Finds the peers and the coordinator's settings, without changing anything.
+    async fn survey<'r, R: Relay>(
+        &self,
+        relay: &'r R,
+        into: &mut Measurements,
+    ) -> Result<(Session<'r, R>, Description), AttachError> {
+        let (session, absent) = Session::discover(relay, self.coordinator).await?;
+        let mut others = session.ready().await?;
+        let Some(cluster) = others.remove(&0).filter(|_| !others.is_empty()) else {
+            let why = "the node reaches no peer: start another and check `quorumor members`";
+            return Err(AttachError::Refused(why.to_owned()));
+        };
+        if !absent.is_empty() {
+            let absent = absent.join(", ");
+            if self.switches(&cluster) {
+                return Err(AttachError::Refused(format!(
+                    "cannot reach {absent}, and switching modes needs every member: start or \
+                     retire them, or leave out --consistency. Nothing was changed"
+                )));
+            }
+            into.notes.push(format!("Unreachable and not measured: {absent}."));
+        }
+        let (names, gossip) =
+            (session.names(), |it: &Description| (it.spreading, it.interval, it.fanout));
+        others.retain(|_, other| gossip(other) != gossip(&cluster));
+        if !others.is_empty() {
+            let others: Vec<_> = others.keys().map(|peer| names[*peer].as_str()).collect();
+            let (own, others) = (&names[0], others.join(", "));
+            into.notes.push(format!("Gossip settings are shown for {own} and differ at {others}."));
+        }
+        Ok((session, cluster))
+    }
+
+    async fn run_all<R: Relay>(
+        &self,
+        session: &Session<'_, R>,
+        cluster: &Description,
+        into: &mut Measurements,
+    ) -> Result<(), AttachError> {
+        let restore = self.switches(cluster).then_some((cluster.mode, cluster.epoch));
+        let keys = self.config.keys + READ_KEYS;
+        let terms = Terms { coordinator: self.coordinator, keys, restore };
+        session.ask_all(|_| Command::Open(terms)).await?;
+
+        let config = self.config_for(cluster, session.names().len());
+        let (mut mode, mut epoch) = (consistency(cluster.mode), cluster.epoch);
+        let mut configurations = config.configurations();
+        configurations.sort_by_key(|it| it.consistency != mode);
+        let (total, mut spreading) = (configurations.len() * config.runs, None);
+        for configuration in &configurations {
+            if configuration.consistency != mode {
+                (mode, epoch) = (configuration.consistency, epoch + 1);
+                self.announce(format!("Switching the cluster to {mode} mode."), into);
+                session.ask(&[0], |_| Command::Switch).await?;
+                session.ready().await?;
+            }
+            let wanted = configuration.spreading;
+            if self.strategies.is_some() && spreading.replace(wanted) != Some(wanted) {
+                self.announce(format!("Switching the cluster to strategy {wanted}."), into);
+            }
+            let runner = Runner { session, config: &config, spreading, clock: cluster.clock };
+            let (mut delays, mut reads) = (Delays::default(), Vec::new());
+            for run in 0..config.runs {
+                (self.report)(Update::Run { configuration, total });
+                let (recorder, observed) = runner.run(run, &mut delays).await?;
+                if session.ready().await?.values().any(|it| it.epoch != epoch) {
+                    return Err(AttachError::ModeChanged);
+                }
+                reads.extend(&observed.reads);
+                into.runs.push(Run::new(&config, configuration, run, &recorder, observed));
+            }
+            let slowest = delays.describe(&session.names());
+            let (slowest, reads) =
+                (slowest.as_deref().unwrap_or("no write spread"), summarize(&reads));
+            into.notes.push(format!("In {mode} mode with {wanted}: {slowest}. {reads}."));
+        }
+        Ok(())
+    }
+
+    fn config_for(&self, cluster: &Description, nodes: usize) -> CompareConfig {
+        let (strategy, eager) = cluster.spreading;
+        let profile = Profile::parse("attached", "description = 'The links of a running cluster'");
+        let profile = Arc::new(profile.expect("a well-formed profile"));
+        CompareConfig {
+            consistency: self.consistency.unwrap_or(&[consistency(cluster.mode)]).to_vec(),
+            strategies: self.strategies.unwrap_or(&[Spreading { eager, strategy }]).to_vec(),
+            links: vec![Links { profile, nodes: vec![nodes] }],
+            interval: cluster.interval,
+            fanout: Some(cluster.fanout),
+            ..self.config.clone()
+        }
+    }
+
+    fn switches(&self, cluster: &Description) -> bool {
+        self.consistency.unwrap_or_default().iter().any(|it| *it != consistency(cluster.mode))
+    }
+
+    fn announce(&self, sentence: String, into: &mut Measurements) {
+        (self.report)(Update::Notice(&sentence));
+        into.notes.push(sentence);
+    }
+}
+
+fn summarize(reads: &[Read]) -> String {
+    let stale = reads.iter().filter(|read| read.stale).map(|read| read.after);
+    let count =
+        format!("{} of {} GETs at other peers were stale", stale.clone().count(), reads.len());
+    match stale.max().map(|last| last.as_secs_f64() * 1e3) {
+        Some(ms) => {
+            format!("{count}; the last stale one began {ms:.2} ms after the acknowledgement")
+        }
+        None => count,
+    }
+}
+
+async fn interrupt<T>(stop: impl Future<Output = ()>) -> Result<T, AttachError> {
+    stop.await;
+    Err(AttachError::Interrupted)
+}
+
+fn consistency(mode: Mode) -> Consistency {
+    match mode {
+        Mode::Eventual => Consistency::Eventual,
+        Mode::Strong => Consistency::Strong,
+    }
+}

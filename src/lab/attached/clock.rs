@@ -1,0 +1,88 @@
+//! Translates a peer's monotonic clock to the coordinating member's.
+//!
+//! No message arrives before it is sent, so the fastest request and the fastest response enclose the
+//! offset. The midpoint is exact on a symmetric link, and wrong by at most half the minimum round trip on
+//! any link (Cristian 1989). Times here are seconds.
+
+use std::time::Duration;
+
+use crate::server::rpc::Timing;
+
+/// The interval that contains a peer's clock minus the coordinator's.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Offset {
+    low: f64,
+    high: f64,
+    /// When it was measured, on the peer's clock.
+    at: f64,
+}
+
+impl Offset {
+    pub(super) fn of(Timing { caller, callee }: Timing) -> Self {
+        let at = callee.0.as_secs_f64();
+        let low = callee.1.as_secs_f64() - caller.1.as_secs_f64();
+        Self { low, high: at - caller.0.as_secs_f64(), at }
+    }
+
+    pub(super) fn narrow(&mut self, other: Self) {
+        *self = Self { low: self.low.max(other.low), high: self.high.min(other.high), ..other };
+    }
+
+    pub(super) fn error(self) -> Duration {
+        duration((self.high - self.low).abs() / 2.0)
+    }
+
+    pub(super) fn to_peer(self, time: Duration) -> Duration {
+        duration(time.as_secs_f64() + self.estimate())
+    }
+
+    /// Interpolates between this estimate and a later one, which cancels constant drift.
+    pub(super) fn to_coordinator(self, later: Self, time: Duration) -> Duration {
+        let time = time.as_secs_f64();
+        let share = ((time - self.at) / (later.at - self.at).max(f64::EPSILON)).clamp(0.0, 1.0);
+        duration(time - self.estimate() - share * (later.estimate() - self.estimate()))
+    }
+
+    fn estimate(self) -> f64 {
+        self.low.midpoint(self.high)
+    }
+}
+
+fn duration(seconds: f64) -> Duration {
+    Duration::try_from_secs_f64(seconds).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn seconds(count: u64) -> Duration {
+        Duration::from_secs(count)
+    }
+
+    /// A call at `at` to a peer that is `ahead` and takes 7 s to respond.
+    fn call(at: u64, ahead: u64, there: u64, back: u64) -> Offset {
+        let arrived = at + there + ahead;
+        let caller = (seconds(at), seconds(at + there + 7 + back));
+        Offset::of(Timing { caller, callee: (seconds(arrived), seconds(arrived + 7)) })
+    }
+
+    #[test]
+    fn the_fastest_trip_in_each_direction_counts() {
+        let mut offset = call(0, 300, 4, 90);
+        offset.narrow(call(200, 300, 50, 4));
+        assert_eq!((offset.to_peer(seconds(1)), offset.error()), (seconds(301), seconds(4)));
+    }
+
+    #[test]
+    fn a_one_sided_delay_reaches_the_bound() {
+        let offset = call(0, 300, 8, 0);
+        assert_eq!((offset.to_peer(seconds(0)), offset.error()), (seconds(304), seconds(4)));
+    }
+
+    #[test]
+    fn drift_is_interpolated() {
+        let (before, after) = (call(0, 300, 0, 0), call(1_000, 310, 0, 0));
+        assert_eq!(before.to_coordinator(after, seconds(805)), seconds(500));
+    }
+}

@@ -1,0 +1,183 @@
+//! The driver's side of a session: sends commands to the peers and tracks which still respond.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use async_io::Timer;
+
+use super::clock::Offset;
+use super::{AttachError, Relay};
+use crate::lock::Mutex;
+use crate::protocol::id::NodeId;
+use crate::server::probe::{Command, Description, LEASE, Outcome, Refusal};
+use crate::server::rpc::{Request, Response, Timing};
+use crate::text::printable;
+
+/// Round trips per offset estimate.
+const CLOCK_SAMPLES: usize = 10;
+
+/// How long the peers may take to become ready, or to clean up.
+const SETTLE_TIME: Duration = Duration::from_secs(20);
+
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Values by peer number.
+pub(super) type ByPeer<T> = BTreeMap<usize, T>;
+
+type Answer = Option<(Result<Outcome, Refusal>, Timing)>;
+
+pub(super) struct Session<'a, R> {
+    relay: &'a R,
+    id: u64,
+    /// The coordinator is number 0.
+    peers: Vec<(NodeId, String)>,
+    /// Peers that no longer take part, and why.
+    lost: Mutex<ByPeer<String>>,
+    /// The coordinator's clock at its last response.
+    now: Mutex<Duration>,
+}
+
+impl<'a, R: Relay> Session<'a, R> {
+    /// Finds the members that respond, and returns the names of the others. Changes nothing.
+    pub(super) async fn discover(
+        relay: &'a R,
+        coordinator: NodeId,
+    ) -> Result<(Self, Vec<String>), AttachError> {
+        let (id, peers) = (fastrand::u64(..), vec![(coordinator, "the attached node".to_owned())]);
+        let mut session = Self { relay, id, peers, lost: Mutex::default(), now: Mutex::default() };
+        let members = session.ready().await?.into_values().flat_map(|it| it.members);
+        session.peers = members.map(|(id, name)| (id, printable(&name))).collect();
+        session.peers.sort_by_key(|(id, name)| (*id != coordinator, name.clone()));
+        session.ask_all(|_| Command::Describe).await?;
+        let absent = std::mem::take(&mut *session.lost.lock());
+        let absent = absent.keys().rev().map(|peer| session.peers.remove(*peer).1).collect();
+        Ok((session, absent))
+    }
+
+    pub(super) fn names(&self) -> Vec<String> {
+        self.peers.iter().map(|(_, name)| name.clone()).collect()
+    }
+
+    pub(super) fn live(&self) -> Vec<usize> {
+        (0..self.peers.len()).filter(|peer| !self.lost.lock().contains_key(peer)).collect()
+    }
+
+    /// A sentence for each peer that dropped out.
+    pub(super) fn losses(&self) -> Vec<String> {
+        self.lost.lock().values().cloned().collect()
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        *self.now.lock()
+    }
+
+    async fn send(
+        &self,
+        peers: &[usize],
+        command: impl Fn(usize) -> Command,
+    ) -> Result<ByPeer<Answer>, AttachError> {
+        let request = |peer: &usize| (self.peers[*peer].0, Request::Probe(self.id, command(*peer)));
+        let responses = self.relay.call_all(peers.iter().map(request).collect()).await?;
+        *self.now.lock() = responses.now;
+        let each = responses.each.into_iter();
+        let answers = each.map(|it| it.map(|(Response::Probe(result), timing)| (result, timing)));
+        Ok(peers.iter().copied().zip(answers).collect())
+    }
+
+    /// Sends commands. A peer that is silent or has lost the session is left out from then on.
+    pub(super) async fn ask(
+        &self,
+        peers: &[usize],
+        command: impl Fn(usize) -> Command,
+    ) -> Result<ByPeer<(Outcome, Timing)>, AttachError> {
+        let mut outcomes = ByPeer::new();
+        for (peer, answer) in self.send(peers, command).await? {
+            let name = &self.peers[peer].1;
+            let why = match answer {
+                Some((Ok(outcome), timing)) => {
+                    outcomes.insert(peer, (outcome, timing));
+                    continue;
+                }
+                Some((Err(why @ Refusal::NoSession), _)) => why.to_string(),
+                Some((Err(why), _)) => return Err(AttachError::Refused(format!("{name}: {why}"))),
+                None => "it died or became unreachable".to_owned(),
+            };
+            let loss = format!("{name} dropped out: {why}.");
+            if peer == 0 {
+                return Err(AttachError::Unreachable(loss));
+            }
+            self.lost
+                .lock()
+                .insert(peer, loss + " Its writes and reads are left out from then on.");
+        }
+        Ok(outcomes)
+    }
+
+    pub(super) async fn ask_all(
+        &self,
+        command: impl Fn(usize) -> Command,
+    ) -> Result<ByPeer<(Outcome, Timing)>, AttachError> {
+        self.ask(&self.live(), command).await
+    }
+
+    /// Waits until all live peers serve clients in the same epoch.
+    pub(super) async fn ready(&self) -> Result<ByPeer<Description>, AttachError> {
+        let deadline = Instant::now() + SETTLE_TIME;
+        loop {
+            let mut all = ByPeer::new();
+            for (peer, (outcome, _)) in self.ask_all(|_| Command::Describe).await? {
+                if let Outcome::Described(description) = outcome {
+                    all.insert(peer, description);
+                }
+            }
+            let epoch = all.values().map(|it| it.epoch).max();
+            let late = all.iter().find(|(_, it)| it.unready.is_some() || Some(it.epoch) != epoch);
+            let Some((peer, late)) = late else { return Ok(all) };
+            if Instant::now() > deadline {
+                let name = &self.peers[*peer].1;
+                let why = late.unready.as_deref().unwrap_or("it has missed a switch of the mode");
+                return Err(AttachError::Refused(format!("{name} is not ready: {why}")));
+            }
+            Timer::after(POLL_INTERVAL).await;
+        }
+    }
+
+    pub(super) async fn offsets(&self) -> Result<ByPeer<Offset>, AttachError> {
+        let mut offsets = ByPeer::new();
+        for _ in 0..CLOCK_SAMPLES {
+            for (peer, (_, timing)) in self.ask_all(|_| Command::Renew).await? {
+                let sample = Offset::of(timing);
+                offsets.entry(peer).or_insert(sample).narrow(sample);
+            }
+        }
+        Ok(offsets)
+    }
+
+    /// Renews the leases until the coordinator fails. Lost peers are included, so that one that
+    /// restarts does not clean up in the middle of a run.
+    pub(super) async fn keep_alive(&self) -> Result<(), AttachError> {
+        let all: Vec<_> = (0..self.peers.len()).collect();
+        loop {
+            Timer::after(LEASE / 10).await;
+            self.send(&all, |_| Command::Renew).await?;
+        }
+    }
+
+    /// Ends the session and waits until the peers that respond have undone it.
+    pub(super) async fn close(&self) -> Result<(), AttachError> {
+        let deadline = Instant::now() + SETTLE_TIME;
+        let mut open: Vec<_> = (0..self.peers.len()).collect();
+        while Instant::now() < deadline {
+            let answers = self.send(&open, |_| Command::Close).await?;
+            open.retain(|peer| match answers.get(peer) {
+                Some(Some((result, _))) => result.is_ok(),
+                _ => *peer == 0,
+            });
+            if open.is_empty() {
+                return Ok(());
+            }
+            Timer::after(POLL_INTERVAL).await;
+        }
+        Err(AttachError::NotRestored)
+    }
+}

@@ -1,0 +1,165 @@
+//! Requests and responses between servers, outside the replication protocol.
+//!
+//! Frames travel on a reserved exchange of the authenticated QUIC links and are not counted as protocol
+//! traffic. A request is delivered at most once. Each response carries the four timestamps of NTP
+//! (RFC 5905, section 8) on the two nodes' monotonic clocks.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use async_std::channel::{self, Sender};
+use async_std::future::timeout;
+use async_std::task;
+use serde::{Deserialize, Serialize};
+
+use super::node::{Inner, Node};
+use super::probe;
+use crate::lock::Mutex;
+use crate::net::{Lane, Sent, URGENT_EXCHANGE};
+use crate::protocol::id::NodeId;
+use crate::protocol::time::Time;
+
+/// Tags the frames of this channel. The protocol's exchanges have random ids.
+pub(super) const EXCHANGE: u64 = URGENT_EXCHANGE - 1;
+
+/// The longest frame or relayed batch; the records of the largest probe run fit.
+pub(crate) const FRAME_BYTES_MAX: usize = 4 << 20;
+
+/// Requests beyond this many in progress are dropped, and their callers time out.
+const SERVING_MAX: usize = 64;
+
+/// What one server asks of another.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// A step of the measurement session with this id.
+    Probe(u64, probe::Command),
+}
+
+/// The answer to the [`Request`] of the same name.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Response {
+    Probe(Result<probe::Outcome, probe::Refusal>),
+}
+
+/// When a call passed each end.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Timing {
+    /// On the caller's clock: request sent, response received.
+    pub(crate) caller: (Duration, Duration),
+    /// On the callee's clock: request received, response sent.
+    pub(crate) callee: (Duration, Duration),
+}
+
+/// The result of [`Node::call_all`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Responses {
+    /// In the order of the requests; `None` where no response came in time.
+    pub(crate) each: Vec<Option<(Response, Timing)>>,
+    /// The caller's clock after the last one.
+    pub(crate) now: Duration,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Frame {
+    Request { id: u64, sent: Duration, request: Request },
+    Response { id: u64, sent: Duration, callee: (Duration, Duration), response: Response },
+}
+
+type Waiter = Sender<(Response, Timing)>;
+
+/// A node's calls in progress, in both directions.
+#[derive(Default)]
+pub(super) struct Calls {
+    waiting: Mutex<HashMap<(NodeId, u64), Waiter>>,
+    serving: AtomicUsize,
+}
+
+impl Request {
+    /// How long a caller waits for the response.
+    pub(crate) fn time_limit(&self) -> Duration {
+        match self {
+            Self::Probe(_, command) => command.time_limit(),
+        }
+    }
+}
+
+impl Node {
+    /// Sends the requests concurrently and waits for all. A request may address this node.
+    pub(crate) async fn call_all(&self, requests: Vec<(NodeId, Request)>) -> Responses {
+        let spawn = |(peer, request)| task::spawn(self.clone().call(peer, request));
+        let calls: Vec<_> = requests.into_iter().map(spawn).collect();
+        let mut each = Vec::new();
+        for call in calls {
+            each.push(call.await);
+        }
+        Responses { each, now: self.uptime() }
+    }
+
+    /// This node's monotonic clock, in a form that can be sent.
+    pub(super) fn uptime(&self) -> Duration {
+        self.now().since(Time::START)
+    }
+
+    /// Runs as its own task, so that it is never cancelled before it removes its waiter.
+    async fn call(self, peer: NodeId, request: Request) -> Option<(Response, Timing)> {
+        let limit = request.time_limit();
+        if peer == self.id() {
+            let began = self.uptime();
+            let response = timeout(limit, task::spawn(self.clone().serve(request))).await.ok()?;
+            let span = (began, self.uptime());
+            return Some((response, Timing { caller: span, callee: span }));
+        }
+        let (id, (waiter, response)) = (fastrand::u64(..), channel::bounded(1));
+        let waiting = &self.inner().calls.waiting;
+        waiting.lock().insert((peer, id), waiter);
+        let frame = Frame::Request { id, sent: self.uptime(), request };
+        let response = match self.inner().send_rpc(peer, &frame) {
+            true => timeout(limit, response.recv()).await.ok().and_then(Result::ok),
+            false => None,
+        };
+        waiting.lock().remove(&(peer, id));
+        response
+    }
+
+    async fn serve(self, request: Request) -> Response {
+        match request {
+            Request::Probe(id, command) => Response::Probe(probe::serve(&self, id, command).await),
+        }
+    }
+}
+
+impl Inner {
+    /// Handles a frame of [`EXCHANGE`] without blocking the link's thread.
+    pub(super) fn receive_rpc(&self, peer: NodeId, bytes: &[u8]) {
+        let Some(node) = self.node().filter(|_| bytes.len() <= FRAME_BYTES_MAX) else { return };
+        let arrived = node.uptime();
+        match rmp_serde::from_slice(bytes) {
+            Ok(Frame::Request { .. })
+                if self.calls.serving.load(Ordering::Relaxed) >= SERVING_MAX => {}
+            Ok(Frame::Request { id, sent, request }) => {
+                self.calls.serving.fetch_add(1, Ordering::Relaxed);
+                task::spawn(async move {
+                    let response = node.clone().serve(request).await;
+                    let callee = (arrived, node.uptime());
+                    node.inner().send_rpc(peer, &Frame::Response { id, sent, callee, response });
+                    node.inner().calls.serving.fetch_sub(1, Ordering::Relaxed);
+                });
+            }
+            Ok(Frame::Response { id, sent, callee, response }) => {
+                if let Some(waiter) = self.calls.waiting.lock().remove(&(peer, id)) {
+                    // The caller may have just timed out.
+                    let _ = waiter.try_send((response, Timing { caller: (sent, arrived), callee }));
+                }
+            }
+            Err(error) => log::debug!("dropped an RPC frame from {peer:?}: {error}"),
+        }
+    }
+
+    /// Returns whether the frame was queued.
+    fn send_rpc(&self, peer: NodeId, frame: &Frame) -> bool {
+        let bytes = rmp_serde::to_vec(frame).expect("a frame in memory can be encoded");
+        let lane = Lane::Exchange { id: EXCHANGE, last: false };
+        self.net.get().is_some_and(|net| net.send(peer, lane, bytes.into()) == Sent::Queued)
+    }
+}
