@@ -27,8 +27,10 @@ use crate::lab::cluster::{self, MeasureError};
 use crate::lab::config::{
     CompareConfig, Consistency, Links, NODES_ASSUMED, NODES_QUICK, Spreading,
 };
+use crate::lab::html;
 use crate::lab::report::{Outcome, Report};
 use crate::lab::run::Measurements;
+use crate::lab::saved::Comparison;
 use crate::lab::simulated;
 use crate::lab::threshold::Threshold;
 use crate::lab::workload::Arrivals;
@@ -403,6 +405,11 @@ pub(super) async fn run_with(mut options: Options) -> Exit {
     if let (Some((exit, error)), true) = (&failed, measurements.runs.is_empty()) {
         return exit.because(error);
     }
+    if failed.is_some() {
+        measurements
+            .notes
+            .push("The comparison ended early; only completed runs are shown.".into());
+    }
     let report = Report::of(&config, measurements, &args.fail_if, baseline.as_ref());
     let written = match write_report(&options, &report) {
         Ok(written) => written,
@@ -476,7 +483,7 @@ struct RunError {
 }
 
 /// Whether a path stands for standard output.
-fn is_dash(path: &Path) -> bool {
+pub(super) fn is_dash(path: &Path) -> bool {
     path.as_os_str() == "-"
 }
 
@@ -510,6 +517,12 @@ fn write_report(options: &Options, report: &Report) -> Result<Exit, WriteError> 
     }
     if let Some(path) = &args.csv {
         write_to(path, |to| report.write_csv(to))?;
+    }
+    if let Some(path) = &options.html {
+        write_to(path, |to| to.write_all(html::render(&[Comparison::of(report)]).as_bytes()))?;
+        if !is_dash(path) {
+            super::report::announce(path);
+        }
     }
     Ok(printed)
 }

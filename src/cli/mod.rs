@@ -17,6 +17,7 @@ pub mod mode;
 pub mod node;
 pub mod orphans;
 mod recover;
+mod report;
 pub mod restore;
 pub mod settings;
 pub mod shutdown;
@@ -56,6 +57,8 @@ enum Command {
     Node(Box<node::NodeArgs>),
     /// Measures how long writes take to reach all peers, and what that costs.
     Compare(Box<compare::Options>),
+    /// Draws an HTML report with charts from one or two files of `compare --json`.
+    Report(report::ReportArgs),
     /// Shows the status of a running node.
     Status(status::StatusArgs),
     /// Lists the members of the cluster.
@@ -130,6 +133,7 @@ pub fn main() -> ExitCode {
             Command::Dev(args) => dev::run(args).await,
             Command::Node(args) => node::run(*args).await,
             Command::Compare(args) => compare::run_with(*args).await,
+            Command::Report(args) => report::run(&args),
             Command::Status(args) => status::run(args).await,
             Command::Members(args) => members::list(args).await,
             Command::Mode(args) => mode::run(args).await,

@@ -27,15 +27,17 @@ pub(super) fn trade_off(rows: &[&Row]) -> Option<String> {
             }),
         ),
         (Some(row), None) | (None, Some(row)) => format!(
-            "with {} replication a writer waits {}, and the write is on every node {} after its issue (medians){}",
-            row.variant(),
+            "with {} a writer waits {}, and the write is on every node {} after its issue (medians){}",
+subject(row),
             time(row.summary.ack_ms.p50),
             time(row.summary.converge_from_issue_ms.p50),
             stale(row).map_or(String::new(), |stale| format!("; {stale}")),
         ),
         (None, None) => return None,
     };
-    Some(format!("Result ({}): {body}.", rows[0].setting()))
+    let is_saturated = [first(false), first(true)].iter().flatten().any(|row| row.totals.saturated);
+    let caveat = if is_saturated { ", on a saturated machine" } else { "" };
+    Some(format!("Result ({}{caveat}): {body}.", rows[0].setting()))
 }
 
 /// What else distinguishes the rows of one setting: strategies, clocks, availability and failures.
@@ -43,9 +45,9 @@ pub(super) fn details(rows: &[&Row]) -> Vec<String> {
     let mut sentences = Vec::new();
     let reference = rows.iter().find(|row| !row.is_strong());
     for row in rows {
-        let (summary, variant) = (&row.summary, row.variant());
+        let (summary, variant) = (&row.summary, subject(row));
         if let Some(other) = reference
-            .filter(|other| other.totals.clock == row.totals.clock && other.variant() != variant)
+            .filter(|other| other.totals.clock == row.totals.clock && subject(other) != variant)
         {
             let cost = |row: &Row| {
                 let bytes = super::report::number(row.summary.bytes_per_write.median);
@@ -55,7 +57,7 @@ pub(super) fn details(rows: &[&Row]) -> Vec<String> {
                 "Reaching every node takes {} per write with {variant}, against {} with {}.",
                 cost(row),
                 cost(other),
-                other.variant()
+                subject(other)
             ));
         }
         if let Some(count) = row.totals.inversions.filter(|it| row.names_clock || it.older_won > 0)
@@ -107,6 +109,15 @@ pub(super) fn method(rows: &[Row]) -> Option<String> {
         "{cluster}. {runs} of {} writes at {}/s to {} keys, with {}-byte values, rounds every {} ms and seed {}.",
         run.writes, run.rate, run.keys, run.value_bytes, run.interval_ms, run.seed
     ))
+}
+
+/// A row's name within a sentence.
+fn subject(row: &Row) -> String {
+    match (row.is_strong(), row.names_clock) {
+        (true, _) => "strong mode".to_owned(),
+        (false, true) => format!("{} gossip and {} clocks", row.spreading(), row.totals.clock),
+        (false, false) => format!("{} gossip", row.spreading()),
+    }
 }
 
 fn time(spread: Spread) -> String {

@@ -13,7 +13,7 @@
 //! 5. [`theory`]: what epidemics are known to need, beside what was measured;
 //! 6. [`result`]: the numbers, as JSON holds them;
 //! 7. [`threshold`] and [`baseline`]: when a comparison fails, and what changed since the last;
-//! 8. [`report`]: the table, JSON and CSV.
+//! 8. [`report`]: the wide table, JSON and CSV; `brief`: the terminal table; `html`: the charts.
 //!
 //! [`parallel`] runs many simulations at once.
 //!
@@ -29,6 +29,7 @@ pub(crate) mod brief;
 pub mod cluster;
 pub mod config;
 mod finding;
+pub(crate) mod html;
 mod inversions;
 pub mod parallel;
 mod plots;
@@ -39,6 +40,7 @@ pub mod result;
 pub(crate) mod row;
 pub(crate) mod run;
 mod saturation;
+pub(crate) mod saved;
 pub mod simulated;
 pub(crate) mod staleness;
 pub mod statistics;

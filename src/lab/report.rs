@@ -68,12 +68,16 @@ pub const DEFINITIONS: &[(&str, &str)] = &[
          write was never acknowledged, though no node had been cut off in strong mode, where it \
          takes none; else ok",
     ),
-    ("issue to all", "from the issue of a write until the last live node holds it"),
+    (
+        "issue to all",
+        "from the issue of a write until the last live node holds it, or a write to its key \
+         with a higher stamp",
+    ),
     (
         "stale reads",
         "the share of reads at another peer that miss an acknowledged write (t-visibility). \
          Eventual mode: at the acknowledgement, computed from when each peer applied each write. \
-         Strong mode: linearizable reads of extra writes, which do not count towards the costs",
+         Strong mode: linearizable reads of extra writes, outside the workload and its costs",
     ),
     (
         "older won",

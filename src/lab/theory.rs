@@ -112,6 +112,18 @@ pub fn rounds_expected(strategy: Strategy, nodes: usize, seed: u64) -> RoundsExp
     }
 }
 
+/// Percentiles 1 to 100 of the rounds until a given other peer has a write, among at least 2 `nodes`.
+pub(super) fn rounds_to_peer(strategy: Strategy, nodes: usize, seed: u64) -> Vec<f64> {
+    const SAMPLES: usize = 20_000;
+    let mut random = fastrand::Rng::with_seed(seed);
+    let mut arrivals = Vec::new();
+    for _ in 0..(SAMPLES / nodes).max(CLUSTERS) {
+        let phases: Vec<f64> = (0..nodes).map(|_| random.f64()).collect();
+        play_observed(strategy, &phases, &mut random, &mut |at| arrivals.push(at));
+    }
+    (1..=100).map(|percent| percentile(&mut arrivals, percent)).collect()
+}
+
 /// The rounds that one write takes under `schedule`, with fresh phases.
 pub fn play(strategy: Strategy, schedule: Schedule, nodes: usize, dice: &mut fastrand::Rng) -> f64 {
     match schedule {
@@ -156,6 +168,16 @@ pub fn ignorant_after_round(strategy: Strategy, ignorant: f64) -> f64 {
 /// Plays one write among nodes whose timers have `phases`, each within one period. The write is
 /// issued at a random instant at a random node; the result is in periods.
 fn play_own_phases(strategy: Strategy, phases: &[f64], dice: &mut fastrand::Rng) -> f64 {
+    play_observed(strategy, phases, dice, &mut |_| {})
+}
+
+/// Like [`play_own_phases`], and calls `arrived` with the time at which each peer gets the write.
+fn play_observed(
+    strategy: Strategy,
+    phases: &[f64],
+    dice: &mut fastrand::Rng,
+    arrived: &mut dyn FnMut(f64),
+) -> f64 {
     let nodes = phases.len();
     if nodes < 2 {
         return 0.0;
@@ -174,7 +196,10 @@ fn play_own_phases(strategy: Strategy, phases: &[f64], dice: &mut fastrand::Rng)
     for round in 0..ROUNDS_MAX {
         for (wait, node) in &order {
             let partner = cycles[*node].next(*node, nodes, dice);
-            knowing += usize::from(exchange(strategy, &mut knows, *node, partner));
+            if exchange(strategy, &mut knows, *node, partner) {
+                knowing += 1;
+                arrived(round as f64 + wait);
+            }
             if knowing == nodes {
                 return round as f64 + wait;
             }
@@ -263,6 +288,14 @@ fn percentile(numbers: &mut [f64], percent: usize) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// With two nodes and push, the arrival is uniform over one period.
+    #[test]
+    fn the_arrival_curve_of_two_nodes_is_linear() {
+        for (rounds, percent) in rounds_to_peer(Strategy::Push, 2, 1).into_iter().zip(1..) {
+            assert!((rounds - f64::from(percent) / 100.0).abs() < 0.02, "{percent}: {rounds}");
+        }
+    }
 
     fn mean(strategy: Strategy, schedule: Schedule, nodes: usize, plays: usize) -> f64 {
         let mut dice = fastrand::Rng::with_seed(1);

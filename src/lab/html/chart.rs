@@ -1,0 +1,156 @@
+//! Draws marks between two axes as SVG, with plotters.
+//!
+//! Plotters rounds to whole pixels, so charts are drawn at three times their displayed size.
+
+use std::error::Error;
+
+use plotters::prelude::*;
+
+use super::axis::Axis;
+
+/// Sizes of charts that stand two and three in a row. Text appears equally large in both.
+pub(super) const HALF: (u32, u32) = (1_260, 800);
+pub(super) const THIRD: (u32, u32) = (840, 680);
+
+const FONT_SIZE: u32 = 36;
+
+/// The colour-blind-safe palette of Okabe and Ito, without its yellow.
+const COLOURS: [RGBColor; 7] = [
+    RGBColor(0, 114, 178),
+    RGBColor(213, 94, 0),
+    RGBColor(0, 158, 115),
+    RGBColor(204, 121, 167),
+    RGBColor(230, 159, 0),
+    RGBColor(86, 180, 233),
+    BLACK,
+];
+
+/// Marker outlines, which keep series apart in greyscale print.
+const SHAPES: [&[(i32, i32)]; 6] = [
+    &[(-12, -5), (-5, -12), (5, -12), (12, -5), (12, 5), (5, 12), (-5, 12), (-12, 5)],
+    &[(-11, -11), (11, -11), (11, 11), (-11, 11)],
+    &[(0, -16), (15, 11), (-15, 11)],
+    &[(0, -16), (14, 0), (0, 16), (-14, 0)],
+    &[(0, 16), (15, -11), (-15, -11)],
+    &[(-13, -13), (13, 13), (13, -13), (-13, 13)],
+];
+
+/// The colour and marker of a series, by its number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Pen(pub(super) usize);
+
+/// How a list of points is drawn.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Mark {
+    Line(Pen),
+    Dashed(Pen),
+    Markers(Pen),
+    Area(Pen),
+    /// A grey background polygon.
+    Shade,
+    Crosses,
+}
+
+/// Marks in drawing order.
+#[derive(Debug, Default)]
+pub(super) struct Chart(Vec<(Mark, Vec<(f64, f64)>)>);
+
+impl Pen {
+    pub(super) const BLACK: Self = Self(COLOURS.len() - 1);
+
+    fn colour(self) -> RGBColor {
+        COLOURS[self.0 % COLOURS.len()]
+    }
+
+    fn shape(self) -> &'static [(i32, i32)] {
+        SHAPES[self.0 % SHAPES.len()]
+    }
+
+    /// The colour in CSS syntax.
+    pub(super) fn css(self) -> String {
+        let RGBColor(red, green, blue) = self.colour();
+        format!("#{red:02x}{green:02x}{blue:02x}")
+    }
+
+    /// The marker as the points of an SVG polygon.
+    pub(super) fn outline(self) -> String {
+        self.shape().iter().map(|(x, y)| format!("{x},{y} ")).collect()
+    }
+}
+
+impl Chart {
+    pub(super) fn add(&mut self, mark: Mark, points: Vec<(f64, f64)>) {
+        if !points.is_empty() {
+            self.0.push((mark, points));
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// All x and all y values.
+    pub(super) fn values(&self) -> (Vec<f64>, Vec<f64>) {
+        self.0.iter().flat_map(|(_, points)| points.iter().copied()).unzip()
+    }
+
+    /// The chart as an `<svg>` element. Plotters escapes the labels.
+    pub(super) fn svg(&self, size: (u32, u32), x: Axis, y: Axis) -> String {
+        let mut svg = String::new();
+        self.draw(SVGBackend::with_string(&mut svg, size), x, y).expect("writing to a string");
+        svg
+    }
+
+    fn draw(&self, backend: SVGBackend<'_>, x: Axis, y: Axis) -> Result<(), Box<dyn Error>> {
+        let root = backend.into_drawing_area();
+        let titles = (x.title, y.title);
+        let label_chars = y.ticks.iter().map(|tick| tick.1.chars().count()).max().unwrap_or(0);
+        let mut chart = ChartBuilder::on(&root)
+            .margin(18u32)
+            .margin_right(40u32)
+            .x_label_area_size(100u32)
+            .y_label_area_size(70 + 21 * label_chars as u32)
+            .build_cartesian_2d(x, y)?;
+        chart
+            .configure_mesh()
+            .x_desc(titles.0)
+            .y_desc(titles.1)
+            .label_style(("sans-serif", FONT_SIZE * 5 / 4))
+            .set_all_tick_mark_size(9u32)
+            .axis_style(BLACK.stroke_width(2))
+            .bold_line_style(RGBColor(222, 222, 222).stroke_width(2))
+            .draw()?;
+        for (mark, points) in &self.0 {
+            let mut pixels: Vec<_> =
+                points.iter().map(|point| chart.backend_coord(point)).collect();
+            pixels.dedup();
+            match *mark {
+                Mark::Line(pen) => {
+                    root.draw(&PathElement::new(pixels, pen.colour().stroke_width(5)))?
+                }
+                Mark::Dashed(pen) => {
+                    for dashes in
+                        DashedLineSeries::new(pixels, 14, 12, pen.colour().stroke_width(4))
+                    {
+                        root.draw(&dashes)?;
+                    }
+                }
+                Mark::Area(pen) => root.draw(&Polygon::new(pixels, pen.colour().filled()))?,
+                Mark::Shade => root.draw(&Polygon::new(pixels, BLACK.mix(0.13).filled()))?,
+                Mark::Markers(pen) => {
+                    for (x, y) in pixels {
+                        let corners: Vec<_> =
+                            pen.shape().iter().map(|it| (x + it.0, y + it.1)).collect();
+                        root.draw(&Polygon::new(corners, pen.colour().filled()))?;
+                    }
+                }
+                Mark::Crosses => {
+                    for pixel in pixels {
+                        root.draw(&Cross::new(pixel, 9, BLACK.stroke_width(3)))?;
+                    }
+                }
+            }
+        }
+        Ok(root.present()?)
+    }
+}

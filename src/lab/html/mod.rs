@@ -1,0 +1,199 @@
+//! The HTML report: one file with inline SVG, no scripts and no external resources.
+//!
+//! It is built only from what the JSON report holds, so `compare --html` and `quorumor report` give the
+//! same page. The template escapes all text; only the SVG from [`chart`] is inserted as it is.
+
+mod axis;
+mod chart;
+mod curves;
+mod lanes;
+
+use askama::Template;
+
+use self::chart::Pen;
+use super::baseline::Match;
+use super::finding;
+use super::plots::Plots;
+use super::report::{DEFINITIONS, change, median, range};
+use super::row::{Row, split_by};
+use super::run::PLOTTED_RUNS_MAX;
+use super::saved::Comparison;
+use crate::text::printable;
+
+/// The report of one comparison, or of two side by side.
+pub(crate) fn render(comparisons: &[Comparison]) -> String {
+    let tags = if comparisons.len() > 1 { ["A: ", "B: "] } else { ["", ""] };
+    let sources: Vec<_> =
+        comparisons.iter().zip(tags).map(|(it, tag)| Source::new(it, tag)).collect();
+    let (mut series, mut labels) = (Vec::new(), Vec::new());
+    for source in &sources {
+        for row in &source.comparison.rows {
+            let label = format!("{}{}", source.tag, row.variant());
+            let known = labels.iter().position(|known| *known == label);
+            let pen = Pen(known.unwrap_or(labels.len()));
+            labels.extend(known.is_none().then(|| label.clone()));
+            series.push(Series { row, label, pen });
+        }
+    }
+    let profiles = split_by(&series, |one| printable(&one.row.summary.profile));
+    let page = Page {
+        sources,
+        settings: split_by(&series, |one| one.row.setting()),
+        ratios: match comparisons {
+            [before, now] => Some(ratios(before, now)),
+            _ => None,
+        },
+        sections: profiles.iter().map(|(name, series)| Section::new(name, series)).collect(),
+        definitions: DEFINITIONS
+            .iter()
+            .filter(|(term, _)| !NOT_SHOWN.contains(term))
+            .copied()
+            .collect(),
+        plotted_runs: PLOTTED_RUNS_MAX,
+    };
+    page.to_string()
+}
+
+const SATURATED: &str = "The measuring machine was saturated in the marked rows, so their times are \
+    too high. Use a lower rate, fewer nodes or the simulator.";
+
+const NO_PLOTS: &str = "This file has no plot data, so its distributions show only p50, p90, p99 and \
+    the maximum. Repeat the command for all charts.";
+
+const LOSERS_ARRIVE_EARLY: &str = "A write that loses counts as present wherever the winner is. A clock \
+    that lets older writes win can therefore look faster and less stale.";
+
+/// Terms that only the wide table uses.
+const NOT_SHOWN: [&str; 4] = ["to all", "acked/s", "available, gap", "conflicts"];
+
+#[derive(Template)]
+#[template(path = "report.html", config = "src/lab/html/askama.toml")]
+struct Page<'a> {
+    sources: Vec<Source<'a>>,
+    settings: Vec<(String, Vec<&'a Series<'a>>)>,
+    ratios: Option<Vec<[String; 5]>>,
+    sections: Vec<Section<'a>>,
+    definitions: Vec<(&'static str, &'static str)>,
+    plotted_runs: usize,
+}
+
+/// The text about one comparison.
+struct Source<'a> {
+    comparison: &'a Comparison,
+    tag: &'static str,
+    method: String,
+    /// For each profile at its largest size, the trade-off and further sentences.
+    findings: Vec<(String, Vec<String>)>,
+    notes: Vec<String>,
+}
+
+/// A row with the label and pen that it has throughout the page.
+struct Series<'a> {
+    row: &'a Row,
+    label: String,
+    pen: Pen,
+}
+
+/// The figures of one network profile. All but the size chart show its largest cluster.
+struct Section<'a> {
+    title: String,
+    legend: Vec<&'a Series<'a>>,
+    figures: Vec<Figure>,
+    per_peer: Vec<(&'a Series<'a>, Vec<Figure>)>,
+}
+
+struct Figure {
+    title: &'static str,
+    caption: String,
+    svg: String,
+}
+
+impl<'a> Source<'a> {
+    fn new(comparison: &'a Comparison, tag: &'static str) -> Self {
+        let rows = &comparison.rows;
+        let mut findings = Vec::new();
+        for (_, mut rows) in split_by(rows, |row| row.summary.profile.clone()) {
+            let largest = rows.iter().map(|row| row.summary.nodes).max();
+            rows.retain(|row| Some(row.summary.nodes) == largest);
+            findings.extend(finding::trade_off(&rows).map(|it| (it, finding::details(&rows))));
+        }
+        let mut notes = comparison.notes.clone();
+        notes.extend(finding::clock_error(rows));
+        if rows.iter().any(|row| row.totals.saturated) {
+            notes.push(SATURATED.to_owned());
+        }
+        if rows.iter().all(|row| row.runs[0].detail.plots.is_none()) {
+            notes.push(NO_PLOTS.to_owned());
+        }
+        if rows.iter().any(|row| row.names_clock) {
+            notes.push(LOSERS_ARRIVE_EARLY.to_owned());
+        }
+        Self { comparison, tag, method: finding::method(rows).unwrap_or_default(), findings, notes }
+    }
+}
+
+impl Series<'_> {
+    fn plots(&self) -> impl Iterator<Item = &Plots> {
+        self.row.runs.iter().filter_map(|run| run.detail.plots.as_ref())
+    }
+
+    fn cells(&self) -> [String; 11] {
+        let summary = &self.row.summary;
+        [
+            median(summary.ack_ms.p50),
+            median(summary.ack_ms.p99),
+            median(summary.converge_from_issue_ms.p50),
+            match summary.runs {
+                1 => "-".to_owned(),
+                _ => range(summary.converge_from_issue_ms.p50).replace("..", "–"),
+            },
+            median(summary.converge_from_issue_ms.p99),
+            self.row.stale(),
+            median(summary.available_percent),
+            self.row.older_won(),
+            median(summary.messages_per_write),
+            median(summary.bytes_per_write),
+            summary.verdict.word().to_owned(),
+        ]
+    }
+}
+
+impl<'a> Section<'a> {
+    fn new(profile: &str, all: &[&'a Series<'a>]) -> Self {
+        let nodes = all.iter().map(|one| one.row.summary.nodes).max().unwrap_or(0);
+        let largest: Vec<_> =
+            all.iter().copied().filter(|one| one.row.summary.nodes == nodes).collect();
+        let figures = [
+            curves::acknowledged(&largest),
+            curves::converged(&largest),
+            curves::reached(&largest),
+            curves::stale(&largest),
+            curves::by_cost(&largest),
+            curves::by_size(all),
+        ];
+        let per_peer = largest.iter().map(|one| (*one, lanes::figures(one)));
+        Self {
+            title: largest.first().map_or(profile.to_owned(), |one| one.row.setting()),
+            legend: split_by(all, |one| one.label.clone()).iter().map(|(_, it)| *it[0]).collect(),
+            figures: figures.into_iter().flatten().collect(),
+            per_peer: per_peer.filter(|(_, figures)| nodes > 1 && !figures.is_empty()).collect(),
+        }
+    }
+}
+
+/// The ratios of `now` to `before`, for rows with the same setting, mode, strategy and clock.
+fn ratios(before: &Comparison, now: &Comparison) -> Vec<[String; 5]> {
+    let key = |row: &Row| (row.summary.name(), row.totals.clock);
+    let cells = |row: &Row| {
+        let earlier = before.rows.iter().find(|earlier| key(earlier) == key(row))?;
+        let pair = Match { now: row.summary.clone(), before: earlier.summary.clone() };
+        Some([
+            format!("{}: {}", row.setting(), row.variant()),
+            change(pair.change(|it| it.ack_ms.p50)),
+            change(pair.change(|it| it.converge_from_issue_ms.p50)),
+            change(pair.change(|it| it.converge_from_issue_ms.p99)),
+            change(pair.change(|it| it.bytes_per_write)),
+        ])
+    };
+    now.rows.iter().filter_map(cells).collect()
+}

@@ -1,0 +1,97 @@
+//! What `compare` measures beyond times, and the HTML report of `compare --html` and `report`.
+
+use std::fs;
+
+use serde_json::Value;
+
+use super::{file, refuses, run};
+
+/// Written by release 0.1.0; the file names its command.
+const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/compare-0.1.0.json");
+
+fn output(words: &str, more: &[&str]) -> String {
+    let finished = run(&[&words.split_whitespace().collect::<Vec<_>>(), more].concat());
+    assert!(finished.status.success(), "{words}: {}", finished.stderr);
+    finished.stdout
+}
+
+fn compare(flags: &str) -> Value {
+    let words = format!("compare --runs 1 --strategies eager+push-pull --json - {flags}");
+    serde_json::from_str(&output(&words, &[])).expect("JSON")
+}
+
+#[test]
+fn older_writes_win_after_a_partition_only_with_lamport_clocks() {
+    let report = compare("--simulate --profiles split --clock lamport,hybrid --even --keys 50");
+    let rows = report["configurations"].as_array().expect("rows");
+    let won = |row: usize| rows[row]["inversions"]["older_won"].as_u64().expect("a count");
+    assert!(rows.len() == 3 && rows[1]["clock"] == "hybrid");
+    assert!(won(0) > 20, "{}", won(0));
+    assert_eq!((won(1), won(2)), (0, 0));
+    assert!(report["command"].as_str().expect("text").ends_with("--clock lamport,hybrid"));
+    assert_eq!(
+        report["runs"][0]["plots"]["timeline"]["partitions"][0],
+        serde_json::json!([1.0, 4.0])
+    );
+}
+
+#[test]
+fn stale_reads_are_measured_in_both_modes() {
+    for kind in ["--simulate", ""] {
+        let report = compare(&format!("--profiles wan --nodes 3 --writes 20 {kind}"));
+        let [eventual, strong] = [0, 1].map(|run| &report["runs"][run]["stale_reads"]);
+        assert!(eventual["reads"] == 40 && eventual["stale"].as_u64() > Some(30), "{eventual}");
+        assert!(strong["reads"].as_u64() > Some(0) && strong["stale"] == 0, "{strong}");
+    }
+}
+
+#[test]
+fn plot_data_is_bounded() {
+    let report =
+        compare("--simulate --consistency eventual --profiles lan --nodes 30 --writes 1000");
+    assert_eq!(report["format_version"], 2);
+    let bytes = report["runs"][0]["plots"].to_string().len();
+    assert!((1_000..12_000).contains(&bytes), "{bytes}");
+}
+
+#[test]
+fn a_saved_comparison_gives_the_same_page_and_names_stay_text() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let json = file(&folder, "a.json", "", 0o600);
+    let flags =
+        "compare --simulate --profiles lan --nodes 1,3 --runs 2 --writes 50 --html - --json";
+    let page = output(flags, &[&json]);
+    // Six comparisons, and three diagrams for each of three configurations.
+    assert_eq!(page.matches("<figure>").count(), 15);
+    output("report", &[&json]);
+    assert!(fs::read_to_string(folder.path().join("a.html")).expect("the page") == page);
+
+    let text = fs::read_to_string(&json).expect("JSON");
+    fs::write(&json, text.replace("\"lan\"", "\"<u>\"").replace("\"n1\"", "\"<u>\""))
+        .expect("ours");
+    let page = output("report --html -", &[&json]);
+    assert!(!page.contains("<u>") && page.contains("&lt;u&gt;"));
+}
+
+#[test]
+fn a_released_report_is_drawn_and_compared() {
+    let page = output("report --html -", &[RELEASED, RELEASED]);
+    assert_eq!(page.matches("<figure>").count(), 3);
+    assert!(page.contains("no plot data") && page.contains("<td>1.00</td>"));
+}
+
+#[test]
+fn unusable_files_are_refused() {
+    let folder = tempfile::tempdir().expect("a folder");
+    for (text, advice) in [
+        ("a,b", "compare --json"),
+        (r#"{"runs":[]}"#, "no runs"),
+        (r#"{"format_version":99}"#, "upgrade"),
+    ] {
+        refuses(&["report", &file(&folder, "a.json", text, 0o600)], 2, &["a.json", advice]);
+    }
+    let json = file(&folder, "a.json", &fs::read_to_string(RELEASED).expect("JSON"), 0o600);
+    refuses(&["report", &json, "--html", &json], 2, &["overwrite"]);
+    refuses(&["compare", "--json", "-", "--html", "-"], 2, &["--html"]);
+    refuses(&["compare", "--clock", "hybrid,hybrid"], 2, &["twice"]);
+}
