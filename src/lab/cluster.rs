@@ -39,6 +39,9 @@ use crate::server::{Node, NodeConfig, Observer, StartError, StartOptions};
 /// How many handshakes are started at once. All nodes share one network thread, where thousands would time out.
 const HANDSHAKES_MAX: usize = 32;
 
+/// How long the failure detector gossips after linking, per member.
+const SETTLING_TIME_PER_NODE: Duration = Duration::from_millis(40);
+
 /// How long linked nodes may take to agree on the roster before the load begins anyway.
 const SETTLING_TIME_MAX: Duration = Duration::from_secs(3);
 
@@ -233,7 +236,8 @@ async fn link(nodes: &[Node]) -> Result<(), MeasureError> {
     loop {
         let linked: usize = nodes.iter().map(|node| node.enter().shard().peers().count()).sum();
         if linked == wanted {
-            // The roster spreads by ordinary writes, which must not be measured with the load.
+            // The roster and the failure detector's news of each member must not be measured with the load.
+            Timer::after(SETTLING_TIME_PER_NODE * nodes.len() as u32).await;
             converge(nodes, Instant::now() + SETTLING_TIME_MAX).await;
             return Ok(());
         }
@@ -247,7 +251,8 @@ async fn link(nodes: &[Node]) -> Result<(), MeasureError> {
             nodes[at].dial(nodes[peer].address());
             dialled += 1;
         }
-        Timer::after(LOOK_INTERVAL).await;
+        // Counting the links takes time too.
+        Timer::after(LOOK_INTERVAL * (1 + nodes.len() as u32 / 8)).await;
     }
 }
 

@@ -369,7 +369,13 @@ fn crypto() -> Arc<CryptoProvider> {
     // rustls deprecates this because ring has no post-quantum key exchange.
     #[allow(deprecated, reason = "the only constructor of the ring provider")]
     let defaults = provider::default_provider();
-    Arc::new(CryptoProvider { cipher_suites, ..defaults })
+    // The default order depends on the rustls version, and P-384 makes a handshake several times slower.
+    let kx_groups = vec![
+        provider::kx_group::X25519,
+        provider::kx_group::SECP256R1,
+        provider::kx_group::SECP384R1,
+    ];
+    Arc::new(CryptoProvider { cipher_suites, kx_groups, ..defaults })
 }
 
 /// The certificates that prove `key` to a peer that trusts any one of `authorities`.

@@ -181,6 +181,18 @@ impl Membership {
         output.wake = self.clock.ask(due);
     }
 
+    /// Handles a [`MembershipInput::Heard`] for each peer, and searches for the next deadline only once.
+    pub(crate) fn hear_all(
+        &mut self,
+        now: Time,
+        heard: impl Iterator<Item = (NodeId, Time)>,
+        output: &mut MembershipOutput,
+    ) {
+        self.now = self.clock.advance(now);
+        heard.for_each(|(from, at)| self.heard(from, now.since(at), now, output));
+        output.wake = self.clock.ask(self.due());
+    }
+
     /// The peers that were linked in this run, whether they answer, and since when.
     pub fn peers(&self) -> impl Iterator<Item = (NodeId, PeerState, Time)> {
         self.peers.iter().map(|(node, peer)| (*node, peer.state, peer.since))

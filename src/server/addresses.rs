@@ -23,6 +23,9 @@ const ADVERTISED_MAX: usize = 4;
 /// serves members that it cannot reach. If all announced, forming a cluster would take n³ messages.
 const ANNOUNCERS: usize = 4;
 
+/// How long a larger cluster lets a newcomer dial first, so that each link takes one handshake and not two.
+const NEWCOMER_TIME: Duration = Duration::from_secs(1);
+
 /// How often the advertised name is resolved and sent again; a full queue may have dropped it.
 const ADVERTISE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -56,8 +59,22 @@ impl Addresses {
         let linked = peers_except(net, sender);
         // The sender's own address is kept as a hint too, for redialling after a lost link.
         let wanted = members.iter().filter(|it| it.node != node.id && !linked.contains(&it.node));
-        for member in wanted.take(MEMBERS_MAX) {
-            net.hint(member.address);
+        let hints: Vec<_> = wanted.take(MEMBERS_MAX).map(|member| member.address).collect();
+        let is_announcement = members.windows(2).all(|pair| pair[0].node == pair[1].node);
+        if is_announcement && linked.len() > ANNOUNCERS && !hints.is_empty() {
+            let node = node.this.get().cloned().unwrap_or_default();
+            async_std::task::spawn(async move {
+                async_std::task::sleep(NEWCOMER_TIME).await;
+                if let Some(net) = node.upgrade().as_ref().and_then(|node| node.net.get()) {
+                    for address in hints {
+                        net.hint(address);
+                    }
+                }
+            });
+        } else {
+            for address in hints {
+                net.hint(address);
+            }
         }
         let own = members.iter().filter(|member| member.node == sender);
         let own: Vec<_> = own.map(|member| member.address).take(ADVERTISED_MAX).collect();

@@ -95,11 +95,12 @@ impl Detector {
     pub(super) fn wake(&self, net: &Net, now: Time, epoch: Instant) {
         let heard = net.heard();
         let mut slot = self.slot.lock();
-        for (from, at) in heard {
+        let heard = heard.into_iter().map(|(from, at)| {
             let at = at.saturating_duration_since(epoch).as_nanos();
-            let at = Time::from_nanos(u64::try_from(at).unwrap_or(u64::MAX));
-            self.take(&mut slot, net, now, MembershipInput::Heard { from, at });
-        }
+            (from, Time::from_nanos(u64::try_from(at).unwrap_or(u64::MAX)))
+        });
+        let Slot { membership, output, .. } = &mut *slot;
+        membership.hear_all(now, heard, output);
         self.take(&mut slot, net, now, MembershipInput::Wake);
     }
 

@@ -122,7 +122,7 @@ struct Unsynced {
 /// One voter's part of the log.
 pub(super) struct Group {
     replica: Replica,
-    timing: Timing,
+    pub(super) timing: Timing,
     voter: Voter,
     actions: Vec<Action>,
     /// The last request that came before this voter was so far, and its slot.

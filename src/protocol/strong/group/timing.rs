@@ -56,7 +56,7 @@ impl Timing {
         HEDGE_MAX.max(3 * self.round_trip)
     }
 
-    fn slots_in_flight(self) -> u32 {
+    pub(in crate::protocol::strong) fn slots_in_flight(self) -> u32 {
         if self.round_trip < PIPELINE_FROM { 1 } else { PIPELINE_SLOTS }
     }
 }
