@@ -313,6 +313,8 @@ impl Ending {
         } else if OTHER_PROTOCOL.iter().any(is) {
             let words = "the peer does not speak this version of Quorumor's protocol";
             (RefusedReason::Version, words, words)
+        } else if code == TransportErrorCode::APPLICATION_ERROR {
+            return Some(Self::Lost("the handshake was abandoned"));
         } else if code == TransportErrorCode::CONNECTION_REFUSED {
             (RefusedReason::Busy, "too many connections", "the peer is not accepting connections")
         } else {

@@ -8,10 +8,23 @@ use super::super::boundary::Output;
 use super::super::id::NodeId;
 use super::super::shard::Shard;
 use super::super::time::Time;
-use super::group::{Done, Group, Voter};
+use super::group::{Done, Group, Timing, Voter};
 use super::{CUT_BYTES, CUT_SLOTS, KEPT_BYTES_MAX};
 
 impl Shard {
+    /// The timing that suits the links to the other voters now.
+    pub(super) fn link_timing(&self) -> Timing {
+        let links = self.strong.ledger().seats.values().filter_map(|node| self.peers.live(*node));
+        Timing::of(links.map(|link| link.round_trip).collect())
+    }
+
+    /// How many small entries this voter may have in flight, if its log is pipelined. If only a slow handshake
+    /// made the links look long, that is one, so that writes are still batched.
+    pub(super) fn pipeline_depth(&self) -> Option<usize> {
+        let is_pipelined = self.strong.group.as_ref()?.timing.slots_in_flight() > 1;
+        is_pipelined.then(|| self.link_timing().slots_in_flight() as usize)
+    }
+
     /// Has a sync made for records that waited for the next one.
     pub(super) fn hurry(&mut self, output: &mut Output) {
         if std::mem::take(&mut self.strong.unhurried) {

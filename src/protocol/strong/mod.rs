@@ -82,7 +82,7 @@ use super::time::Time;
 pub(super) use clock::STEP_MILLISECONDS_MIN;
 pub(crate) use flag::ModeRequest;
 pub(crate) use generation::BackupSource;
-use group::{Group, Head, Purpose, Timing};
+use group::{Group, Head, Purpose};
 pub use group::{Vote, Voter};
 pub use ledger::Call;
 pub use ledger::{Charter, VOTERS_MAX};
@@ -569,7 +569,7 @@ impl Shard {
         let charter = charter.clone();
         let nothing = (0, Vec::new());
         self.strong.group =
-            Group::new(&charter, voter, [7; 32], nothing, now, Timing::default()).ok();
+            Group::new(&charter, voter, [7; 32], nothing, now, self.link_timing()).ok();
     }
 
     /// Makes the log of what was recorded, if this member votes and has not begun to.
@@ -587,9 +587,14 @@ impl Shard {
         }
         let mut seed = [0; 32];
         self.rng.fill(&mut seed);
-        let links = standing.ledger.seats.values().filter_map(|node| self.peers.live(*node));
-        let timing = Timing::of(links.map(|link| link.round_trip).collect());
-        match Group::new(charter, voter, seed, self.strong.recovered.clone(), now, timing) {
+        match Group::new(
+            charter,
+            voter,
+            seed,
+            self.strong.recovered.clone(),
+            now,
+            self.link_timing(),
+        ) {
             Ok(group) => {
                 self.strong.recovered = (0, Vec::new());
                 self.strong.group = Some(group);

@@ -289,10 +289,10 @@ impl Requests {
     }
 
     /// How many entries may be under way.
-    fn in_flight_max(&self, slots: usize) -> usize {
+    fn in_flight_max(&self, depth: Option<usize>) -> usize {
         match self.proposed.values().map(|entry| entry.bytes).sum() {
             _ if self.writes_left => 1,
-            ..ENTRY_BYTES => ENTRIES_IN_FLIGHT_MAX.max(slots),
+            ..ENTRY_BYTES => depth.unwrap_or(ENTRIES_IN_FLIGHT_MAX),
             _ => LARGE_ENTRIES_IN_FLIGHT_MAX,
         }
     }
@@ -528,13 +528,12 @@ impl Shard {
 
     /// Proposes what has gathered.
     pub(super) fn propose_gathered(&mut self, now: Time, output: &mut Output) {
+        let depth = self.pipeline_depth();
         // What comes while entries are under way gathers: the fewer they are, the less each costs. Two of
         // them may be decided in any order, so what one leaves over waits until it is decided: a client
         // that sends many writes at once sees them done in their order.
         let requests = &mut self.strong.requests;
-        let slots =
-            self.strong.group.as_ref().map_or(1, |group| group.timing.slots_in_flight() as usize);
-        if !requests.writes.is_empty() && requests.proposed.len() < requests.in_flight_max(slots) {
+        if !requests.writes.is_empty() && requests.proposed.len() < requests.in_flight_max(depth) {
             let count = fitting(sizes(&requests.writes));
             let rest = requests.writes.split_off(count);
             requests.writes_left = !rest.is_empty();

@@ -14,7 +14,10 @@ const HEDGE_MIN: Duration = Duration::from_millis(25);
 const HEDGE_MAX: Duration = Duration::from_millis(200);
 
 /// From this round trip on, slots are pipelined. On a LAN that is no faster and takes a third more CPU.
-const PIPELINE_FROM: Duration = Duration::from_millis(20);
+const PIPELINE_FROM: Duration = Duration::from_millis(50);
+
+/// One slot per so much of the round trip: a deeper pipeline would only make batches smaller.
+const SLOT_INTERVAL: Duration = Duration::from_millis(3);
 
 /// The deepest pipeline that the library allows.
 const PIPELINE_SLOTS: u32 = 64;
@@ -57,6 +60,7 @@ impl Timing {
     }
 
     pub(in crate::protocol::strong) fn slots_in_flight(self) -> u32 {
-        if self.round_trip < PIPELINE_FROM { 1 } else { PIPELINE_SLOTS }
+        let slots = self.round_trip.div_duration_f32(SLOT_INTERVAL) as u32;
+        if self.round_trip < PIPELINE_FROM { 1 } else { slots.min(PIPELINE_SLOTS) }
     }
 }

@@ -134,9 +134,7 @@ fn counting_follows_the_seats() {
 fn slow_links_cost_two_round_trips() {
     let mut cluster = Cluster::new(5, plain);
     cluster.hop = Duration::from_millis(100);
-    for (at, peer) in (0..25).map(|pair| (pair / 5, Cluster::id(pair % 5))) {
-        cluster.handle(at, crate::protocol::boundary::Input::PeerUp(peer, 2 * cluster.hop));
-    }
+    report_round_trip(&mut cluster, Duration::from_millis(200));
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     cluster.pass(Duration::from_secs(3));
     let mut tokens = Vec::new();
@@ -149,5 +147,25 @@ fn slow_links_cost_two_round_trips() {
                 "write {due}"
             );
         }
+    }
+}
+
+/// Writes are still batched on a LAN whose handshakes were slow.
+#[test]
+fn slow_handshakes_do_not_prevent_batching() {
+    let mut cluster = Cluster::new(5, plain);
+    report_round_trip(&mut cluster, Duration::from_millis(200));
+    cluster.switch(0, Mode::Strong, &[]);
+    report_round_trip(&mut cluster, Duration::from_millis(2));
+    cluster.write(0, "key", "value");
+    let before = cluster.status()[0].committed;
+    let tokens: Vec<_> = (0..50).map(|_| cluster.set(0, "key", "value")).collect();
+    tokens.into_iter().for_each(|it| assert!(matches!(cluster.answer(it), Reply::Written { .. })));
+    assert!(cluster.status()[0].committed <= before + 3);
+}
+
+fn report_round_trip(cluster: &mut Cluster, time: Duration) {
+    for (at, peer) in (0..25).map(|pair| (pair / 5, Cluster::id(pair % 5))) {
+        cluster.handle(at, crate::protocol::boundary::Input::PeerUp(peer, time));
     }
 }
