@@ -36,8 +36,9 @@ use crate::protocol::stamp::Stamp;
 use crate::protocol::time::Time;
 use crate::server::{Node, NodeConfig, Observer, StartError, StartOptions};
 
-/// How many handshakes are started at once. All nodes share one network thread, where thousands would time out.
-const HANDSHAKES_MAX: usize = 32;
+/// Handshakes started at once, times the number of links: 2 at 100 nodes, 33 at 25. All nodes share one
+/// network thread, and a burst that delays it makes them suspect each other.
+const HANDSHAKE_BUDGET: usize = 20_000;
 
 /// How long the failure detector gossips after linking, per member.
 const SETTLING_TIME_PER_NODE: Duration = Duration::from_millis(40);
@@ -246,7 +247,9 @@ async fn link(nodes: &[Node]) -> Result<(), MeasureError> {
         } else if progressed.elapsed() > LINKING_TIME_MAX {
             return Err(MeasureError::NotLinked { linked, wanted });
         }
-        for (at, peer) in dials.by_ref().take((linked / 2 + HANDSHAKES_MAX).saturating_sub(dialled))
+        for (at, peer) in dials
+            .by_ref()
+            .take((linked / 2 + (HANDSHAKE_BUDGET / wanted).max(2)).saturating_sub(dialled))
         {
             nodes[at].dial(nodes[peer].address());
             dialled += 1;

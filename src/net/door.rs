@@ -422,7 +422,7 @@ mod tests {
         async fn dial(secret: &Secret, node: &Node) -> Self {
             let identity = NodeIdentity::from_seed([7; 32]).unwrap();
             let quic = quic_configs(secret, None, &identity, false).unwrap();
-            let client = quic.ends.with(node.net.local_address()).client.clone();
+            let client = quic.ends.with(node.net.local_address(), 0).client.clone();
             Self::dial_with(client, quic.endpoint, node).await.unwrap()
         }
 

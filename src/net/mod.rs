@@ -191,7 +191,7 @@ impl Net {
             Socket::new(socket, emulation.clone(), Arc::clone(&traffic)).map_err(listen_error)?;
         let socket_left = Arc::downgrade(&socket);
         // For what strangers may cost; how one is accepted depends on where it comes from.
-        let server = quinn::ServerConfig::clone(&quic.ends.with(address).server);
+        let server = quinn::ServerConfig::clone(&quic.ends.with(address, 0).server);
         let endpoint = quinn::Endpoint::new_with_abstract_socket(
             quic.endpoint,
             Some(server),
@@ -445,7 +445,7 @@ impl Net {
 
     /// How connections with this address are made.
     fn end(&self, address: SocketAddr) -> &tuning::End {
-        self.inner.ends.with(address)
+        self.inner.ends.with(address, self.inner.links.read().len())
     }
 
     fn is_candidate(&self, address: SocketAddr, ticket: Ticket) -> bool {

@@ -26,6 +26,10 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(7);
 /// An otherwise silent link is pinged this often. A ping and its answer are some 130 bytes, so a
 /// silent link costs 50 bytes per second, headers included.
 const KEEP_ALIVE: Duration = Duration::from_millis(2500);
+/// How many links of a node use those two times. Pings grow with the square of the cluster's size.
+const LINKS_PINGED_OFTEN: usize = 16;
+/// Further links use times this much longer. The failure detector notices a dead peer as soon as ever.
+const FURTHER_LINKS_FACTOR: u32 = 4;
 /// What a round trip is taken to be before one was measured. Loss in a handshake is noticed after
 /// three times this; the slowest profile (200 ms) must not be mistaken for loss.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
@@ -77,8 +81,9 @@ pub(super) struct QuicConfigs {
 
 /// How a connection is made, which depends on where the other end is.
 pub(super) struct Ends {
-    network: End,
-    loopback: End,
+    /// For the first links, and for further ones.
+    network: [End; 2],
+    loopback: [End; 2],
 }
 
 /// How a connection is made: as the one who dials, and as the one who accepts.
@@ -89,9 +94,11 @@ pub(super) struct End {
 }
 
 impl Ends {
-    /// What goes for connections with this address.
-    pub(super) fn with(&self, address: SocketAddr) -> &End {
-        if canonical(address).ip().is_loopback() { &self.loopback } else { &self.network }
+    /// What goes for connections with this address, at a node that has so many links.
+    pub(super) fn with(&self, address: SocketAddr, links: usize) -> &End {
+        let [first, further] =
+            if canonical(address).ip().is_loopback() { &self.loopback } else { &self.network };
+        if links < LINKS_PINGED_OFTEN { first } else { further }
     }
 }
 
@@ -112,16 +119,17 @@ pub(super) fn quic_configs(
     let server = Arc::new(QuicServerConfig::try_from(tls.server).map_err(no_suite)?);
     let mut search = MtuDiscoveryConfig::default();
     search.upper_bound(NETWORK_PACKET_BYTES_MAX).minimum_change(PACKET_SEARCH_STEP_BYTES);
-    let mut network = transport();
-    network.mtu_discovery_config(Some(search));
-    let network = end(Arc::clone(&client), Arc::clone(&server), network);
-    let mut loopback = network.clone();
-    if !emulated {
-        let mut wide = transport();
-        wide.initial_mtu(LOOPBACK_PACKET_BYTES).mtu_discovery_config(None);
-        loopback = end(client, server, wide);
-    }
-    let ends = Ends { network, loopback };
+    let both = |is_wide: bool| {
+        [1, FURTHER_LINKS_FACTOR].map(|factor| {
+            let mut how = transport(factor);
+            match is_wide {
+                true => how.initial_mtu(LOOPBACK_PACKET_BYTES).mtu_discovery_config(None),
+                false => how.mtu_discovery_config(Some(search.clone())),
+            };
+            end(Arc::clone(&client), Arc::clone(&server), how)
+        })
+    };
+    let ends = Ends { network: both(false), loopback: both(!emulated) };
 
     // A node that comes back after a crash can tell its peers that it knows nothing of the old
     // connections, so that they need not wait for the idle timeout: this takes a key that survives,
@@ -176,15 +184,17 @@ impl ConnectionIdGenerator for RandomIds {
     }
 }
 
-fn transport() -> TransportConfig {
+fn transport(idle_factor: u32) -> TransportConfig {
     let mut acks = AckFrequencyConfig::default();
     acks.ack_eliciting_threshold(VarInt::from_u32(ACK_EVERY_PACKETS - 1))
         .max_ack_delay(Some(ACK_DELAY_MAX));
     let streams = u32::try_from(EXCHANGES_MAX + 1).expect("31 fits");
     let mut transport = TransportConfig::default();
     transport
-        .max_idle_timeout(Some(IDLE_TIMEOUT.try_into().expect("7 s fit into milliseconds")))
-        .keep_alive_interval(Some(KEEP_ALIVE))
+        .max_idle_timeout(Some(
+            (IDLE_TIMEOUT * idle_factor).try_into().expect("seconds fit into milliseconds"),
+        ))
+        .keep_alive_interval(Some(KEEP_ALIVE * idle_factor))
         .initial_rtt(INITIAL_RTT)
         .max_concurrent_bidi_streams(VarInt::from_u32(0))
         .max_concurrent_uni_streams(VarInt::from_u32(streams))
