@@ -180,10 +180,18 @@ impl Attached<'_> {
             let (mut delays, mut reads) = (Delays::default(), Vec::new());
             for run in 0..config.runs {
                 (self.report)(Update::Run { configuration, total });
-                let (recorder, observed) = runner.run(run, &mut delays).await?;
+                let (recorder, mut observed) = runner.run(run, &mut delays).await?;
                 if session.ready().await?.values().any(|it| it.epoch != epoch) {
+                    session.ask_all(|_| Command::KeepMode).await?;
                     return Err(AttachError::ModeChanged);
                 }
+                if mode == Consistency::Strong {
+                    // Within the clock error, a read that missed the write may have overlapped it.
+                    let margin = observed.clock_error.unwrap_or_default();
+                    observed.reads.retain(|read| !read.stale || read.after > margin);
+                }
+                let nodes = observed.ends.iter().flatten().count();
+                let configuration = &Configuration { nodes, ..configuration.clone() };
                 reads.extend(&observed.reads);
                 into.runs.push(Run::new(&config, configuration, run, &recorder, observed));
             }

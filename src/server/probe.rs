@@ -40,6 +40,8 @@ pub(crate) enum Command {
     Renew,
     /// Switches the cluster away from the mode in [`Terms::restore`].
     Switch,
+    /// Leaves the mode as it is when the session ends.
+    KeepMode,
     /// Replaces the previous phase and starts recording.
     Prepare(Plan),
     /// Starts the prepared operations at this time on the node's clock.

@@ -54,7 +54,7 @@ pub(crate) fn render(comparisons: &[Comparison]) -> String {
     page.to_string()
 }
 
-const SATURATED: &str = "The measuring machine was saturated in the marked rows, so their times are \
+const SATURATED: &str = "A machine that runs the nodes was saturated in the marked rows, so their times are \
     too high. Use a lower rate, fewer nodes or the simulator.";
 
 const NO_PLOTS: &str = "This file has no plot data, so its distributions show only p50, p90, p99 and \

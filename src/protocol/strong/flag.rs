@@ -260,7 +260,8 @@ impl Shard {
         if self.has_log() { Mode::Eventual } else { Mode::Strong }
     }
 
-    fn last_strong_epoch(&self) -> Option<Epoch> {
+    /// The last epoch in which strong mode began.
+    pub(crate) fn last_strong_epoch(&self) -> Option<Epoch> {
         self.strong.ledger().opened.as_ref().map(|opened| opened.epoch)
     }
 

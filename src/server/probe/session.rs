@@ -45,6 +45,8 @@ struct Session {
     /// When the lease ends; `None` once it has ended, which is final.
     expires: Mutex<Option<Instant>>,
     in_flight: Arc<AtomicUsize>,
+    /// Whether an operator has chosen a mode during the session.
+    keeps_mode: AtomicBool,
 }
 
 impl Probes {
@@ -68,9 +70,11 @@ impl Probes {
 
 /// Resumes the lease of a session that was open when the node stopped.
 pub(in crate::server) fn resume(node: &Node) {
-    if let Some((id, terms)) = marker(node)
-        && let Err(error) = begin(node, id, terms)
-    {
+    let Some((id, mut terms)) = marker(node) else { return };
+    // A backup can carry the marker into another cluster, whose mode is not this session's to change.
+    let is_ours = node.enter().shard().members().any(|(member, _)| member == terms.coordinator);
+    terms.restore = terms.restore.filter(|_| is_ours);
+    if let Err(error) = begin(node, id, terms) {
         log::warn!("cannot clean up after an interrupted comparison: {error}");
     }
 }
@@ -94,6 +98,7 @@ pub(in crate::server) async fn serve(
             write_marker(node, id, terms).await.map_err(Refusal::Failed)?;
         }
         Command::Renew => drop(session()?.renew()?),
+        Command::KeepMode => session()?.keeps_mode.store(true, Ordering::SeqCst),
         Command::Switch => {
             let _running = session()?.renew()?;
             let to = match session()?.terms.restore.ok_or(Refusal::OutOfBounds)? {
@@ -136,7 +141,13 @@ fn begin(node: &Node, id: u64, terms: Terms) -> Result<Arc<Session>, Refusal> {
         return Err(Refusal::OutOfBounds);
     }
     let expires = Mutex::new(Some(Instant::now() + LEASE));
-    let session = Arc::new(Session { id, terms, expires, in_flight: Arc::default() });
+    let session = Arc::new(Session {
+        id,
+        terms,
+        expires,
+        in_flight: Arc::default(),
+        keeps_mode: AtomicBool::new(false),
+    });
     *current = Some(Arc::clone(&session));
     log::info!("comparison {id:016x} is attached through {:?}", terms.coordinator);
     let weak = node.inner().this.get().cloned().unwrap_or_default();
@@ -208,8 +219,14 @@ impl Session {
         if let Some((mode, epoch)) = self.terms.restore {
             let now = describe(node).await;
             now.unready.map_or(Ok(()), Err)?;
-            // A later epoch means that the mode was restored, or that an operator has chosen one since.
-            if now.epoch.checked_sub(epoch) == Some(1) {
+            // Otherwise the mode was restored, or an operator has chosen one since. An aborted switch
+            // to strong mode uses up epochs, so that case goes by the last strong one.
+            let last_strong = node.enter().shard().last_strong_epoch().map(|it| it.0);
+            let is_switched = match mode {
+                Mode::Strong => now.epoch > epoch && last_strong == Some(epoch),
+                Mode::Eventual => now.epoch.checked_sub(epoch) == Some(1),
+            };
+            if is_switched && !self.keeps_mode.load(Ordering::SeqCst) {
                 switch(node, mode).await?;
             }
         }
