@@ -169,6 +169,9 @@ impl Membership {
             MembershipInput::Datagram { from, bytes } => self.datagram(from, bytes, now, output),
             MembershipInput::Heard { from, at } => self.heard(from, now.since(at), now, output),
             MembershipInput::Wake => {
+                let linked = self.peers.values().filter(|peer| peer.linked);
+                let silent = linked.clone().filter(|peer| peer.silent_since.is_some()).count();
+                self.clock.observe(linked.count(), silent);
                 if self.clock.looks() {
                     self.swim.pass_time(self.now);
                     self.look(now, output);
@@ -240,7 +243,8 @@ impl Membership {
 
     fn heard(&mut self, from: NodeId, ago: Duration, now: Time, output: &mut MembershipOutput) {
         let Some(peer) = self.peers.get_mut(&from).filter(|peer| peer.linked) else { return };
-        if peer.hear(self.now, ago) && peer.become_state(PeerState::Up, now) {
+        if peer.hear(self.now, ago / self.clock.slowdown()) && peer.become_state(PeerState::Up, now)
+        {
             output.events.push(MembershipEvent::Alive(from));
         }
     }

@@ -21,9 +21,21 @@ const STRAIN_MAX: u32 = 7;
 /// So much lateness counts as one degree of strain, and after so much time on time one is forgotten.
 const STRAIN_STEP: Duration = Duration::from_secs(1);
 
+/// With more links than this, the clock runs slower while there are signs of overload. Every node questions
+/// every suspect, so in a large cluster a few false suspicions cause enough traffic to cause more.
+const FULL_SPEED_LINKS_MAX: usize = 50;
+/// So many peers silent at once are such a sign, as is being late.
+const SILENT_PEERS_MAX: usize = 4;
+/// How many times slower the clock runs then.
+const SLOWDOWN: u32 = 8;
+/// For how long after the last sign, in the world's time.
+const SLOWDOWN_TIME: Duration = Duration::from_secs(10);
+
 /// Turns the time of the world into time in which this node ran.
 #[derive(Debug, Default)]
 pub(super) struct Clock {
+    /// Until when it runs slower, in the world's time.
+    slow_until: Time,
     world: Time,
     own: Time,
     /// When we asked to be woken, in the world's time.
@@ -47,7 +59,7 @@ impl Clock {
         let gap = now.since(self.world);
         let meant = self.wake.map_or(gap, |wake| wake.since(self.world));
         let lateness = gap.saturating_sub(meant);
-        self.own = self.own + gap.min(meant + LATENESS_MAX);
+        self.own = self.own + gap.min(meant + LATENESS_MAX) / self.slowdown();
         self.world = self.world.max(now);
         if lateness > LATENESS_MAX {
             self.late += 1;
@@ -66,6 +78,18 @@ impl Clock {
         self.own
     }
 
+    /// How many times slower than the world's time the node's own runs.
+    pub(super) fn slowdown(&self) -> u32 {
+        if self.world < self.slow_until { SLOWDOWN } else { 1 }
+    }
+
+    /// Takes note of how many peers are linked, and how many of them are being questioned.
+    pub(super) fn observe(&mut self, links: usize, silent: usize) {
+        if links > FULL_SPEED_LINKS_MAX && (self.strain > 0 || silent >= SILENT_PEERS_MAX) {
+            self.slow_until = self.world + SLOWDOWN_TIME;
+        }
+    }
+
     /// Whether deadlines may be looked at now.
     pub(super) fn looks(&mut self) -> bool {
         let looks = self.own >= self.grace_until;
@@ -75,7 +99,8 @@ impl Clock {
 
     /// The world's time at which our own will be `due`; remembered as the wake that was asked for.
     pub(super) fn ask(&mut self, due: Option<Time>) -> Option<Time> {
-        self.wake = due.map(|due| self.world + due.max(self.grace_until).since(self.own));
+        self.wake =
+            due.map(|due| self.world + due.max(self.grace_until).since(self.own) * self.slowdown());
         self.wake
     }
 
@@ -95,6 +120,17 @@ mod tests {
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn a_large_cluster_with_many_suspects_waits_longer() {
+        for (links, silent, slowdown) in [(50, 9, 1), (99, 1, 1), (99, 4, 8)] {
+            let mut clock = Clock::new(Time::START);
+            clock.observe(links, silent);
+            let wake = clock.ask(Some(Time::START + SECOND)).unwrap();
+            assert_eq!(wake, Time::START + slowdown * SECOND);
+            assert_eq!((clock.advance(wake), clock.late()), (Time::START + SECOND, 0));
+        }
+    }
 
     fn at(millis: u64) -> Time {
         Time::START + Duration::from_millis(millis)
