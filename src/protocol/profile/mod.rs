@@ -402,7 +402,7 @@ mod tests {
         assert_eq!(profile.addresses().get(&"[::1]:1".parse().unwrap()), Some(&10));
         assert!(profile.is_transparent(), "it says nothing of any link");
         let twice = refusal("[addresses]\n1 = '127.0.0.1:1'\n2 = '127.0.0.1:1'");
-        assert!(twice.contains("addresses.2") && twice.contains("node 1's"), "{twice}");
+        assert!(twice.contains("addresses.2") && twice.contains("assigned to node 1"), "{twice}");
         for number in ["even", "-1", "10000"] {
             let odd = refusal(&format!("[addresses]\n{number} = '127.0.0.1:1'"));
             assert!(odd.contains(&format!("addresses.{number}")), "{odd}");

@@ -167,8 +167,10 @@ fn a_running_majority_stops_and_a_new_node_is_no_bridge() {
             assert_eq!(cluster.holds_key(at, "old"), !is_new);
             assert_eq!(cluster.shard(at).is_superseded(), !is_new);
         }
-        // The operator can still choose the old side.
+        // The operator can still choose the old side, after stopping the new one.
+        [0, 3].into_iter().for_each(|at| cluster.stop(at));
         cluster.recover_to(1, mode);
+        [0, 3].into_iter().for_each(|at| cluster.start(at));
         cluster.pass(A_WHILE);
         assert_eq!(cluster.value(2, "old").as_deref(), Some("v"));
         assert_eq!(cluster.value(3, "old"), None);
