@@ -1,6 +1,6 @@
 //! What a peer promises about its data directory, held against real processes.
 //!
-//! The README says what is kept at each durability; each promise has its test here, by the same
+//! `docs/durability.md` says what is kept at each durability; each promise has its test here, by the same
 //! words.
 
 mod common;
@@ -21,7 +21,7 @@ use common::{
 const NO_STRACE: &str = "there is no strace, or it may not trace here";
 
 /// What a node that does not sync was told of so long ago is with the system, however busy the machine
-/// is: a hundred times of what the README names.
+/// is: a hundred times of what the manual names.
 const HANDED_OVER_WITHIN: Duration = Duration::from_secs(1);
 
 /// An answer that takes so long is held back.
