@@ -9,6 +9,7 @@
 //! short enough that a healed network is noticed within seconds.
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::time::Duration;
 
 use futures_lite::future;
@@ -82,7 +83,11 @@ impl Net {
                     return;
                 }
             }
-            let met = self.connect(address).await;
+            let mut healed = pin!(self.healing(address));
+            let Some(met) = self.connect(address, healed.as_mut()).await else {
+                pauses = Pauses::new();
+                continue;
+            };
             log::debug!("dialled {address}: {met:?}");
             let refused = matches!(met, Met::Refused);
             match met {
@@ -114,7 +119,20 @@ impl Net {
                     }
                 }
             }
-            self.pause(pauses.next(refused)).await;
+            if unless(healed, self.pause(pauses.next(refused))).await.is_none() {
+                pauses = Pauses::new();
+            }
+        }
+    }
+
+    /// Completes when a fault that drops all packets to `address` is lifted after this call.
+    fn healing(&self, address: SocketAddr) -> impl Future<Output = ()> {
+        let listener = self.inner.faults.as_ref().map(|faults| faults.listen_for_healing(address));
+        async move {
+            match listener {
+                Some(healed) => healed.await,
+                None => future::pending().await,
+            }
         }
     }
 
@@ -129,26 +147,32 @@ impl Net {
         }
     }
 
-    async fn connect(&self, address: SocketAddr) -> Met {
+    /// Makes one attempt; `None` if `healed` completes during the handshake, as a new one is faster.
+    async fn connect(&self, address: SocketAddr, healed: impl Future<Output = ()>) -> Option<Met> {
         let Some(endpoint) = self.endpoint() else {
-            return Met::Lost("shutting down".to_owned());
+            return Some(Met::Lost("shutting down".to_owned()));
         };
         let config = self.end(address).client.clone();
         let connecting = match endpoint.connect_with(config, address, SERVER_NAME) {
             Ok(connecting) => connecting,
-            Err(error) => return Met::Lost(error.to_string()),
+            Err(error) => return Some(Met::Lost(error.to_string())),
         };
-        let connected = future::or(async { Some(connecting.await) }, async {
-            self.pause(CONNECT_MAX).await;
-            None
-        })
-        .await;
-        match connected {
+        let connected = unless(healed, unless(self.pause(CONNECT_MAX), connecting)).await?;
+        Some(match connected {
             Some(Ok(connection)) => self.greet(connection, true).await,
             Some(Err(error)) => self.ended(address, &error),
             None => Met::Lost("no answer".to_owned()),
-        }
+        })
     }
+}
+
+/// The result of `work`, or `None` if `interruption` completes first.
+async fn unless<F: Future>(interruption: impl Future<Output = ()>, work: F) -> Option<F::Output> {
+    let interrupted = async {
+        interruption.await;
+        None
+    };
+    future::or(async { Some(work.await) }, interrupted).await
 }
 
 #[cfg(test)]

@@ -178,6 +178,12 @@ impl Net {
     ) -> Result<Met, NoHello> {
         let peer = peer_of(connection)?;
         self.check_quarantine(peer)?;
+        let faults = self.inner.faults.as_ref();
+        if faults.is_some_and(|faults| faults.learn(connection.remote_address(), peer).cut) {
+            let reason = "the link is cut";
+            connection.close(FarewellCode::Unanswered.number(), reason.as_bytes());
+            return Ok(Met::Lost(reason.to_owned()));
+        }
         let speaks_first = self.node_id() > peer || (self.node_id() == peer && dialled);
         if speaks_first {
             let hello = self.hello(self.is_linked(peer));
@@ -432,7 +438,7 @@ mod tests {
             node: &Node,
         ) -> Result<Self, ConnectionError> {
             let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-            let socket = Socket::new(socket, None, Arc::new(Traffic::default())).unwrap();
+            let socket = Socket::new(socket, None, None, Arc::new(Traffic::default())).unwrap();
             let endpoint = quinn::Endpoint::new_with_abstract_socket(
                 config,
                 None,

@@ -20,6 +20,7 @@
 //! What each file is about:
 //! - `identity`: the secret, keys, certificates, ids; `tuning`: QUIC's settings and their reasons.
 //! - `driver`: the thread that QUIC runs on; `socket`: UDP under quinn; `emulation`: a profile's network in between.
+//! - `faults`: cuts, latency and loss set at run time.
 //! - `hello`: the first words on a connection, and the words at its end; `door`: who gets in;
 //!   `twins`: two nodes with one key.
 //! - `candidates`: which addresses are worth dialling; `dial`: keeping them dialled; `discovery`:
@@ -57,6 +58,7 @@ pub mod discovery;
 mod door;
 mod driver;
 mod emulation;
+mod faults;
 mod frame;
 mod hello;
 mod identity;
@@ -74,6 +76,7 @@ pub use boundary::{
 };
 pub(crate) use driver::{Alarm, Cork, spawn};
 pub use emulation::{Emulation, EmulationCount, load_profile};
+pub use faults::LinkFault;
 pub use hello::RefusedReason;
 pub(crate) use hello::check_name;
 pub(crate) use identity::sync_parent;
@@ -82,6 +85,7 @@ pub use socket::DatagramCount;
 
 use candidates::{Added, Candidates, Source, Ticket, Turn};
 use discovery::Discovery;
+use faults::Faults;
 use hello::{Ending, Farewell, FarewellCode};
 use link::Link;
 use socket::{OwnThread, Socket, Traffic, pause};
@@ -131,6 +135,8 @@ struct Inner {
     refusals: Mutex<Refusals>,
     traffic: Arc<Traffic>,
     emulation: Option<Emulation>,
+    /// `None` if the node does not allow faults.
+    faults: Option<Arc<Faults>>,
     frames_sent: AtomicU64,
     frames_dropped: AtomicU64,
     links_up: AtomicU64,
@@ -174,6 +180,16 @@ impl Net {
         second_secret: Option<&Secret>,
         handler: Handler,
     ) -> Result<Self, NetError> {
+        Self::open(config, second_secret, false, handler)
+    }
+
+    /// Like [`Net::bind_with`]; with `allow_faults`, link faults can be set later.
+    pub(crate) fn open(
+        config: NetConfig,
+        second_secret: Option<&Secret>,
+        allow_faults: bool,
+        handler: Handler,
+    ) -> Result<Self, NetError> {
         boundary::check_config(&config)?;
         let address = config.listen;
         let listen_error = |source: io::Error| match source.kind() {
@@ -187,8 +203,9 @@ impl Net {
         let socket = UdpSocket::bind(address).map_err(listen_error)?;
         let local_address = socket.local_addr().map_err(listen_error)?;
         let traffic = Arc::new(Traffic::default());
-        let socket =
-            Socket::new(socket, emulation.clone(), Arc::clone(&traffic)).map_err(listen_error)?;
+        let faults = allow_faults.then(Arc::<Faults>::default);
+        let socket = Socket::new(socket, emulation.clone(), faults.clone(), Arc::clone(&traffic))
+            .map_err(listen_error)?;
         let socket_left = Arc::downgrade(&socket);
         // For what strangers may cost; how one is accepted depends on where it comes from.
         let server = quinn::ServerConfig::clone(&quic.ends.with(address, 0).server);
@@ -224,6 +241,7 @@ impl Net {
             refusals: Mutex::default(),
             traffic,
             emulation,
+            faults,
             frames_sent: AtomicU64::new(0),
             frames_dropped: AtomicU64::new(0),
             links_up: AtomicU64::new(0),

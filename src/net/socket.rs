@@ -14,12 +14,12 @@
 //! Left out: more than one socket per node.
 
 use std::fmt;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -29,6 +29,7 @@ use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, UdpPoller};
 
 use super::driver::{self, Alarm, Readiness};
 use super::emulation::Emulation;
+use super::faults::Faults;
 use super::tuning::LOOPBACK_PACKET_BYTES;
 
 /// What the kernel is asked to buffer in each direction, in bytes; it may grant less. A burst to
@@ -99,6 +100,7 @@ pub(super) struct Socket {
     readiness: Arc<Readiness>,
     state: UdpSocketState,
     emulation: Option<Emulation>,
+    faults: Option<Arc<Faults>>,
     traffic: Arc<Traffic>,
     /// The kernel refused the last packet: wait a moment before the next one.
     full: AtomicBool,
@@ -112,6 +114,7 @@ impl Socket {
     pub(super) fn new(
         socket: UdpSocket,
         emulation: Option<Emulation>,
+        faults: Option<Arc<Faults>>,
         traffic: Arc<Traffic>,
     ) -> io::Result<Arc<Self>> {
         let state = UdpSocketState::new((&socket).into())?;
@@ -131,13 +134,34 @@ impl Socket {
             io,
             state,
             emulation,
+            faults,
             traffic,
             full: AtomicBool::new(false),
         });
         if let Some(emulation) = &socket.emulation {
             async_std::task::spawn(emulation.deliver_for(Arc::downgrade(&socket)));
         }
+        if let Some(faults) = socket.faults.clone() {
+            driver::spawn(Self::send_delayed(Arc::downgrade(&socket), faults));
+        }
         Ok(socket)
+    }
+
+    /// Sends the packets that a link fault has delayed, for as long as the socket lives.
+    async fn send_delayed(socket: Weak<Self>, faults: Arc<Faults>) {
+        while let Some(packet) = poll_fn(|cx| faults.poll_outgoing(cx)).await {
+            let Some(socket) = socket.upgrade() else { return };
+            while socket.send_emulated(&packet.transmit()).is_err() {
+                pause(FULL_PAUSE).await;
+            }
+        }
+    }
+
+    /// Sends through the emulated network, if there is one. Fails as [`Self::send_now`] does.
+    fn send_emulated(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let Some(emulation) = &self.emulation else { return self.send_now(transmit) };
+        emulation.send(transmit, |packet| self.send_now(packet));
+        Ok(())
     }
 
     /// Hands a packet to the kernel now.
@@ -154,6 +178,9 @@ impl Drop for Socket {
         if let Some(emulation) = &self.emulation {
             emulation.wake();
         }
+        if let Some(faults) = &self.faults {
+            faults.close();
+        }
     }
 }
 
@@ -169,12 +196,9 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let result = match &self.emulation {
-            Some(emulation) => {
-                emulation.send(transmit, |packet| self.send_now(packet));
-                Ok(())
-            }
-            None => self.send_now(transmit),
+        let result = match &self.faults {
+            Some(faults) if faults.intercept_outgoing(transmit) => Ok(()),
+            _ => self.send_emulated(transmit),
         };
         match &result {
             Ok(()) => self.traffic.count_sent(transmit),
@@ -189,6 +213,11 @@ impl AsyncUdpSocket for Socket {
         bufs: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
+        if let Some(faults) = &self.faults
+            && let count @ 1.. = faults.release_incoming(cx, bufs, metas)
+        {
+            return Poll::Ready(Ok(count));
+        }
         loop {
             ready!(self.readiness.poll(cx));
             self.readiness.reading();
@@ -197,7 +226,11 @@ impl AsyncUdpSocket for Socket {
                     if count == bufs.len() {
                         self.readiness.has_more();
                     }
-                    self.traffic.count_received(metas.get(..count).unwrap_or_default());
+                    let metas = metas.get_mut(..count).unwrap_or_default();
+                    self.traffic.count_received(metas);
+                    if let Some(faults) = &self.faults {
+                        faults.intercept_incoming(bufs, metas);
+                    }
                     return Poll::Ready(Ok(count));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -264,7 +297,7 @@ impl Runtime for OwnThread {
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        Ok(Socket::new(socket, None, Arc::new(Traffic::default()))?)
+        Ok(Socket::new(socket, None, None, Arc::new(Traffic::default()))?)
     }
 }
 

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -24,6 +24,9 @@ use crate::protocol::time::Time;
 
 /// What peers hear whose link is ended because they do not answer.
 const DOES_NOT_ANSWER: &str = "does not answer";
+
+/// How often an offline node checks whether its detector should run again.
+const OFFLINE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The failure detector of one node.
 pub(super) struct Detector {
@@ -93,6 +96,10 @@ impl Detector {
 
     /// Its time has come. `epoch` is when the node's clock showed zero.
     pub(super) fn wake(&self, net: &Net, now: Time, epoch: Instant) {
+        if net.is_offline() {
+            // As for a stopped process, the silence is its own: it accuses nobody.
+            return self.wake_at.store((now + OFFLINE_INTERVAL).as_nanos(), Ordering::SeqCst);
+        }
         let heard = net.heard();
         let mut slot = self.slot.lock();
         let heard = heard.into_iter().map(|(from, at)| {

@@ -12,6 +12,7 @@
 //! - `config`: what it is told.
 //! - `detect`: who answers.
 //! - `durable`: what it keeps on disk, and what waits for that.
+//! - `faults`: link faults set at run time.
 //! - `identity`: who its data directory says that it is.
 //! - `tell`: what it prints of what happens.
 //! - `aside`: what is large is encoded and decoded where nobody waits for it.
@@ -36,6 +37,7 @@ mod config;
 mod detect;
 mod durable;
 mod entered;
+mod faults;
 mod identity;
 mod line;
 mod members;
@@ -54,6 +56,7 @@ mod status;
 mod tell;
 mod twin;
 
+pub use crate::net::LinkFault;
 pub use crate::protocol::restore::Restored;
 pub use crate::storage::{Position, Stopped};
 pub use ask::{Agreement, Answers, Holder, Opinion};
@@ -64,6 +67,7 @@ pub use config::{NodeConfig, Observer};
 pub use detect::Liveness;
 pub use durable::{Journaled, StorageConfig};
 pub use entered::Entered;
+pub use faults::FaultError;
 pub use identity::examine;
 pub use members::{LeaveError, MemberError, MemberState, MemberStatus};
 pub use mode::{StrongStatus, SwitchOptions, SwitchReport, VoterStatus};

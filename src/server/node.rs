@@ -259,9 +259,8 @@ impl Node {
                 inner.link_event(net, event);
             }
         };
-        let net =
-            Net::bind_with(net_config(&inner.config), second_secret.as_ref(), Arc::new(handler))
-                .await?;
+        let (links, second_secret) = (net_config(&inner.config), second_secret.as_ref());
+        let net = Net::open(links, second_secret, options.allow_faults, Arc::new(handler))?;
         for peer in &inner.config.peers {
             net.dial(*peer);
         }

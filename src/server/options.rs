@@ -23,4 +23,6 @@ pub struct StartOptions {
     pub advertise: Option<(String, u16)>,
     /// A second cluster secret, for a rotation. Two nodes link if they share any secret.
     pub second_secret: Option<Secret>,
+    /// Whether [link faults](super::LinkFault) may be set at this node while it runs.
+    pub allow_faults: bool,
 }

@@ -1,0 +1,259 @@
+//! Link faults set at run time: cuts, latency and loss on the UDP packets under QUIC.
+//!
+//! The node that has a fault applies it to the packets that it sends and to those that it receives,
+//! so the peer needs no setting and this node can always heal the link. Outgoing packets pass the
+//! emulated network of a profile afterwards. Faults belong to node ids; handshakes tell which
+//! addresses an id has.
+
+mod delay;
+
+use std::collections::{BTreeMap, HashMap};
+use std::io::IoSliceMut;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use event_listener::Event;
+use quinn::udp::{RecvMeta, Transmit};
+use serde::{Deserialize, Serialize};
+
+use super::Net;
+use super::emulation::canonical;
+use crate::lock::Mutex;
+use crate::protocol::id::NodeId;
+use delay::{DelayQueue, Packet};
+
+/// Peer addresses that are remembered; when full, those of peers without a fault are dropped.
+const ADDRESSES_MAX: usize = 4096;
+
+/// What is wrong with the link between two nodes, in both directions. The default is a healthy link.
+#[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct LinkFault {
+    /// Whether every packet is dropped.
+    pub cut: bool,
+    /// The delay added one way, up to [`Self::LATENCY_MAX`].
+    pub latency: Duration,
+    /// The probability that a packet is dropped, from 0 to 1.
+    pub loss: f64,
+}
+
+impl LinkFault {
+    /// The longest one-way latency that the protocol's timeouts are tested with.
+    pub const LATENCY_MAX: Duration = Duration::from_secs(2);
+
+    fn drops_all(self) -> bool {
+        self.cut || self.loss >= 1.0
+    }
+}
+
+/// The faults of one node and the packets that they delay.
+#[derive(Default)]
+pub(super) struct Faults {
+    is_offline: AtomicBool,
+    state: Mutex<State>,
+    /// Notified when a fault is set, or the node goes offline or online.
+    changed: Event,
+}
+
+#[derive(Default)]
+struct State {
+    table: Table,
+    outgoing: DelayQueue,
+    incoming: DelayQueue,
+}
+
+/// Which peer has which fault, and which addresses.
+#[derive(Default)]
+struct Table {
+    faults: BTreeMap<NodeId, LinkFault>,
+    peers: HashMap<SocketAddr, NodeId>,
+}
+
+impl Table {
+    fn fault_at(&self, address: SocketAddr) -> Option<LinkFault> {
+        self.faults.get(self.peers.get(&canonical(address))?).copied()
+    }
+
+    fn learn(&mut self, address: SocketAddr, peer: NodeId) {
+        if self.peers.len() >= ADDRESSES_MAX {
+            self.peers.retain(|_, peer| self.faults.contains_key(peer));
+        }
+        if self.peers.len() >= ADDRESSES_MAX {
+            return;
+        }
+        // A peer without a data directory restarts at its address under a new id.
+        let former = self.peers.insert(address, peer).filter(|former| *former != peer);
+        if let Some(fault) = former.and_then(|former| self.faults.remove(&former)) {
+            self.faults.entry(peer).or_insert(fault);
+        }
+    }
+}
+
+impl Faults {
+    /// Records that a handshake found `peer` at `address`, and returns the peer's fault.
+    pub(super) fn learn(&self, address: SocketAddr, peer: NodeId) -> LinkFault {
+        let table = &mut self.state.lock().table;
+        table.learn(canonical(address), peer);
+        table.faults.get(&peer).copied().unwrap_or_default()
+    }
+
+    /// The fault of the peer at `address`.
+    pub(super) fn at(&self, address: SocketAddr) -> LinkFault {
+        self.state.lock().table.fault_at(address).unwrap_or_default()
+    }
+
+    /// Drops or delays packets that are about to be sent. Returns false if no fault applies to them.
+    pub(super) fn intercept_outgoing(&self, transmit: &Transmit<'_>) -> bool {
+        if self.is_offline() {
+            return true;
+        }
+        let State { table, outgoing, .. } = &mut *self.state.lock();
+        let Some(fault) = table.fault_at(transmit.destination) else { return false };
+        let size = transmit.segment_size.unwrap_or(transmit.contents.len());
+        for bytes in survivors(fault, transmit.contents, size) {
+            outgoing.push(Instant::now() + fault.latency, Packet::outgoing(transmit, bytes));
+        }
+        true
+    }
+
+    /// Drops or delays packets that were just received, and empties the buffers that held them.
+    pub(super) fn intercept_incoming(&self, buffers: &[IoSliceMut<'_>], metas: &mut [RecvMeta]) {
+        if self.is_offline() {
+            return metas.iter_mut().for_each(|meta| meta.len = 0);
+        }
+        let State { table, incoming, .. } = &mut *self.state.lock();
+        for (buffer, meta) in buffers.iter().zip(metas) {
+            let Some(fault) = table.fault_at(meta.addr) else { continue };
+            let batch = buffer.get(..std::mem::take(&mut meta.len)).unwrap_or_default();
+            for bytes in survivors(fault, batch, meta.stride) {
+                incoming.push(Instant::now() + fault.latency, Packet::incoming(meta, bytes));
+            }
+        }
+    }
+
+    /// The next delayed packet to send, once it is due; `None` after [`Self::close`].
+    pub(super) fn poll_outgoing(&self, cx: &mut Context<'_>) -> Poll<Option<Packet>> {
+        self.state.lock().outgoing.poll_pop(cx)
+    }
+
+    /// Fills the buffers with received packets that are due and returns how many. Wakes `cx` for the next.
+    pub(super) fn release_incoming(
+        &self,
+        cx: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        metas: &mut [RecvMeta],
+    ) -> usize {
+        let incoming = &mut self.state.lock().incoming;
+        let mut count = 0;
+        for (buffer, meta) in buffers.iter_mut().zip(metas) {
+            let Poll::Ready(Some(packet)) = incoming.poll_pop(cx) else { break };
+            *meta = packet.receive_into(buffer);
+            count += 1;
+        }
+        count
+    }
+
+    /// Ends the task that sends delayed packets.
+    pub(super) fn close(&self) {
+        self.state.lock().outgoing.close();
+    }
+
+    /// Completes when packets can pass to `address` again, having been blocked at or after this call.
+    pub(super) fn listen_for_healing(&self, address: SocketAddr) -> impl Future<Output = ()> {
+        let is_blocked = move || self.is_offline() || self.at(address).drops_all();
+        let mut changed = self.changed.listen();
+        let mut was_blocked = is_blocked();
+        async move {
+            loop {
+                changed.await;
+                changed = self.changed.listen();
+                match is_blocked() {
+                    false if was_blocked => return,
+                    blocked => was_blocked = blocked,
+                }
+            }
+        }
+    }
+
+    fn is_offline(&self) -> bool {
+        self.is_offline.load(Ordering::Relaxed)
+    }
+
+    /// Replaces a peer's fault and returns the former one. Delayed packets do not outlast the new latency.
+    fn set(&self, peer: NodeId, fault: LinkFault) -> LinkFault {
+        let State { table, outgoing, incoming } = &mut *self.state.lock();
+        let latest = Instant::now() + fault.latency;
+        for queue in [outgoing, incoming] {
+            queue.reschedule(|due, address| match table.peers.get(&canonical(address)) {
+                Some(its) if *its == peer => (!fault.cut).then_some(due.min(latest)),
+                _ => Some(due),
+            });
+        }
+        let former = match fault == LinkFault::default() {
+            true => table.faults.remove(&peer),
+            false => table.faults.insert(peer, fault),
+        };
+        former.unwrap_or_default()
+    }
+
+    fn addresses(&self, wanted: impl Fn(NodeId) -> bool) -> Vec<SocketAddr> {
+        let peers = &self.state.lock().table.peers;
+        peers.iter().filter(|(_, peer)| wanted(**peer)).map(|(address, _)| *address).collect()
+    }
+}
+
+/// Splits a batch into its packets and leaves out those that `fault` drops.
+fn survivors(fault: LinkFault, batch: &[u8], size: usize) -> impl Iterator<Item = &[u8]> {
+    batch.chunks(size.max(1)).filter(move |_| !fault.cut && fastrand::f64() >= fault.loss)
+}
+
+/// On a node that does not allow faults, the setters do nothing.
+impl Net {
+    pub(crate) fn allows_faults(&self) -> bool {
+        self.inner.faults.is_some()
+    }
+
+    /// Replaces the fault on the link to `peer`, whether or not the link is up.
+    pub(crate) fn set_fault(&self, peer: NodeId, fault: LinkFault) {
+        let Some(faults) = &self.inner.faults else { return };
+        if faults.set(peer, fault).drops_all() && !fault.drops_all() {
+            self.redial(faults, |other| other == peer);
+        }
+        faults.changed.notify(usize::MAX);
+    }
+
+    /// The faults that are set, by peer id.
+    pub(crate) fn faults(&self) -> Vec<(NodeId, LinkFault)> {
+        let Some(faults) = &self.inner.faults else { return Vec::new() };
+        faults.state.lock().table.faults.iter().map(|(peer, fault)| (*peer, *fault)).collect()
+    }
+
+    /// Starts or stops dropping every packet, in and out.
+    pub(crate) fn set_offline(&self, is_offline: bool) {
+        let Some(faults) = &self.inner.faults else { return };
+        let was_offline = faults.is_offline.swap(is_offline, Ordering::Relaxed);
+        if is_offline {
+            let State { outgoing, incoming, .. } = &mut *faults.state.lock();
+            outgoing.reschedule(|_, _| None);
+            incoming.reschedule(|_, _| None);
+        } else if was_offline {
+            self.redial(faults, |_| true);
+        }
+        faults.changed.notify(usize::MAX);
+    }
+
+    pub(crate) fn is_offline(&self) -> bool {
+        self.inner.faults.as_ref().is_some_and(|faults| faults.is_offline())
+    }
+
+    /// Dials the wanted peers even if so far they have dialled this node: they do not know of the
+    /// change and may be in a long backoff.
+    fn redial(&self, faults: &Faults, wanted: impl Fn(NodeId) -> bool) {
+        for address in faults.addresses(wanted) {
+            self.hint(address);
+        }
+    }
+}
