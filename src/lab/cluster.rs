@@ -211,7 +211,12 @@ async fn start(
         let notes = Arc::clone(notes);
         let observer: Observer = Arc::new(move |now, event| notes.observe(number, now, event));
         node.observer = Some(observer);
-        let options = StartOptions { epoch: Some(epoch), clock, ..StartOptions::default() };
+        let options = StartOptions {
+            epoch: Some(epoch),
+            clock,
+            skips_sampling: true,
+            ..StartOptions::default()
+        };
         nodes.push(Node::start_with(node, options).await?);
     }
     Ok(nodes)

@@ -152,6 +152,7 @@ impl<'a> Entered<'a> {
         self.touched = true;
         shard.handle(self.now, Input::Request(Token::default(), request), output);
         let (_, reply) = output.reply.pop().expect("an eventual request is answered at once");
+        self.inner.sample_reply(shard, self.now, &reply);
         reply
     }
 
@@ -161,9 +162,17 @@ impl<'a> Entered<'a> {
         self.touched = true;
         let Slot { shard, output } = &mut *self.slot;
         let before = output.reply.len();
+        let writes = matches!(request, Request::Operate { operation, .. } if operation.is_write());
         shard.handle(self.now, Input::Request(token, request), output);
-        let at = output.reply.iter().skip(before).position(|(of, _)| *of == token)?;
-        Some(output.reply.remove(before + at).1)
+        let Some(at) = output.reply.iter().skip(before).position(|(of, _)| *of == token) else {
+            if writes {
+                self.inner.sample_proposal(shard, self.now, token);
+            }
+            return None;
+        };
+        let (_, reply) = output.reply.remove(before + at);
+        self.inner.sample_reply(shard, self.now, &reply);
+        Some(reply)
     }
 
     /// Whether requests are answered at once, by this node alone, as long as the shard is not left.

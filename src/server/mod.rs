@@ -19,6 +19,8 @@
 //! - `ask`: questions to peers: who covers this write, does everybody agree.
 //! - `publish`: what clients tell each other, at this node and at peers.
 //! - `status`: what it says about itself.
+//! - `convergence`: sampling how long writes take to reach all peers.
+//! - `latency`: histograms of command latency.
 //! - `progress`: how far it is when it is filled by another.
 //! - `mode`: the consistency mode, and switching it.
 //! - `orphans`: the writes that it keeps and that do not count.
@@ -34,11 +36,13 @@ mod aside;
 mod ask;
 mod backup;
 mod config;
+mod convergence;
 mod detect;
 mod durable;
 mod entered;
 mod faults;
 mod identity;
+mod latency;
 mod line;
 mod members;
 mod mode;
@@ -64,11 +68,13 @@ pub use backup::{
     About, Backup, BackupRefused, Made, MakeError, Restore, RestoreError, check, make_directory,
 };
 pub use config::{NodeConfig, Observer};
+pub(crate) use convergence::ConvergenceMetrics;
 pub use detect::Liveness;
 pub use durable::{Journaled, StorageConfig};
 pub use entered::Entered;
 pub use faults::FaultError;
 pub use identity::examine;
+pub(crate) use latency::{CommandClass, CommandLatency};
 pub use members::{LeaveError, MemberError, MemberState, MemberStatus};
 pub use mode::{StrongStatus, SwitchOptions, SwitchReport, VoterStatus};
 pub use node::{Node, StartError};

@@ -15,9 +15,11 @@ use super::addresses::{self, Addresses};
 use super::aside::Aside;
 use super::ask::Asked;
 use super::config::NodeConfig;
+use super::convergence::Convergence;
 use super::detect::Detector;
 use super::durable::{self, Durable, Risen};
 use super::entered::Entered;
+use super::latency::CommandLatency;
 use super::line::Line;
 use super::members::Leaving;
 use super::operate::wall;
@@ -139,6 +141,8 @@ pub(super) struct Inner {
     pub(super) twin: Twin,
     pub(super) addresses: Addresses,
     pub(super) asked: Asked,
+    pub(super) convergence: Convergence,
+    pub(super) command_latency: CommandLatency,
     pub(super) listeners: Listeners,
     pub(super) durable: Option<Durable>,
     pub(super) sent: Sent,
@@ -231,6 +235,8 @@ impl Node {
             twin: Twin::default(),
             addresses: Addresses::default(),
             asked: Asked::default(),
+            convergence: Convergence::new(!options.skips_sampling),
+            command_latency: CommandLatency::default(),
             listeners: Listeners::default(),
             durable,
             sent: Sent::default(),
@@ -423,6 +429,7 @@ impl Inner {
         let durable = self.durable.as_ref();
         let waits = durable.and_then(|durable| durable.append(&mut output.append));
         output.send.drain(..).for_each(|send| self.send_aside(send));
+        self.advance_samples(shard, &output.reply);
         self.answer(waits, &mut output.reply);
         self.tell_all(now, output.events.drain(..));
         shard.take_notices().into_iter().for_each(super::tell::log_notice);
@@ -505,6 +512,7 @@ impl Inner {
             NetEvent::Down { peer, .. } => {
                 self.handle(Input::PeerDown(peer));
                 self.addresses.unlinked(peer);
+                self.convergence.peer_lost(peer);
                 self.detector.unlinked(net, self.now(), peer);
                 self.reset_timer(self.detector.wake_at());
             }

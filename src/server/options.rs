@@ -15,6 +15,8 @@ pub struct StartOptions {
     pub consistency: Option<Mode>,
     /// How many members a new strong cluster waits for; `None`: `NodeConfig::voters`.
     pub initial_voters: Option<usize>,
+    /// Turns off convergence sampling, for experiments that measure the links themselves.
+    pub(crate) skips_sampling: bool,
     /// The clock that stamps this node's writes in eventual mode.
     pub clock: Clock,
     /// The instant that the node's clock counts from; `None`: its start.

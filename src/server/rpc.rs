@@ -13,6 +13,7 @@ use async_std::future::timeout;
 use async_std::task;
 use serde::{Deserialize, Serialize};
 
+use super::convergence;
 use super::node::{Inner, Node};
 use super::probe;
 use crate::lock::Mutex;
@@ -64,6 +65,7 @@ pub(crate) struct Responses {
 enum Frame {
     Request { id: u64, sent: Duration, request: Request },
     Response { id: u64, sent: Duration, callee: (Duration, Duration), response: Response },
+    Sampling(convergence::Message),
 }
 
 type Waiter = Sender<(Response, Timing)>;
@@ -152,8 +154,14 @@ impl Inner {
                     let _ = waiter.try_send((response, Timing { caller: (sent, arrived), callee }));
                 }
             }
+            Ok(Frame::Sampling(message)) => self.receive_sampling(peer, message),
             Err(error) => log::debug!("dropped an RPC frame from {peer:?}: {error}"),
         }
+    }
+
+    /// Sends a one-way message of convergence sampling. Returns whether it was queued.
+    pub(super) fn send_sampling(&self, peer: NodeId, message: convergence::Message) -> bool {
+        self.send_rpc(peer, &Frame::Sampling(message))
     }
 
     /// Returns whether the frame was queued.

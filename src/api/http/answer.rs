@@ -38,7 +38,7 @@ const INDEX: &str = "quorumor\n\n/health      ok while the node runs\n\
     /members     the cluster's members\n\
     /agreement   whether all live peers hold the same data; ?within=5s waits for it\n\
     /orphans     writes that a switch of the mode has left out\n\
-    /metrics     OpenMetrics\n/backup      the node's data, as a stream\n\n\
+    /metrics     Prometheus metrics\n/backup      the node's data, as a stream\n\n\
     POST with the header X-Quorumor: 1\n/restore     restores a backup\n\
     /retire      retires a member that is down; ?node=ID\n\
     /leave       the node leaves the cluster and stops\n\
@@ -138,11 +138,7 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
             Ok((to, options)) => mode(node, to, &options).await,
             Err(error) => text(StatusCode::BAD_REQUEST, error),
         },
-        "/metrics" => {
-            let body = metrics::render(&node.status());
-            let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-            respond(StatusCode::OK, kind, body.into())
-        }
+        "/metrics" => metrics::answer(node, request.headers()),
         "/agreement" => match within(query) {
             Ok(within) => agreement(node, within).await,
             Err(error) => text(StatusCode::BAD_REQUEST, error),

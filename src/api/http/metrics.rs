@@ -1,17 +1,64 @@
-//! The status as OpenMetrics text (specification 1.0).
+//! `GET /metrics`: the status and the latency histograms, as Prometheus text or OpenMetrics.
 //!
-//! Names are those of the status, with the unit last as the specification asks.
+//! Names follow the status, with the unit last. Released names and labels do not change.
 
-use std::fmt::Write;
+mod format;
 
+use std::fmt;
+
+use hyper::header::{self, HeaderMap, HeaderValue};
+use hyper::{Response, StatusCode};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::registry::Registry;
+
+use super::answer::{Body, respond};
 use crate::protocol::membership::PeerState;
-use crate::server::Status;
+use crate::server::{CommandLatency, ConvergenceMetrics, Node, Status, StorageStatus};
+use format::Format;
 
-/// The text of `/metrics`.
-pub(super) fn render(status: &Status) -> String {
-    let mut text = String::with_capacity(4 * 1024);
-    let counters = &status.counters;
-    let detector = &status.detector;
+/// The node's metrics in the format that the request accepts.
+pub(super) fn answer(node: &Node, headers: &HeaderMap) -> Response<Body> {
+    let mut registry = Registry::with_prefix("quorumor");
+    registry.register_collector(Box::new(Scrape {
+        status: node.status(),
+        convergence: node.convergence_metrics(),
+        commands: node.command_latency().clone(),
+    }));
+    let format = Format::negotiate(headers);
+    let mut response =
+        respond(StatusCode::OK, format.content_type(), format.encode(&registry).into());
+    response.headers_mut().append(header::VARY, HeaderValue::from_static("accept"));
+    response
+}
+
+/// What one scrape reports.
+#[derive(Debug)]
+struct Scrape {
+    status: Status,
+    convergence: ConvergenceMetrics,
+    commands: CommandLatency,
+}
+
+impl Collector for Scrape {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut out = Output(encoder);
+        gauges(&self.status, &mut out)?;
+        counters(&self.status, &mut out)?;
+        if let Some(status) = &self.status.storage {
+            storage(status, &mut out)?;
+        }
+        traffic(&self.status, &mut out)?;
+        convergence(&self.convergence, &mut out)?;
+        let help = "Time to answer a Redis command or pipeline, including disk and quorum waits.";
+        let classes = self.commands.classes().map(|(class, seconds)| (class, seconds.clone()));
+        out.family(("command_duration_seconds", help, MetricType::Histogram), "class", classes)
+    }
+}
+
+fn gauges(status: &Status, out: &mut Output<'_>) -> fmt::Result {
     let strong = &status.strong;
     let voters_up = strong.voters.iter().filter(|voter| voter.up).count();
     let in_state = |state| status.liveness.iter().filter(|peer| peer.state == state).count() as f64;
@@ -55,10 +102,11 @@ pub(super) fn render(status: &Status) -> String {
         ("orphans", "Orphaned writes excluded by a mode switch.", strong.orphans as f64),
         ("uptime_seconds", "Time since the start.", status.uptime_seconds),
     ];
-    for (name, help, value) in gauges {
-        family(&mut text, name, "gauge", help);
-        let _ = writeln!(text, "quorumor_{name} {value}");
-    }
+    out.gauges(&gauges)
+}
+
+fn counters(status: &Status, out: &mut Output<'_>) -> fmt::Result {
+    let (counters, detector) = (&status.counters, &status.detector);
     let totals = [
         ("writes_local", "Writes accepted from clients.", counters.writes_local),
         ("writes_log", "Writes applied from the replicated log.", counters.writes_log),
@@ -87,56 +135,99 @@ pub(super) fn render(status: &Status) -> String {
         ("detector_late", "Process pauses detected on this node.", detector.late),
         ("refused", "Handshakes and peers refused.", status.refused),
     ];
-    for (name, help, value) in totals {
-        family(&mut text, name, "counter", help);
-        let _ = writeln!(text, "quorumor_{name}_total {value}");
-    }
-    if let Some(storage) = &status.storage {
-        let gauges = [
-            ("disk_bytes", "Bytes in the data directory.", storage.disk_bytes as f64),
-            ("pending_bytes", "Bytes that wait to be written.", storage.pending_bytes as f64),
-            ("sync_last_seconds", "How long the last sync took.", storage.sync_last_ms / 1e3),
-            ("sync_longest_seconds", "The longest sync.", storage.sync_longest_ms / 1e3),
-        ];
-        for (name, help, value) in gauges {
-            family(&mut text, name, "gauge", help);
-            let _ = writeln!(text, "quorumor_{name} {value}");
-        }
-        let totals = [
-            ("syncs", "Syncs of the journal.", storage.syncs),
-            ("records_discarded", "Records dropped for lack of space.", storage.records_discarded),
-        ];
-        for (name, help, value) in totals {
-            family(&mut text, name, "counter", help);
-            let _ = writeln!(text, "quorumor_{name}_total {value}");
-        }
-    }
-    family(&mut text, "sent_messages", "counter", "Messages sent, one for each receiver.");
-    for sent in &status.sent {
-        let (kind, messages) = (sent.kind, sent.messages);
-        let _ = writeln!(text, "quorumor_sent_messages_total{{kind=\"{kind}\"}} {messages}");
-    }
-    family(&mut text, "sent_bytes", "counter", "Bytes of the messages sent.");
-    for sent in &status.sent {
-        let (kind, bytes) = (sent.kind, sent.bytes);
-        let _ = writeln!(text, "quorumor_sent_bytes_total{{kind=\"{kind}\"}} {bytes}");
-    }
-    family(&mut text, "round_trip_seconds", "gauge", "The measured round trip to each peer.");
-    for peer in &status.peers {
-        let (node, seconds) = (&peer.node, peer.round_trip_ms / 1e3);
-        let _ = writeln!(text, "quorumor_round_trip_seconds{{peer=\"{node}\"}} {seconds}");
-    }
-    let help =
-        "Downtime of each member that blocks purging of deleted and expired keys; 0 if it is up.";
-    family(&mut text, "collection_blocked_seconds", "gauge", help);
-    for blocker in &status.collection.blocked_by {
-        let (node, seconds) = (&blocker.node, blocker.since_seconds.unwrap_or(0.0));
-        let _ = writeln!(text, "quorumor_collection_blocked_seconds{{peer=\"{node}\"}} {seconds}");
-    }
-    text.push_str("# EOF\n");
-    text
+    out.counters(&totals)
 }
 
-fn family(text: &mut String, name: &str, kind: &str, help: &str) {
-    let _ = writeln!(text, "# TYPE quorumor_{name} {kind}\n# HELP quorumor_{name} {help}");
+fn storage(storage: &StorageStatus, out: &mut Output<'_>) -> fmt::Result {
+    let gauges = [
+        ("disk_bytes", "Bytes in the data directory.", storage.disk_bytes as f64),
+        ("pending_bytes", "Bytes that wait to be written.", storage.pending_bytes as f64),
+        ("sync_last_seconds", "How long the last sync took.", storage.sync_last_ms / 1e3),
+        ("sync_longest_seconds", "The longest sync.", storage.sync_longest_ms / 1e3),
+    ];
+    let totals = [
+        ("syncs", "Syncs of the journal.", storage.syncs),
+        ("records_discarded", "Records dropped for lack of space.", storage.records_discarded),
+    ];
+    out.gauges(&gauges)?;
+    out.counters(&totals)
+}
+
+/// The metrics by message kind and by peer.
+fn traffic(status: &Status, out: &mut Output<'_>) -> fmt::Result {
+    let help = "Messages sent, one for each receiver.";
+    let messages = status.sent.iter().map(|sent| (sent.kind, ConstCounter::new(sent.messages)));
+    out.family(("sent_messages", help, MetricType::Counter), "kind", messages)?;
+
+    let help = "Bytes of the messages sent.";
+    let bytes = status.sent.iter().map(|sent| (sent.kind, ConstCounter::new(sent.bytes)));
+    out.family(("sent_bytes", help, MetricType::Counter), "kind", bytes)?;
+
+    let help = "The measured round trip to each peer.";
+    let peers = status.peers.iter().map(|peer| (&*peer.node, Gauge(peer.round_trip_ms / 1e3)));
+    out.family(("round_trip_seconds", help, MetricType::Gauge), "peer", peers)?;
+
+    let help =
+        "Downtime of each member that blocks purging of deleted and expired keys; 0 if it is up.";
+    let blockers = status.collection.blocked_by.iter();
+    let blockers = blockers.map(|it| (&*it.node, Gauge(it.since_seconds.unwrap_or(0.0))));
+    out.family(("collection_blocked_seconds", help, MetricType::Gauge), "peer", blockers)
+}
+
+fn convergence(metrics: &ConvergenceMetrics, out: &mut Output<'_>) -> fmt::Result {
+    let help = "Time until every live peer held a sampled write of this node.";
+    out.single("convergence_seconds", help, &metrics.seconds)?;
+    let help = "Sampled writes that were not confirmed by every live peer.";
+    let reasons = [("peer_lost", metrics.peer_lost), ("timeout", metrics.timed_out)];
+    let reasons = reasons.map(|(reason, count)| (reason, ConstCounter::new(count)));
+    out.family(("convergence_incomplete", help, MetricType::Counter), "reason", reasons)
+}
+
+/// Writes metric families.
+struct Output<'a>(DescriptorEncoder<'a>);
+
+impl Output<'_> {
+    fn single(&mut self, name: &str, help: &str, metric: &impl EncodeMetric) -> fmt::Result {
+        metric.encode(self.0.encode_descriptor(name, help, None, metric.metric_type())?)
+    }
+
+    fn gauges(&mut self, gauges: &[(&str, &str, f64)]) -> fmt::Result {
+        gauges.iter().try_for_each(|(name, help, value)| self.single(name, help, &Gauge(*value)))
+    }
+
+    fn counters(&mut self, counters: &[(&str, &str, u64)]) -> fmt::Result {
+        counters
+            .iter()
+            .try_for_each(|(name, help, count)| self.single(name, help, &ConstCounter::new(*count)))
+    }
+
+    /// Writes one series for each value of `label`.
+    fn family<'v>(
+        &mut self,
+        (name, help, kind): (&str, &str, MetricType),
+        label: &str,
+        series: impl IntoIterator<Item = (&'v str, impl EncodeMetric)>,
+    ) -> fmt::Result {
+        let mut family = self.0.encode_descriptor(name, help, None, kind)?;
+        series
+            .into_iter()
+            .try_for_each(|(value, metric)| metric.encode(family.encode_family(&[(label, value)])?))
+    }
+}
+
+/// A gauge that prints whole numbers as `1` rather than `1.0`, for scripts that match the text.
+struct Gauge(f64);
+
+impl EncodeMetric for Gauge {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        let whole = self.0 as i64;
+        match whole as f64 == self.0 {
+            true => encoder.encode_gauge(&whole),
+            false => encoder.encode_gauge(&self.0),
+        }
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Gauge
+    }
 }

@@ -10,7 +10,7 @@
 //! | `/members` | who belongs to the cluster |
 //! | `/orphans` | writes that a switch of the mode has left out |
 //! | `/agreement?within=5s` | whether all live peers hold the same, waiting up to the given time |
-//! | `/metrics` | the same numbers as OpenMetrics |
+//! | `/metrics` | Prometheus text or OpenMetrics, by `Accept` |
 //! | `/backup` | all that the node holds, as a stream |
 //! | POST `/restore` | takes such a stream |
 //! | POST `/retire?node=…` | retires a member that is away |

@@ -20,6 +20,7 @@ use super::outgoing::{Outgoing, Place, Sent};
 use super::parse::Requests;
 use super::reply::{Protocol, Replies};
 use super::session::{Found, Pause, REPLIES_BYTES_MAX, Session, Wait};
+use super::timing::Stopwatch;
 use crate::protocol::boundary::{Reply, Token};
 use crate::server::Position;
 
@@ -99,6 +100,7 @@ pub(super) struct Connection {
     asking: Option<JoinHandle<()>>,
     /// Since when much has been waiting for its client.
     behind_since: Option<Instant>,
+    stopwatch: Stopwatch,
 }
 
 impl Connection {
@@ -119,6 +121,7 @@ impl Connection {
             began: None,
             asking: None,
             behind_since: None,
+            stopwatch: Stopwatch::default(),
         }
     }
 
@@ -256,6 +259,13 @@ impl Connection {
         }
     }
 
+    /// Starts timing what it executed in the turn that `began` then. Call it after [`Connection::hold`].
+    pub(super) fn time(&mut self, began: Instant) {
+        if let Some(class) = self.session.executed.take() {
+            self.stopwatch.start(began, class, self.outgoing.waits());
+        }
+    }
+
     /// The version in which its client wants what it is told.
     pub(super) fn protocol(&self) -> Protocol {
         self.session.protocol()
@@ -307,10 +317,12 @@ impl Connection {
     pub(super) fn go_on(
         &mut self,
         durable: Position,
-        inputs: &Buffers,
+        shared: &Shared,
         outputs: &mut Vec<Vec<u8>>,
     ) -> Turn {
+        let (inputs, waits) = (shared.inputs(), self.outgoing.waits());
         self.outgoing.release(durable);
+        self.stopwatch.advance(waits - self.outgoing.waits(), shared.node().command_latency());
         match self.outgoing.send(self.card.stream()) {
             Ok(Sent::All) => {}
             Ok(Sent::Part { progress }) => return Turn::Blocked(progress),

@@ -4,7 +4,7 @@
 //!
 //! - [`door`] listens; its thread, `porter`, serves all connections turn by turn: read from all, execute
 //!   everything in one batch, write to all. `connection` is one of them, `outgoing` what it still has to
-//!   say, `completions` what lets it go on when it had to wait.
+//!   say, `completions` what lets it go on when it had to wait. `timing` measures its latency.
 //! - [`parse`] makes requests of bytes, within limits; `words` does so for lines typed by a person.
 //! - [`session`] is one client's state and executes its requests, judged by [`command`]'s lists, which
 //!   [`describe`] also tells to clients. `keys` has those that must be fast, `info` what `INFO` tells.
@@ -60,6 +60,7 @@ pub mod settings;
 mod table;
 #[cfg(test)]
 mod tests;
+mod timing;
 mod tools;
 mod transaction;
 mod words;

@@ -185,6 +185,11 @@ impl Outgoing {
         self.bytes.is_empty() && self.held.len() < bytes_max && self.marks.len() < MARKS_MAX
     }
 
+    /// How many waits, for the journal or for answers, hold replies back.
+    pub(super) fn waits(&self) -> usize {
+        self.marks.len()
+    }
+
     /// Whether answers have not come.
     pub(super) fn is_awaited(&self) -> bool {
         self.awaited().next().is_some()

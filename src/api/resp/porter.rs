@@ -335,6 +335,7 @@ impl Porter {
             self.served = served;
             return;
         }
+        let began = Instant::now();
         let mut batch = Batch::new(shared.node());
         let mut failed = Vec::new();
         let mut executes = [false; SERVED_MAX];
@@ -379,6 +380,7 @@ impl Porter {
                 self.parked.push_back((position, connection.key(place)));
                 writes += 1;
             }
+            connection.time(began);
             self.go_on(place);
         }
         self.mostly_writes = 2 * writes > count;
@@ -450,7 +452,7 @@ impl Porter {
             let Some(connection) = self.connections.get_mut(place).and_then(Option::as_mut) else {
                 return;
             };
-            match connection.go_on(durable, self.shared.inputs(), &mut self.outputs) {
+            match connection.go_on(durable, &self.shared, &mut self.outputs) {
                 Turn::Rest => return,
                 Turn::Serve => return self.queue(place),
                 Turn::Blocked(progress) => {

@@ -23,9 +23,9 @@ use super::parse::{Arguments, Requests, Trust, integer};
 use super::pubsub::{Subscribed, Topic};
 use super::reply::{Protocol, Replies};
 use super::transaction::Transaction;
-use super::{describe, info, operate, own, pubsub, tools};
+use super::{describe, info, operate, own, pubsub, timing, tools};
 use crate::protocol::stamp::{Dot, Stamp};
-use crate::server::Holder;
+use crate::server::{CommandClass, Holder};
 
 /// After this many bytes of replies they are sent before more is executed, so that a pipeline of
 /// large reads never gathers more than this and one reply.
@@ -126,6 +126,8 @@ pub struct Session {
     subscribed: Subscribed,
     recent: Recent,
     pub(super) loading: LoadingGate,
+    /// The class of the commands executed in this turn, if any.
+    pub(super) executed: Option<CommandClass>,
 }
 
 impl Session {
@@ -145,6 +147,7 @@ impl Session {
             subscribed: Subscribed::default(),
             recent: Recent::default(),
             loading: LoadingGate::default(),
+            executed: None,
         }
     }
 
@@ -271,7 +274,11 @@ impl Session {
             }
             Ok(command) if self.authenticated || command.flags.has(Flags::NO_AUTH) => {
                 *last = Some(command.name);
-                self.execute(shared, batch, command, arguments, replies)
+                let next = self.execute(shared, batch, command, arguments, replies);
+                if !matches!(next, Next::NotYet) {
+                    self.executed = self.executed.max(Some(timing::class_of(command)));
+                }
+                next
             }
             Err(Refusal::OtherProtocol) => {
                 shared.count_protocol_error();

@@ -59,7 +59,8 @@ pub(super) async fn keep_time(node: Weak<Inner>) {
     }
 }
 
-/// Tells the shard how long the links take, which sets how long a hub gathers.
+/// Tells the shard how long the links take, which sets how long a hub gathers. Also expires
+/// convergence samples.
 pub(super) async fn keep_round_trips(node: Weak<Inner>) {
     let mut told = BTreeMap::new();
     loop {
@@ -68,6 +69,7 @@ pub(super) async fn keep_round_trips(node: Weak<Inner>) {
         else {
             return;
         };
+        inner.convergence.expire(inner.now());
         let links = inner.net.get().map(Net::round_trips).unwrap_or_default().into_iter();
         told = links
             .filter(|(peer, time)| told.get(peer) == Some(time) || inner.retime(*peer, *time))

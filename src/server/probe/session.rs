@@ -50,9 +50,14 @@ struct Session {
 }
 
 impl Probes {
+    /// Whether a comparison is measuring now.
+    pub(in crate::server) fn is_recording(&self) -> bool {
+        self.recording.load(Ordering::Relaxed)
+    }
+
     /// Records an event if it concerns a probe key.
     pub(in crate::server) fn observe(&self, now: Time, event: &Event) {
-        if self.recording.load(Ordering::Relaxed)
+        if self.is_recording()
             && let Some(phase) = &*self.phase.lock()
         {
             phase.observe(now.since(Time::START), event);

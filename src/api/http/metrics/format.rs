@@ -1,0 +1,87 @@
+//! The exposition formats, and choosing one by the `Accept` header (RFC 9110, section 12.5.1).
+
+use hyper::header::{ACCEPT, HeaderMap};
+use prometheus_client::encoding::{prometheus_text, text};
+use prometheus_client::registry::Registry;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Format {
+    /// Prometheus text 0.0.4.
+    Text,
+    /// OpenMetrics 1.0.0.
+    OpenMetrics,
+}
+
+/// How closely a media range names a format.
+#[derive(Clone, Copy, Default, PartialEq, PartialOrd)]
+enum Specificity {
+    #[default]
+    Any,
+    Type,
+    Subtype,
+    Version,
+}
+
+impl Format {
+    /// The format with the higher weight. Text is the fallback, and wins a tie unless the request names
+    /// OpenMetrics.
+    pub(super) fn negotiate(headers: &HeaderMap) -> Self {
+        let (_, text) = Self::Text.preference(headers);
+        let (specificity, open) = Self::OpenMetrics.preference(headers);
+        let wins_tie = open > 0.0 && specificity >= Specificity::Subtype;
+        if open > text || (open == text && wins_tie) { Self::OpenMetrics } else { Self::Text }
+    }
+
+    pub(super) fn content_type(self) -> &'static str {
+        match self {
+            Self::Text => prometheus_text::CONTENT_TYPE,
+            Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
+        }
+    }
+
+    pub(super) fn encode(self, registry: &Registry) -> String {
+        let mut body = String::new();
+        let encoded = match self {
+            Self::Text => prometheus_text::encode(&mut body, registry),
+            Self::OpenMetrics => text::encode(&mut body, registry),
+        };
+        encoded.expect("writing to a string cannot fail");
+        body
+    }
+
+    /// The most specific media range that matches, with its weight; weight 0 if none does.
+    fn preference(self, headers: &HeaderMap) -> (Specificity, f32) {
+        let lines = headers.get_all(ACCEPT).iter().filter_map(|line| line.to_str().ok());
+        let ranges = lines.flat_map(|line| line.split(','));
+        let matches = ranges.filter_map(|range| self.matches(&range.to_ascii_lowercase()));
+        matches.fold(Default::default(), |best, next| if next > best { next } else { best })
+    }
+
+    /// Matches one lower-case media range. A range with an invalid weight matches nothing.
+    fn matches(self, range: &str) -> Option<(Specificity, f32)> {
+        let (kind, subtype, versions): (_, _, &[_]) = match self {
+            Self::Text => ("text", "plain", &["0.0.4"]),
+            // Older Prometheus servers ask for the draft, which has the same syntax.
+            Self::OpenMetrics => ("application", "openmetrics-text", &["1.0.0", "0.0.1"]),
+        };
+        let mut parts = range.split(';').map(str::trim);
+        let mut specificity = match parts.next()?.split_once('/')? {
+            ("*", "*") => Specificity::Any,
+            named if named == (kind, "*") => Specificity::Type,
+            named if named == (kind, subtype) => Specificity::Subtype,
+            _ => return None,
+        };
+        let mut weight = 1.0;
+        for (name, value) in parts.filter_map(|part| part.split_once('=')) {
+            match name {
+                "q" => weight = value.parse().ok().filter(|q| (0.0..=1.0).contains(q))?,
+                "version" if versions.contains(&value.trim_matches('"')) => {
+                    specificity = Specificity::Version;
+                }
+                "version" => return None,
+                _ => {}
+            }
+        }
+        Some((specificity, weight))
+    }
+}

@@ -1,0 +1,48 @@
+//! Measures command latency on one connection.
+//!
+//! The commands that a connection executes in one turn are timed together, from the start of the turn until
+//! the last reply may be sent. That includes waits for the disk and the quorum, and costs one clock read.
+
+use std::time::Instant;
+
+use super::command::{Command, Flags, Verb};
+use crate::server::{CommandClass, CommandLatency};
+
+/// Times one batch of commands at a time. Batches that begin meanwhile are not measured.
+#[derive(Debug, Default)]
+pub(super) struct Stopwatch(Option<Running>);
+
+#[derive(Debug)]
+struct Running {
+    began: Instant,
+    class: CommandClass,
+    /// How many of the connection's pending waits must end first.
+    waits: usize,
+}
+
+impl Stopwatch {
+    pub(super) fn start(&mut self, began: Instant, class: CommandClass, waits: usize) {
+        self.0.get_or_insert(Running { began, class, waits });
+    }
+
+    /// Notes that the oldest `ended` waits are over, and records the latency after the last.
+    pub(super) fn advance(&mut self, ended: usize, latency: &CommandLatency) {
+        let Some(running) = &mut self.0 else { return };
+        running.waits = running.waits.saturating_sub(ended);
+        if running.waits == 0 {
+            latency.observe(running.class, running.began.elapsed());
+            self.0 = None;
+        }
+    }
+}
+
+#[inline]
+pub(super) fn class_of(command: &Command) -> CommandClass {
+    if command.flags.has(Flags::WRITE) || command.verb == Verb::Exec {
+        CommandClass::Write
+    } else if command.flags.has(Flags::READONLY) {
+        CommandClass::Read
+    } else {
+        CommandClass::Other
+    }
+}

@@ -1,0 +1,232 @@
+//! Samples client writes and measures how long they take to reach every live peer.
+//!
+//! The node that took a sampled write sends each peer a [`Message::Watch`]. The peer responds as soon as
+//! it holds the write, so nothing is polled. The response says how long the peer waited, which lets the
+//! sampler subtract the return trip as NTP does (RFC 5905, section 8) without comparing clocks.
+//! `docs/monitoring.md` lists the errors of this estimate.
+//!
+//! The messages travel on the RPC channel: they are not counted as protocol traffic, are no input to the
+//! shard and do not flush batched pushes. Locks here are taken after the shard's, never before.
+
+mod samples;
+mod watches;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::node::{Inner, Node};
+use crate::lock::Mutex;
+use crate::protocol::boundary::{Reply, Token};
+use crate::protocol::id::NodeId;
+use crate::protocol::shard::Shard;
+use crate::protocol::stamp::Dot;
+use crate::protocol::time::Time;
+pub(crate) use samples::ConvergenceMetrics;
+use samples::Samples;
+use watches::{Watch, Watches};
+
+/// A sample is abandoned after this long: several times what strong mode needs on 2 s links.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The shortest average time between samples. With [`TIMEOUT`], it bounds the samples in progress.
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// The time between samples for each peer, so that a node sends at most 50 watches a second.
+const INTERVAL_PER_PEER: Duration = Duration::from_millis(20);
+
+/// How many samples may be taken ahead of the rate, so that a few quick writes are all measured.
+const BURST: u32 = 5;
+
+/// A sampling message. If one is lost, the sample is counted as incomplete.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Message {
+    /// Asks for [`Message::Held`] once the receiver holds `dot` and all earlier writes of its origin.
+    Watch { id: u64, dot: Dot },
+    /// The response, sent `waited` after the watch arrived.
+    Held { id: u64, waited: Duration },
+}
+
+/// A node's own samples, and the watches that it serves for its peers.
+pub(super) struct Convergence {
+    /// When the next write may be sampled, in nanoseconds of the node's clock.
+    due_at: AtomicU64,
+    /// These two spare the shard's hot path the locks.
+    has_proposals: AtomicBool,
+    has_watches: AtomicBool,
+    samples: Mutex<Samples>,
+    watches: Mutex<Watches>,
+}
+
+impl Convergence {
+    /// A node that does not sample still serves its peers' watches.
+    pub(super) fn new(is_sampling: bool) -> Self {
+        Self {
+            due_at: AtomicU64::new(if is_sampling { 0 } else { u64::MAX }),
+            has_proposals: AtomicBool::new(false),
+            has_watches: AtomicBool::new(false),
+            samples: Mutex::new(Samples::new()),
+            watches: Mutex::default(),
+        }
+    }
+
+    /// Abandons the samples that wait for a peer whose link went down.
+    pub(super) fn peer_lost(&self, peer: NodeId) {
+        self.samples.lock().peer_lost(peer);
+    }
+
+    /// Drops the samples and watches that are older than [`TIMEOUT`].
+    pub(super) fn expire(&self, now: Time) {
+        self.samples.lock().expire(now);
+        self.watches.lock().expire(now);
+    }
+
+    fn watch(&self, dot: Dot, watch: Watch) {
+        let mut watches = self.watches.lock();
+        watches.insert(dot, watch);
+        self.has_watches.store(true, Ordering::Relaxed);
+    }
+
+    /// Uses up one sample of the rate limit, a token bucket. Only called with the shard locked.
+    fn charge(&self, now: Time, peers: usize) {
+        let interval = INTERVAL_MIN.max(INTERVAL_PER_PEER * peers as u32);
+        let nanos = |duration: Duration| duration.as_nanos() as u64;
+        let earliest = now.as_nanos().saturating_sub(nanos(interval * (BURST - 1)));
+        let due_at = self.due_at.load(Ordering::Relaxed).max(earliest) + nanos(interval);
+        self.due_at.store(due_at, Ordering::Relaxed);
+    }
+}
+
+impl Node {
+    /// The convergence times of the samples that finished in the last minute, oldest first; at most 600.
+    pub(crate) fn recent_convergence(&self) -> Vec<Duration> {
+        self.inner().convergence.samples.lock().recent(self.now())
+    }
+
+    /// The results of all samples since the start.
+    pub(crate) fn convergence_metrics(&self) -> ConvergenceMetrics {
+        self.inner().convergence.samples.lock().metrics()
+    }
+}
+
+impl Inner {
+    /// Samples a request that was answered at once, if it wrote and a sample is due.
+    #[inline]
+    pub(super) fn sample_reply(&self, shard: &Shard, now: Time, reply: &Reply) {
+        if self.is_sample_due(now)
+            && let Some(dot) = written(reply)
+        {
+            self.convergence.charge(now, shard.peers().count());
+            self.start_sample(shard, now, dot);
+        }
+    }
+
+    /// Samples a write that the log answers later, if a sample is due.
+    #[inline]
+    pub(super) fn sample_proposal(&self, shard: &Shard, now: Time, token: Token) {
+        if self.is_sample_due(now) {
+            self.convergence.charge(now, shard.peers().count());
+            self.convergence.samples.lock().propose(token, now);
+            self.convergence.has_proposals.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Starts the samples whose proposals are among `replies`, and answers the watches that are met.
+    #[inline]
+    pub(super) fn advance_samples(&self, shard: &Shard, replies: &[(Token, Reply)]) {
+        if !replies.is_empty() && self.convergence.has_proposals.load(Ordering::Relaxed) {
+            self.start_committed(shard, replies);
+        }
+        if self.convergence.has_watches.load(Ordering::Relaxed) {
+            self.answer_watches(shard);
+        }
+    }
+
+    /// Handles a peer's message without blocking the link's thread.
+    pub(super) fn receive_sampling(&self, peer: NodeId, message: Message) {
+        let now = self.now();
+        match message {
+            Message::Held { id, waited } => {
+                self.convergence.samples.lock().held(id, peer, waited, now);
+            }
+            Message::Watch { id, dot } => {
+                self.convergence.watch(dot, Watch { peer, id, arrived: now });
+                if let Some(slot) = self.inside_if_free() {
+                    self.answer_watches(&slot.shard);
+                } else if self.convergence.watches.lock().schedule_check()
+                    && let Some(node) = self.node()
+                {
+                    // The thread in the shard may be past its own check.
+                    async_std::task::spawn_blocking(move || {
+                        let slot = node.inner().inside();
+                        node.inner().convergence.watches.lock().begin_check();
+                        node.inner().answer_watches(&slot.shard);
+                    });
+                }
+            }
+        }
+    }
+
+    /// An attached comparison is not disturbed, and its probes are not client writes.
+    #[inline]
+    fn is_sample_due(&self, now: Time) -> bool {
+        now.as_nanos() >= self.convergence.due_at.load(Ordering::Relaxed)
+            && !self.probes.is_recording()
+    }
+
+    fn start_committed(&self, shard: &Shard, replies: &[(Token, Reply)]) {
+        let mut samples = self.convergence.samples.lock();
+        let committed: Vec<_> = replies
+            .iter()
+            .filter_map(|(token, reply)| samples.take_proposal(*token).zip(written(reply)))
+            .collect();
+        self.convergence.has_proposals.store(samples.has_proposals(), Ordering::Relaxed);
+        drop(samples);
+        for (began, dot) in committed {
+            self.start_sample(shard, began, dot);
+        }
+    }
+
+    fn start_sample(&self, shard: &Shard, began: Time, dot: Dot) {
+        let peers: Vec<_> = shard.peers().collect();
+        if peers.is_empty() {
+            return;
+        }
+        // A non-voter can get the log's reply before gossip brings it the write.
+        let own = (!shard.holds(dot)).then_some(self.id);
+        let (awaited, now) = (peers.iter().copied().chain(own).collect(), self.now());
+        let id = self.convergence.samples.lock().start(began, now, awaited);
+        if let Some(peer) = own {
+            self.convergence.watch(dot, Watch { peer, id, arrived: now });
+        }
+        for peer in peers {
+            if !self.send_sampling(peer, Message::Watch { id, dot }) {
+                return self.convergence.samples.lock().unsent(id);
+            }
+        }
+    }
+
+    fn answer_watches(&self, shard: &Shard) {
+        let mut watches = self.convergence.watches.lock();
+        let met = watches.take_met(|dot| shard.holds(dot));
+        self.convergence.has_watches.store(!watches.is_empty(), Ordering::Relaxed);
+        drop(watches);
+        for Watch { peer, id, arrived } in met {
+            let now = self.now();
+            let waited = now.since(arrived);
+            if peer == self.id {
+                self.convergence.samples.lock().held(id, peer, waited, now);
+            } else {
+                self.send_sampling(peer, Message::Held { id, waited });
+            }
+        }
+    }
+}
+
+fn written(reply: &Reply) -> Option<Dot> {
+    match reply {
+        Reply::Written { dot, .. } | Reply::Operated { written: Some((_, dot)), .. } => Some(*dot),
+        _ => None,
+    }
+}

@@ -1,0 +1,68 @@
+//! The sampled writes that peers have asked about and that have not arrived yet.
+
+use std::collections::BTreeMap;
+
+use super::TIMEOUT;
+use crate::protocol::id::{NodeId, Origin};
+use crate::protocol::stamp::Dot;
+use crate::protocol::time::Time;
+
+/// Further watches are dropped and time out at their senders: a minute of samples from 64 peers.
+const WATCHES_MAX: usize = 4_096;
+
+/// A request to report the arrival of a write.
+pub(super) struct Watch {
+    pub(super) peer: NodeId,
+    pub(super) id: u64,
+    pub(super) arrived: Time,
+}
+
+/// Watches by origin and sequence number, so that a check looks at one watch per origin.
+#[derive(Default)]
+pub(super) struct Watches {
+    origins: BTreeMap<Origin, BTreeMap<(u64, u64), Watch>>,
+    is_check_scheduled: bool,
+}
+
+impl Watches {
+    pub(super) fn insert(&mut self, dot: Dot, watch: Watch) {
+        if self.origins.values().map(BTreeMap::len).sum::<usize>() < WATCHES_MAX {
+            self.origins.entry(dot.origin).or_default().insert((dot.seq, watch.id), watch);
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.origins.is_empty()
+    }
+
+    /// Removes the watches whose writes have arrived. `holds` must be true for a prefix of each origin.
+    pub(super) fn take_met(&mut self, holds: impl Fn(Dot) -> bool) -> Vec<Watch> {
+        let mut met = Vec::new();
+        self.origins.retain(|&origin, watches| {
+            while let Some(first) = watches.first_entry()
+                && holds(Dot { origin, seq: first.key().0 })
+            {
+                met.push(first.remove());
+            }
+            !watches.is_empty()
+        });
+        met
+    }
+
+    pub(super) fn expire(&mut self, now: Time) {
+        self.origins.retain(|_, watches| {
+            watches.retain(|_, watch| now.since(watch.arrived) <= TIMEOUT);
+            !watches.is_empty()
+        });
+    }
+
+    /// Returns whether the caller must start a check. At most one waits for a busy shard.
+    pub(super) fn schedule_check(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_check_scheduled, true)
+    }
+
+    /// Notes that the scheduled check has entered the shard.
+    pub(super) fn begin_check(&mut self) {
+        self.is_check_scheduled = false;
+    }
+}
