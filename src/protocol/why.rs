@@ -114,8 +114,13 @@ impl Shard {
         Why { kind, winner, losers: losers.collect() }
     }
 
+    /// The remembered conflicts with the time of each, newest first.
+    pub(crate) fn latest_conflicts(&self) -> impl Iterator<Item = (Time, &Conflict)> {
+        self.conflicts.0.iter().rev().map(|it| (it.at, &it.conflict))
+    }
+
     /// Who writes under an origin.
-    fn writer(&self, origin: Origin) -> Writer {
+    pub(crate) fn writer(&self, origin: Origin) -> Writer {
         let config = self.config();
         if origin == config.origin {
             return Writer { origin, node: Some((config.node, config.name.clone())) };

@@ -26,6 +26,7 @@
 //! - `orphans`: the writes that it keeps and that do not count.
 //! - `members`: who belongs to the cluster, and leaving it.
 //! - `rpc`: requests and responses between servers.
+//! - `cluster`: a handle on all members, for the dashboard and FaceTwit.
 //! - `probe`: its part in `compare --attach`.
 //! - `twin`: giving way to a node with the same identity.
 //! - `backup`: all that it holds as one stream, and back.
@@ -35,6 +36,7 @@ mod advice;
 mod aside;
 mod ask;
 mod backup;
+pub(crate) mod cluster;
 mod config;
 mod convergence;
 mod detect;
@@ -66,6 +68,9 @@ pub use crate::storage::{Position, Stopped};
 pub use ask::{Agreement, Answers, Holder, Opinion};
 pub use backup::{
     About, Backup, BackupRefused, Made, MakeError, Restore, RestoreError, check, make_directory,
+};
+pub use cluster::{
+    Cluster, Inspection, Link, LocalOptions, Outcome, Peer, PeerError, Presence, Version,
 };
 pub use config::{NodeConfig, Observer};
 pub(crate) use convergence::ConvergenceMetrics;

@@ -10,7 +10,7 @@ use crate::protocol::boundary::{Reply, Request, Token};
 use crate::protocol::operation::{
     self, Answer, End, Expiry, Keys, Mode, Moment, Operation, Refused, Text, When, Word,
 };
-use crate::protocol::stamp::Dot;
+use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::store::Reader;
 use crate::protocol::strong::{Posture, Refusal};
 use crate::protocol::time::WallTime;
@@ -84,9 +84,17 @@ impl Node {
     }
 
     async fn write(&self, operation: &Operation<'_>) -> Result<Option<Dot>, WriteError> {
+        self.perform(operation).await.map(|(_, written)| written.map(|(_, dot)| dot))
+    }
+
+    /// Like [`Node::execute`], with every refusal as an error. Returns the answer and what was written.
+    pub(crate) async fn perform(
+        &self,
+        operation: &Operation<'_>,
+    ) -> Result<(Answer, Option<(Stamp, Dot)>), WriteError> {
         match self.execute(operation).await {
             Reply::Operated { answer: Answer::Refused(why), .. } => Err(why.into()),
-            Reply::Operated { written, .. } => Ok(written.map(|(_, dot)| dot)),
+            Reply::Operated { answer, written, .. } => Ok((answer, written)),
             Reply::Refused(why) => Err(why.into()),
             Reply::Reserved => Err(Refused::Reserved.into()),
             Reply::TooLarge => Err(Refused::TooLong.into()),

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::convergence;
 use super::node::{Inner, Node};
-use super::probe;
+use super::{cluster, probe};
 use crate::lock::Mutex;
 use crate::net::{Lane, Sent, URGENT_EXCHANGE};
 use crate::protocol::id::NodeId;
@@ -24,8 +24,8 @@ use crate::protocol::time::Time;
 /// Tags the frames of this channel. The protocol's exchanges have random ids.
 pub(super) const EXCHANGE: u64 = URGENT_EXCHANGE - 1;
 
-/// The longest frame or relayed batch; the records of the largest probe run fit.
-pub(crate) const FRAME_BYTES_MAX: usize = 4 << 20;
+/// The longest frame or relayed batch; the largest operation of a `cluster` command fits.
+pub(crate) const FRAME_BYTES_MAX: usize = 17 << 20;
 
 /// Requests beyond this many in progress are dropped, and their callers time out.
 const SERVING_MAX: usize = 64;
@@ -35,12 +35,14 @@ const SERVING_MAX: usize = 64;
 pub(crate) enum Request {
     /// A step of the measurement session with this id.
     Probe(u64, probe::Command),
+    Cluster(cluster::Command),
 }
 
 /// The answer to the [`Request`] of the same name.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Response {
     Probe(Result<probe::Outcome, probe::Refusal>),
+    Cluster(cluster::CommandResult),
 }
 
 /// When a call passed each end.
@@ -82,6 +84,7 @@ impl Request {
     pub(crate) fn time_limit(&self) -> Duration {
         match self {
             Self::Probe(_, command) => command.time_limit(),
+            Self::Cluster(command) => command.time_limit(),
         }
     }
 }
@@ -127,6 +130,7 @@ impl Node {
     async fn serve(self, request: Request) -> Response {
         match request {
             Request::Probe(id, command) => Response::Probe(probe::serve(&self, id, command).await),
+            Request::Cluster(command) => Response::Cluster(cluster::serve(&self, command).await),
         }
     }
 }

@@ -80,7 +80,10 @@ impl<'a, R: Relay> Session<'a, R> {
         let responses = self.relay.call_all(peers.iter().map(request).collect()).await?;
         *self.now.lock() = responses.now;
         let each = responses.each.into_iter();
-        let answers = each.map(|it| it.map(|(Response::Probe(result), timing)| (result, timing)));
+        let answers = each.map(|response| match response? {
+            (Response::Probe(result), timing) => Some((result, timing)),
+            _ => None,
+        });
         Ok(peers.iter().copied().zip(answers).collect())
     }
 

@@ -1,0 +1,228 @@
+//! A handle on all members of a cluster, for the dashboard and for teaching programs.
+//!
+//! [`Cluster::of`] reaches the members over one node's links, so it sees what that node sees.
+//! [`Cluster::start_local`] runs them in this process and reaches each directly, also across a cut.
+//! Both send the same commands (`command`); only the delivery differs.
+
+mod command;
+mod inspect;
+mod links;
+mod local;
+mod snapshot;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_std::task;
+use event_listener::Event as Signal;
+use serde::{Deserialize, Serialize};
+
+use super::members::MemberState;
+use super::node::Node;
+use super::rpc::{Request, Response};
+use crate::protocol::id::NodeId;
+use crate::protocol::operation::{Answer, Operation};
+use crate::protocol::stamp::{Dot, Stamp};
+use command::Done;
+
+pub(crate) use command::{Command, CommandResult, serve};
+pub use inspect::{Inspection, Version};
+pub use links::Link;
+pub use local::LocalOptions;
+pub(crate) use snapshot::Snapshot;
+
+/// The members of a cluster. Clones are handles to the same one.
+#[derive(Clone, Debug)]
+pub struct Cluster(Arc<Members>);
+
+#[derive(Debug)]
+struct Members {
+    /// All members of a local cluster; otherwise the one whose links reach the others.
+    nodes: Vec<Node>,
+    is_local: bool,
+    /// Notified when a local peer is stopped or started.
+    toggled: Signal,
+}
+
+/// A member of a [`Cluster`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Peer {
+    /// Its id.
+    pub id: NodeId,
+    /// Its name, which need not be unique.
+    pub name: String,
+    /// Whether the handle can reach it.
+    pub presence: Presence,
+}
+
+/// Whether a [`Cluster`] can reach a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Presence {
+    /// It runs in this process, or has a link.
+    Up,
+    /// It has no link: it is down or cut off.
+    Unreachable,
+    /// It was stopped with [`Cluster::stop`].
+    Stopped,
+}
+
+/// The result of an operation at one member.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Outcome {
+    /// What a client of that member would be told.
+    pub answer: Answer,
+    /// The stamp and last dot of the write, if the operation changed anything.
+    pub written: Option<(Stamp, Dot)>,
+}
+
+/// Why a member did not do what was asked.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum PeerError {
+    /// There is no such member.
+    #[error("no member has the name or id {0:?}: `quorumor members` lists them")]
+    Unknown(String),
+    /// It has no link, or did not respond in time. A write may still have been applied.
+    #[error("the peer does not respond: it is down or cut off")]
+    Unreachable,
+    /// It was stopped. Nothing was changed.
+    #[error("the peer is stopped: start it first")]
+    Stopped,
+    /// The request is invalid or not allowed. Nothing was changed.
+    #[error("{0}")]
+    Invalid(String),
+    /// It refused an operation. The text is the error that its Redis clients get.
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl Cluster {
+    /// The cluster of `node`, reached over its links.
+    pub fn of(node: Node) -> Self {
+        Self(Arc::new(Members { nodes: vec![node], is_local: false, toggled: Signal::new() }))
+    }
+
+    /// The nodes in this process.
+    pub fn nodes(&self) -> &[Node] {
+        &self.0.nodes
+    }
+
+    /// Whether all members run in this process.
+    pub fn is_local(&self) -> bool {
+        self.0.is_local
+    }
+
+    /// The members that have not left: in order of their start if local, otherwise by name.
+    pub fn peers(&self) -> Vec<Peer> {
+        let Some(observer) = self.observer() else {
+            let peer = |node: &Node| Peer {
+                id: node.id(),
+                name: node.name().to_owned(),
+                presence: if node.is_offline() { Presence::Stopped } else { Presence::Up },
+            };
+            return self.nodes().iter().filter(|node| !node.is_closed()).map(peer).collect();
+        };
+        let members = observer.members().into_iter().filter_map(|member| {
+            let presence = match member.state {
+                MemberState::Up => Presence::Up,
+                MemberState::Down => Presence::Unreachable,
+                MemberState::Retired | MemberState::Left => return None,
+            };
+            Some(Peer { id: member.node.parse().ok()?, name: member.name, presence })
+        });
+        let mut peers: Vec<_> = members.collect();
+        peers.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
+        peers
+    }
+
+    /// The member with this name, id or id prefix.
+    ///
+    /// # Errors
+    /// When there is none, or more than one.
+    pub fn find(&self, wanted: &str) -> Result<Peer, PeerError> {
+        let (mut found, prefix) = (self.peers(), wanted.to_ascii_lowercase());
+        match found.iter().any(|peer| peer.name == wanted) {
+            true => found.retain(|peer| peer.name == wanted),
+            false => {
+                found.retain(|it| !prefix.is_empty() && it.id.to_string().starts_with(&prefix))
+            }
+        }
+        match (found.pop(), found.is_empty()) {
+            (Some(peer), true) => Ok(peer),
+            (Some(_), false) => Err(PeerError::Invalid(format!(
+                "{wanted:?} matches several members: use an id from `quorumor members`"
+            ))),
+            (None, _) => Err(PeerError::Unknown(wanted.to_owned())),
+        }
+    }
+
+    /// Executes an operation at one member, as a client of that member would: in strong mode through
+    /// the log, otherwise on its own data. The operation and its answer may take up to 16 MiB each.
+    ///
+    /// # Errors
+    /// When the member cannot be reached or refuses, for example without a quorum.
+    pub async fn execute_at(
+        &self,
+        peer: NodeId,
+        operation: &Operation<'_>,
+    ) -> Result<Outcome, PeerError> {
+        match self.call(peer, Command::execute(operation)?).await? {
+            Done::Executed(outcome) => Ok(outcome),
+            _ => Err(PeerError::Unreachable),
+        }
+    }
+
+    /// Whether `peer` holds a write and all earlier ones of its origin, or gets them `within` this time.
+    pub(crate) async fn holds(&self, peer: NodeId, dot: Dot, within: Duration) -> bool {
+        matches!(self.call(peer, Command::Hold(dot, within)).await, Ok(Done::Holds(true)))
+    }
+
+    /// Closes the nodes in this process.
+    pub async fn close(&self) {
+        for node in self.nodes() {
+            node.close().await;
+        }
+    }
+
+    /// The node whose links reach the others, unless the cluster is local.
+    fn observer(&self) -> Option<&Node> {
+        self.nodes().first().filter(|_| !self.is_local())
+    }
+
+    fn local_node(&self, peer: NodeId) -> Result<&Node, PeerError> {
+        let node = self.nodes().iter().find(|node| node.id() == peer && !node.is_closed());
+        node.ok_or_else(|| PeerError::Unknown(peer.to_string()))
+    }
+
+    async fn call(&self, peer: NodeId, command: Command) -> CommandResult {
+        let Some(observer) = self.observer() else {
+            let node = self.local_node(peer)?;
+            if node.is_offline() && command.needs_running() {
+                return Err(PeerError::Stopped);
+            }
+            return serve(node, command).await;
+        };
+        match observer.call_all(vec![(peer, Request::Cluster(command))]).await.each.pop() {
+            Some(Some((Response::Cluster(result), _))) => result,
+            _ => Err(PeerError::Unreachable),
+        }
+    }
+
+    /// Sends a command to all members concurrently.
+    async fn call_each(&self, command: Command) -> Vec<(Peer, CommandResult)> {
+        let spawn = |peer: Peer| {
+            let (cluster, command, id) = (self.clone(), command.clone(), peer.id);
+            (peer, task::spawn(async move { cluster.call(id, command).await }))
+        };
+        let calls: Vec<_> = self.peers().into_iter().map(spawn).collect();
+        let mut results = Vec::new();
+        for (peer, call) in calls {
+            results.push((peer, call.await));
+        }
+        results
+    }
+}

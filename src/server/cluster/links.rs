@@ -1,0 +1,147 @@
+//! Faults on the links between members.
+//!
+//! One end enforces a fault in both directions. That end is the observer whenever the link is its own,
+//! so the observer can always undo its own isolation and then reach the others again.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use async_std::future::timeout;
+use async_std::task;
+
+use super::command::{Command, Done};
+use super::{Cluster, Peer, PeerError};
+use crate::protocol::id::NodeId;
+use crate::server::{FaultError, LinkFault};
+
+/// How long [`Cluster::heal`] waits for members behind a cut that it has just removed.
+const RELINK_TIME: Duration = Duration::from_secs(10);
+
+const RELINK_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long a change waits for the other end to drop a fault of its own; it does so later otherwise.
+const OTHER_END_TIME: Duration = Duration::from_secs(1);
+
+/// A link with a fault.
+#[derive(Clone, Copy, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct Link {
+    /// The end with the lower id.
+    pub a: NodeId,
+    /// The other end.
+    pub b: NodeId,
+    /// The faults that the two ends enforce, combined.
+    pub fault: LinkFault,
+}
+
+impl Link {
+    /// Combines the faults that each end enforces, given as (end, other end, fault).
+    pub(crate) fn combine(ends: impl Iterator<Item = (NodeId, NodeId, LinkFault)>) -> Vec<Self> {
+        let mut links = BTreeMap::<_, LinkFault>::new();
+        for (at, to, fault) in ends {
+            let sum = links.entry((at.min(to), at.max(to))).or_default();
+            sum.cut |= fault.cut;
+            sum.latency += fault.latency;
+            sum.loss += fault.loss - sum.loss * fault.loss;
+        }
+        links.into_iter().map(|((a, b), fault)| Self { a, b, fault }).collect()
+    }
+}
+
+impl Cluster {
+    /// Whether this handle may set faults: it is local, or its node was started with `allow_faults`.
+    pub fn allows_faults(&self) -> bool {
+        self.nodes().iter().all(|node| node.allows_faults())
+    }
+
+    /// The faults that the reachable members enforce.
+    pub async fn links(&self) -> Vec<Link> {
+        let mut ends = Vec::new();
+        for (peer, result) in self.call_each(Command::Faults).await {
+            if let Ok(Done::Faults(faults)) = result {
+                ends.extend(faults.into_iter().map(|(to, fault)| (peer.id, to, fault)));
+            }
+        }
+        Link::combine(ends.into_iter())
+    }
+
+    /// Replaces the fault on the link between two members. The default fault heals it.
+    ///
+    /// # Errors
+    /// When the fault is out of range, or neither end is reachable and allows faults.
+    pub async fn set_link(&self, a: NodeId, b: NodeId, fault: LinkFault) -> Result<(), PeerError> {
+        self.check_faults()?;
+        if a == b {
+            return Err(PeerError::Invalid("a link needs two different peers".to_owned()));
+        }
+        // Callers name the peer to isolate first, and it cannot be reached afterwards.
+        let (near, far) = if self.is_observer(a) { (a, b) } else { (b, a) };
+        if let Err(error) = self.call(near, Command::SetLink(far, fault)).await {
+            if self.is_observer(near) {
+                return Err(error);
+            }
+            return self.call(far, Command::SetLink(near, fault)).await.map(drop).or(Err(error));
+        }
+        let (cluster, clear) = (self.clone(), Command::SetLink(near, LinkFault::default()));
+        let cleared = task::spawn(async move { cluster.call(far, clear).await });
+        // An end that is cut off or forbids faults has nothing to report here.
+        let _ = timeout(OTHER_END_TIME, cleared).await;
+        Ok(())
+    }
+
+    /// Sets several links, the observer's own last: cutting those makes the others unreachable.
+    pub(crate) async fn set_links(
+        &self,
+        links: Vec<(NodeId, NodeId, LinkFault)>,
+    ) -> Result<(), PeerError> {
+        let (own, others): (Vec<_>, Vec<_>) =
+            links.into_iter().partition(|(a, b, _)| self.is_observer(*a) || self.is_observer(*b));
+        let mut result = Ok(());
+        for group in [others, own] {
+            let spawn = |(a, b, fault)| {
+                let cluster = self.clone();
+                task::spawn(async move { cluster.set_link(a, b, fault).await })
+            };
+            for call in group.into_iter().map(spawn).collect::<Vec<_>>() {
+                result = result.and(call.await);
+            }
+        }
+        result
+    }
+
+    /// Removes all faults. Returns the members that could not be reached, and so keep theirs.
+    ///
+    /// # Errors
+    /// When this handle may not set faults.
+    pub async fn heal(&self) -> Result<Vec<Peer>, PeerError> {
+        self.check_faults()?;
+        let mut deadline = Instant::now();
+        loop {
+            let mut missed = Vec::new();
+            for (peer, result) in self.call_each(Command::Heal).await {
+                match result {
+                    Ok(Done::Faults(removed)) if !removed.is_empty() => {
+                        deadline = Instant::now() + RELINK_TIME;
+                    }
+                    Ok(_) => {}
+                    Err(_) => missed.push(peer),
+                }
+            }
+            if missed.is_empty() || Instant::now() >= deadline {
+                return Ok(missed);
+            }
+            task::sleep(RELINK_POLL_INTERVAL).await;
+        }
+    }
+
+    fn is_observer(&self, peer: NodeId) -> bool {
+        self.observer().is_some_and(|node| node.id() == peer)
+    }
+
+    pub(crate) fn check_faults(&self) -> Result<(), PeerError> {
+        match self.allows_faults() {
+            true => Ok(()),
+            false => Err(PeerError::Invalid(FaultError::NotAllowed.to_string())),
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! A cluster of in-memory nodes in this process, over QUIC on loopback.
+//!
+//! A stopped peer keeps its identity and data, as a node with a data directory does. It sends and
+//! receives nothing, so the others see a crash. Restarting an in-memory node instead would make it a
+//! new member, and stopping a majority would lose the quorum for good.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use event_listener::{Event as Signal, EventListener};
+
+use super::{Cluster, Members, PeerError};
+use crate::net::{Emulation, IdentityError, NodeIdentity, Secret};
+use crate::protocol::clock::Clock;
+use crate::protocol::config::{INTERVAL_DEFAULT, Strategy, VOTERS_DEFAULT};
+use crate::protocol::id::NodeId;
+use crate::protocol::operation::Mode;
+use crate::protocol::profile::Profile;
+use crate::server::{Node, NodeConfig, StartError, StartOptions};
+
+/// Options for [`Cluster::start_local`]. Begin with the default and set fields.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct LocalOptions {
+    /// The cluster's name.
+    pub cluster: String,
+    /// One name for each node.
+    pub names: Vec<String>,
+    /// The network to emulate; `None`: plain loopback.
+    pub profile: Option<Profile>,
+    /// The initial mode.
+    pub consistency: Mode,
+    /// How writes are stamped in eventual mode.
+    pub clock: Clock,
+    /// The direction of anti-entropy rounds.
+    pub strategy: Strategy,
+    /// The time between rounds.
+    pub interval: Duration,
+}
+
+impl Default for LocalOptions {
+    fn default() -> Self {
+        Self {
+            cluster: "dev".to_owned(),
+            names: ["dev1", "dev2", "dev3"].map(str::to_owned).into(),
+            profile: None,
+            consistency: Mode::default(),
+            clock: Clock::default(),
+            strategy: Strategy::default(),
+            interval: INTERVAL_DEFAULT,
+        }
+    }
+}
+
+impl Cluster {
+    /// Starts in-memory nodes that share a temporary secret and allow faults. They link within
+    /// milliseconds after this returns.
+    ///
+    /// # Errors
+    /// When a node cannot start, for example because of an invalid name.
+    pub async fn start_local(options: LocalOptions) -> Result<Self, StartError> {
+        let secret = Secret::ephemeral()?;
+        let mut nodes: Vec<Node> = Vec::new();
+        for name in &options.names {
+            let config = node_config(&options, name, &secret, &nodes)?;
+            let start =
+                StartOptions { clock: options.clock, allow_faults: true, ..Default::default() };
+            let node = Node::start_with(config, start).await?;
+            for emulation in nodes.iter().filter_map(|it| it.config().emulation.as_ref()) {
+                emulation.place(node.address(), nodes.len());
+            }
+            nodes.push(node);
+        }
+        Ok(Self(Arc::new(Members { nodes, is_local: true, toggled: Signal::new() })))
+    }
+
+    /// Stops a local peer without notice to the others. It keeps its data.
+    ///
+    /// # Errors
+    /// When the cluster is not local or has no such member.
+    pub fn stop(&self, peer: NodeId) -> Result<(), PeerError> {
+        self.set_stopped(peer, true)
+    }
+
+    /// Starts a stopped peer again.
+    ///
+    /// # Errors
+    /// As [`Cluster::stop`].
+    pub fn start(&self, peer: NodeId) -> Result<(), PeerError> {
+        self.set_stopped(peer, false)
+    }
+
+    /// Completes when a peer is next stopped or started.
+    pub(crate) fn toggled(&self) -> EventListener {
+        self.0.toggled.listen()
+    }
+
+    fn set_stopped(&self, peer: NodeId, stopped: bool) -> Result<(), PeerError> {
+        if !self.is_local() {
+            return Err(PeerError::Invalid(
+                "only peers of `quorumor dev` can be stopped and started from here: use the \
+                 peer's own terminal or service manager"
+                    .to_owned(),
+            ));
+        }
+        self.local_node(peer)?.set_offline(stopped);
+        self.0.toggled.notify(usize::MAX);
+        Ok(())
+    }
+}
+
+fn node_config(
+    options: &LocalOptions,
+    name: &str,
+    secret: &Secret,
+    earlier: &[Node],
+) -> Result<NodeConfig, IdentityError> {
+    let mut config = NodeConfig::new(name, NodeIdentity::fresh()?);
+    config.cluster.clone_from(&options.cluster);
+    config.secret = Some(secret.clone());
+    config.consistency = options.consistency;
+    config.voters = options.names.len().min(VOTERS_DEFAULT);
+    config.strategy = options.strategy;
+    config.interval = options.interval;
+    config.peers = earlier.iter().map(Node::address).collect();
+    config.emulation = options.profile.clone().map(|profile| {
+        let emulation = Emulation::new(profile, earlier.len(), fastrand::u64(..));
+        config.peers.iter().enumerate().for_each(|(at, peer)| emulation.place(*peer, at));
+        emulation
+    });
+    Ok(config)
+}
