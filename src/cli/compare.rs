@@ -7,6 +7,7 @@
 //! Progress is shown on standard error and only on a terminal.
 
 mod attach;
+pub(super) mod dashboard;
 mod options;
 
 use std::fs::File;

@@ -9,14 +9,14 @@ use futures_lite::future;
 use super::Exit;
 use super::exit::print;
 use super::shutdown::Shutdown;
-use crate::api::http::HttpDoor;
+use crate::api::http::{HttpAccess, HttpDoor};
 use crate::api::resp::door::{Door as RespDoor, OpenError};
 use crate::api::resp::settings::Settings as RespSettings;
-use crate::net::{self, Emulation, NodeIdentity, Secret};
+use crate::net;
 use crate::protocol::clock::Clock;
-use crate::protocol::config::{Strategy, VOTERS_DEFAULT};
+use crate::protocol::config::Strategy;
 use crate::protocol::operation::Mode;
-use crate::server::{Node, NodeConfig, StartOptions};
+use crate::server::{Cluster, LocalOptions, Node};
 
 /// The Redis port of the first peer; the next ones are ten higher each.
 const RESP_PORT: u16 = 7401;
@@ -24,12 +24,13 @@ const RESP_PORT: u16 = 7401;
 /// How far the ports of two peers are apart.
 const PORT_STEP: u16 = 10;
 
-/// The most peers: one more and their ports leave the range set aside for them.
-const NODES_MAX: u16 = 25;
+/// The most peers: as many as the dashboard is laid out for.
+const NODES_MAX: u16 = 50;
 
 /// Runs a local in-memory cluster in one process.
 ///
-/// The nodes use QUIC over loopback with a temporary secret.
+/// The nodes use QUIC over loopback with a temporary secret. The dashboard and `quorumor link` can cut
+/// and slow their links, and stop and start them.
 #[derive(Debug, Args)]
 pub struct DevArgs {
     /// Number of nodes.
@@ -58,19 +59,52 @@ pub struct DevArgs {
     interval: super::settings::Interval,
 }
 
-/// One peer with its doors.
+/// One peer with its listeners.
 struct Peer {
     node: Node,
-    resp: RespDoor,
+    /// Closed while the peer is stopped.
+    resp: Option<RespDoor>,
+    resp_port: u16,
     http: HttpDoor,
 }
 
 impl Peer {
+    /// Closes or reopens the Redis listener after a stop or start.
+    async fn follow_presence(&mut self) {
+        if let Some(resp) = self.resp.take_if(|_| self.node.is_offline()) {
+            resp.close().await;
+        } else if self.resp.is_none() && !self.node.is_offline() {
+            match open_resp(&self.node, self.resp_port) {
+                Ok(resp) => {
+                    self.resp_port = resp.address().port();
+                    log::info!(
+                        "{} serves Redis on port {} again",
+                        self.node.name(),
+                        self.resp_port
+                    );
+                    self.resp = Some(resp);
+                }
+                Err(error) => log::error!("{} cannot serve Redis: {error}", self.node.name()),
+            }
+        }
+    }
+
     async fn close(self) {
-        self.resp.close().await;
+        if let Some(resp) = self.resp {
+            resp.close().await;
+        }
         drop(self.http);
         self.node.close().await;
     }
+}
+
+/// What ends a wait of [`run`].
+enum Wake {
+    Shutdown,
+    /// The peer at this index has left the cluster.
+    Left(usize),
+    /// A peer was stopped or started.
+    Toggled,
 }
 
 /// Runs the peers until told to end.
@@ -79,24 +113,37 @@ pub async fn run(args: DevArgs) -> Exit {
         Ok(shutdown) => shutdown,
         Err(error) => return Exit::Failed.because(error),
     };
-    let mut peers = match open(&args).await {
-        Ok(peers) => peers,
+    let (cluster, mut peers) = match open(&args).await {
+        Ok(opened) => opened,
         Err(exit) => return exit,
     };
     // A node does not end because nobody reads its banner.
     print(&banner(&peers));
-    let requested = async {
+    let mut requested = std::pin::pin!(async {
         shutdown.requested().await;
-        None
-    };
-    let mut requested = std::pin::pin!(requested);
-    while !peers.is_empty()
-        && let Some(at) = future::or(&mut requested, async { Some(one_left(&peers).await) }).await
-    {
-        peers.remove(at).close().await;
+        Wake::Shutdown
+    });
+    while !peers.is_empty() {
+        let listener = cluster.toggled();
+        for peer in &mut peers {
+            peer.follow_presence().await;
+        }
+        let toggled = async {
+            listener.await;
+            Wake::Toggled
+        };
+        let left = async { Wake::Left(one_left(&peers).await) };
+        match future::or(&mut requested, future::or(left, toggled)).await {
+            Wake::Shutdown => break,
+            Wake::Left(at) => peers.remove(at).close().await,
+            Wake::Toggled => {}
+        }
     }
-    for peer in peers {
-        peer.close().await;
+    // Concurrently, since each peer waits up to a second for those behind a cut or slow link.
+    let closing: Vec<_> =
+        peers.into_iter().map(|peer| async_std::task::spawn(peer.close())).collect();
+    for peer in closing {
+        peer.await;
     }
     Exit::Ok
 }
@@ -111,39 +158,28 @@ async fn one_left(peers: &[Peer]) -> usize {
     future::poll_fn(has_left).await
 }
 
-async fn open(args: &DevArgs) -> Result<Vec<Peer>, Exit> {
+async fn open(args: &DevArgs) -> Result<(Cluster, Vec<Peer>), Exit> {
     let failed = |error: &dyn std::fmt::Display| Exit::Failed.because(error);
     let profile = net::load_profile(&args.profile).map_err(|error| Exit::Usage.because(error))?;
-    let secret = Secret::ephemeral().map_err(|error| failed(&error))?;
-    let mut peers: Vec<Peer> = Vec::new();
-    for number in 0..args.nodes {
-        let identity = NodeIdentity::fresh().map_err(|error| failed(&error))?;
-        let mut config = NodeConfig::new(format!("dev{}", number + 1), identity);
-        "dev".clone_into(&mut config.cluster);
-        config.secret = Some(secret.clone());
-        config.consistency = args.consistency;
-        config.voters = usize::from(args.nodes).min(VOTERS_DEFAULT);
-        config.strategy = args.strategy;
-        config.interval = args.interval.0;
-        config.peers = peers.iter().map(|peer| peer.node.address()).collect();
-        let emulation = Emulation::new(profile.clone(), usize::from(number), fastrand::u64(..));
-        for (at, peer) in peers.iter().enumerate() {
-            emulation.place(peer.node.address(), at);
-        }
-        config.emulation = Some(emulation.clone());
-        let options = StartOptions { clock: args.clock, ..StartOptions::default() };
-        let node = Node::start_with(config, options).await.map_err(|error| failed(&error))?;
-        for peer in &peers {
-            if let Some(theirs) = &peer.node.config().emulation {
-                theirs.place(node.address(), usize::from(number));
-            }
-        }
+    let options = LocalOptions {
+        names: (1..=args.nodes).map(|number| format!("dev{number}")).collect(),
+        profile: Some(profile),
+        consistency: args.consistency,
+        clock: args.clock,
+        strategy: args.strategy,
+        interval: args.interval.0,
+        ..LocalOptions::default()
+    };
+    let cluster = Cluster::start_local(options).await.map_err(|error| failed(&error))?;
+    let mut peers = Vec::new();
+    for (number, node) in (0..).zip(cluster.nodes()) {
         let port = RESP_PORT + number * PORT_STEP;
-        let resp = open_resp(&node, port).map_err(|error| failed(&error))?;
-        let http = open_http(&node, port + 1).await.map_err(|error| failed(&error))?;
-        peers.push(Peer { node, resp, http });
+        let resp = open_resp(node, port).map_err(|error| failed(&error))?;
+        let http = open_http(&cluster, node, port + 1).await.map_err(|error| failed(&error))?;
+        let resp_port = resp.address().port();
+        peers.push(Peer { node: node.clone(), resp: Some(resp), resp_port, http });
     }
-    Ok(peers)
+    Ok((cluster, peers))
 }
 
 /// Opens the door at `port`, or at a free one if that is taken.
@@ -153,12 +189,22 @@ fn open_resp(node: &Node, port: u16) -> Result<RespDoor, OpenError> {
         .or_else(|_| RespDoor::open(node.clone(), local(0), RespSettings::default()))
 }
 
-async fn open_http(node: &Node, port: u16) -> std::io::Result<HttpDoor> {
-    let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    match HttpDoor::open(node.clone(), local(port)).await {
-        Ok(door) => Ok(door),
-        Err(_) => HttpDoor::open(node.clone(), local(0)).await,
-    }
+/// Opens the HTTP listener of a node on loopback, at `port` or a free one.
+pub(super) async fn open_http(
+    cluster: &Cluster,
+    node: &Node,
+    port: u16,
+) -> std::io::Result<HttpDoor> {
+    let open = |port| {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        HttpDoor::open_in(cluster, node.clone(), address, HttpAccess::default())
+    };
+    let http = match open(port).await {
+        Ok(http) => http,
+        Err(_) => open(0).await?,
+    };
+    http.offer_comparison(super::compare::dashboard::compare);
+    Ok(http)
 }
 
 fn banner(peers: &[Peer]) -> String {
@@ -167,11 +213,11 @@ fn banner(peers: &[Peer]) -> String {
         env!("CARGO_PKG_VERSION"),
         peers.len()
     )];
-    for Peer { node, resp, http } in peers {
+    for Peer { node, resp_port, http, .. } in peers {
         lines.push(format!(
             "  {:<5} redis-cli -p {:<5}   http://{}/status",
             node.name(),
-            resp.address().port(),
+            resp_port,
             http.address()
         ));
     }
@@ -182,7 +228,8 @@ fn banner(peers: &[Peer]) -> String {
         ));
     }
     if let (Some(first), Some(last)) = (peers.first(), peers.last()) {
-        let (first_port, last_port) = (first.resp.address().port(), last.resp.address().port());
+        let (first_port, last_port) = (first.resp_port, last.resp_port);
+        lines.push(format!("\ndashboard: http://{}/", first.http.address()));
         lines.push("\nwrite at one, read at another:".to_owned());
         lines.push(format!("  redis-cli -p {first_port} set note 'hello, peers'"));
         lines.push(format!("  redis-cli -p {last_port} get note"));

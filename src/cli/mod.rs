@@ -12,6 +12,7 @@ pub mod doctor;
 pub mod exit;
 mod generate;
 pub mod keygen;
+mod link;
 pub mod members;
 pub mod mode;
 pub mod node;
@@ -65,6 +66,11 @@ enum Command {
     Members(members::MembersArgs),
     /// Shows the consistency mode of a running cluster, or switches it.
     Mode(mode::ModeArgs),
+    /// Cuts, heals and slows links; stops and starts `dev` peers.
+    ///
+    /// Needs `quorumor dev`, or nodes that were started with --allow-faults. A fault affects both
+    /// directions of a link and lasts until it is healed or the node that enforces it restarts.
+    Link(link::LinkArgs),
     /// Lists or discards writes that missed a switch to strong mode.
     Orphans(orphans::OrphansArgs),
     /// Removes a running node from the cluster and stops it.
@@ -137,6 +143,7 @@ pub fn main() -> ExitCode {
             Command::Status(args) => status::run(args).await,
             Command::Members(args) => members::list(args).await,
             Command::Mode(args) => mode::run(args).await,
+            Command::Link(args) => link::run(args).await,
             Command::Orphans(args) => orphans::run(args).await,
             Command::Leave(args) => members::leave(args).await,
             Command::Retire(args) => members::retire(args).await,

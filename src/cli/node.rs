@@ -170,6 +170,7 @@ async fn open(settings: &Settings) -> Result<Opened, Exit> {
         HttpDoor::open_with_access(node.clone(), address, access).await.map_err(|error| {
             taken("--http", &format!("cannot listen for HTTP on {address}: {error}"))
         })?;
+    http.offer_comparison(super::compare::dashboard::compare);
     Ok(Opened { node, resp, http })
 }
 
@@ -289,6 +290,7 @@ fn start_options(settings: &Settings) -> Result<StartOptions, Exit> {
         advertise: advertised(settings)?,
         clock: settings.clock.unwrap_or_default(),
         second_secret: second_secret(settings)?,
+        allow_faults: settings.allow_faults,
         ..StartOptions::default()
     })
 }
@@ -407,10 +409,11 @@ fn banner(opened: &Opened, settings: &Settings) -> String {
         false if open => "STATUS, BACKUP AND RESTORE are open to anyone who can connect",
         false => "status and metrics are open to anyone who can connect",
     };
+    let faults = if settings.allow_faults { "; link faults are allowed" } else { "" };
     format!(
         "quorumor {} · {} ({}) in cluster {} · {} consistency\n  data   {}\n  \
          peers  {}  (QUIC; {security}; {discovery})\n  redis  {}  (redis-cli -p {}; {guard})\n  \
-         http   http://{}/status  ({seen})\n{}\n",
+         http   http://{http}/status  ({seen})\n  watch  http://{http}/  (the dashboard{faults})\n{}\n",
         env!("CARGO_PKG_VERSION"),
         config.name,
         &id[..8],
@@ -420,8 +423,8 @@ fn banner(opened: &Opened, settings: &Settings) -> String {
         node.address(),
         resp.address(),
         resp.address().port(),
-        http.address(),
-        next_peer(node, settings)
+        next_peer(node, settings),
+        http = http.address(),
     )
 }
 

@@ -3,7 +3,7 @@
 //! | routes | `Host` check | allowed callers |
 //! |---|---|---|
 //! | probes: `/health`, `/ready`, `/metrics` | no | all |
-//! | status: `/`, `/status`, `/members`, `/agreement` | yes | all |
+//! | status: `/`, `/status`, `/members`, `/agreement`, the dashboard's files, events and report | yes | all |
 //! | admin: every other route, so a new one is closed by default | yes | this machine |
 //!
 //! The right password (Basic, RFC 7617, or Bearer, RFC 6750) passes every check. If no password is
@@ -18,7 +18,7 @@ use data_encoding::BASE64;
 use hyper::header::{AUTHORIZATION, HOST};
 use hyper::{Request, Version};
 
-use super::HttpSettings;
+use super::{HttpSettings, dashboard};
 use crate::api::resp::settings::Password;
 use crate::net::discovery::interfaces;
 
@@ -63,7 +63,7 @@ impl HttpAccess {
         let is_admin = match request.uri().path() {
             "/health" | "/ready" | "/metrics" => return Ok(()),
             "/" | "/status" | "/members" | "/agreement" => false,
-            _ => true,
+            path => !dashboard::is_open(path),
         };
         let is_safe_host = match request.headers().get(HOST) {
             Some(host) => host.to_str().is_ok_and(is_local_name),
@@ -149,7 +149,9 @@ mod tests {
             (access(Some("pw"), false, false), Ok(()), missing),
             (access(Some("pw"), false, true), missing, missing),
         ] {
-            for path in ["/backup", "/orphans", "/restore", "/mode?to=strong", "/leave", "/new"] {
+            let admin = ["/backup", "/orphans", "/restore", "/mode?to=strong", "/leave", "/new"];
+            let dashboard = ["/dashboard/inspect", "/dashboard/conflicts", "/links", "/peers/stop"];
+            for path in admin.into_iter().chain(dashboard) {
                 let by_address = request(path, "127.0.0.1", None);
                 assert_eq!(access.check(&by_address, || true), local, "{access:?} {path}");
                 assert_eq!(access.check(&by_address, || false), remote, "{access:?} {path}");

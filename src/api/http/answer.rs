@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{Either, Full};
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 
 use super::access::{Denial, is_own_address};
-use super::bulk::{self, Pieces};
 use super::connection::{Lease, Shared};
-use super::metrics;
+use super::{bulk, dashboard, faults, metrics};
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::VOTERS_MAX;
 use crate::server::{
@@ -44,11 +44,12 @@ const INDEX: &str = "quorumor\n\n/health      ok while the node runs\n\
     /leave       the node leaves the cluster and stops\n\
     /mode        switches the consistency mode; ?to=strong, with &without=ID, &dry-run\n\
     /recover     continues with the survivors after the majority is lost; ?to=MODE, &dry-run\n\
+    /links       sets link faults, and lists them on GET; see `quorumor link --help`\n\
     /probe       used by quorumor compare --attach\n\
     /dismiss     discards the writes in /orphans; ?count=N, their current number\n";
 
 /// What a response carries.
-pub(super) type Body = Either<Full<Bytes>, Pieces>;
+pub(super) type Body = Either<Full<Bytes>, UnsyncBoxBody<Bytes, std::io::Error>>;
 
 /// Who asks.
 #[derive(Debug, Clone)]
@@ -76,16 +77,24 @@ pub(super) async fn answer(
 fn refused(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Option<Response<Body>> {
     let is_local = || Some(caller.source) == caller.destination || is_own_address(caller.source);
     if let Err(denial) = caller.shared.access.check(request, is_local) {
-        return Some(denied(denial));
+        return Some(denied(denial, request));
     }
     if node.is_closed() {
         return Some(text(StatusCode::SERVICE_UNAVAILABLE, "the node has been closed\n"));
     }
     let path = request.uri().path();
-    let changes = matches!(
-        path,
-        "/restore" | "/retire" | "/leave" | "/mode" | "/dismiss" | "/recover" | "/probe"
-    );
+    if node.is_offline() && !outlives_stop(path) {
+        let why = format!(
+            "this peer is stopped: start it with `quorumor link start {}`, or use another peer\n",
+            node.name()
+        );
+        return Some(text(StatusCode::SERVICE_UNAVAILABLE, why));
+    }
+    let changes = match path {
+        "/restore" | "/retire" | "/leave" | "/mode" | "/dismiss" | "/recover" | "/probe" => true,
+        "/links" => request.method() == Method::POST,
+        _ => faults::is_route(path) || dashboard::takes_post(path),
+    };
     let is_right = match changes {
         true => request.method() == Method::POST,
         false => request.method() == Method::GET || request.method() == Method::HEAD,
@@ -106,13 +115,26 @@ fn refused(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Option<
     None
 }
 
-fn denied(denial: Denial) -> Response<Body> {
+/// Whether a stopped `dev` peer still serves a route: those that show the cluster and start the peer.
+fn outlives_stop(path: &str) -> bool {
+    let is_dashboard = path == "/" || path.starts_with("/dashboard/");
+    (is_dashboard && path != "/dashboard/compare") || faults::is_route(path)
+}
+
+fn denied(denial: Denial, request: &Request<Incoming>) -> Response<Body> {
     let why = format!("{denial}\n");
     match denial {
         Denial::Host | Denial::Remote => text(StatusCode::FORBIDDEN, why),
         Denial::MissingPassword | Denial::WrongPassword => {
             let mut response = text(StatusCode::UNAUTHORIZED, why);
-            let challenge = HeaderValue::from_static(r#"Basic realm="quorumor", charset="UTF-8""#);
+            // The dashboard asks for the password itself, and a Basic challenge would make the
+            // browser ask as well.
+            let is_script = request.headers().contains_key(header::ORIGIN)
+                || request.uri().path().starts_with("/dashboard/");
+            let challenge = HeaderValue::from_static(match is_script {
+                true => r#"Bearer realm="quorumor""#,
+                false => r#"Basic realm="quorumor", charset="UTF-8""#,
+            });
             response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
             response
         }
@@ -122,6 +144,11 @@ fn denied(denial: Denial) -> Response<Body> {
 async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Response<Body> {
     let query = request.uri().query();
     match request.uri().path() {
+        "/" if dashboard::wants_page(&request) => dashboard::page(),
+        path if path.starts_with("/dashboard/") => dashboard::answer(node, caller, request).await,
+        path if faults::is_route(path) => {
+            faults::answer(&caller.shared.dashboard.cluster, request).await
+        }
         "/" => text(StatusCode::OK, INDEX),
         "/health" => text(StatusCode::OK, "ok\n"),
         "/ready" => match node.unready().await {
@@ -346,7 +373,7 @@ fn secured(mut response: Response<Body>) -> Response<Body> {
         (header::CACHE_CONTROL, "no-store"),
     ];
     for (name, value) in fixed {
-        headers.insert(name, HeaderValue::from_static(value));
+        headers.entry(name).or_insert(HeaderValue::from_static(value));
     }
     response
 }

@@ -26,7 +26,7 @@ use crate::server::{BackupRefused, Node, RestoreError, Restored};
 const REST_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The body of a response that is made piece by piece.
-pub(super) struct Pieces {
+struct Pieces {
     node: Node,
     pieces: Box<dyn Iterator<Item = Vec<u8>> + Send>,
     lease: Arc<Lease>,
@@ -43,7 +43,7 @@ impl Pieces {
     ) -> Response<Body> {
         let (node, lease) = (node.clone(), Arc::clone(&caller.lease));
         let body = Self { node, pieces: Box::new(pieces), lease, _place: place };
-        with_kind(StatusCode::OK, kind, Either::Right(body))
+        with_kind(StatusCode::OK, kind, Either::Right(body.boxed_unsync()))
     }
 }
 

@@ -30,9 +30,10 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use smol_hyper::rt::FuturesIo;
 
+use super::dashboard::Dashboard;
 use super::{CLOSE_TIME_MAX, HttpAccess, answer};
 use crate::lock::Mutex;
-use crate::server::Node;
+use crate::server::{Cluster, Node};
 
 /// The most connections at once: a monitor, a few browsers, and some to spare.
 const CONNECTIONS_MAX: usize = 256;
@@ -58,11 +59,16 @@ const HEAD_BYTES_MAX: usize = 16 * 1024;
 /// How many backups and lists of orphans may be taken at the same time: each holds a slice of them.
 const TRANSFERS_MAX: usize = 8;
 
+/// How many dashboards may be open: a class, with connections left for everything else.
+const VIEWERS_MAX: usize = CONNECTIONS_MAX / 2;
+
 /// What the connections of a door share.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) access: HttpAccess,
+    pub(super) dashboard: Dashboard,
     open: Arc<AtomicUsize>,
+    viewers: Arc<AtomicUsize>,
     refusals: Arc<AtomicUsize>,
     transfers: Arc<AtomicUsize>,
     restores: Arc<AtomicUsize>,
@@ -137,10 +143,12 @@ impl Lease {
 }
 
 impl Shared {
-    pub(super) fn new(access: HttpAccess) -> Self {
+    pub(super) fn new(access: HttpAccess, cluster: Cluster) -> Self {
         Self {
             access,
+            dashboard: Dashboard::new(cluster),
             open: Arc::default(),
+            viewers: Arc::default(),
             refusals: Arc::default(),
             transfers: Arc::default(),
             restores: Arc::default(),
@@ -158,6 +166,11 @@ impl Shared {
     /// A place among those who take a backup or a list of orphans.
     pub(super) fn transfer(&self) -> Option<Place> {
         Place::take(&self.transfers, TRANSFERS_MAX)
+    }
+
+    /// A place for a dashboard's event stream.
+    pub(super) fn viewer(&self) -> Option<Place> {
+        Place::take(&self.viewers, VIEWERS_MAX)
     }
 
     /// The place of the one who restores: two at once would only be in each other's way.
@@ -181,8 +194,12 @@ impl Shared {
         idlest.inspect(|lease| lease.end()).is_some()
     }
 
-    async fn closes(&self) {
-        self.until(|shared| shared.closing.load(Ordering::Acquire)).await;
+    pub(super) fn is_closing(&self) -> bool {
+        self.closing.load(Ordering::Acquire)
+    }
+
+    pub(super) async fn closes(&self) {
+        self.until(Self::is_closing).await;
     }
 
     /// Waits until there is no connection any more, but no longer than this.

@@ -3,7 +3,9 @@
 //!
 //! | path | answer |
 //! |---|---|
-//! | `/` | this list |
+//! | `/` | the dashboard for a browser, this list for other clients |
+//! | `/dashboard/…` | the dashboard's files, events and actions |
+//! | `/links`, POST `/links`, `/links/heal`, `/peers/stop`, `/peers/start` | fault injection |
 //! | `/health` | `ok` while the node runs |
 //! | `/ready` | `ok` if clients should ask this node; 503 and the reason if rather another |
 //! | `/status` | the node's status as JSON |
@@ -29,9 +31,12 @@
 //! has been sent.
 
 mod access;
+mod action;
 mod answer;
 mod bulk;
 mod connection;
+mod dashboard;
+mod faults;
 mod metrics;
 mod probe;
 mod recover;
@@ -44,11 +49,12 @@ use std::time::Duration;
 use async_std::net::TcpListener;
 use async_std::task;
 
-use crate::server::Node;
+use crate::server::{Cluster, Node};
 use connection::Shared;
 
 pub use access::HttpAccess;
 pub use answer::{HEADER, WITHIN_MAX};
+pub(crate) use dashboard::{Comparer, Progress};
 
 /// How a door is to work.
 #[derive(Debug, Clone, Copy)]
@@ -101,11 +107,29 @@ impl HttpDoor {
         address: SocketAddr,
         access: HttpAccess,
     ) -> io::Result<Self> {
+        Self::open_in(&Cluster::of(node.clone()), node, address, access).await
+    }
+
+    /// Like [`HttpDoor::open_with_access`], with a dashboard that shows and controls `cluster`.
+    ///
+    /// # Errors
+    /// When the address cannot be used.
+    pub async fn open_in(
+        cluster: &Cluster,
+        node: Node,
+        address: SocketAddr,
+        access: HttpAccess,
+    ) -> io::Result<Self> {
         let listener = TcpListener::bind(address).await?;
         let address = listener.local_addr()?;
-        let shared = Arc::new(Shared::new(access));
+        let shared = Arc::new(Shared::new(access, cluster.clone()));
         task::spawn(connection::accept(node, listener, Arc::clone(&shared)));
         Ok(Self { address, shared })
+    }
+
+    /// Lets the dashboard run comparisons.
+    pub(crate) fn offer_comparison(&self, comparer: Comparer) {
+        self.shared.dashboard.comparison.offer(comparer);
     }
 
     /// Where it listens.

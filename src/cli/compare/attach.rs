@@ -1,5 +1,6 @@
 //! `quorumor compare --attach`: drives an attached comparison over a node's HTTP API.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use hyper::Method;
@@ -82,7 +83,7 @@ pub(super) async fn measure(
 }
 
 /// The command that repeats the comparison: the usual one without the flags that the cluster decides.
-fn command_line(endpoint: &Endpoint, attached: &Attached<'_>) -> String {
+pub(super) fn command_line(endpoint: &dyn Display, attached: &Attached<'_>) -> String {
     let usual = attached.config.command_line();
     let flags = usual.split(" --").skip(1).filter(|flag| match flag.split(' ').next() {
         Some("profiles" | "nodes" | "interval" | "fanout") => false,

@@ -108,6 +108,10 @@ pub struct Settings {
     #[arg(long)]
     pub(super) salvage: bool,
 
+    /// Lets the dashboard and `quorumor link` cut and slow this node's links. For teaching and tests.
+    #[arg(long, env = "QUORUMOR_ALLOW_FAULTS", value_parser = clap::builder::BoolishValueParser::new())]
+    pub(super) allow_faults: bool,
+
     /// Memory limit for keys and values; above it, writes that add data are rejected [default: 0,
     /// no limit].
     ///
@@ -388,6 +392,7 @@ impl Settings {
             durability: self.durability.or(file.durability),
             sync_interval: self.sync_interval.or(file.sync_interval),
             salvage: self.salvage || file.salvage,
+            allow_faults: self.allow_faults || file.allow_faults,
             max_memory: self.max_memory.or(file.max_memory),
             max_value: self.max_value.or(file.max_value),
             max_clients: self.max_clients.or(file.max_clients),

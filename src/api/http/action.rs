@@ -1,0 +1,67 @@
+//! What the routes with a JSON request share: reading it, and turning errors into responses.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use async_std::future::timeout;
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use hyper::{Response, StatusCode};
+use serde::de::DeserializeOwned;
+
+use super::answer::{Body, text};
+use crate::server::PeerError;
+
+/// Enough for what a person types or pastes into a form.
+const BODY_BYTES_MAX: usize = 1 << 20;
+
+const UPLOAD_TIME_MAX: Duration = Duration::from_secs(10);
+
+pub(super) type ActionResult = Result<Response<Body>, Failure>;
+
+/// An error response: a status and one sentence.
+#[derive(Debug)]
+pub(super) struct Failure(StatusCode, String);
+
+impl Failure {
+    pub(super) fn new(status: StatusCode, why: impl Display) -> Self {
+        Self(status, format!("{why}\n"))
+    }
+}
+
+impl From<PeerError> for Failure {
+    fn from(error: PeerError) -> Self {
+        let status = match error {
+            PeerError::Unknown(_) => StatusCode::NOT_FOUND,
+            PeerError::Invalid(_) | PeerError::Stopped => StatusCode::CONFLICT,
+            PeerError::Unreachable | PeerError::Refused(_) => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, error)
+    }
+}
+
+impl From<Failure> for Response<Body> {
+    fn from(Failure(status, why): Failure) -> Self {
+        text(status, why)
+    }
+}
+
+/// Reads a JSON body.
+pub(super) async fn read<T: DeserializeOwned>(body: Incoming) -> Result<T, Failure> {
+    let upload = timeout(UPLOAD_TIME_MAX, Limited::new(body, BODY_BYTES_MAX).collect()).await;
+    let Ok(Ok(body)) = upload else {
+        let why = format!(
+            "the request must be at most {} MiB and arrive within {UPLOAD_TIME_MAX:?}",
+            BODY_BYTES_MAX >> 20
+        );
+        return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, why));
+    };
+    serde_json::from_slice(&body.to_bytes()).map_err(|error| {
+        Failure::new(StatusCode::BAD_REQUEST, format!("cannot read the JSON request: {error}"))
+    })
+}
+
+/// A duration in milliseconds, to the microsecond.
+pub(super) fn millis(time: Duration) -> f64 {
+    time.as_micros() as f64 / 1e3
+}

@@ -1,0 +1,186 @@
+//! The conditions that the dashboard warns of, each with its remedy.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::Serialize;
+
+use super::view::Observed;
+use crate::protocol::id::NodeId;
+use crate::protocol::operation::Mode;
+use crate::server::Presence;
+use crate::server::cluster::Snapshot;
+
+/// How long a difference must last to be reported. Snapshots are not simultaneous, and members purge
+/// expired keys at slightly different times.
+const DIVERGENCE_TIME: Duration = Duration::from_secs(3);
+
+/// The most members that an alert names.
+const NAMES_MAX: usize = 5;
+
+#[derive(Debug, Serialize)]
+pub(super) struct Alert {
+    kind: &'static str,
+    text: String,
+    remedy: String,
+}
+
+/// Tracks members that hold the same writes but different data.
+#[derive(Debug, Default)]
+pub(super) struct Divergence {
+    since: Option<Duration>,
+}
+
+impl Divergence {
+    /// The members that have diverged for [`DIVERGENCE_TIME`].
+    pub(super) fn update(&mut self, all: &[Observed], now: Duration) -> BTreeSet<NodeId> {
+        let mut by_digest = BTreeMap::<_, Vec<_>>::new();
+        for (id, (digest, fingerprint)) in
+            all.iter().filter_map(|it| Some((it.peer.id, it.live()?.summary)))
+        {
+            by_digest.entry(digest).or_default().push((id, fingerprint));
+        }
+        by_digest.retain(|_, group| group.windows(2).any(|pair| pair[0].1 != pair[1].1));
+        self.since = (!by_digest.is_empty()).then(|| self.since.unwrap_or(now));
+        let has_lasted = self.since.is_some_and(|since| now >= since + DIVERGENCE_TIME);
+        by_digest.into_values().flatten().map(|(id, _)| id).filter(|_| has_lasted).collect()
+    }
+}
+
+/// The current alerts, the most serious first.
+pub(super) fn of(all: &[Observed], is_local: bool, diverged: BTreeSet<NodeId>) -> Vec<Alert> {
+    let live = || all.iter().filter_map(Observed::live);
+    let at =
+        |is_meant: &dyn Fn(&Snapshot) -> bool| names(all, |it| it.live().is_some_and(is_meant));
+    let start = if is_local { "Start the stopped peers" } else { "Start the peers that are down" };
+    let mut alerts = Vec::new();
+    let mut add = |kind, text: String, remedy: String| alerts.push(Alert { kind, text, remedy });
+
+    if let Some(who) = at(&|it| it.mode == Mode::Strong && !it.has_quorum) {
+        let text = format!("No quorum at {who}: reads and writes there are refused.");
+        let remedy = format!(
+            "{start} and heal the links. If most voters are lost for good, run `quorumor recover`."
+        );
+        add("no-quorum", text, remedy);
+    }
+    if let Some(who) = names(all, |it| diverged.contains(&it.peer.id)) {
+        let text = format!("Divergence: {who} hold the same writes but not the same data.");
+        let remedy = "The peers repair this when they next gossip. If it persists, take a backup \
+                      and replace the peer that differs with an empty one.";
+        add("divergence", text, remedy.to_owned());
+    }
+    if let Some((who, why)) =
+        at(&|it| it.writes_refused.is_some()).zip(live().find_map(|it| it.writes_refused.as_ref()))
+    {
+        let remedy = "Fix the cause; `quorumor status` at that peer has the details.";
+        add("writes-refused", format!("Writes are refused at {who}: {why}."), remedy.to_owned());
+    }
+    if let Some(who) = partitioned(all) {
+        let text = format!("Partition: {who} cannot exchange writes with the other peers.");
+        add("partition", text, "Heal the links. The peers then converge by themselves.".to_owned());
+    }
+    if let Some(who) = names(all, |it| it.peer.presence == Presence::Unreachable) {
+        let remedy =
+            "Start them or heal their links. `quorumor retire NODE` removes a lost member.";
+        add("unreachable", format!("No contact with {who}."), remedy.to_owned());
+    }
+    if let Some(who) = names(all, |it| live().any(|other| other.blockers.contains(&it.peer.id))) {
+        let text = format!(
+            "Collection is blocked: deleted and expired keys stay in memory until they reach {who}."
+        );
+        let remedy =
+            format!("{start} and heal the links, or run `quorumor retire NODE` for a lost member.");
+        add("collection-blocked", text, remedy);
+    }
+    if let Some(whom) = live().find_map(|it| it.waits.as_ref()) {
+        let remedy = "`quorumor status` shows the progress.";
+        add("waiting", format!("Strong mode is waiting for {whom}."), remedy.to_owned());
+    }
+    if let Some(who) = at(&|it| it.orphans > 0) {
+        let text = format!("Writes at {who} missed a switch to strong mode.");
+        add(
+            "orphans",
+            text,
+            "List or discard them with `quorumor orphans` at that peer.".to_owned(),
+        );
+    }
+    alerts
+}
+
+/// The members that are up but outside the largest group that working links connect.
+fn partitioned(all: &[Observed]) -> Option<String> {
+    let mut rest: BTreeMap<_, _> =
+        all.iter().filter_map(|it| Some((it.peer.id, it.live()?))).collect();
+    let sends_to = |from: &Snapshot, to: NodeId| {
+        from.sent.iter().any(|(peer, _)| *peer == to)
+            && !from.faults.iter().any(|(peer, fault)| *peer == to && fault.cut)
+    };
+    let mut largest = Vec::new();
+    while let Some(first) = rest.pop_first() {
+        let (mut group, mut next) = (vec![first], 0);
+        while let Some(&(id, snapshot)) = group.get(next) {
+            group.extend(
+                rest.extract_if(.., |other, it| sends_to(snapshot, *other) && sends_to(it, id)),
+            );
+            next += 1;
+        }
+        if group.len() > largest.len() {
+            largest = group;
+        }
+    }
+    names(all, |it| it.live().is_some() && largest.iter().all(|(id, _)| *id != it.peer.id))
+}
+
+/// The names of the members that match, if there are any.
+fn names(all: &[Observed], is_meant: impl Fn(&Observed) -> bool) -> Option<String> {
+    let names: Vec<_> =
+        all.iter().filter(|it| is_meant(it)).map(|it| it.peer.name.as_str()).collect();
+    match names.split_at_checked(NAMES_MAX) {
+        _ if names.is_empty() => None,
+        Some((shown, rest)) if !rest.is_empty() => {
+            Some(format!("{} and {} more", shown.join(", "), rest.len()))
+        }
+        _ => Some(names.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::view::tests::observed;
+    use super::*;
+    use crate::server::LinkFault;
+
+    fn linked(to: &[u128]) -> Snapshot {
+        Snapshot { sent: to.iter().map(|id| (NodeId(*id), 0)).collect(), ..Snapshot::default() }
+    }
+
+    #[test]
+    fn a_cut_is_a_partition_only_without_a_way_round() {
+        let cut = LinkFault { cut: true, ..LinkFault::default() };
+        let cutting = |from: &[u128]| {
+            let faults = from.iter().map(|id| (NodeId(*id), cut)).collect();
+            let first = Snapshot { faults, ..linked(&[2, 3]) };
+            [observed(1, first), observed(2, linked(&[1, 3])), observed(3, linked(&[1, 2]))]
+        };
+        assert_eq!(partitioned(&cutting(&[2])), None);
+        assert_eq!(partitioned(&cutting(&[2, 3])).as_deref(), Some("n1"));
+    }
+
+    #[test]
+    fn only_lasting_divergence_is_reported() {
+        let mut other = linked(&[1]);
+        other.summary.1 = rmp_serde::from_slice(&rmp_serde::to_vec(&7_u128).unwrap()).unwrap();
+        let (apart, alike) = (
+            [observed(1, linked(&[2])), observed(2, other)],
+            [observed(1, linked(&[2])), observed(2, linked(&[1]))],
+        );
+        let mut divergence = Divergence::default();
+        let mut kinds = |all: &[Observed], seconds| {
+            let alerts = of(all, true, divergence.update(all, Duration::from_secs(seconds)));
+            alerts.iter().map(|alert| alert.kind).collect::<Vec<_>>()
+        };
+        assert!(kinds(&apart, 0).is_empty() && kinds(&alike, 2).is_empty());
+        assert!(kinds(&apart, 4).is_empty());
+        assert_eq!(kinds(&apart, 7), ["divergence"]);
+    }
+}

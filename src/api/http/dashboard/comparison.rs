@@ -1,0 +1,112 @@
+//! Runs the attached comparison for the dashboard, one at a time, and keeps the last report.
+//!
+//! The comparison belongs to `lab`, which is above this layer, so the command line supplies it.
+
+use std::sync::{Arc, OnceLock};
+
+use async_std::task;
+use bytes::Bytes;
+use futures_lite::future::Boxed;
+use hyper::StatusCode;
+use serde::Serialize;
+
+use crate::api::http::action::{ActionResult, Failure};
+use crate::api::http::answer::{json, respond};
+use crate::lock::Mutex;
+use crate::server::Node;
+
+/// The report has one inline style sheet and no script.
+const REPORT_POLICY: &str =
+    "default-src 'none'; style-src 'unsafe-inline'; img-src data:; frame-ancestors 'none'";
+
+/// Is told what a comparison is doing.
+pub(crate) type Progress = Box<dyn Fn(String) + Send + Sync>;
+
+/// Compares the modes through a node. Returns the HTML report, or why there is none.
+pub(crate) type Comparer = fn(Node, Progress) -> Boxed<Result<String, String>>;
+
+#[derive(Debug, Default)]
+pub(in crate::api::http) struct Comparison {
+    comparer: OnceLock<Comparer>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    phase: Phase,
+    text: String,
+    report: Option<Bytes>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+enum Phase {
+    #[default]
+    Idle,
+    Running,
+    Done,
+    Failed,
+}
+
+#[derive(Serialize)]
+pub(super) struct ComparisonView {
+    state: Phase,
+    text: String,
+    has_report: bool,
+}
+
+impl Comparison {
+    pub(in crate::api::http) fn offer(&self, comparer: Comparer) {
+        self.comparer.get_or_init(|| comparer);
+    }
+
+    pub(super) fn is_offered(&self) -> bool {
+        self.comparer.get().is_some()
+    }
+
+    pub(super) fn view(&self) -> ComparisonView {
+        let state = self.state.lock();
+        ComparisonView {
+            state: state.phase,
+            text: state.text.clone(),
+            has_report: state.report.is_some(),
+        }
+    }
+
+    pub(super) fn start(self: &Arc<Self>, node: &Node) -> ActionResult {
+        let Some(comparer) = self.comparer.get() else {
+            let why = "this program does not run comparisons: use `quorumor compare --attach`";
+            return Err(Failure::new(StatusCode::NOT_IMPLEMENTED, why));
+        };
+        {
+            let mut state = self.state.lock();
+            if state.phase == Phase::Running {
+                let why = "a comparison is running already: wait for its report";
+                return Err(Failure::new(StatusCode::CONFLICT, why));
+            }
+            (state.phase, state.text) = (Phase::Running, "Contacting the peers.".to_owned());
+        }
+        let (this, reporter) = (Arc::clone(self), Arc::clone(self));
+        let run = comparer(node.clone(), Box::new(move |text| reporter.state.lock().text = text));
+        task::spawn(async move {
+            let result = run.await;
+            let mut state = this.state.lock();
+            (state.phase, state.text) = match result {
+                Ok(report) => {
+                    state.report = Some(report.into());
+                    (Phase::Done, "The report is ready, and the mode is restored.".to_owned())
+                }
+                Err(why) => (Phase::Failed, why),
+            };
+        });
+        Ok(json(StatusCode::OK, &self.view()))
+    }
+
+    pub(super) fn report(&self) -> ActionResult {
+        let missing = "there is no report yet: run the comparison from the dashboard";
+        let report = self.state.lock().report.clone();
+        let report = report.ok_or_else(|| Failure::new(StatusCode::NOT_FOUND, missing))?;
+        let response = respond(StatusCode::OK, "text/html; charset=utf-8", report);
+        Ok(super::with_policy(response, REPORT_POLICY))
+    }
+}

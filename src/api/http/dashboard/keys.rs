@@ -1,0 +1,162 @@
+//! The dashboard's routes that touch keys and values: write and watch it spread, inspect, conflicts.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use async_std::task;
+use hyper::body::Incoming;
+use hyper::{Response, StatusCode};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::Dashboard;
+use crate::api::http::action::{self, ActionResult, Failure, millis};
+use crate::api::http::answer::{Body, json};
+use crate::lock::Mutex;
+use crate::protocol::id::NodeId;
+use crate::protocol::operation::{Expiry, Operation, Text, When};
+use crate::protocol::stamp::Dot;
+use crate::server::{Cluster, Version};
+
+/// How long a write is followed to a member that lacks it.
+const FOLLOW_TIME_MAX: Duration = Duration::from_secs(600);
+
+/// How long one request waits at a member, and the pause before the next.
+const HOLD_TIME: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The last write from the dashboard, and where it has arrived.
+#[derive(Debug, Default)]
+pub(super) struct Spreads(Mutex<Option<Spread>>);
+
+#[derive(Debug)]
+struct Spread {
+    id: u64,
+    from: NodeId,
+    issued: Instant,
+    arrived: BTreeMap<NodeId, Duration>,
+}
+
+#[derive(Serialize)]
+pub(super) struct SpreadView {
+    id: u64,
+    from: String,
+    elapsed_ms: f64,
+    arrived_ms: BTreeMap<String, f64>,
+}
+
+impl Spreads {
+    pub(super) fn view(&self) -> Option<SpreadView> {
+        self.0.lock().as_ref().map(|spread| SpreadView {
+            id: spread.id,
+            from: spread.from.to_string(),
+            elapsed_ms: millis(spread.issued.elapsed()),
+            arrived_ms: spread
+                .arrived
+                .iter()
+                .map(|(id, at)| (id.to_string(), millis(*at)))
+                .collect(),
+        })
+    }
+
+    /// Follows a write that `from` has just acknowledged, in place of the previous one. Returns its id.
+    fn begin(self: &Arc<Self>, cluster: &Cluster, from: NodeId, issued: Instant, dot: Dot) -> u64 {
+        let id = {
+            let mut current = self.0.lock();
+            let id = current.as_ref().map_or(1, |previous| previous.id + 1);
+            *current =
+                Some(Spread { id, from, issued, arrived: [(from, issued.elapsed())].into() });
+            id
+        };
+        for peer in cluster.peers().into_iter().filter(|peer| peer.id != from) {
+            task::spawn(Self::follow(Arc::downgrade(self), id, cluster.clone(), peer.id, dot));
+        }
+        id
+    }
+
+    async fn follow(this: Weak<Self>, id: u64, cluster: Cluster, peer: NodeId, dot: Dot) {
+        loop {
+            let holds = cluster.holds(peer, dot, HOLD_TIME).await;
+            {
+                let Some(this) = this.upgrade() else { return };
+                let mut current = this.0.lock();
+                let Some(spread) = current.as_mut().filter(|it| it.id == id) else { return };
+                let elapsed = spread.issued.elapsed();
+                spread.arrived.extend(holds.then_some((peer, elapsed)));
+                if holds || elapsed > FOLLOW_TIME_MAX {
+                    return;
+                }
+            }
+            task::sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
+
+pub(super) async fn write(dashboard: &Dashboard, body: Incoming) -> ActionResult {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Write {
+        peer: String,
+        key: String,
+        value: String,
+    }
+    let Write { peer, key, value } = action::read(body).await?;
+    let (cluster, key, value) = (&dashboard.cluster, key.as_str().into(), value.as_str().into());
+    let set = Text::Set { key, value, expiry: Expiry::None, when: When::Always, get: false };
+    let (peer, issued) = (cluster.find(&peer)?.id, Instant::now());
+    let outcome = cluster.execute_at(peer, &Operation::Text(set)).await?;
+    let acknowledged = millis(issued.elapsed());
+    let Some((stamp, dot)) = outcome.written else {
+        return Err(Failure::new(
+            StatusCode::CONFLICT,
+            "the write was applied but cannot be followed",
+        ));
+    };
+    let spread = dashboard.spreads.begin(cluster, peer, issued, dot);
+    let body =
+        json!({ "spread": spread, "stamp": stamp.to_string(), "acknowledged_ms": acknowledged });
+    Ok(json(StatusCode::OK, &body))
+}
+
+pub(super) async fn inspect(cluster: &Cluster, body: Incoming) -> ActionResult {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Inspect {
+        key: String,
+    }
+    let Inspect { key } = action::read(body).await?;
+    let (results, peers) = (cluster.inspect(key.as_bytes(), None).await, cluster.peers());
+    let rows = results.iter().map(|(id, result)| {
+        let found = result.as_ref().ok();
+        json!({
+            "id": id.to_string(),
+            "name": peers.iter().find(|peer| peer.id == *id).map_or("", |peer| &peer.name),
+            "error": result.as_ref().err().map(ToString::to_string),
+            "kind": found.map_or("none", |it| &it.kind),
+            "preview": found.map_or("", |it| &it.preview),
+            "truncated": found.is_some_and(|it| it.truncated),
+            "winner": found.and_then(|it| it.winner.as_ref()).map(version),
+            "losers": found.iter().flat_map(|it| &it.losers).map(version).collect::<Value>(),
+        })
+    });
+    Ok(json(StatusCode::OK, &json!({ "peers": rows.collect::<Value>() })))
+}
+
+pub(super) async fn conflicts(cluster: &Cluster) -> Response<Body> {
+    let rows = cluster.conflicts().await.into_iter().map(|conflict| {
+        json!({
+            "key": conflict.key,
+            "winner": version(&conflict.winner),
+            "loser": version(&conflict.loser),
+            "seen_at": conflict.seen_at,
+            "ago_ms": millis(conflict.age),
+        })
+    });
+    json(StatusCode::OK, &rows.collect::<Value>())
+}
+
+/// The counter is a string, because a hybrid one does not fit a JavaScript number.
+fn version(Version { stamp, writer }: &Version) -> Value {
+    json!({ "stamp": stamp.to_string(), "lamport": stamp.lamport.0.to_string(), "writer": writer })
+}

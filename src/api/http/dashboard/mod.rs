@@ -1,0 +1,102 @@
+//! The dashboard: a page in `assets/`, a stream of views, and the actions behind its controls.
+//!
+//! `watch` polls the members while somebody is looking, `view` and `alerts` turn their snapshots into
+//! what the page draws, and `events` streams that. A view holds no keys or values, so it is open like
+//! `/status`; `keys` has the routes that do. The JSON here is private to the page of the same build.
+
+mod alerts;
+mod assets;
+mod comparison;
+mod events;
+mod keys;
+mod view;
+mod watch;
+
+use std::sync::Arc;
+
+use hyper::body::Incoming;
+use hyper::header::{self, HeaderValue};
+use hyper::{Request, Response, StatusCode};
+
+use super::answer::{Body, Caller, respond, text};
+use crate::server::{Cluster, Node};
+pub(crate) use comparison::{Comparer, Progress};
+
+const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+    img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+/// The dashboard of one HTTP listener.
+#[derive(Debug)]
+pub(super) struct Dashboard {
+    pub(super) cluster: Cluster,
+    pub(super) comparison: Arc<comparison::Comparison>,
+    spreads: Arc<keys::Spreads>,
+    watch: watch::Watch,
+}
+
+impl Dashboard {
+    pub(super) fn new(cluster: Cluster) -> Self {
+        Self {
+            cluster,
+            comparison: Arc::default(),
+            spreads: Arc::default(),
+            watch: Default::default(),
+        }
+    }
+}
+
+/// Whether a path under `/dashboard/` reveals and changes nothing that `/status` does not.
+pub(super) fn is_open(path: &str) -> bool {
+    matches!(path, "/dashboard/events" | "/dashboard/report")
+        || path.starts_with("/dashboard/assets/")
+}
+
+/// Whether a path under `/dashboard/` takes POST.
+pub(super) fn takes_post(path: &str) -> bool {
+    matches!(path, "/dashboard/write" | "/dashboard/inspect" | "/dashboard/compare")
+}
+
+/// Whether the client asks for a web page by name, as browsers do and `curl` does not.
+pub(super) fn wants_page<B>(request: &Request<B>) -> bool {
+    let accepted = request.headers().get_all(header::ACCEPT).iter();
+    let mut ranges = accepted.filter_map(|it| it.to_str().ok()).flat_map(|it| it.split(','));
+    ranges.any(|range| range.split(';').next().is_some_and(|it| it.trim() == "text/html"))
+}
+
+pub(super) fn page() -> Response<Body> {
+    with_policy(asset("index.html"), PAGE_POLICY)
+}
+
+/// Answers a path under `/dashboard/`.
+pub(super) async fn answer(
+    node: &Node,
+    caller: &Caller,
+    request: Request<Incoming>,
+) -> Response<Body> {
+    let (head, body) = request.into_parts();
+    let dashboard = &caller.shared.dashboard;
+    let result = match head.uri.path().trim_start_matches("/dashboard/") {
+        "events" => Ok(events::stream(node, caller)),
+        "write" => keys::write(dashboard, body).await,
+        "inspect" => keys::inspect(&dashboard.cluster, body).await,
+        "conflicts" => Ok(keys::conflicts(&dashboard.cluster).await),
+        "compare" => dashboard.comparison.start(node),
+        "report" => dashboard.comparison.report(),
+        other => Ok(asset(other.strip_prefix("assets/").unwrap_or_default())),
+    };
+    result.unwrap_or_else(Into::into)
+}
+
+fn asset(name: &str) -> Response<Body> {
+    match assets::find(name) {
+        Some((kind, content)) => respond(StatusCode::OK, kind, content.into()),
+        None => text(StatusCode::NOT_FOUND, "no such page: the dashboard is at /\n"),
+    }
+}
+
+fn with_policy(mut response: Response<Body>, policy: &'static str) -> Response<Body> {
+    response
+        .headers_mut()
+        .insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(policy));
+    response
+}

@@ -1,0 +1,279 @@
+//! What the page draws, computed from the members' snapshots.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use super::Dashboard;
+use super::alerts::{self, Alert, Divergence};
+use super::comparison::ComparisonView;
+use super::keys::SpreadView;
+use crate::api::http::action::millis;
+use crate::protocol::id::NodeId;
+use crate::protocol::operation::Mode;
+use crate::protocol::time::Time;
+use crate::protocol::version::VersionVector;
+use crate::server::cluster::Snapshot;
+use crate::server::{Link, LinkFault, Node, Peer, Presence};
+
+/// A member and its last two snapshots.
+#[derive(Debug)]
+pub(super) struct Observed {
+    pub(super) peer: Peer,
+    pub(super) last: Option<Arc<Snapshot>>,
+    pub(super) previous: Option<Arc<Snapshot>>,
+    /// The time since the last snapshot was requested.
+    pub(super) age: Option<Duration>,
+}
+
+#[derive(Serialize)]
+pub(super) struct View {
+    cluster: String,
+    observer: String,
+    /// `process` if all members are observed directly, `links` if through the observer.
+    scope: &'static str,
+    at_ms: f64,
+    mode: Mode,
+    epoch: u32,
+    switching: bool,
+    primary: Option<String>,
+    can: Abilities,
+    peers: Vec<PeerView>,
+    links: Vec<LinkView>,
+    convergence: Option<Percentiles>,
+    conflicts: u64,
+    alerts: Vec<Alert>,
+    spread: Option<SpreadView>,
+    comparison: ComparisonView,
+}
+
+#[derive(Serialize)]
+struct Abilities {
+    faults: bool,
+    stop: bool,
+    compare: bool,
+}
+
+#[derive(Serialize)]
+struct PeerView {
+    id: String,
+    name: String,
+    state: Presence,
+    digest: Option<String>,
+    seen_ms_ago: Option<f64>,
+    keys: usize,
+    /// Cell writes that some member holds and this one lacks.
+    lag: Option<u64>,
+    voter: bool,
+    mode: Mode,
+}
+
+#[derive(Serialize)]
+struct LinkView {
+    a: String,
+    b: String,
+    up: bool,
+    /// UDP bytes per second in each direction.
+    ab: u64,
+    ba: u64,
+    cut: bool,
+    latency_ms: f64,
+    loss: f64,
+}
+
+#[derive(Debug, PartialEq, Serialize)]
+struct Percentiles {
+    count: usize,
+    p50_ms: f64,
+    p90_ms: f64,
+    p99_ms: f64,
+}
+
+impl Observed {
+    /// The last snapshot, if the member is up.
+    pub(super) fn live(&self) -> Option<&Snapshot> {
+        self.last.as_deref().filter(|_| self.peer.presence == Presence::Up)
+    }
+
+    /// Bytes per second to each linked peer.
+    fn rates(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        self.live().into_iter().flat_map(|last| {
+            let previous = self.previous.as_deref().unwrap_or(last);
+            let seconds = last.uptime.saturating_sub(previous.uptime).as_secs_f64();
+            last.sent.iter().map(move |(to, bytes)| {
+                let before = previous.sent.iter().find(|(peer, _)| peer == to);
+                let bytes = before.map_or(0, |(_, before)| bytes.saturating_sub(*before));
+                (*to, if seconds > 0.0 { (bytes as f64 / seconds) as u64 } else { 0 })
+            })
+        })
+    }
+}
+
+impl View {
+    pub(super) fn of(
+        dashboard: &Dashboard,
+        node: &Node,
+        mut all: Vec<Observed>,
+        divergence: &mut Divergence,
+    ) -> Self {
+        let (cluster, faults) = (&dashboard.cluster, faults(&all));
+        if !cluster.is_local() {
+            // The link of a peer that was just cut off stays up until it times out.
+            for Observed { peer, .. } in &mut all {
+                let pair = (peer.id.min(node.id()), peer.id.max(node.id()));
+                if faults.get(&pair).is_some_and(|fault| fault.cut) {
+                    peer.presence = Presence::Unreachable;
+                }
+            }
+        }
+        let live = || all.iter().filter_map(Observed::live);
+        let unknown = Snapshot::default();
+        // A minority may not know the current mode or primary.
+        let best = live().max_by_key(|it| (it.epoch, it.has_quorum, it.vector.dots()));
+        let best = best.unwrap_or(&unknown);
+        let uptime = node.now().since(Time::START);
+        Self {
+            cluster: node.config().cluster.clone(),
+            observer: node.id().to_string(),
+            scope: if cluster.is_local() { "process" } else { "links" },
+            at_ms: millis(uptime),
+            mode: best.mode,
+            epoch: best.epoch,
+            switching: live().any(|it| it.switching),
+            primary: best.primary.filter(|_| best.mode == Mode::Strong).map(|id| id.to_string()),
+            can: Abilities {
+                faults: cluster.allows_faults(),
+                stop: cluster.is_local(),
+                compare: dashboard.comparison.is_offered(),
+            },
+            peers: peers(&all, best),
+            links: links(&all, &faults),
+            convergence: Percentiles::of(live().flat_map(|it| &it.convergence).copied().collect()),
+            conflicts: all.iter().filter_map(|it| it.last.as_ref()).map(|it| it.conflicts).sum(),
+            alerts: alerts::of(&all, cluster.is_local(), divergence.update(&all, uptime)),
+            spread: dashboard.spreads.view(),
+            comparison: dashboard.comparison.view(),
+        }
+    }
+}
+
+impl Percentiles {
+    /// By nearest rank, as in `compare`.
+    fn of(mut samples: Vec<Duration>) -> Option<Self> {
+        samples.sort_unstable();
+        let count = samples.len();
+        let at = |percent: usize| {
+            samples.get((count * percent).div_ceil(100).checked_sub(1)?).copied().map(millis)
+        };
+        Some(Self { count, p50_ms: at(50)?, p90_ms: at(90)?, p99_ms: at(99)? })
+    }
+}
+
+/// The faults by pair, lower id first.
+fn faults(all: &[Observed]) -> BTreeMap<(NodeId, NodeId), LinkFault> {
+    let ends = all.iter().flat_map(|it| {
+        let faults = it.last.iter().flat_map(|last| &last.faults);
+        faults.map(|(to, fault)| (it.peer.id, *to, *fault))
+    });
+    Link::combine(ends).into_iter().map(|link| ((link.a, link.b), link.fault)).collect()
+}
+
+fn peers(all: &[Observed], best: &Snapshot) -> Vec<PeerView> {
+    let mut everything = VersionVector::default();
+    all.iter().filter_map(|it| it.last.as_ref()).for_each(|it| everything.merge(&it.vector));
+    let view = |Observed { peer, last, age, .. }: &Observed| PeerView {
+        id: peer.id.to_string(),
+        name: peer.name.clone(),
+        state: peer.presence,
+        digest: last.as_ref().map(|it| it.summary.0.to_string()),
+        seen_ms_ago: age.map(millis),
+        keys: last.as_ref().map_or(0, |it| it.keys),
+        lag: last.as_ref().map(|it| everything.without(&it.vector).dots()),
+        voter: best.voters.contains(&peer.id),
+        mode: last.as_deref().unwrap_or(best).mode,
+    };
+    all.iter().map(view).collect()
+}
+
+fn links(all: &[Observed], faults: &BTreeMap<(NodeId, NodeId), LinkFault>) -> Vec<LinkView> {
+    let directed = all.iter().flat_map(|it| it.rates().map(|(to, rate)| ((it.peer.id, to), rate)));
+    let rates: BTreeMap<_, _> = directed.collect();
+    let pairs =
+        all.iter().enumerate().flat_map(|(at, a)| all.iter().skip(at + 1).map(move |b| (a, b)));
+    let view = |(first, second): (&Observed, &Observed)| {
+        let (a, b) = (first.peer.id, second.peer.id);
+        let fault = faults.get(&(a.min(b), a.max(b)));
+        if fault.is_none() && first.live().is_none() && second.live().is_none() {
+            return None;
+        }
+        let (fault, ab, ba) =
+            (fault.copied().unwrap_or_default(), rates.get(&(a, b)), rates.get(&(b, a)));
+        let is_stopped = [first, second].iter().any(|it| it.peer.presence == Presence::Stopped);
+        let up = ab.or(ba).is_some() && !fault.cut && !is_stopped;
+        let rate = |rate: Option<&u64>| rate.copied().filter(|_| up).unwrap_or(0);
+        Some(LinkView {
+            a: a.to_string(),
+            b: b.to_string(),
+            up,
+            ab: rate(ab),
+            ba: rate(ba),
+            cut: fault.cut,
+            latency_ms: millis(fault.latency),
+            loss: fault.loss,
+        })
+    };
+    pairs.filter_map(view).collect()
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::protocol::id::Origin;
+
+    pub(in crate::api::http::dashboard) fn observed(id: u128, last: Snapshot) -> Observed {
+        let peer = Peer { id: NodeId(id), name: format!("n{id}"), presence: Presence::Up };
+        Observed { peer, last: Some(Arc::new(last)), previous: None, age: Some(Duration::ZERO) }
+    }
+
+    #[test]
+    fn percentiles_go_by_nearest_rank() {
+        let of = |count| Percentiles::of((1..=count).rev().map(Duration::from_millis).collect());
+        assert_eq!(of(0), None);
+        assert_eq!(of(1), Some(Percentiles { count: 1, p50_ms: 1.0, p90_ms: 1.0, p99_ms: 1.0 }));
+        assert_eq!(
+            of(15),
+            Some(Percentiles { count: 15, p50_ms: 8.0, p90_ms: 14.0, p99_ms: 15.0 })
+        );
+    }
+
+    #[test]
+    fn both_sides_of_a_partition_lag() {
+        let holding = |first, second| {
+            let mut vector = VersionVector::default();
+            vector.insert_all(Origin(1), 1, first);
+            vector.insert_all(Origin(2), 1, second);
+            Snapshot { vector, ..Snapshot::default() }
+        };
+        let all = [observed(1, holding(10, 1)), observed(2, holding(7, 6))];
+        let lags: Vec<_> = peers(&all, &Snapshot::default()).iter().map(|it| it.lag).collect();
+        assert_eq!(lags, [Some(5), Some(3)]);
+    }
+
+    #[test]
+    fn traffic_is_a_rate_and_survives_a_new_link() {
+        let sent = |ms, bytes| Snapshot {
+            uptime: Duration::from_millis(ms),
+            sent: vec![(NodeId(2), bytes)],
+            ..Snapshot::default()
+        };
+        let rate = |previous, last| {
+            let observed = Observed { previous: Some(Arc::new(previous)), ..observed(1, last) };
+            observed.rates().collect::<Vec<_>>()
+        };
+        assert_eq!(rate(sent(1000, 100), sent(1500, 600)), [(NodeId(2), 1000)]);
+        assert_eq!(rate(sent(1000, 100), sent(1500, 20)), [(NodeId(2), 0)]);
+        assert_eq!(rate(sent(1000, 100), sent(10, 600)), [(NodeId(2), 0)]);
+    }
+}

@@ -1,0 +1,130 @@
+//! Polls the members for snapshots, and shares the resulting view among all viewers.
+//!
+//! Viewers drive the polling, so an unwatched node does nothing. Each member is polled by its own task:
+//! a slow or cut link delays only that member's snapshot.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_std::future::timeout;
+use async_std::task;
+use bytes::Bytes;
+
+use super::Dashboard;
+use super::alerts::Divergence;
+use super::view::{Observed, View};
+use crate::lock::Mutex;
+use crate::protocol::id::NodeId;
+use crate::server::cluster::Snapshot;
+use crate::server::{Cluster, Node, Peer, Presence};
+
+/// The time between views: this much for each member, within the two bounds. A view's size grows with
+/// the square of the members.
+const INTERVAL_PER_PEER: Duration = Duration::from_millis(20);
+const INTERVAL_MIN: Duration = Duration::from_millis(250);
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// How long a view waits for fresh snapshots before it uses older ones.
+const POLL_WAIT: Duration = Duration::from_millis(50);
+
+/// A linked member counts as unreachable after this silence: more than the slowest emulated round trip.
+const SILENCE_MAX: Duration = Duration::from_secs(6);
+
+#[derive(Debug, Default)]
+pub(super) struct Watch {
+    /// Held while a view is made, so that concurrent viewers share it.
+    latest: async_std::sync::Mutex<Latest>,
+    samples: Arc<Mutex<BTreeMap<NodeId, Samples>>>,
+}
+
+#[derive(Debug, Default)]
+struct Latest {
+    event: Option<(Instant, Bytes)>,
+    divergence: Divergence,
+}
+
+/// What has come from one member.
+#[derive(Debug, Default)]
+struct Samples {
+    /// The last snapshot, and when it was requested.
+    last: Option<(Instant, Arc<Snapshot>)>,
+    previous: Option<Arc<Snapshot>>,
+    /// When the first poll since the last response was sent.
+    silent_since: Option<Instant>,
+}
+
+impl Watch {
+    /// The current view as a server-sent event, and the time until the next one.
+    pub(super) async fn event(&self, dashboard: &Dashboard, node: &Node) -> (Bytes, Duration) {
+        let mut latest = self.latest.lock().await;
+        let peers = dashboard.cluster.peers();
+        let count = u32::try_from(peers.len()).unwrap_or(u32::MAX);
+        let interval = INTERVAL_PER_PEER.saturating_mul(count).clamp(INTERVAL_MIN, INTERVAL_MAX);
+        match &latest.event {
+            Some((at, event)) if at.elapsed() < interval => return (event.clone(), interval),
+            // Nobody has been looking, and old snapshots would pass for the present.
+            Some((at, _)) if at.elapsed() > SILENCE_MAX => self.samples.lock().clear(),
+            _ => {}
+        }
+        self.poll(&dashboard.cluster, &peers).await;
+        let observed = self.observed(peers);
+        let view = View::of(dashboard, node, observed, &mut latest.divergence);
+        let json = serde_json::to_string(&view).expect("a view has only string keys");
+        let event = Bytes::from(format!("retry: 1000\nevent: view\ndata: {json}\n\n"));
+        latest.event = Some((Instant::now(), event.clone()));
+        (event, interval)
+    }
+
+    async fn poll(&self, cluster: &Cluster, peers: &[Peer]) {
+        self.samples.lock().retain(|id, _| peers.iter().any(|peer| peer.id == *id));
+        let asked = Instant::now();
+        let spawn = |peer: &Peer| {
+            let (cluster, samples, id) = (cluster.clone(), Arc::clone(&self.samples), peer.id);
+            samples.lock().entry(id).or_default().silent_since.get_or_insert(asked);
+            task::spawn(async move {
+                if let Some(snapshot) = cluster.snapshot(id).await {
+                    samples.lock().entry(id).or_default().add(asked, snapshot);
+                }
+            })
+        };
+        let polls: Vec<_> = peers.iter().map(spawn).collect();
+        let all = async {
+            for poll in polls {
+                poll.await;
+            }
+        };
+        // The remaining polls go on, and serve the next view.
+        let _ = timeout(POLL_WAIT, all).await;
+    }
+
+    fn observed(&self, peers: Vec<Peer>) -> Vec<Observed> {
+        let all = self.samples.lock();
+        let observe = |mut peer: Peer| {
+            let samples = all.get(&peer.id);
+            let silent_since = samples.and_then(|it| it.silent_since);
+            if peer.presence == Presence::Up
+                && silent_since.is_some_and(|at| at.elapsed() > SILENCE_MAX)
+            {
+                peer.presence = Presence::Unreachable;
+            }
+            let last = samples.and_then(|it| it.last.as_ref());
+            Observed {
+                peer,
+                age: last.map(|(at, _)| at.elapsed()),
+                last: last.map(|(_, snapshot)| Arc::clone(snapshot)),
+                previous: samples.and_then(|it| it.previous.clone()),
+            }
+        };
+        peers.into_iter().map(observe).collect()
+    }
+}
+
+impl Samples {
+    fn add(&mut self, asked: Instant, snapshot: Snapshot) {
+        self.silent_since = None;
+        if self.last.as_ref().is_none_or(|(at, _)| *at < asked) {
+            self.previous = self.last.replace((asked, Arc::new(snapshot))).map(|(_, it)| it);
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! The routes that inject faults: `/links`, `/links/heal`, `/peers/stop` and `/peers/start`.
+//!
+//! Each responds with the faults as they are afterwards.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use hyper::body::Incoming;
+use hyper::{Method, Request, Response, StatusCode};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::action::{self, ActionResult, Failure, millis};
+use super::answer::{Body, json};
+use crate::protocol::id::NodeId;
+use crate::server::{Cluster, LinkFault, Peer, Presence};
+
+/// Changes the given properties of one link, of all links of `a`, or of all links.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Change {
+    a: Option<String>,
+    b: Option<String>,
+    cut: Option<bool>,
+    latency_ms: Option<f64>,
+    loss: Option<f64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Target {
+    peer: String,
+}
+
+pub(super) fn is_route(path: &str) -> bool {
+    matches!(path, "/links" | "/links/heal" | "/peers/stop" | "/peers/start")
+}
+
+pub(super) async fn answer(cluster: &Cluster, request: Request<Incoming>) -> Response<Body> {
+    act(cluster, request).await.unwrap_or_else(Into::into)
+}
+
+async fn act(cluster: &Cluster, request: Request<Incoming>) -> ActionResult {
+    let (head, body) = request.into_parts();
+    match head.uri.path() {
+        _ if head.method != Method::POST => {}
+        "/links" => change(cluster, action::read(body).await?).await?,
+        "/links/heal" => drop(cluster.heal().await?),
+        path => {
+            let peer = cluster.find(&action::read::<Target>(body).await?.peer)?.id;
+            if path == "/peers/stop" { cluster.stop(peer) } else { cluster.start(peer) }?;
+        }
+    }
+    Ok(json(StatusCode::OK, &listing(cluster).await))
+}
+
+async fn change(cluster: &Cluster, change: Change) -> Result<(), Failure> {
+    let latency = change.latency_ms.map(|ms| Duration::try_from_secs_f64(ms / 1e3)).transpose();
+    let latency = latency.map_err(|_| {
+        Failure::new(StatusCode::BAD_REQUEST, "latency_ms must be between 0 and 2000")
+    })?;
+    let apply = |mut fault: LinkFault| {
+        fault.cut = change.cut.unwrap_or(fault.cut);
+        fault.latency = latency.unwrap_or(fault.latency);
+        fault.loss = change.loss.unwrap_or(fault.loss);
+        fault
+    };
+    cluster.check_faults()?;
+
+    let find = |name: &Option<String>| name.as_deref().map(|it| cluster.find(it)).transpose();
+    let ids: Vec<_> = cluster.peers().iter().map(|peer| peer.id).collect();
+    let pairs: Vec<_> = match (find(&change.a)?, find(&change.b)?) {
+        (Some(a), Some(b)) => vec![(a.id, b.id)],
+        (Some(one), None) | (None, Some(one)) => {
+            ids.iter().filter(|id| **id != one.id).map(|id| (one.id, *id)).collect()
+        }
+        (None, None) => {
+            ids.iter().flat_map(|a| ids.iter().filter(move |b| a < *b).map(|b| (*a, *b))).collect()
+        }
+    };
+    let current: BTreeMap<_, _> =
+        cluster.links().await.into_iter().map(|link| ((link.a, link.b), link.fault)).collect();
+    let changed = pairs.into_iter().map(|(a, b): (NodeId, NodeId)| {
+        (a, b, apply(current.get(&(a.min(b), a.max(b))).copied().unwrap_or_default()))
+    });
+    Ok(cluster.set_links(changed.collect()).await?)
+}
+
+async fn listing(cluster: &Cluster) -> Value {
+    let (links, peers) = (cluster.links().await, cluster.peers());
+    let named = |id: NodeId| {
+        let name = peers.iter().find(|peer| peer.id == id).map_or("", |peer| &peer.name);
+        json!({ "node": id.to_string(), "name": name })
+    };
+    let with = |presence: Presence| -> Value {
+        peers
+            .iter()
+            .filter(|peer| peer.presence == presence)
+            .map(|it: &Peer| named(it.id))
+            .collect()
+    };
+    let links = links.iter().map(|link| {
+        json!({
+            "a": named(link.a),
+            "b": named(link.b),
+            "cut": link.fault.cut,
+            "latency_ms": millis(link.fault.latency),
+            "loss": link.fault.loss,
+        })
+    });
+    json!({
+        "links": links.collect::<Value>(),
+        "stopped": with(Presence::Stopped),
+        "unreachable": with(Presence::Unreachable),
+    })
+}

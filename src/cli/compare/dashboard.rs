@@ -1,0 +1,51 @@
+//! The comparison that the dashboard runs: `compare --attach --quick` of both modes, inside the node.
+
+use clap::{Args, FromArgMatches};
+use futures_lite::future::{self, Boxed};
+
+use super::CompareArgs;
+use crate::api::http::Progress;
+use crate::lab::attached::{AttachError, Attached, Relay, Update};
+use crate::lab::html;
+use crate::lab::report::Report;
+use crate::lab::run::Measurements;
+use crate::lab::saved::Comparison;
+use crate::protocol::id::NodeId;
+use crate::server::Node;
+use crate::server::rpc::{Request, Responses};
+
+const FLAGS: [&str; 2] = ["--quick", "--runs=1"];
+
+impl Relay for Node {
+    async fn call_all(&self, requests: Vec<(NodeId, Request)>) -> Result<Responses, AttachError> {
+        Ok(Node::call_all(self, requests).await)
+    }
+}
+
+/// Measures the cluster of `node` and returns the HTML report.
+pub(in crate::cli) fn compare(node: Node, progress: Progress) -> Boxed<Result<String, String>> {
+    Box::pin(async move {
+        let command = CompareArgs::augment_args(clap::Command::new("compare").no_binary_name(true));
+        let args = CompareArgs::from_arg_matches(&command.get_matches_from(FLAGS));
+        let mut config = args.expect("fixed flags").config().expect("fixed flags");
+        let report = |update: Update<'_>| match update {
+            Update::Notice(sentence) => progress(sentence.to_owned()),
+            Update::Run { configuration, .. } => {
+                progress(format!("Measuring {} mode.", configuration.consistency))
+            }
+        };
+        let attached = Attached {
+            coordinator: node.id(),
+            config: &config,
+            consistency: Some(&config.consistency),
+            strategies: None,
+            report: &report,
+        };
+        let mut measured = Measurements::default();
+        measured.command = Some(super::attach::command_line(&"HTTP_ADDR", &attached));
+        let result = Box::pin(attached.measure(&node, future::pending(), &mut measured)).await;
+        result.map_err(|error| format!("The comparison failed: {error}."))?;
+        config.interval = node.config().interval;
+        Ok(html::render(&[Comparison::of(&Report::of(&config, measured, &[], None))]))
+    })
+}
