@@ -1,9 +1,34 @@
-//! The dashboard's files, compiled into the program.
+//! The dashboard's files, compiled into the program. A new file in `assets/` needs a row here.
+
+const HTML: &str = "text/html; charset=utf-8";
+const CSS: &str = "text/css; charset=utf-8";
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+const SVG: &str = "image/svg+xml";
 
 /// The content type and content of a file in `assets/`.
 pub(super) fn find(name: &str) -> Option<(&'static str, &'static str)> {
-    match name {
-        "index.html" => Some(("text/html; charset=utf-8", include_str!("assets/index.html"))),
-        _ => None,
-    }
+    Some(match name {
+        "favicon.svg" => (SVG, include_str!("assets/favicon.svg")),
+        "index.html" => (HTML, include_str!("assets/index.html")),
+        "style.css" => (CSS, include_str!("assets/style.css")),
+        "api.js" => (SCRIPT, include_str!("assets/api.js")),
+        "compare.js" => (SCRIPT, include_str!("assets/compare.js")),
+        "conflicts.js" => (SCRIPT, include_str!("assets/conflicts.js")),
+        "dom.js" => (SCRIPT, include_str!("assets/dom.js")),
+        "faults.js" => (SCRIPT, include_str!("assets/faults.js")),
+        "feed.js" => (SCRIPT, include_str!("assets/feed.js")),
+        "format.js" => (SCRIPT, include_str!("assets/format.js")),
+        "headline.js" => (SCRIPT, include_str!("assets/headline.js")),
+        "inspect.js" => (SCRIPT, include_str!("assets/inspect.js")),
+        "lag.js" => (SCRIPT, include_str!("assets/lag.js")),
+        "layout.js" => (SCRIPT, include_str!("assets/layout.js")),
+        "links.js" => (SCRIPT, include_str!("assets/links.js")),
+        "main.js" => (SCRIPT, include_str!("assets/main.js")),
+        "menu.js" => (SCRIPT, include_str!("assets/menu.js")),
+        "mode.js" => (SCRIPT, include_str!("assets/mode.js")),
+        "peers.js" => (SCRIPT, include_str!("assets/peers.js")),
+        "versions.js" => (SCRIPT, include_str!("assets/versions.js")),
+        "write.js" => (SCRIPT, include_str!("assets/write.js")),
+        _ => return None,
+    })
 }

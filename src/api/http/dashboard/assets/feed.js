@@ -1,0 +1,111 @@
+// The stream of cluster views from `/dashboard/events`, and their types.
+
+/**
+ * @typedef {object} Peer
+ * @property {string} id
+ * @property {string} name
+ * @property {"up" | "unreachable" | "stopped"} state
+ * @property {string | null} digest The last known digest if the peer is not up.
+ * @property {number | null} seen_ms_ago
+ * @property {number} keys
+ * @property {number | null} lag Writes that other peers hold and this one lacks.
+ * @property {boolean} voter
+ *
+ * @typedef {object} Link
+ * @property {string} a
+ * @property {string} b
+ * @property {boolean} up
+ * @property {number} ab Bytes per second from a to b.
+ * @property {number} ba
+ * @property {boolean} cut
+ * @property {number} latency_ms
+ * @property {number} loss From 0 to 1.
+ *
+ * @typedef {object} View
+ * @property {string} cluster
+ * @property {string} observer
+ * @property {"process" | "links"} scope Whether peers are observed directly or over the network.
+ * @property {number} at_ms The observer's monotonic clock.
+ * @property {"eventual" | "strong"} mode
+ * @property {boolean} switching
+ * @property {string | null} primary
+ * @property {{faults: boolean, stop: boolean, compare: boolean}} can
+ * @property {Peer[]} peers
+ * @property {Link[]} links
+ * @property {{count: number, p50_ms: number, p90_ms: number, p99_ms: number} | null} convergence
+ * @property {number} conflicts
+ * @property {{kind: string, text: string, remedy: string}[]} alerts
+ * @property {{id: number, from: string, elapsed_ms: number, arrived_ms: Record<string, number>} | null} spread
+ * @property {{state: "idle" | "running" | "done" | "failed", text: string, has_report: boolean}} comparison
+ */
+
+/** Views come at least once a second, so this much silence means that the picture is old. */
+const STALE_MS = 3500;
+/** A stream that is silent for this long is replaced: a dead host closes nothing. */
+const SILENCE_MS_MAX = 10_000;
+const CHECK_INTERVAL_MS = 500;
+
+const byName = new Intl.Collator("en", { numeric: true }).compare;
+
+/**
+ * Follows the stream for as long as the page is open. A hidden tab disconnects, which spares the
+ * node and the browser's 6 connections per host.
+ * @param {(view: View) => void} onView
+ * @param {(silentMs: number) => void} onStale Called repeatedly while no views arrive.
+ */
+export function follow(onView, onStale) {
+  /** @type {EventSource | null} */
+  let source = null;
+  let viewAt = performance.now();
+  let shownAt = viewAt;
+  let openedAt = viewAt;
+  let errors = 0;
+
+  const close = () => {
+    source?.close();
+    source = null;
+  };
+  const open = () => {
+    close();
+    openedAt = performance.now();
+    source = new EventSource(new URL("/dashboard/events", location.origin));
+    source.addEventListener("view", (event) => {
+      viewAt = performance.now();
+      errors = 0;
+      onView(arranged(JSON.parse(event.data)));
+    });
+    // The node ends streams routinely, so the first error only causes a reconnect.
+    source.addEventListener("error", () => (++errors === 1 ? open() : close()));
+  };
+
+  document.addEventListener("visibilitychange", () => {
+    shownAt = performance.now();
+    if (document.hidden) close();
+    else open();
+  });
+  setInterval(() => {
+    if (document.hidden) return;
+    const now = performance.now();
+    if (errors > 1 || now - Math.max(viewAt, shownAt) > STALE_MS) onStale(now - viewAt);
+    if (!source || now - Math.max(viewAt, openedAt) > SILENCE_MS_MAX) open();
+  }, CHECK_INTERVAL_MS);
+  if (!document.hidden) open();
+}
+
+/** @param {View} view @param {string | null} id */
+export function nameOf(view, id) {
+  return view.peers.find((peer) => peer.id === id)?.name ?? "an unknown peer";
+}
+
+/**
+ * Sorts the peers and makes their names distinct. Nodes on one machine share a default name.
+ * @param {View} view
+ * @returns {View}
+ */
+function arranged(view) {
+  const peers = view.peers.map((peer) => {
+    const isShared = view.peers.some((other) => other !== peer && other.name === peer.name);
+    return isShared ? { ...peer, name: `${peer.id.slice(0, 4)} ${peer.name}` } : peer;
+  });
+  return { ...view, peers: peers.sort((a, b) => byName(a.name, b.name)) };
+}

@@ -1,0 +1,80 @@
+// The text around the ring: whose view it is, the verdict, the percentiles and the alerts.
+
+import { byId, fill, html, isolated, sentence } from "./dom.js";
+import { nameOf } from "./feed.js";
+import { age, duration, plural } from "./format.js";
+import { colour, letter } from "./versions.js";
+
+/** @import { Content } from "./dom.js" */
+/** @import { View } from "./feed.js" */
+/** @import { Versions } from "./versions.js" */
+
+/** More versions than this are counted but not listed. */
+const LISTED_VERSIONS_MAX = 4;
+
+/** @param {View} view @param {Versions} versions */
+export function showHeadline(view, versions) {
+  const observer = isolated(nameOf(view, view.observer));
+  const scope =
+    view.scope === "process"
+      ? ["all peers, seen even across cuts"]
+      : ["as ", observer, " sees it over its links"];
+  fill(byId("scope"), "Cluster ", isolated(view.cluster), " · ", ...scope);
+  showVerdict(view, versions);
+
+  for (const name of /** @type {const} */ (["p50", "p90", "p99"])) {
+    fill(byId(name), view.convergence ? duration(view.convergence[`${name}_ms`]) : "–");
+  }
+  const samples = view.convergence ? plural(view.convergence.count, "sample") : "no samples";
+  fill(byId("samples"), `Convergence, last minute: ${samples}`);
+
+  const alerts = view.alerts.map(({ text, remedy }) =>
+    html("li", "", html("strong", "", ...sentence(text)), " ", ...sentence(remedy)),
+  );
+  fill(byId("alerts"), ...alerts);
+}
+
+/** @param {number} silentMs @param {boolean} hasPicture */
+export function showStale(silentMs, hasPicture) {
+  const picture = hasPicture ? `This picture is ${age(silentMs)} old. ` : "";
+  say("stale", "No answer from the node", [`${picture}Reconnecting…`]);
+}
+
+/** @param {View} view @param {Versions} versions */
+function showVerdict({ peers }, { slots, busy }) {
+  const held = [...slots.values()];
+  const distinct = [...new Set(held)].sort((a, b) => a - b);
+  /** @type {Content[]} */
+  const detail = [];
+  if (distinct.length > 1 && distinct.length <= LISTED_VERSIONS_MAX) {
+    for (const slot of distinct) {
+      const swatch = html("span", "swatch", letter(slot));
+      swatch.dataset.slot = colour(slot);
+      detail.push(html("span", "", swatch, plural(held.filter((it) => it === slot).length, "peer")));
+    }
+  }
+  const missing = peers.filter((peer) => !slots.has(peer.id));
+  for (const state of ["stopped", "unreachable", "up"]) {
+    const those = missing.filter((peer) => peer.state === state);
+    const who = those.length === 1 ? [isolated(those[0].name), " is "] : [`${those.length} peers are `];
+    if (those.length > 0) detail.push(html("span", "", ...who, state === "up" ? "yet to report" : state));
+  }
+  if (busy) detail.push(html("span", "", "writes in flight"));
+
+  if (distinct.length > 1) say("differ", `${distinct.length} versions of the data`, detail);
+  else if (peers.length === 1 && slots.size === 1) say("partial", "1 peer, alone", detail);
+  else if (slots.size < 2) say("partial", `${slots.size} of ${peers.length} in view`, detail);
+  else if (missing.length > 0) say("partial", `${slots.size} of ${peers.length} agree`, detail);
+  else {
+    const keys = `${plural(peers[0].keys, "key")}, the same at every peer`;
+    say("agree", peers.length === 2 ? "Both agree" : `All ${peers.length} agree`, busy ? detail : [keys]);
+  }
+}
+
+/** @param {string} state @param {string} verdict @param {Content[]} detail */
+function say(state, verdict, detail) {
+  document.body.dataset.state = state;
+  document.title = `${verdict} · Quorumor`;
+  fill(byId("verdict"), verdict);
+  fill(byId("verdict-detail"), ...detail);
+}

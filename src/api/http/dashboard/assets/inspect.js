@@ -1,0 +1,78 @@
+// Shows a key as each peer holds it. Peers with the same answer share an entry.
+
+import { ResultLine, post } from "./api.js";
+import { byId, fill, html, isolated, sentence } from "./dom.js";
+import { plural } from "./format.js";
+
+/**
+ * @typedef {{stamp: string, lamport: string, writer: string}} Version
+ * @typedef {object} Inspection
+ * @property {string} name
+ * @property {string | null} error
+ * @property {string} kind
+ * @property {string} preview
+ * @property {boolean} truncated
+ * @property {Version | null} winner
+ * @property {Version[]} losers
+ */
+
+export class InspectPanel {
+  #key = byId("inspect-key", HTMLInputElement);
+  #result = new ResultLine("inspect");
+
+  constructor() {
+    byId("inspect-form").onsubmit = (event) => {
+      event.preventDefault();
+      this.#inspect(this.#key.value);
+    };
+  }
+
+  /** Inspects this key and moves the focus to the form. @param {string} key */
+  choose(key) {
+    this.#key.value = key;
+    this.#key.focus();
+    this.#inspect(key);
+  }
+
+  /** @param {string} key */
+  async #inspect(key) {
+    const succeeded = await this.#result.run(async () => {
+      /** @type {{peers: Inspection[]}} */
+      const { peers } = await post("/dashboard/inspect", { key });
+      peers.sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+      /** @type {Map<string, Inspection[]>} */
+      const answers = new Map();
+      for (const peer of peers) {
+        const answer = JSON.stringify({ ...peer, id: null, name: null });
+        answers.set(answer, [...(answers.get(answer) ?? []), peer]);
+      }
+      fill(byId("inspection"), ...[...answers.values()].map(entry));
+      const time = new Date().toLocaleTimeString();
+      return [html("code", "", key), ` at ${time}: ${plural(answers.size, "distinct answer")}`];
+    });
+    if (!succeeded) fill(byId("inspection"));
+  }
+}
+
+/** @param {"winner" | "loser"} role @param {Version} version */
+export function versionLine(role, { stamp, lamport, writer }) {
+  const line = html("p", role, html("b", "", role), " ", isolated(writer), `, Lamport time ${lamport}`);
+  line.title = `Stamp ${stamp}`;
+  return line;
+}
+
+/** @param {Inspection[]} peers */
+function entry(peers) {
+  const { error, kind, preview, truncated, winner, losers } = peers[0];
+  const names = peers.flatMap((peer) => [", ", isolated(peer.name)]).slice(1);
+  const item = html("li", "", html("h3", "", ...names));
+  if (error) item.append(html("p", "failed", ...sentence(error)));
+  else if (kind === "none") item.append(html("p", "hint", "No such key"));
+  else {
+    const note = html("span", "hint", truncated ? `${kind}, shortened` : kind);
+    item.append(html("p", "", html("code", "value", preview), " ", note));
+  }
+  if (winner) item.append(versionLine("winner", winner));
+  item.append(...(losers ?? []).map((loser) => versionLine("loser", loser)));
+  return item;
+}

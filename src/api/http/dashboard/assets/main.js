@@ -1,0 +1,52 @@
+// The dashboard's entry point: passes each view from the node to the ring and the panels.
+
+import { ComparePanel } from "./compare.js";
+import { ConflictsPanel } from "./conflicts.js";
+import { byId } from "./dom.js";
+import { FaultsPanel } from "./faults.js";
+import { follow } from "./feed.js";
+import { showHeadline, showStale } from "./headline.js";
+import { InspectPanel } from "./inspect.js";
+import { LagPanel } from "./lag.js";
+import { layOut } from "./layout.js";
+import { LinkLines } from "./links.js";
+import { Menu } from "./menu.js";
+import { ModePanel } from "./mode.js";
+import { PeerDiscs } from "./peers.js";
+import { Versions } from "./versions.js";
+import { WritePanel } from "./write.js";
+
+const write = new WritePanel();
+const faults = new FaultsPanel();
+const inspect = new InspectPanel();
+const conflicts = new ConflictsPanel((key) => inspect.choose(key));
+const menu = new Menu({ write: (peer) => write.choose(peer), impair: (links) => faults.choose(links) });
+const panels = [new ModePanel(), write, faults, new LagPanel(), conflicts, new ComparePanel(), menu];
+
+const ring = byId("ring");
+const versions = new Versions();
+const discs = new PeerDiscs((a, anchor) => menu.open({ a }, anchor));
+const lines = new LinkLines((a, b, anchor) => menu.open({ a, b }, anchor));
+
+/** @type {import("./feed.js").View | null} */
+let latest = null;
+
+function drawRing() {
+  if (!latest) return;
+  const layout = layOut(latest.peers.length, ring.clientWidth, ring.clientHeight);
+  discs.show(latest, versions.slots, layout);
+  lines.show(latest, layout);
+}
+
+new ResizeObserver(drawRing).observe(ring);
+follow(
+  (view) => {
+    const now = performance.now();
+    latest = view;
+    versions.update(view, now);
+    showHeadline(view, versions);
+    drawRing();
+    for (const panel of panels) panel.show(view, now);
+  },
+  (silentMs) => showStale(silentMs, latest !== null),
+);

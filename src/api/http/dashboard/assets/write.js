@@ -1,0 +1,63 @@
+// The form that writes a key, and the time at which each peer had that write.
+
+import { ResultLine, post } from "./api.js";
+import { KeyedList, byId, fill, html, isolated, offerPeers } from "./dom.js";
+import { nameOf } from "./feed.js";
+import { duration } from "./format.js";
+
+/** @import { View } from "./feed.js" */
+
+export class WritePanel {
+  #peer = byId("write-peer", HTMLSelectElement);
+  #value = byId("write-value", HTMLInputElement);
+  #rows = new KeyedList(byId("spread"), () => {
+    const [name, bar, time] = [html("bdi"), html("span"), html("span", "figure")];
+    return { element: html("li", "", name, html("span", "bar", bar), time), name, bar, time };
+  });
+
+  constructor() {
+    const result = new ResultLine("write");
+    byId("write-form").onsubmit = (event) => {
+      event.preventDefault();
+      const key = byId("write-key", HTMLInputElement).value;
+      result.run(async () => {
+        const reply = await post("/dashboard/write", { peer: this.#peer.value, key, value: this.#value.value });
+        const stamp = reply.stamp ? [" with stamp ", html("code", "", reply.stamp)] : [];
+        return [`Acknowledged in ${duration(reply.acknowledged_ms)}`, ...stamp];
+      });
+    };
+  }
+
+  /** Points the form at this peer and moves the focus to it. @param {string} peer */
+  choose(peer) {
+    this.#peer.value = peer;
+    this.#value.focus();
+    this.#value.select();
+  }
+
+  /** @param {View} view */
+  show(view) {
+    const { peers, spread } = view;
+    const isFirst = this.#peer.length === 0;
+    offerPeers(this.#peer, peers);
+    if (isFirst) this.#peer.value = view.observer;
+
+    const rows = this.#rows.sync(spread ? peers.map((peer) => peer.id) : []);
+    if (!spread) return fill(byId("spread-summary"));
+    const times = peers.flatMap((peer) => spread.arrived_ms[peer.id] ?? []);
+    const isComplete = times.length === peers.length;
+    const longest = Math.max(...times, isComplete ? 0 : spread.elapsed_ms);
+    const reach = isComplete ? `all ${peers.length} peers in` : `${times.length} of ${peers.length} peers after`;
+    const caveat = view.scope === "links" ? " Times include the reply's way back." : "";
+    const origin = isolated(nameOf(view, spread.from));
+    fill(byId("spread-summary"), "From ", origin, ` to ${reach} ${duration(longest)}.${caveat}`);
+    rows.forEach((row, at) => {
+      const time = spread.arrived_ms[peers[at].id];
+      const isWaiting = time === undefined;
+      row.element.classList.toggle("waiting", isWaiting);
+      row.bar.style.width = `${isWaiting ? 100 : (100 * time) / (longest || 1)}%`;
+      fill(row.name, peers[at].name);
+      fill(row.time, isWaiting ? "not yet" : duration(time));
+    });
+  }
+}
