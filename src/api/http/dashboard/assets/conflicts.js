@@ -3,7 +3,7 @@
 import { Locked, ResultLine, hasPassword, request } from "./api.js";
 import { KeyedList, byId, fill, html, isolated } from "./dom.js";
 import { age, plural } from "./format.js";
-import { versionLine } from "./inspect.js";
+import { versionLines } from "./inspect.js";
 
 /** @import { View } from "./feed.js" */
 /** @import { Version } from "./inspect.js" */
@@ -35,7 +35,7 @@ export class ConflictsPanel {
       button.onclick = () => onInspect(key);
       const seen = html("span", "hint");
       const title = html("div", "title", button, seen);
-      return { element: html("li", "", title, versionLine("winner", winner), versionLine("loser", loser)), seen };
+      return { element: html("li", "", title, ...versionLines(winner, [loser])), seen };
     });
   }
 
@@ -45,9 +45,9 @@ export class ConflictsPanel {
     const isLocked = !this.#unlock.hidden && !hasPassword();
     if (this.#count !== this.#fetchedCount && now >= this.#nextFetchAt && !isLocked) this.#fetch(true);
 
-    const total = this.#count ? `${plural(this.#count, "conflict")} so far.` : "None so far.";
-    const rule = isLocked ? "The list needs the password." : "Of two concurrent writes to a key, the higher stamp wins.";
-    fill(byId("conflict-count"), `${total} ${rule}`);
+    const total = `${plural(this.#count, "conflict")} so far.`;
+    const rule = isLocked ? "The list needs the password." : "The higher stamp wins.";
+    fill(byId("conflict-count"), this.#count ? `${total} ${rule}` : "No concurrent writes to a key so far.");
     // Several peers can report the same conflict.
     const distinct = new Map(this.#conflicts.map((it) => [JSON.stringify({ ...it, seen_at: "", ago_ms: 0 }), it]));
     const shown = [...distinct].slice(0, SHOWN_MAX);

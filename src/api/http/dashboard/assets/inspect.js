@@ -43,7 +43,8 @@ export class InspectPanel {
       /** @type {Map<string, Inspection[]>} */
       const answers = new Map();
       for (const peer of peers) {
-        const answer = JSON.stringify({ ...peer, id: null, name: null });
+        // Only the peers that saw a conflict know its loser, so losers do not make answers differ.
+        const answer = JSON.stringify([peer.error, peer.kind, peer.preview, peer.winner?.stamp]);
         answers.set(answer, [...(answers.get(answer) ?? []), peer]);
       }
       fill(byId("inspection"), ...[...answers.values()].map(entry));
@@ -54,16 +55,21 @@ export class InspectPanel {
   }
 }
 
-/** @param {"winner" | "loser"} role @param {Version} version */
-export function versionLine(role, { stamp, lamport, writer }) {
-  const line = html("p", role, html("b", "", role), " ", isolated(writer), `, Lamport time ${lamport}`);
-  line.title = `Stamp ${stamp}`;
-  return line;
+/** One line for the version that a key has, and one for each that it beat.
+ * @param {Version} winner @param {Version[]} losers */
+export function versionLines(winner, losers) {
+  return [winner, ...losers].map(({ stamp, lamport, writer }, at) => {
+    const role = at > 0 ? "loser" : losers.length > 0 ? "winner" : "writer";
+    const tie = at > 0 && lamport === winner.lamport ? " (tie, lower origin id)" : "";
+    const line = html("p", role, html("b", "", role), " ", isolated(writer), `, Lamport time ${lamport}${tie}`);
+    line.title = `Stamp ${stamp}`;
+    return line;
+  });
 }
 
 /** @param {Inspection[]} peers */
 function entry(peers) {
-  const { error, kind, preview, truncated, winner, losers } = peers[0];
+  const { error, kind, preview, truncated, winner } = peers[0];
   const names = peers.flatMap((peer) => [", ", isolated(peer.name)]).slice(1);
   const item = html("li", "", html("h3", "", ...names));
   if (error) item.append(html("p", "failed", ...sentence(error)));
@@ -72,7 +78,7 @@ function entry(peers) {
     const note = html("span", "hint", truncated ? `${kind}, shortened` : kind);
     item.append(html("p", "", html("code", "value", preview), " ", note));
   }
-  if (winner) item.append(versionLine("winner", winner));
-  item.append(...(losers ?? []).map((loser) => versionLine("loser", loser)));
+  const losers = new Map(peers.flatMap((peer) => peer.losers).map((loser) => [loser.stamp, loser]));
+  if (winner) item.append(...versionLines(winner, [...losers.values()]));
   return item;
 }

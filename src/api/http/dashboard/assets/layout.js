@@ -27,9 +27,11 @@ export function layOut(count, width, height) {
     return { places, radius, labels: "stacked", labelWidth };
   }
   const labelWidth = narrow && count > 24 ? 0 : 46;
-  const radius = Math.min(26, (1.3 * (Math.sqrt(width * height) - 2 * labelWidth)) / (count + 4));
-  const margin = radius + labelWidth + 8;
+  const radiusMax = Math.min(26, (1.6 * side) / count);
+  const margin = radiusMax + labelWidth + 8;
   const places = onEllipse(count, width, height, margin, margin);
+  const spacing = Math.hypot(places[1].x - places[0].x, places[1].y - places[0].y);
+  const radius = Math.min(radiusMax, 0.44 * spacing);
   return { places, radius, labels: labelWidth ? "radial" : "none", labelWidth };
 }
 

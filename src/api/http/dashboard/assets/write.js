@@ -22,7 +22,7 @@ export class WritePanel {
       const key = byId("write-key", HTMLInputElement).value;
       result.run(async () => {
         const reply = await post("/dashboard/write", { peer: this.#peer.value, key, value: this.#value.value });
-        const stamp = reply.stamp ? [" with stamp ", html("code", "", reply.stamp)] : [];
+        const stamp = reply.stamp ? [", stamp ", html("code", "", reply.stamp)] : [];
         return [`Acknowledged in ${duration(reply.acknowledged_ms)}`, ...stamp];
       });
     };
