@@ -335,3 +335,42 @@ proptest! {
         prop_assert_eq!((0..5).filter(|n| detection.counters(*n).is_some()).count(), 5);
     }
 }
+
+/// Sets the latency of the links of the first `slow` nodes.
+fn slow_down(detection: &mut Detection, nodes: usize, slow: usize, latency: Duration) {
+    for a in 0..slow {
+        (a + 1..nodes).for_each(|b| detection.set_latency(a, b, latency));
+    }
+}
+
+#[test]
+fn latency_that_comes_and_goes_accuses_nobody_and_leaves_detection_fast() {
+    for (slow, seed) in (0..20).flat_map(|seed| [(1, seed), (5, seed)]) {
+        let mut detection = Detection::new(5, lan(), seed);
+        detection.run(10 * SECOND + Duration::from_millis(seed * 47));
+        for latency in [2 * SECOND, SECOND, 2 * SECOND] {
+            slow_down(&mut detection, 5, slow, latency);
+            detection.run(60 * SECOND);
+        }
+        slow_down(&mut detection, 5, slow, lan().latency);
+        detection.run(5 * SECOND);
+        assert_eq!(downs(&detection), [], "{slow} slow, seed {seed}");
+        assert!((0..5).all(|node| detection.counters(node).unwrap().renewals == 0), "seed {seed}");
+        detection.kill(0);
+        detection.run(3 * SECOND);
+        assert_eq!(downs(&detection).len(), 4, "{slow} slow, seed {seed}");
+    }
+}
+
+#[test]
+fn a_death_is_noticed_on_slow_links() {
+    let slow = Arc::new(Link { latency: 2 * SECOND, ..Link::clone(&lan()) });
+    for seed in 0..20 {
+        let mut detection = Detection::new(5, Arc::clone(&slow), seed);
+        detection.run(60 * SECOND);
+        assert_eq!(downs(&detection), [], "seed {seed}");
+        detection.kill(0);
+        detection.run(25 * SECOND);
+        assert_eq!(downs(&detection).len(), 4, "seed {seed}");
+    }
+}

@@ -21,6 +21,8 @@ use std::time::Instant;
 use quinn::congestion::{Controller, ControllerFactory, Cubic, CubicConfig};
 use quinn_proto::RttEstimator;
 
+use super::round_trip::RecentMinimum;
+
 /// What may be sent before the first acknowledgement: what a switch's buffer takes, instead of the
 /// internet's 14 kB.
 const WINDOW_BYTES_FIRST: u64 = 128 << 10;
@@ -43,6 +45,7 @@ impl ControllerFactory for PatientFactory {
             cubic: Cubic::new(Arc::new(config), now, current_mtu),
             packet_bytes: u64::from(current_mtu),
             grace: Grace::default(),
+            round_trip: RecentMinimum::default(),
         })
     }
 }
@@ -53,6 +56,14 @@ struct Patient {
     cubic: Cubic,
     packet_bytes: u64,
     grace: Grace,
+    /// Measured here because quinn reports single acknowledgements to the controller only.
+    round_trip: RecentMinimum,
+}
+
+/// The recent minimum of this connection's round trips.
+pub(super) fn recent_round_trip(connection: &quinn::Connection) -> RecentMinimum {
+    let patient = connection.congestion_state().into_any().downcast::<Patient>();
+    patient.map(|patient| patient.round_trip).unwrap_or_default()
 }
 
 /// How many probes a silent link may send beyond its window; shared by a connection and whoever watches it.
@@ -93,6 +104,7 @@ impl Controller for Patient {
         app_limited: bool,
         rtt: &RttEstimator,
     ) {
+        self.round_trip.record(now, now.saturating_duration_since(sent));
         self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
     }
 

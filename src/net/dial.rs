@@ -19,6 +19,7 @@ use super::candidates::{Ticket, Turn};
 use super::door::Met;
 use super::identity::SERVER_NAME;
 use crate::protocol::id::NodeId;
+use crate::protocol::slack;
 
 /// From the first packet to the end of the TLS handshake. A second attempt finds a healed network
 /// sooner than QUIC's repetitions, which double.
@@ -40,6 +41,12 @@ struct Pauses {
 impl Pauses {
     fn new() -> Self {
         Self { next: PAUSE_FIRST }
+    }
+
+    /// How long an attempt stays open beyond [`CONNECT_MAX`]: for the pause that would follow, and once
+    /// that is at its limit, long enough for the slowest supported link.
+    fn grace(&self) -> Duration {
+        if self.next < PAUSE_MAX { self.next.mul_f64(0.75) } else { 2 * PAUSE_MAX }
     }
 
     /// The pause to make now: the growing one, give or take a quarter.
@@ -84,12 +91,18 @@ impl Net {
                 }
             }
             let mut healed = pin!(self.healing(address));
-            let Some(met) = self.connect(address, healed.as_mut()).await else {
+            // An unanswered attempt stays open during the pause after it: the link may be slow.
+            let (began, grace) = (self.now(), pauses.grace());
+            let Some(met) = self.connect(address, grace, healed.as_mut()).await else {
                 pauses = Pauses::new();
                 continue;
             };
             log::debug!("dialled {address}: {met:?}");
             let refused = matches!(met, Met::Refused);
+            let paused = match met {
+                Met::Lost(_) => began.elapsed().saturating_sub(CONNECT_MAX),
+                _ => Duration::ZERO,
+            };
             match met {
                 Met::Linked(peer) => {
                     known = Some(peer);
@@ -119,7 +132,8 @@ impl Net {
                     }
                 }
             }
-            if unless(healed, self.pause(pauses.next(refused))).await.is_none() {
+            let pause = pauses.next(refused).saturating_sub(paused);
+            if unless(healed, self.pause(pause)).await.is_none() {
                 pauses = Pauses::new();
             }
         }
@@ -148,7 +162,12 @@ impl Net {
     }
 
     /// Makes one attempt; `None` if `healed` completes during the handshake, as a new one is faster.
-    async fn connect(&self, address: SocketAddr, healed: impl Future<Output = ()>) -> Option<Met> {
+    async fn connect(
+        &self,
+        address: SocketAddr,
+        grace: Duration,
+        healed: impl Future<Output = ()>,
+    ) -> Option<Met> {
         let Some(endpoint) = self.endpoint() else {
             return Some(Met::Lost("shutting down".to_owned()));
         };
@@ -157,7 +176,8 @@ impl Net {
             Ok(connecting) => connecting,
             Err(error) => return Some(Met::Lost(error.to_string())),
         };
-        let connected = unless(healed, unless(self.pause(CONNECT_MAX), connecting)).await?;
+        let limit = CONNECT_MAX + grace + 2 * slack::of(self.emulated_round_trip(address));
+        let connected = unless(healed, unless(self.pause(limit), connecting)).await?;
         Some(match connected {
             Some(Ok(connection)) => self.greet(connection, true).await,
             Some(Err(error)) => self.ended(address, &error),

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future;
-use quinn::{Connection, ConnectionError, Incoming, RecvStream, SendStream};
+use quinn::{Connection, ConnectionError, Incoming, RecvStream, SendStream, TransportErrorCode};
 use rustls::pki_types::CertificateDer;
 
 use super::driver;
@@ -26,18 +26,27 @@ use super::link::{Introduction, Link};
 use super::twins::Standing;
 use super::{Net, NetEvent};
 use crate::protocol::id::NodeId;
+use crate::protocol::slack;
 
 /// Attempts that may be in their handshake at once. Beyond it newcomers are turned away.
 const HANDSHAKES_MAX: usize = 256;
 /// With this many in their handshake, newcomers have to show that their address is real.
 const HANDSHAKES_BEFORE_RETRY: usize = 128;
-/// What the TLS handshake may take, and then the hellos; also how long a hello may be on its way,
+/// What an incoming TLS handshake may take: two round trips on the slowest supported link, whose latency
+/// this end may not know of, and a retransmission. QUIC's idle timeout ends a silent one sooner.
+const HANDSHAKE_MAX: Duration = Duration::from_secs(15);
+/// What the hellos may take after the handshake; also how long a hello may be on its way,
 /// which the rule for "one link per pair" needs to know.
-pub(super) const GREETING_MAX: Duration = Duration::from_secs(5);
+const GREETING_MAX: Duration = Duration::from_secs(5);
 /// How often the log hears about refusals of one address.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Addresses remembered for that; beyond it every refusal is told at debug level only.
 const REFUSAL_LOG_ADDRESSES_MAX: usize = 256;
+
+/// [`GREETING_MAX`] for a link with this round trip.
+pub(super) fn greeting_max(round_trip: Duration) -> Duration {
+    GREETING_MAX + 2 * slack::of(round_trip)
+}
 
 /// What became of a connection.
 #[derive(Debug)]
@@ -121,20 +130,26 @@ impl Net {
         let server = Arc::clone(&self.end(address).server);
         let connecting = match incoming.accept_with(server) {
             Ok(connecting) => connecting,
+            // Not decryptable: usually a delayed packet of an attempt that has ended.
+            Err(ConnectionError::TransportError(error))
+                if error.code == TransportErrorCode::PROTOCOL_VIOLATION =>
+            {
+                return Met::Lost(error.to_string());
+            }
             Err(error) => return self.ended(address, &error),
         };
         let connected = future::or(async { Some(connecting.await) }, async {
-            self.pause(GREETING_MAX).await;
+            self.pause(HANDSHAKE_MAX).await;
             None
         })
         .await;
         match connected {
             Some(Ok(connection)) => self.greet(connection, false).await,
-            Some(Err(error)) => self.ended(address, &error),
-            None => {
+            None | Some(Err(ConnectionError::TimedOut)) => {
                 self.refused(address, RefusedReason::Silent, "handshake timed out");
                 Met::Refused
             }
+            Some(Err(error)) => self.ended(address, &error),
         }
     }
 
@@ -142,7 +157,7 @@ impl Net {
     pub(super) async fn greet(&self, connection: Connection, dialled: bool) -> Met {
         let address = canonical(connection.remote_address());
         let result = future::or(self.exchange_hellos(&connection, dialled), async {
-            self.pause(GREETING_MAX).await;
+            self.pause(greeting_max(connection.min_rtt())).await;
             Err(Farewell::new(FarewellCode::Silent, "timed out waiting for the peer's hello")
                 .into())
         })

@@ -159,6 +159,17 @@ impl Emulation {
         self.0.state.lock().count
     }
 
+    /// The profile's latency to `address` and back.
+    pub(super) fn round_trip(&self, address: SocketAddr) -> Duration {
+        let (state, profile) = (self.0.state.lock(), &self.0.profile);
+        match state.places.get(&canonical(address)) {
+            Some(&node) => {
+                profile.link(state.me, node).latency + profile.link(node, state.me).latency
+            }
+            None => 2 * profile.default_link().latency,
+        }
+    }
+
     /// Decides about the packets in `transmit`: those due at once go to `send`, others are held. What
     /// `send` refuses is dropped and counted: its die is cast and cannot be thrown again.
     pub(super) fn send(

@@ -216,10 +216,15 @@ impl Net {
         self.inner.faults.is_some()
     }
 
-    /// Replaces the fault on the link to `peer`, whether or not the link is up.
+    /// Replaces the fault on the link to `peer`, whether or not the link is up. May block briefly.
     pub(crate) fn set_fault(&self, peer: NodeId, fault: LinkFault) {
         let Some(faults) = &self.inner.faults else { return };
-        if faults.set(peer, fault).drops_all() && !fault.drops_all() {
+        let link = self.inner.links.read().get(&peer).cloned();
+        if let Some(link) = link.filter(|link| faults.at(link.address).latency != fault.latency) {
+            link.round_trip.announce_change(&link.connection, 2 * fault.latency);
+        }
+        let former = faults.set(peer, fault);
+        if (former.drops_all() || former.latency != fault.latency) && !fault.drops_all() {
             self.redial(faults, |other| other == peer);
         }
         faults.changed.notify(usize::MAX);

@@ -10,7 +10,7 @@
 //! - For each link the handler hears `Up` once, then frames, then `Down` once, in this order and
 //!   never two at a time ([`Gate`]).
 //! - A full queue refuses the newest frame. Nothing waits for a slow peer but its own writer.
-//! - A datagram of one byte is the probe of `outage.rs` and goes no further; longer ones are frames.
+//! - A datagram of one byte belongs to `outage.rs` or `round_trip.rs`; longer ones are frames.
 //! - What a peer sends is bounded before it is kept: frames by their size, all frames under way
 //!   together by [`Limits::receive_bytes_max`](super::Limits).
 
@@ -26,10 +26,12 @@ use bytes::Bytes;
 use futures_lite::future;
 use quinn::{Connection, ReadError, RecvStream, SendStream};
 
+use super::congestion::recent_round_trip;
 use super::driver::{self, Alarm};
 use super::frame::{self, Frame, FrameReader, STREAM_EXCHANGE, STREAM_PUSH};
 use super::hello::{Ending, Farewell, FarewellCode};
 use super::outage::Outage;
+use super::round_trip::RoundTrip;
 use super::tuning::EXCHANGES_MAX;
 use super::twins::Standing;
 use super::{Handler, Lane, Net, NetEvent, PeerInfo, Sent, URGENT_EXCHANGE};
@@ -88,6 +90,7 @@ pub(super) struct Link {
     /// When something was last read from the peer, in nanoseconds since the link came up.
     heard_nanos: AtomicU64,
     pub(super) outage: Mutex<Outage>,
+    pub(super) round_trip: RoundTrip,
 }
 
 /// What the handler has heard of a link.
@@ -204,6 +207,7 @@ impl Link {
             age: introduction.age,
             address: super::emulation::canonical(connection.remote_address()),
             outage: Mutex::new(Outage::new(&connection)),
+            round_trip: RoundTrip::new(recent_round_trip(&connection)),
             connection,
             handler,
             gate: Mutex::new(Gate::New),
@@ -217,6 +221,11 @@ impl Link {
             frames_received: AtomicU64::new(0),
             heard_nanos: AtomicU64::new(0),
         })
+    }
+
+    /// The current round trip, without the delay of queues.
+    pub(super) fn round_trip(&self) -> Duration {
+        self.connection.min_rtt().max(self.round_trip.if_slow(Instant::now()))
     }
 
     /// For how long the peer has been running, and in which run.
@@ -244,7 +253,7 @@ impl Link {
                 peer: self.peer,
                 name: self.name.clone(),
                 address: self.address,
-                round_trip: self.connection.min_rtt(),
+                round_trip: self.round_trip(),
                 hello: extra,
             };
             (self.handler)(net, event);
@@ -473,6 +482,9 @@ impl Link {
     async fn read_datagrams(self: Arc<Self>, net: &Net) {
         while let Ok(bytes) = self.connection.read_datagram().await {
             self.heard();
+            if let [byte] = *bytes {
+                self.round_trip.receive(net.now(), byte);
+            }
             if bytes.len() < DATAGRAM_BYTES_MIN {
                 continue;
             }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use quinn::Connection;
 
 use super::Net;
-use super::door::GREETING_MAX;
+use super::door::greeting_max;
 use super::hello::{Ending, Farewell, FarewellCode};
 use super::link::Link;
 use crate::protocol::id::NodeId;
@@ -48,7 +48,7 @@ impl Net {
         let mut links = self.inner.links.write();
         if let Some(old) = links.get(&link.peer) {
             let alive = old.connection.close_reason().is_none() && old.run == link.run;
-            let on_its_way = old.since.elapsed() < GREETING_MAX;
+            let on_its_way = old.since.elapsed() < greeting_max(old.round_trip());
             if alive && (linked || on_its_way) {
                 return Ok(false);
             }

@@ -21,6 +21,7 @@
 //! - `identity`: the secret, keys, certificates, ids; `tuning`: QUIC's settings and their reasons.
 //! - `driver`: the thread that QUIC runs on; `socket`: UDP under quinn; `emulation`: a profile's network in between.
 //! - `faults`: cuts, latency and loss set at run time.
+//! - `round_trip`: how slow a link is now.
 //! - `hello`: the first words on a connection, and the words at its end; `door`: who gets in;
 //!   `twins`: two nodes with one key.
 //! - `candidates`: which addresses are worth dialling; `dial`: keeping them dialled; `discovery`:
@@ -66,6 +67,7 @@ mod link;
 mod links;
 mod outage;
 mod resolve;
+mod round_trip;
 mod socket;
 mod tuning;
 mod twins;
@@ -323,9 +325,15 @@ impl Net {
         self.inner.links.read().values().map(|link| (link.peer, link.address)).collect()
     }
 
-    /// The shortest round trip seen on each link.
+    /// The round trip of each link, without the delay of queues.
     pub(crate) fn round_trips(&self) -> Vec<(NodeId, Duration)> {
-        self.links().iter().map(|link| (link.peer, link.connection.min_rtt())).collect()
+        self.links().iter().map(|link| (link.peer, link.round_trip())).collect()
+    }
+
+    /// Like [`Self::round_trips`] and much cheaper, but zero for links that are not slow.
+    pub(crate) fn slow_round_trips(&self) -> Vec<(NodeId, Duration)> {
+        let (links, now) = (self.inner.links.read(), self.now());
+        links.values().map(|link| (link.peer, link.round_trip.if_slow(now))).collect()
     }
 
     /// When something was last read from each linked peer.
@@ -466,6 +474,13 @@ impl Net {
         self.inner.ends.with(address, self.inner.links.read().len())
     }
 
+    /// The round trip that this node's profile and faults give the link to `address`.
+    fn emulated_round_trip(&self, address: SocketAddr) -> Duration {
+        let profile = self.inner.emulation.as_ref().map(|it| it.round_trip(address));
+        let fault = self.inner.faults.as_ref().map(|it| 2 * it.at(address).latency);
+        profile.into_iter().chain(fault).sum()
+    }
+
     fn is_candidate(&self, address: SocketAddr, ticket: Ticket) -> bool {
         !self.is_closing() && self.inner.candidates.lock().holds(address, ticket)
     }
@@ -540,6 +555,10 @@ impl Net {
             drop(changed);
             for link in links {
                 link.outage.lock().pulse(&link.connection);
+                if let Some(faults) = &self.inner.faults {
+                    let delay = 2 * faults.at(link.address).latency;
+                    link.round_trip.announce_again(&link.connection, delay);
+                }
             }
             self.pause(outage::PULSE).await;
         }

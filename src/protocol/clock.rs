@@ -121,8 +121,11 @@ impl Shard {
             return;
         }
         let (own, counter) = (self.wall(), self.lamport);
+        // A reading that came over a slow link is behind by up to the link's latency.
+        let delay = self.peers.slack.times(1, now).as_millis() as u64 / 2;
+        let others = self.roster.actives().filter_map(|(node, _)| self.clock_of(now, node));
         let others =
-            self.roster.actives().filter_map(|(node, _)| self.clock_of(now, node)).collect();
+            others.map(|read| own.clamp(read, WallTime(read.0.saturating_add(delay)))).collect();
         if let Some(notice) =
             self.hybrid.as_mut().and_then(|it| it.update(now, own, others, counter))
         {

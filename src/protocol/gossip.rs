@@ -23,6 +23,7 @@ use super::digest::DigestHash;
 use super::id::{NodeId, Origin};
 use super::message::Span;
 use super::roster::Standing;
+use super::slack::Slack;
 use super::strong::Start;
 use super::time::Time;
 
@@ -66,6 +67,7 @@ pub(super) struct Peers {
     live: BTreeMap<NodeId, Peer>,
     /// What is left of the current permutation.
     permutation: Vec<NodeId>,
+    pub(super) slack: Slack,
 }
 
 /// One message of an eager push: to whom, and to which span it is passed on.
@@ -99,6 +101,12 @@ impl Peers {
         };
         self.live.entry(peer).or_insert(fresh).round_trip = round_trip;
         new
+    }
+
+    /// Brings the slack up to date with the live peers' round trips.
+    pub(super) fn update_slack(&mut self, now: Time) {
+        let slowest = self.live.values().map(|peer| peer.round_trip).max();
+        self.slack.update(now, slowest.unwrap_or_default());
     }
 
     /// A live peer.

@@ -16,6 +16,7 @@
 //! - **A question says what is suspected**, and the answer refutes it with a greater incarnation, which
 //!   gossip takes to whoever cannot hear the peer himself.
 //! - **Any frame is a sign of life** ([`MembershipInput::Heard`]), not only SWIM's.
+//! - **A slow link gets more time**: its slack (see `slack`) is added to the silence that is tolerated on it.
 //! - **Time in which the node itself did not run does not count** (see `clock`).
 //!
 //! What must stay true: nothing that a datagram says is believed about a third node beyond its state
@@ -38,6 +39,7 @@ use self::peer::Peer;
 use self::swim::Swim;
 use self::wire::{Identity, Talk};
 use super::id::NodeId;
+use super::slack;
 use super::time::Time;
 
 pub use self::peer::PeerState;
@@ -194,6 +196,18 @@ impl Membership {
         self.now = self.clock.advance(now);
         heard.for_each(|(from, at)| self.heard(from, now.since(at), now, output));
         output.wake = self.clock.ask(self.due());
+    }
+
+    /// Takes the current round trip of every link. A [`MembershipInput::Wake`] must follow.
+    pub(crate) fn set_round_trips(&mut self, links: impl IntoIterator<Item = (NodeId, Duration)>) {
+        let mut greatest = Duration::ZERO;
+        for (node, round_trip) in links {
+            let Some(peer) = self.peers.get_mut(&node) else { continue };
+            // Half as much again, for jitter and an estimate that lags.
+            peer.set_slack(self.now, slack::of(round_trip) * 3 / 2);
+            greatest = greatest.max(peer.slack);
+        }
+        self.swim.set_slack(greatest, self.now);
     }
 
     /// The peers that were linked in this run, whether they answer, and since when.
@@ -416,7 +430,9 @@ impl Membership {
             }
             // One that others hear is looked at again when they no longer do.
             let vouched = peer.swim.is_some_and(|view| view.state == foca::State::Alive);
-            (!vouched).then(|| (since + UNLINKED_AFTER * patience).max(self.now + ASK_INTERVAL))
+            (!vouched).then(|| {
+                (since + peer.excused() + UNLINKED_AFTER * patience).max(self.now + ASK_INTERVAL)
+            })
         });
         let any_linked = self.peers.values().any(|peer| peer.linked);
         let greet = any_linked.then_some(self.greet_at);

@@ -39,6 +39,7 @@ mod role;
 pub mod roster;
 mod round;
 pub mod shard;
+pub(crate) mod slack;
 pub mod stability;
 pub mod stamp;
 pub(crate) mod startup;

@@ -331,7 +331,9 @@ impl Shard {
         };
         if let Some((donor, since)) = fill.donor {
             let waits = self.exchanges.incoming.iter().any(|(from, _)| *from == donor);
-            if useful(self, donor) && (waits || now.since(since) < PATIENCE) {
+            if useful(self, donor)
+                && (waits || now.since(since) < PATIENCE + self.exchange_slack(now))
+            {
                 return;
             }
             // What it brought does not go together with what another brings.

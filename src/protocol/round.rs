@@ -13,6 +13,8 @@
 //! A side that has nothing to give leaves its message out. Every step can be lost: nothing then
 //! waits for it but the next round.
 
+use std::time::Duration;
+
 use super::boundary::{Lane, Output};
 use super::cell::CellWrite;
 use super::delta::{Captured, Chunk, Followed, Load, Outgoing, PATIENCE, Progress};
@@ -349,6 +351,11 @@ impl Shard {
         let (hash, fingerprint) = self.summary();
         let answer = Message::Answer { round, covers, hash, fingerprint };
         self.sender().send(peer, Lane::Push, answer, output);
+    }
+
+    /// What slow links add to [`PATIENCE`]: a chunk takes several round trips while QUIC's window grows.
+    pub(super) fn exchange_slack(&self, now: Time) -> Duration {
+        self.peers.slack.times(6, now)
     }
 
     /// Gives up exchanges, both ways, that `hopeless` points out by peer and deadline.

@@ -319,7 +319,7 @@ impl Shard {
             return self.halted_deadline();
         }
         let deadlines = [
-            self.exchanges.deadline(),
+            self.exchanges.deadline().map(|deadline| deadline + self.exchange_slack(self.now())),
             self.pushes.deadline(),
             self.next_round,
             self.left_alone(),
@@ -500,6 +500,8 @@ impl Shard {
             self.backlog.reconnect(now);
         }
         let is_new = self.peers.up(peer, round_trip, !self.config.roster);
+        self.peers.update_slack(now);
+        self.retime_log();
         self.pushes.reroute();
         if !is_new {
             return;
@@ -523,6 +525,7 @@ impl Shard {
         }
         self.quarantined.remove(&peer);
         self.part_from(peer, output);
+        self.peers.update_slack(now);
         self.lost_voter(peer, output);
     }
 
@@ -627,7 +630,8 @@ impl Shard {
             self.next_round = Some(now + self.config.interval);
             self.strong_round(now);
         }
-        self.give_up(|_, deadline| deadline <= now, output);
+        let slack = self.exchange_slack(now);
+        self.give_up(|_, deadline| deadline + slack <= now, output);
     }
 }
 

@@ -38,7 +38,7 @@ const PATIENCE_FIRST: Duration = Duration::from_millis(20);
 const PATIENCE_MAX: Duration = Duration::from_millis(500);
 
 /// How long the shard may take for an answer: longer than it lets anybody wait.
-const INQUIRY_PATIENCE: Duration = Duration::from_secs(60);
+const INQUIRY_PATIENCE: Duration = Duration::from_secs(120);
 
 /// How many answers may wait to be read: a few of each peer.
 const ANSWERS_MAX: usize = 1_024;

@@ -100,7 +100,7 @@ impl Detector {
             // As for a stopped process, the silence is its own: it accuses nobody.
             return self.wake_at.store((now + OFFLINE_INTERVAL).as_nanos(), Ordering::SeqCst);
         }
-        let heard = net.heard();
+        let (heard, round_trips) = (net.heard(), net.slow_round_trips());
         let mut slot = self.slot.lock();
         let heard = heard.into_iter().map(|(from, at)| {
             let at = at.saturating_duration_since(epoch).as_nanos();
@@ -108,6 +108,7 @@ impl Detector {
         });
         let Slot { membership, output, .. } = &mut *slot;
         membership.hear_all(now, heard, output);
+        membership.set_round_trips(round_trips);
         self.take(&mut slot, net, now, MembershipInput::Wake);
     }
 

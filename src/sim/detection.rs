@@ -194,6 +194,14 @@ impl Detection {
         };
     }
 
+    /// Gives the link between two nodes this latency in both directions; both ends learn of it.
+    pub fn set_latency(&mut self, a: usize, b: usize, latency: Duration) {
+        let link = Arc::new(Link { latency, ..Link::clone(&self.shape) });
+        for way in [(a, b), (b, a)] {
+            self.ways.insert(way, LinkState::new(Arc::clone(&link)));
+        }
+    }
+
     /// Hands a node a datagram as if a peer had sent it.
     pub fn inject(&mut self, from: usize, to: usize, bytes: &[u8]) {
         if let Some(from) = self.ids.get(from).copied() {
@@ -289,6 +297,14 @@ impl Detection {
     fn handle(&mut self, node: usize, input: MembershipInput<'_>) {
         let Some(member) = self.members.get_mut(node).filter(|member| member.alive) else { return };
         let mut output = MembershipOutput::default();
+        if matches!(input, MembershipInput::Wake) {
+            let linked = self.ids.iter().enumerate();
+            let linked = linked.filter(|(peer, _)| self.links.contains_key(&pair(node, *peer)));
+            member.detector.set_round_trips(linked.map(|(peer, id)| {
+                let way = self.ways.get(&(node, peer));
+                (*id, 2 * way.map_or(self.shape.latency, |way| way.link().latency))
+            }));
+        }
         member.detector.handle(self.now, input, &mut output);
         member.wakes += 1;
         let life = member.wakes;

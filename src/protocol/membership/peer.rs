@@ -49,6 +49,8 @@ pub(super) struct Peer {
     pub(super) heard: Time,
     /// When it was first asked after that, or lost its link.
     pub(super) silent_since: Option<Time>,
+    /// How much of a silence the slowness of its link explains.
+    pub(super) slack: Duration,
     pub(super) ask_at: Time,
     /// Not watched before this.
     pub(super) rest_until: Time,
@@ -69,6 +71,7 @@ impl Peer {
             since,
             heard: now,
             silent_since: None,
+            slack: Duration::ZERO,
             ask_at: now,
             rest_until: Time::START,
             raised: false,
@@ -115,9 +118,20 @@ impl Peer {
         }
     }
 
-    /// How long it has been silent although asked.
+    /// Changes the slack. Silence that was excused so far stays excused.
+    pub(super) fn set_slack(&mut self, now: Time, slack: Duration) {
+        let withdrawn = std::mem::replace(&mut self.slack, slack).saturating_sub(slack);
+        self.silent_since = self.silent_since.map(|since| (since + withdrawn).min(now));
+    }
+
+    /// How long it has been silent although asked, beyond the slack.
     pub(super) fn silent_for(&self, now: Time) -> Duration {
-        self.silent_since.map_or(Duration::ZERO, |since| now.since(since))
+        self.silent_since.map_or(Duration::ZERO, |since| now.since(since + self.excused()))
+    }
+
+    /// The silence that a slow link explains. A new link takes several round trips.
+    pub(super) fn excused(&self) -> Duration {
+        if self.linked { self.slack } else { 3 * self.slack }
     }
 
     /// As what SWIM suspects it, for it to refute.

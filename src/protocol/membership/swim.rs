@@ -95,6 +95,8 @@ pub(super) struct Swim {
     incarnation: u16,
     changed: bool,
     members: usize,
+    /// How many times longer than configured foca's timers run; it cannot change its probe times.
+    stretch: u32,
 }
 
 impl Swim {
@@ -108,6 +110,7 @@ impl Swim {
             incarnation: 0,
             changed: false,
             members: 1,
+            stretch: 1,
         }
     }
 
@@ -223,6 +226,22 @@ impl Swim {
         }
     }
 
+    /// Stretches probes and suspicions, pending ones included, so that a link with this slack answers in time.
+    pub(super) fn set_slack(&mut self, slack: Duration, now: Time) {
+        let stretch = 1 + slack.div_duration_f32(PROBE_ROUND_TRIP).ceil() as u32;
+        let former = std::mem::replace(&mut self.stretch, stretch);
+        if stretch == former {
+            return;
+        }
+        for ((due, kind, number), timer) in std::mem::take(&mut self.timers) {
+            let due = match awaits_answer(&timer) {
+                true => now + due.since(now) * stretch / former,
+                false => due,
+            };
+            self.timers.insert((due, kind, number), timer);
+        }
+    }
+
     fn apply(&mut self, member: Member<Identity>, now: Time) {
         let _ = self.foca.apply_many(std::iter::once(member), true, &mut self.wishes);
         self.settle(now);
@@ -240,6 +259,7 @@ impl Swim {
                 Timer::ProbeRandomMember(_) => 1,
                 _ => 2,
             };
+            let after = if awaits_answer(&timer) { after * self.stretch } else { after };
             self.timers_made += 1;
             self.timers.insert((now + after, kind, self.timers_made), timer);
         }
@@ -250,6 +270,10 @@ impl Swim {
             self.gossip_at = Some(now + GOSSIP_INTERVAL);
         }
     }
+}
+
+fn awaits_answer(timer: &Timer<Identity>) -> bool {
+    !matches!(timer, Timer::RemoveDown(_))
 }
 
 /// foca's settings among so many members.

@@ -121,7 +121,8 @@ impl Shard {
             return;
         }
         let since = *self.strong.lags_since.get_or_insert(now);
-        if now.since(since) >= STATE_PATIENCE && self.holds_its_slot() {
+        let patience = STATE_PATIENCE + self.peers.slack.times(2, now);
+        if now.since(since) >= patience && self.holds_its_slot() {
             self.strong.lags_since = None;
             self.follow_again(output);
             return self.go_on_following(now, output);

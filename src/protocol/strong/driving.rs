@@ -18,6 +18,14 @@ impl Shard {
         Timing::of(links.map(|link| link.round_trip).collect())
     }
 
+    /// Adapts the log's timers to the links to the other voters.
+    pub(in crate::protocol) fn retime_log(&mut self) {
+        let timing = self.link_timing();
+        if let Some(group) = &mut self.strong.group {
+            group.retime(timing);
+        }
+    }
+
     /// How many small entries this voter may have in flight, if its log is pipelined. If only a slow handshake
     /// made the links look long, that is one, so that writes are still batched.
     pub(super) fn pipeline_depth(&self) -> Option<usize> {

@@ -108,6 +108,7 @@ impl Shard {
 
     /// Asks those who have not consented, and begins when all have.
     pub(super) fn look_at_founding(&mut self, now: Time, output: &mut Output) {
+        let slack = self.peers.slack.times(2, now);
         let Some(founding) = &self.strong.founding else { return };
         if founding.waits_for.is_empty() {
             let charter = founding.charter.clone();
@@ -120,7 +121,7 @@ impl Shard {
         }
         let charter = founding.charter.clone();
         let waits_for: Vec<_> = founding.waits_for.iter().copied().collect();
-        if founding.deadline <= now {
+        if founding.deadline + slack <= now {
             self.strong.founding = None;
             self.unfound(&charter.id, output);
             return self.answer_wishes(Switched::Unreachable { nodes: waits_for }, output);

@@ -23,6 +23,7 @@
 //! crate's guide.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quepaxa::{Action, Config, Error, Input, NodeId, PersistId, Replica, Slot, Timestamp};
@@ -123,6 +124,8 @@ struct Unsynced {
 pub(super) struct Group {
     replica: Replica,
     pub(super) timing: Timing,
+    /// How much later than it asks the library is woken, because the links are slow.
+    lag: Duration,
     voter: Voter,
     actions: Vec<Action>,
     /// The last request that came before this voter was so far, and its slot.
@@ -193,6 +196,7 @@ impl Group {
         let bytes_max = ENTRY_BYTES_MAX + ENTRY_BYTES_EXTRA;
         config.max_batch_bytes = u32::try_from(bytes_max).expect("a few megabytes");
         config.max_message_bytes = 2 * config.max_batch_bytes + 64 * 1024;
+        let (timing, lag) = (timing.fixed(), timing.fixed().lag(timing));
         timing.configure(&mut config);
         let whole: Vec<_> =
             (0..).zip(&records).map(|(at, it)| unabridge(it, &records[..at])).collect();
@@ -207,6 +211,7 @@ impl Group {
         Ok(Self {
             replica,
             timing,
+            lag,
             voter,
             actions,
             early: None,
@@ -356,12 +361,18 @@ impl Group {
     /// is decided, and if it was always the first to drive what has stalled, they would never come to do anything
     /// else.
     pub(super) fn deadline(&self) -> Option<Time> {
-        let deadline = self.replica.next_deadline().map(|deadline| Time::from_nanos(deadline.0));
+        let deadline =
+            self.replica.next_deadline().map(|deadline| Time::from_nanos(deadline.0) + self.lag);
         if self.is_needed {
             deadline
         } else {
-            deadline.map(|deadline| deadline + self.timing.outsider_pause())
+            deadline.map(|deadline| deadline + self.timing.outsider_pause() + 5 * self.lag)
         }
+    }
+
+    /// Adapts the timers to the links as they are now.
+    pub(super) fn retime(&mut self, current: Timing) {
+        self.lag = self.timing.lag(current);
     }
 
     /// Lets time pass.

@@ -528,6 +528,7 @@ impl Shard {
         if self.is_careless(super::shard::Careless::GoesOnAlone) {
             self.go_on_alone(now);
         }
+        self.retime_log();
         self.hurry(output);
         self.give_up_requests(now, output);
         self.advance_startup(now, output);

@@ -67,7 +67,8 @@ impl Shard {
         match self.strong.stuck {
             Some((at, since)) if at == slot => {
                 // One that is under way has the same answers.
-                if now.since(since) >= STUCK_MAX && self.strong.requests.is_answered() {
+                let stuck_max = STUCK_MAX + self.peers.slack.times(1, now);
+                if now.since(since) >= stuck_max && self.strong.requests.is_answered() {
                     (self.strong.ahead, self.strong.stuck) = (0, None);
                     self.propose_calls(now, Vec::new(), Vec::new(), output);
                 }

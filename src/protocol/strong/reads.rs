@@ -70,7 +70,8 @@ impl Shard {
     /// Asks those that have not answered for some time.
     pub(super) fn ask_marks_again(&mut self, now: Time, output: &mut Output) {
         let question = &self.strong.requests.question;
-        if question.as_ref().is_some_and(|it| now.since(it.asked) >= ASK_INTERVAL) {
+        let interval = ASK_INTERVAL + self.peers.slack.times(1, now) / 2;
+        if question.as_ref().is_some_and(|it| now.since(it.asked) >= interval) {
             self.ask_voters(now, output);
         }
     }

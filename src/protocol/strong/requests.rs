@@ -38,6 +38,9 @@ mod passing;
 /// no quorum: longer than any failure of a minority takes.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 
+/// How many round trips that may take on slow links: forwarding, the wait for a takeover, and a contested slot.
+const ROUND_TRIPS_MAX: u32 = 10;
+
 /// How long a request waits for the end of a switch.
 const HELD_PATIENCE: Duration = Duration::from_secs(20);
 
@@ -644,6 +647,7 @@ impl Shard {
         let has_quorum = self.has_quorum();
         let is_awaited = self.awaits_strong() && !self.is_switching();
         let is_switching = self.strong.ledger().phase != Phase::Settled;
+        let slack = self.peers.slack.times(ROUND_TRIPS_MAX, now);
         let requests = &mut self.strong.requests;
         let mut refused: Vec<(Asker, Refusal)> = Vec::new();
         if !has_quorum {
@@ -656,13 +660,13 @@ impl Shard {
             (false, false) => (HELD_PATIENCE - PATIENCE, Refusal::NoQuorum),
             (true, _) => (HELD_PATIENCE - PATIENCE, Refusal::NotBegun),
         };
-        let late = requests.held.partition_point(|(deadline, ..)| *deadline <= now + early);
+        let late = requests.held.partition_point(|(deadline, ..)| *deadline + slack <= now + early);
         let held = requests.held.drain(..late);
         refused.extend(held.map(|(_, asker, _)| (asker, refusal)));
         let late: Vec<u64> = requests
             .proposed
             .iter()
-            .filter(|(_, entry)| entry.deadline <= now)
+            .filter(|(_, entry)| entry.deadline + slack <= now)
             .map(|(number, _)| *number)
             .collect();
         if requests.writes_left && !late.is_empty() {
@@ -674,12 +678,12 @@ impl Shard {
             let askers = requests.decided(number).unwrap_or_default();
             refused.extend(askers.into_iter().map(|asker| (asker, Refusal::Unknown)));
         }
-        let question = requests.question.take_if(|question| question.deadline <= now);
+        let question = requests.question.take_if(|question| question.deadline + slack <= now);
         let reads = question.into_iter().flat_map(|question| question.reads);
         refused.extend(reads.map(|(asker, _)| (asker, Refusal::NoQuorum)));
         for (asker, refusal) in refused {
             self.answer(asker, Outcome::Refused(refusal), output);
         }
-        self.give_up_passed(|passed| passed.deadline <= now, output);
+        self.give_up_passed(|passed| passed.deadline + slack <= now, output);
     }
 }

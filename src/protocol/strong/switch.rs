@@ -44,6 +44,9 @@ const TAKEOVER: Duration = Duration::from_secs(3);
 /// After how long a switch is given up.
 const PATIENCE: Duration = Duration::from_secs(15);
 
+/// How many round trips a switch may take on slow links: fence, drain and open, and a takeover.
+const ROUND_TRIPS_MAX: u32 = 10;
+
 /// With how many members a voter that drains opens a round at once.
 const DRAINED_FROM_MAX: usize = 16;
 
@@ -161,7 +164,10 @@ impl Shard {
         let rank = ledger.seats.keys().position(|voter| Some(*voter) == own).unwrap_or(0);
         let pause = match own == Some(*by) {
             true => Duration::ZERO,
-            false => TAKEOVER * (1 + u32::try_from(rank).unwrap_or(u32::MAX / 8)),
+            false => {
+                (TAKEOVER + self.peers.slack.times(3, now))
+                    * (1 + u32::try_from(rank).unwrap_or(u32::MAX / 8))
+            }
         };
         self.strong.drive = Some(Drive {
             epoch,
@@ -191,8 +197,10 @@ impl Shard {
         }
         let Some(drive) = &self.strong.drive else { return };
         let epoch = drive.epoch;
-        let waited = drive.proposed.is_some_and(|at| now.since(at) < Duration::from_secs(1));
-        if now.since(drive.began) >= PATIENCE {
+        let slack = self.peers.slack.times(1, now);
+        let waited =
+            drive.proposed.is_some_and(|at| now.since(at) < Duration::from_secs(1) + 3 * slack);
+        if now.since(drive.began) >= PATIENCE + ROUND_TRIPS_MAX * slack {
             if !waited {
                 self.propose_end(now, &Entry::Abort { epoch });
             }

@@ -13,6 +13,7 @@ mod operator_tests;
 mod orphans_tests;
 mod recover_tests;
 mod requests_tests;
+mod slow_tests;
 mod start_tests;
 mod strangers_tests;
 mod succession_tests;

@@ -21,6 +21,9 @@ use super::ledger::{Entry, Ledger, Phase};
 /// How long whoever wishes for a switch waits for its end.
 const WISH_PATIENCE: Duration = Duration::from_secs(30);
 
+/// How many round trips that may take on slow links: the first switch also bootstraps the log.
+const WISH_ROUND_TRIPS: u32 = 14;
+
 /// How long a wish waits for members that have just been linked.
 const GREETING_PATIENCE: Duration = Duration::from_secs(3);
 
@@ -324,7 +327,7 @@ impl Shard {
         for mut wish in waiting.drain(..) {
             match self.consider(now, &mut wish, output) {
                 Some(outcome) => self.answer_wisher(wish.by, outcome, output),
-                None if wish.deadline <= now => {
+                None if wish.deadline + self.peers.slack.times(WISH_ROUND_TRIPS, now) <= now => {
                     self.answer_wisher(wish.by, Switched::Unknown, output);
                 }
                 None => stays.push(wish),
@@ -400,7 +403,8 @@ impl Shard {
             && to == Mode::Strong
             && let Some(refused) = self.judge_members(&wish.order, &members)
         {
-            let is_new = now + WISH_PATIENCE < wish.deadline + GREETING_PATIENCE;
+            let patience = GREETING_PATIENCE + self.peers.slack.times(3, now);
+            let is_new = now + WISH_PATIENCE < wish.deadline + patience;
             return if is_new && self.are_greeting(&refused) { None } else { Some(refused) };
         }
         if !self.has_group() {

@@ -1,8 +1,11 @@
 //! The log's timers and pipeline depth, scaled to the links between voters.
 //!
-//! None of these affects safety (quepaxa's tuning guide). They are fixed when a voter starts.
+//! None of these affects safety (quepaxa's tuning guide). The library fixes them when a voter
+//! starts, so what slower links need beyond that is a [lag](Timing::lag) with which its timers are served.
 
 use std::time::Duration;
+
+use crate::protocol::slack::ROUND_TRIP_COVERED;
 
 /// How long a request waits for its answer before it is resent, on a LAN: longer than a slow disk's sync.
 const RETRANSMIT: Duration = Duration::from_millis(250);
@@ -33,6 +36,18 @@ impl Timing {
     pub(in crate::protocol::strong) fn of(mut round_trips: Vec<Duration>) -> Self {
         round_trips.sort_unstable();
         Self { round_trip: round_trips.get(round_trips.len() / 2).copied().unwrap_or_default() }
+    }
+
+    /// The part that is fixed at a voter's start. It is capped so that failover is quick again when
+    /// very slow links recover.
+    pub(super) fn fixed(self) -> Self {
+        Self { round_trip: self.round_trip.min(ROUND_TRIP_COVERED) }
+    }
+
+    /// How late timers with this timing must fire on links that call for `current`. A write at a backup
+    /// takes up to three round trips if it waits for a slot, and more must pass before a takeover.
+    pub(super) fn lag(self, current: Self) -> Duration {
+        4 * current.round_trip.saturating_sub(self.round_trip.max(HEDGE_MIN / 3))
     }
 
     pub(super) fn configure(self, config: &mut quepaxa::Config) {

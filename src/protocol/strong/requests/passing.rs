@@ -10,7 +10,9 @@ use super::super::super::shard::Shard;
 use super::super::super::time::Time;
 use super::super::Word as Said;
 use super::super::ledger::Call;
-use super::{Asker, Outcome, PATIENCE, Passed, Posture, Refusal, Waiting, fitting, sizes};
+use super::{
+    Asker, Outcome, PATIENCE, Passed, Posture, ROUND_TRIPS_MAX, Refusal, Waiting, fitting, sizes,
+};
 
 /// For how long others are asked rather than a voter that has refused.
 const REFUSING_TIME: Duration = Duration::from_secs(1);
@@ -171,9 +173,10 @@ impl Shard {
                     self.reach(stamp.lamport);
                 }
                 let is_returned = matches!(outcome, Outcome::Returned(_));
+                let until = now + REFUSING_TIME + self.peers.slack.times(1, now);
                 let requests = &mut self.strong.requests;
                 if is_returned || outcome == Outcome::Refused(Refusal::Busy) {
-                    requests.refusing.insert(peer, now + REFUSING_TIME);
+                    requests.refusing.insert(peer, until);
                 }
                 if !is_returned {
                     requests.returned_since = None;
@@ -181,10 +184,11 @@ impl Shard {
                     // It knows better who votes.
                     self.ask_greeting(now, peer, output);
                 }
+                let patience = PATIENCE + self.peers.slack.times(ROUND_TRIPS_MAX, now);
                 let requests = &mut self.strong.requests;
                 match outcome {
                     Outcome::Returned(call)
-                        if now.since(*requests.returned_since.get_or_insert(now)) < PATIENCE =>
+                        if now.since(*requests.returned_since.get_or_insert(now)) < patience =>
                     {
                         requests.returned.insert(number, (passed.asker, call));
                     }

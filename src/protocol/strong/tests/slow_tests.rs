@@ -1,0 +1,96 @@
+//! Strong mode and the switch on links with a one-way latency of 2 s.
+
+use super::*;
+use crate::protocol::boundary::Token;
+
+const LATENCY: Duration = Duration::from_secs(2);
+const LAN: Duration = Duration::from_millis(1);
+
+/// Sets the latency of all links and reports it, as the server does.
+fn set_latency(cluster: &mut Cluster, latency: Duration) {
+    cluster.hop = latency;
+    let nodes = cluster.shards.len();
+    for (at, peer) in (0..nodes * nodes).map(|pair| (pair / nodes, pair % nodes)) {
+        cluster.handle(at, Input::PeerUp(Cluster::id(peer), 2 * latency));
+    }
+}
+
+/// Waits for a reply, which must come within `limit`.
+fn reply_within(cluster: &mut Cluster, token: Token, limit: Duration) -> Reply {
+    let deadline = cluster.now + limit;
+    while !cluster.replies.contains_key(&token) {
+        assert!(cluster.now <= deadline, "no reply in {limit:?}: {:#?}", cluster.status());
+        cluster.pass(Duration::from_millis(10));
+    }
+    cluster.answer(token)
+}
+
+fn write_within(cluster: &mut Cluster, at: usize, value: &str, limit: Duration) {
+    let token = cluster.set(at, "key", value);
+    let reply = reply_within(cluster, token, limit);
+    assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
+}
+
+fn primary(cluster: &Cluster) -> usize {
+    (0..3).find(|at| cluster.shard(*at).is_primary()).unwrap()
+}
+
+#[test]
+fn requests_take_a_few_round_trips_after_the_links_slow_down() {
+    for nodes in [3, 5] {
+        let mut cluster = Cluster::new(nodes, strong);
+        cluster.write(0, "key", "fast");
+        cluster.pass(Duration::from_secs(2));
+        set_latency(&mut cluster, LATENCY);
+        for at in 0..nodes {
+            write_within(&mut cluster, at, &at.to_string(), 7 * LATENCY);
+            assert_eq!(cluster.value((at + 1) % nodes, "key"), Some(at.to_string()));
+        }
+        let tokens: Vec<_> = (0..nodes).map(|at| cluster.set(at, "key", "contended")).collect();
+        for token in tokens {
+            let reply = reply_within(&mut cluster, token, 8 * LATENCY);
+            assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");
+        }
+    }
+}
+
+#[test]
+fn the_mode_switches_both_ways_on_slow_links() {
+    for nodes in [3, 5] {
+        let mut cluster = Cluster::new(nodes, |config| config.voters = 3);
+        set_latency(&mut cluster, LATENCY);
+        for (epoch, to) in (1..).zip([Mode::Strong, Mode::Eventual, Mode::Strong]) {
+            write_within(&mut cluster, 0, &epoch.to_string(), 7 * LATENCY);
+            let token = cluster.wish(nodes - 1, to, &[]);
+            let reply = reply_within(&mut cluster, token, 24 * LATENCY);
+            assert_eq!(reply, Reply::Switched(Switched::Done { epoch: Epoch(epoch) }));
+            cluster.pass(4 * LATENCY);
+            assert_eq!(cluster.value(1, "key"), Some(epoch.to_string()));
+        }
+    }
+}
+
+#[test]
+fn a_write_survives_the_loss_of_the_primary_on_slow_links() {
+    let mut cluster = Cluster::new(3, strong);
+    cluster.write(0, "key", "fast");
+    cluster.pass(Duration::from_secs(2));
+    set_latency(&mut cluster, LATENCY);
+    let lost = primary(&cluster);
+    cluster.stop(lost);
+    write_within(&mut cluster, (lost + 1) % 3, "slow", 20 * LATENCY);
+}
+
+#[test]
+fn failover_is_quick_again_for_a_log_that_began_on_slow_links() {
+    let mut cluster = Cluster::new(3, plain);
+    set_latency(&mut cluster, LATENCY);
+    let token = cluster.wish(0, Mode::Strong, &[]);
+    reply_within(&mut cluster, token, 24 * LATENCY);
+    set_latency(&mut cluster, LAN);
+    cluster.pass(4 * LATENCY);
+    write_within(&mut cluster, 1, "fast", 20 * LAN);
+    let lost = primary(&cluster);
+    cluster.stop(lost);
+    write_within(&mut cluster, (lost + 1) % 3, "failover", Duration::from_secs(2));
+}
