@@ -29,8 +29,12 @@
 //! # }
 //! ```
 
+// FaceTwit names the public API by the paths that another crate would use.
+extern crate self as quorumor;
+
 pub mod api;
 pub mod cli;
+mod facetwit;
 pub mod lab;
 mod lock;
 pub mod net;

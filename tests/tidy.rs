@@ -31,11 +31,12 @@ const ROOMS: &[(&str, u8)] = &[
     ("server", 2),
     ("api", 3),
     ("lab", 4),
+    ("facetwit", 4),
     ("cli", 5),
 ];
 
 /// The rooms that may name async-std, so that replacing it stays a change of these alone.
-const ASYNC_STD_ROOMS: &[&str] = &["net", "server", "api", "cli"];
+const ASYNC_STD_ROOMS: &[&str] = &["net", "server", "api", "facetwit", "cli"];
 
 /// What would let a run of the protocol depend on more than its inputs.
 const NOT_IN_PROTOCOL: &[&str] = &[
@@ -119,7 +120,7 @@ const WORDS: &[(&str, &str, &str)] = &[
 ];
 
 /// Commands of the README that start something which runs until it is stopped, hence not for CI.
-const LASTING_COMMANDS: &[&str] = &["node", "dev"];
+const LASTING_COMMANDS: &[&str] = &["node", "dev", "facetwit"];
 
 // --- the repository -----------------------------------------------------------------------------
 

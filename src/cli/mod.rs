@@ -10,6 +10,7 @@ pub mod compare;
 pub mod dev;
 pub mod doctor;
 pub mod exit;
+mod facetwit;
 mod generate;
 pub mod keygen;
 mod link;
@@ -54,6 +55,11 @@ crossed, 6 wrong mode or no quorum, 7 refused, 8 too few samples for a verdict. 
 enum Command {
     /// Runs three peers in this process, in memory, with nothing to configure.
     Dev(dev::DevArgs),
+    /// Runs FaceTwit, a small social site that shows replication at work.
+    ///
+    /// Starts three in-memory peers and a web page with guided steps. With --secret-file, it runs one
+    /// peer of a LAN instead.
+    Facetwit(Box<facetwit::FaceTwitArgs>),
     /// Runs one node.
     Node(Box<node::NodeArgs>),
     /// Measures how long writes take to reach all peers, and what that costs.
@@ -122,6 +128,7 @@ pub fn main() -> ExitCode {
     let command = parse_command();
     let assumed = match command {
         Command::Dev(_) | Command::Node(_) => "warn,quorumor=info,quinn=error,rustls=error",
+        Command::Facetwit(_) => "warn,quinn=error,rustls=error",
         // Nodes come and go by the dozen here, and the report says what matters.
         _ => "error",
     };
@@ -137,6 +144,7 @@ pub fn main() -> ExitCode {
     let exit = future::block_on(async_std::task::spawn(async move {
         match command {
             Command::Dev(args) => dev::run(args).await,
+            Command::Facetwit(args) => facetwit::run(*args).await,
             Command::Node(args) => node::run(*args).await,
             Command::Compare(args) => compare::run_with(*args).await,
             Command::Report(args) => report::run(&args),

@@ -138,10 +138,10 @@ pub async fn run(args: NodeArgs) -> Exit {
     exit
 }
 
-async fn open(settings: &Settings) -> Result<Opened, Exit> {
+/// Starts the node and dials its peers, without client listeners.
+pub(super) async fn start(settings: &Settings) -> Result<Node, Exit> {
     let config = node_config(settings)?;
     let options = start_options(settings)?;
-    let access = http_access(settings)?;
     let node =
         Node::start_with(config, options).await.map_err(|error| match salvageable(&error) {
             true => {
@@ -152,6 +152,12 @@ async fn open(settings: &Settings) -> Result<Opened, Exit> {
     for peer in settings.peer.iter().flatten() {
         node.dial_host(&peer.host, peer.port);
     }
+    Ok(node)
+}
+
+async fn open(settings: &Settings) -> Result<Opened, Exit> {
+    let access = http_access(settings)?;
+    let node = start(settings).await?;
     let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let taken = |flag: &str, error: &dyn fmt::Display| {
         Exit::Failed.because(format!("{error}; choose another address with {flag}"))

@@ -103,7 +103,7 @@ fn port(text: &str) -> Result<u16, String> {
 }
 
 /// Resolves an address to listen on. IPv4 is preferred, because clients default to 127.0.0.1.
-fn bind_address(text: &str, default: u16) -> Result<SocketAddr, String> {
+pub(in crate::cli) fn bind_address(text: &str, default: u16) -> Result<SocketAddr, String> {
     // Parsing the whole address first keeps an IPv6 scope id.
     if let Ok(address) = text.trim().parse() {
         return Ok(address);

@@ -1,0 +1,160 @@
+//! `quorumor facetwit`: the teaching application, on three local peers or as one peer of a LAN.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use async_std::net::TcpListener;
+use clap::Args;
+use futures_lite::future;
+
+use super::client::HTTP_PORT;
+use super::exit::print;
+use super::settings::{PeerAddress, Settings, parse};
+use super::shutdown::Shutdown;
+use super::{Exit, node};
+use crate::api::http::{HttpAccess, HttpDoor};
+use crate::facetwit;
+use crate::server::{Cluster, LocalOptions};
+
+/// The default port of the page.
+const PAGE_PORT: u16 = 7403;
+
+const LAN: &str = "On a LAN, one peer a laptop";
+
+/// Arguments of `quorumor facetwit`.
+#[derive(Debug, Args)]
+pub(super) struct FaceTwitArgs {
+    /// Address of the page. Anyone who can connect may post and run steps [default: 127.0.0.1:7403,
+    /// or a free port].
+    #[arg(long, value_name = "ADDR", value_parser = |text: &str| parse::bind_address(text, PAGE_PORT))]
+    page: Option<SocketAddr>,
+
+    /// Address of the dashboard and the HTTP API [default: 127.0.0.1:7402, or a free port].
+    #[arg(long, value_name = "ADDR", value_parser = |text: &str| parse::bind_address(text, HTTP_PORT))]
+    http: Option<SocketAddr>,
+
+    /// Runs one peer that joins the cluster with this secret, from `quorumor keygen`.
+    #[arg(long, value_name = "FILE", value_parser = parse::path(), help_heading = LAN)]
+    secret_file: Option<PathBuf>,
+
+    /// The peer's display name [default: the host name].
+    #[arg(long, requires = "secret_file", help_heading = LAN)]
+    name: Option<String>,
+
+    /// The cluster's name; groups with different names stay apart [default: quorumor].
+    #[arg(long, requires = "secret_file", help_heading = LAN)]
+    cluster: Option<String>,
+
+    /// QUIC (UDP) address for peers [default: 0.0.0.0:7400].
+    #[arg(long, value_name = "ADDR", requires = "secret_file", help_heading = LAN)]
+    listen: Option<parse::Listen>,
+
+    /// Peers to dial if LAN discovery finds none, comma-separated or repeated.
+    #[arg(long, value_name = "ADDR", value_delimiter = ',', requires = "secret_file", help_heading = LAN)]
+    peer: Vec<PeerAddress>,
+
+    /// The data directory; created if missing [default: quorumor-data].
+    #[arg(long, value_name = "DIR", value_parser = parse::path(), requires = "secret_file", help_heading = LAN)]
+    data: Option<PathBuf>,
+
+    /// Lets every member cut and delay this peer's links, which the guided steps need.
+    #[arg(long, help_heading = LAN)]
+    allow_faults: bool,
+}
+
+/// Runs until Ctrl-C or SIGTERM.
+pub(super) async fn run(args: FaceTwitArgs) -> Exit {
+    let shutdown = match Shutdown::listen() {
+        Ok(shutdown) => shutdown,
+        Err(error) => return Exit::Failed.because(error),
+    };
+    let cluster = match start(&args).await {
+        Ok(cluster) => cluster,
+        Err(exit) => return exit,
+    };
+    let exit = serve(&args, &cluster, shutdown).await.unwrap_or_else(|exit| exit);
+    cluster.close().await;
+    exit
+}
+
+async fn start(args: &FaceTwitArgs) -> Result<Cluster, Exit> {
+    if args.secret_file.is_none() {
+        let options = LocalOptions {
+            cluster: "facetwit".to_owned(),
+            names: ["A", "B", "C"].map(str::to_owned).into(),
+            ..LocalOptions::default()
+        };
+        return Cluster::start_local(options).await.map_err(|error| Exit::Failed.because(error));
+    }
+    let settings = Settings {
+        secret_file: args.secret_file.clone(),
+        name: args.name.clone(),
+        cluster: args.cluster.clone(),
+        listen: args.listen,
+        peer: args.peer.iter().cloned().map(Some).collect(),
+        data: args.data.clone(),
+        allow_faults: args.allow_faults,
+        ..Settings::default()
+    };
+    node::start(&settings).await.map(Cluster::of)
+}
+
+async fn serve(args: &FaceTwitArgs, cluster: &Cluster, shutdown: Shutdown) -> Result<Exit, Exit> {
+    let node = cluster.nodes().first().expect("both kinds of cluster have a node");
+    let open = |address| HttpDoor::open_in(cluster, node.clone(), address, HttpAccess::default());
+    let http = bind("--http", args.http, HTTP_PORT, open).await?;
+    let listener = bind("--page", args.page, PAGE_PORT, TcpListener::bind).await?;
+    let page = listener.local_addr().map_err(|error| Exit::Failed.because(error))?;
+    let dashboard = url(http.address());
+
+    let peers = match cluster.is_local() {
+        true => "3 peers in memory".to_owned(),
+        false => format!("peer {} on UDP {}", node.name(), node.address()),
+    };
+    let warning = match page.ip().is_loopback() {
+        true => "",
+        false => "  (NO PASSWORD: open to anyone who can connect)",
+    };
+    print(&format!(
+        "quorumor {} · FaceTwit · {peers}, until Ctrl-C\n\n  page       {}{warning}\n  dashboard  {dashboard}\n",
+        env!("CARGO_PKG_VERSION"),
+        url(page),
+    ));
+
+    let ended = async {
+        let served = facetwit::serve(cluster.clone(), listener, dashboard);
+        future::or(future::or(shutdown.requested(), node.left()), served).await;
+        Exit::Ok
+    };
+    let gave_way = async { Exit::Refused.because(node.gave_way().await) };
+    let halted = async { Exit::Refused.because(node.halted().await) };
+    let exit = future::or(ended, future::or(gave_way, halted)).await;
+    http.close().await;
+    Ok(exit)
+}
+
+/// Listens on the given address. Without one, tries the default port and then a free one.
+async fn bind<T, F: Future<Output = io::Result<T>>>(
+    flag: &str,
+    given: Option<SocketAddr>,
+    port: u16,
+    open: impl Fn(SocketAddr) -> F,
+) -> Result<T, Exit> {
+    let address = given.unwrap_or((Ipv4Addr::LOCALHOST, port).into());
+    let opened = match open(address).await {
+        Err(_) if given.is_none() => open((Ipv4Addr::LOCALHOST, 0).into()).await,
+        opened => opened,
+    };
+    opened.map_err(|error| {
+        let advice = format!("choose another address with {flag}");
+        Exit::Failed.because(format!("cannot listen on {address}: {error}; {advice}"))
+    })
+}
+
+fn url(address: SocketAddr) -> String {
+    match address.ip().is_unspecified() {
+        true => format!("http://localhost:{}/", address.port()),
+        false => format!("http://{address}/"),
+    }
+}

@@ -1,0 +1,65 @@
+/** @file The server's messages and the requests to it. */
+
+/**
+ * @typedef {object} Peer
+ * @property {string} id
+ * @property {string} name
+ * @property {"up" | "unreachable" | "stopped"} presence
+ * @property {boolean} primary
+ * @property {boolean} cut Whether all its links are cut.
+ * @property {boolean} local Whether it runs in the server's process.
+ */
+
+/**
+ * @typedef {object} Run The report of the latest guided step.
+ * @property {number} id
+ * @property {string} step
+ * @property {boolean} running
+ * @property {{kind: string, text: string}[]} lines
+ */
+
+/**
+ * @typedef {object} Overview
+ * @property {string} mode
+ * @property {boolean} lan
+ * @property {number} delay One-way link delay in ms.
+ * @property {string} dashboard
+ * @property {Peer[]} peers
+ * @property {{id: string, title: string}[]} steps
+ * @property {Run | null} run
+ */
+
+/**
+ * @typedef {object} Read What one replica answered.
+ * @property {string} peer
+ * @property {number} ms
+ * @property {{note: string, picture: string} | null} [post]
+ * @property {{id: number, author: string, text: string} | null} [comment]
+ * @property {string} [refusal]
+ */
+
+/** @typedef {Record<string, string | undefined>} Sequences Sequence numbers by comment id. */
+
+/**
+ * Encodes a profile name for a URL path.
+ * @param {string} name
+ */
+export function hex(name) {
+  return Array.from(new TextEncoder().encode(name), (byte) => byte.toString(16).padStart(2, "0")).join("");
+}
+
+/**
+ * Sends a command: one line of JSON, then the picture if there is one.
+ * @param {object} command
+ * @param {Blob} [picture]
+ * @returns {Promise<{ok: boolean, text: string}>}
+ */
+export async function send(command, picture) {
+  const body = new Blob([JSON.stringify(command), "\n", picture ?? ""]);
+  try {
+    const response = await fetch("/command", { method: "POST", headers: { "X-FaceTwit": "1" }, body });
+    return await response.json();
+  } catch {
+    return { ok: false, text: "No reply from FaceTwit. Check that it is running, then try again." };
+  }
+}

@@ -1,0 +1,146 @@
+/** @file Subscribes to the live view of one profile and connects the controls. */
+
+import { hex, send } from "./api.js";
+import { offerPeers, setUpForms } from "./compose.js";
+import { find, setText } from "./dom.js";
+import { renderGuide } from "./guide.js";
+import { Replica } from "./replica.js";
+
+/** @import { Overview, Read, Sequences } from "./api.js" */
+
+const RENDER_INTERVAL_MS = 250;
+/** The server ends each stream after a while; only a longer silence counts as a lost connection. */
+const OFFLINE_MS = 2500;
+
+const profileInput = find("#profile", HTMLInputElement);
+const delay = find("#delay", HTMLSelectElement);
+const modes = find("#modes", HTMLElement).querySelectorAll("button");
+
+/** @type {Map<string, Replica>} */
+const replicas = new Map();
+/** @type {Sequences} */
+let sequences = {};
+/** @type {EventSource | undefined} */
+let events;
+let profile = "";
+let lan = false;
+let strong = false;
+let heardAt = performance.now();
+
+/** @param {string} name */
+function open(name) {
+  profile = profileInput.value = name;
+  history.replaceState(null, "", `?${new URLSearchParams({ profile })}`);
+  for (const replica of replicas.values()) replica.receive(null);
+  subscribe();
+}
+
+/** Hidden tabs do not subscribe, because a browser opens only six connections to a server. */
+function subscribe() {
+  events?.close();
+  if (document.hidden) return;
+  heardAt = performance.now();
+  events = new EventSource(`/events/${hex(profile)}`);
+  listen("overview", showOverview);
+  listen("read", (/** @type {Read} */ read) => replicas.get(read.peer)?.receive(read));
+  listen("sequences", (/** @type {Sequences} */ latest) => (sequences = latest));
+  listen("invalid", (/** @type {string} */ reason) => {
+    open("demo");
+    showProblem(reason);
+  });
+}
+
+/**
+ * @template T
+ * @param {string} name
+ * @param {(data: T) => void} handle
+ */
+function listen(name, handle) {
+  events?.addEventListener(name, (event) => {
+    heardAt = performance.now();
+    handle(JSON.parse(event.data));
+    render();
+  });
+}
+
+/** @param {Overview} overview */
+function showOverview(overview) {
+  lan = overview.lan;
+  strong = overview.mode === "strong";
+  for (const [id, replica] of replicas) {
+    if (overview.peers.some((peer) => peer.id === id)) continue;
+    replica.element.remove();
+    replicas.delete(id);
+  }
+  const columns = find("#replicas", HTMLElement);
+  overview.peers.forEach((peer, index) => {
+    const replica = replicas.get(peer.id) ?? new Replica(peer, control);
+    if (!replicas.has(peer.id)) columns.insertBefore(replica.element, columns.children[index] ?? null);
+    if (replica.peer.presence !== peer.presence) replica.receive(null);
+    replica.peer = peer;
+    replica.delay = overview.delay;
+    replicas.set(peer.id, replica);
+  });
+  for (const button of modes) button.ariaPressed = String(button.value === overview.mode);
+  if (delay.dataset.shown !== String(overview.delay)) {
+    delay.value = delay.dataset.shown = String(overview.delay);
+    if (!delay.value) delay.add(new Option(`${overview.delay} ms`, String(overview.delay), false, true));
+  }
+  find("#dashboard", HTMLAnchorElement).href = overview.dashboard;
+  offerPeers(overview.peers);
+  renderGuide(overview, (step) => control({ do: "step", step, profile }));
+}
+
+function render() {
+  const all = [...replicas.values()];
+  const serving = all.filter((replica) => replica.state === "serving");
+  const versions = [...new Set(serving.map((replica) => replica.content))];
+  for (const replica of all) {
+    const differs = !strong && versions.length > 1 && serving.includes(replica);
+    const version = differs ? `version ${versions.indexOf(replica.content) + 1}` : "";
+    replica.render({ profile, lan, sequences, version });
+  }
+
+  const offline = performance.now() - heardAt > OFFLINE_MS;
+  const others = all.filter((replica) => !serving.includes(replica));
+  const rest = others.map((replica) => ` · ${replica.peer.name} is ${replica.state}`).join("");
+  const [tone, text] =
+    offline ? ["bad", "✕ No connection to FaceTwit. Reconnecting…"]
+    : !all.length ? ["", "Connecting…"]
+    // Linearizable reads still differ if a write falls between them.
+    : versions.length > 1 && strong ? ["", `A write fell between these reads${rest}`]
+    : versions.length > 1 ? ["warn", `≠ The replicas differ: ${versions.length} versions${rest}`]
+    : !serving.length ? ["warn", others.every((it) => it.state === "waiting") ? "Waiting for the replicas…" : `No replica answers${rest}`]
+    : others.length ? ["warn", `${serving.length} of ${all.length} replicas ${serving.length > 1 ? "agree" : "answers"}${rest}`]
+    : ["good", all.length > 1 ? `✓ All ${all.length} replicas agree` : "One replica so far"];
+  const verdict = find("#verdict", HTMLElement);
+  verdict.className = tone;
+  setText(verdict, text);
+  document.body.classList.toggle("offline", offline);
+}
+
+/** @param {object} command */
+async function control(command) {
+  showProblem("");
+  const { ok, text } = await send(command);
+  if (ok) return;
+  showProblem(text);
+  delete delay.dataset.shown;
+}
+
+/** @param {string} text */
+function showProblem(text) {
+  setText(find("#problem", HTMLElement), text && `✕ ${text}`);
+}
+
+find("#open", HTMLFormElement).onsubmit = (event) => {
+  event.preventDefault();
+  showProblem("");
+  open(profileInput.value.trim().normalize() || "demo");
+};
+for (const button of modes) button.onclick = () => control({ do: "mode", mode: button.value });
+delay.onchange = () => control({ do: "delay", ms: Number(delay.value) });
+document.addEventListener("visibilitychange", subscribe);
+setUpForms(() => profile);
+open(new URLSearchParams(location.search).get("profile") || "demo");
+setInterval(render, RENDER_INTERVAL_MS);

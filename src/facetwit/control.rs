@@ -1,0 +1,83 @@
+//! Changes the cluster's links and mode, and reports their state.
+
+use std::time::Duration;
+
+use async_std::task;
+use quorumor::protocol::id::NodeId;
+use quorumor::protocol::operation::Mode;
+use quorumor::server::{Cluster, Link, LinkFault, Node, Presence, StrongStatus, SwitchOptions};
+
+use super::Error;
+
+/// Cuts or restores all links of one peer.
+pub(super) async fn cut(cluster: &Cluster, peer: NodeId, cut: bool) -> Result<(), Error> {
+    change_links(cluster, |a, b| a == peer || b == peer, |fault| fault.cut = cut).await
+}
+
+/// Sets the one-way delay on the links of the nodes in this process.
+pub(super) async fn delay(cluster: &Cluster, delay: Duration) -> Result<(), Error> {
+    let is_own = |a, b| node(cluster, a).or(node(cluster, b)).is_some();
+    change_links(cluster, is_own, |fault| fault.latency = delay).await
+}
+
+/// Changes the selected links concurrently, keeping the rest of their faults.
+pub(super) async fn change_links(
+    cluster: &Cluster,
+    select: impl Fn(NodeId, NodeId) -> bool,
+    change: impl Fn(&mut LinkFault),
+) -> Result<(), Error> {
+    let (peers, links) = (cluster.peers(), cluster.links().await);
+    let mut calls = Vec::new();
+    for (a, b) in peers.iter().flat_map(|a| peers.iter().map(|b| (a.id, b.id))) {
+        if a < b && select(a, b) {
+            let link = links.iter().find(|link| (link.a, link.b) == (a, b));
+            let mut fault = link.map(|link| link.fault).unwrap_or_default();
+            change(&mut fault);
+            let cluster = cluster.clone();
+            calls.push(task::spawn(async move { cluster.set_link(a, b, fault).await }));
+        }
+    }
+    for call in calls {
+        call.await?;
+    }
+    Ok(())
+}
+
+/// Switches the mode of the whole cluster.
+pub(super) async fn switch(cluster: &Cluster, mode: Mode) -> Result<(), Error> {
+    let unavailable = |why: &str| Error::Unavailable(format!("Cannot switch to {mode}: {why}."));
+    let links = cluster.links().await;
+    let node = best_informed(cluster, &links).ok_or_else(|| unavailable("start a peer first"))?;
+    let report = node.switch_mode(mode, &SwitchOptions::default()).await;
+    let report = report.map_err(|error| unavailable(&error.to_string()))?;
+    match report.outcome {
+        "done" | "already" => Ok(()),
+        "unreachable" | "aborted" if cluster.is_local() => {
+            Err(unavailable("every replica must take part. Reconnect and start them first"))
+        }
+        _ => Err(unavailable(&report.text)),
+    }
+}
+
+/// The mode, the primary and the log, as the best informed node in this process sees them.
+pub(super) fn status(cluster: &Cluster, links: &[Link]) -> Option<StrongStatus> {
+    best_informed(cluster, links).or(cluster.nodes().first()).map(|node| node.status().strong)
+}
+
+/// Whether the peer has other members, and all its links to them are cut.
+pub(super) fn is_cut_off(cluster: &Cluster, links: &[Link], peer: NodeId) -> bool {
+    let cuts = links.iter().filter(|link| link.fault.cut && [link.a, link.b].contains(&peer));
+    cuts.count() >= cluster.peers().len().saturating_sub(1).max(1)
+}
+
+/// The peer's node, if it runs in this process.
+pub(super) fn node(cluster: &Cluster, peer: NodeId) -> Option<&Node> {
+    cluster.nodes().iter().find(|node| node.id() == peer)
+}
+
+/// A running node, if possible one that is not cut off.
+fn best_informed<'a>(cluster: &'a Cluster, links: &[Link]) -> Option<&'a Node> {
+    let running = cluster.peers().into_iter().filter(|peer| peer.presence == Presence::Up);
+    let nodes = running.filter_map(|peer| node(cluster, peer.id));
+    nodes.min_by_key(|node| is_cut_off(cluster, links, node.id()))
+}

@@ -1,0 +1,145 @@
+//! The server-sent events that keep a page up to date.
+//!
+//! Each replica is read by its own task, so one that waits for a quorum does not delay the others.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use async_std::channel::{self, Receiver, Sender};
+use async_std::task;
+use bytes::Bytes;
+use futures_lite::StreamExt;
+use hyper::body::{Body, Frame};
+use quorumor::protocol::id::NodeId;
+use quorumor::server::Presence;
+use serde_json::{Value, json};
+
+use super::{App, control, script, steps, store, text};
+
+/// The pause between two reads of a replica, and between two overviews.
+const INTERVAL: Duration = Duration::from_millis(200);
+
+/// A stream ends before the listener would close its connection. The browser then opens the next.
+const STREAM_TIME_MAX: Duration = Duration::from_secs(110);
+
+/// The tasks pause when this many events wait for a slow browser.
+const QUEUED_MAX: usize = 16;
+
+/// The body of an event stream. Dropping it ends the tasks that feed it.
+pub(super) struct Events(Pin<Box<Receiver<Bytes>>>);
+
+impl Body for Events {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        self.0.poll_next(context).map(|event| event.map(|event| Ok(Frame::data(event))))
+    }
+}
+
+/// Starts the stream for one profile.
+pub(super) fn watch(app: Arc<App>, profile: String) -> Events {
+    let (events, receiver) = channel::bounded(QUEUED_MAX);
+    task::spawn(Arc::new(Viewer { app, profile, events }).run());
+    Events(Box::pin(receiver))
+}
+
+struct Viewer {
+    app: Arc<App>,
+    profile: String,
+    events: Sender<Bytes>,
+}
+
+impl Viewer {
+    async fn run(self: Arc<Self>) {
+        if let Err(reason) = text::check_name("profile name", &self.profile) {
+            self.send("invalid", json!(reason)).await;
+            return;
+        }
+        let (started, mut watched) = (Instant::now(), Vec::new());
+        while started.elapsed() < STREAM_TIME_MAX
+            && self.send("overview", self.overview().await).await
+        {
+            if watched.is_empty() {
+                task::spawn(Arc::clone(&self).follow_sequences());
+            }
+            for peer in self.app.cluster.peers() {
+                if !watched.contains(&peer.id) {
+                    watched.push(peer.id);
+                    task::spawn(Arc::clone(&self).follow_replica(peer.id));
+                }
+            }
+            task::sleep(INTERVAL).await;
+        }
+        self.events.close();
+    }
+
+    async fn follow_replica(self: Arc<Self>, peer: NodeId) {
+        while !self.events.is_closed() {
+            let started = Instant::now();
+            let read = store::read(&self.app.cluster, peer, &self.profile).await;
+            let ms = started.elapsed().as_secs_f64() * 1e3;
+            let mut event = match read {
+                Ok(profile) => json!(profile),
+                Err(error) => json!({ "refusal": script::explain(&error) }),
+            };
+            (event["peer"], event["ms"]) = (json!(peer.to_string()), json!(ms));
+            self.send("read", event).await;
+            task::sleep(INTERVAL).await;
+        }
+    }
+
+    async fn follow_sequences(self: Arc<Self>) {
+        while !self.events.is_closed() {
+            let stamps = store::stamps(&self.app.cluster, &self.profile).await.into_iter();
+            // As strings: a hybrid clock's counter does not fit a JavaScript number.
+            let sequences: BTreeMap<_, _> =
+                stamps.map(|(id, stamp)| (id, stamp.lamport.0.to_string())).collect();
+            self.send("sequences", json!(sequences)).await;
+            task::sleep(INTERVAL).await;
+        }
+    }
+
+    async fn overview(&self) -> Value {
+        let App { cluster, dashboard, report, .. } = &*self.app;
+        let links = cluster.links().await;
+        let status = control::status(cluster, &links);
+        let mode = status.as_ref().map(|status| status.mode.as_str());
+        let primary = status.as_ref().and_then(|status| status.primary.clone());
+        let peers = cluster.peers().into_iter().map(|peer| {
+            let leads = peer.presence == Presence::Up && primary == Some(peer.id.to_string());
+            json!({
+                "id": peer.id.to_string(),
+                "name": peer.name,
+                "presence": peer.presence,
+                "primary": leads && mode == Some("strong"),
+                "cut": control::is_cut_off(cluster, &links, peer.id),
+                "local": control::node(cluster, peer.id).is_some(),
+            })
+        });
+        json!({
+            "mode": mode,
+            "lan": !cluster.is_local(),
+            "delay": links.iter().map(|link| link.fault.latency.as_millis()).max().unwrap_or(0),
+            "dashboard": dashboard,
+            "peers": peers.collect::<Vec<_>>(),
+            "steps": steps::ALL.map(|(id, title)| json!({ "id": id, "title": title })),
+            "run": *report.lock(),
+        })
+    }
+
+    /// Returns whether the browser still listens.
+    async fn send(&self, name: &str, data: Value) -> bool {
+        self.events
+            .send(format!("retry: 250\nevent: {name}\ndata: {data}\n\n").into())
+            .await
+            .is_ok()
+    }
+}

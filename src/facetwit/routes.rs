@@ -1,0 +1,238 @@
+//! Answers HTTP requests.
+//!
+//! | Request | Response |
+//! |---|---|
+//! | `GET /`, `GET /FILE` | The page and its assets |
+//! | `GET /events/PROFILE` | The live view |
+//! | `GET /picture/PEER/PROFILE/HASH` | The picture, read at that replica |
+//! | `POST /command` | Runs a [`Command`]: one line of JSON, followed by the picture of a post |
+//!
+//! `PROFILE` is the name in hexadecimal. There are no accounts: whoever can connect may do anything.
+//! Other web sites cannot, because of the `Host` check and the custom header on a POST.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_std::future::timeout;
+use bytes::Bytes;
+use data_encoding::HEXLOWER;
+use http_body_util::{BodyExt, Either, Full, LengthLimitError, Limited};
+use hyper::body::{Body as _, Incoming};
+use hyper::header::{self, HeaderValue};
+use hyper::http::uri::Authority;
+use hyper::{Method, Request, StatusCode};
+use quorumor::protocol::id::NodeId;
+use quorumor::protocol::operation::Mode;
+use quorumor::protocol::stamp::Stamp;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::listener::Permit;
+use super::picture::PictureError;
+use super::{App, Error, control, live, picture, script, steps, store};
+
+type Response = hyper::Response<Either<Full<Bytes>, live::Events>>;
+
+/// The largest command without its picture.
+const COMMAND_BYTES_MAX: usize = 64 << 10;
+
+/// How long a request's body may take, including the wait for an upload permit.
+const BODY_TIME_MAX: Duration = Duration::from_secs(60);
+
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+                      connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+
+const ASSETS: &[(&str, &str, &[u8])] = &[
+    ("", "text/html; charset=utf-8", include_bytes!("assets/index.html")),
+    ("style.css", "text/css; charset=utf-8", include_bytes!("assets/style.css")),
+    ("api.js", SCRIPT, include_bytes!("assets/api.js")),
+    ("compose.js", SCRIPT, include_bytes!("assets/compose.js")),
+    ("dom.js", SCRIPT, include_bytes!("assets/dom.js")),
+    ("guide.js", SCRIPT, include_bytes!("assets/guide.js")),
+    ("main.js", SCRIPT, include_bytes!("assets/main.js")),
+    ("replica.js", SCRIPT, include_bytes!("assets/replica.js")),
+    ("city.png", "image/png", include_bytes!("assets/city.png")),
+    ("mountains.png", "image/png", include_bytes!("assets/mountains.png")),
+    ("sea.png", "image/png", include_bytes!("assets/sea.png")),
+];
+
+/// What the page can ask for.
+#[derive(Deserialize)]
+#[serde(tag = "do", rename_all = "kebab-case")]
+enum Command {
+    Post { peer: String, profile: String, note: String },
+    Comment { peer: String, profile: String, author: String, text: String },
+    Step { step: steps::Step, profile: String },
+    Mode { mode: Mode },
+    Delay { ms: u64 },
+    Cut { peer: String, cut: bool },
+    Stop { peer: String },
+    Start { peer: String },
+}
+
+pub(super) async fn respond(app: Arc<App>, request: Request<Incoming>) -> Response {
+    let mut response = route(app, request).await.unwrap_or_else(|error| {
+        let status = match error {
+            Error::Picture(PictureError::TooManyBytes) => StatusCode::PAYLOAD_TOO_LARGE,
+            Error::Invalid(_) | Error::Picture(_) => StatusCode::BAD_REQUEST,
+            Error::Peer(_) | Error::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        message(status, &script::explain(&error))
+    });
+    for (name, value) in [
+        ("content-security-policy", POLICY),
+        ("x-content-type-options", "nosniff"),
+        ("cross-origin-resource-policy", "same-origin"),
+        ("referrer-policy", "no-referrer"),
+        ("cache-control", "no-store"),
+    ] {
+        response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
+    }
+    response
+}
+
+async fn route(app: Arc<App>, request: Request<Incoming>) -> Result<Response, Error> {
+    if !has_direct_host(&request) {
+        return Ok(message(StatusCode::FORBIDDEN, "Open FaceTwit by IP address or as localhost."));
+    }
+    let (head, body) = request.into_parts();
+    let path: Vec<&str> = head.uri.path().split('/').skip(1).collect();
+    let found = match (&head.method, path.as_slice()) {
+        (&Method::POST, ["command"]) if !head.headers.contains_key("x-facetwit") => {
+            Some(message(StatusCode::FORBIDDEN, "A POST needs the header X-FaceTwit: 1."))
+        }
+        (&Method::POST, ["command"]) => {
+            let (body, _permit) =
+                timeout(BODY_TIME_MAX, receive(&app, body)).await.map_err(|_| {
+                    Error::Unavailable("The upload took too long. Try a smaller picture.".into())
+                })??;
+            Some(message(StatusCode::OK, &execute(&app, &body).await?))
+        }
+        (&Method::GET, ["events", profile]) => {
+            Some(response("text/event-stream", Either::Right(live::watch(app, unhex(profile)?))))
+        }
+        (&Method::GET, ["picture", peer, profile, hash]) => {
+            download(&app, peer_id(peer)?, &unhex(profile)?, hash).await?
+        }
+        (&Method::GET, [file]) => ASSETS
+            .iter()
+            .find(|(name, ..)| name == file)
+            .map(|(_, media_type, bytes)| full(media_type, Bytes::from_static(bytes))),
+        _ => None,
+    };
+    Ok(found.unwrap_or_else(|| message(StatusCode::NOT_FOUND, "Not found. The page is at /.")))
+}
+
+/// Refuses DNS names, which another site could point at this address.
+fn has_direct_host(request: &Request<Incoming>) -> bool {
+    let host = request.headers().get(header::HOST);
+    host.and_then(|host| Authority::try_from(host.as_bytes()).ok()).is_some_and(|authority| {
+        let host = authority.host().trim_matches(['[', ']']);
+        host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok()
+    })
+}
+
+/// Reads a body. One that may hold a picture takes an upload permit.
+async fn receive(app: &App, body: Incoming) -> Result<(Bytes, Option<Permit>), Error> {
+    let is_small = body.size_hint().upper().is_some_and(|bytes| bytes <= COMMAND_BYTES_MAX as u64);
+    let permit = if is_small { None } else { Some(app.uploads.acquire().await) };
+    match Limited::new(body, COMMAND_BYTES_MAX + picture::BYTES_MAX).collect().await {
+        Ok(body) => Ok((body.to_bytes(), permit)),
+        Err(error) if error.is::<LengthLimitError>() => Err(PictureError::TooManyBytes.into()),
+        Err(error) => Err(Error::Invalid(format!("The upload failed: {error}."))),
+    }
+}
+
+async fn execute(app: &Arc<App>, body: &[u8]) -> Result<String, Error> {
+    let (line, picture) = store::split_line(body);
+    if line.len() > COMMAND_BYTES_MAX {
+        return Err(Error::Invalid("The text is far too long. Shorten it.".into()));
+    }
+    let command = serde_json::from_slice(line)
+        .map_err(|error| Error::Invalid(format!("The command is not valid: {error}.")))?;
+    let (cluster, started) = (&app.cluster, Instant::now());
+    let stored = |stamp: Stamp| format!("seq {} in {}", stamp.lamport.0, script::since(started));
+    let busy = || Error::Unavailable("A step or a change is still running. Wait for it.".into());
+    let _permit = match command {
+        Command::Post { .. } | Command::Comment { .. } | Command::Step { .. } => None,
+        _ => Some(app.control.try_acquire().ok_or_else(busy)?),
+    };
+    match command {
+        Command::Post { peer, profile, note } => {
+            return store::post(cluster, peer_id(&peer)?, &profile, &note, picture)
+                .await
+                .map(stored);
+        }
+        Command::Comment { peer, profile, author, text } => {
+            let peer = peer_id(&peer)?;
+            return store::comment(cluster, peer, &profile, &author, &text).await.map(stored);
+        }
+        Command::Step { step, profile } => {
+            script::start(app, step, profile, app.control.try_acquire().ok_or_else(busy)?)?;
+        }
+        Command::Mode { mode } => control::switch(cluster, mode).await?,
+        Command::Delay { ms } => control::delay(cluster, Duration::from_millis(ms)).await?,
+        Command::Cut { peer, cut } => control::cut(cluster, peer_id(&peer)?, cut).await?,
+        Command::Stop { peer } => cluster.stop(peer_id(&peer)?)?,
+        Command::Start { peer } => cluster.start(peer_id(&peer)?)?,
+    }
+    Ok("Done.".into())
+}
+
+/// Serves the replica's picture if it still has this hash, so a URL never changes its content.
+async fn download(
+    app: &App,
+    peer: NodeId,
+    profile: &str,
+    hash: &str,
+) -> Result<Option<Response>, Error> {
+    /// Holds the permit until the bytes have been sent.
+    struct Download {
+        bytes: Vec<u8>,
+        _permit: Permit,
+    }
+    impl AsRef<[u8]> for Download {
+        fn as_ref(&self) -> &[u8] {
+            &self.bytes
+        }
+    }
+
+    let _permit = app.downloads.acquire().await;
+    let read = store::read_picture(&app.cluster, peer, profile).await?;
+    let Some((_, bytes)) = read.filter(|(post, _)| post.picture == hash) else { return Ok(None) };
+    // Other clients of the store can write anything, so the type comes from the content again.
+    let mut response =
+        full(picture::check(&bytes)?, Bytes::from_owner(Download { bytes, _permit }));
+    let forever = HeaderValue::from_static("private, max-age=86400, immutable");
+    response.headers_mut().insert(header::CACHE_CONTROL, forever);
+    Ok(Some(response))
+}
+
+fn peer_id(text: &str) -> Result<NodeId, Error> {
+    text.parse().map_err(|_| Error::Invalid("Choose a replica.".into()))
+}
+
+fn unhex(text: &str) -> Result<String, Error> {
+    let name = HEXLOWER.decode(text.as_bytes()).ok().and_then(|it| String::from_utf8(it).ok());
+    name.ok_or_else(|| Error::Invalid("The profile name must be UTF-8 in hexadecimal.".into()))
+}
+
+fn message(status: StatusCode, text: &str) -> Response {
+    let body = json!({ "ok": status.is_success(), "text": text }).to_string();
+    let mut response = full("application/json", body.into());
+    *response.status_mut() = status;
+    response
+}
+
+fn full(media_type: &'static str, bytes: Bytes) -> Response {
+    response(media_type, Either::Left(Full::new(bytes)))
+}
+
+fn response(media_type: &'static str, body: Either<Full<Bytes>, live::Events>) -> Response {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
+    response
+}

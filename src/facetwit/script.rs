@@ -1,0 +1,242 @@
+//! Runs a guided step. Its actions go to the real cluster, and each reports what it observed.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_std::task;
+use quorumor::protocol::operation::Mode;
+use quorumor::protocol::stamp::Stamp;
+use quorumor::server::{Cluster, Peer, PeerError, Presence, StrongStatus};
+use serde::Serialize;
+
+use super::listener::Permit;
+use super::steps::{self, Step};
+use super::{App, Error, control, store, text};
+
+/// How long a step waits for a condition: many times the failure detector's 2.5 s.
+const WAIT_MAX: Duration = Duration::from_secs(40);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What a step has reported so far.
+#[derive(Debug, Serialize)]
+pub(super) struct Report {
+    id: u32,
+    step: Step,
+    running: bool,
+    lines: Vec<Line>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(tag = "kind", content = "text", rename_all = "kebab-case")]
+pub(super) enum Line {
+    Action(String),
+    Observation(String),
+    Conclusion(String),
+    /// Something for the class to do by hand.
+    Manual(String),
+    Failure(String),
+}
+
+/// A running step.
+pub(super) struct Script {
+    app: Arc<App>,
+    pub(super) profile: String,
+    /// Counts the runs of all steps.
+    pub(super) id: u32,
+}
+
+/// A comment that a replica has acknowledged.
+pub(super) struct Written {
+    pub(super) text: String,
+    pub(super) stamp: Stamp,
+    pub(super) took: Duration,
+}
+
+/// Starts a step in the background. It holds `permit` until it ends.
+pub(super) fn start(
+    app: &Arc<App>,
+    step: Step,
+    profile: String,
+    permit: Permit,
+) -> Result<(), Error> {
+    text::check_name("profile name", &profile).map_err(Error::Invalid)?;
+    let id = app.report.lock().as_ref().map_or(1, |last| last.id.wrapping_add(1));
+    *app.report.lock() = Some(Report { id, step, running: true, lines: Vec::new() });
+    let script = Script { app: Arc::clone(app), profile, id };
+    task::spawn(async move {
+        if let Err(error) = Box::pin(steps::run(&script, step)).await {
+            script.say(Line::Failure(explain(&error)));
+        }
+        let mut report = script.app.report.lock();
+        report.iter_mut().for_each(|report| report.running = false);
+        drop(permit);
+    });
+    Ok(())
+}
+
+impl Script {
+    pub(super) fn cluster(&self) -> &Cluster {
+        &self.app.cluster
+    }
+
+    pub(super) fn say(&self, line: Line) {
+        if let Some(report) = self.app.report.lock().as_mut() {
+            report.lines.push(line);
+        }
+    }
+
+    /// Removes all faults and starts all stopped peers.
+    pub(super) async fn repair(&self) -> Result<(), Error> {
+        let cluster = self.cluster();
+        for peer in cluster.peers().iter().filter(|peer| peer.presence == Presence::Stopped) {
+            cluster.start(peer.id)?;
+        }
+        if cluster.allows_faults() {
+            cluster.heal().await?;
+        }
+        Ok(())
+    }
+
+    /// Brings the cluster from any state to a healthy one in `mode`, so that steps run in any order.
+    pub(super) async fn prepare(&self, mode: Mode) -> Result<(), Error> {
+        self.say(Line::Action(format!("Start from a healthy cluster in {mode} mode.")));
+        self.repair().await?;
+        let nodes = self.cluster().nodes();
+        let agree = || async {
+            for node in nodes {
+                let agreement = node.agreement(Instant::now() + Duration::from_secs(1)).await;
+                let up = self.reachable().len();
+                if up > 1 && !(agreement.is_unanimous() && agreement.theirs.len() + 1 >= up) {
+                    return None;
+                }
+            }
+            Some(())
+        };
+        self.until("the replicas to reconnect", agree).await?;
+        self.switch(mode).await
+    }
+
+    /// Switches the mode and waits until every replica serves in it.
+    pub(super) async fn switch(&self, mode: Mode) -> Result<(), Error> {
+        control::switch(self.cluster(), mode).await?;
+        let is_ready = |status: StrongStatus| {
+            status.mode == mode.to_string()
+                && !status.switching
+                && (mode == Mode::Eventual || !self.cluster().is_local() || status.following)
+        };
+        let nodes = self.cluster().nodes();
+        let switched =
+            || async { nodes.iter().all(|it| is_ready(it.status().strong)).then_some(()) };
+        self.until("the mode switch", switched).await
+    }
+
+    pub(super) fn reachable(&self) -> Vec<Peer> {
+        self.cluster().peers().into_iter().filter(|peer| peer.presence == Presence::Up).collect()
+    }
+
+    /// Three reachable replicas. The last one runs in this process, so it can be read behind a cut.
+    pub(super) fn cast(&self) -> Result<[Peer; 3], Error> {
+        let mut peers = self.reachable();
+        peers.sort_by_key(|peer| control::node(self.cluster(), peer.id).is_some());
+        peers.last_chunk().cloned().ok_or_else(|| {
+            let count = peers.len();
+            Error::Unavailable(format!(
+                "This step needs 3 replicas and reaches {count}. Start more."
+            ))
+        })
+    }
+
+    /// What a replica in this process knows about the log.
+    pub(super) fn status(&self, peer: &Peer) -> Result<StrongStatus, Error> {
+        let node = control::node(self.cluster(), peer.id).ok_or(PeerError::Unreachable)?;
+        Ok(node.status().strong)
+    }
+
+    /// Writes a comment without reporting it.
+    pub(super) async fn write(&self, at: &Peer, text: &str) -> Result<Written, Error> {
+        let started = Instant::now();
+        let stamp = store::comment(self.cluster(), at.id, &self.profile, "Visitor", text).await?;
+        Ok(Written { text: text.to_owned(), stamp, took: started.elapsed() })
+    }
+
+    /// Writes a comment and reports its sequence number.
+    pub(super) async fn comment(&self, at: &Peer, text: &str) -> Result<Written, Error> {
+        let written = self.write(at, text).await?;
+        let (seq, took) = (written.stamp.lamport.0, duration(written.took));
+        self.say(Line::Observation(format!(
+            "{} accepts “{text}” as seq\u{a0}{seq} in {took}.",
+            at.name
+        )));
+        Ok(written)
+    }
+
+    pub(super) async fn read(&self, at: &Peer) -> Result<Option<store::Comment>, Error> {
+        Ok(store::read(self.cluster(), at.id, &self.profile).await?.comment)
+    }
+
+    /// Reports the first answer that a replica gives, and returns whether it is `written`.
+    pub(super) async fn shows(&self, at: &Peer, written: &Written) -> Result<bool, Error> {
+        let started = Instant::now();
+        let what = format!("an answer from {}", at.name);
+        let read = self.until(&what, || async { self.read(at).await.ok() }).await?;
+        let (shown, took) = (quote(read.as_ref()), since(started));
+        self.say(Line::Observation(format!("A read at {} returns {shown} in {took}.", at.name)));
+        Ok(read.is_some_and(|comment| comment.text == written.text))
+    }
+
+    /// Fails the step if a replica answers with anything but `written`.
+    pub(super) async fn must_show(&self, at: &Peer, written: &Written) -> Result<(), Error> {
+        match self.shows(at, written).await? {
+            true => Ok(()),
+            false => Err(Error::Unavailable(format!(
+                "Expected “{}”. If somebody else commented meanwhile, run the step again.",
+                written.text
+            ))),
+        }
+    }
+
+    /// Polls until `check` returns a value.
+    pub(super) async fn until<T, F: Future<Output = Option<T>>>(
+        &self,
+        what: &str,
+        check: impl Fn() -> F,
+    ) -> Result<T, Error> {
+        let started = Instant::now();
+        while started.elapsed() < WAIT_MAX {
+            if let Some(value) = check().await {
+                return Ok(value);
+            }
+            task::sleep(POLL_INTERVAL).await;
+        }
+        Err(Error::Unavailable(format!("Waited {} for {what}. Run Reset.", since(started))))
+    }
+}
+
+/// An error as one short sentence for the page.
+pub(super) fn explain(error: &Error) -> String {
+    match error {
+        // The rest of the store's text is advice for operators.
+        Error::Peer(PeerError::Refused(why)) => {
+            format!("{}.", why.split_once(';').map_or(why.as_str(), |(first, _)| first))
+        }
+        other => other.to_string(),
+    }
+}
+
+pub(super) fn quote(comment: Option<&store::Comment>) -> String {
+    comment.map_or("no comment".to_owned(), |comment| format!("“{}”", comment.text))
+}
+
+pub(super) fn since(started: Instant) -> String {
+    duration(started.elapsed())
+}
+
+/// With a no-break space before the unit.
+pub(super) fn duration(time: Duration) -> String {
+    match time.as_secs_f64() * 1e3 {
+        ms if ms < 10.0 => format!("{ms:.1}\u{a0}ms"),
+        ms if ms < 1e3 => format!("{ms:.0}\u{a0}ms"),
+        ms => format!("{:.1}\u{a0}s", ms / 1e3),
+    }
+}

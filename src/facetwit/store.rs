@@ -1,0 +1,149 @@
+//! The data model, and every access to the store.
+//!
+//! | Key | Value |
+//! |---|---|
+//! | `facetwit:post:NAME` | One line of JSON with the note, then the picture's bytes |
+//! | `facetwit:comment:NAME` | The most recent comment, as JSON |
+//!
+//! Replicas settle a conflict value by value. A post is one value, so no merge can pair its picture
+//! with another post's note. The name ends the key, so no name can produce another's key.
+
+use std::collections::BTreeMap;
+
+use data_encoding::HEXLOWER;
+use quorumor::protocol::id::NodeId;
+use quorumor::protocol::operation::{Answer, Keys, Operation, Text, Word};
+use quorumor::protocol::stamp::Stamp;
+use quorumor::server::Cluster;
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+
+use super::{Error, picture, text};
+
+/// Covers a post's JSON line even if every byte of the note is escaped.
+const POST_LINE_BYTES_MAX: i64 = 2 * text::MESSAGE_BYTES_MAX as i64 + 256;
+
+/// A post without its picture's bytes.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Post {
+    pub(crate) note: String,
+    /// The picture's SHA-256, which lets browsers cache it.
+    pub(crate) picture: String,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Comment {
+    /// Random, and first in the JSON; see [`stamps`].
+    pub(crate) id: u32,
+    pub(crate) author: String,
+    pub(crate) text: String,
+}
+
+/// A profile as one replica serves it.
+#[derive(Debug, PartialEq, Serialize)]
+pub(crate) struct Profile {
+    pub(crate) post: Option<Post>,
+    pub(crate) comment: Option<Comment>,
+}
+
+/// Replaces the picture and the note, at the replica `at`.
+pub(crate) async fn post(
+    cluster: &Cluster,
+    at: NodeId,
+    profile: &str,
+    note: &str,
+    picture: &[u8],
+) -> Result<Stamp, Error> {
+    text::check_message("note", note).map_err(Error::Invalid)?;
+    picture::check(picture)?;
+    let hash = HEXLOWER.encode(digest(&SHA256, picture).as_ref());
+    let line = to_json(&Post { note: note.to_owned(), picture: hash });
+    set(cluster, at, &key("post", profile)?, &[&line, picture].join(&b'\n')).await
+}
+
+/// Replaces the most recent comment.
+pub(crate) async fn comment(
+    cluster: &Cluster,
+    at: NodeId,
+    profile: &str,
+    author: &str,
+    text: &str,
+) -> Result<Stamp, Error> {
+    text::check_name("name", author).map_err(Error::Invalid)?;
+    text::check_message("comment", text).map_err(Error::Invalid)?;
+    let comment = Comment { id: fastrand::u32(..), author: author.into(), text: text.into() };
+    set(cluster, at, &key("comment", profile)?, &to_json(&comment)).await
+}
+
+/// Gives the profile the default post and no comment.
+pub(crate) async fn reset(cluster: &Cluster, at: NodeId, profile: &str) -> Result<(), Error> {
+    let note = "One profile, stored on every replica. Do they all show the same?";
+    post(cluster, at, profile, note, include_bytes!("assets/mountains.png")).await?;
+    let key = key("comment", profile)?;
+    cluster.execute_at(at, &Operation::Keys(Keys::Delete(vec![Word(&key)]))).await?;
+    Ok(())
+}
+
+/// Reads the post and the comment at one instant, without the picture. The code is the same in both
+/// modes: the read is local in eventual mode and linearizable in strong mode.
+pub(crate) async fn read(cluster: &Cluster, at: NodeId, profile: &str) -> Result<Profile, Error> {
+    let (post, comment) = (key("post", profile)?, key("comment", profile)?);
+    let start = |key| Operation::Text(Text::GetRange { key, start: 0, end: POST_LINE_BYTES_MAX });
+    let operations = vec![start(Word(&post)), start(Word(&comment))];
+    let both = Operation::Batch { watched: Vec::new(), operations };
+    if let Answer::Array(answers) = cluster.execute_at(at, &both).await?.answer
+        && let [Answer::Bulk(post), Answer::Bulk(comment)] = answers.as_slice()
+    {
+        let post = serde_json::from_slice(split_line(post).0).ok();
+        return Ok(Profile { post, comment: serde_json::from_slice(comment).ok() });
+    }
+    Err(Error::Unavailable("The profile's keys hold another type of data. Run Reset.".into()))
+}
+
+/// Reads the post with its picture.
+pub(crate) async fn read_picture(
+    cluster: &Cluster,
+    at: NodeId,
+    profile: &str,
+) -> Result<Option<(Post, Vec<u8>)>, Error> {
+    let key = key("post", profile)?;
+    let outcome = cluster.execute_at(at, &Operation::Text(Text::Get(Word(&key)))).await?;
+    let Answer::Bulk(value) = outcome.answer else { return Ok(None) };
+    let (line, picture) = split_line(&value);
+    Ok(serde_json::from_slice(line).ok().map(|post| (post, picture.to_vec())))
+}
+
+/// The stamps of the comments that the replicas hold, by comment id. A read returns no stamp, and the
+/// comment may change before the inspection, so the id says which comment a stamp belongs to.
+pub(crate) async fn stamps(cluster: &Cluster, profile: &str) -> BTreeMap<u32, Stamp> {
+    let Ok(key) = key("comment", profile) else { return BTreeMap::new() };
+    let inspections = cluster.inspect(&key, None).await.into_iter();
+    let stamps = inspections.filter_map(|(_, inspection)| {
+        let inspection = inspection.ok()?;
+        let (id, _) = inspection.preview.strip_prefix(r#"{"id":"#)?.split_once(',')?;
+        Some((id.parse().ok()?, inspection.winner?.stamp))
+    });
+    stamps.collect()
+}
+
+/// Splits off the first line.
+pub(crate) fn split_line(bytes: &[u8]) -> (&[u8], &[u8]) {
+    let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
+    (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
+}
+
+async fn set(cluster: &Cluster, at: NodeId, key: &[u8], value: &[u8]) -> Result<Stamp, Error> {
+    let set = Operation::Text(Text::SetMany(vec![(Word(key), Word(value))]));
+    let written = cluster.execute_at(at, &set).await?.written;
+    let unwritten = || Error::Unavailable("The replica stored nothing. Try again.".into());
+    written.map(|(stamp, _)| stamp).ok_or_else(unwritten)
+}
+
+fn key(kind: &str, profile: &str) -> Result<Vec<u8>, Error> {
+    text::check_name("profile name", profile).map_err(Error::Invalid)?;
+    Ok(format!("facetwit:{kind}:{profile}").into_bytes())
+}
+
+fn to_json(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("strings and numbers are valid JSON")
+}

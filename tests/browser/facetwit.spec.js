@@ -1,0 +1,208 @@
+// FaceTwit's page, driven against real peers.
+
+import { execFileSync } from "node:child_process";
+import { readFileSync } from "node:fs";
+import { join, resolve } from "node:path";
+import { expect, test } from "./harness.js";
+
+const READY = /dashboard +http:\S+\n/;
+const fixture = (name) => readFileSync(new URL(`facetwit/${name}`, import.meta.url));
+const replica = (page, name) => page.getByRole("article", { name: `Replica ${name}`, exact: true });
+const press = (scope, name) => scope.getByRole("button", { name, exact: true }).click();
+const verdict = (page) => page.locator("#verdict");
+
+async function open(page, quorumor, args = []) {
+  const address = args.includes("--page") ? [] : ["--page", "0"];
+  const program = await quorumor.start(["facetwit", "--http", "0", ...address, ...args], READY);
+  await page.goto(program.url);
+  return program;
+}
+
+async function openLocal(page, quorumor) {
+  const program = await open(page, quorumor);
+  await expect(page.getByAltText("Profile picture")).toHaveCount(3);
+  await expect(verdict(page)).toHaveText(/All 3 replicas agree/);
+  return program;
+}
+
+/** Submits the form "post" or "comment" at a replica, and returns the element with the outcome. */
+async function write(page, form, at, text) {
+  await page.locator(`#${form} [name=message]`).fill(text);
+  await page.locator(`#${form} select`).selectOption({ label: at });
+  await page.locator(`#${form} button`).click();
+  const outcome = page.locator(`#${form} output`);
+  await expect(outcome).toHaveText(/^[✓✕]/);
+  return outcome;
+}
+
+/** Runs a guided step to its end, and returns its report. */
+async function step(page, title) {
+  await press(page, title);
+  await expect(page.locator("#run-title")).toHaveText(title);
+  const report = await page.locator("#report").innerText();
+  expect(await page.locator("#report .failure").count(), report).toBe(0);
+  return report;
+}
+
+test("posts and comments differ across a cut and agree after healing", async ({ page, quorumor, guard }) => {
+  const pictures = [];
+  page.on("request", (request) => request.url().includes("/picture/") && pictures.push(request.url()));
+  await openLocal(page, quorumor);
+  await press(replica(page, "C"), "Cut off");
+  await expect(replica(page, "C")).toContainText("cut off");
+  await write(page, "post", "A", "At the sea");
+  await page.getByLabel("City").check();
+  await write(page, "post", "C", "In the city");
+  await write(page, "comment", "C", "first");
+  const [seq] = (await (await write(page, "comment", "C", "second")).innerText()).match(/seq \d+/);
+  await expect(replica(page, "C").locator(".stamp")).toHaveText(seq);
+  await expect(page.locator(".note")).toHaveText(["At the sea", "At the sea", "In the city"]);
+  await expect(page.locator(".text")).toHaveText(["No comment yet.", "No comment yet.", "second"]);
+  await expect(verdict(page)).toHaveText(/differ: 2 versions/);
+
+  await press(replica(page, "C"), "Reconnect");
+  await expect(page.locator(".stamp")).toHaveText([seq, seq, seq]);
+  await expect(verdict(page)).toHaveText(/All 3 replicas agree/);
+  expect(pictures).toEqual([...new Set(pictures)]);
+
+  await press(page, "Strong");
+  await expect(page.locator(".badges", { hasText: "primary" })).toHaveCount(1);
+  await expect(await write(page, "comment", "B", "ordered")).toHaveText(/✓/);
+  await expect(page.locator(".text")).toHaveText(["ordered", "ordered", "ordered"]);
+  await press(page, "Eventual");
+  await expect(page.getByRole("button", { name: "Eventual" })).toHaveAttribute("aria-pressed", "true");
+
+  guard.allowFailedRequest(/503/);
+  await press(replica(page, "B"), "Stop");
+  await expect(await write(page, "comment", "B", "nobody home")).toHaveText(/✕.*stopped/);
+  await expect(verdict(page)).toHaveText(/B is stopped/);
+});
+
+test("every guided step reaches its conclusion, also out of order", async ({ page, quorumor }) => {
+  await openLocal(page, quorumor);
+  expect(await step(page, "1. A stale read")).toMatch(/returns no comment[^]*was stale/);
+  const [, high, low] = (await step(page, "2. Across a cut")).match(/seq (\d+) against seq (\d+)/);
+  await expect(page.locator(".stamp")).toHaveText([high, high, low].map((seq) => `seq ${seq}`));
+  expect(await step(page, "3. Healing")).toContain(`Seq ${high} replaced seq ${low}`);
+  await expect(verdict(page)).toHaveText(/All 3 replicas agree/);
+  expect(await step(page, "4. Strong mode")).toMatch(/C refuses after .*NOQUORUM/);
+  await expect(replica(page, "C").locator(".refusal")).toContainText("NOQUORUM");
+  expect(await step(page, "7. Flip-flop failures")).toMatch(/at A returns “Flip”[^]*at B returns “Flop”/);
+  const [, old] = (await step(page, "5. Lose the primary")).match(/took over from (\w)/);
+  await expect(replica(page, old)).toContainText("Stopped");
+  expect(await step(page, "6. Catch up")).toMatch(/caught up on the [2-9]\d log slots/);
+  expect(await step(page, "3. Healing")).toMatch(/run step 2 first[^]*converged/);
+  await step(page, "Reset");
+  await expect(page.locator(".text")).toHaveText(Array(3).fill("No comment yet."));
+});
+
+test("markup stays text, and page and server count characters alike", async ({ page, quorumor, guard }) => {
+  await openLocal(page, quorumor);
+  const markup = `"><img src=x onerror=alert(1)>&`;
+  await page.getByLabel("Profile", { exact: true }).fill(markup);
+  await press(page, "Open");
+  await expect(page.locator(".picture")).toHaveText(Array(3).fill("No post yet."));
+  await page.getByLabel("Your name").fill(markup);
+  await write(page, "post", "A", markup);
+  await write(page, "comment", "B", markup);
+  await page.reload();
+  for (const part of [".note", ".author", ".text"]) {
+    await expect(page.locator(part)).toHaveText(Array(3).fill(markup));
+  }
+  expect(await step(page, "1. A stale read")).toContain(markup);
+  await expect(page.locator("img[src=x]")).toHaveCount(0);
+
+  guard.allowFailedRequest(/400/);
+  const longest = ["é", "e\u0301", "語", "🇳🇴", "👩🏽‍🚀", "क्षि", "한", "x"].join("").repeat(18);
+  await page.getByLabel("Note").fill(longest);
+  await expect(page.locator("#post-count")).toHaveText("144/144");
+  await expect(await write(page, "post", "A", longest)).toHaveText(/✓/);
+  await expect(await write(page, "post", "A", `${longest}x`)).toHaveText(/has 145 characters/);
+  await expect(page.locator("#post-count")).toHaveText("1 too many");
+  await page.getByLabel("Profile", { exact: true }).fill("x".repeat(33));
+  await press(page, "Open");
+  await expect(page.getByRole("alert")).toHaveText(/profile name has 33 characters/);
+});
+
+test("pictures are judged by their content", async ({ page, quorumor, guard }) => {
+  await openLocal(page, quorumor);
+  guard.allowFailedRequest(/400/);
+  const upload = async (buffer, note) => {
+    await page.getByLabel("Your own picture").setInputFiles({ name: "photo.png", mimeType: "image/png", buffer });
+    return write(page, "post", "A", note);
+  };
+  const jpeg = fixture("rotated.jpg");
+  for (const [note, buffer] of [["motion photo", Buffer.concat([jpeg, Buffer.alloc(3 << 20)])], ["WebP", fixture("lossy.webp")]]) {
+    await expect(await upload(buffer, note)).toHaveText(/✓/);
+    await expect(replica(page, "C").locator(".note")).toHaveText(note);
+    // The JPEG is stored 40 pixels wide, with an EXIF rotation.
+    await expect(replica(page, "C").getByAltText("Profile picture")).toHaveJSProperty("naturalWidth", 64);
+  }
+  for (const [buffer, refusal] of [
+    [Buffer.from("<svg onload='alert(1)'/>"), /SVG.*Export/],
+    [Buffer.from("GIF89a and more bytes"), /GIF.*as PNG/],
+    [Buffer.from("\0\0\0\x18ftypheic\0\0\0\0"), /HEIC.*as JPEG/],
+    [jpeg.subarray(0, -20), /truncated/],
+    [Buffer.concat([jpeg, Buffer.alloc(15 << 20)]), /larger than 15 MiB/],
+  ]) {
+    await expect(await upload(buffer, "refused")).toHaveText(refusal);
+  }
+  await expect(page.locator(".note")).toHaveText(Array(3).fill("WebP"));
+});
+
+test("the keyboard works, updates keep the focus, and a restart is survived", async ({ page, quorumor, guard }) => {
+  const program = await openLocal(page, quorumor);
+  const tabTo = async (target) => {
+    for (let presses = 0; presses < 40 && !(await target.evaluate((it) => it.matches(":focus"))); presses++) {
+      await page.keyboard.press("Tab");
+    }
+    await expect(target).toBeFocused();
+  };
+  const link = replica(page, "B").locator(".link");
+  await tabTo(link);
+  await page.keyboard.press("Space");
+  await expect(link).toHaveText("Reconnect");
+  await expect(link).toBeFocused();
+  await tabTo(page.getByLabel("Comment text"));
+  await page.keyboard.type("typed\ndraft");
+  await expect(replica(page, "A").locator(".text")).toHaveText("typed");
+  await expect(page.getByLabel("Comment text")).toBeFocused();
+  const healing = page.getByRole("button", { name: "3. Healing" });
+  await tabTo(healing);
+  await page.keyboard.press("Enter");
+  await expect(page.locator("#report .conclusion")).toBeVisible();
+  await expect(healing).toBeFocused();
+
+  guard.allowFailedRequest(/ERR_(CONNECTION|INCOMPLETE|EMPTY)/);
+  await program.stop();
+  await expect(verdict(page)).toHaveText(/No connection/);
+  await quorumor.start(["facetwit", "--http", "0", "--page", new URL(program.url).port], READY);
+  await expect(verdict(page)).toHaveText(/All 3 replicas agree/);
+  await write(page, "comment", "C", "back");
+  await expect(page.locator(".text")).toHaveText(["back", "back", "back"]);
+
+  await page.setViewportSize({ width: 360, height: 740 });
+  expect(await page.evaluate(() => document.documentElement.scrollWidth)).toBe(360);
+});
+
+test("with a secret, each process is one peer and shows all replicas", async ({ page, quorumor }) => {
+  execFileSync(resolve(process.env.QUORUMOR_BIN), ["keygen", join(quorumor.folder, "secret")], { stdio: "pipe" });
+  const flags = (name, data) => ["--secret-file", "secret", "--allow-faults", "--listen", "127.0.0.1:0", "--name", name, "--data", data];
+  const first = await open(page, quorumor, flags("A", "a"));
+  const [, address] = await first.printed(/UDP ([\d.:]+)/);
+  const start = (...names) => quorumor.start(["facetwit", "--page", "0", "--http", "0", "--peer", address, ...flags(...names)], READY);
+  const markup = "<i>C</i>";
+  await start("B", "b");
+  const third = await start(markup, "c");
+  await expect(verdict(page)).toHaveText(/All 3 replicas agree/);
+  await expect(replica(page, markup).getByRole("heading")).toHaveText(markup);
+  await write(page, "post", "B", "Posted at another laptop");
+  await expect(page.getByAltText("Profile picture")).toHaveCount(3);
+
+  expect(await step(page, "1. A stale read")).toContain("was stale");
+  expect(await step(page, "2. Across a cut")).toContain("Comment on another laptop");
+  expect(await step(page, "3. Healing")).toContain("show “Hello from behind the cut”");
+  expect(await step(page, "5. Lose the primary")).toContain("Press Ctrl-C");
+  await third.stop("SIGINT");
+  await expect(replica(page, markup)).toContainText("Unreachable");
+});
