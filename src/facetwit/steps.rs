@@ -72,7 +72,7 @@ fn by_hand(script: &Script, step: Step) -> Option<&'static str> {
         Step::Reset => None,
         Step::Primary => Some(
             "This page cannot stop another laptop. Choose Strong and post a comment. Press Ctrl-C on \
-             the laptop marked “primary”, then comment at another one and see the mark move.",
+             the laptop marked “primary”, then comment at another one: the majority keeps serving.",
         ),
         Step::CatchUp => Some(
             "This page cannot stop another laptop. Choose Strong, press Ctrl-C on one laptop and \
@@ -229,19 +229,23 @@ async fn primary(script: &Script) -> Result<(), Error> {
     script.must_show(&b, &before).await?;
     let after = script.comment(&b, "After the failure").await?;
     script.must_show(&c, &after).await?;
+    // Backups stand in at once. The log reassigns the role only after some dozens of slots.
+    script.say(Action("Keep commenting until the log names a new primary.".to_owned()));
+    let first_slot = script.status(&b)?.committed;
     let successor = || async {
         let id = script.status(&b).ok()?.primary?;
         if let Some(peer) = [&b, &c].into_iter().find(|peer| peer.id.to_string() == id) {
             return Some(peer);
         }
-        // The role moves only while there are writes to order.
-        task::sleep(PAUSE).await;
         script.write(&b, &after.text).await.ok().and(None)
     };
     let new = script.until("a new primary", successor).await?;
     script.say(Conclusion(format!(
-        "{} took over from {}. The majority chose it, and no acknowledged comment was lost.",
-        new.name, old.name
+        "The majority kept serving and lost no acknowledged comment. {} took over from {} after {} \
+         more log slots.",
+        new.name,
+        old.name,
+        script.status(&b)?.committed.saturating_sub(first_slot)
     )));
     Ok(())
 }

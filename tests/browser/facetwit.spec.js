@@ -51,7 +51,7 @@ test("posts and comments differ across a cut and agree after healing", async ({ 
   await press(replica(page, "C"), "Cut off");
   await expect(replica(page, "C")).toContainText("cut off");
   await write(page, "post", "A", "At the sea");
-  await page.getByLabel("City").check();
+  await page.getByRole("radio", { name: "City" }).check();
   await write(page, "post", "C", "In the city");
   await write(page, "comment", "C", "first");
   const [seq] = (await (await write(page, "comment", "C", "second")).innerText()).match(/seq \d+/);
@@ -114,7 +114,7 @@ test("markup stays text, and page and server count characters alike", async ({ p
 
   guard.allowFailedRequest(/400/);
   const longest = ["é", "e\u0301", "語", "🇳🇴", "👩🏽‍🚀", "क्षि", "한", "x"].join("").repeat(18);
-  await page.getByLabel("Note").fill(longest);
+  await page.getByRole("textbox", { name: "Note" }).fill(longest);
   await expect(page.locator("#post-count")).toHaveText("144/144");
   await expect(await write(page, "post", "A", longest)).toHaveText(/✓/);
   await expect(await write(page, "post", "A", `${longest}x`)).toHaveText(/has 145 characters/);
