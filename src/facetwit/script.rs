@@ -13,8 +13,8 @@ use super::listener::Permit;
 use super::steps::{self, Step};
 use super::{App, Error, control, store, text};
 
-/// How long a step waits for a condition: many times the failure detector's 2.5 s.
-const WAIT_MAX: Duration = Duration::from_secs(40);
+/// How long a step waits for a condition. The slowest, a new primary, can take 20 s.
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

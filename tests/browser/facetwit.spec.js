@@ -38,7 +38,7 @@ async function write(page, form, at, text) {
 /** Runs a guided step to its end, and returns its report. */
 async function step(page, title) {
   await press(page, title);
-  await expect(page.locator("#run-title")).toHaveText(title);
+  await expect(page.locator("#run-title")).toHaveText(title, { timeout: 90_000 });
   const report = await page.locator("#report").innerText();
   expect(await page.locator("#report .failure").count(), report).toBe(0);
   return report;
