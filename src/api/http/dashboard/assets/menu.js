@@ -27,7 +27,9 @@ export class Menu {
   constructor(forms) {
     /** @param {string} path @param {object} body */
     const act = async (path, body) => {
+      const subject = this.#subject;
       const succeeded = await this.#result.run(async () => void (await post(path, body)));
+      if (subject !== this.#subject) return;
       // The password dialog closes the pop-up, and an error must still be seen.
       this.#element.togglePopover(!succeeded);
       if (succeeded && document.activeElement === document.body) this.#anchor?.focus();

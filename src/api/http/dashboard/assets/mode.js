@@ -2,7 +2,6 @@
 
 import { ResultLine, post } from "./api.js";
 import { byId, fill, isolated, setAttributes } from "./dom.js";
-import { nameOf } from "./feed.js";
 import { plural } from "./format.js";
 
 /** @import { View } from "./feed.js" */
@@ -30,6 +29,8 @@ function detail(view) {
   if (view.switching) return ["Switching…"];
   if (view.mode === "eventual") return ["Every peer accepts writes and gossips them."];
   const voters = view.peers.filter((peer) => peer.voter).length;
-  const primary = view.primary ? ["Primary: ", isolated(nameOf(view, view.primary))] : ["No primary"];
+  const peer = view.peers.find(({ id }) => id === view.primary);
+  const state = peer && peer.state !== "up" ? ` (${peer.state})` : "";
+  const primary = peer ? ["Primary: ", isolated(peer.name), state] : ["No primary"];
   return [...primary, `. A write needs ${Math.floor(voters / 2) + 1} of ${plural(voters, "voter")}.`];
 }
