@@ -140,16 +140,22 @@ test("a cut makes peers differ, and healing makes them agree on the conflict's w
 
 test("latency slows a write down, and traffic and loss are drawn", async ({ page, quorumor }) => {
   const dashboard = await Dashboard.ofDev(page, quorumor);
+  // A burst shows for one view only, which polling could miss.
+  await page.locator("#traffic").evaluate((traffic) => {
+    new MutationObserver(() => (window.sawTraffic = true)).observe(traffic, { childList: true });
+  });
+  await expect(async () => {
+    await dashboard.write("dev2", "large", "x".repeat(8000));
+    expect(await page.evaluate(() => window.sawTraffic)).toBe(true);
+  }).toPass({ timeout: 45_000 });
+
   const faults = dashboard.panel("Faults");
   await faults.getByLabel("Latency").fill("700");
   await dashboard.button("Apply").click();
   await expect(page.getByText("Every link: 700 ms")).toBeVisible();
-  await Promise.all([
-    page.locator("#traffic path").first().waitFor({ state: "attached" }),
-    dashboard.write("dev1", "slow", "x".repeat(8000)),
-  ]);
+  await dashboard.write("dev1", "slow", "1");
   // Injected latency is a lower bound on any machine.
-  await expect(dashboard.spread).toHaveText(/all 3 peers in ([7-9]\d\d ms|[\d.]+ s)/);
+  await expect(dashboard.spread).toHaveText(/From dev1 to all 3 peers in ([7-9]\d\d ms|[\d.]+ s)/);
 
   await dashboard.act(dashboard.link("dev2", "dev3"), "Latency and loss…");
   await page.keyboard.press("Tab");
@@ -252,6 +258,7 @@ test("the password is asked for once, and never by a background request", async 
 async function makeConflict(dashboard, quorumor, [near, far], key, password = "") {
   await dashboard.act(dashboard.peer(far), "Cut off");
   await expect(dashboard.verdict).toHaveText("1 of 2 in view");
+  await expect(dashboard.alerts).toContainText(`No contact with ${far}`);
   await dashboard.write(near, key, key);
   const response = await dashboard.page.request.post(`${quorumor.programs[1].url}/dashboard/write`, {
     headers: { "X-Quorumor": "1", Authorization: `Basic ${Buffer.from(`:${password}`).toString("base64")}` },
@@ -275,8 +282,6 @@ test("markup in names, keys and values stays text, and long text fits", async ({
   const conflict = dashboard.panel("Conflicts").getByRole("listitem");
   for (const text of [key, ...names]) await expect(conflict).toContainText(text);
   await expect((await dashboard.inspect(key)).first().locator(".value")).toContainText(MARKUP);
-  await dashboard.act(dashboard.peer(names[1]), "Cut off");
-  await expect(dashboard.alerts).toContainText(names[1]);
   await dashboard.peer(names[0]).click();
   await expect(page.locator("#menu-title")).toHaveText(MARKUP);
 
