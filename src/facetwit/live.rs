@@ -14,8 +14,9 @@ use async_std::task;
 use bytes::Bytes;
 use futures_lite::StreamExt;
 use hyper::body::{Body, Frame};
+use parking_lot::Mutex;
 use quorumor::protocol::id::NodeId;
-use quorumor::server::Presence;
+use quorumor::server::{Link, Presence};
 use serde_json::{Value, json};
 
 use super::{App, control, script, steps, store, text};
@@ -47,7 +48,7 @@ impl Body for Events {
 /// Starts the stream for one profile.
 pub(super) fn watch(app: Arc<App>, profile: String) -> Events {
     let (events, receiver) = channel::bounded(QUEUED_MAX);
-    task::spawn(Arc::new(Viewer { app, profile, events }).run());
+    task::spawn(Arc::new(Viewer { app, profile, events, links: Mutex::default() }).run());
     Events(Box::pin(receiver))
 }
 
@@ -55,6 +56,8 @@ struct Viewer {
     app: Arc<App>,
     profile: String,
     events: Sender<Bytes>,
+    /// Polled apart from the overview: on a LAN, the query waits for peers behind a new cut.
+    links: Mutex<Vec<Link>>,
 }
 
 impl Viewer {
@@ -63,13 +66,10 @@ impl Viewer {
             self.send("invalid", json!(reason)).await;
             return;
         }
+        task::spawn(Arc::clone(&self).follow_links());
+        task::spawn(Arc::clone(&self).follow_sequences());
         let (started, mut watched) = (Instant::now(), Vec::new());
-        while started.elapsed() < STREAM_TIME_MAX
-            && self.send("overview", self.overview().await).await
-        {
-            if watched.is_empty() {
-                task::spawn(Arc::clone(&self).follow_sequences());
-            }
+        while started.elapsed() < STREAM_TIME_MAX && self.send("overview", self.overview()).await {
             for peer in self.app.cluster.peers() {
                 if !watched.contains(&peer.id) {
                     watched.push(peer.id);
@@ -107,9 +107,17 @@ impl Viewer {
         }
     }
 
-    async fn overview(&self) -> Value {
+    async fn follow_links(self: Arc<Self>) {
+        while !self.events.is_closed() {
+            let links = self.app.cluster.links().await;
+            *self.links.lock() = links;
+            task::sleep(INTERVAL).await;
+        }
+    }
+
+    fn overview(&self) -> Value {
         let App { cluster, dashboard, report, .. } = &*self.app;
-        let links = cluster.links().await;
+        let links = self.links.lock().clone();
         let status = control::status(cluster, &links);
         let mode = status.as_ref().map(|status| status.mode.as_str());
         let primary = status.as_ref().and_then(|status| status.primary.clone());
