@@ -71,7 +71,8 @@ fn three(flags: &[&str]) -> [NodeProcess; 3] {
 #[test]
 fn a_peer_is_cut_off_and_healed_from_another() {
     let [a, _b, c] = three(&["--allow-faults"]);
-    assert!(linked(&a, "cut c").contains("b - c  cut"));
+    let listed = linked(&a, "cut c");
+    assert!(listed.contains("a - c  cut") && listed.contains("b - c  cut"), "{listed}");
     post(&a, "/dashboard/write", &json!({ "peer": "b", "key": "k", "value": "secret" }));
     assert_eq!(c.ask(&["SET", "k", "other"]), Reply::Simple("OK".into()));
     let apart = view(&a, "the write at a and b", |it| {

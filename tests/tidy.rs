@@ -141,7 +141,7 @@ fn files(folder: &str, ending: &str) -> Vec<String> {
         for entry in fs::read_dir(&folder).into_iter().flatten() {
             let path = entry.expect("a readable entry").path();
             if path.is_dir() {
-                folders.push(path);
+                folders.extend((!path.ends_with("node_modules")).then_some(path));
             } else if path.to_str().is_some_and(|path| path.ends_with(ending)) {
                 let inside = path.strip_prefix(root()).expect("below the root");
                 found.push(inside.to_str().expect("checked above").replace('\\', "/"));

@@ -14,8 +14,8 @@ use super::exit::print;
 use super::settings::{Voters, parse};
 use crate::protocol::operation::Mode;
 
-/// How long a switch may take until it is given up.
-const PATIENCE: Duration = Duration::from_secs(40);
+/// How long a switch may take until it is given up; the node waits about 85 s on the slowest links.
+const PATIENCE: Duration = Duration::from_secs(100);
 
 /// How often it is looked how far it is.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);

@@ -206,6 +206,10 @@ impl Cluster {
             }
             return serve(node, command).await;
         };
+        // The link stays up for a while after a cut, and a request would wait for its time limit.
+        if observer.link_faults().iter().any(|(other, fault)| *other == peer && fault.cut) {
+            return Err(PeerError::Unreachable);
+        }
         match observer.call_all(vec![(peer, Request::Cluster(command))]).await.each.pop() {
             Some(Some((Response::Cluster(result), _))) => result,
             _ => Err(PeerError::Unreachable),
