@@ -142,6 +142,8 @@ fn only_browsers_get_the_page_and_bad_requests_say_what_to_do() {
         ("POST /links", posted, r#"{"latency_ms":-1}"#, 400, "between 0 and 2000"),
         ("GET /dashboard/report", "", "", 404, "run the comparison"),
         ("GET /dashboard/assets/../../status", "", "", 404, "no such page"),
+        ("GET /dashboard//dashboard/compare", "", "", 404, "no such page"),
+        ("GET /dashboard//dashboard/write", "", "{}", 404, "no such page"),
     ] {
         let (got, text) = response(&node, line, headers, body);
         assert!(got == status && text.contains(hint), "{line}: {text}");

@@ -75,7 +75,8 @@ pub(super) async fn answer(
 ) -> Response<Body> {
     let (head, body) = request.into_parts();
     let dashboard = &caller.shared.dashboard;
-    let result = match head.uri.path().trim_start_matches("/dashboard/") {
+    // Only one prefix: the method and access checks have seen the whole path.
+    let result = match head.uri.path().strip_prefix("/dashboard/").unwrap_or_default() {
         "events" => Ok(events::stream(node, caller)),
         "write" => keys::write(dashboard, body).await,
         "inspect" => keys::inspect(&dashboard.cluster, body).await,
