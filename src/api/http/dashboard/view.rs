@@ -1,6 +1,6 @@
 //! What the page draws, computed from the members' snapshots.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,6 +61,7 @@ struct PeerView {
     id: String,
     name: String,
     state: Presence,
+    /// Equal at members that hold the same data.
     digest: Option<String>,
     seen_ms_ago: Option<f64>,
     keys: usize,
@@ -134,6 +135,7 @@ impl View {
         let best = live().max_by_key(|it| (it.epoch, it.has_quorum, it.vector.dots()));
         let best = best.unwrap_or(&unknown);
         let uptime = node.now().since(Time::START);
+        let diverged = divergence.update(&all, uptime);
         Self {
             cluster: node.config().cluster.clone(),
             observer: node.id().to_string(),
@@ -148,11 +150,11 @@ impl View {
                 stop: cluster.is_local(),
                 compare: dashboard.comparison.is_offered(),
             },
-            peers: peers(&all, best),
+            peers: peers(&all, best, &diverged),
             links: links(&all, &faults),
             convergence: Percentiles::of(live().flat_map(|it| &it.convergence).copied().collect()),
             conflicts: all.iter().filter_map(|it| it.last.as_ref()).map(|it| it.conflicts).sum(),
-            alerts: alerts::of(&all, cluster.is_local(), divergence.update(&all, uptime)),
+            alerts: alerts::of(&all, cluster.is_local(), diverged),
             spread: dashboard.spreads.view(),
             comparison: dashboard.comparison.view(),
         }
@@ -180,14 +182,22 @@ fn faults(all: &[Observed]) -> BTreeMap<(NodeId, NodeId), LinkFault> {
     Link::combine(ends).into_iter().map(|link| ((link.a, link.b), link.fault)).collect()
 }
 
-fn peers(all: &[Observed], best: &Snapshot) -> Vec<PeerView> {
+fn peers(all: &[Observed], best: &Snapshot, diverged: &BTreeSet<NodeId>) -> Vec<PeerView> {
     let mut everything = VersionVector::default();
     all.iter().filter_map(|it| it.last.as_ref()).for_each(|it| everything.merge(&it.vector));
+    // Diverged members share a digest, and the page must not say that they agree.
+    let digest = |id: NodeId, Snapshot { summary, .. }: &Snapshot| {
+        let is_alike = |other: &Observed| other.live().is_some_and(|it| it.summary == *summary);
+        match all.iter().position(is_alike).filter(|_| diverged.contains(&id)) {
+            Some(variant) => format!("{}/{variant}", summary.0),
+            None => summary.0.to_string(),
+        }
+    };
     let view = |Observed { peer, last, age, .. }: &Observed| PeerView {
         id: peer.id.to_string(),
         name: peer.name.clone(),
         state: peer.presence,
-        digest: last.as_ref().map(|it| it.summary.0.to_string()),
+        digest: last.as_deref().map(|it| digest(peer.id, it)),
         seen_ms_ago: age.map(millis),
         keys: last.as_ref().map_or(0, |it| it.keys),
         lag: last.as_ref().map(|it| everything.without(&it.vector).dots()),
@@ -257,8 +267,20 @@ pub(super) mod tests {
             Snapshot { vector, ..Snapshot::default() }
         };
         let all = [observed(1, holding(10, 1)), observed(2, holding(7, 6))];
-        let lags: Vec<_> = peers(&all, &Snapshot::default()).iter().map(|it| it.lag).collect();
+        let views = peers(&all, &Snapshot::default(), &BTreeSet::new());
+        let lags: Vec<_> = views.iter().map(|it| it.lag).collect();
         assert_eq!(lags, [Some(5), Some(3)]);
+    }
+
+    #[test]
+    fn diverged_members_do_not_share_a_digest() {
+        let mut damaged = Snapshot::default();
+        damaged.summary.1 = rmp_serde::from_slice(&rmp_serde::to_vec(&7_u128).unwrap()).unwrap();
+        let sound = Snapshot::default;
+        let all = [observed(1, sound()), observed(2, damaged), observed(3, sound())];
+        let views = peers(&all, &sound(), &BTreeSet::from([1, 2, 3].map(NodeId)));
+        assert_ne!(views[0].digest, views[1].digest);
+        assert_eq!(views[0].digest, views[2].digest);
     }
 
     #[test]

@@ -49,7 +49,10 @@ export class InspectPanel {
       }
       fill(byId("inspection"), ...[...answers.values()].map(entry));
       const time = new Date().toLocaleTimeString();
-      return [html("code", "", key), ` at ${time}: ${plural(answers.size, "distinct answer")}`];
+      const distinct = [...answers.values()].filter(([first]) => !first.error).length;
+      const silent = peers.filter((peer) => peer.error).length;
+      const rest = silent > 0 ? `, none from ${plural(silent, "peer")}` : "";
+      return [html("code", "", key), ` at ${time}: ${plural(distinct, "distinct answer")}${rest}`];
     });
     if (!succeeded) fill(byId("inspection"));
   }
