@@ -240,8 +240,7 @@ pub struct Output {
     pub events: Vec<Event>,
     /// When to come back with [`Input::Wake`]; replaces an earlier time.
     pub wake: Option<Time>,
-    /// The number of the first write that clients of this node have made and that has not left: nobody else knows of
-    /// that one and what followed. `Shard::finish` forgets it when it does.
+    /// Unused; kept for programs written against 0.1.0.
     pub unsaid: Option<u64>,
     /// Whether whoever carries this out looks after [`Shard::speaks_at`](super::shard::Shard::speaks_at), so that
     /// pushes may wait for others.

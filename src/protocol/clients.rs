@@ -208,7 +208,6 @@ impl Shard {
             self.recording.reserve(lamport, &mut output.append);
             output.append.awaited = true;
         }
-        output.unsaid.get_or_insert(write.seq);
         self.counters.writes_local += write.requests() as u64;
         if self.config.eager {
             self.push(now, &write, output);

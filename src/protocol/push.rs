@@ -1,10 +1,11 @@
 //! Eager pushes: a write is sent the moment it is made, and passed on where peers are many.
 //!
 //! See `gossip` for who sends to whom. Here is what waits in between: at a hub, writes that are to
-//! be passed on are gathered per leg until the relay window closes, and then travel as one message. And
-//! what a busy node writes right after a push has left waits for a moment, so that the next one has more.
+//! be passed on are gathered per leg until the relay window closes, and then travel as one message.
+//!
+//! A write is pushed at once, unless another push left less than 1 ms ago. It then waits for the end of that
+//! millisecond, or until 256 KiB are waiting, and leaves with the writes made meanwhile.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,22 +25,7 @@ const GATHERED_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
 /// processor time together, however little it says, and a busy node makes five in a millisecond.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// How much longer pushes are held back of which there are [`MANY`], and such as only say again what shows already, as
-/// that a member of a set has been added once more.
-const PAUSE_EXTRA: Duration = Duration::from_millis(4);
-
-/// For how long it is held back that one and the same member has been added once more, if clients go on with that, which
-/// they may do thousands of times a second. A removal elsewhere that comes meanwhile has not seen it, and takes nothing
-/// away; but neither would it if it had, as the next one follows at once. Once they stop it must not take long.
-const RENEWAL_PAUSE: Duration = Duration::from_millis(250);
-
-/// So many writes that wait are many: a node that makes them in a few milliseconds keeps its clients waiting for as
-/// long as that. Of still more the cost of a message is nothing, but peers that merge all of them at once take the
-/// processors from each other's clients, on one machine, for a moment that these notice.
-const MANY: Range<usize> = 100..300;
-
-/// How many bytes are held back at most, in messages of [`PUSH_BYTES_MAX`]: what a node that writes 50 MB/s makes in
-/// the longest pause.
+/// How many bytes are held back at most, in messages of [`PUSH_BYTES_MAX`].
 const HELD_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
 
 /// When the shard asks to be woken for what it holds back, if nobody has come back by then.
@@ -54,19 +40,10 @@ pub(super) struct Pushes {
     gathered: Vec<(Leg, Write)>,
     gathered_bytes: usize,
     deadline: Option<Time>,
-    /// What was to leave too soon after the last pushes, and the first write in it that nobody else knows of.
+    /// What was to leave too soon after the last pushes.
     held: Vec<Send>,
-    unsaid: Option<u64>,
-    /// Until when pushes are held back; some for longer.
+    /// Until when pushes are held back.
     pause_until: Time,
-    /// Whether the write that is being made changes nothing that shows.
-    pub(super) renews: bool,
-    /// How many that have not left do.
-    news: usize,
-    /// How many cells of those that do not have not left.
-    renewals: usize,
-    /// When one that has not left was asked for again.
-    pub(super) renewed_at: Time,
 }
 
 impl Pushes {
@@ -85,20 +62,8 @@ impl Pushes {
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        let held = (!self.held.is_empty()).then(|| self.holds_until() + PATIENCE);
+        let held = (!self.held.is_empty()).then(|| self.pause_until + PATIENCE);
         self.deadline.into_iter().chain(held).min()
-    }
-
-    /// Until when what has not left is held back.
-    fn holds_until(&self) -> Time {
-        let longer = self.pause_until + PAUSE_EXTRA;
-        if self.news > 0 {
-            return if MANY.contains(&self.news) { longer } else { self.pause_until };
-        }
-        if self.renewals > 1 {
-            return longer;
-        }
-        (self.renewed_at + PAUSE + PAUSE_EXTRA).clamp(longer, self.pause_until + RENEWAL_PAUSE)
     }
 
     /// Puts what was held back where what follows can join it.
@@ -106,7 +71,6 @@ impl Pushes {
     pub(super) fn take_up(&mut self, output: &mut Output) {
         if !self.held.is_empty() {
             output.send.splice(..0, self.held.drain(..));
-            output.unsaid = self.unsaid.take().or(output.unsaid);
         }
     }
 
@@ -118,15 +82,12 @@ impl Pushes {
             send.lane == Lane::Push && matches!(send.envelope.message, Message::Push { .. })
         };
         let bytes: usize = output.send.iter().map(Send::bytes).sum();
-        let may_wait = std::mem::take(&mut output.comes_back) && now < self.holds_until();
+        let may_wait = std::mem::take(&mut output.comes_back) && now < self.pause_until;
         if may_wait && bytes < HELD_BYTES_MAX && output.send.iter().all(is_push) {
             self.held.append(&mut output.send);
-            self.unsaid = output.unsaid.take();
         } else if output.send.iter().any(is_push) {
             self.pause_until = now + PAUSE;
-            (self.news, self.renewals) = (0, 0);
         }
-        output.unsaid = None;
     }
 
     /// Keeps a write to be sent with others when the window closes.
@@ -158,7 +119,7 @@ impl Pushes {
 impl Shard {
     /// When pushes that wait for others are to leave: by [`Shard::finish`].
     pub fn speaks_at(&self) -> Option<Time> {
-        (!self.pushes.held.is_empty()).then(|| self.pushes.holds_until())
+        (!self.pushes.held.is_empty()).then_some(self.pushes.pause_until)
     }
 
     /// Sends a write of this node on its way to everybody.
@@ -166,11 +127,6 @@ impl Shard {
         let (legs, window) = self.pushes.route(&self.peers, &self.config);
         let (sender, closes) = (self.sender(), now + window);
         self.gave |= !legs.is_empty();
-        if self.pushes.renews {
-            self.pushes.renewals += write.cells.len();
-        } else {
-            self.pushes.news += write.requests();
-        }
         for leg in legs.iter() {
             if leg.gathers {
                 self.pushes.gather(closes, leg, write, sender, output);
@@ -188,7 +144,6 @@ impl Shard {
         let to = self.learners();
         if !to.is_empty() {
             self.gave = true;
-            self.pushes.news = self.pushes.news.max(1);
             self.sender().push(&to, None, write.clone(), output);
         }
     }
@@ -270,60 +225,29 @@ mod tests {
         (output.send, shard.speaks_at())
     }
 
-    /// Story: that a member is added once more waits while that goes on, but not for ever, and not for the sake of
-    /// others. What a peer says lets it go: it may have removed the member.
+    /// Whatever a write changes and however many wait, it leaves 1 ms after the previous push.
     #[test]
-    fn a_renewal_waits_while_it_goes_on() {
-        let mut shard = shard(1);
-        assert_eq!(add(&mut shard, after(0), "a").0.len(), 1);
-        assert_eq!(add(&mut shard, after(1_000), "a").1, Some(after(5_000)));
-        for at in (4_000..251_000).step_by(3_000) {
-            let (left, speaks_at) = add(&mut shard, after(at), "a");
-            assert_eq!((left.len(), speaks_at), (0, Some(after((at + 5_000).min(251_000)))));
-        }
-        assert_eq!(add(&mut shard, after(251_000), "a").0.len(), 1);
-        assert_eq!(add(&mut shard, after(260_000), "b").0.len(), 1);
-        assert_eq!(add(&mut shard, after(262_000), "a").1, Some(after(265_000)));
-        let (pushes, _) = add(&mut self::shard(2), after(0), "c");
-        let mut output = Output::default();
-        for push in pushes {
-            shard.handle(after(263_000), Input::Message(NodeId(2), push.envelope), &mut output);
-        }
-        shard.finish(after(263_000), &mut output);
-        assert!(output.send.iter().any(|send| send.lane == Lane::Push));
-        // Another one ends its patience.
-        assert_eq!(add(&mut shard, after(270_000), "a").0.len(), 1);
-        assert_eq!(add(&mut shard, after(271_000), "a").1, Some(after(275_000)));
-        assert_eq!(add(&mut shard, after(274_000), "a").1, Some(after(279_000)));
-        assert_eq!(add(&mut shard, after(274_500), "b").1, Some(after(275_000)));
-    }
-
-    /// Story: what changes something that shows waits for a millisecond behind a push; that a member is added
-    /// once more waits for five, and takes the next that leaves; so do many writes, unless there are still more.
-    #[test]
-    fn renewals_and_many_writes_wait_for_longer() {
+    fn every_write_waits_for_the_same_pause() {
         let mut shard = shard(1);
         let mut add = |at, name: &str| {
             let (left, speaks_at) = add(&mut shard, at, name);
             (left.len(), speaks_at)
         };
         assert_eq!(add(after(0), "a"), (1, None));
-        assert_eq!(add(after(100), "b"), (0, Some(after(1_000))));
-        assert_eq!(add(after(1_000), "c"), (1, None));
-        assert_eq!(add(after(1_500), "a"), (0, Some(after(6_000))));
-        assert_eq!(add(after(5_900), "b"), (0, Some(after(6_000))));
-        assert_eq!(add(after(5_950), "d"), (1, None));
-        assert_eq!(add(after(10_950), "a"), (1, None));
-        for number in 1..MANY.start {
-            let held = add(after(11_000), &number.to_string());
-            assert_eq!(held, (0, Some(after(11_950))));
+        assert_eq!(add(after(100), "a"), (0, Some(after(1_000))));
+        assert_eq!(add(after(1_000), "a"), (1, None));
+        for number in 0..400 {
+            assert_eq!(add(after(1_500), &number.to_string()), (0, Some(after(2_000))));
         }
-        for number in MANY {
-            let held = add(after(11_900), &number.to_string());
-            assert_eq!(held, (0, Some(after(15_950))));
-        }
-        assert_eq!(add(after(11_940), "a"), (0, Some(after(15_950))));
-        assert_eq!(add(after(11_940), "y"), (0, Some(after(11_950))));
-        assert_eq!(add(after(11_950), "z"), (1, None));
+        assert_eq!(add(after(2_000), "b"), (1, None));
+    }
+
+    #[test]
+    fn a_full_batch_does_not_wait() {
+        let mut shard = shard(1);
+        add(&mut shard, after(0), "a");
+        let name = |number: usize| format!("{number:010000}");
+        let sent = (1..100).find(|it| !add(&mut shard, after(100), &name(*it)).0.is_empty());
+        assert_eq!(sent, Some(HELD_BYTES_MAX / 10_000 + 1));
     }
 }

@@ -9,14 +9,15 @@
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::cell::{CellWrite, Cells, Content, Field, Key, Seen};
-use super::super::id::Origin;
-use super::super::role::{self, NAME_BYTES_MAX, Role};
-use super::super::stamp::{Dot, Stamp};
-use super::super::store::{Entry, Kind, Reader, Shown, Store};
-use super::super::time::WallTime;
 use super::random::Sequence;
 use super::{Mode, Moment, Refused, Version, Writer};
+use crate::protocol::cell::{CellWrite, Cells, Content, Field, Key, Seen};
+use crate::protocol::id::Origin;
+use crate::protocol::role;
+use crate::protocol::role::{NAME_BYTES_MAX, Role};
+use crate::protocol::stamp::Dot;
+use crate::protocol::store::{Entry, Kind, Reader, Shown, Store};
+use crate::protocol::time::WallTime;
 
 /// How many bytes of values a batch may write: a few dozen bytes can ask for a value of the longest kind, so a short
 /// batch could ask for more than any memory.
@@ -33,10 +34,6 @@ pub(super) struct Desk<'a> {
     cells: Cells,
     /// Of their values.
     bytes: usize,
-    /// See [`super::Executed::stands`].
-    stands: Option<(Stamp, Dot)>,
-    /// How many of the cells only say again what shows.
-    renewals: usize,
     /// The last end of a key that is written anew.
     end: WallTime,
     /// The keys that were written, within a batch.
@@ -64,19 +61,17 @@ impl<'a> Desk<'a> {
     ) -> Self {
         let dice = Sequence::new(moment.dice);
         let (now, cells, end) = (moment.wall, Cells::new(), WallTime(0));
-        let (stands, renewals, staged) = (None, 0, None);
-        let bytes = 0;
-        Self { reader, store, now, dice, mode, writer, cells, bytes, stands, renewals, end, staged }
+        Self { reader, store, now, dice, mode, writer, cells, bytes: 0, end, staged: None }
     }
 
-    pub(super) fn into_cells(mut self) -> (Cells, Option<(Stamp, Dot)>) {
+    pub(super) fn into_cells(mut self) -> Cells {
         if let Some(staged) = &self.staged {
             // Others were replaced by later ones.
             let stay = staged.values().flat_map(|of_key| of_key.cells.values().copied());
             let (stay, mut places) = (stay.collect::<BTreeSet<usize>>(), 0..);
             self.cells.retain(|_| places.next().is_some_and(|at| stay.contains(&at)));
         }
-        (self.cells, self.stands)
+        self.cells
     }
 
     pub(super) fn mode(&self) -> Mode {
@@ -86,16 +81,6 @@ impl<'a> Desk<'a> {
     /// Who writes.
     pub(super) fn origin(&self) -> Origin {
         self.writer.origin
-    }
-
-    /// Whether nobody else knows of a dot of the writer's yet.
-    pub(super) fn is_unsaid(&self, dot: Dot) -> bool {
-        self.mode == Mode::Eventual && dot.seq >= self.writer.unsaid
-    }
-
-    /// What was to be written stands already, by this write that nobody else knows of.
-    pub(super) fn stand(&mut self, written: (Stamp, Dot)) {
-        self.stands = self.stands.max(Some(written));
     }
 
     /// The time that counts.
@@ -202,17 +187,6 @@ impl<'a> Desk<'a> {
     /// Names what a key holds.
     pub(super) fn version(&self, key: &[u8]) -> Version {
         self.look(key, |shown| Version(shown.version()))
-    }
-
-    /// Whether all that was written says again what shows.
-    pub(super) fn only_renews(&self) -> bool {
-        self.renewals == self.cells.len()
-    }
-
-    /// Writes a cell that changes nothing that shows, but is to outlive what has not seen it.
-    pub(super) fn renew(&mut self, key: &[u8], field: Field, content: Content) {
-        self.put(key, field, content);
-        self.renewals += 1;
     }
 
     /// Writes one cell.

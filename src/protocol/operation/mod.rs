@@ -165,10 +165,9 @@ pub struct Executed {
     pub cells: Cells,
     /// What the client is told once they are written.
     pub answer: Answer,
-    /// The last of the writes by which the writer has done before what it is asked to do; see
-    /// [`Writer::unsaid`].
+    /// Always `None`; kept for programs written against 0.1.0.
     pub stands: Option<(Stamp, Dot)>,
-    /// Whether the cells only say again what shows already.
+    /// Always `false`; kept for programs written against 0.1.0.
     pub renews: bool,
 }
 
@@ -177,13 +176,11 @@ pub struct Executed {
 pub struct Writer {
     /// This node's origin in eventual mode, the log's in strong mode.
     pub origin: Origin,
-    /// The dots with this number and above are known to nobody else yet. No removal can have seen an
-    /// add among them, so to add that member again changes nothing.
+    /// Ignored; kept for programs written against 0.1.0.
     pub unsaid: u64,
 }
 
 impl From<Origin> for Writer {
-    /// Whose dots may all be known.
     fn from(origin: Origin) -> Self {
         Self { origin, unsaid: u64::MAX }
     }
@@ -380,14 +377,15 @@ fn push_elements(
 }
 
 fn executed(desk: Desk<'_>, answer: Answer) -> Executed {
-    let renews = desk.only_renews();
-    let (cells, stands) = desk.into_cells();
-    let answer = match answer {
-        refused @ Answer::Refused(_) => refused,
-        _ if cells.iter().any(|cell| cell.key.is_reserved()) => Refused::Reserved.into(),
-        answer => return Executed { cells, answer, stands, renews },
+    let cells = desk.into_cells();
+    let (cells, answer) = match answer {
+        refused @ Answer::Refused(_) => (Cells::new(), refused),
+        _ if cells.iter().any(|cell| cell.key.is_reserved()) => {
+            (Cells::new(), Refused::Reserved.into())
+        }
+        answer => (cells, answer),
     };
-    Executed { cells: Cells::new(), answer, stands: None, renews }
+    Executed { cells, answer, stands: None, renews: false }
 }
 
 /// Answers an operation that only reads, past the shard. One that needs more than the keys it names,

@@ -1,9 +1,8 @@
 //! A node's own clients: their operations become writes of that node.
 
-use super::{Answer, End, Executed, Mode, Moment, Operation, Word, Writer, execute, push_elements};
+use super::{Answer, End, Executed, Mode, Moment, Operation, Word, execute, push_elements};
 use crate::protocol::boundary::{Output, Reply};
 use crate::protocol::shard::Shard;
-use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::time::Time;
 
 impl Shard {
@@ -17,19 +16,13 @@ impl Shard {
     ) -> Reply {
         let origin = self.config.origin;
         let moment = Moment { wall: self.judged_at(moment.wall), ..moment };
-        let writer = Writer { origin, unsaid: output.unsaid.unwrap_or(u64::MAX) };
-        let executed = execute(&self.store, operation, moment, Mode::Eventual, writer);
-        let Executed { cells, answer, stands, renews } = executed;
-        self.pushes.renews = renews;
+        let Executed { cells, answer, .. } =
+            execute(&self.store, operation, moment, Mode::Eventual, origin.into());
         let reply = match operation.may_grow() {
             true => self.write(now, cells, 0, output),
             false => self.write_though_full(now, cells, 0, output),
         };
-        self.pushes.renews = false;
-        if stands.is_some() {
-            self.pushes.renewed_at = now;
-        }
-        answered(reply, answer, stands)
+        answered(reply, answer)
     }
 
     /// Pushes elements to a list that were asked for one by one; see
@@ -44,18 +37,18 @@ impl Shard {
         let moment = Moment { wall: self.judged_at(moment.wall), ..moment };
         let push = (key, elements, end);
         let executed = push_elements(&self.store, push, moment, self.config.origin);
-        let Some(Executed { cells, answer, stands, .. }) = executed else { return Reply::Nothing };
-        answered(self.write_apart(now, cells, output), answer, stands)
+        let Some(Executed { cells, answer, .. }) = executed else { return Reply::Nothing };
+        answered(self.write_apart(now, cells, output), answer)
     }
 }
 
 /// What a client is told of an operation whose cells were written, or refused.
-fn answered(reply: Reply, answer: Answer, stands: Option<(Stamp, Dot)>) -> Reply {
+fn answered(reply: Reply, answer: Answer) -> Reply {
     match reply {
         Reply::Written { stamp, dot, .. } => {
             Reply::Operated { answer, written: Some((stamp, dot)) }
         }
-        Reply::Nothing => Reply::Operated { answer, written: stands },
+        Reply::Nothing => Reply::Operated { answer, written: None },
         refused => refused,
     }
 }

@@ -9,13 +9,13 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-use super::super::cell::{Content, Field};
-use super::super::role;
-use super::super::stamp::{Dot, Stamp};
-use super::super::store::{Kind, Order, Shown};
 use super::desk::{Desk, fits};
-use super::part::{self, Part};
-use super::{Answer, Mode, Refused, Why, Word};
+use super::part::Part;
+use super::{Answer, Mode, Refused, Why, Word, part};
+use crate::protocol::cell::{Content, Field};
+use crate::protocol::role;
+use crate::protocol::stamp::Dot;
+use crate::protocol::store::{Kind, Order, Shown};
 
 /// How sets are put together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -210,15 +210,6 @@ fn combined(desk: &Desk<'_>, how: Combine, keys: &[Word<'_>]) -> Result<Members,
     Ok(all)
 }
 
-/// What there is of a member that is to be added.
-enum Found {
-    /// The add of whoever adds it now.
-    Own((Stamp, Dot)),
-    /// Adds of others.
-    Others,
-    Nothing,
-}
-
 /// Adds members; how many were not there.
 fn add(desk: &mut Desk<'_>, key: &[u8], names: &[Word<'_>]) -> Result<usize, Refused> {
     fits(names)?;
@@ -228,12 +219,8 @@ fn add(desk: &mut Desk<'_>, key: &[u8], names: &[Word<'_>]) -> Result<usize, Ref
         let find = |name: &Word<'_>| {
             let own = role::set_name(name, origin);
             let others = || shown.adds(role::set_prefix_of(own.as_bytes())).next().is_some();
-            let found = match shown.written(own.as_bytes()) {
-                Some(written) => Found::Own(written),
-                None if !nothing && others() => Found::Others,
-                None => Found::Nothing,
-            };
-            (own, found)
+            let is_member = shown.has(own.as_bytes()) || !nothing && others();
+            (own, is_member)
         };
         (names.iter().map(find).collect::<SmallVec<[_; 1]>>(), nothing)
     })?;
@@ -241,21 +228,12 @@ fn add(desk: &mut Desk<'_>, key: &[u8], names: &[Word<'_>]) -> Result<usize, Ref
         desk.begin(key);
     }
     let mut absent = 0;
-    for (own, found) in found {
-        match found {
-            Found::Nothing => absent += 1,
-            Found::Own(written) if desk.is_unsaid(written.1) => {
-                desk.stand(written);
-                continue;
-            }
-            // A member that is there is added again: a removal that has not seen it must not take it.
-            _ if desk.mode() == Mode::Eventual => {
-                desk.renew(key, own.field(), Content::from(&b""[..]));
-                continue;
-            }
-            _ => continue,
+    for (own, is_member) in found {
+        absent += usize::from(!is_member);
+        // In eventual mode a member is added again, so that a removal that has not seen this add does not take it.
+        if !is_member || desk.mode() == Mode::Eventual {
+            desk.put(key, own.field(), Content::from(&b""[..]));
         }
-        desk.put(key, own.field(), Content::from(&b""[..]));
     }
     Ok(absent)
 }

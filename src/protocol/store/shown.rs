@@ -288,10 +288,10 @@ impl<'a> Shown<'a> {
         self.entry?.fields.as_ref()?.cells().get(field.as_bytes())?.content.value()
     }
 
-    /// The write by which a cell of this name has a value.
-    pub(in crate::protocol) fn written(&self, name: &[u8]) -> Option<(Stamp, Dot)> {
-        let cell = self.entry?.fields.as_ref()?.cells().get(name)?;
-        cell.shows().then(|| (cell.stamp(), cell.dot()))
+    /// Whether the cell of this name has a value.
+    pub(in crate::protocol) fn has(&self, name: &[u8]) -> bool {
+        let fields = self.entry.and_then(|entry| entry.fields.as_ref());
+        fields.and_then(|fields| fields.cells().get(name)).is_some_and(|cell| cell.shows())
     }
 
     /// How many fields a hash has, elements a list, or members a sorted set; of a set how many cells, of
