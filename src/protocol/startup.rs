@@ -31,6 +31,8 @@ pub(crate) struct Launch {
     pub(crate) flag: Option<Mode>,
     /// How many members a new strong cluster waits for, if fewer than `Config::voters`.
     pub(crate) initial_voters: Option<usize>,
+    /// Random bytes from the system, which seed the consensus library.
+    pub(crate) entropy: [u8; 32],
 }
 
 /// Why a starting node is not ready.

@@ -213,7 +213,7 @@ impl Node {
         shard.use_clock(options.clock);
         // Carried out with the first input.
         let mut output = Output::default();
-        shard.launch(since(epoch), setup::launch(&config, &options), &mut output);
+        shard.launch(since(epoch), setup::launch(&config, &options)?, &mut output);
         let (filling, posture) = (shard.is_filling(), shard.posture());
         let inner = Arc::new(Inner {
             id,

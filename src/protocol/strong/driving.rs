@@ -96,7 +96,6 @@ impl Shard {
                     todo.extend(group.persisted(now, number));
                 }
             }
-            Done::Voted(vote) => self.tell_vote(now, vote, output),
             Done::Commit { slot, entries } => self.committed(now, slot, entries, output),
             Done::Lacks => self.stop_following(output),
             Done::Seated(voters) => {

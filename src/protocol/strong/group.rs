@@ -5,13 +5,9 @@
 //! voter. This file is the only one that names it. Everybody else sees a [`Group`] that is driven by
 //! calls and leaves what is to be done as [`Done`] values.
 //!
-//! In the library only the primary counts votes, and tells the others. Among three voters a backup can count as well:
-//! its own [`Vote`] and the primary's are a majority. So its clients wait for one round trip and not for two.
-//!
 //! What must stay true:
-//! - a vote counts, and is told, only when it is durable;
+//! - the library's records and messages pass through unchanged, and only the library counts votes;
 //! - a message that speaks of records leaves only when they are durable: [`Group::persisted`];
-//! - the primary asks for a slot with its priority only when a reservation of that slot is durable;
 //! - records are handed back after a restart in the order in which they were made, from the last
 //!   checkpoint on, and are numbered by their parts, so that those which stand twice in a journal and a
 //!   snapshot of it count once;
@@ -31,14 +27,10 @@ use serde::{Deserialize, Serialize};
 
 use super::super::headroom::Headroom;
 use super::super::time::Time;
-use super::ledger::{Charter, Entry};
+use super::ledger::Charter;
 use super::recording::parts;
-pub use format::Vote;
 pub(super) use format::{Head, Purpose};
-use format::{
-    abridge, are_decisions, decision_of, has_only, mark_of, orders, reserve_ahead, unabridge,
-};
-
+use format::{are_decisions, mark_of, orders, unabridge};
 pub(super) use timing::Timing;
 
 mod format;
@@ -81,8 +73,6 @@ pub(super) enum Done {
         /// The records.
         records: Vec<Bytes>,
     },
-    /// This voter is the primary, and one more vote beside this one of its own decides.
-    Voted(Vote),
     /// Entries are decided; slots come in order.
     Commit {
         /// Where.
@@ -114,10 +104,6 @@ struct Unsynced {
     id: PersistId,
     /// What may be sent then.
     then: Vec<(Voter, Bytes)>,
-    /// The last slot that they reserve.
-    reserved: Option<u64>,
-    /// The last vote among them.
-    vote: Option<Vote>,
 }
 
 /// One voter's part of the log.
@@ -130,23 +116,15 @@ pub(super) struct Group {
     actions: Vec<Action>,
     /// The last request that came before this voter was so far, and its slot.
     early: Option<(u64, Bytes)>,
-    /// The primary's last request, until its slot is decided.
-    request: Option<(Vote, Bytes)>,
-    /// The last vote of this voter that is durable.
-    vote: Option<Vote>,
-    /// The same of the primary, as it has told.
-    primary_vote: Option<Vote>,
     /// What waits for the disk.
     waiting: VecDeque<Unsynced>,
     /// The number of the last record.
     number: u64,
     /// The number of the last record that is durable.
     durable: u64,
-    /// The last slot that was durably reserved since the start; see [`reserve_ahead`].
-    reserved: Option<u64>,
     /// The records since the last checkpoint.
     records: Vec<Bytes>,
-    /// How long they are unabridged: the library keeps what they leave out.
+    /// Their length.
     records_bytes: usize,
     headroom: Headroom,
     /// Slots since the last checkpoint.
@@ -161,12 +139,6 @@ pub(super) struct Group {
 
 fn at(now: Time) -> Timestamp {
     Timestamp(now.as_nanos())
-}
-
-/// The vote that a record is, if it is on clients' operations. Of a change of the ledger all learn from the primary: what
-/// a backup pushed in the next epoch would be refused by those who are not there yet.
-fn countable_vote(record: &[u8]) -> Option<Vote> {
-    Vote::recorded(record).filter(|_| has_only(record, Entry::are_calls))
 }
 
 fn refused(error: Error) -> Refused {
@@ -198,10 +170,10 @@ impl Group {
         config.max_message_bytes = 2 * config.max_batch_bytes + 64 * 1024;
         let (timing, lag) = (timing.fixed(), timing.fixed().lag(timing));
         timing.configure(&mut config);
-        let whole: Vec<_> =
+        let records: Vec<_> =
             (0..).zip(&records).map(|(at, it)| unabridge(it, &records[..at])).collect();
-        let (records_bytes, mark) = (whole.iter().map(Bytes::len).sum(), mark_of(&whole));
-        let replica = Replica::new(config, whole, at(now));
+        let (records_bytes, mark) = (records.iter().map(Bytes::len).sum(), mark_of(&records));
+        let replica = Replica::new(config, records.clone(), at(now));
         let mut replica = replica.map_err(|error| error.to_string())?;
         let mut actions = Vec::new();
         replica.poll_actions(&mut actions);
@@ -215,13 +187,9 @@ impl Group {
             voter,
             actions,
             early: None,
-            request: None,
-            vote: None,
-            primary_vote: None,
             waiting: VecDeque::new(),
             number,
             durable: number,
-            reserved: None,
             records,
             records_bytes,
             headroom: Headroom::default(),
@@ -299,22 +267,13 @@ impl Group {
     /// A request that is too far ahead has the library catch up, and is dropped. Whoever takes over from a dead primary
     /// would wait until it asks again; so the request is handed in once more when this voter is so far.
     pub(super) fn receive(&mut self, now: Time, bytes: Bytes) {
-        let purpose = Purpose::of(&bytes);
-        if let Purpose::Request(slot) = purpose
-            && slot >= self.committed()
-            && let Some(vote) = Vote::requested(&bytes)
-            && Head::of(&bytes).is_some_and(|head| head.from == vote.primary())
-        {
-            self.request = Some((vote, bytes.clone()));
-        }
-        if let Purpose::Request(slot) | Purpose::SlowRequest(slot) = purpose
+        if let Purpose::Request(slot) | Purpose::SlowRequest(slot) = Purpose::of(&bytes)
             && slot >= self.committed() + self.timing.slots_recorded()
         {
             self.early = Some((slot, bytes.clone()));
         }
         self.feed(now, Input::Message(bytes));
         let next = self.committed();
-        self.request.take_if(|(vote, _)| vote.slot < next);
         if let Some((slot, bytes)) =
             self.early.take_if(|(slot, _)| *slot < next + self.timing.slots_recorded())
             && slot >= next
@@ -323,33 +282,16 @@ impl Group {
         }
     }
 
-    /// Takes in a vote that the primary has told.
-    pub(super) fn receive_vote(&mut self, now: Time, from: Voter, vote: Vote) {
-        if from == vote.primary() && from != self.voter {
-            self.primary_vote = Some(vote);
-            self.count_votes(now);
-        }
-    }
-
     /// All records up to this number are durable.
     pub(super) fn persisted(&mut self, now: Time, number: u64) -> Vec<Done> {
         let mut done = Vec::new();
         while self.waiting.front().is_some_and(|first| first.number <= number) {
-            let Some(Unsynced { number, id, then, reserved, vote }) = self.waiting.pop_front()
-            else {
+            let Some(Unsynced { number, id, then }) = self.waiting.pop_front() else {
                 break;
             };
             self.durable = number;
-            self.reserved = self.reserved.max(reserved);
             done.extend(then.into_iter().map(|(to, bytes)| Done::Send(to, bytes)));
             self.feed(now, Input::Persisted(id));
-            self.take(&mut done);
-            let Some(vote) = vote else { continue };
-            self.vote = Some(vote);
-            if vote.primary() == self.voter && self.needs_two(vote) {
-                done.push(Done::Voted(vote));
-            }
-            self.count_votes(now);
             self.take(&mut done);
         }
         done
@@ -452,43 +394,15 @@ impl Group {
         self.is_needed
     }
 
-    /// Whether a message is the primary's request for a slot that is durably reserved, and so waits for nothing.
-    fn is_reserved(&self, message: &[u8]) -> bool {
-        matches!(Purpose::of(message), Purpose::Request(slot) if Some(slot) <= self.reserved)
-    }
-
-    /// Whether a vote of this voter is for an open slot, which it has a say on and any two decide. Who votes is known for
-    /// many more slots than the library takes requests for.
-    fn needs_two(&self, vote: Vote) -> bool {
-        let are_few = |voters: &[Voter]| voters.len() <= 3 && voters.contains(&vote.primary());
-        vote.slot >= self.committed()
-            && self.votes_on(vote.slot)
-            && self.orders(vote.slot).next().is_some_and(are_few)
-    }
-
-    /// Hands the library the decision that the primary is going to send, once both votes are there.
-    fn count_votes(&mut self, now: Time) {
-        if let Some(vote) = self.vote
-            && self.primary_vote == Some(vote)
-            && self.needs_two(vote)
-            && let Some((_, request)) = self.request.take_if(|(asked, _)| *asked == vote)
-        {
-            self.feed(now, Input::Message(decision_of(&request)));
-        }
-    }
-
-    /// Abridges new records, and keeps them behind the others or in their place; answers the number of their last part.
-    fn keep(&mut self, records: &mut [Bytes], replace: bool) -> u64 {
+    /// Keeps new records behind the others or in their place; answers the number of their last part.
+    fn keep(&mut self, records: &[Bytes], replace: bool) -> u64 {
         if replace {
             self.records.clear();
             (self.records_bytes, self.headroom) = (0, Headroom::default());
         }
         self.mark = self.mark.max(mark_of(records));
-        for record in &mut *records {
-            self.records_bytes += record.len();
-            *record = abridge(std::mem::take(record), &self.records);
-            self.records.push(record.clone());
-        }
+        self.records_bytes += records.iter().map(Bytes::len).sum::<usize>();
+        self.records.extend_from_slice(records);
         self.headroom.grow_to(MEMORY_PER_RECORDED_BYTE * self.records_bytes);
         self.number += parts(records).len() as u64;
         self.number
@@ -519,15 +433,11 @@ impl Group {
         for action in actions.drain(..) {
             match action {
                 Action::Send(out) => done.push(Done::Send(Voter(out.to.0), out.bytes)),
-                Action::Persist { id, mut records, then, replace } => {
+                Action::Persist { id, records, then, replace } => {
                     let awaited = replace || !then.is_empty() || !are_decisions(&records);
-                    let then = then.into_iter().map(|out| (Voter(out.to.0), out.bytes));
-                    let (free, then): (Vec<_>, _) = then.partition(|(_, it)| self.is_reserved(it));
-                    done.extend(free.into_iter().map(|(to, bytes)| Done::Send(to, bytes)));
-                    let reserved = records.iter_mut().filter_map(reserve_ahead).max();
-                    let vote = records.iter().rev().find_map(|record| countable_vote(record));
-                    let number = self.keep(&mut records, replace);
-                    self.waiting.push_back(Unsynced { number, id, then, reserved, vote });
+                    let then = then.into_iter().map(|out| (Voter(out.to.0), out.bytes)).collect();
+                    let number = self.keep(&records, replace);
+                    self.waiting.push_back(Unsynced { number, id, then });
                     done.push(Done::Persist { number, replace, awaited, records });
                 }
                 Action::Commit { slot, entries } => {
@@ -559,10 +469,8 @@ impl std::fmt::Debug for Group {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::format::RESERVED;
     use super::*;
     use crate::protocol::id::NodeId as Node;
-    use crate::protocol::stamp::Epoch;
 
     /// A group of one decides what it is given, and comes back from its records with all of it.
     #[test]
@@ -611,121 +519,43 @@ mod tests {
         assert_eq!(begin(2, &mut disks[1]).mark(), 1);
     }
 
-    /// Only the first slot waits for the primary's disk. Whenever the primary is killed with a request on its way and
-    /// nothing of that slot durable, it never uses its priority for it again, with or without a checkpoint before.
+    /// The messages of a slot are read for what they are.
     #[test]
-    fn a_request_leaves_before_the_sync_and_never_twice() {
-        let requests = |said: &[(Voter, Bytes)]| {
-            said.iter().filter(|(_, it)| matches!(Purpose::of(it), Purpose::Request(_))).count()
-        };
-        for (slots, cuts) in (0..12).flat_map(|slots| [(slots, false), (slots, true)]) {
-            let [mut disk, mut other_disk] = [const { (0, Vec::new()) }; 2];
-            let (mut primary, mut backup) = (begin(1, &mut disk), begin(2, &mut other_disk));
-            for slot in 0..slots {
-                backup.propose(Time::START, Bytes::from("entry")).unwrap();
-                let mut purposes = Vec::new();
-                for _ in 0..2 {
-                    purposes.extend(tell(&mut backup, &mut other_disk, &mut primary));
-                    purposes.extend(tell(&mut primary, &mut disk, &mut backup));
-                }
-                use Purpose::{Decision, Forward, Reply, Request};
-                assert_eq!(purposes, [Forward, Request(slot), Reply(slot), Decision(slot)]);
+    fn purposes_follow_the_librarys_messages() {
+        let [mut disk, mut other_disk] = [const { (0, Vec::new()) }; 2];
+        let (mut primary, mut backup) = (begin(1, &mut disk), begin(2, &mut other_disk));
+        for slot in 0..12 {
+            backup.propose(Time::START, Bytes::from("entry")).unwrap();
+            let mut purposes = Vec::new();
+            for _ in 0..2 {
+                purposes.extend(tell(&mut backup, &mut other_disk, &mut primary));
+                purposes.extend(tell(&mut primary, &mut disk, &mut backup));
             }
-            if cuts {
-                primary.cut(Time::START);
-                settle(&mut primary, &mut disk);
-            }
-            primary.propose(Time::START, Bytes::from("one")).unwrap();
-            let mut done = Vec::new();
-            primary.take(&mut done);
-            let early = done.iter().filter(|done| matches!(done, Done::Send(..))).count();
-            assert_eq!(early, if slots == 0 { 0 } else { 2 }, "after {slots} slots");
-            let mut primary = begin(1, &mut disk);
-            primary.propose(Time::START, Bytes::from("another")).unwrap();
-            let said = settle(&mut primary, &mut disk);
-            assert_eq!((said.len(), requests(&said)), (2, 2 - early), "after {slots} slots");
+            use Purpose::{Decision, Forward, Reply, Request};
+            assert_eq!(purposes, [Forward, Request(slot), Reply(slot), Decision(slot)]);
         }
     }
 
-    /// A primary whose disk hangs goes on with the two backups exactly as far as its disk has a reservation.
+    /// A decision that 0.1.0 abridged is restored, and refused if the record that it refers to is gone.
     #[test]
-    fn no_request_leaves_beyond_what_is_durably_reserved() {
-        let mut disks = [const { (0, Vec::new()) }; 3];
-        let [mut primary, mut backups @ ..] =
-            [0, 1, 2].map(|at| begin(at as u32 + 1, &mut disks[at]));
-        primary.propose(Time::START, Bytes::from("entry")).unwrap();
-        let mut said = settle(&mut primary, &mut disks[0]);
-        for _ in 0..20 {
-            for (to, bytes) in said.drain(..) {
-                let at = to.0 as usize - 1;
-                backups[at - 1].receive(Time::START, bytes);
-                tell(&mut backups[at - 1], &mut disks[at], &mut primary);
-            }
-            primary.propose(Time::START, Bytes::from("entry")).unwrap();
-            let mut done = Vec::new();
-            primary.take(&mut done);
-            for done in done {
-                if let Done::Send(to, bytes) = done {
-                    said.push((to, bytes));
-                }
-            }
-        }
-        let reserved = disks[0].1.iter().find_map(|it| it.strip_prefix(RESERVED)?.first_chunk());
-        assert_eq!(reserved, Some(&5u64.to_le_bytes()));
-        assert_eq!(backups.map(|backup| backup.mark()), [6, 6]);
-    }
-
-    /// A voter keeps an entry once, whether or not it was asked for its vote, and comes back with it. A decision that
-    /// refers to a record which is gone is refused.
-    #[test]
-    fn an_entry_is_kept_once() {
-        let mut disks = [const { (0, Vec::new()) }; 3];
-        let [mut primary, mut backup, mut spared] =
-            [0, 1, 2].map(|at| begin(at as u32 + 1, &mut disks[at]));
+    fn abridged_decisions_are_still_read() {
+        let mut disks = [const { (0, Vec::new()) }; 2];
+        let [mut primary, mut backup] = [0, 1].map(|at| begin(at as u32 + 1, &mut disks[at]));
         let entry = Bytes::from(vec![7; 1_000]);
         primary.propose(Time::START, entry.clone()).unwrap();
         tell(&mut primary, &mut disks[0], &mut backup);
         tell(&mut backup, &mut disks[1], &mut primary);
-        for (to, decision) in settle(&mut primary, &mut disks[0]) {
-            let group = if to == Voter(2) { &mut backup } else { &mut spared };
-            group.receive(Time::START, decision);
-            settle(group, &mut disks[to.0 as usize - 1]);
-        }
+        tell(&mut primary, &mut disks[0], &mut backup);
+        settle(&mut backup, &mut disks[1]);
         for (voter, mut disk) in (1..).zip(disks) {
-            assert_eq!(disk.1.iter().filter(|record| record.len() > entry.len()).count(), 1);
+            let decision = disk.1.iter_mut().find(|it| are_decisions(std::slice::from_ref(it)));
+            *decision.unwrap() = Bytes::from(b"QR\x01\xff\0\0\0\0\0\0\0\0".as_slice());
             let mut done = Vec::new();
             rise(voter, &disk).unwrap().take(&mut done);
             assert!(matches!(&done[0], Done::Commit { entries, .. } if *entries == [&entry]));
             disk.1.retain(|record| record.len() < entry.len());
-            assert_eq!(rise(voter, &disk).is_err(), voter != 3);
+            assert!(rise(voter, &disk).is_err());
         }
-    }
-
-    /// A backup that has recorded a proposal of its own first has no vote for the primary's; the primary's is recorded
-    /// whole when it wins all the same.
-    #[test]
-    fn who_has_begun_to_take_over_counts_no_votes() {
-        let mut disks = [const { (0, Vec::new()) }; 3];
-        let [mut primary, mut backup, mut third] =
-            [0, 1, 2].map(|at| begin(at as u32 + 1, &mut disks[at]));
-        backup.propose(Time::START, Bytes::from("loses")).unwrap();
-        backup.wake(backup.deadline().unwrap());
-        let wins =
-            Entry::Calls { by: 1, number: 0, epoch: Epoch(1), calls: Vec::new(), rewinds: 0 }
-                .encode();
-        primary.propose(Time::START, wins.clone().into()).unwrap();
-        for (to, request) in settle(&mut primary, &mut disks[0]) {
-            if to == Voter(2) { &mut backup } else { &mut third }.receive(Time::START, request);
-        }
-        settle(&mut backup, &mut disks[1]);
-        backup.receive_vote(Time::START, Voter(1), primary.vote.unwrap());
-        assert_eq!(backup.committed(), 0);
-        tell(&mut third, &mut disks[2], &mut primary);
-        tell(&mut primary, &mut disks[0], &mut backup);
-        settle(&mut backup, &mut disks[1]);
-        let mut done = Vec::new();
-        rise(2, &disks[1]).unwrap().take(&mut done);
-        assert!(matches!(&done[0], Done::Commit { entries, .. } if *entries == [&wins]));
     }
 
     /// One of three voters, with what its disk has.

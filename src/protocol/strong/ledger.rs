@@ -239,11 +239,6 @@ impl<'a> Entry<'a> {
         bytes
     }
 
-    /// Whether encoded bytes can be nothing but [`Entry::Calls`].
-    pub(super) fn are_calls(bytes: &[u8]) -> bool {
-        bytes.starts_with(b"\x81\xa5Calls")
-    }
-
     /// The entry that `bytes` are; none if they are not.
     pub(super) fn decode(bytes: &'a [u8]) -> Option<Self> {
         let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);

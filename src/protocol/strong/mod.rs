@@ -82,8 +82,8 @@ use super::time::Time;
 pub(super) use clock::STEP_MILLISECONDS_MIN;
 pub(crate) use flag::ModeRequest;
 pub(crate) use generation::BackupSource;
+pub use group::Voter;
 use group::{Group, Head, Purpose};
-pub use group::{Vote, Voter};
 pub use ledger::Call;
 pub use ledger::{Charter, VOTERS_MAX};
 use ledger::{Ledger, Phase};
@@ -99,7 +99,7 @@ pub use start::Start;
 pub use status::{StrongStatus, VoterStatus};
 pub use telling::Knows;
 pub use wishes::{SwitchOrder, Switched};
-pub use word::{StrongEvent, Word};
+pub use word::{StrongEvent, Vote, Word};
 
 /// How often is looked at what waits: a few times within the time that a client should not notice.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
@@ -385,12 +385,6 @@ impl Shard {
                 self.hear_of(from, slot);
                 self.hear_of_primary(primary);
             }
-            Word::Voted { from, vote } if self.node_of(from.0) == Some(peer) => {
-                self.hear_of(from, 0);
-                if let Some(group) = &mut self.strong.group {
-                    group.receive_vote(now, from.0, vote);
-                }
-            }
             Word::Applied { .. } | Word::Voted { .. } => self.counters.messages_refused += 1,
             Word::Ask { to, number } => self.tell_mark(now, peer, to, number, output),
             Word::Mark { from, number, mark } => {
@@ -588,6 +582,9 @@ impl Shard {
         }
         let mut seed = [0; 32];
         self.rng.fill(&mut seed);
+        // The library's priorities must be unpredictable, and the shard's generator is not.
+        let entropy = self.launched().map(|launch| launch.entropy).unwrap_or_default();
+        seed.iter_mut().zip(entropy).for_each(|(byte, secret)| *byte ^= secret);
         match Group::new(
             charter,
             voter,

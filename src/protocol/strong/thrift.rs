@@ -7,9 +7,6 @@
 //! - a decision leaves at once for backups whose clients have lately written or read. For the others it goes along
 //!   with whatever they are told next.
 //!
-//! Among three, a backup whose clients wait is told the primary's vote, so that it learns the decision by itself (`group`). A busy
-//! primary does that only where a single backup has such clients; the decision can wait then. That backup is always asked.
-//!
 //! What must stay true:
 //! - Messages are only delayed or dropped, as a network may do: nothing here bears on what is decided.
 //! - Nothing is held back for longer than [`HELD_MAX`]. That is what a backup of the quorum costs when it fails, once:
@@ -28,7 +25,7 @@ use super::super::id::NodeId;
 use super::super::shard::Shard;
 use super::super::time::Time;
 use super::group::Purpose;
-use super::{Vote, Voter, Word};
+use super::{Voter, Word};
 
 /// How long a message is held back at the most: longer than a slot takes on a LAN, and a fraction of the time after
 /// which a backup takes over.
@@ -70,16 +67,12 @@ pub(super) struct Thrift {
 struct Backup {
     /// The last slot that it has replied to before that was decided.
     replied: Option<u64>,
-    /// The last slot for which it was told the primary's vote.
-    told: Option<u64>,
     /// Until when somebody is taken to wait for it to apply what is decided.
     awaited_until: Time,
     /// The request for the slot that is under way, and when it is due.
     request: Option<(Time, Word)>,
     /// The same of decisions.
     decisions: Vec<(Time, Word)>,
-    /// Whether it has had the votes to learn these by itself.
-    has_learned: bool,
 }
 
 impl Backup {
@@ -94,7 +87,7 @@ impl Backup {
 
     /// Whether anybody waits for decisions that are held back.
     fn misses_decisions(&self, now: Time) -> bool {
-        now < self.awaited_until && !self.has_learned
+        now < self.awaited_until
     }
 
     fn has_room(&self, decision: &Word) -> bool {
@@ -147,9 +140,7 @@ impl Thrift {
         if !self.is_under_way(slot) {
             self.begin(now, slot);
         }
-        let may_hold = self.is_thrifty(now, slot)
-            && !slot.is_multiple_of(PROBE_SLOTS)
-            && !self.awaited(now).eq([to]);
+        let may_hold = self.is_thrifty(now, slot) && !slot.is_multiple_of(PROBE_SLOTS);
         let backup = self.backups.entry(to).or_default();
         if may_hold && !backup.is_needed(slot) {
             backup.request = Some((now + HELD_MAX, word));
@@ -162,29 +153,11 @@ impl Thrift {
     fn decision(&mut self, now: Time, to: NodeId, slot: u64, word: Word) -> Option<Word> {
         let may_hold = self.is_thrifty(now, slot);
         let Some(backup) = self.backups.get_mut(&to) else { return Some(word) };
-        backup.has_learned = backup.told == Some(slot) && backup.replied == Some(slot);
         if !may_hold || backup.misses_decisions(now) || !backup.has_room(&word) {
             return Some(word);
         }
         backup.decisions.push((now + HELD_MAX, word));
         None
-    }
-
-    /// Who is to be told the primary's vote.
-    fn vote(&mut self, now: Time, slot: u64) -> Vec<NodeId> {
-        let awaited: Vec<NodeId> = self.awaited(now).collect();
-        if awaited.len() > 1 && self.is_thrifty(now, slot) {
-            return Vec::new();
-        }
-        for to in &awaited {
-            self.backups.entry(*to).and_modify(|backup| backup.told = Some(slot));
-        }
-        awaited
-    }
-
-    /// The backups whose clients wait.
-    fn awaited(&self, now: Time) -> impl Iterator<Item = NodeId> {
-        self.backups.iter().filter(move |(_, it)| now < it.awaited_until).map(|(node, _)| *node)
     }
 
     fn begin(&mut self, now: Time, slot: u64) {
@@ -225,7 +198,7 @@ impl Shard {
     /// ledger has changed, or this node is about to end.
     pub(crate) fn tell_decisions(&mut self, now: Time, output: &mut Output) {
         for backup in self.strong.thrift.backups.values_mut() {
-            (backup.awaited_until, backup.has_learned) = (now + AWAITED_TIME, false);
+            backup.awaited_until = now + AWAITED_TIME;
         }
         self.settle_thrift(now, output);
     }
@@ -245,15 +218,6 @@ impl Shard {
             _ => [Some(word), None],
         };
         words.into_iter().flatten().for_each(|word| self.say(node, word, output));
-    }
-
-    /// Tells the primary's vote to the backups that have a use for it.
-    pub(super) fn tell_vote(&mut self, now: Time, vote: Vote, output: &mut Output) {
-        let Some(group) = &self.strong.group else { return };
-        let from = (group.voter(), group.durable());
-        for to in self.strong.thrift.vote(now, vote.slot) {
-            self.say(to, Word::Voted { from, vote }, output);
-        }
     }
 
     /// Sends what is not to be held back any longer.

@@ -15,7 +15,7 @@ use super::super::version::VersionVector;
 use super::catching_up::Install;
 use super::requests::Outcome;
 use super::succession::Proposal;
-use super::{Call, Charter, Orphan, SwitchOrder, Switched, Vote, Voter};
+use super::{Call, Charter, Orphan, SwitchOrder, Switched, Voter};
 
 /// What members say to each other about the log and the mode.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -31,7 +31,7 @@ pub enum Word {
         /// Opaque.
         bytes: Bytes,
     },
-    /// The primary's own vote is durable; for backups whose clients wait. Lost: they wait for the decision.
+    /// Never sent, and refused; kept for programs written against 0.1.0.
     Voted {
         /// The sender, and the number of the last record that it has made durable.
         from: (Voter, u64),
@@ -320,4 +320,11 @@ pub enum StrongEvent {
         /// They.
         nodes: Vec<NodeId>,
     },
+}
+
+/// The payload of [`Word::Voted`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Vote {
+    slot: u64,
+    proposal: (Voter, u64, u64),
 }

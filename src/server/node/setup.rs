@@ -25,7 +25,7 @@ const DISCOVERY_TIME: Duration = Duration::from_secs(3);
 const DISCOVERY_HESITATION: Duration = Duration::from_secs(2);
 
 /// Describes where and with which flags the node runs.
-pub(super) fn launch(config: &NodeConfig, options: &StartOptions) -> Launch {
+pub(super) fn launch(config: &NodeConfig, options: &StartOptions) -> Result<Launch, StartError> {
     let mut address = config.listen;
     if address.ip().is_unspecified() {
         let mut own = interfaces().into_iter().flatten().flat_map(|card| card.addresses);
@@ -35,11 +35,14 @@ pub(super) fn launch(config: &NodeConfig, options: &StartOptions) -> Launch {
         let path = storage.directory.canonicalize().unwrap_or_else(|_| storage.directory.clone());
         XxHash3_64::oneshot(path.as_os_str().as_encoded_bytes())
     });
-    Launch {
+    let mut entropy = [0; 32];
+    getrandom::fill(&mut entropy).map_err(StartError::Random)?;
+    Ok(Launch {
+        entropy,
         site: Site { address, directory },
         flag: options.consistency,
         initial_voters: options.initial_voters,
-    }
+    })
 }
 
 pub(super) fn random() -> Result<u64, StartError> {

@@ -1,10 +1,10 @@
-//! The bytes of the log's library: what its messages, records and state say, where it does not tell.
+//! Reads what the consensus library has no public call for, from its messages, records and state. Nothing here
+//! changes what the library writes or sends.
 //!
 //! Its pinned version fixes these formats, and the tests of `group` hold them against what it really writes. Numbers are
 //! little-endian. What does not have the expected form is nothing to us, and is left for the library to judge.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::Voter;
 
@@ -15,10 +15,7 @@ const DECIDED: &[u8] = b"QR\x01\x04";
 /// The same of what a voter has taken note of for a slot that is not decided.
 const RECORDED: &[u8] = b"QR\x01\x06";
 
-/// The same of a reservation.
-pub(super) const RESERVED: &[u8] = b"QR\x01\x03";
-
-/// The same of a record of our own: the slot is decided as it was recorded; see [`abridge`].
+/// The same of a record that 0.1.0 wrote in place of a decision: the slot is decided as it was recorded.
 const AS_RECORDED: &[u8] = b"QR\x01\xff";
 
 /// Where the first proposal begins in what is [`RECORDED`]: behind the slot, the step and a tag.
@@ -36,41 +33,6 @@ const FIRST_STEP: &[u8] = &4u32.to_le_bytes();
 
 /// What a proposal of the primary begins with.
 const PRIMARY_PRIORITY: &[u8] = &u64::MAX.to_le_bytes();
-
-/// A voter's record that the first thing it has heard of a slot was the primary's proposal. A majority of them decide the
-/// slot, whoever counts them: the fast path of QuePaxa, algorithm 4.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Vote {
-    pub(in super::super) slot: u64,
-    /// The library's name for the proposal: the primary, its life, and a number in that.
-    proposal: (Voter, u64, u64),
-}
-
-impl Vote {
-    /// The vote that a record is.
-    pub(super) fn recorded(record: &[u8]) -> Option<Self> {
-        let (slot, rest) = record.strip_prefix(RECORDED)?.split_first_chunk()?;
-        // One byte says that there is a first proposal.
-        Self::of(*slot, rest.strip_prefix(FIRST_STEP)?.strip_prefix(&[1])?)
-    }
-
-    /// The vote that a request asks for.
-    pub(super) fn requested(request: &[u8]) -> Option<Self> {
-        let (slot, rest) = request.get(HEAD_BYTES..)?.split_first_chunk()?;
-        Self::of(*slot, rest.strip_prefix(FIRST_STEP)?)
-    }
-
-    fn of(slot: [u8; 8], proposal: &[u8]) -> Option<Self> {
-        let (primary, rest) = proposal.strip_prefix(PRIMARY_PRIORITY)?.split_first_chunk()?;
-        let (life, rest) = rest.split_first_chunk()?;
-        let [slot, life, number] = [slot, *life, *rest.first_chunk()?].map(u64::from_le_bytes);
-        Some(Self { slot, proposal: (Voter(u32::from_le_bytes(*primary)), life, number) })
-    }
-
-    pub(super) fn primary(self) -> Voter {
-        self.proposal.0
-    }
-}
 
 /// What a message of the log is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -111,7 +73,7 @@ impl Head {
         let from = rest.get(16 + 8..)?.first_chunk()?;
         let slot = message.get(HEAD_BYTES..)?.first_chunk().copied().map(u64::from_le_bytes);
         let purpose = match (kind, slot) {
-            (1, Some(slot)) if Vote::requested(message).is_some() => Purpose::Request(slot),
+            (1, Some(slot)) if is_fast(message) => Purpose::Request(slot),
             (1, Some(slot)) => Purpose::SlowRequest(slot),
             (2, Some(slot)) => Purpose::Reply(slot),
             (3, Some(slot)) => Purpose::Decision(slot),
@@ -122,44 +84,16 @@ impl Head {
     }
 }
 
-/// The message that tells that the proposal in a [`Purpose::Request`] is decided: the same of another kind, without the step.
-pub(super) fn decision_of(request: &[u8]) -> Bytes {
-    let (head, step) = request.split_at(HEAD_BYTES + 8);
-    [b"QP\x01\x03", &head[4..], &step[FIRST_STEP.len()..]].concat().into()
-}
-
-/// Makes a reservation reach one slot further, and answers that slot; leaves other records as they are.
-///
-/// A primary must not use its priority twice for a slot, so it reserves slots durably before it asks for them, and
-/// after a start does without the priority in all that were reserved. The library renews a reservation only when it has
-/// run out: every fifth slot would wait for the primary's sync before the backups begin theirs. With one slot more on
-/// the disk, that slot is asked for while the next reservation is synced. To reserve more than is used is always safe.
-pub(super) fn reserve_ahead(record: &mut Bytes) -> Option<u64> {
-    let last = slot_of(record, RESERVED)?.checked_add(1)?;
-    *record = sealed(&[RESERVED, &last.to_le_bytes()]);
-    Some(last)
+/// Whether a request is for the first step, with the primary's priority.
+fn is_fast(request: &[u8]) -> bool {
+    let proposal = request.get(HEAD_BYTES + 8..).and_then(|rest| rest.strip_prefix(FIRST_STEP));
+    proposal.is_some_and(|proposal| proposal.starts_with(PRIMARY_PRIORITY))
 }
 
 /// Whether records tell nothing but what is decided. A majority has made that durable before, so that a
 /// voter which loses them learns it again; one that votes alone decides the same again.
 pub(super) fn are_decisions(records: &[Bytes]) -> bool {
     records.iter().all(|record| record.starts_with(DECIDED))
-}
-
-/// Whether the slot of a recorded [`Vote`] has only entries that pass a test, and nothing of the library's own.
-pub(super) fn has_only(vote: &[u8], test: fn(&[u8]) -> bool) -> bool {
-    let all = || {
-        // Behind the proposal's priority, name, tag and length.
-        let (count, mut rest) = vote.get(PROPOSAL_AT + 8 + 20 + 1 + 4..)?.split_first_chunk()?;
-        (0..u32::from_le_bytes(*count)).try_for_each(|_| {
-            // Behind the entry's name, and the kind that ours have.
-            let (length, entry) = rest.get(20..)?.strip_prefix(&[0])?.split_first_chunk()?;
-            let (entry, after) = entry.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-            rest = after;
-            test(entry).then_some(())
-        })
-    };
-    all().is_some()
 }
 
 /// The first slot after all that these records tell of.
@@ -179,20 +113,7 @@ fn sealed(parts: &[&[u8]]) -> Bytes {
     [parts, &[&checksum.to_le_bytes()]].concat().concat().into()
 }
 
-/// A record as it is kept behind these others. Nearly every decision is for what the voter has just recorded, and says
-/// only that: the entries would be a third of the journal.
-pub(super) fn abridge(record: Bytes, before: &[Bytes]) -> Bytes {
-    if let Some(slot) = slot_of(&record, DECIDED)
-        && let Some(proposal) = proposal_recorded(slot, before)
-        && record.get(DECIDED.len() + 8..record.len() - 4) == Some(proposal)
-    {
-        return [AS_RECORDED, &slot.to_le_bytes()].concat().into();
-    }
-    // The library's buffer is twice as long.
-    Vec::from(record).into_boxed_slice().into()
-}
-
-/// Undoes [`abridge`]. What cannot be made whole is left for the library to refuse.
+/// Restores the decision behind an [`AS_RECORDED`] record. What cannot be made whole is left for the library to refuse.
 pub(super) fn unabridge(record: &Bytes, before: &[Bytes]) -> Bytes {
     let whole =
         |slot: u64| Some(sealed(&[DECIDED, &slot.to_le_bytes(), proposal_recorded(slot, before)?]));

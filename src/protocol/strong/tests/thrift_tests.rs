@@ -113,8 +113,7 @@ fn who_fails_in_the_quorum_costs_one_wait() {
 fn clients_of_a_backup_wait_for_nothing_that_is_held_back() {
     let mut busy = Busy::new(3);
     let (spared, needed) = (busy.spared(), busy.asked.borrow()[0]);
-    // As long as it alone has clients it is asked, and counts the votes by itself.
-    for (at, hops) in [(spared, 2), (spared, 2), (needed, 4), (spared, 4)] {
+    for (at, hops) in [(spared, 4), (spared, 4), (needed, 4), (spared, 4)] {
         let token = busy.cluster.set(at, "other", "value");
         assert_eq!(busy.answer(token).1, hops * HOP);
         busy.cluster.pass(HOP);
@@ -126,19 +125,6 @@ fn clients_of_a_backup_wait_for_nothing_that_is_held_back() {
     busy.cluster.set(busy.primary, "other", "value");
     let answer = Answer::Bulk(busy.writes.to_string().into());
     assert_eq!(busy.answer(token), (Reply::Operated { answer, written: None }, 3 * HOP));
-}
-
-/// A decision that a backup should have learned by itself is only held back.
-#[test]
-fn a_lost_vote_costs_one_wait() {
-    let mut busy = Busy::new(3);
-    busy.cluster.on_words(|_, _, word| match word {
-        Word::Voted { .. } => Passing::Lost,
-        _ => Passing::Arrives,
-    });
-    let needed = busy.asked.borrow()[0];
-    let token = busy.cluster.set(needed, "other", "value");
-    assert_eq!(busy.answer(token).1, HELD_MAX + 4 * HOP);
 }
 
 /// Whoever asks who holds a write, at the primary or of it, has all backups told.
