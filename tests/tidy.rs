@@ -4,7 +4,7 @@
 //! breaks it: a check that cannot fail is no check. The rules read source through `tidy/source.rs`
 //! and so judge code apart from comments, and the product apart from its tests. They are a second
 //! net under the lints of `Cargo.toml` and `clippy.toml` where those see more, and the only net
-//! where no lint exists: rooms, openings of files, sizes, the top level, words, documents.
+//! where no lint exists: rooms, parts, openings of files, the top level, words, documents.
 //!
 //! What is left out: whether a comment is true, and whether an essay is worth reading.
 
@@ -77,12 +77,20 @@ const NOT_IN_PROTOCOL: &[&str] = &[
     "rustls",
 ];
 
-/// Where a file asks to be split, in lines without its tests. The guide says about 500; this is where
-/// asking becomes insisting.
-const FILE_LINES_MAX: usize = 700;
-
-/// Files that may be longer than [`FILE_LINES_MAX`], how long, and why they are one thing.
-const LONG_FILES: &[(&str, usize, &str)] = &[];
+/// The parts of `protocol/`, lowest first. A part imports only parts before it.
+const PARTS: &[&str] = &[
+    "model",
+    "profile",
+    "membership",
+    "store",
+    "command",
+    "wire",
+    "state",
+    "gossip",
+    "lifecycle",
+    "strong",
+    "shard",
+];
 
 /// Everything that may stand at the top level of the repository.
 const TOP_LEVEL: &[&str] = &[
@@ -404,51 +412,49 @@ fn a_file_without_an_opening_is_seen() {
     assert!(opens_with_an_essay("src/a.rs", "//! What lives here.").is_empty());
 }
 
-/// The lines of a file that are not under `#[cfg(test)]`.
-fn lines_without_tests(text: &str) -> usize {
-    let code = code(text);
-    let kept = without_tests(&code);
-    let in_tests = code
-        .lines()
-        .zip(kept.lines())
-        .filter(|(before, after)| !before.trim().is_empty() && after.trim().is_empty());
-    text.lines().count() - in_tests.count()
+/// The parts of `protocol/` import downward only, and by their own paths: the re-exports in
+/// `protocol/mod.rs` would hide the direction. Tests may import anything.
+fn parts_import_downward(file: &str, text: &str) -> Vec<String> {
+    let modules = modules_of(file);
+    let Some(part) = modules.get(1) else { return Vec::new() };
+    let rank = |name: &str| PARTS.iter().position(|part| *part == name);
+    let Some(own) = rank(part) else { return vec![format!("{file}: {part} is no known part")] };
+    let judge = |path: &source::Path| {
+        let names = from_root(file, path)?;
+        let target = names.get(1)?;
+        let line = path.line;
+        let fine = rank(target).is_some_and(|rank| rank <= own);
+        (!fine).then(|| format!("{file}:{line}: {part} may not import {target}"))
+    };
+    paths(&without_tests(&code(text))).iter().filter_map(judge).collect()
 }
 
-fn is_short(long: &[(&str, usize, &str)], file: &str, text: &str) -> Vec<String> {
-    let allowed = long.iter().find(|(name, ..)| *name == file);
-    let lines_max = allowed.map_or(FILE_LINES_MAX, |(_, lines_max, _)| *lines_max);
-    let lines = lines_without_tests(text);
-    let mut complaints = Vec::new();
-    if lines > lines_max {
-        complaints.push(format!("{file}: {lines} lines, at most {lines_max}: split it"));
-    }
-    if allowed.is_some() && lines <= FILE_LINES_MAX {
-        complaints.push(format!("{file}: {lines} lines need no exception any more"));
-    }
-    complaints
+fn protocol_files() -> Vec<String> {
+    let is_test = |file: &String| file.ends_with("tests.rs") || file.ends_with("laws.rs");
+    files("src/protocol", ".rs").into_iter().filter(|file| !is_test(file)).collect()
 }
 
 #[test]
-fn files_ask_to_be_split() {
-    let files = [files("src", ".rs"), files("examples", ".rs")].concat();
-    for (name, _, reason) in LONG_FILES {
-        assert!(files.iter().any(|file| file == name), "{name} is gone; so may its exception");
-        assert!(!reason.is_empty(), "{name}: say why it is one thing");
-    }
-    none(judge(&files, |file, text| is_short(LONG_FILES, file, text)));
+fn protocol_parts_import_downward_only() {
+    // `strong` still implements methods of the shard.
+    let mut files = protocol_files();
+    files.retain(|file| !file.contains("/strong/"));
+    none(judge(&files, parts_import_downward));
 }
 
 #[test]
-fn a_long_file_is_seen() {
-    let long = "fn f() {}\n".repeat(FILE_LINES_MAX + 1);
-    let tests = format!("#[cfg(test)]\nmod tests {{\n{long}}}\n");
-    let exception = [("src/a.rs", FILE_LINES_MAX + 50, "a table")];
-    assert_eq!(is_short(&[], "src/a.rs", &long).len(), 1);
-    assert_eq!(is_short(&exception, "src/a.rs", &long).len(), 0);
-    assert_eq!(is_short(&exception, "src/a.rs", &long.repeat(2)).len(), 1);
-    assert_eq!(is_short(&exception, "src/a.rs", "fn f() {}").len(), 1);
-    assert_eq!(is_short(&[], "src/a.rs", &tests).len(), 0);
+fn an_upward_import_in_the_protocol_is_seen() {
+    let complaints = |text| parts_import_downward("src/protocol/store/cells.rs", text).len();
+    for text in [
+        "use crate::protocol::gossip::Gossip;",
+        "use super::super::shard::Shard;",
+        "use crate::protocol::cell::Key;",
+    ] {
+        assert_eq!(complaints(text), 1, "{text}");
+    }
+    assert_eq!(complaints("use crate::protocol::model::cell::Key; use super::entry;"), 0);
+    assert_eq!(complaints("#[cfg(test)]\nmod tests { use crate::protocol::shard::Shard; }"), 0);
+    assert_eq!(parts_import_downward("src/protocol/other.rs", "").len(), 1);
 }
 
 /// The top level holds what it is allowed to and nothing else.

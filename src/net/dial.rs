@@ -19,7 +19,7 @@ use super::candidates::{Ticket, Turn};
 use super::door::Met;
 use super::identity::SERVER_NAME;
 use crate::protocol::id::NodeId;
-use crate::protocol::slack;
+use crate::protocol::model::slack;
 
 /// From the first packet to the end of the TLS handshake. A second attempt finds a healed network
 /// sooner than QUIC's repetitions, which double.

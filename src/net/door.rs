@@ -26,7 +26,7 @@ use super::link::{Introduction, Link};
 use super::twins::Standing;
 use super::{Net, NetEvent};
 use crate::protocol::id::NodeId;
-use crate::protocol::slack;
+use crate::protocol::model::slack;
 
 /// Attempts that may be in their handshake at once. Beyond it newcomers are turned away.
 const HANDSHAKES_MAX: usize = 256;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quinn::Connection;
 
 use crate::lock::Mutex;
-use crate::protocol::slack::ROUND_TRIP_COVERED;
+use crate::protocol::model::slack::ROUND_TRIP_COVERED;
 
 /// The measured minimum spans the current window of this length and the one before.
 const WINDOW: Duration = Duration::from_secs(2);

@@ -34,15 +34,15 @@ mod wire;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use self::clock::Clock;
-use self::peer::Peer;
-use self::swim::Swim;
-use self::wire::{Identity, Talk};
-use super::id::NodeId;
-use super::slack;
-use super::time::Time;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::slack;
+use crate::protocol::model::time::Time;
+use clock::Clock;
+use peer::Peer;
+use swim::Swim;
+use wire::{Identity, Talk};
 
-pub use self::peer::PeerState;
+pub use crate::protocol::membership::peer::PeerState;
 
 /// Peers that are remembered; beyond it, who has been away longest is forgotten. Four times the links
 /// that a node has at most, so that restarts under new names fit.

@@ -10,9 +10,9 @@ use serde::Serialize;
 
 use super::mode::called;
 use super::node::Node;
-use crate::protocol::availability::Availability;
 use crate::protocol::delta::Progress;
 use crate::protocol::shard::Shard;
+use crate::protocol::store::availability::Availability;
 use crate::protocol::time::Time;
 
 /// How often at the most the log hears how far it is.

@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering;
 use super::advice::{TO_BEGIN, awaited};
 use super::node::{Inner, QUARANTINE};
 use crate::protocol::event::Event;
-use crate::protocol::notice::Notice;
 use crate::protocol::roster::MEMBERS_MAX;
 use crate::protocol::strong::StrongEvent;
 use crate::protocol::time::Time;
+use crate::protocol::wire::notice::Notice;
 
 /// Logs a notice at its level.
 pub(super) fn log_notice(notice: Notice) {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::clients::Card;
 use super::command::{Command, Flags, Verb};
-use crate::protocol::availability::Availability;
+use crate::protocol::store::availability::Availability;
 use crate::server::Node;
 
 /// The error, with Redis' code, on which client libraries retry.

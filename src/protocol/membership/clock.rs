@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use crate::protocol::time::Time;
+use crate::protocol::model::time::Time;
 
 /// How much later than asked a wake may come without being taken for starvation: timers of a busy
 /// machine are some milliseconds late, a node without a processor is late by far more.

@@ -7,7 +7,7 @@ use foca::State;
 use serde::Serialize;
 
 use super::wire::Life;
-use crate::protocol::time::Time;
+use crate::protocol::model::time::Time;
 
 /// Whether a peer answers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]

@@ -13,8 +13,8 @@ use foca::{Config, Foca, Member, NoCustomBroadcast, Notification, Runtime, State
 
 use super::peer::View;
 use super::wire::{DATAGRAM_BYTES_MAX, ENDS_BYTES, Identity, Life, Wire, to_wire};
-use crate::protocol::id::NodeId;
-use crate::protocol::time::Time;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
 
 /// How often SWIM probes a member at random: the watch of neighbours notices a death sooner, this one
 /// also notices when both died, and whether others can hear whom we cannot.

@@ -20,7 +20,7 @@
 use bytes::{Buf, BufMut};
 use foca::{Codec, Header, Member, Message, State};
 
-use crate::protocol::id::NodeId;
+use crate::protocol::model::id::NodeId;
 
 /// The longest datagram that is made or accepted: fits one packet on every path that QUIC uses.
 pub(super) const DATAGRAM_BYTES_MAX: usize = 1_100;

@@ -16,8 +16,8 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::Deserialize;
-use serde::de::{self, Deserializer, SeqAccess, Visitor};
+use serde::de::{Deserializer, SeqAccess, Visitor};
+use serde::{Deserialize, de};
 
 use super::{
     Between, Cut, Ends, Groups, Link, LinkChange, NodeRange, Nodes, Override, Partition, Profile,

@@ -17,14 +17,19 @@ use proptest::strategy::Strategy as _;
 use proptest::test_runner::{Config as RunnerConfig, RngAlgorithm, TestRng, TestRunner};
 
 use super::*;
-use crate::protocol::cell::{CellWrite, Content};
-use crate::protocol::codec;
-use crate::protocol::config::Strategy;
-use crate::protocol::digest::DigestHash;
-use crate::protocol::id::Origin;
-use crate::protocol::message::ExchangeId;
+use crate::protocol::model::cell::Field;
+use crate::protocol::model::cell::Key;
+use crate::protocol::model::cell::{CellWrite, Content};
+use crate::protocol::model::config::Strategy;
+use crate::protocol::model::digest::DigestHash;
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::stamp::Stamp;
+use crate::protocol::model::time::WallTime;
+use crate::protocol::model::version::Intervals;
 use crate::protocol::store::tests::merged;
-use crate::protocol::time::WallTime;
+use crate::protocol::wire::codec;
+use crate::protocol::wire::event::Event;
+use crate::protocol::wire::message::ExchangeId;
 
 const NODES: usize = 3;
 
@@ -127,7 +132,7 @@ impl World {
             );
         }
         if self.fault == Fault::SkipsReplaced {
-            let outgoing = &mut self.shards[at].exchanges.outgoing;
+            let outgoing = &mut self.shards[at].gossip.exchanges_mut().outgoing;
             outgoing.iter_mut().for_each(|(_, exchange)| exchange.forget_replacing());
         }
     }
@@ -136,13 +141,13 @@ impl World {
         let shard = &mut self.shards[at];
         let names: BTreeMap<(u8, u8), bool> =
             cells.iter().map(|(key, field, gone)| ((*key, *field), *gone)).collect();
-        let value = shard.seq.to_le_bytes();
+        let value = shard.state.seq.to_le_bytes();
         let cells: Vec<CellWrite> = names
             .into_iter()
             .map(|((key, field), gone)| {
                 let key = Key::from(&[key][..]);
                 let field = Field::new(if field == 0 { &[] } else { std::slice::from_ref(&field) });
-                let seen = shard.store.seen(&key, &field, shard.config.origin);
+                let seen = shard.state.store.seen(&key, &field, shard.state.config.origin);
                 let content = if gone { Content::Tombstone } else { Content::from(&value[..]) };
                 CellWrite { key, field, content, seen }
             })
@@ -164,8 +169,8 @@ impl World {
         match &envelope.message {
             Message::Delta { .. } if self.fault == Fault::MergesEarly => {
                 let sender = &self.shards[from.0 as usize - 1];
-                let mut outgoing = sender.exchanges.outgoing.iter();
-                merges = outgoing.any(|(peer, _)| *peer == to).then(|| sender.vector.clone());
+                let mut outgoing = sender.gossip.exchanges().outgoing.iter();
+                merges = outgoing.any(|(peer, _)| *peer == to).then(|| sender.state.vector.clone());
             }
             Message::Delta { chunk, .. } if self.fault == Fault::MarksWholeWrites => {
                 let stamps: BTreeSet<_> = chunk.writes.iter().map(|write| write.stamp).collect();
@@ -175,12 +180,12 @@ impl World {
             Message::Delta { round, chunk, .. }
                 if [Fault::TakesAnything, Fault::MixesSendings].contains(&self.fault) =>
             {
-                self.shards[at].exchanges.tell(from, *round, chunk.against);
+                self.shards[at].gossip.exchanges_mut().tell(from, *round, chunk.against);
             }
             _ => {}
         }
         self.handle(at, Input::Message(from, envelope));
-        let vector = &mut self.shards[at].vector;
+        let vector = &mut self.shards[at].state.vector;
         for dot in marks {
             vector.insert(dot);
         }
@@ -221,7 +226,7 @@ impl World {
             Step::Pass(millis) => self.pass(Duration::from_millis(*millis)),
             Step::Restart(at) => {
                 self.restarts += 1;
-                let mut config = self.shards[*at].config.clone();
+                let mut config = self.shards[*at].state.config.clone();
                 config.origin = Origin(100 + self.restarts);
                 config.seed = 100 + self.restarts;
                 self.shards[*at] = Shard::new(config);
@@ -237,12 +242,12 @@ impl World {
     /// The two laws, and that the model and the books agree.
     fn check(&self) -> Result<(), TestCaseError> {
         for shard in &self.shards {
-            let cells = shard.store.dump();
+            let cells = shard.state.store.dump();
             for (stamp, dot, _) in cells.values() {
-                prop_assert!(shard.vector.contains(*dot), "{stamp} is held but not marked");
+                prop_assert!(shard.state.vector.contains(*dot), "{stamp} is held but not marked");
             }
             for (dot, (stamp, (key, field), _)) in &self.made {
-                if !shard.vector.contains(*dot) {
+                if !shard.state.vector.contains(*dot) {
                     continue;
                 }
                 let stands = |field: &Field| cells.get(&(key.clone(), field.clone()));
@@ -251,11 +256,11 @@ impl World {
                 prop_assert!(
                     own || covered,
                     "{:?} has marked {dot} but has nothing in its place",
-                    shard.config.node
+                    shard.state.config.node
                 );
             }
-            let claimed: u64 = shard.vector.iter().map(|(_, held)| expanse(held)).sum();
-            let marked = self.made.keys().filter(|dot| shard.vector.contains(**dot)).count();
+            let claimed: u64 = shard.state.vector.iter().map(|(_, held)| expanse(held)).sum();
+            let marked = self.made.keys().filter(|dot| shard.state.vector.contains(**dot)).count();
             prop_assert_eq!(claimed, marked as u64, "marks only what was ever written");
         }
         Ok(())
@@ -272,14 +277,15 @@ impl World {
             self.pass(Duration::from_millis(250));
         }
         self.check()?;
-        let ours = self.shards[0].store.dump();
+        let ours = self.shards[0].state.store.dump();
         for shard in &self.shards {
             prop_assert_eq!(shard.summary(), self.shards[0].summary());
-            prop_assert_eq!(&shard.store.dump(), &ours);
-            prop_assert!(shard.exchanges.incoming.is_empty());
-            prop_assert!(shard.exchanges.outgoing.is_empty());
+            prop_assert_eq!(&shard.state.store.dump(), &ours);
+            prop_assert!(shard.gossip.exchanges().incoming.is_empty());
+            prop_assert!(shard.gossip.exchanges().outgoing.is_empty());
         }
-        let marked = self.made.iter().filter(|(dot, _)| self.shards[0].vector.contains(**dot));
+        let marked =
+            self.made.iter().filter(|(dot, _)| self.shards[0].state.vector.contains(**dot));
         let expected =
             merged(marked.map(|(dot, (stamp, name, content))| {
                 (name.clone(), (*stamp, *dot, content.clone()))

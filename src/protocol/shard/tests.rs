@@ -3,20 +3,28 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::protocol::boundary::{Lane, Request};
-use crate::protocol::cell::{CellWrite, Content};
-use crate::protocol::cell::{KEY_BYTES_MAX, Seen, WRITE_BYTES_MAX};
-use crate::protocol::codec;
-use crate::protocol::delta::Captured;
-use crate::protocol::delta::{Chunk, Load};
-use crate::protocol::digest::{Digest, DigestHash};
-use crate::protocol::id::Origin;
-use crate::protocol::message::{ExchangeId, Wish};
-use crate::protocol::operation::{End, Lists, Moment, Operation, Word};
-use crate::protocol::roster::State;
+use crate::protocol::command::operation::{End, Lists, Moment, Operation, Word};
+use crate::protocol::gossip::delta::{Captured, Chunk, Load};
+use crate::protocol::lifecycle::roster::State;
+use crate::protocol::model::cell::Field;
+use crate::protocol::model::cell::Write;
+use crate::protocol::model::cell::{CellWrite, Content, KEY_BYTES_MAX, Seen, WRITE_BYTES_MAX};
+use crate::protocol::model::digest::{Digest, DigestHash};
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::stamp::Stamp;
+use crate::protocol::model::time::WallTime;
+use crate::protocol::model::version::Intervals;
 use crate::protocol::store::Cursor;
-use crate::protocol::time::WallTime;
-use crate::protocol::version::Intervals;
+use crate::protocol::wire::boundary::Sender;
+use crate::protocol::wire::boundary::Token;
+use crate::protocol::wire::boundary::{Lane, Request};
+use crate::protocol::wire::codec;
+use crate::protocol::wire::event::Event;
+use crate::protocol::wire::event::Misdeed;
+use crate::protocol::wire::message::RoundId;
+use crate::protocol::wire::message::{ExchangeId, Wish};
+use std::collections::VecDeque;
 
 /// Nodes 1, 2, … in memory; messages wait until they are delivered or dropped.
 struct Cluster {
@@ -52,7 +60,7 @@ impl Cluster {
         };
         for one in 0..cluster.shards.len() {
             for other in 0..cluster.shards.len() {
-                let peer = cluster.shards[other].config.node;
+                let peer = cluster.shards[other].state.config.node;
                 cluster.handle(one, Input::PeerUp(peer, Duration::from_millis(1)));
             }
         }
@@ -64,7 +72,7 @@ impl Cluster {
     fn handle(&mut self, at: usize, input: Input<'_>) -> Option<Reply> {
         let mut output = Output::default();
         self.shards[at].handle(self.now, input, &mut output);
-        let from = self.shards[at].config.node;
+        let from = self.shards[at].state.config.node;
         for send in output.send {
             let frame = codec::encode(&send.envelope);
             for to in send.to.iter() {
@@ -89,7 +97,7 @@ impl Cluster {
 
     fn deliver(&mut self) {
         while let Some((from, to, frame)) = self.under_way.pop_front() {
-            let at = self.shards.iter().position(|shard| shard.config.node == to);
+            let at = self.shards.iter().position(|shard| shard.state.config.node == to);
             let Some(at) = at.filter(|_| self.silent != Some(from)) else { continue };
             self.handle(at, Input::Message(from, codec::decode(&frame).unwrap()));
         }
@@ -167,7 +175,7 @@ fn a_missing_write_costs_a_round_trip_and_a_half() {
 #[test]
 fn how_far_a_peer_is_behind_is_known_from_rounds() {
     let mut cluster = Cluster::new(2, |config| config.eager = false);
-    let peer = cluster.shards[1].config.node;
+    let peer = cluster.shards[1].state.config.node;
     assert_eq!(cluster.shards[0].lag(peer), None);
     // Who holds nothing at all says nothing.
     cluster.set(1, "own", "v");
@@ -196,7 +204,7 @@ fn of_two_concurrent_writes_the_greater_stamp_wins_and_the_loser_is_told() {
     // Whoever writes next has seen both.
     cluster.set(0, "k", "three");
     cluster.deliver();
-    assert_eq!(cluster.shards.iter().map(|shard| shard.counters.conflicts).sum::<u64>(), 2);
+    assert_eq!(cluster.shards.iter().map(|shard| shard.state.counters.conflicts).sum::<u64>(), 2);
 }
 
 #[test]
@@ -209,7 +217,7 @@ fn an_overwritten_version_is_no_conflict_even_where_steps_are_missed() {
         cluster.pass(Duration::from_secs(5));
     }
     assert!(cluster.is_converged());
-    assert_eq!(cluster.shards.iter().map(|shard| shard.counters.conflicts).sum::<u64>(), 0);
+    assert_eq!(cluster.shards.iter().map(|shard| shard.state.counters.conflicts).sum::<u64>(), 0);
 }
 
 #[test]
@@ -219,7 +227,7 @@ fn a_runaway_stamp_is_refused_and_its_sender_quarantined() {
     let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(u64::MAX), origin: Origin(2) };
     let cells = vec![cluster.shards[1].cell_write(b"k", Content::Tombstone)];
     let to: std::sync::Arc<[_]> = [NodeId(1)].into();
-    let sender = cluster.shards[1].sender();
+    let sender = cluster.shards[1].state.sender();
     sender.push(&to, None, Write::new(stamp, 1, cells), &mut output);
     let envelope = output.send.remove(0).envelope;
     cluster.handle(0, Input::Message(NodeId(2), envelope));
@@ -279,7 +287,7 @@ fn damage_is_found_and_mended() {
         }
         cluster.pass(Duration::from_secs(5));
         assert!(cluster.is_converged());
-        cluster.shards[0].store.spoil(b"k3", spoilt.map(str::as_bytes));
+        cluster.shards[0].state.store.spoil(b"k3", spoilt.map(str::as_bytes));
         assert!(!cluster.is_converged(), "the fingerprint shows it");
         cluster.pass(Duration::from_secs(30));
         assert!(cluster.is_converged(), "mended: {spoilt:?}");
@@ -306,7 +314,7 @@ fn beyond_the_fan_out_hubs_pass_writes_on() {
 
 fn sent(to: u128, message: Message) -> Envelope {
     let mut output = Output::default();
-    let shard = crate::protocol::id::ShardId(0);
+    let shard = crate::protocol::model::id::ShardId(0);
     let sender = Sender { shard, epoch: Epoch(0), origin: Origin(9) };
     sender.send(NodeId(to), Lane::Push, message, &mut output);
     output.send.remove(0).envelope
@@ -329,13 +337,14 @@ fn after(message: impl Fn(RoundId) -> Message) -> (Cluster, Vec<Misdeed>) {
     cluster.events.clear();
     // So that 1 has asked in the round that 2 answers in.
     let mut output = Output::default();
-    cluster.shards[0].open_round(Time::START, NodeId(2), &mut output);
+    let Shard { gossip, state, .. } = &mut cluster.shards[0];
+    gossip.open_round(state, Time::START, NodeId(2), &mut output);
     let Message::Open { round, .. } = output.send[0].envelope.message else {
         panic!("opens with something else")
     };
-    let before = cluster.shards[0].vector.clone();
+    let before = cluster.shards[0].state.vector.clone();
     cluster.handle(0, Input::Message(NodeId(2), sent(1, message(round))));
-    assert_eq!(cluster.shards[0].vector, before, "nothing is marked");
+    assert_eq!(cluster.shards[0].state.vector, before, "nothing is marked");
     let misdeeds = cluster.events.iter().filter_map(|event| match event {
         Event::Quarantined { why, .. } => Some(*why),
         _ => None,
@@ -414,10 +423,10 @@ fn a_vector_is_merged_only_in_answer_to_a_digest() {
             }
             other => other,
         });
-        assert!(misdeeds.is_empty() && cluster.shards[0].counters.deltas_filled == 0);
+        assert!(misdeeds.is_empty() && cluster.shards[0].state.counters.deltas_filled == 0);
     }
     let (cluster, _) = after(|_| captured(RoundId(0), claiming(&[(3, 1)])));
-    assert_eq!(cluster.shards[0].counters.deltas_filled, 0, "nor in another round");
+    assert_eq!(cluster.shards[0].state.counters.deltas_filled, 0, "nor in another round");
 }
 
 #[test]
@@ -484,7 +493,7 @@ fn who_leaves_comes_back_only_when_told_to() {
     let reply = cluster.handle(0, Input::Request(Token(0), Request::Stay));
     assert_eq!(reply, Some(Reply::Nothing));
     cluster.handle(0, Input::Request(Token(0), Request::Leave));
-    let origin = cluster.shards[0].config.origin;
+    let origin = cluster.shards[0].state.config.origin;
     let written =
         |cluster: &Cluster| cluster.shards[0].vector().origin(origin).map(Intervals::last);
     let last = written(&cluster);
@@ -500,7 +509,7 @@ fn who_leaves_comes_back_only_when_told_to() {
         cluster.pass(Duration::from_secs(1));
     }
     assert_eq!(states(&cluster), [Some(State::Left); 3]);
-    assert_eq!(cluster.shards[0].config.origin, origin);
+    assert_eq!(cluster.shards[0].state.config.origin, origin);
     assert_eq!(written(&cluster), last, "it says once that it leaves");
     let reply = cluster.handle(0, Input::Request(Token(0), Request::Rebuild));
     assert_eq!(reply, Some(Reply::Nothing));
@@ -508,7 +517,7 @@ fn who_leaves_comes_back_only_when_told_to() {
     cluster.handle(0, Input::Request(Token(0), Request::Stay));
     cluster.pass(Duration::from_secs(10));
     assert_eq!(states(&cluster), [Some(State::Active); 3]);
-    assert_ne!(cluster.shards[0].config.origin, origin);
+    assert_ne!(cluster.shards[0].state.config.origin, origin);
     cluster.set(0, "after", "v");
     cluster.pass(Duration::from_secs(5));
     assert!(cluster.is_converged());
@@ -538,7 +547,7 @@ fn many_may_fill_one_node() {
     }
     cluster.deliver();
     assert!(cluster.is_converged(), "without waiting for anything");
-    assert!(cluster.shards[0].counters.deltas_filled > 0);
+    assert!(cluster.shards[0].state.counters.deltas_filled > 0);
 }
 
 /// While bulky deltas wait for credit that never comes, short ones go out.
@@ -593,9 +602,9 @@ fn behind(nodes: u64, keys: usize) -> Cluster {
 impl Cluster {
     /// Links the first node with all others, or ends these links.
     fn link_first(&mut self, up: bool) {
-        let first = self.shards[0].config.node;
+        let first = self.shards[0].state.config.node;
         for at in 1..self.shards.len() {
-            let peer = self.shards[at].config.node;
+            let peer = self.shards[at].state.config.node;
             let input = |peer| match up {
                 true => Input::PeerUp(peer, Duration::from_millis(1)),
                 false => Input::PeerDown(peer),
@@ -614,7 +623,7 @@ fn what_one_sends_is_not_asked_of_another() {
     cluster.link_first(true);
     cluster.deliver();
     assert!(cluster.is_converged());
-    let counters = cluster.shards[0].counters;
+    let counters = cluster.shards[0].state.counters;
     let (new, repeated) = (counters.writes_remote, counters.writes_repeated);
     assert_eq!(new, keys as u64);
     assert!(repeated <= keys as u64 / 10, "{repeated} writes came twice");
@@ -629,7 +638,7 @@ fn who_stalls_holds_up_nobody() {
     let donor = loop {
         let (from, to, frame) = cluster.under_way.pop_front().expect("somebody sends a part");
         let envelope: Envelope = codec::decode(&frame).unwrap();
-        let at = cluster.shards.iter().position(|shard| shard.config.node == to).unwrap();
+        let at = cluster.shards.iter().position(|shard| shard.state.config.node == to).unwrap();
         let begins =
             matches!(&envelope.message, Message::Delta { chunk, .. } if chunk.load.is_some());
         cluster.handle(at, Input::Message(from, envelope));
@@ -641,7 +650,7 @@ fn who_stalls_holds_up_nobody() {
     cluster.deliver();
     assert!(!cluster.is_converged());
     cluster.pass(Duration::from_secs(5));
-    assert_eq!(cluster.shards[0].counters.writes_remote, 1_000);
+    assert_eq!(cluster.shards[0].state.counters.writes_remote, 1_000);
 }
 
 /// Elements that are pushed at once lie in the same places, with the same answer, as if each came by itself, and readers
@@ -659,7 +668,7 @@ fn elements_pushed_at_once_lie_as_if_pushed_one_by_one() {
         let at_once =
             |elements| Input::Request(Token(0), Request::Push { key, elements, end, moment });
         let elements = ["a", "b", "c", "d"].map(Word::from);
-        if clusters[1].shards[0].store.cells() == 0 {
+        if clusters[1].shards[0].state.store.cells() == 0 {
             assert_eq!(clusters[1].handle(0, at_once(&elements)), Some(Reply::Nothing));
             clusters.iter_mut().for_each(|cluster| drop(operate(cluster, push(end, "e".into()))));
         }
@@ -671,7 +680,7 @@ fn elements_pushed_at_once_lie_as_if_pushed_one_by_one() {
         assert_eq!(answer, Some(last[3].clone()));
         clusters.iter_mut().for_each(Cluster::deliver);
         let cells = |at: usize, node: usize| {
-            let store = &clusters[at].shards[node].store;
+            let store = &clusters[at].shards[node].state.store;
             let kept = store.kept(&Cursor::default(), usize::MAX, true).0.into_iter();
             kept.map(|kept| (kept.seq, kept.cell.field, kept.cell.content)).collect::<Vec<_>>()
         };

@@ -17,13 +17,14 @@ use std::ops::Bound;
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 
-use super::super::cell::Field;
-use super::super::role::Role;
-use super::super::stamp::Dot;
 use super::entry::Cell;
-use super::names::{self, Names};
+use super::names;
+use super::names::Names;
 use super::orders::{Order, Orders};
 use super::places::Places;
+use crate::protocol::model::cell::Field;
+use crate::protocol::model::role::Role;
+use crate::protocol::model::stamp::Dot;
 
 /// So many cells are few: one of them is looked for with six comparisons by name, and by dot in
 /// all. In tests so few that the laws come across both forms.
@@ -436,10 +437,10 @@ mod tests {
 
     use proptest::prelude::*;
 
-    use super::super::super::cell::{Content, Seen};
-    use super::super::super::id::Origin;
-    use super::super::super::stamp::{Epoch, Lamport, Stamp};
     use super::*;
+    use crate::protocol::model::cell::{Content, Seen};
+    use crate::protocol::model::id::Origin;
+    use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
 
     fn cell(seq: u64) -> Cell {
         let origin = Origin(seq % 3);

@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use super::super::index::Slot;
-use super::super::time::WallTime;
 use super::Fingerprint;
+use super::index::Slot;
+use crate::protocol::model::time::WallTime;
 
 /// How far apart the bounds are up to which deadlines have passed: small beside the grace of `expiry`,
 /// large enough that a cluster has few steps to go through.

@@ -3,16 +3,16 @@
 //! Whoever changes the cells of a key looks at it before and has the books settled afterwards. When a key
 //! may be forgotten is decided in `expiry`.
 
-use super::super::cell::{Content, Field, Key};
-use super::super::expiry::{self, Claim, Ripe};
-use super::super::id::NodeId;
-use super::super::index::Slot;
-use super::super::role;
-use super::super::stamp::{Dot, Stamp};
-use super::super::time::WallTime;
+use super::claim::{CLAIMS_KEY, Claim, Ripe};
 use super::deadlines::Ending;
 use super::entry::{Cell, Entry};
+use super::index::Slot;
 use super::{Books, Fingerprint, Store, hash_cell};
+use crate::protocol::model::cell::{Content, Field, Key};
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::role;
+use crate::protocol::model::stamp::{Dot, Stamp};
+use crate::protocol::model::time::WallTime;
 
 /// What the books have of a key before its cells change.
 pub(super) struct Before {
@@ -204,7 +204,7 @@ impl Store {
 
     /// What members claim about deadlines: the numbers of the cell, and what is in it.
     pub(in crate::protocol) fn claims(&self) -> Vec<(NodeId, Stamp, Dot, Claim)> {
-        let Some(entry) = self.map.get(expiry::CLAIMS_KEY) else { return Vec::new() };
+        let Some(entry) = self.map.get(CLAIMS_KEY) else { return Vec::new() };
         let claim = |(field, cell): (Option<&Field>, &Cell)| {
             let node = <[u8; 16]>::try_from(field?.as_bytes()).ok().map(NodeId::from_bytes)?;
             Some((node, cell.stamp(), cell.dot(), Claim::decode(cell.content.value()?)?))

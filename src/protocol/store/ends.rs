@@ -19,16 +19,17 @@
 //!
 //! Once an end is collected as tombstones are, nobody needs to know of it: whoever writes then has a greater stamp.
 //!
-//! [`Seen::ends`]: super::super::cell::Seen::ends
+//! [`Seen::ends`]: crate::protocol::model::cell::Seen::ends
 
 use std::ops::Bound;
 
-use super::super::cell::{Content, Field, Key};
-use super::super::role::{self, Role};
-use super::super::stamp::{Dot, Stamp};
-use super::super::time::WallTime;
 use super::entry::{Cell, Entry, Fields, Winner, role_of};
 use super::{Books, Merged};
+use crate::protocol::model::cell::{Content, Field, Key};
+use crate::protocol::model::role;
+use crate::protocol::model::role::Role;
+use crate::protocol::model::stamp::{Dot, Stamp};
+use crate::protocol::model::time::WallTime;
 
 /// What an end at this deadline covers, with this stamp.
 fn covers((end, stamp): (WallTime, Stamp), of_role: Role, field: &Field, old: &Cell) -> bool {
@@ -192,13 +193,13 @@ mod tests {
 
     use proptest::prelude::*;
 
-    use super::super::super::cell::{CellWrite, Seen};
-    use super::super::super::id::Origin;
-    use super::super::super::role::Place;
-    use super::super::super::stamp::{Epoch, Lamport};
-    use super::super::Store;
-    use super::super::tests::from_scratch;
     use super::*;
+    use crate::protocol::model::cell::{CellWrite, Seen};
+    use crate::protocol::model::id::Origin;
+    use crate::protocol::model::role::Place;
+    use crate::protocol::model::stamp::{Epoch, Lamport};
+    use crate::protocol::store::Store;
+    use crate::protocol::store::tests::from_scratch;
 
     /// A cell of somebody's: of which kind, under which of two names, whether it has a value, by how much the
     /// stamp grows, and up to when its writer knows ends.

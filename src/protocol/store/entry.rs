@@ -8,14 +8,15 @@ use std::ops::Bound;
 
 use foldhash::fast::FixedState;
 
-use super::super::cell::{Content, Field, Key, Seen};
-use super::super::id::Origin;
-use super::super::index::{Index, Slot};
-use super::super::role::{self, ROLES, Role};
-use super::super::stamp::{Dot, Epoch, Lamport, Stamp};
-use super::super::time::WallTime;
 use super::cells::{At, Cells};
+use super::index::{Index, Slot};
 use super::{Books, Fingerprint, Loser, Merged, ends};
+use crate::protocol::model::cell::{Content, Field, Key, Seen};
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::role;
+use crate::protocol::model::role::{ROLES, Role};
+use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
+use crate::protocol::model::time::WallTime;
 
 /// A version of a cell as the store keeps it: the parts of [`Stamp`] and [`Dot`], packed.
 ///

@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::ops::Bound;
 
-use super::super::cell::Field;
+use crate::protocol::model::cell::Field;
 
 /// The most names in a run: few enough to be moved for one that comes between them. In tests so few that
 /// small keys have several runs.

@@ -17,12 +17,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use twox_hash::XxHash3_64;
 
-use super::super::cell::Field;
-use super::super::role::{self, Role};
 use super::cells::Cells;
 use super::entry::Cell;
 use super::names::Names;
 use super::shown::Kind;
+use crate::protocol::model::cell::Field;
+use crate::protocol::model::role;
+use crate::protocol::model::role::Role;
 
 /// What an order goes by.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

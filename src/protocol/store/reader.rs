@@ -7,13 +7,14 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::super::availability::SharedAvailability;
-use super::super::cell::{Content, Field, Key, Seen};
-use super::super::id::Origin;
-use super::super::operation::Version;
-use super::super::stamp::Stamp;
-use super::super::time::WallTime;
+use serde::{Deserialize, Serialize};
+
+use super::availability::SharedAvailability;
 use super::{Entry, Kind, Map, Shown, Text};
+use crate::protocol::model::cell::{Content, Field, Key, Seen};
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::stamp::Stamp;
+use crate::protocol::model::time::WallTime;
 
 /// A write of several cells is being merged, until this is dropped.
 pub(in crate::protocol) struct Several(Arc<AtomicU64>);
@@ -101,7 +102,7 @@ impl Reader {
     }
 
     /// Names what `key` shows here: other cells, another version. What the log has it at is told by
-    /// [`Keys::Versions`](crate::protocol::operation::Keys::Versions).
+    /// [`Keys::Versions`](crate::protocol::command::operation::Keys::Versions).
     pub fn version(&self, key: &[u8], now: WallTime) -> Version {
         self.look(key, now, |shown| Version(shown.version()))
     }
@@ -170,3 +171,7 @@ impl fmt::Debug for Reader {
         f.debug_struct("Reader").finish_non_exhaustive()
     }
 }
+
+/// What a key held at some time: equal versions hold equal cells.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Version(pub u64);

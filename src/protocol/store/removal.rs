@@ -1,17 +1,18 @@
 //! Taking cells out of the store: tombstones that have done their work, and all that is there when a
 //! node fills itself anew. The books are kept as for merges; see the laws in `store`.
 
-use super::super::cell::{CellWrite, Seen};
-#[cfg(test)]
-use super::super::cell::{Content, Field, Key};
-use super::super::expiry::Ripe;
-use super::super::repair::prevails;
-use super::super::role::Role;
-use super::super::stamp::{Dot, Stamp};
-use super::super::version::VersionVector;
+use twox_hash::XxHash3_64;
+
+use super::claim::Ripe;
 use super::ending::Before;
 use super::entry::role_of;
 use super::{Books, Fingerprint, Merged, Store};
+use crate::protocol::model::cell::{CellWrite, Seen};
+#[cfg(test)]
+use crate::protocol::model::cell::{Content, Field, Key};
+use crate::protocol::model::role::Role;
+use crate::protocol::model::stamp::{Dot, Stamp};
+use crate::protocol::model::version::VersionVector;
 
 impl Store {
     /// Forgets every cell, in place: readers see the empty store.
@@ -167,4 +168,9 @@ impl Store {
         });
         cells.collect()
     }
+}
+
+/// Which of two contents under one stamp stands.
+pub(crate) fn prevails(one: &[u8], other: &[u8]) -> bool {
+    (XxHash3_64::oneshot(one), one) > (XxHash3_64::oneshot(other), other)
 }

@@ -9,16 +9,16 @@ use std::ops::Bound;
 
 use twox_hash::XxHash3_64;
 
-use super::super::cell::Field;
-use super::super::id::Origin;
-use super::super::operation;
-use super::super::role::{self, Place, Role};
-use super::super::stamp::{Dot, Stamp};
-use super::super::time::WallTime;
 use super::CELL_BYTES_EXTRA;
 use super::cells::Range;
 use super::entry::{Cell, Entry};
 use super::orders::{Order, Ordered};
+use crate::protocol::model::cell::Field;
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::role::{Place, Role};
+use crate::protocol::model::stamp::{Dot, Stamp};
+use crate::protocol::model::time::WallTime;
+use crate::protocol::model::{number, role};
 
 /// What kind of value a key shows, in Redis' words.
 #[derive(
@@ -197,7 +197,7 @@ impl<'a> Shown<'a> {
             let is_short = |(name, value): (&[u8], &[u8])| name.len().max(value.len()) <= 64;
             self.count_of(kind) <= most && self.named(kind).all(is_short)
         };
-        let is_integer = |text: &[u8]| operation::integer(text).is_some();
+        let is_integer = |text: &[u8]| number::integer(text).is_some();
         match self.kind {
             Some(Kind::Text) => match self.text() {
                 Some(text) if is_integer(&text) => "int",
@@ -255,7 +255,7 @@ impl<'a> Shown<'a> {
     /// The string, or the number that it and the counts come to.
     pub(in crate::protocol) fn text(&self) -> Option<Cow<'a, [u8]>> {
         match self.sum() {
-            Some(sum) => Some(Cow::Owned(operation::count_shown(sum).to_string().into_bytes())),
+            Some(sum) => Some(Cow::Owned(number::count_shown(sum).to_string().into_bytes())),
             None => self.entry?.whole.as_ref()?.content.value().map(Cow::Borrowed),
         }
     }
@@ -269,7 +269,7 @@ impl<'a> Shown<'a> {
         // A string that is no number, and a number from which others counted concurrently: what they
         // counted shows.
         let whole = entry.whole.as_ref().and_then(|cell| cell.content.value());
-        let base = whole.and_then(operation::integer).unwrap_or(0);
+        let base = whole.and_then(number::integer).unwrap_or(0);
         let counts = entry.live(Role::Count).filter_map(|(_, cell)| cell.content.value());
         let sum = counts.map(|value| i128::from(role::count_sum(value))).sum::<i128>();
         Some(sum + i128::from(base))

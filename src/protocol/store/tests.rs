@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
-use crate::protocol::stamp::{Epoch, Lamport};
+use crate::protocol::model::stamp::{Epoch, Lamport};
 
 impl Store {
     /// Every cell that is kept, by name.

@@ -6,19 +6,21 @@
 
 use bytes::Bytes;
 
-use super::super::boundary::Output;
-use super::super::cell::{CellWrite, Cells, KEY_BYTES_MAX, Seen, VALUE_BYTES_MAX, Write};
-use super::super::digest::Digest;
-use super::super::operation::{Answer, Executed, Mode, Moment, Operation, Refused, execute};
-use super::super::shard::Shard;
-use super::super::stamp::{Dot, Epoch, Lamport, Stamp};
-use super::super::store::Fingerprint;
-use super::super::time::Time;
-use super::ledger::{Call, CallRef, Entry, Opened, Phase, log_origin};
-use super::requests::Outcome;
 use super::restoring::Batch;
 use super::rewind::LogTime;
 use super::{PENDING_BYTES_MAX, PENDING_SLOTS_MAX, StrongEvent};
+use crate::protocol::command::operation::{
+    Answer, Executed, Mode, Moment, Operation, Refused, execute,
+};
+use crate::protocol::model::cell::{CellWrite, Cells, KEY_BYTES_MAX, Seen, VALUE_BYTES_MAX, Write};
+use crate::protocol::model::digest::Digest;
+use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+use crate::protocol::store::Fingerprint;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::{Call, CallRef, Entry, Opened, Phase, log_origin};
+use crate::protocol::wire::outcome::Outcome;
 
 /// How many bytes the operations of one slot may write before the rest waits for another one: a few dozen bytes
 /// can ask for a value of the longest kind, so an entry could ask for more than any memory. And what takes longer
@@ -208,7 +210,7 @@ impl Shard {
             return Outcome::Executed { answer, written: None };
         };
         let origin = opened.origin;
-        self.advance_log_time(self.now(), moment.wall);
+        self.advance_log_time(self.state.now(), moment.wall);
         let moment = Moment { wall: self.strong.ledger().wall, ..moment };
         let operation = match action {
             Action::Operate(operation) => operation,
@@ -219,7 +221,7 @@ impl Shard {
         if !is_asked && !operation.is_write() {
             return Outcome::Executed { answer: Answer::Nil, written: None };
         }
-        let executed = execute(&self.store, operation, moment, Mode::Strong, origin.into());
+        let executed = execute(&self.state.store, operation, moment, Mode::Strong, origin.into());
         let Executed { cells, answer, .. } = executed;
         if let Some(cell) = cells.iter().find(|it| it.bytes() > VALUE_BYTES_MAX || !it.fits()) {
             let is_named_too_long = cell.key.len() > KEY_BYTES_MAX;
@@ -257,13 +259,13 @@ impl Shard {
             let write = Write::new(stamp, seq, some);
             debug_assert!(write.is_well_formed(), "a write of the log is not well formed");
             written = Some((stamp, write.last_dot()));
-            self.lamport = self.lamport.max(lamport);
-            self.counters.writes_log += 1;
+            self.state.lamport = self.state.lamport.max(lamport);
+            self.state.counters.writes_log += 1;
             self.push_log(&write, output);
             self.merge(write, output);
         }
-        if written.is_some() && self.keeps_records() {
-            self.recording.reserve(self.lamport, &mut output.append);
+        if written.is_some() && self.state.keeps_records() {
+            self.state.reserve_stamps(output);
         }
         written
     }
@@ -293,16 +295,16 @@ impl Shard {
         let without = without.clone();
         let Some(charter) = &self.strong.standing.charter else { return };
         let origin = log_origin(&charter.id, epoch);
-        let holds = self.vector.covers(&base.0) && self.fill.is_none();
+        let holds = self.state.vector.covers(&base.0) && !self.state.is_resyncing;
         let opened = Opened { epoch, base, lamport, origin, count: 0 };
-        let differs = holds && self.store.clients_fingerprint() != fingerprint;
-        self.lamport = self.lamport.max(lamport);
+        let differs = holds && self.state.store.clients_fingerprint() != fingerprint;
+        self.state.lamport = self.state.lamport.max(lamport);
         let ledger = &mut self.strong.standing.ledger;
         (ledger.epoch, ledger.phase) = (epoch, Phase::Settled);
         ledger.opened = Some(opened);
         // What was forgotten by then is over for the log as well. The time of the last strong epoch
         // does not carry over: the clocks may have been set back since.
-        self.strong.standing.ledger.wall = self.purgeable_until();
+        self.strong.standing.ledger.wall = self.roster.purgeable_until(&self.state);
         self.strong.log_time = LogTime::default();
         self.enter(now, output);
         if !holds || differs {
@@ -344,12 +346,12 @@ impl Shard {
         let (Mode::Strong, Some(opened)) = (ledger.mode(), &ledger.opened) else { return };
         let is_whole = cell.field.is_whole_key() && !cell.key.is_reserved();
         let is_orphan = is_whole && !ledger.admits(stamp, dot) && stamp.epoch < opened.epoch;
-        let live = self.store.live_dots(&cell.key);
+        let live = self.state.store.live_dots(&cell.key);
         let knew = |there: &Dot| {
             there.origin == dot.origin && there.seq < dot.seq || cell.seen.contains(*there)
         };
         // What has expired may have been forgotten by one voter and not by another.
-        let shows = self.store.reader().contains(&cell.key, ledger.wall);
+        let shows = self.state.store.reader().contains(&cell.key, ledger.wall);
         let adopted = is_orphan && shows && live.iter().all(knew);
         if adopted {
             self.write_log([CellWrite { seen: Seen::default(), ..cell }], output);

@@ -18,22 +18,20 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use super::super::boundary::Output;
-use super::super::cell::Write;
-use super::super::delta::{Captured, Chunk, Outgoing};
-use super::super::event::Distrust;
-use super::super::id::{NodeId, Origin};
-use super::super::message::{ExchangeId, RoundId};
-use super::super::shard::Shard;
-use super::super::stamp::{Dot, Epoch};
-use super::super::store::Fingerprint;
-use super::super::time::Time;
-use super::super::version::VersionVector;
-use super::ledger::Ledger;
 use super::{LOOK_INTERVAL, StrongEvent, Word};
-use bytes::Bytes;
+use crate::protocol::gossip::delta::{Captured, Chunk, Outgoing};
+use crate::protocol::model::cell::Write;
+use crate::protocol::model::digest::DigestHash;
+use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::stamp::{Dot, Epoch};
+use crate::protocol::model::time::Time;
+use crate::protocol::model::version::VersionVector;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::event::Distrust;
+use crate::protocol::wire::ledger::Ledger;
+use crate::protocol::wire::message::{ExchangeId, RoundId};
+use crate::protocol::wire::word::Install;
 
 /// The most bytes of cells that are sent along with a voter's state: what is more goes ahead of it by
 /// rounds.
@@ -41,26 +39,6 @@ const REST_BYTES_MAX: usize = 4 << 20;
 
 /// How long a voter waits for another's state before it looks whether its own will do.
 const STATE_PATIENCE: Duration = Duration::from_secs(2);
-
-/// A voter's state at one instant, for one that holds nearly all of it.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Install {
-    ledger: Ledger,
-    /// The state of the log itself; opaque.
-    core: Bytes,
-    /// The cells that the receiver lacks, all of them.
-    chunk: Chunk,
-    /// The fingerprint of clients' cells, in strong mode: the receiver must come to the same.
-    fingerprint: Option<Fingerprint>,
-}
-
-impl Install {
-    /// About how many bytes it takes on the wire.
-    pub(super) fn bytes(&self) -> usize {
-        let writes: usize = self.chunk.writes.iter().map(Write::bytes).sum();
-        writes + self.core.len() + 4_096
-    }
-}
 
 impl Shard {
     /// The origin of the present epoch's log, if there is one or was one last.
@@ -99,7 +77,7 @@ impl Shard {
             && let Some(log) = self.log_now()
         {
             let held = |vector: &VersionVector| vector.origin(log).map_or(0, |it| it.last());
-            if held(&captured.vector) > held(&self.vector) {
+            if held(&captured.vector) > held(&self.state.vector) {
                 self.hear_of_slots(self.strong.ledger().slot + 1);
             }
             captured.vector.forget(log);
@@ -109,7 +87,7 @@ impl Shard {
     /// Asks for another voter's state, if this one needs it.
     pub(super) fn look_for_state(&mut self, now: Time, output: &mut Output) {
         let standing = &self.strong.standing;
-        let holds_more = standing.left_out || self.fill.is_some();
+        let holds_more = standing.left_out || self.state.is_resyncing;
         // Without a seat the log would tell it nothing more, and it would take itself for up to date.
         let sits = standing.sits(&standing.ledger);
         if self.strong.group.is_none() || standing.following || holds_more || !sits {
@@ -121,7 +99,7 @@ impl Shard {
             return;
         }
         let since = *self.strong.lags_since.get_or_insert(now);
-        let patience = STATE_PATIENCE + self.peers.slack.times(2, now);
+        let patience = STATE_PATIENCE + self.gossip.peers().slack.times(2, now);
         if now.since(since) >= patience && self.holds_its_slot() {
             self.strong.lags_since = None;
             self.follow_again(output);
@@ -129,20 +107,22 @@ impl Shard {
         }
         let others = self.strong.ledger().seats.values().copied();
         let others: Vec<_> = others
-            .filter(|node| *node != self.config.node)
-            .filter(|node| self.peers.live(*node).is_some_and(|it| it.takes && !it.filling))
+            .filter(|node| *node != self.state.config.node)
+            .filter(|node| {
+                self.gossip.peers().live(*node).is_some_and(|it| it.takes && !it.filling)
+            })
             .collect();
-        let Some(donor) = self.rng.choice(others) else { return };
-        let waits = self.exchanges.incoming.iter().any(|(from, _)| *from == donor);
+        let Some(donor) = self.state.rng.choice(others) else { return };
+        let waits = self.gossip.is_receiving_from(donor);
         let asked = self.strong.asked_state.is_some_and(|at| now.since(at) < LOOK_INTERVAL);
         if asked {
             return;
         }
         self.strong.asked_state = Some(now);
         if !waits {
-            self.open_round(now, donor, output);
+            self.gossip.open_round(&mut self.state, now, donor, output);
         }
-        let held = super::Digest(self.vector.to_send());
+        let held = super::Digest(self.state.vector.to_send());
         self.say(donor, Word::Catch { held }, output);
     }
 
@@ -151,11 +131,13 @@ impl Shard {
     fn holds_its_slot(&self) -> bool {
         let Ledger { opened, slot, .. } = self.strong.ledger();
         let is_exact = opened.as_ref().is_none_or(|opened| {
-            let log = self.vector.origin(opened.origin);
+            let log = self.state.vector.origin(opened.origin);
             let held = log.map_or((0, 0), |log| (log.dense(), log.last()));
             // A ledger that names no slot is one whose slots were forgotten.
             let is_known = *slot > 0;
-            is_known && held == (opened.count, opened.count) && self.vector.covers(&opened.base.0)
+            is_known
+                && held == (opened.count, opened.count)
+                && self.state.vector.covers(&opened.base.0)
         });
         is_exact && self.can_go_on_at(*slot)
     }
@@ -187,7 +169,7 @@ impl Shard {
     }
 
     fn is_alone_in_group(&self) -> bool {
-        self.strong.ledger().seats.values().all(|node| *node == self.config.node)
+        self.strong.ledger().seats.values().all(|node| *node == self.state.config.node)
     }
 
     pub(super) fn receive_catch(
@@ -197,7 +179,7 @@ impl Shard {
         held: &VersionVector,
         output: &mut Output,
     ) {
-        let gives = self.peers.live(peer).is_some_and(|link| link.gives);
+        let gives = self.gossip.peers().live(peer).is_some_and(|link| link.gives);
         let ledger = self.strong.ledger();
         if !self.follows() || !gives || epoch != ledger.epoch || !self.strong.pending.is_empty() {
             return;
@@ -210,18 +192,21 @@ impl Shard {
             let log = self.log_now();
             log.and_then(|log| vector.origin(log)).map_or(0, |log| log.last())
         };
-        if count_of(held) > count_of(&self.vector) {
+        if count_of(held) > count_of(&self.state.vector) {
             return;
         }
-        let captured =
-            Captured { vector: self.vector.to_send(), lamport: self.lamport, horizon: None };
+        let captured = Captured {
+            vector: self.state.vector.to_send(),
+            lamport: self.state.lamport,
+            horizon: None,
+        };
         let id = ExchangeId(0);
         let exchange = Outgoing::new(RoundId(0), id, captured.clone(), held, Time::START);
         let chunk = match exchange {
-            Some(mut exchange) => exchange.next_chunk(&self.store, REST_BYTES_MAX),
+            Some(mut exchange) => exchange.next_chunk(&self.state.store, REST_BYTES_MAX),
             None => Some(Chunk {
                 exchange: id,
-                against: super::DigestHash::of(held),
+                against: DigestHash::of(held),
                 number: 0,
                 writes: Vec::new(),
                 load: None,
@@ -232,7 +217,7 @@ impl Shard {
         let Some(chunk) = chunk.filter(|chunk| chunk.captured.is_some()) else { return };
         let fingerprint = self.log_point().map(|(_, _, fingerprint)| fingerprint);
         let install = Install { ledger: ledger.clone(), core: group.core(), chunk, fingerprint };
-        self.gave = true;
+        self.state.gave = true;
         self.say(peer, Word::Install(Box::new(install)), output);
     }
 
@@ -249,7 +234,7 @@ impl Shard {
         if self.strong.group.is_none()
             || standing.following
             || standing.left_out
-            || self.fill.is_some()
+            || self.state.is_resyncing
             || epoch != standing.ledger.epoch
             || ledger.epoch != epoch
             || ledger.slot < standing.ledger.slot
@@ -259,25 +244,26 @@ impl Shard {
         }
         let log = ledger.opened.as_ref().map(|opened| (opened.origin, opened.count));
         let ahead = log.is_some_and(|(log, count)| {
-            self.vector.origin(log).is_some_and(|held| held.last() > count)
+            self.state.vector.origin(log).is_some_and(|held| held.last() > count)
         });
-        if ahead || !self.can_go_on_at(ledger.slot) || self.judge_capture(&captured).is_err() {
+        if ahead || !self.can_go_on_at(ledger.slot) || self.state.judge_capture(&captured).is_err()
+        {
             return;
         }
         output.append.hold();
         for write in writes {
-            if self.judge(&write).is_err() {
+            if self.state.judge(&write).is_err() {
                 output.append.release();
                 return;
             }
-            self.lamport = self.lamport.max(write.stamp.lamport);
+            self.state.lamport = self.state.lamport.max(write.stamp.lamport);
             self.merge(write, output);
         }
-        if self.keeps_records() {
-            output.append.held(&captured.vector.without(&self.vector));
+        if self.state.keeps_records() {
+            output.append.held(&captured.vector.without(&self.state.vector));
         }
-        self.vector.merge(&captured.vector);
-        let holds = self.store.clients_fingerprint_at(ledger.wall);
+        self.state.vector.merge(&captured.vector);
+        let holds = self.state.store.clients_fingerprint_at(ledger.wall);
         if fingerprint.is_some_and(|theirs| theirs != holds) {
             // One of the two has had other cells under the same dots all along. This one has not waited in vain, and
             // does not go on with what it has.
@@ -285,11 +271,12 @@ impl Shard {
             output.append.release();
             return self.differ_from_voter(now, peer, output);
         }
-        self.repair.agrees(peer);
+        self.gossip.forget_difference(peer);
         let slot = ledger.slot;
         let count = log.map_or(0, |(_, count)| count);
-        let whole = log
-            .is_none_or(|(log, _)| self.vector.origin(log).map_or(0, |held| held.dense()) == count);
+        let whole = log.is_none_or(|(log, _)| {
+            self.state.vector.origin(log).map_or(0, |held| held.dense()) == count
+        });
         let taken = match &mut self.strong.group {
             Some(group) if whole => group.install(now, slot, core),
             _ => Err(super::group::Refused::Stopped),
@@ -312,17 +299,17 @@ impl Shard {
         output: &mut Output,
     ) {
         self.rebuild(now, Distrust::Differs, output);
-        if let Some(fill) = &mut self.fill {
-            voter.into_iter().for_each(|voter| fill.prefer(voter));
+        if self.state.is_resyncing {
+            voter.into_iter().for_each(|voter| self.resync.prefer(voter, 0));
             // What differed from the cells that were here says nothing of those to come.
-            self.repair.give_up();
+            self.gossip.give_up_repair();
         }
     }
 
     /// Looks whether all that happened before the present epoch is here by now.
     pub(in crate::protocol) fn settle_ready(&mut self) {
         if !self.strong.ready {
-            self.strong.ready = self.strong.standing.ledger.is_ready(&self.vector);
+            self.strong.ready = self.strong.standing.ledger.is_ready(&self.state.vector);
         }
     }
 
@@ -332,7 +319,7 @@ impl Shard {
             return;
         }
         self.rebuild(now, Distrust::LeftOut, output);
-        if self.fill.is_some() {
+        if self.state.is_resyncing {
             self.strong.standing.left_out = false;
             self.record_standing(output);
         }
@@ -343,13 +330,13 @@ impl Shard {
     pub(super) fn beyond_base(&self) -> impl Iterator<Item = Dot> {
         let opened = self.strong.ledger().opened.as_ref();
         let beyond = opened.map(|opened| {
-            let beyond = self.vector.minus(&opened.base.0);
+            let beyond = self.state.vector.minus(&opened.base.0);
             beyond.into_iter().filter(|(origin, _)| *origin != opened.origin)
         });
         let ranges = beyond.into_iter().flatten().flat_map(|(origin, ranges)| {
             ranges.into_iter().map(move |(first, last)| (origin, first, last))
         });
-        let store = &self.store;
+        let store = &self.state.store;
         ranges.flat_map(move |(origin, first, last)| {
             let next = move |from| {
                 let seq = store.next_seq(origin, from)?;
@@ -367,8 +354,8 @@ impl Shard {
     /// Whether a cell that is here counts in this epoch.
     fn counts(&self, dot: Dot) -> bool {
         let admits = |stamp| self.strong.ledger().admits(stamp, dot);
-        self.store.stamp(dot).is_none_or(admits)
-            || self.store.cell(dot).is_none_or(|(_, cell)| cell.key.is_reserved())
+        self.state.store.stamp(dot).is_none_or(admits)
+            || self.state.store.cell(dot).is_none_or(|(_, cell)| cell.key.is_reserved())
     }
 
     /// An epoch has begun here: what does not count in it is put away.
@@ -376,7 +363,7 @@ impl Shard {
         let ledger = &self.strong.standing.ledger;
         let (epoch, mode) = (ledger.epoch, ledger.mode());
         self.strong.changed = true;
-        self.epoch = epoch;
+        self.state.epoch = epoch;
         self.strong.ready = false;
         let drive = self.strong.drive.take();
         self.strong.fencing = Default::default();
@@ -385,11 +372,11 @@ impl Shard {
         let in_the_way = drive.and_then(|drive| drive.in_the_way).unwrap_or_default();
         self.wishes_end(&in_the_way, output);
         let opened = self.strong.ledger().opened.as_ref().map(|opened| opened.epoch);
-        if self.fill.is_some() {
+        if self.state.is_resyncing {
             self.strong.standing.left_out = false;
             if self.holds_what_does_not_count() {
                 // Written here since it fills itself: the others do not take it.
-                self.put_away_own(output);
+                self.resync.put_away_own(&mut self.state, &mut self.gossip, output);
             }
         } else if std::mem::replace(&mut self.strong.judged, opened) != opened {
             self.strong.standing.left_out = self.holds_what_does_not_count();
@@ -399,8 +386,8 @@ impl Shard {
             self.stop_following(output);
         }
         self.look_at_what_was_left_out(now, output);
-        self.exchanges = Default::default();
-        self.repair.give_up();
+        self.gossip.drop_exchanges();
+        self.gossip.give_up_repair();
         self.tell_ledger(now, output);
         self.settle_posture(now, output);
     }

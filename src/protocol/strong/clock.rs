@@ -8,15 +8,15 @@
 
 use std::collections::BTreeMap;
 
-use super::super::boundary::Output;
-use super::super::id::NodeId;
-use super::super::operation::{Keys, Moment, Operation, Word};
-use super::super::shard::Shard;
-use super::super::time::{Time, WallTime};
 use super::Posture;
-use super::ledger::Call;
 use super::progress::HEARD_MAX;
 use super::requests::Asker;
+use crate::protocol::command::operation::{Keys, Moment, Operation, Word};
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::{Time, WallTime};
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::Call;
 
 /// The smallest difference that counts as a clock being set, rather than as delay.
 pub(in crate::protocol) const STEP_MILLISECONDS_MIN: u64 = 1_000;
@@ -61,8 +61,8 @@ impl Shard {
     /// The known clocks of the voters, latest first.
     fn voters_clocks(&self, now: Time) -> Vec<WallTime> {
         let ledger = self.strong.ledger();
-        let clock = |node: &NodeId| match *node == self.config.node {
-            true => Some(self.wall()).filter(|wall| *wall > WallTime(0)),
+        let clock = |node: &NodeId| match *node == self.state.config.node {
+            true => Some(self.state.wall()).filter(|wall| *wall > WallTime(0)),
             false => self.strong.clocks.show(now, *node),
         };
         let mut clocks: Vec<WallTime> = ledger.seats.values().filter_map(clock).collect();
@@ -78,7 +78,7 @@ impl Shard {
     /// The time by the clocks, if this node's and those of a majority are well behind the log.
     pub(in crate::protocol) fn clocks_behind_log(&self, now: Time) -> Option<WallTime> {
         let limit = WallTime(self.log_wall()?.0.saturating_sub(STEP_MILLISECONDS_MIN));
-        let own = Some(self.wall()).filter(|own| WallTime(0) < *own && *own < limit)?;
+        let own = Some(self.state.wall()).filter(|own| WallTime(0) < *own && *own < limit)?;
         let most =
             self.voters_clocks(now).into_iter().nth_back(self.strong.ledger().majority() - 1)?;
         (most < limit).then_some(most.max(own))
@@ -124,11 +124,11 @@ impl Shard {
             return super::restoring::Batch::decode(&call.operation).is_some();
         };
         let ends = |key: &Word<'_>| {
-            self.store.reader().look(key, WallTime(0), |shown| shown.deadline().is_some())
+            self.state.store.reader().look(key, WallTime(0), |shown| shown.deadline().is_some())
         };
         call.in_order
             || operation.is_write()
-            || operation.needs_store() && self.store.first_deadline().is_some()
+            || operation.needs_store() && self.state.store.first_deadline().is_some()
             || operation.keys().iter().any(ends)
     }
 }

@@ -2,19 +2,23 @@
 //!
 //! Source: the guide of the crate `quepaxa` on driving a replica.
 
+#[cfg(test)]
+use crate::protocol::state::Careless;
 use std::collections::VecDeque;
 
-use super::super::boundary::Output;
-use super::super::id::NodeId;
-use super::super::shard::Shard;
-use super::super::time::Time;
-use super::group::{Done, Group, Timing, Voter};
+use super::group::{Done, Group, Timing};
 use super::{CUT_BYTES, CUT_SLOTS, KEPT_BYTES_MAX};
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::Voter;
 
 impl Shard {
     /// The timing that suits the links to the other voters now.
     pub(super) fn link_timing(&self) -> Timing {
-        let links = self.strong.ledger().seats.values().filter_map(|node| self.peers.live(*node));
+        let links =
+            self.strong.ledger().seats.values().filter_map(|node| self.gossip.peers().live(*node));
         Timing::of(links.map(|link| link.round_trip).collect())
     }
 
@@ -38,7 +42,7 @@ impl Shard {
         if std::mem::take(&mut self.strong.unhurried) {
             output.append.urgent = true;
             // Nobody looks at an output without records, unless it is to tell something.
-            self.be_told(output);
+            self.state.be_told(output);
         }
     }
 
@@ -78,10 +82,10 @@ impl Shard {
         match done {
             Done::Send(to, bytes) => self.say_of_log(now, to, bytes, output),
             Done::Persist { number, replace, awaited, records } => {
-                if self.keeps_records() {
+                if self.state.keeps_records() {
                     self.record_group(number, replace, &records, output);
                     #[cfg(test)]
-                    if self.is_careless(super::super::shard::Careless::SyncsLate) {
+                    if self.state.is_careless(Careless::SyncsLate) {
                         if let Some(group) = &mut self.strong.group {
                             todo.extend(group.persisted(now, number));
                         }
@@ -90,7 +94,7 @@ impl Shard {
                     // The next sync has it as well, and without one `look` asks for it.
                     output.append.urgent |= awaited;
                     self.strong.unhurried = !output.append.urgent;
-                    let token = self.be_told(output);
+                    let token = self.state.be_told(output);
                     self.strong.persisting.push_back((token, number));
                 } else if let Some(group) = &mut self.strong.group {
                     todo.extend(group.persisted(now, number));
@@ -130,7 +134,7 @@ impl Shard {
         let kept = group.slots_kept();
         let is_far = |(voter, node): (&Voter, &NodeId)| {
             let applied = self.strong.heard.get(voter).map(|(_, applied)| *applied);
-            self.peers.live(*node).is_some()
+            self.gossip.peers().live(*node).is_some()
                 && applied.is_some_and(|it| it.saturating_add(kept / 2) < slot)
         };
         // Who lacks most of it would have to be filled from another's state, and large entries come faster than that.

@@ -6,47 +6,16 @@
 //! A request names the last strong epoch, so any switch ends it for good. `quorumor mode` for the mode that
 //! already holds cancels the open requests. Hence only a flag changed after that command can undo it.
 
-use serde::{Deserialize, Serialize};
-
-use super::super::boundary::Output;
-use super::super::id::NodeId;
-use super::super::notice::Notice;
-use super::super::operation::Mode;
-use super::super::roster::Declaration;
-use super::super::shard::Shard;
-use super::super::stamp::Epoch;
-use super::super::time::Time;
-
-/// A member's vote for a switch.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct ModeRequest {
-    id: u64,
-    to: Mode,
-    /// The last strong epoch when the request was made.
-    after: Option<Epoch>,
-}
-
-/// What a node stores about its flag.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct StoredFlag {
-    mode: Option<Mode>,
-    change: Change,
-    /// See [`Declaration::cancelled`].
-    cancelled: Vec<u64>,
-    /// Whether `quorumor mode eventual` was given before the cluster was ever strong.
-    declined: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-enum Change {
-    /// The flag has not changed, or the change has been dealt with.
-    Settled,
-    /// The node is new; it compares its flag with its predecessor's once it has the roster.
-    Unknown,
-    /// The flag changed, and the node does not know the cluster's current mode yet.
-    Changed,
-    Requested(ModeRequest),
-}
+use crate::protocol::command::operation::Mode;
+use crate::protocol::lifecycle::roster::Declaration;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::declaration::ModeRequest;
+use crate::protocol::wire::notice::Notice;
+use crate::protocol::wire::standing::{FlagChange, StoredFlag};
 
 /// What a requested switch waits for.
 #[derive(Debug)]
@@ -76,8 +45,8 @@ impl Shard {
                 format!("`quorumor mode {to}` switches now"),
             ),
             Obstacle::Members(nodes) => {
-                let name = |node: &NodeId| match self.roster.members.get(node) {
-                    Some((_, member)) => format!("{} ({node})", member.name.escape_debug()),
+                let name = |node: &NodeId| match self.roster.member(*node) {
+                    Some(member) => format!("{} ({node})", member.name.escape_debug()),
                     None => node.to_string(),
                 };
                 let names: Vec<_> = nodes.iter().map(name).collect();
@@ -98,7 +67,8 @@ impl Shard {
 
     /// Whether this node holds requests for a switch that restarting more members would not bring about.
     pub(crate) fn is_flag_blocked(&self) -> bool {
-        let lacks_member = self.roster.actives().any(|(node, _)| !self.is_linked(node));
+        let lacks_member =
+            self.roster.actives().any(|(node, _)| !self.gossip.is_linked(&self.state, node));
         self.flag_awaits_strong() && self.is_flag_pending() && self.has_joined() && lacks_member
     }
 
@@ -119,11 +89,11 @@ impl Shard {
         let flag = self.flag();
         let stored = match self.strong.standing.flag.clone() {
             Some(stored) if flag.is_none() || flag == stored.mode => stored,
-            Some(stored) => StoredFlag { mode: flag, change: Change::Changed, ..stored },
+            Some(stored) => StoredFlag { mode: flag, change: FlagChange::Changed, ..stored },
             None => {
                 // A directory with data and no stored flag counts as unchanged.
-                let is_new = self.vector.is_empty() && !self.has_group();
-                let change = if is_new { Change::Unknown } else { Change::Settled };
+                let is_new = self.state.vector.is_empty() && !self.has_group();
+                let change = if is_new { FlagChange::Unknown } else { FlagChange::Settled };
                 StoredFlag { mode: flag, change, cancelled: Vec::new(), declined: false }
             }
         };
@@ -137,17 +107,17 @@ impl Shard {
         predecessor: Option<NodeId>,
         output: &mut Output,
     ) {
-        if self.flag_change() != Change::Unknown {
+        if self.flag_change() != FlagChange::Unknown {
             return;
         }
-        let before = predecessor.and_then(|node| self.roster.declarations.get(&node)).cloned();
+        let before = predecessor.and_then(|node| self.roster.declaration(node)).cloned();
         self.update_flag(output, |stored| {
-            stored.change = Change::Settled;
+            stored.change = FlagChange::Settled;
             let Some(before) = before else { return };
             stored.mode = stored.mode.or(before.flag);
             stored.change = match stored.mode == before.flag {
-                true => before.request.map_or(Change::Settled, Change::Requested),
-                false => Change::Changed,
+                true => before.request.map_or(FlagChange::Settled, FlagChange::Requested),
+                false => FlagChange::Changed,
             };
         });
     }
@@ -171,7 +141,7 @@ impl Shard {
     /// Whether this node holds requests because its flag asks for strong mode.
     pub(super) fn flag_awaits_strong(&self) -> bool {
         self.flag() == Some(Mode::Strong)
-            && self.flag_change() != Change::Settled
+            && self.flag_change() != FlagChange::Settled
             && !self.has_log()
     }
 
@@ -182,49 +152,52 @@ impl Shard {
 
     /// Publishes or ends this node's request, and asks for the switch when it is this node's turn.
     pub(super) fn follow_flag(&mut self, now: Time, output: &mut Output) {
-        if self.launched().is_none() || self.fill.is_some() || self.leaving {
+        if self.launched().is_none() || self.state.is_resyncing || self.roster.is_leaving() {
             return;
         }
         let change = match (self.flag_change(), self.flag()) {
-            (Change::Changed, Some(to)) if self.knows_mode() => match to == self.other_mode() {
-                true => Change::Requested(ModeRequest {
-                    id: self.rng.u64(..),
+            (FlagChange::Changed, Some(to)) if self.knows_mode() => match to == self.other_mode() {
+                true => FlagChange::Requested(ModeRequest {
+                    id: self.state.rng.u64(..),
                     to,
                     after: self.last_strong_epoch(),
                 }),
-                false => Change::Settled,
+                false => FlagChange::Settled,
             },
-            (Change::Requested(request), _) if !self.is_open_request(&request) => {
+            (FlagChange::Requested(request), _) if !self.is_open_request(&request) => {
                 self.strong.wishes.forget_start();
-                Change::Settled
+                FlagChange::Settled
             }
             // A node that began strong mode on its own has no predecessor.
-            (Change::Unknown, _) if self.has_group() && self.roster.members.is_empty() => {
-                Change::Settled
+            (FlagChange::Unknown, _)
+                if self.has_group() && self.roster.members().next().is_none() =>
+            {
+                FlagChange::Settled
             }
             (change, _) => change,
         };
         self.update_flag(output, |stored| stored.change = change);
-        let published = self.roster.declarations.get(&self.config.node);
-        let is_enrolled = self.roster.active(self.config.node) == Some(self.config.origin);
+        let published = self.roster.declaration(self.state.config.node);
+        let is_enrolled =
+            self.roster.active(self.state.config.node) == Some(self.state.config.origin);
         if is_enrolled && published != self.declaration().as_ref() {
             self.enroll_self(now, output);
         }
         self.log_flag_advice();
-        let first = self.requesters().into_iter().find(|node| self.is_linked(*node));
-        if first == Some(self.config.node) && self.obstacle().is_none() {
+        let first =
+            self.requesters().into_iter().find(|node| self.gossip.is_linked(&self.state, *node));
+        if first == Some(self.state.config.node) && self.obstacle().is_none() {
             self.try_switch(now, self.other_mode());
         }
     }
 
     /// Cancels all open requests, because the operator confirmed the current mode.
     pub(super) fn cancel_requests(&mut self, now: Time, output: &mut Output) {
-        let actives =
-            self.roster.actives().filter_map(|(node, _)| self.roster.declarations.get(&node));
+        let actives = self.roster.actives().filter_map(|(node, _)| self.roster.declaration(node));
         let cancelled = actives.filter_map(|it| it.request).filter(|it| self.is_current(it));
         let cancelled = cancelled.map(|request| request.id).collect();
         self.update_flag(output, |stored| {
-            (stored.change, stored.cancelled) = (Change::Settled, cancelled)
+            (stored.change, stored.cancelled) = (FlagChange::Settled, cancelled)
         });
         self.strong.next = Some(now);
     }
@@ -239,19 +212,19 @@ impl Shard {
         self.launched()?.flag
     }
 
-    fn flag_change(&self) -> Change {
-        self.strong.standing.flag.as_ref().map_or(Change::Settled, |stored| stored.change)
+    fn flag_change(&self) -> FlagChange {
+        self.strong.standing.flag.as_ref().map_or(FlagChange::Settled, |stored| stored.change)
     }
 
     fn has_changed_to(&self, mode: Mode) -> bool {
         self.flag() == Some(mode)
-            && matches!(self.flag_change(), Change::Changed | Change::Requested(_))
+            && matches!(self.flag_change(), FlagChange::Changed | FlagChange::Requested(_))
     }
 
     /// A start without the flag suspends the request.
     fn own_request(&self) -> Option<ModeRequest> {
         match self.flag_change() {
-            Change::Requested(request) if self.flag().is_some() => Some(request),
+            FlagChange::Requested(request) if self.flag().is_some() => Some(request),
             _ => None,
         }
     }
@@ -280,15 +253,15 @@ impl Shard {
     }
 
     fn is_open_request(&self, request: &ModeRequest) -> bool {
-        let mut declarations = self.roster.declarations.values();
+        let mut declarations = self.roster.declarations();
         self.is_current(request) && !declarations.any(|it| it.cancelled.contains(&request.id))
     }
 
     /// The active members with an open request, by id.
     fn requesters(&self) -> Vec<NodeId> {
-        let request = |node: NodeId| match node == self.config.node {
+        let request = |node: NodeId| match node == self.state.config.node {
             true => self.own_request(),
-            false => self.roster.declarations.get(&node)?.request,
+            false => self.roster.declaration(node)?.request,
         };
         let mut members = self.members_without(&[]);
         members.retain(|node| request(*node).is_some_and(|request| self.is_open_request(&request)));
@@ -317,7 +290,7 @@ impl Shard {
             waits.map(|what| format!("{holds}waiting for {what}")).or_else(|| self.flag_warning());
         if let Some(advice) = advice.filter(|advice| *advice != self.strong.starting.advice) {
             self.strong.starting.advice.clone_from(&advice);
-            self.notify(Notice::Warning(advice));
+            self.state.notify(Notice::Warning(advice));
         }
     }
 

@@ -11,13 +11,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::super::boundary::Output;
-use super::super::id::NodeId;
-use super::super::operation::Mode;
-use super::super::shard::Shard;
-use super::super::time::Time;
-use super::ledger::Ledger;
 use super::{Charter, StrongEvent, SwitchOrder, Switched, Voter, Word};
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::Ledger;
 
 /// How long members may take to consent.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -51,18 +51,19 @@ impl Shard {
         let members: BTreeSet<NodeId> = self.members_without(&order.without).into_iter().collect();
         let charter = match self.strong.standing.charter.clone() {
             Some(charter) => match founder_of(&charter) {
-                Some(node) if node != self.config.node && members.contains(&node) => {
+                Some(node) if node != self.state.config.node && members.contains(&node) => {
                     return self.say_durably(now, node, Word::Founded { id: charter.id }, output);
                 }
                 // This node's own of an earlier life, or that of somebody who is gone.
                 _ => charter,
             },
             None => {
-                let wanted = order.voters.map_or(self.config.voters, |voters| voters as usize);
+                let wanted =
+                    order.voters.map_or(self.state.config.voters, |voters| voters as usize);
                 let count = wanted.clamp(1, super::VOTERS_MAX).min(members.len());
                 // An even number survives no more failures than one less.
                 let count = if count.is_multiple_of(2) { count - 1 } else { count }.max(1);
-                let own = [self.config.node];
+                let own = [self.state.config.node];
                 let others = members.iter().copied().filter(|node| *node != own[0]);
                 let nodes: Vec<_> = own.into_iter().chain(others).take(count).collect();
                 let mut voters = BTreeMap::new();
@@ -75,22 +76,23 @@ impl Shard {
             }
         };
         self.consent(charter.clone(), output);
-        let waits_for = members.into_iter().filter(|node| *node != self.config.node).collect();
+        let waits_for =
+            members.into_iter().filter(|node| *node != self.state.config.node).collect();
         self.strong.founding = Some(Founding { charter, waits_for, deadline: now + PATIENCE });
         self.look_at_founding(now, output);
     }
 
     /// A name for a group: half is drawn at random, the other half says who founds it.
     fn fresh_group(&mut self) -> [u8; 16] {
-        let mut id = founder(self.config.node);
-        self.rng.fill(&mut id[..8]);
+        let mut id = founder(self.state.config.node);
+        self.state.rng.fill(&mut id[..8]);
         id
     }
 
     /// A number that no voter has had: drawn at random.
     pub(super) fn fresh_voter(&mut self, taken: &BTreeMap<Voter, NodeId>) -> Voter {
         loop {
-            let voter = Voter(self.rng.u32(1..));
+            let voter = Voter(self.state.rng.u32(1..));
             if !taken.contains_key(&voter) && !self.strong.ledger().seats.contains_key(&voter) {
                 return voter;
             }
@@ -108,7 +110,7 @@ impl Shard {
 
     /// Asks those who have not consented, and begins when all have.
     pub(super) fn look_at_founding(&mut self, now: Time, output: &mut Output) {
-        let slack = self.peers.slack.times(2, now);
+        let slack = self.gossip.peers().slack.times(2, now);
         let Some(founding) = &self.strong.founding else { return };
         if founding.waits_for.is_empty() {
             let charter = founding.charter.clone();
@@ -134,10 +136,10 @@ impl Shard {
     /// The group begins: all have consented.
     pub(super) fn begin_group(&mut self, charter: &Charter, output: &mut Output) {
         let seats = charter.voters.clone();
-        let voter = seats.iter().find(|(_, node)| **node == self.config.node);
+        let voter = seats.iter().find(|(_, node)| **node == self.state.config.node);
         let voter = voter.map(|(voter, _)| *voter);
         let standing = &mut self.strong.standing;
-        let (epoch, wanted) = (self.epoch, charter.wanted);
+        let (epoch, wanted) = (self.state.epoch, charter.wanted);
         standing.ledger = Ledger { epoch, seats, wanted, ..Ledger::default() };
         (standing.voter, standing.following) = (voter, voter.is_some());
         standing.seated = voter.is_some();
@@ -153,7 +155,7 @@ impl Shard {
         let standing = &mut self.strong.standing;
         if standing.charter.take_if(|charter| charter.id == *id).is_some() {
             self.record_standing(output);
-            let peers: Vec<_> = self.peers.ids().collect();
+            let peers: Vec<_> = self.gossip.peers().ids().collect();
             for peer in peers {
                 self.say(peer, Word::Unfound { id: *id }, output);
             }
@@ -170,7 +172,7 @@ impl Shard {
         let is_sound = !charter.voters.is_empty()
             && charter.voters.len() <= super::VOTERS_MAX
             && charter.voters.values().collect::<BTreeSet<_>>().len() == charter.voters.len();
-        if !is_sound || self.fill.is_some() || self.is_recovering() {
+        if !is_sound || self.state.is_resyncing || self.is_recovering() {
             return;
         }
         let wanted = charter.id;
@@ -207,7 +209,7 @@ impl Shard {
         output: &mut Output,
     ) {
         let stands = self.strong.standing.charter.as_ref().is_some_and(|charter| charter.id == id);
-        if is_founder(&id, self.config.node) {
+        if is_founder(&id, self.state.config.node) {
             match (self.has_group(), stands) {
                 // It has begun, or was taken back, and the peer has not heard of it.
                 (true, true) => return self.greet(now, peer, false, output),

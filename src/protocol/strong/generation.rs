@@ -15,64 +15,21 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::boundary::Output;
-use super::super::id::{NodeId, Origin};
-use super::super::notice::Notice;
-use super::super::operation::Mode;
-use super::super::record::Append;
-use super::super::roster::{Greet, MEMBERS_MAX};
-use super::super::shard::Shard;
-use super::super::stamp::Epoch;
-use super::super::time::Time;
-use super::super::version::VersionVector;
-use super::ledger::{Ledger, Phase};
-use super::recover::{Merging, epoch_after};
+use super::recover::epoch_after;
 use super::{Posture, Standing, Voter};
-
-/// How many origins identify the history before a fork: at most 9 KiB in a handshake.
-const ORIGINS_MAX: usize = 1_024;
-
-/// How many replaced generations are remembered. Older ones stay apart, but are not told to stop.
-const REPLACED_MAX: usize = 64;
-
-/// One fork of a cluster's history. The default is generation 0.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Generation {
-    id: u64,
-    pub(super) number: u32,
-    parent: u64,
-    /// The eventual epoch in which it began.
-    pub(super) epoch: Epoch,
-    kind: Kind,
-    /// The generations whose members must stop serving.
-    replaced: Vec<u64>,
-    /// Origins that wrote before the fork. They tell an old member of generation 0 from a new node.
-    origins: Vec<Origin>,
-}
-
-/// How a generation was made.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
-enum Kind {
-    #[default]
-    Original,
-    Recovered,
-    /// From a backup taken in strong mode or during a switch.
-    Restored,
-    /// From a backup taken in eventual mode. It may seed a member of the cluster that it came from.
-    Seeded,
-}
-
-/// What a node stores about its generation, and sends in handshakes.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Lineage {
-    pub(super) generation: Generation,
-    /// The recovery that is still merging the survivors' data.
-    pub(super) merging: Option<Merging>,
-    /// The number of the generation that replaced this one.
-    superseded_by: Option<u32>,
-    /// Whether the roster is still that of a backup, whose members the first start retires.
-    has_old_roster: bool,
-}
+use crate::protocol::command::operation::Mode;
+use crate::protocol::lifecycle::roster::{Greet, MEMBERS_MAX};
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::time::Time;
+use crate::protocol::model::version::VersionVector;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::{Ledger, Phase};
+use crate::protocol::wire::lineage::Kind;
+use crate::protocol::wire::lineage::{Generation, Lineage};
+use crate::protocol::wire::notice::Notice;
+use crate::protocol::wire::record::Append;
 
 /// The state of the node that took a backup.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -123,34 +80,6 @@ struct Side<'a> {
     held: &'a VersionVector,
 }
 
-impl Generation {
-    /// The generation that a recovery makes of this one.
-    pub(super) fn recovered(&self, id: u64, epoch: Epoch, held: &VersionVector) -> Self {
-        let mut replaced = self.replaced.clone();
-        replaced.push(self.id);
-        replaced.drain(..replaced.len().saturating_sub(REPLACED_MAX));
-        Self {
-            id: id.max(1),
-            number: self.number.saturating_add(1),
-            parent: self.id,
-            epoch,
-            kind: Kind::Recovered,
-            replaced,
-            origins: origins(held),
-        }
-    }
-}
-
-fn origins(held: &VersionVector) -> Vec<Origin> {
-    held.iter().map(|(origin, _)| origin).take(ORIGINS_MAX).collect()
-}
-
-impl Lineage {
-    pub(super) fn new(generation: Generation, merging: Option<Merging>) -> Self {
-        Self { generation, merging, ..Self::default() }
-    }
-}
-
 impl BackupSource {
     /// Records the generation of a directory that is made of the backup. `id` is random; `epoch` is
     /// the latest of any cell, which is all that a backup of version 0.1.0 tells of the mode.
@@ -169,7 +98,7 @@ impl BackupSource {
         let lineage = Lineage { has_old_roster, ..Lineage::new(generation, None) };
         let mut standing = Standing { lineage, ..Standing::default() };
         standing.begin_at(epoch);
-        append.begin(super::super::record::Begin { incarnation: 0 });
+        append.begin(crate::protocol::wire::record::Begin { incarnation: 0 });
         append.standing(&standing);
     }
 }
@@ -281,7 +210,7 @@ impl Shard {
                  {REJOIN}"
             ));
         }
-        let foreign = self.peers.ids().filter(|peer| self.is_foreign(*peer));
+        let foreign = self.gossip.peers().ids().filter(|peer| self.is_foreign(*peer));
         let foreign = foreign.filter_map(|peer| self.strong.generations.peers.get(&peer));
         let (theirs, is_superseded) = foreign.map(|it| (it.number, it.is_superseded)).max()?;
         if is_superseded && theirs >= ours {
@@ -304,7 +233,7 @@ impl Shard {
         let needs_quorum = self.has_group() && self.posture() != Posture::Direct;
         BackupSource {
             generation: self.strong.standing.lineage.generation.clone(),
-            epoch: self.epoch,
+            epoch: self.state.epoch,
             is_switching: self.is_fenced() || needs_quorum,
             has_lost_quorum: needs_quorum && !self.has_working_majority(),
         }
@@ -313,7 +242,7 @@ impl Shard {
     /// Retires the members of the backed-up cluster at the first start of a restored directory.
     pub(in crate::protocol) fn retire_backed_up_members(&mut self, output: &mut Output) {
         if std::mem::take(&mut self.strong.standing.lineage.has_old_roster) {
-            for node in self.members_without(&[self.config.node]) {
+            for node in self.members_without(&[self.state.config.node]) {
                 self.retire(Time::START, node, output);
             }
             self.record_standing(output);
@@ -325,7 +254,7 @@ impl Shard {
         let generation = &self.strong.standing.lineage.generation;
         match self.strong.generations.peers.get(&peer) {
             Some(seen) => seen.relation == Relation::Same && epoch >= generation.epoch,
-            None => generation.kind == Kind::Original || peer == self.config.node,
+            None => generation.kind == Kind::Original || peer == self.state.config.node,
         }
     }
 
@@ -342,10 +271,10 @@ impl Shard {
         let ledger = knows.and_then(|knows| knows.ledger.as_ref());
         let theirs = Side { node: peer, lineage, ledger, held: &greet.digest.0 };
         let ours = Side {
-            node: self.config.node,
+            node: self.state.config.node,
             lineage: &self.strong.standing.lineage,
             ledger: self.has_group().then(|| self.strong.ledger()),
-            held: &self.vector,
+            held: &self.state.vector,
         };
         let (mut relation, superseded_by) = (relate(&ours, &theirs), ours.superseded_by(&theirs));
         if relation == Relation::Join {
@@ -378,7 +307,7 @@ impl Shard {
         let may_warn = seen.relation == Relation::Foreign || self.is_superseded();
         let peers = &mut self.strong.generations.peers;
         if peers.len() >= MEMBERS_MAX {
-            peers.retain(|peer, _| self.peers.live(*peer).is_some());
+            peers.retain(|peer, _| self.gossip.peers().live(*peer).is_some());
         }
         peers.insert(peer, seen);
         if may_warn
@@ -386,13 +315,13 @@ impl Shard {
             && self.strong.generations.warned.as_ref() != Some(&warning)
         {
             self.strong.generations.warned = Some(warning.clone());
-            self.notify(Notice::Warning(warning));
+            self.state.notify(Notice::Warning(warning));
         }
     }
 
     /// Moves this node to another generation. Every link needs a new handshake.
     pub(super) fn join_generation(&mut self, now: Time, lineage: Lineage, output: &mut Output) {
-        self.notify(Notice::Info(format!("joined generation {}", lineage.generation.number)));
+        self.state.notify(Notice::Info(format!("joined generation {}", lineage.generation.number)));
         self.strong.standing.lineage = lineage;
         for seen in self.strong.generations.peers.values_mut() {
             seen.held = None;
@@ -400,7 +329,7 @@ impl Shard {
                 seen.relation = Relation::Pending;
             }
         }
-        self.close_all(output);
+        self.gossip.close_all(&mut self.state, output);
         output.append.hold();
         self.begin_merging(now, output);
         self.record_standing(output);

@@ -23,38 +23,24 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quepaxa::{Action, Config, Error, Input, NodeId, PersistId, Replica, Slot, Timestamp};
-use serde::{Deserialize, Serialize};
 
-use super::super::headroom::Headroom;
-use super::super::time::Time;
-use super::ledger::Charter;
 use super::recording::parts;
-pub(super) use format::{Head, Purpose};
+use crate::protocol::model::time::Time;
+use crate::protocol::store::headroom::Headroom;
+use crate::protocol::wire::ledger::{Charter, ENTRY_BYTES_MAX, Voter};
 use format::{are_decisions, mark_of, orders, unabridge};
+
+pub(super) use format::{Head, Purpose};
 pub(super) use timing::Timing;
 
 mod format;
 mod timing;
-
-/// The most bytes of one entry of the log, and of one slot: eight times the longest batch of requests
-/// that is made of several, so that only a single large request comes near it.
-pub(super) const ENTRY_BYTES_MAX: usize = 16 << 20;
-
-/// The most bytes of what a client asks for, or of an orphan, in one entry: beside it are the names of what
-/// it is, and the time.
-pub(super) const CALL_BYTES_MAX: usize = ENTRY_BYTES_MAX - 4096;
 
 /// What an entry takes in a slot beside its own bytes, with room to spare.
 const ENTRY_BYTES_EXTRA: usize = 1024;
 
 /// About how many bytes of memory come with one of short records: what the library keeps, and the cells that are written.
 const MEMORY_PER_RECORDED_BYTE: usize = 4;
-
-/// A voter, by a number that is never used again.
-#[derive(
-    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize,
-)]
-pub struct Voter(pub u32);
 
 /// What the log wants done.
 #[derive(Debug)]
@@ -470,7 +456,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::protocol::id::NodeId as Node;
+    use crate::protocol::model::id::NodeId as Node;
 
     /// A group of one decides what it is given, and comes back from its records with all of it.
     #[test]

@@ -4,11 +4,11 @@
 //! likely come from another version. Skipping an entry would let replicas diverge, and discarding
 //! records would lose votes. A halted shard keeps both, ignores its peers and refuses requests.
 
-use super::super::boundary::{Input, Output, Reply};
-use super::super::notice::Notice;
-use super::super::shard::Shard;
-use super::super::time::Time;
 use super::Refusal;
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::{Input, Output, Reply};
+use crate::protocol::wire::notice::Notice;
 
 impl Shard {
     /// Why this shard has stopped and what to do, if it has.
@@ -28,14 +28,14 @@ impl Shard {
              data directory is kept: start the node with that version or a newer one. If the other \
              nodes are healthy, you can instead move the directory away and start with an empty one"
         );
-        self.notify(Notice::Error(reason.clone()));
+        self.state.notify(Notice::Error(reason.clone()));
         self.strong.halted = Some(reason);
         self.publish_availability();
     }
 
     /// Handles an input after a halt. Requests that were under way time out as usual.
     pub(in crate::protocol) fn handle_halted(&mut self, input: &Input<'_>, output: &mut Output) {
-        let now = self.now();
+        let now = self.state.now();
         if let Input::Request(token, _) = input {
             output.reply.push((*token, Reply::Refused(Refusal::NoQuorum)));
         }

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use super::super::shard::Shard;
-use super::super::time::Time;
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
 
 /// From how many bytes on a message is large: smaller ones take a fraction of the shortest time that the log waits.
 const LARGE_BYTES: usize = 256 << 10;

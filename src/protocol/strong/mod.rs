@@ -43,7 +43,6 @@ mod generation;
 mod group;
 mod halt;
 mod large;
-mod ledger;
 mod orphans;
 mod progress;
 mod reads;
@@ -62,7 +61,6 @@ mod telling;
 mod tests;
 mod thrift;
 mod wishes;
-mod word;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -70,36 +68,38 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::boundary::{Lane, Output, PUSH_BYTES_MAX};
-use super::digest::{Digest, DigestHash};
-use super::event::Event;
-use super::id::{NodeId, Origin};
-use super::message::{Message, RoundId};
-use super::operation::Mode;
-use super::shard::Shard;
-use super::stamp::{Dot, Epoch};
-use super::time::Time;
-pub(super) use clock::STEP_MILLISECONDS_MIN;
-pub(crate) use flag::ModeRequest;
-pub(crate) use generation::BackupSource;
-pub use group::Voter;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::digest::Digest;
+use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::stamp::{Dot, Epoch};
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+#[cfg(test)]
+use crate::protocol::state::Careless;
+use crate::protocol::wire::boundary::{Lane, Output, PUSH_BYTES_MAX};
+use crate::protocol::wire::event::Event;
+use crate::protocol::wire::ledger::{Ledger, Phase};
+use crate::protocol::wire::message::{Message, RoundId};
+use crate::protocol::wire::standing::Standing;
 use group::{Group, Head, Purpose};
-pub use ledger::Call;
-pub use ledger::{Charter, VOTERS_MAX};
-use ledger::{Ledger, Phase};
-pub(super) use orphans::Fate;
-pub use orphans::Orphan;
-pub use recording::LogRecords;
-pub(super) use recording::{Applied, Standing};
-pub(crate) use recover::{RecoveryPlan, RecoveryRefused};
-pub use requests::Refusal;
 use requests::Requests;
+
+pub use crate::protocol::wire::ledger::Call;
+pub use crate::protocol::wire::ledger::Voter;
+pub use crate::protocol::wire::ledger::{Charter, VOTERS_MAX};
+pub use crate::protocol::wire::orphan::Orphan;
+pub use crate::protocol::wire::outcome::Refusal;
+pub use crate::protocol::wire::switch::Start;
+pub use crate::protocol::wire::switch::{SwitchOrder, Switched};
+pub use crate::protocol::wire::word::Knows;
+pub use crate::protocol::wire::word::{StrongEvent, Vote, Word};
+pub(super) use clock::STEP_MILLISECONDS_MIN;
+pub(crate) use generation::BackupSource;
+
+pub use recording::LogRecords;
+pub(crate) use recover::{RecoveryPlan, RecoveryRefused};
 pub(crate) use restoring::Batch;
-pub use start::Start;
 pub use status::{StrongStatus, VoterStatus};
-pub use telling::Knows;
-pub use wishes::{SwitchOrder, Switched};
-pub use word::{StrongEvent, Vote, Word};
 
 /// How often is looked at what waits: a few times within the time that a client should not notice.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
@@ -187,7 +187,7 @@ pub(super) struct Strong {
     orphans: orphans::Orphans,
     /// When to look next.
     next: Option<Time>,
-    /// See [`Config::hesitates`](super::config::Config::hesitates).
+    /// See [`Config::hesitates`](crate::protocol::model::config::Config::hesitates).
     hesitates_until: Option<Time>,
     /// When this voter last asked for another's state.
     asked_state: Option<Time>,
@@ -261,12 +261,14 @@ impl Shard {
             Mode::Eventual if ledger.phase != Phase::Settled => Posture::Held,
             Mode::Eventual if !self.strong.ready => Posture::Held,
             // Which mode holds it may have forgotten.
-            Mode::Eventual if self.doubted && standing.charter.is_some() && !self.follows() => {
+            Mode::Eventual
+                if self.state.doubted && standing.charter.is_some() && !self.follows() =>
+            {
                 Posture::Held
             }
             Mode::Eventual if self.awaits_strong() => Posture::Held,
             // What it wrote now would not count if the others are in strong mode.
-            Mode::Eventual if self.config.hesitates.is_some() => Posture::Held,
+            Mode::Eventual if self.state.config.hesitates.is_some() => Posture::Held,
             Mode::Eventual => Posture::Direct,
         }
     }
@@ -303,18 +305,18 @@ impl Shard {
         for word in self.strong.thrift.take_decisions(to).chain([word]) {
             let message = Message::Strong(Box::new(word));
             let lane = match message.bytes() > PUSH_BYTES_MAX {
-                true => Lane::Exchange { round: RoundId(self.rng.u64(..)), last: true },
+                true => Lane::Exchange { round: RoundId(self.state.rng.u64(..)), last: true },
                 false => Lane::Vote,
             };
-            self.sender().send(to, lane, message, output);
+            self.state.sender().send(to, lane, message, output);
         }
     }
 
     /// Says a word to a member, which may be this one.
     fn say_or_hear(&mut self, now: Time, to: NodeId, word: Word, output: &mut Output) {
-        match to == self.config.node {
+        match to == self.state.config.node {
             true => {
-                let from = (self.config.origin, self.epoch);
+                let from = (self.state.config.origin, self.state.epoch);
                 self.receive_word(now, to, from, word, output);
             }
             false => self.say(to, word, output),
@@ -323,14 +325,14 @@ impl Shard {
 
     /// Says a word once everything recorded so far is durable.
     fn say_durably(&mut self, now: Time, to: NodeId, word: Word, output: &mut Output) {
-        if !self.keeps_records() {
+        if !self.state.keeps_records() {
             return self.say_or_hear(now, to, word, output);
         }
         if self.strong.gated.len() >= GATED_MAX {
             return;
         }
         output.append.urgent = true;
-        let token = self.be_told(output);
+        let token = self.state.be_told(output);
         self.strong.gated.push_back((token, to, word));
     }
 
@@ -354,12 +356,12 @@ impl Shard {
             Word::Core { from, bytes, .. }
                 if Head::of(&bytes).is_some_and(|it| it.from != from.0) =>
             {
-                self.counters.messages_refused += 1;
+                self.state.counters.messages_refused += 1;
             }
             Word::Core { to, from: (from, records), applied, bytes } => {
                 match self.node_of(from) {
                     Some(node) if node != peer => {
-                        self.counters.messages_refused += 1;
+                        self.state.counters.messages_refused += 1;
                         return;
                     }
                     Some(_) => self.hear_of((from, records), applied),
@@ -385,7 +387,7 @@ impl Shard {
                 self.hear_of(from, slot);
                 self.hear_of_primary(primary);
             }
-            Word::Applied { .. } | Word::Voted { .. } => self.counters.messages_refused += 1,
+            Word::Applied { .. } | Word::Voted { .. } => self.state.counters.messages_refused += 1,
             Word::Ask { to, number } => self.tell_mark(now, peer, to, number, output),
             Word::Mark { from, number, mark } => {
                 self.receive_mark(peer, from, (number, mark), output);
@@ -451,7 +453,7 @@ impl Shard {
         if !self.strong.requests.is_idle() {
             self.propose_all(now, output);
         }
-        self.pushes.hold_back(now, output);
+        self.gossip.hold_back_pushes(now, output);
         output.wake = self.next_wake();
     }
 
@@ -478,16 +480,16 @@ impl Shard {
 
     pub(super) fn strong_deadline(&self) -> Option<Time> {
         let strong = &self.strong;
-        let hesitates = self.config.hesitates.and(strong.hesitates_until);
+        let hesitates = self.state.config.hesitates.and(strong.hesitates_until);
         let deadlines = [self.log_deadline(), strong.thrift.deadline(), strong.next, hesitates];
         deadlines.into_iter().flatten().min()
     }
 
     /// Hesitates no longer than a start may.
     fn settle_hesitation(&mut self, now: Time) {
-        if let Some(pause) = self.config.hesitates {
+        if let Some(pause) = self.state.config.hesitates {
             let until = *self.strong.hesitates_until.get_or_insert(now + pause);
-            self.config.hesitates = self.config.hesitates.filter(|_| now < until);
+            self.state.config.hesitates = self.state.config.hesitates.filter(|_| now < until);
         }
     }
 
@@ -504,7 +506,7 @@ impl Shard {
             || votes
                 && (!strong.standing.following || strong.standing.ledger.phase != Phase::Settled)
             || !strong.ready
-            || strong.standing.ledger.seat_of(self.config.node) != strong.standing.voter
+            || strong.standing.ledger.seat_of(self.state.config.node) != strong.standing.voter
             || self.is_starting()
             || self.is_flag_pending()
             || self.awaits_strong()
@@ -519,7 +521,7 @@ impl Shard {
     /// Looks at what waits.
     fn look(&mut self, now: Time, output: &mut Output) {
         #[cfg(test)]
-        if self.is_careless(super::shard::Careless::GoesOnAlone) {
+        if self.state.is_careless(Careless::GoesOnAlone) {
             self.go_on_alone(now);
         }
         self.retime_log();
@@ -551,14 +553,14 @@ impl Shard {
     fn go_on_alone(&mut self, now: Time) {
         let standing = &mut self.strong.standing;
         let ledger = &mut standing.ledger;
-        let others = ledger.seats.values().filter(|node| **node != self.config.node);
+        let others = ledger.seats.values().filter(|node| **node != self.state.config.node);
         let is_alone = others.clone().count() > 0
-            && others.clone().all(|node| self.peers.live(*node).is_none());
+            && others.clone().all(|node| self.gossip.peers().live(*node).is_none());
         let (Some(voter), Some(charter), true) = (standing.voter, &mut standing.charter, is_alone)
         else {
             return;
         };
-        charter.voters = [(voter, self.config.node)].into();
+        charter.voters = [(voter, self.state.config.node)].into();
         ledger.seats.clone_from(&charter.voters);
         ledger.slot = 0;
         let charter = charter.clone();
@@ -581,7 +583,7 @@ impl Shard {
             return;
         }
         let mut seed = [0; 32];
-        self.rng.fill(&mut seed);
+        self.state.rng.fill(&mut seed);
         // The library's priorities must be unpredictable, and the shard's generator is not.
         let entropy = self.launched().map(|launch| launch.entropy).unwrap_or_default();
         seed.iter_mut().zip(entropy).for_each(|(byte, secret)| *byte ^= secret);
@@ -596,7 +598,7 @@ impl Shard {
             Ok(group) => {
                 self.strong.recovered = (0, Vec::new());
                 self.strong.group = Some(group);
-                self.strong.life = self.rng.u64(..);
+                self.strong.life = self.state.rng.u64(..);
             }
             Err(error) => self.halt(&format!("it cannot read its consensus records ({error})")),
         }
@@ -611,7 +613,7 @@ impl Shard {
     pub(super) fn learners(&self) -> Arc<[NodeId]> {
         let seats = &self.strong.ledger().seats;
         let votes = |peer: &NodeId| seats.values().any(|node| node == peer);
-        self.peers.receivers().filter(|peer| !votes(peer)).collect()
+        self.gossip.peers().receivers().filter(|peer| !votes(peer)).collect()
     }
 
     /// Where a voter sits.
@@ -620,5 +622,12 @@ impl Shard {
         let seat = standing.ledger.seats.get(&voter);
         let first = || standing.charter.as_ref().and_then(|charter| charter.voters.get(&voter));
         seat.or_else(first).or_else(|| standing.guests.get(&voter)).copied()
+    }
+}
+
+impl Strong {
+    /// About how much memory the orphans take.
+    pub(super) fn orphan_bytes(&self) -> usize {
+        self.orphans.memory_bytes()
     }
 }

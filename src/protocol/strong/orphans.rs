@@ -24,22 +24,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use super::super::boundary::Output;
-use super::super::cell::{CellWrite, Key};
-use super::super::id::NodeId;
-use super::super::operation::Mode;
-use super::super::record::Append;
-use super::super::shard::Shard;
-use super::super::stamp::{Dot, Stamp};
-use super::super::time::Time;
-use super::group::CALL_BYTES_MAX;
-use super::ledger::Entry;
 use super::{Posture, StrongEvent, Word};
-
-/// About what an orphan takes in a message or record beside its cell.
-const ORPHAN_BYTES_EXTRA: usize = 60;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::lifecycle::rebuild::Fate;
+use crate::protocol::model::cell::{CellWrite, Key};
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::{Dot, Stamp};
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::orphan::Orphan;
+use crate::protocol::wire::record::Append;
 
 /// About what it takes in memory beyond that, with what finds those that belong together.
 const ORPHAN_MEMORY_EXTRA: usize = 340;
@@ -58,19 +53,6 @@ const LOOKED_AT_MAX: usize = 16_384;
 /// Of how many orphans a voter remembers what the log has decided, and who has offered it: many times what
 /// one member offers until it has its answers.
 const VERDICTS_MAX: usize = 4_096;
-
-/// A write that does not count.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Orphan {
-    /// Its place in the order of its epoch.
-    pub stamp: Stamp,
-    /// The name of its cell.
-    pub dot: Dot,
-    /// The cell.
-    pub cell: CellWrite,
-    /// Whether the log has made it after all.
-    pub adopted: bool,
-}
 
 /// The orphans that this member keeps.
 #[derive(Debug, Default)]
@@ -184,25 +166,6 @@ impl Orphans {
     }
 }
 
-impl Orphan {
-    /// About how many bytes it takes in a message or record.
-    pub(super) fn bytes(&self) -> usize {
-        ORPHAN_BYTES_EXTRA + self.cell.bytes()
-    }
-
-    /// Whether the log could make it: what stands for part of a key cannot be judged by itself, and what is
-    /// longer than an entry it does not take.
-    fn may_be_made(&self) -> bool {
-        let fits = self.cell.bytes() <= CALL_BYTES_MAX;
-        !self.adopted && self.cell.field.is_whole_key() && fits
-    }
-
-    fn into_entry(self) -> Entry<'static> {
-        let Self { stamp, dot, cell, .. } = self;
-        Entry::Adopt { stamp, dot, cell }
-    }
-}
-
 impl Shard {
     /// The orphans that this member keeps, in the order of their dots.
     pub fn orphans(&self) -> impl Iterator<Item = &Orphan> {
@@ -221,8 +184,7 @@ impl Shard {
 
     /// About how much memory the cells and the orphans take.
     pub fn memory_bytes(&self) -> usize {
-        let Orphans { kept, bytes, .. } = &self.strong.orphans;
-        self.store.memory_bytes() + bytes + ORPHAN_MEMORY_EXTRA * kept.len()
+        self.state.memory_bytes()
     }
 
     /// Keeps writes that do not count, and tells of all of them at once.
@@ -238,10 +200,11 @@ impl Shard {
                 let orphan = Orphan { stamp, dot, cell, adopted: false };
                 self.record_orphan(&orphan, output);
                 self.strong.orphans.keep(orphan);
+                self.state.orphan_bytes = self.strong.orphans.memory_bytes();
             }
         }
         let count = self.strong.orphans.count() - before;
-        self.counters.orphans += count as u64;
+        self.state.counters.orphans += count as u64;
         if count > 0 {
             self.tell_strong(StrongEvent::Orphaned { count }, output);
         }
@@ -253,7 +216,8 @@ impl Shard {
         let are_all = self.strong.orphans.count() == count;
         if are_all && count > 0 {
             self.strong.orphans.dismiss();
-            if self.keeps_records() {
+            self.state.orphan_bytes = 0;
+            if self.state.keeps_records() {
                 output.append.dismissed();
             }
         }
@@ -263,7 +227,7 @@ impl Shard {
 
     /// Records an orphan. There may be very many at once, which need not be durable together.
     fn record_orphan(&self, orphan: &Orphan, output: &mut Output) {
-        if self.keeps_records() {
+        if self.state.keeps_records() {
             output.append.go_on();
             output.append.orphan(orphan);
             output.append.settle();
@@ -300,7 +264,7 @@ impl Shard {
             Some(_) if is_last && ledger.mode() == Mode::Strong => Fate::Stays,
             Some(_) if is_last => Fate::Anew,
             // The only voter may have lost it.
-            Some(_) if ledger.seats.len() == 1 && !self.vector.contains(dot) => Fate::Orphan,
+            Some(_) if ledger.seats.len() == 1 && !self.state.vector.contains(dot) => Fate::Orphan,
             // The log has it, or had it and has replaced it.
             Some(_) => Fate::Dropped,
         }
@@ -335,8 +299,8 @@ impl Shard {
     /// of what the epoch began with; and what comes later their writers have not seen.
     fn orphans_to_offer(&mut self) -> Vec<Orphan> {
         let opened = self.strong.standing.ledger.opened.as_ref();
-        let has_base = opened.is_some_and(|opened| self.vector.covers(&opened.base.0));
-        let reader = self.store.reader();
+        let has_base = opened.is_some_and(|opened| self.state.vector.covers(&opened.base.0));
+        let reader = self.state.store.reader();
         self.strong.orphans.next(|key| has_base && !reader.remains(key))
     }
 
@@ -415,15 +379,9 @@ impl Shard {
     }
 }
 
-/// What becomes of a write that was put away and that the donor does not have.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::protocol) enum Fate {
-    /// It is made anew.
-    Anew,
-    /// It is there again, as it was.
-    Stays,
-    /// It does not count, and is kept to be shown.
-    Orphan,
-    /// It is of no more use.
-    Dropped,
+impl Orphans {
+    /// About how much memory the kept orphans take.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.bytes + ORPHAN_MEMORY_EXTRA * self.kept.len()
+    }
 }

@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use super::super::boundary::Output;
-use super::super::shard::Shard;
-use super::super::time::Time;
 use super::{Voter, Word};
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::Output;
 
 /// How often voters tell each other how far they have come: for people to see, and for those that have missed
 /// the end.
@@ -67,7 +67,7 @@ impl Shard {
         match self.strong.stuck {
             Some((at, since)) if at == slot => {
                 // One that is under way has the same answers.
-                let stuck_max = STUCK_MAX + self.peers.slack.times(1, now);
+                let stuck_max = STUCK_MAX + self.gossip.peers().slack.times(1, now);
                 if now.since(since) >= stuck_max && self.strong.requests.is_answered() {
                     (self.strong.ahead, self.strong.stuck) = (0, None);
                     self.propose_calls(now, Vec::new(), Vec::new(), output);
@@ -92,9 +92,9 @@ impl Shard {
         }
         let from = (group.voter(), group.durable());
         self.strong.told = (slot, Some(now));
-        let (wall, primary) = (self.wall(), group.primary());
+        let (wall, primary) = (self.state.wall(), group.primary());
         let seats = self.strong.ledger().seats.values().copied();
-        let voters = seats.filter(|node| *node != self.config.node);
+        let voters = seats.filter(|node| *node != self.state.config.node);
         let others: Vec<_> = voters.chain(self.learners().iter().copied()).collect();
         for node in others {
             self.say(node, Word::Applied { from, slot, wall, primary }, output);

@@ -17,14 +17,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::super::boundary::Output;
-use super::super::id::NodeId;
-use super::super::operation::{self, Answer, Moment, Operation, Refused as Declined};
-use super::super::shard::Shard;
-use super::super::time::Time;
-use super::group::Voter;
-use super::requests::{Outcome, PATIENCE, Waiting};
-use super::word::Word;
+use super::requests::{PATIENCE, Waiting};
+use crate::protocol::command::operation;
+use crate::protocol::command::operation::{Answer, Moment, Operation, Refused as Declined};
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::Voter;
+use crate::protocol::wire::outcome::Outcome;
+use crate::protocol::wire::word::Word;
 
 /// How long an answer may take until it is asked for again: many round trips of a LAN.
 const ASK_INTERVAL: Duration = Duration::from_millis(250);
@@ -59,7 +61,7 @@ impl Shard {
                 .for_each(|(asker, call)| self.send_elsewhere(asker, call, output));
         };
         let (mark, answered) = (group.mark(), BTreeSet::from([group.voter()]));
-        let number = self.rng.u64(..);
+        let number = self.state.rng.u64(..);
         let deadline = now + PATIENCE;
         let question = Question { number, mark, answered, asked: now, deadline, reads };
         self.strong.requests.question = Some(question);
@@ -70,7 +72,7 @@ impl Shard {
     /// Asks those that have not answered for some time.
     pub(super) fn ask_marks_again(&mut self, now: Time, output: &mut Output) {
         let question = &self.strong.requests.question;
-        let interval = ASK_INTERVAL + self.peers.slack.times(1, now) / 2;
+        let interval = ASK_INTERVAL + self.gossip.peers().slack.times(1, now) / 2;
         if question.as_ref().is_some_and(|it| now.since(it.asked) >= interval) {
             self.ask_voters(now, output);
         }
@@ -119,7 +121,7 @@ impl Shard {
         output: &mut Output,
     ) {
         if self.node_of(from) != Some(peer) {
-            self.counters.messages_refused += 1;
+            self.state.counters.messages_refused += 1;
             return;
         }
         let question = self.strong.requests.question.as_mut();
@@ -162,7 +164,7 @@ impl Shard {
         for (asker, call) in reads {
             let moment = Moment { wall, ..call.moment };
             let answer = match Operation::decode(&call.operation) {
-                Ok(operation) => operation::look(&self.store, &operation, moment),
+                Ok(operation) => operation::look(&self.state.store, &operation, moment),
                 Err(_) => Answer::Refused(Declined::Syntax),
             };
             self.answer(asker, Outcome::Executed { answer, written: None }, output);

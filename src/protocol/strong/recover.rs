@@ -12,32 +12,21 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use super::super::boundary::Output;
-use super::super::event::Distrust;
-use super::super::id::NodeId;
-use super::super::notice::Notice;
-use super::super::operation::Mode;
-use super::super::shard::Shard;
-use super::super::stamp::Epoch;
-use super::super::time::Time;
-use super::generation::{Lineage, Relation};
-use super::ledger::Ledger;
+use super::generation::Relation;
 use super::{StrongEvent, Voter};
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::event::Distrust;
+use crate::protocol::wire::ledger::Ledger;
+use crate::protocol::wire::lineage::{Lineage, Merging};
+use crate::protocol::wire::notice::Notice;
 
 /// How long the coordinator waits for a survivor that does not answer: long enough for a restart.
 const SURVIVOR_PATIENCE: Duration = Duration::from_secs(10);
-
-/// A recovery between steps 1 and 3.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(super) struct Merging {
-    coordinator: NodeId,
-    pub(super) survivors: Vec<NodeId>,
-    mode: Mode,
-    /// How many voters the cluster should have.
-    wanted: u32,
-}
 
 /// What a recovery does.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -80,7 +69,7 @@ pub(super) fn epoch_after(epoch: Epoch) -> Epoch {
 impl Shard {
     /// What [`Self::recover`] would do now.
     pub(crate) fn plan_recovery(&self, to: Option<Mode>) -> Result<RecoveryPlan, RecoveryRefused> {
-        let survivors: Vec<_> = [self.config.node].into_iter().chain(self.peers()).collect();
+        let survivors: Vec<_> = [self.state.config.node].into_iter().chain(self.peers()).collect();
         let merging = self.strong.standing.lineage.merging.as_ref();
         let is_unmet = |peer| !self.strong.generations.peers.contains_key(&peer);
         let is_successor = |peer| {
@@ -88,9 +77,9 @@ impl Shard {
                 && self.strong.generations.peers.get(&peer).is_some_and(|it| !it.is_superseded)
         };
         let is_donor = |peer| self.is_filling() && !self.fills_itself(peer);
-        if self.leaving {
+        if self.roster.is_leaving() {
             return Err(RecoveryRefused::Leaving);
-        } else if self.is_superseded() && self.peers.ids().any(is_successor) {
+        } else if self.is_superseded() && self.gossip.peers().ids().any(is_successor) {
             return Err(RecoveryRefused::Superseded);
         } else if merging.is_some_and(|it| survivors.contains(&it.coordinator)) {
             return Err(RecoveryRefused::Underway);
@@ -117,15 +106,16 @@ impl Shard {
     ) -> Result<RecoveryPlan, RecoveryRefused> {
         let plan = self.plan_recovery(to)?;
         let seen = plan.survivors.iter().filter_map(|it| self.strong.generations.peers.get(it));
-        let latest = seen.map(|seen| seen.epoch).fold(self.epoch, Epoch::max);
+        let latest = seen.map(|seen| seen.epoch).fold(self.state.epoch, Epoch::max);
         let wanted = match self.strong.ledger().wanted {
-            0 => u32::try_from(self.config.voters).unwrap_or(u32::MAX),
+            0 => u32::try_from(self.state.config.voters).unwrap_or(u32::MAX),
             wanted => wanted,
         };
-        let (coordinator, survivors) = (self.config.node, plan.survivors.clone());
+        let (coordinator, survivors) = (self.state.config.node, plan.survivors.clone());
         let merging = Merging { coordinator, survivors, mode: plan.mode, wanted };
         let old = &self.strong.standing.lineage.generation;
-        let generation = old.recovered(self.rng.u64(..), epoch_after(latest), &self.vector);
+        let generation =
+            old.recovered(self.state.rng.u64(..), epoch_after(latest), &self.state.vector);
         self.join_generation(now, Lineage::new(generation, Some(merging)), output);
         self.settle(now, output);
         Ok(plan)
@@ -143,13 +133,14 @@ impl Shard {
 
     /// This node's place among the voters, if it has lost that voter's records.
     pub(super) fn lost_vote(&self) -> Option<Voter> {
-        let seat = self.strong.ledger().seat_of(self.config.node);
+        let seat = self.strong.ledger().seat_of(self.state.config.node);
         seat.filter(|seat| Some(*seat) != self.strong.standing.voter)
     }
 
     /// Whether most voters are reachable and able to vote; without voters, most members.
     pub(crate) fn has_working_majority(&self) -> bool {
-        let is_up = |node: NodeId| node == self.config.node || self.peers().any(|it| it == node);
+        let is_up =
+            |node: NodeId| node == self.state.config.node || self.peers().any(|it| it == node);
         if !self.has_group() {
             let members = self.members_without(&[]);
             let up = members.iter().filter(|node| is_up(**node)).count();
@@ -189,10 +180,10 @@ impl Shard {
         standing.ledger = Ledger { epoch, wall, wanted, ..Ledger::default() };
         (standing.charter, standing.left_out, standing.fenced) = (None, false, Epoch(0));
         standing.guests.clear();
-        self.epoch = epoch;
-        if merging.coordinator == self.config.node {
+        self.state.epoch = epoch;
+        if merging.coordinator == self.state.config.node {
             // No donor is left for a salvaged or resyncing coordinator: what it has is all there is.
-            if self.doubted {
+            if self.state.doubted {
                 self.rebuild(now, Distrust::Asked, output);
             }
             self.finish_alone(now, output);
@@ -204,14 +195,17 @@ impl Shard {
     /// Step 2, at the coordinator.
     pub(super) fn look_at_recovery(&mut self, now: Time, output: &mut Output) {
         let merging = self.strong.standing.lineage.merging.clone();
-        let Some(merging) = merging.filter(|it| it.coordinator == self.config.node) else { return };
+        let Some(merging) = merging.filter(|it| it.coordinator == self.state.config.node) else {
+            return;
+        };
         let since = *self.strong.generations.merging_since.get_or_insert(now);
         let (mut silent, mut ahead) = (Vec::new(), Vec::new());
-        for node in merging.survivors.iter().copied().filter(|node| *node != self.config.node) {
-            let seen = self.peers.live(node).and(self.strong.generations.peers.get(&node));
+        for node in merging.survivors.iter().copied().filter(|node| *node != self.state.config.node)
+        {
+            let seen = self.gossip.peers().live(node).and(self.strong.generations.peers.get(&node));
             match seen.and_then(|seen| seen.held.as_ref()) {
                 None => silent.push(node),
-                Some(held) if self.fills_itself(node) || self.vector.covers(held) => {}
+                Some(held) if self.fills_itself(node) || self.state.vector.covers(held) => {}
                 Some(_) => ahead.push(node),
             }
         }
@@ -227,18 +221,18 @@ impl Shard {
 
     /// Step 3.
     fn finish_recovery(&mut self, now: Time, mode: Mode, output: &mut Output) {
-        let log = Epoch(self.epoch.0 | 1);
+        let log = Epoch(self.state.epoch.0 | 1);
         let epoch = Epoch(log.0.saturating_add(u32::from(mode == Mode::Eventual)));
         output.append.hold();
         self.end_merging();
-        for node in self.members_without(&[self.config.node]) {
-            let seen = self.peers.live(node).and(self.strong.generations.peers.get(&node));
+        for node in self.members_without(&[self.state.config.node]) {
+            let seen = self.gossip.peers().live(node).and(self.strong.generations.peers.get(&node));
             if seen.is_none_or(|seen| seen.relation != Relation::Same) {
                 self.retire(now, node, output);
             }
         }
         let ledger = &mut self.strong.standing.ledger;
-        ledger.wall = ledger.wall.max(self.store.bound());
+        ledger.wall = ledger.wall.max(self.state.store.bound());
         self.begin_log_alone(now, (log, epoch), output);
         output.append.release();
     }
@@ -249,7 +243,8 @@ impl Shard {
             // The operator has chosen the mode; `--consistency` does not bootstrap another.
             self.strong.wishes.forget_start();
             let number = self.generation();
-            self.notify(Notice::Info(format!("recovery complete: this is generation {number}")));
+            self.state
+                .notify(Notice::Info(format!("recovery complete: this is generation {number}")));
         }
     }
 }

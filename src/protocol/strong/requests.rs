@@ -14,23 +14,25 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use super::super::boundary::{Output, Reply, Request, Token};
-use super::super::id::{NodeId, Origin};
-#[cfg(test)]
-use super::super::operation;
-use super::super::operation::{
-    Answer, Expiry, Keys, Moment, Operation, Refused as Declined, Text, When, Word,
-};
-#[cfg(test)]
-use super::super::shard::Careless;
-use super::super::shard::Shard;
-use super::super::stamp::{Dot, Stamp};
-use super::super::time::Time;
-use super::ledger::{Call, CallRef, Entry, Phase};
 use super::reads::Question;
 use super::{LOOK_INTERVAL, Posture, Voter, group};
+#[cfg(test)]
+use crate::protocol::command::operation;
+use crate::protocol::command::operation::{
+    Answer, Expiry, Keys, Moment, Operation, Refused as Declined, Text, When, Word,
+};
+use crate::protocol::model::id::{NodeId, Origin};
+#[cfg(test)]
+use crate::protocol::model::stamp::Dot;
+#[cfg(test)]
+use crate::protocol::model::stamp::Stamp;
+use crate::protocol::model::time::Time;
+#[cfg(test)]
+use crate::protocol::shard::Careless;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::{Output, Reply, Request, Token};
+use crate::protocol::wire::ledger::{CALL_BYTES_MAX, Call, CallRef, Entry, Phase};
+use crate::protocol::wire::outcome::{Outcome, Refusal};
 
 mod passing;
 
@@ -63,74 +65,6 @@ const WAITING_BYTES_MAX: usize = 256 << 20;
 
 /// How many numbers of requests are remembered of each member: more than are ever under way.
 const TAKEN_MAX: usize = 8_192;
-
-/// Why a request was not done, or may have been.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
-pub enum Refusal {
-    /// Fewer than a majority of the voters can be reached. Nothing was changed.
-    #[error(
-        "NOQUORUM fewer than a majority of the voters can be reached; nothing was changed, try again later. \
-         See `quorumor status`; if they are lost for good, run `quorumor recover --dry-run`"
-    )]
-    NoQuorum,
-    /// It was passed on or proposed, and what became of it is not known.
-    #[error(
-        "UNKNOWN the outcome is not known: the write may or may not have happened, read before you repeat it"
-    )]
-    Unknown,
-    /// A switch of the mode takes too long. Nothing was changed.
-    #[error(
-        "SWITCHING the consistency mode is being switched; nothing was changed, try again later. \
-         If most voters are lost for good, run `quorumor recover --dry-run`"
-    )]
-    Switching,
-    /// Too much is under way. Nothing was changed.
-    #[error("BUSY too many requests are under way; nothing was changed, try again later")]
-    Busy,
-    /// It is longer than an entry of the log may be. Nothing was changed.
-    #[error("ERR too large: one request in strong mode is limited to 16 MiB")]
-    TooLarge,
-    /// The cells take more memory than a member may use. Nothing was changed.
-    #[error("OOM command not allowed when used memory > 'maxmemory'.")]
-    OutOfMemory,
-    /// It cannot be answered at once in the present mode, and the caller cannot wait.
-    #[error("ERR in strong mode this needs an answer that comes later: use the asynchronous call")]
-    Later,
-    /// The cluster is to start strong and has not yet: members are missing. Nothing was changed.
-    #[error(
-        "NOQUORUM strong mode has not begun, as members are missing; nothing was changed. \
-         `quorumor status` lists them: start them, or cancel strong mode with `quorumor mode \
-         eventual`"
-    )]
-    NotBegun,
-}
-
-/// What became of a request that another member has passed on.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub enum Outcome {
-    /// It was executed.
-    Executed {
-        /// What the client is told.
-        answer: Answer,
-        /// Its witness, if it wrote: the stamp and the name of the last cell.
-        written: Option<(Stamp, Dot)>,
-    },
-    /// It was not, or may not have been.
-    Refused(Refusal),
-    /// It was not, and is given back: the member that was asked does not vote.
-    Returned(Call),
-}
-
-impl Outcome {
-    /// About how many bytes it takes on the wire.
-    pub(super) fn bytes(&self) -> usize {
-        match self {
-            Self::Executed { answer, .. } => 64 + answer.bytes(),
-            Self::Refused(_) => 16,
-            Self::Returned(call) => 64 + call.operation.len(),
-        }
-    }
-}
 
 /// Who waits for an answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -349,7 +283,7 @@ impl Shard {
             _ => return false,
         };
         let asker = Asker::Client(token, shape);
-        if self.is_full() && operation.may_grow() {
+        if self.state.is_full() && operation.may_grow() {
             self.answer(asker, Outcome::Refused(Refusal::OutOfMemory), output);
             return true;
         }
@@ -367,7 +301,7 @@ impl Shard {
             return self.send_elsewhere(asker, call, output);
         }
         let (most, most_bytes) = (WAITING_MAX, WAITING_BYTES_MAX);
-        if call.operation.len() > group::CALL_BYTES_MAX {
+        if call.operation.len() > CALL_BYTES_MAX {
             return self.answer(asker, Outcome::Refused(Refusal::TooLarge), output);
         }
         if requests.waiting >= most || requests.waiting_bytes >= most_bytes {
@@ -447,7 +381,9 @@ impl Shard {
     /// Whether a majority of the voters can be reached, as far as links tell.
     pub(super) fn has_quorum(&self) -> bool {
         let ledger = self.strong.ledger();
-        let here = |node: NodeId| node == self.config.node || self.peers.live(node).is_some();
+        let here = |node: NodeId| {
+            node == self.state.config.node || self.gossip.peers().live(node).is_some()
+        };
         let up = ledger.seats.values().filter(|node| here(**node)).count();
         // Who has a seat may not be taken in by the log yet, and who has lost its own may still vote.
         let may_vote = |voter: &&Voter| self.node_of(**voter).is_none_or(here);
@@ -474,7 +410,7 @@ impl Shard {
             let answer = Answer::Refused(Declined::Syntax);
             return self.answer(asker, Outcome::Executed { answer, written: None }, output);
         };
-        self.tick(now);
+        self.state.tick(now);
         let outcome = match self.operate(now, &operation, call.moment, output) {
             Reply::Operated { answer, written } => Outcome::Executed { answer, written },
             Reply::OutOfMemory => Outcome::Refused(Refusal::OutOfMemory),
@@ -545,7 +481,7 @@ impl Shard {
             self.propose_calls(now, askers, calls, output);
         }
         #[cfg(test)]
-        if self.is_careless(Careless::ReadsAlone) {
+        if self.state.is_careless(Careless::ReadsAlone) {
             let reads = std::mem::take(&mut self.strong.requests.reads);
             self.answer_reads(reads, output);
         }
@@ -561,7 +497,7 @@ impl Shard {
         output: &mut Output,
     ) {
         #[cfg(test)]
-        let askers = match self.is_careless(Careless::AnswersEarly) {
+        let askers = match self.state.is_careless(Careless::AnswersEarly) {
             true => self.answer_early(askers, &calls, output),
             false => askers,
         };
@@ -622,10 +558,10 @@ impl Shard {
     ) -> Vec<Asker> {
         for (asker, call) in askers.into_iter().zip(calls) {
             let operation = Operation::decode(&call.operation).expect("it was encoded here");
-            let origin = self.config.origin;
-            let (store, mode) = (&self.store, operation::Mode::Strong);
+            let origin = self.state.config.origin;
+            let (store, mode) = (&self.state.store, operation::Mode::Strong);
             let executed = operation::execute(store, &operation, call.moment, mode, origin.into());
-            let (epoch, lamport) = (self.epoch, self.lamport);
+            let (epoch, lamport) = (self.state.epoch, self.state.lamport);
             let written = (Stamp { epoch, lamport, origin }, Dot { origin, seq: 1 });
             let written = (!executed.cells.is_empty()).then_some(written);
             let answer = executed.answer;
@@ -647,7 +583,7 @@ impl Shard {
         let has_quorum = self.has_quorum();
         let is_awaited = self.awaits_strong() && !self.is_switching();
         let is_switching = self.strong.ledger().phase != Phase::Settled;
-        let slack = self.peers.slack.times(ROUND_TRIPS_MAX, now);
+        let slack = self.gossip.peers().slack.times(ROUND_TRIPS_MAX, now);
         let requests = &mut self.strong.requests;
         let mut refused: Vec<(Asker, Refusal)> = Vec::new();
         if !has_quorum {

@@ -10,16 +10,17 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::anew;
-use super::super::boundary::{Output, Token};
-use super::super::cell::{CellWrite, Content, Field, Key, Seen};
-use super::super::operation::{Answer, Moment};
-use super::super::restore::{BackedUp, RestoreRefused, Restored};
-use super::super::shard::Shard;
-use super::super::stamp::Dot;
-use super::super::time::Time;
-use super::ledger::Call;
-use super::requests::{Asker, Outcome, Shape};
+use super::requests::{Asker, Shape};
+use crate::protocol::command::operation::{Answer, Moment};
+use crate::protocol::lifecycle::anew;
+use crate::protocol::lifecycle::restore::{BackedUp, RestoreRefused, Restored};
+use crate::protocol::model::cell::{CellWrite, Content, Field, Key, Seen};
+use crate::protocol::model::stamp::Dot;
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::{Output, Token};
+use crate::protocol::wire::ledger::Call;
+use crate::protocol::wire::outcome::Outcome;
 
 /// Starts an encoded batch: MessagePack's nil, which starts no operation.
 const TAG: u8 = 0xc0;
@@ -133,7 +134,7 @@ impl Shard {
             let missing: Vec<_> = missing.map(|(_, cell)| cell.clone()).collect();
             counts.known += (cells.len() - missing.len()) as u64;
             let Some(first) = missing.first() else { continue };
-            if self.store.reader().contains(&first.key, ledger.wall) != batch.continues {
+            if self.state.store.reader().contains(&first.key, ledger.wall) != batch.continues {
                 counts.older += missing.len() as u64;
                 continue;
             }

@@ -12,20 +12,18 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use super::super::boundary::Output;
-use super::super::cell::{CellWrite, Content, Field, Seen};
-use super::super::index::Slot;
-use super::super::notice::Notice;
-use super::super::operation::Mode;
-use super::super::role;
-use super::super::shard::Shard;
-use super::super::stamp::{Epoch, Lamport};
-use super::super::time::{Time, WallTime};
 use super::Posture;
 use super::clock::{STEP_MILLISECONDS_MIN, extrapolate};
-use super::ledger::Entry;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::cell::{CellWrite, Content, Field, Seen};
+use crate::protocol::model::role;
+use crate::protocol::model::stamp::Lamport;
+use crate::protocol::model::time::{Time, WallTime};
+use crate::protocol::shard::Shard;
+use crate::protocol::store::index::Slot;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::{Entry, Rewind};
+use crate::protocol::wire::notice::Notice;
 
 /// How long the log must be ahead before a rewind, so that a delayed message cannot cause one.
 const CONFIRMATION: Duration = Duration::from_secs(2);
@@ -33,19 +31,6 @@ const CONFIRMATION: Duration = Duration::from_secs(2);
 /// The clocks must keep their new time for as long as they kept the old one, up to this. Following a
 /// brief step back would expire live keys when the clocks are corrected.
 const CONFIRMATION_MAX: Duration = Duration::from_secs(600);
-
-/// A log entry that sets the log's time back.
-#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
-pub(super) struct Rewind {
-    /// It applies only in this epoch and after exactly so many rewinds: several voters propose it.
-    epoch: Epoch,
-    rewinds: u32,
-    /// One instant, by the log's time and by the clocks.
-    from: WallTime,
-    to: WallTime,
-    /// Deadlines with a greater counter move back too.
-    since: Lamport,
-}
 
 /// What one voter has seen of the log's time.
 #[derive(Debug, Default)]
@@ -108,7 +93,8 @@ impl Shard {
         };
         let steady_for = time.steady_at.map_or(Duration::ZERO, |at| ahead_since.since(at));
         let confirmation = steady_for.clamp(CONFIRMATION, CONFIRMATION_MAX);
-        if now.since(ahead_since) >= confirmation && self.purgeable_until() <= to {
+        if now.since(ahead_since) >= confirmation && self.roster.purgeable_until(&self.state) <= to
+        {
             let ledger = self.strong.ledger();
             let (epoch, rewinds, since) = (ledger.epoch, ledger.rewinds, time.steady_since);
             self.strong.log_time.ahead_since = Some(now);
@@ -132,8 +118,8 @@ impl Shard {
         self.strong.log_time = LogTime::default();
         self.strong.clocks.cap(now, new);
         let adjust = |(deadline, slot): (u64, Slot)| {
-            let key = self.store.key_at(slot)?;
-            let stamp = self.store.deadline_stamp(&key)?;
+            let key = self.state.store.key_at(slot)?;
+            let stamp = self.state.store.deadline_stamp(&key)?;
             let (field, content) = if deadline <= old.0 {
                 (Field::whole_key(), Content::Tombstone)
             } else if (stamp.epoch, stamp.lamport) > (rewind.epoch, rewind.since) {
@@ -143,14 +129,15 @@ impl Shard {
             };
             Some(CellWrite { key, field, content, seen: Seen::default() })
         };
-        let later = self.store.ended_from((new.0.saturating_add(1), Slot(0)), WallTime(u64::MAX));
+        let later =
+            self.state.store.ended_from((new.0.saturating_add(1), Slot(0)), WallTime(u64::MAX));
         let mut cells: Vec<_> = later.filter_map(adjust).collect();
         // The store's order differs between voters.
         cells.sort_unstable_by(|one, other| one.key.cmp(&other.key));
         for cell in cells {
             self.write_log([cell], output);
         }
-        self.notify(Notice::Warning(format!(
+        self.state.notify(Notice::Warning(format!(
             "the clocks of most voters were set back by {:.1} s: the replicated log follows them, \
              and keys that had expired stay deleted",
             Duration::from_millis(step).as_secs_f64()

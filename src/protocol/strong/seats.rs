@@ -11,12 +11,12 @@
 
 use std::time::Duration;
 
-use super::super::boundary::Output;
-use super::super::id::NodeId;
-use super::super::shard::Shard;
-use super::super::time::Time;
-use super::ledger::{Entry, Phase};
 use super::{StrongEvent, Voter, Word};
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::{Entry, Phase};
 
 /// How often a member asks for a seat.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
@@ -38,7 +38,8 @@ impl Shard {
     /// Whether the voter set should grow. Only live members count: a dead one would raise the majority
     /// without adding a vote.
     fn has_free_seat(&self) -> bool {
-        let live = self.roster.actives().filter(|(node, _)| self.is_linked(*node));
+        let live =
+            self.roster.actives().filter(|(node, _)| self.gossip.is_linked(&self.state, *node));
         self.strong.ledger().seats.len() < self.voters_among(live.count())
     }
 
@@ -50,10 +51,10 @@ impl Shard {
         if !self.has_group() || !self.has_log() && !self.links_most_voters() {
             return false;
         }
-        if !self.votes(self.config.node) {
+        if !self.votes(self.state.config.node) {
             let is_changing = !self.strong.starting.voting.iter().eq(ledger.seats.keys());
             return self.has_free_seat()
-                || ledger.seats.values().any(|node| !self.is_linked(*node))
+                || ledger.seats.values().any(|node| !self.gossip.is_linked(&self.state, *node))
                 || is_changing;
         }
         self.is_behind()
@@ -64,7 +65,8 @@ impl Shard {
     /// Whether this member is linked with a majority of the voters in its ledger.
     pub(in crate::protocol) fn links_most_voters(&self) -> bool {
         let ledger = self.strong.ledger();
-        ledger.seats.values().filter(|node| self.is_linked(**node)).count() >= ledger.majority()
+        ledger.seats.values().filter(|node| self.gossip.is_linked(&self.state, **node)).count()
+            >= ledger.majority()
     }
 
     /// How many of so many members should vote.
@@ -78,7 +80,7 @@ impl Shard {
     /// The seats of members that have gone for good.
     fn seats_of_gone(&self) -> impl Iterator<Item = (Voter, NodeId)> {
         let gone = |node: &NodeId| {
-            self.roster.members.contains_key(node) && self.roster.active(*node).is_none()
+            self.roster.member(*node).is_some() && self.roster.active(*node).is_none()
         };
         let seats = self.strong.ledger().seats.iter().map(|(voter, node)| (*voter, *node));
         seats.filter(move |(_, node)| gone(node))
@@ -115,41 +117,44 @@ impl Shard {
     /// leaves only if there is nobody else. If two take themselves for it, the log takes what comes first.
     fn sees_to_seats(&self, members: &[Voter]) -> bool {
         // Whoever the log has not taken in may not be able to: it may have come back without that number.
-        let is_up = |node: NodeId| node == self.config.node || self.peers.live(node).is_some();
+        let is_up = |node: NodeId| {
+            node == self.state.config.node || self.gossip.peers().live(node).is_some()
+        };
         let seats = self.strong.ledger().seats.iter();
         let able = seats.filter(|(voter, node)| members.contains(voter) && is_up(**node));
         let stays = |(_, node): &(&Voter, &NodeId)| self.roster.active(**node).is_some();
         let first = able.clone().find(stays).or_else(|| able.clone().next());
-        first.map(|(_, node)| *node) == Some(self.config.node)
+        first.map(|(_, node)| *node) == Some(self.state.config.node)
     }
 
     /// Takes note of the voters that cannot be reached.
     fn see_who_is_away(&mut self, now: Time) {
-        let others = self.strong.ledger().seats.values().filter(|node| **node != self.config.node);
-        let away = others.filter(|node| self.peers.live(**node).is_none());
+        let others =
+            self.strong.ledger().seats.values().filter(|node| **node != self.state.config.node);
+        let away = others.filter(|node| self.gossip.peers().live(**node).is_none());
         let since = |node: &NodeId| self.strong.away.get(node).copied().unwrap_or(now);
         self.strong.away = away.map(|node| (*node, since(node))).collect();
     }
 
     /// Whether the log still counts on this member's vote.
     pub fn has_vote(&self) -> bool {
-        self.strong.ledger().seat_of(self.config.node).is_some()
+        self.strong.ledger().seat_of(self.state.config.node).is_some()
             || self.strong.group.as_ref().is_some_and(super::Group::is_needed)
     }
 
     /// The other voters that are away, if without this one too few would be up to decide anything.
     pub fn voters_missed(&self) -> Vec<NodeId> {
         let seats = &self.strong.ledger().seats;
-        let others = seats.values().copied().filter(|node| *node != self.config.node);
+        let others = seats.values().copied().filter(|node| *node != self.state.config.node);
         let (up, away): (Vec<_>, Vec<_>) =
-            others.partition(|node| self.peers.live(*node).is_some());
+            others.partition(|node| self.gossip.peers().live(*node).is_some());
         let suffices = away.is_empty() || up.len() > away.len();
         if suffices || !self.has_vote() { Vec::new() } else { away }
     }
 
     /// Asks for a seat, if there should be one; and sees to changes that are under way.
     pub(super) fn look_at_seats(&mut self, now: Time, output: &mut Output) {
-        if !self.has_group() || self.fill.is_some() || self.is_bereft() {
+        if !self.has_group() || self.state.is_resyncing || self.is_bereft() {
             return;
         }
         self.see_who_is_away(now);
@@ -161,11 +166,11 @@ impl Shard {
         }
         self.strong.asked_seat = Some(now);
         self.see_to_seats(now);
-        if self.leaving {
+        if self.roster.is_leaving() {
             return;
         }
         let ledger = self.strong.ledger();
-        let own = ledger.seat_of(self.config.node);
+        let own = ledger.seat_of(self.state.config.node);
         let voter = self.strong.standing.voter;
         if own.is_some() && own == voter {
             return;
@@ -192,9 +197,11 @@ impl Shard {
         };
         let seats = self.strong.ledger().seats.values().copied();
         let others: Vec<_> = seats
-            .filter(|node| *node != self.config.node && self.peers.live(*node).is_some())
+            .filter(|node| {
+                *node != self.state.config.node && self.gossip.peers().live(*node).is_some()
+            })
             .collect();
-        if let Some(node) = self.rng.choice(others) {
+        if let Some(node) = self.state.rng.choice(others) {
             self.say_durably(now, node, Word::Seat { voter }, output);
         }
     }
@@ -228,7 +235,7 @@ impl Shard {
         let Some(group) = &mut self.strong.group else { return };
         members.sort_unstable();
         if let Some((voter, node)) = absent {
-            if self.peers.live(node).is_none() {
+            if self.gossip.peers().live(node).is_none() {
                 self.propose_seats(now, vec![(voter, None)]);
             }
         } else if members != seats {
@@ -260,12 +267,12 @@ impl Shard {
             return None;
         }
         let mut others = seats.iter().filter(|(voter, node)| {
-            **node != self.config.node && Some(**voter) != self.strong.primary
+            **node != self.state.config.node && Some(**voter) != self.strong.primary
         });
-        let is_down = |(_, node): &(&Voter, &NodeId)| self.peers.live(**node).is_none();
+        let is_down = |(_, node): &(&Voter, &NodeId)| self.gossip.peers().live(**node).is_none();
         let last = others.clone().next_back();
         let other = others.find(is_down).or(last).map(|(voter, _)| *voter);
-        other.or_else(|| ledger.seat_of(self.config.node))
+        other.or_else(|| ledger.seat_of(self.state.config.node))
     }
 
     pub(super) fn receive_seat(
@@ -369,7 +376,7 @@ impl Shard {
         // What was answered to the voter that it was counts for nobody else.
         let question = self.strong.requests.question.take();
         self.strong.requests.reads.extend(question.into_iter().flat_map(|it| it.reads));
-        if self.keeps_records() {
+        if self.state.keeps_records() {
             output.append.group(number + 1, true, &[]);
         }
         self.record_standing(output);

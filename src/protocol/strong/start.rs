@@ -12,15 +12,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use super::super::boundary::Output;
-use super::super::id::NodeId;
-use super::super::operation::Mode;
-use super::super::shard::Shard;
-use super::super::time::Time;
 use super::StrongEvent;
-use super::ledger::Phase;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::Phase;
+use crate::protocol::wire::switch::Start;
 
 /// How long after a first attempt to begin comes the next one.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -28,18 +27,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often that pause is doubled, to about ten seconds: where something is in the way, other members hold what
 /// clients ask of them during each attempt.
 const RETRY_DOUBLINGS_MAX: u32 = 6;
-
-/// How a cluster is to begin, as far as a member knows.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum Start {
-    /// Nobody has told it, or the cluster has begun.
-    #[default]
-    Untold,
-    /// In strong mode, once there are so many members.
-    Strong(usize),
-    /// In eventual mode: somebody has asked for that.
-    Eventual,
-}
 
 /// What a member remembers of the start of its cluster.
 #[derive(Debug, Default)]
@@ -73,14 +60,15 @@ impl Shard {
 
     fn awaits_first_strong(&self) -> bool {
         let is_declined = self.strong.starting.is_declined;
-        self.config.starts_strong && !is_declined && self.strong.ledger().opened.is_none()
+        self.state.config.starts_strong && !is_declined && self.strong.ledger().opened.is_none()
     }
 
     /// What to tell others of the start.
     pub(in crate::protocol) fn start(&self) -> Start {
         // Who was told of peers does not begin without any.
-        let least = if self.config.alone_after.is_none() { 2 } else { 1 };
-        let voters = self.launched().and_then(|it| it.initial_voters).unwrap_or(self.config.voters);
+        let least = if self.state.config.alone_after.is_none() { 2 } else { 1 };
+        let voters =
+            self.launched().and_then(|it| it.initial_voters).unwrap_or(self.state.config.voters);
         match self.strong.ledger().opened {
             None if self.strong.starting.is_declined => Start::Eventual,
             None if self.awaits_first_strong() => Start::Strong(voters.max(least)),
@@ -97,7 +85,7 @@ impl Shard {
 
     /// With how many members strong mode is to begin, and who sees to that; nobody if nobody awaits it.
     fn starter(&self) -> Option<(usize, NodeId)> {
-        let starts = |node: NodeId| match self.peers.live(node) {
+        let starts = |node: NodeId| match self.gossip.peers().live(node) {
             Some(link) => link.start,
             None => self.start(),
         };
@@ -112,7 +100,10 @@ impl Shard {
     /// Has the cluster switched to strong mode, if that falls to this member and enough others are there.
     pub(super) fn begin_strong(&mut self, now: Time, output: &mut Output) {
         // Who lacks much would hold up all others until it has that.
-        if !self.awaits_first_strong() || self.fill.is_some() || self.progress().is_some() {
+        if !self.awaits_first_strong()
+            || self.state.is_resyncing
+            || self.gossip.progress().is_some()
+        {
             return;
         }
         if self.strong.wishes.waits() {
@@ -123,9 +114,10 @@ impl Shard {
         let Some((members, starter)) = self.starter() else { return };
         let linked = self.linked().len();
         // Others may have begun: two logs could never become one.
-        let may_be_alone = self.config.alone_after.is_some_and(|pause| now.since(since) >= pause);
+        let may_be_alone =
+            self.state.config.alone_after.is_some_and(|pause| now.since(since) >= pause);
         let are_enough = linked >= members && (linked > 1 || may_be_alone);
-        if starter == self.config.node && are_enough && self.start_waits_for().is_empty() {
+        if starter == self.state.config.node && are_enough && self.start_waits_for().is_empty() {
             self.try_switch(now, Mode::Strong);
         }
     }
@@ -190,7 +182,7 @@ impl Shard {
     /// The members between which and this one writes go both ways, and this one.
     fn linked(&self) -> BTreeSet<NodeId> {
         let others = self.roster.actives().map(|(node, _)| node);
-        others.filter(|node| self.is_open_to(*node)).chain([self.config.node]).collect()
+        others.filter(|node| self.is_open_to(*node)).chain([self.state.config.node]).collect()
     }
 
     /// How many members are missing until strong mode begins.

@@ -1,13 +1,13 @@
 //! What a member can say about the log and the mode.
 
-use super::super::id::NodeId;
-use super::super::operation::Mode;
-use super::super::shard::Shard;
-use super::super::stamp::Epoch;
-use super::super::store::Fingerprint;
-use super::super::time::WallTime;
-use super::ledger::Phase;
 use super::{Group, Posture, RECORDS_BYTES_MAX, Voter};
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::time::WallTime;
+use crate::protocol::shard::Shard;
+use crate::protocol::store::Fingerprint;
+use crate::protocol::wire::ledger::Phase;
 
 /// One voter, as seen from a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -67,7 +67,7 @@ impl Shard {
     pub fn log_point(&self) -> Option<(Epoch, u64, Fingerprint)> {
         let ledger = self.strong.ledger();
         let counts = self.follows() && ledger.mode() == Mode::Strong;
-        let fingerprint = || self.store.clients_fingerprint_at(ledger.wall);
+        let fingerprint = || self.state.store.clients_fingerprint_at(ledger.wall);
         counts.then(|| (ledger.epoch, ledger.slot, fingerprint()))
     }
 
@@ -96,14 +96,14 @@ impl Shard {
         }
         let is_full = |group: &Group| group.records_bytes() > RECORDS_BYTES_MAX;
         let is_full = self.strong.group.as_ref().is_some_and(is_full);
-        let counts = |node: &&NodeId| !is_full || self.peers.live(**node).is_some();
-        let others = seats.values().filter(|node| **node != self.config.node).filter(counts);
-        self.votes(self.config.node) && !self.follows() && count >= others.count()
+        let counts = |node: &&NodeId| !is_full || self.gossip.peers().live(**node).is_some();
+        let others = seats.values().filter(|node| **node != self.state.config.node).filter(counts);
+        self.votes(self.state.config.node) && !self.follows() && count >= others.count()
     }
 
     /// Whether this member has promised to write nothing more in the present epoch.
     pub(in crate::protocol) fn is_fenced(&self) -> bool {
-        self.strong.standing.fenced > self.epoch
+        self.strong.standing.fenced > self.state.epoch
     }
 
     /// Whether a switch is under way.
@@ -125,7 +125,7 @@ impl Shard {
         let voters = ledger.seats.iter().map(|(voter, node)| VoterStatus {
             voter: *voter,
             node: *node,
-            up: *node == self.config.node || self.peers.live(*node).is_some(),
+            up: *node == self.state.config.node || self.gossip.peers().live(*node).is_some(),
             joins: group.is_some_and(|group| !votes(group, voter)),
             applied: match Some(*voter) == standing.voter {
                 true => Some(ledger.slot),
@@ -136,7 +136,7 @@ impl Shard {
         let primary = group.and_then(super::Group::primary).or(self.strong.primary).or_else(only);
         let heard = self.strong.heard.values().map(|(_, applied)| *applied).max().unwrap_or(0);
         let opened = ledger.opened.as_ref();
-        let of_log = opened.and_then(|opened| self.vector.origin(opened.origin));
+        let of_log = opened.and_then(|opened| self.state.vector.origin(opened.origin));
         StrongStatus {
             mode: self.mode(),
             epoch: ledger.epoch.0,

@@ -26,19 +26,18 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-
-use super::super::boundary::Output;
-use super::super::digest::Digest;
-use super::super::id::NodeId;
-use super::super::operation::Mode;
-use super::super::shard::Shard;
-use super::super::stamp::{Epoch, Lamport};
-use super::super::time::Time;
-use super::super::version::VersionVector;
-use super::ledger::{Charter, Ledger, Opened, log_origin};
 use super::switch::{Answers, join};
 use super::{LOOK_INTERVAL, StrongEvent, Word};
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::digest::Digest;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::{Epoch, Lamport};
+use crate::protocol::model::time::Time;
+use crate::protocol::model::version::VersionVector;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::{Charter, Ledger, Opened, log_origin};
+use crate::protocol::wire::word::Proposal;
 
 /// The most groups that a charter names as those before it: a greeting has them all. Who has been away for
 /// longer is sent away as a stranger.
@@ -46,21 +45,6 @@ const SUCCEEDED_MAX: usize = 64;
 
 /// From how many members a founder fetches at once.
 const FETCHED_FROM_MAX: usize = 16;
-
-/// What a member is asked to consent to.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Proposal {
-    /// Names it; drawn at random.
-    number: u64,
-    /// The group that is to be succeeded.
-    group: [u8; 16],
-    /// How far the sender knows it to have come.
-    after: (Epoch, u64),
-    /// The epoch to come.
-    epoch: Epoch,
-    /// Everybody who takes part.
-    pub(super) members: Vec<NodeId>,
-}
 
 /// A succession that is under way here.
 #[derive(Debug)]
@@ -102,15 +86,15 @@ impl Shard {
 
     fn has_the_only_seat(&self) -> bool {
         let seats = &self.strong.ledger().seats;
-        seats.len() == 1 && seats.values().all(|node| *node == self.config.node)
+        seats.len() == 1 && seats.values().all(|node| *node == self.state.config.node)
     }
 
     /// Whether it was for certain: its records are whole, or each active member has told what it knows.
     pub(in crate::protocol) fn is_surely_bereft(&self) -> bool {
         let standing = &self.strong.standing;
         let has_told = |node: &NodeId| {
-            *node == self.config.node
-                || self.peers.live(*node).is_some_and(|link| link.takes || link.filling)
+            *node == self.state.config.node
+                || self.gossip.peers().live(*node).is_some_and(|link| link.takes || link.filling)
         };
         self.is_bereft()
             && (standing.sits(&standing.ledger) || self.members_without(&[]).iter().all(has_told))
@@ -130,13 +114,13 @@ impl Shard {
 
     /// Goes on with a succession, or begins one.
     pub(super) fn look_at_succession(&mut self, now: Time, output: &mut Output) {
-        if !self.is_bereft() || self.leaving {
+        if !self.is_bereft() || self.roster.is_leaving() {
             self.strong.succession = None;
             self.strong.lacking.clear();
             return;
         }
         let members = self.members_without(&[]);
-        let must_fill = self.fill.is_some() || self.doubted && members.len() > 1;
+        let must_fill = self.state.is_resyncing || self.state.doubted && members.len() > 1;
         if must_fill || self.strong.standing.left_out {
             self.strong.succession = None;
             return self.tell_lacking(output);
@@ -149,8 +133,8 @@ impl Shard {
         let have_all_answered = succession.waits_for().is_empty();
         if have_all_answered {
             let (base, lamport) = join(&succession.answers);
-            if self.vector.covers(&base) {
-                return self.succeed(now, lamport.max(self.lamport), output);
+            if self.state.vector.covers(&base) {
+                return self.succeed(now, lamport.max(self.state.lamport), output);
             }
         }
         if !is_due {
@@ -159,7 +143,7 @@ impl Shard {
         succession.asked = Some(now);
         // Also those that have answered: one may have lost since what it held then.
         let proposal = succession.proposal.clone();
-        let own = self.config.node;
+        let own = self.state.config.node;
         for node in proposal.members.iter().filter(|node| **node != own) {
             // Durably: who is asked must not hear of the old voter again.
             self.say_durably(now, *node, Word::Succeed(proposal.clone()), output);
@@ -207,18 +191,21 @@ impl Shard {
             self.forget_voter(StrongEvent::Unseated, output);
         }
         self.be_fenced(epoch, &members, output);
-        let proposal = Proposal { number: self.rng.u64(..), group, after, epoch, members };
-        let answers = [(self.config.node, (VersionVector::default(), self.lamport))].into();
+        let proposal = Proposal { number: self.state.rng.u64(..), group, after, epoch, members };
+        let answers =
+            [(self.state.config.node, (VersionVector::default(), self.state.lamport))].into();
         self.strong.succession = Some(Succession { proposal, answers, asked: None });
         true
     }
 
     pub(super) fn fetch_from(&mut self, now: Time, members: &[NodeId], output: &mut Output) {
-        let brings = |node: &NodeId| self.exchanges.incoming.iter().any(|(from, _)| from == node);
+        let brings = |node: &NodeId| self.gossip.is_receiving_from(*node);
         let nodes = members.iter().copied();
-        let nodes = nodes.filter(|node| self.peers.live(*node).is_some() && !brings(node));
+        let nodes = nodes.filter(|node| self.gossip.peers().live(*node).is_some() && !brings(node));
         let nodes: Vec<_> = nodes.take(FETCHED_FROM_MAX).collect();
-        nodes.into_iter().for_each(|node| self.open_round(now, node, output));
+        nodes
+            .into_iter()
+            .for_each(|node| self.gossip.open_round(&mut self.state, now, node, output));
     }
 
     /// Begins the new group: all active members write nothing by themselves, and what they hold is here.
@@ -229,7 +216,7 @@ impl Shard {
             return;
         };
         let Some(log) = log_after(self.strong.ledger().epoch) else { return };
-        self.lamport = lamport;
+        self.state.lamport = lamport;
         self.begin_log_alone(now, (log, epoch), output);
     }
 
@@ -245,14 +232,14 @@ impl Shard {
         let before = self.strong.standing.charter.take();
         let wanted = before.as_ref().map_or(old.wanted, |before| before.wanted);
         let mut id = [0; 16];
-        self.rng.fill(&mut id);
+        self.state.rng.fill(&mut id);
         let voter = self.fresh_voter(&old.seats);
-        let voters: BTreeMap<_, _> = [(voter, self.config.node)].into();
+        let voters: BTreeMap<_, _> = [(voter, self.state.config.node)].into();
         let mut succeeds = before.map_or_else(Vec::new, |it| [it.succeeds, vec![it.id]].concat());
         succeeds.drain(..succeeds.len().saturating_sub(SUCCEEDED_MAX));
         let origin = log_origin(&id, log);
-        let base = Digest(self.vector.clone());
-        let opened = Opened { epoch: log, base, lamport: self.lamport, origin, count: 0 };
+        let base = Digest(self.state.vector.clone());
+        let opened = Opened { epoch: log, base, lamport: self.state.lamport, origin, count: 0 };
         let standing = &mut self.strong.standing;
         standing.ledger = Ledger {
             epoch,
@@ -283,8 +270,8 @@ impl Shard {
         let standing = &self.strong.standing;
         let ledger = &standing.ledger;
         let takes_part = |node: NodeId| proposal.members.contains(&node);
-        let cannot_tell = self.fill.is_some() || self.doubted || standing.left_out;
-        if !takes_part(self.config.node) || !takes_part(peer) || cannot_tell {
+        let cannot_tell = self.state.is_resyncing || self.state.doubted || standing.left_out;
+        if !takes_part(self.state.config.node) || !takes_part(peer) || cannot_tell {
             return;
         }
         let is_ours = standing.charter.as_ref().is_some_and(|ours| ours.id == proposal.group);
@@ -299,7 +286,8 @@ impl Shard {
             self.forget_voter(StrongEvent::Unseated, output);
         }
         self.be_fenced(proposal.epoch, &proposal.members, output);
-        let (number, held, lamport) = (proposal.number, Digest(self.vector.clone()), self.lamport);
+        let (number, held, lamport) =
+            (proposal.number, Digest(self.state.vector.clone()), self.state.lamport);
         self.say_durably(now, peer, Word::Consent { number, held, lamport }, output);
     }
 
@@ -327,7 +315,7 @@ impl Shard {
         let founder = charter.voters.values().next();
         ours.as_ref().is_some_and(|ours| charter.succeeds.contains(&ours.id))
             && self.strong.ledger().seats.values().all(|node| Some(node) == founder)
-            && epoch > self.epoch
+            && epoch > self.state.epoch
     }
 
     /// The fence of a succession ends with it, if another member's ledger shows that there are other voters.

@@ -27,16 +27,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::super::boundary::Output;
-use super::super::digest::{Digest, DigestHash};
-use super::super::id::NodeId;
-use super::super::shard::Shard;
-use super::super::stamp::{Epoch, Lamport};
-use super::super::store::Fingerprint;
-use super::super::time::Time;
-use super::super::version::VersionVector;
-use super::ledger::{Entry, Phase};
 use super::{LOOK_INTERVAL, StrongEvent, Word};
+use crate::protocol::model::digest::{Digest, DigestHash};
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::{Epoch, Lamport};
+use crate::protocol::model::time::Time;
+use crate::protocol::model::version::VersionVector;
+use crate::protocol::shard::Shard;
+use crate::protocol::store::Fingerprint;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::{Entry, Phase};
 
 /// After how long without an end another voter drives a switch; twice as long for the next, and so on.
 const TAKEOVER: Duration = Duration::from_secs(3);
@@ -105,12 +105,12 @@ impl Shard {
         without: &[(NodeId, u64)],
         output: &mut Output,
     ) {
-        if self.fill.is_some() {
+        if self.state.is_resyncing {
             return;
         }
         for (node, life) in without {
-            let member = self.roster.members.get(node);
-            if member.is_some_and(|(_, member)| member.incarnation <= *life) {
+            let member = self.roster.member(*node);
+            if member.is_some_and(|member| member.incarnation <= *life) {
                 self.retire(now, *node, output);
             }
         }
@@ -165,7 +165,7 @@ impl Shard {
         let pause = match own == Some(*by) {
             true => Duration::ZERO,
             false => {
-                (TAKEOVER + self.peers.slack.times(3, now))
+                (TAKEOVER + self.gossip.peers().slack.times(3, now))
                     * (1 + u32::try_from(rank).unwrap_or(u32::MAX / 8))
             }
         };
@@ -197,7 +197,7 @@ impl Shard {
         }
         let Some(drive) = &self.strong.drive else { return };
         let epoch = drive.epoch;
-        let slack = self.peers.slack.times(1, now);
+        let slack = self.gossip.peers().slack.times(1, now);
         let waited =
             drive.proposed.is_some_and(|at| now.since(at) < Duration::from_secs(1) + 3 * slack);
         if now.since(drive.began) >= PATIENCE + ROUND_TRIPS_MAX * slack {
@@ -216,7 +216,7 @@ impl Shard {
         let lacking: Vec<_> =
             members.iter().copied().filter(|node| !drive.answers.contains_key(node)).collect();
         let is_away = |node: &NodeId| {
-            self.peers.live(*node).is_none()
+            self.gossip.peers().live(*node).is_none()
                 && self.away_since(*node).is_some_and(|since| now.since(since) >= AWAY_PATIENCE)
         };
         let nodes: Vec<_> = lacking.iter().copied().filter(is_away).collect();
@@ -340,7 +340,7 @@ impl Shard {
         else {
             return;
         };
-        let Some(fingerprint) = drained.get(&self.config.node).copied() else { return };
+        let Some(fingerprint) = drained.get(&self.state.config.node).copied() else { return };
         if drained.len() < majority {
             return;
         }
@@ -360,14 +360,14 @@ impl Shard {
         members: Vec<NodeId>,
         output: &mut Output,
     ) {
-        let next = self.epoch.0.checked_add(1).map(Epoch);
-        let takes_part = members.contains(&self.config.node) && members.contains(&peer);
-        if next != Some(epoch) || !takes_part || self.fill.is_some() {
+        let next = self.state.epoch.0.checked_add(1).map(Epoch);
+        let takes_part = members.contains(&self.state.config.node) && members.contains(&peer);
+        if next != Some(epoch) || !takes_part || self.state.is_resyncing {
             return;
         }
         self.be_fenced(epoch, &members, output);
-        let held = Digest(self.vector.clone());
-        let lamport = self.lamport;
+        let held = Digest(self.state.vector.clone());
+        let lamport = self.state.lamport;
         self.say_durably(now, peer, Word::Fenced { epoch, held, lamport }, output);
     }
 
@@ -378,7 +378,7 @@ impl Shard {
             standing.fenced = epoch;
             standing.fenced_with = members.to_vec();
             // What it tells of its cells from now on must stay true.
-            self.repair.give_up();
+            self.gossip.give_up_repair();
             self.record_standing(output);
             self.tell_strong(StrongEvent::Fenced { epoch }, output);
         }
@@ -387,7 +387,7 @@ impl Shard {
     /// Whether a fenced member takes what a peer sends.
     pub(in crate::protocol) fn fence_admits(&self, peer: NodeId) -> bool {
         let standing = &self.strong.standing;
-        standing.fenced <= self.epoch || standing.fenced_with.contains(&peer)
+        standing.fenced <= self.state.epoch || standing.fenced_with.contains(&peer)
     }
 
     pub(super) fn receive_drain(
@@ -399,7 +399,7 @@ impl Shard {
         output: &mut Output,
     ) {
         let standing = &self.strong.standing;
-        if standing.fenced != epoch || epoch <= self.epoch || standing.voter.is_none() {
+        if standing.fenced != epoch || epoch <= self.state.epoch || standing.voter.is_none() {
             return;
         }
         self.strong.fencing.drain = Some((peer, epoch, base));
@@ -410,10 +410,10 @@ impl Shard {
     pub(super) fn look_at_fence(&mut self, now: Time, output: &mut Output) {
         let Some((peer, epoch, base)) = &self.strong.fencing.drain else { return };
         let (peer, epoch) = (*peer, *epoch);
-        if self.fill.is_none() && self.vector.covers(base) {
+        if !self.state.is_resyncing && self.state.vector.covers(base) {
             let base = DigestHash::of(base);
             self.strong.fencing.drain = None;
-            let fingerprint = self.store.clients_fingerprint();
+            let fingerprint = self.state.store.clients_fingerprint();
             let drained = Word::Drained { epoch, base, fingerprint };
             return self.say_durably(now, peer, drained, output);
         }
@@ -423,9 +423,10 @@ impl Shard {
         }
         self.strong.fencing.rounds = Some(now);
         let members = self.strong.standing.fenced_with.iter().copied();
-        let members: Vec<_> = members.filter(|node| self.peers.live(*node).is_some()).collect();
+        let members: Vec<_> =
+            members.filter(|node| self.gossip.peers().live(*node).is_some()).collect();
         for node in members.into_iter().take(DRAINED_FROM_MAX) {
-            self.open_round(now, node, output);
+            self.gossip.open_round(&mut self.state, now, node, output);
         }
     }
 }

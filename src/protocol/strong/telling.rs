@@ -6,45 +6,24 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-
-use super::super::boundary::Output;
-use super::super::event::Misdeed;
-use super::super::id::NodeId;
-use super::super::shard::Shard;
-use super::super::stamp::Epoch;
-use super::super::time::{Time, WallTime};
-use super::generation::Lineage;
-use super::ledger::{Ledger, Phase};
 use super::{Charter, StrongEvent, Voter};
-
-/// What a greeting says of the group.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Knows {
-    /// The group that the sender has consented to.
-    charter: Option<Charter>,
-    /// How far it has come, if it has begun.
-    pub(super) ledger: Option<Ledger>,
-    /// The number of the last record that the sender has heard of from the receiver, as a voter.
-    heard: Option<(Voter, u64)>,
-    /// What the sender's clock shows.
-    wall: WallTime,
-    /// The primary, as far as the sender knows.
-    primary: Option<Voter>,
-    /// Who votes on the next slot and those after it, if these need no other voter for what went before.
-    votes: BTreeSet<Voter>,
-    /// The sender's generation.
-    pub(super) lineage: Lineage,
-    /// The sender's place among the voters, if it has lost that voter's records.
-    pub(super) lost_vote: Option<Voter>,
-}
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+use crate::protocol::state::clock::Clock;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::event::Misdeed;
+use crate::protocol::wire::ledger::{Ledger, Phase};
+use crate::protocol::wire::lineage::Lineage;
+use crate::protocol::wire::word::Knows;
 
 impl Shard {
     /// What to tell a peer.
     pub(in crate::protocol) fn knows(&self, peer: NodeId) -> Option<Box<Knows>> {
         let charter = self.strong.standing.charter.clone();
         let lineage = self.strong.standing.lineage.clone();
-        if charter.is_none() && lineage == Lineage::default() && self.hybrid.is_none() {
+        if charter.is_none() && lineage == Lineage::default() && self.clock() == Clock::Lamport {
             return None;
         }
         let ledger = self.strong.ledger();
@@ -60,7 +39,7 @@ impl Shard {
             let members = standing.fenced_with.clone();
             ledger.phase = Phase::Preparing { members, by: Voter(0), without: Vec::new() };
         }
-        let (wall, primary) = (self.wall(), self.strong.primary);
+        let (wall, primary) = (self.state.wall(), self.strong.primary);
         let votes = self.votes_alone();
         let lost_vote = self.lost_vote();
         Some(Box::new(Knows { charter, ledger, heard, wall, primary, votes, lineage, lost_vote }))
@@ -119,7 +98,7 @@ impl Shard {
                     let voters = |ledger: &Ledger| ledger.seats.values().copied().collect();
                     let (ours, theirs) = (voters(self.strong.ledger()), voters(&theirs));
                     self.tell_strong(StrongEvent::Strangers { peer, ours, theirs }, output);
-                    self.quarantine(peer, Misdeed::Stranger, output);
+                    self.gossip.quarantine(&mut self.state, peer, Misdeed::Stranger, output);
                     return false;
                 }
                 (true, false) => return true,
@@ -131,7 +110,7 @@ impl Shard {
             // Its own group was never in use, or there was none.
             self.strong.founding = None;
             self.strong.standing.charter = Some(charter);
-            self.strong.standing.ledger = Ledger { epoch: self.epoch, ..Ledger::default() };
+            self.strong.standing.ledger = Ledger { epoch: self.state.epoch, ..Ledger::default() };
             self.record_standing(output);
         } else if !self.has_group() {
             self.strong.founding = None;
@@ -161,8 +140,8 @@ impl Shard {
     /// that has switched.
     pub(in crate::protocol) fn reach_epoch(&mut self, epoch: Epoch, output: &mut Output) -> bool {
         let is_eventual = epoch.0.is_multiple_of(2);
-        if self.strong.standing.charter.is_none() && epoch > self.epoch && is_eventual {
-            self.epoch = epoch;
+        if self.strong.standing.charter.is_none() && epoch > self.state.epoch && is_eventual {
+            self.state.epoch = epoch;
             self.strong.standing.ledger.epoch = epoch;
             self.record_standing(output);
         }
@@ -178,10 +157,12 @@ impl Shard {
         if !further || standing.voter.is_some() && standing.following {
             return;
         }
-        let enters = theirs.epoch > self.epoch;
+        let enters = theirs.epoch > self.state.epoch;
         self.lift_fence(&theirs);
-        self.lamport =
-            self.lamport.max(theirs.opened.as_ref().map_or(self.lamport, |opened| opened.lamport));
+        self.state.lamport = self
+            .state
+            .lamport
+            .max(theirs.opened.as_ref().map_or(self.state.lamport, |opened| opened.lamport));
         self.strong.standing.ledger = theirs;
         if enters {
             self.enter(now, output);

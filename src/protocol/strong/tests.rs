@@ -24,19 +24,17 @@ mod votes_tests;
 
 use std::time::Duration;
 
-use cluster_tests::{Cluster, Passing, plain, strong};
-
-use super::ledger::Entry;
 use super::*;
-use crate::protocol::boundary::{Input, Reply, Request};
-use crate::protocol::config::Config;
-use crate::protocol::operation::Word as Argument;
-use crate::protocol::operation::{
-    Answer, Ends, Expiry, Keys, Moment, Only, Operation, Sets, Text, When,
+use crate::protocol::command::operation::{
+    Answer, Ends, Expiry, Keys, Moment, Only, Operation, Sets, Text, When, Word as Argument,
 };
-use crate::protocol::stamp::Lamport;
-use crate::protocol::time::WallTime;
-use crate::protocol::version::VersionVector;
+use crate::protocol::model::config::Config;
+use crate::protocol::model::stamp::Lamport;
+use crate::protocol::model::time::WallTime;
+use crate::protocol::model::version::VersionVector;
+use crate::protocol::wire::boundary::{Input, Reply, Request};
+use crate::protocol::wire::ledger::Entry;
+use cluster_tests::{Cluster, Passing, plain, strong};
 
 /// A cluster that is to start strong does, and what one member writes every other one reads.
 #[test]

@@ -20,12 +20,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::super::boundary::Output;
-use super::super::id::NodeId;
-use super::super::shard::Shard;
-use super::super::time::Time;
 use super::group::Purpose;
 use super::{Voter, Word};
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::Output;
 
 /// How long a message is held back at the most: longer than a slot takes on a LAN, and a fraction of the time after
 /// which a backup takes over.
@@ -207,7 +207,7 @@ impl Shard {
     pub(super) fn say_of_log(&mut self, now: Time, to: Voter, bytes: Bytes, output: &mut Output) {
         let (Some(group), Some(node)) = (&self.strong.group, self.node_of(to)) else { return };
         let from = (group.voter(), group.durable());
-        if self.peers.live(node).is_some() {
+        if self.gossip.peers().live(node).is_some() {
             self.see_message(now, bytes.len());
         }
         let purpose = Purpose::of(&bytes);

@@ -7,16 +7,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use super::super::boundary::{Output, Reply, Token};
-use super::super::id::NodeId;
-use super::super::operation::Mode;
-use super::super::shard::Shard;
-use super::super::stamp::Epoch;
-use super::super::time::Time;
 use super::Word;
-use super::ledger::{Entry, Ledger, Phase};
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::{Output, Reply, Token};
+use crate::protocol::wire::ledger::{Entry, Phase};
+use crate::protocol::wire::switch::{SwitchOrder, Switched};
 
 /// How long whoever wishes for a switch waits for its end.
 const WISH_PATIENCE: Duration = Duration::from_secs(30);
@@ -32,75 +31,6 @@ const REFUSED_MAX: u32 = 10;
 
 /// How many wishes may wait at one member.
 const WISHES_MAX: usize = 64;
-
-/// What somebody wishes.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct SwitchOrder {
-    /// The mode to come.
-    pub to: Mode,
-    /// Members to be left out: they are retired once the epoch begins, and what only they have becomes an
-    /// orphan.
-    pub without: Vec<NodeId>,
-    /// How many voters there should be from then on; none if as many as before.
-    pub voters: Option<u32>,
-    /// Whether only to say what would be done.
-    pub dry_run: bool,
-}
-
-/// What came of the wish for a switch.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Switched {
-    /// The epoch has begun.
-    Done {
-        /// It.
-        epoch: Epoch,
-    },
-    /// The mode was that already.
-    Already {
-        /// The epoch that goes on.
-        epoch: Epoch,
-    },
-    /// It could be done: what was asked.
-    Possible {
-        /// Who would take part.
-        members: Vec<NodeId>,
-        /// Who votes, or would.
-        voters: Vec<NodeId>,
-    },
-    /// Members cannot be reached; nothing was changed.
-    Unreachable {
-        /// They.
-        nodes: Vec<NodeId>,
-    },
-    /// A member that can be reached, or the node that was asked, cannot be left out; nothing was changed.
-    CannotLeaveOut {
-        /// It.
-        node: NodeId,
-    },
-    /// Nobody of this name is a member.
-    NoMember {
-        /// It.
-        node: NodeId,
-    },
-    /// Another switch is under way.
-    Underway,
-    /// Fewer than a majority of the voters can be reached; nothing was changed.
-    NoQuorum,
-    /// It was given up; the mode is what it was.
-    Aborted {
-        /// The epoch that has begun instead.
-        epoch: Epoch,
-        /// The members that were in the way, as far as known here.
-        nodes: Vec<NodeId>,
-    },
-    /// It takes too long to say.
-    Unknown,
-    /// Another switch is under way, which leaves out others than was asked for.
-    LeavesOut {
-        /// Whom it leaves out.
-        nodes: Vec<NodeId>,
-    },
-}
 
 /// Who wishes for a switch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -142,39 +72,6 @@ enum Claim {
 pub(super) struct Wishes {
     pub(super) waiting: Vec<Wish>,
     next: u64,
-}
-
-impl SwitchOrder {
-    /// To switch to this mode with everybody.
-    pub fn to(mode: Mode) -> Self {
-        Self { to: mode, without: Vec::new(), voters: None, dry_run: false }
-    }
-
-    /// Why this does not join a switch that has begun.
-    pub(super) fn refused_by(&self, ledger: &Ledger) -> Option<Switched> {
-        let Phase::Preparing { without, .. } = &ledger.phase else {
-            return Some(Switched::Underway);
-        };
-        let as_many = self.voters.is_none_or(|voters| voters == ledger.wanted);
-        if self.to != Mode::Strong || self.dry_run || !as_many {
-            return Some(Switched::Underway);
-        }
-        let wanted: BTreeSet<_> = self.without.iter().copied().collect();
-        let nodes: BTreeSet<_> = without.iter().map(|(node, _)| *node).collect();
-        (wanted != nodes).then(|| Switched::LeavesOut { nodes: nodes.into_iter().collect() })
-    }
-}
-
-impl Switched {
-    /// The epoch that goes on.
-    fn epoch(&self) -> Option<Epoch> {
-        match self {
-            Self::Done { epoch } | Self::Already { epoch } | Self::Aborted { epoch, .. } => {
-                Some(*epoch)
-            }
-            _ => None,
-        }
-    }
 }
 
 impl Wish {
@@ -327,7 +224,9 @@ impl Shard {
         for mut wish in waiting.drain(..) {
             match self.consider(now, &mut wish, output) {
                 Some(outcome) => self.answer_wisher(wish.by, outcome, output),
-                None if wish.deadline + self.peers.slack.times(WISH_ROUND_TRIPS, now) <= now => {
+                None if wish.deadline + self.gossip.peers().slack.times(WISH_ROUND_TRIPS, now)
+                    <= now =>
+                {
                     self.answer_wisher(wish.by, Switched::Unknown, output);
                 }
                 None => stays.push(wish),
@@ -365,15 +264,15 @@ impl Shard {
 
     /// Whether writes go both ways between a member and this one.
     pub(in crate::protocol) fn is_open_to(&self, node: NodeId) -> bool {
-        node == self.config.node
-            || self.peers.live(node).is_some_and(|link| link.takes && link.gives)
+        node == self.state.config.node
+            || self.gossip.peers().live(node).is_some_and(|link| link.takes && link.gives)
     }
 
     /// Brings a wish on its way; its outcome, if that is known at once.
     fn consider(&mut self, now: Time, wish: &mut Wish, output: &mut Output) -> Option<Switched> {
         // Whom it was passed to may be gone with it.
-        wish.passed = wish.passed.filter(|(voter, _)| self.peers.live(*voter).is_some());
-        if self.config.hesitates.is_some() && matches!(wish.by, Wisher::Client(_)) {
+        wish.passed = wish.passed.filter(|(voter, _)| self.gossip.peers().live(*voter).is_some());
+        if self.state.config.hesitates.is_some() && matches!(wish.by, Wisher::Client(_)) {
             // Another mode may hold than it seems, and others have a log already.
             return None;
         }
@@ -403,13 +302,13 @@ impl Shard {
             && to == Mode::Strong
             && let Some(refused) = self.judge_members(&wish.order, &members)
         {
-            let patience = GREETING_PATIENCE + self.peers.slack.times(3, now);
+            let patience = GREETING_PATIENCE + self.gossip.peers().slack.times(3, now);
             let is_new = now + WISH_PATIENCE < wish.deadline + patience;
             return if is_new && self.are_greeting(&refused) { None } else { Some(refused) };
         }
         if !self.has_group() {
             if wish.order.dry_run {
-                let count = wish.order.voters.map_or(self.config.voters, |it| it as usize);
+                let count = wish.order.voters.map_or(self.state.config.voters, |it| it as usize);
                 let count = count.clamp(1, super::VOTERS_MAX).min(members.len());
                 let voters =
                     members.iter().copied().take(count - usize::from(count.is_multiple_of(2)));
@@ -435,10 +334,11 @@ impl Shard {
                 return Some(Switched::Underway);
             }
             let seats = self.strong.ledger().seats.values().copied();
-            let voter =
-                seats.filter(|node| *node != self.config.node).find(|it| self.is_open_to(*it));
+            let voter = seats
+                .filter(|node| *node != self.state.config.node)
+                .find(|it| self.is_open_to(*it));
             let Some(voter) = voter else { return Some(Switched::NoQuorum) };
-            let id = self.rng.u64(..);
+            let id = self.state.rng.u64(..);
             self.strong.wishes.next = id;
             wish.passed = Some((voter, id));
             self.say(voter, Word::Switch { id, order: wish.order.clone() }, output);
@@ -446,7 +346,7 @@ impl Shard {
         }
         if is_claim {
             // It changes nothing, as nobody ever wants so many.
-            let number = self.rng.u32(1 << 16..);
+            let number = self.state.rng.u32(1 << 16..);
             let entry = Entry::Voters { wanted: number, before: number };
             let is_asked = self.propose_entry(now, &entry);
             wish.claim = if is_asked { Claim::Asked(number) } else { Claim::Unasked };
@@ -464,8 +364,8 @@ impl Shard {
             Mode::Strong => {
                 let by = self.strong.standing.voter.unwrap_or_default();
                 let life = |node: &NodeId| {
-                    let member = self.roster.members.get(node);
-                    (*node, member.map_or(0, |(_, member)| member.incarnation))
+                    let member = self.roster.member(*node);
+                    (*node, member.map_or(0, |member| member.incarnation))
                 };
                 let without = wish.order.without.iter().map(life).collect();
                 Entry::Prepare { epoch: next, members, by, without }
@@ -481,11 +381,11 @@ impl Shard {
         for node in &order.without {
             // The primary is no exception: in eventual mode nothing is put to the log that would make
             // another one the primary, so one that has died would be it for ever.
-            let is_here = self.peers.live(*node).is_some();
-            if *node == self.config.node || is_here {
+            let is_here = self.gossip.peers().live(*node).is_some();
+            if *node == self.state.config.node || is_here {
                 return Some(Switched::CannotLeaveOut { node: *node });
             }
-            if !self.roster.members.contains_key(node) {
+            if self.roster.member(*node).is_none() {
                 return Some(Switched::NoMember { node: *node });
             }
         }
@@ -497,12 +397,12 @@ impl Shard {
     /// Whether all that is in the way are members that are linked and have not greeted yet.
     fn are_greeting(&self, refused: &Switched) -> bool {
         let Switched::Unreachable { nodes } = refused else { return false };
-        nodes.iter().all(|node| self.peers.live(*node).is_some())
+        nodes.iter().all(|node| self.gossip.peers().live(*node).is_some())
     }
 
     /// The active members, and this one, but for those that are left out.
     pub(super) fn members_without(&self, without: &[NodeId]) -> Vec<NodeId> {
-        let members = self.roster.actives().map(|(node, _)| node).chain([self.config.node]);
+        let members = self.roster.actives().map(|(node, _)| node).chain([self.state.config.node]);
         let members: BTreeSet<_> = members.filter(|node| !without.contains(node)).collect();
         members.into_iter().collect()
     }

@@ -11,10 +11,10 @@ use crate::net::discovery::interfaces;
 use crate::net::{Limits, NetConfig, NodeIdentity, Secret};
 use crate::protocol::config::{Config, HESITATION};
 use crate::protocol::id::Origin;
+use crate::protocol::lifecycle::startup::Launch;
 use crate::protocol::message::WIRE_VERSION;
 use crate::protocol::operation::Mode;
 use crate::protocol::roster::Site;
-use crate::protocol::startup::Launch;
 
 /// How long a node that is to start strong looks for others on the LAN before it begins alone: they answer within
 /// a second.

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::protocol::slack::ROUND_TRIP_COVERED;
+use crate::protocol::model::slack::ROUND_TRIP_COVERED;
 
 /// How long a request waits for its answer before it is resent, on a LAN: longer than a slow disk's sync.
 const RETRANSMIT: Duration = Duration::from_millis(250);

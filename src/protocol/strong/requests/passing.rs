@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use super::super::super::boundary::Output;
-use super::super::super::config::Durability;
-use super::super::super::id::{NodeId, Origin};
-use super::super::super::operation::Operation;
-use super::super::super::shard::Shard;
-use super::super::super::time::Time;
-use super::super::Word as Said;
-use super::super::ledger::Call;
 use super::{
     Asker, Outcome, PATIENCE, Passed, Posture, ROUND_TRIPS_MAX, Refusal, Waiting, fitting, sizes,
 };
+use crate::protocol::command::operation::Operation;
+use crate::protocol::model::config::Durability;
+use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+use crate::protocol::strong::Word as Said;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::Call;
 
 /// For how long others are asked rather than a voter that has refused.
 const REFUSING_TIME: Duration = Duration::from_secs(1);
@@ -41,13 +41,15 @@ impl Shard {
     /// The voter to which requests are passed: the nearest way to the primary, else any.
     pub(in crate::protocol::strong) fn voter_for_requests(&self) -> Option<NodeId> {
         let strong = &self.strong;
-        let refuses =
-            |node| strong.requests.refusing.get(node).is_some_and(|until| self.now() < *until);
+        let refuses = |node| {
+            strong.requests.refusing.get(node).is_some_and(|until| self.state.now() < *until)
+        };
         // Whoever has just got its seat does not follow the log yet.
         let follows = |voter| strong.heard.contains_key(voter);
-        let seats = strong.ledger().seats.iter().filter(|(_, node)| **node != self.config.node);
+        let seats =
+            strong.ledger().seats.iter().filter(|(_, node)| **node != self.state.config.node);
         let linked = seats
-            .filter(|(_, node)| self.peers.live(**node).is_some_and(|peer| !peer.filling))
+            .filter(|(_, node)| self.gossip.peers().live(**node).is_some_and(|peer| !peer.filling))
             .map(|(voter, node)| ((refuses(node), !follows(voter)), *node));
         let linked: Vec<_> = linked.collect();
         // What is under way to one voter could be overtaken on the way to another.
@@ -61,7 +63,7 @@ impl Shard {
         let willing = linked.into_iter().filter(|(reluctance, _)| *reluctance == least);
         let willing: Vec<NodeId> = willing.map(|(_, node)| node).collect();
         // Members spread over the voters, each keeping to one.
-        willing.get((self.config.node.0 % willing.len() as u128) as usize).copied()
+        willing.get((self.state.config.node.0 % willing.len() as u128) as usize).copied()
     }
 
     /// A number that this member has not used for a request before, in no life: it begins at random, far
@@ -69,7 +71,7 @@ impl Shard {
     fn next_passed(&mut self) -> u64 {
         let next = &mut self.strong.requests.next_passed;
         if *next == 0 {
-            *next = self.rng.u64(1..1 << 62);
+            *next = self.state.rng.u64(1..1 << 62);
         }
         *next += 1;
         *next
@@ -86,7 +88,8 @@ impl Shard {
             return true;
         }
         let requests = &self.strong.requests;
-        let refuses = |to| requests.refusing.get(&to).is_some_and(|until| self.now() < *until);
+        let refuses =
+            |to| requests.refusing.get(&to).is_some_and(|until| self.state.now() < *until);
         if !requests.passed.is_empty() || self.voter_for_requests().is_some_and(refuses) {
             return false;
         }
@@ -167,13 +170,13 @@ impl Shard {
                 && let Some(passed) = passed.remove(&number)
             {
                 if let Outcome::Executed { written: Some((stamp, _)), .. } = &outcome
-                    && !self.is_runaway(stamp.lamport)
+                    && !self.state.is_runaway(stamp.lamport)
                 {
                     // What the client asks for next may be done here, and comes after it.
-                    self.reach(stamp.lamport);
+                    self.state.reach(stamp.lamport);
                 }
                 let is_returned = matches!(outcome, Outcome::Returned(_));
-                let until = now + REFUSING_TIME + self.peers.slack.times(1, now);
+                let until = now + REFUSING_TIME + self.gossip.peers().slack.times(1, now);
                 let requests = &mut self.strong.requests;
                 if is_returned || outcome == Outcome::Refused(Refusal::Busy) {
                     requests.refusing.insert(peer, until);
@@ -184,7 +187,7 @@ impl Shard {
                     // It knows better who votes.
                     self.ask_greeting(now, peer, output);
                 }
-                let patience = PATIENCE + self.peers.slack.times(ROUND_TRIPS_MAX, now);
+                let patience = PATIENCE + self.gossip.peers().slack.times(ROUND_TRIPS_MAX, now);
                 let requests = &mut self.strong.requests;
                 match outcome {
                     Outcome::Returned(call)
@@ -201,7 +204,7 @@ impl Shard {
     /// Tells members what became of what they have passed on.
     pub(in crate::protocol::strong) fn send_forwarded(&mut self, now: Time, output: &mut Output) {
         // What the log decided is durable at a majority; what was done past it is so here, later.
-        let waits = output.append.awaited && self.config.durability == Durability::Always;
+        let waits = output.append.awaited && self.state.config.durability == Durability::Always;
         for (peer, mut outcomes) in std::mem::take(&mut self.strong.requests.outcomes) {
             while !outcomes.is_empty() {
                 let sizes = outcomes.iter().map(|(_, outcome)| outcome.bytes());

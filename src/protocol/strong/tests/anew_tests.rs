@@ -1,7 +1,11 @@
 //! Members that put away what they have and fill themselves anew.
 
 use super::*;
-use crate::protocol::rebuild::LONELY_MAX;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::lifecycle::rebuild::LONELY_MAX;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::switch::Switched;
 
 /// All voters fill themselves anew, one after the other, before any of them follows the log again. Nobody is
 /// left who could send them its state, and still they go on.
@@ -16,7 +20,7 @@ fn all_voters_begin_anew() {
     });
     for at in 0..3 {
         cluster.ask(at, Request::Rebuild);
-        cluster.until("it is filled", |cluster| cluster.shard(at).fill.is_none());
+        cluster.until("it is filled", |cluster| !cluster.shard(at).is_filling());
     }
     assert!(!cluster.shards.iter().flatten().any(Shard::follows));
     cluster.let_go();
@@ -41,7 +45,7 @@ fn the_last_member_begins_anew() {
         cluster.answer(retired);
         cluster.ask(stays, Request::Rebuild);
         cluster.pass(LONELY_MAX + Duration::from_secs(5));
-        assert!(cluster.shard(stays).fill.is_none(), "{mode}");
+        assert!(!cluster.shard(stays).is_filling(), "{mode}");
         assert_eq!(cluster.value(stays, "k").as_deref(), Some("v"), "{mode}");
     }
 }
@@ -60,7 +64,7 @@ fn what_was_written_meanwhile_is_an_orphan() {
     cluster.set(0, "k", "2");
     cluster.set(0, "late", "2");
     cluster.set_cut(0, 1, false);
-    cluster.until("it is filled", |cluster| cluster.shard(0).fill.is_none());
+    cluster.until("it is filled", |cluster| !cluster.shard(0).is_filling());
     cluster.converge();
     for at in 0..2 {
         assert_eq!(cluster.value(at, "k").as_deref(), Some("1"), "at {at}");
@@ -83,10 +87,10 @@ fn who_is_fenced_makes_nothing_anew() {
     cluster.until("the fence", |cluster| cluster.shard(0).is_fenced());
     cluster.ask(0, Request::Rebuild);
     cluster.pass(Duration::from_millis(500));
-    assert!(cluster.shard(0).is_fenced() && cluster.shard(0).fill.is_some());
+    assert!(cluster.shard(0).is_fenced() && cluster.shard(0).is_filling());
     cluster.let_go();
     cluster.switched(wish);
-    cluster.until("it is filled", |cluster| cluster.shard(0).fill.is_none());
+    cluster.until("it is filled", |cluster| !cluster.shard(0).is_filling());
     cluster.converge();
     for at in 0..3 {
         assert_eq!(cluster.value(at, "k").as_deref(), Some("v"), "at {at}");

@@ -3,17 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::super::*;
-use crate::protocol::boundary::{Input, Reply, Request, Token};
-use crate::protocol::codec;
-use crate::protocol::config::{Config, Durability};
-use crate::protocol::id::Origin;
-use crate::protocol::message::Envelope;
-use crate::protocol::operation::Word as Argument;
-use crate::protocol::operation::{Answer, Moment, Operation, Text};
-use crate::protocol::recovery::Recovery;
-use crate::protocol::startup::Launch;
-use crate::protocol::time::WallTime;
+use crate::protocol::command::operation::{Answer, Moment, Operation, Text, Word as Argument};
+use crate::protocol::lifecycle::startup::Launch;
+use crate::protocol::model::config::{Config, Durability};
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::time::WallTime;
+use crate::protocol::shard::recovery::Recovery;
+use crate::protocol::strong::*;
+use crate::protocol::wire::boundary::{Input, Reply, Request, Token};
+use crate::protocol::wire::codec;
+use crate::protocol::wire::message::Envelope;
 
 /// What becomes of a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -196,7 +195,7 @@ impl Cluster {
         for (_, reply) in &output.reply {
             // Whoever is told of an epoch finds it where it was asked for.
             if let Reply::Switched(Switched::Done { epoch } | Switched::Already { epoch }) = reply {
-                assert!(shard.epoch >= *epoch);
+                assert!(shard.state.epoch >= *epoch);
             }
         }
         let tell = output.append.tell;

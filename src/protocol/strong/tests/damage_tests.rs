@@ -1,12 +1,13 @@
 //! Memory that changes in strong mode: who is damaged is outvoted, and takes nobody along.
 
 use super::*;
+use crate::protocol::wire::boundary::Output;
 
 /// Changes a string at one member, as a bad memory would.
 fn spoil(cluster: &mut Cluster, at: usize) {
     let shard = cluster.shards[at].as_mut().unwrap();
-    shard.store.spoil(b"k", Some(b"rotten"));
-    shard.store.fingerprint_anew();
+    shard.state.store.spoil(b"k", Some(b"rotten"));
+    shard.state.store.fingerprint_anew();
 }
 
 fn shows(cluster: &Cluster, at: usize) -> Option<String> {

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use Mode::{Eventual, Strong};
+
 use super::operator_tests::Fleet;
 use super::*;
-use Mode::{Eventual, Strong};
+use crate::protocol::wire::outcome::Refusal;
 
 /// The flag toggles the mode any number of times, in clusters of any size.
 #[test]

@@ -1,7 +1,12 @@
 //! A log that this version cannot read stops the node and stays on its disk.
 
-use super::super::ledger::CallRef;
+use bytes::Bytes;
+
 use super::*;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::ledger::CallRef;
+use crate::protocol::wire::outcome::Refusal;
 
 /// The readable part of the slot is not applied either, and a restart stops at the same place.
 #[test]

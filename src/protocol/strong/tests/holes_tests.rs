@@ -1,8 +1,8 @@
 //! Nodes of whose records some are lost, wherever the hole is.
 
 use super::*;
-use crate::protocol::record::Append;
 use crate::protocol::store::Cursor;
+use crate::protocol::wire::record::Append;
 
 /// What is lost here was not deleted: it is there again, here and at the others, and what was deleted stays so.
 #[test]

@@ -4,9 +4,12 @@ use std::time::Duration;
 
 use super::cluster_tests::Passing;
 use super::*;
-use crate::protocol::config::{HESITATION, INTERVAL_DEFAULT};
-use crate::protocol::roster::Site;
-use crate::protocol::startup::Launch;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::lifecycle::roster::Site;
+use crate::protocol::lifecycle::startup::Launch;
+use crate::protocol::model::config::{HESITATION, INTERVAL_DEFAULT};
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::switch::Switched;
 
 /// Machines, and the identity that runs on each.
 pub(super) struct Fleet {

@@ -4,13 +4,21 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use super::*;
-use crate::protocol::cell::{CellWrite, Content, Field, Key, Seen};
-use crate::protocol::operation::Word as Argument;
-use crate::protocol::operation::{Ends, Expiry, Hash, Keys, Operation, Text, When};
-use crate::protocol::record::Append;
-use crate::protocol::recovery::Recovery;
-use crate::protocol::stamp::Stamp;
-use crate::protocol::time::WallTime;
+use crate::protocol::command::operation::{
+    Ends, Expiry, Hash, Keys, Mode, Operation, Text, When, Word as Argument,
+};
+use crate::protocol::model::cell::{CellWrite, Content, Field, Key, Seen};
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::stamp::{Dot, Epoch, Stamp};
+use crate::protocol::model::time::WallTime;
+use crate::protocol::shard::Shard;
+use crate::protocol::shard::recovery::Recovery;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::event::Event;
+use crate::protocol::wire::orphan::Orphan;
+use crate::protocol::wire::record::Append;
+use crate::protocol::wire::switch::Switched;
+use crate::protocol::wire::word::StrongEvent;
 
 /// A cluster in which a member that does not vote was left out of a switch, and what it wrote meanwhile,
 /// `count` keys that all others know of as well.
@@ -168,7 +176,7 @@ fn what_does_not_count_is_found_without_looking_at_everything() {
     let mut cluster = left_out(100);
     let all = |shard: &Shard| -> BTreeSet<_> {
         let ledger = shard.strong.ledger();
-        let cells = shard.store.all();
+        let cells = shard.state.store.all();
         let counts = |stamp, dot| ledger.admits(stamp, dot);
         let out =
             cells.filter(|(stamp, dot, cell)| !cell.key.is_reserved() && !counts(*stamp, *dot));

@@ -1,7 +1,12 @@
 //! Recovery after the majority is lost, and what old members may do afterwards.
 
 use super::*;
-use crate::protocol::notice::Notice;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::strong::recover::{RecoveryPlan, RecoveryRefused};
+use crate::protocol::strong::status::StrongStatus;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::notice::Notice;
+use crate::protocol::wire::outcome::Refusal;
 
 const MODES: [Mode; 2] = [Mode::Strong, Mode::Eventual];
 const A_WHILE: Duration = Duration::from_secs(15);

@@ -3,15 +3,21 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::super::super::message::Message;
-use super::super::requests::{Asker, WAITING_MAX};
 use super::*;
-use crate::protocol::boundary::Token;
-use crate::protocol::cell::KEY_BYTES_MAX;
-use crate::protocol::operation::{
-    Answer, End, Ends, Keys, Lists, Refused as Declined, SCANNED_MAX,
+use crate::protocol::command::operation::{
+    Answer, End, Ends, Keys, Lists, Mode, Refused as Declined, SCANNED_MAX,
 };
-use crate::protocol::time::WallTime;
+use crate::protocol::model::cell::KEY_BYTES_MAX;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::time::WallTime;
+use crate::protocol::shard::Shard;
+use crate::protocol::strong::requests::{Asker, WAITING_MAX};
+use crate::protocol::strong::{LOOK_INTERVAL, Posture};
+use crate::protocol::wire::boundary::{Output, Token};
+use crate::protocol::wire::ledger::{Call, Voter};
+use crate::protocol::wire::message::Message;
+use crate::protocol::wire::outcome::Refusal;
+use crate::protocol::wire::switch::Switched;
 
 /// What one slot writes may be more than the journal takes in one piece: a voter comes back with all of
 /// it. What is more than that waits for another slot.
@@ -146,7 +152,7 @@ fn what_was_passed_on_is_answered_when_it_is_durable() {
     let mut output = Output::default();
     shard.dispatch(cluster.now, Asker::Peer(peer, 7), call, &mut output);
     shard.finish(cluster.now, &mut output);
-    let is_outcome = |send: &super::super::super::boundary::Send| matches!(&send.envelope.message, Message::Strong(word) if matches!(**word, Word::Forwarded { .. }));
+    let is_outcome = |send: &crate::protocol::wire::boundary::Send| matches!(&send.envelope.message, Message::Strong(word) if matches!(**word, Word::Forwarded { .. }));
     assert!(!output.append.records.is_empty() && !output.send.iter().any(is_outcome));
     let token = output.append.tell.unwrap();
     let mut output = Output::default();

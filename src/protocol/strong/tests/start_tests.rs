@@ -3,6 +3,11 @@
 use std::time::Duration;
 
 use super::*;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::time::Time;
+use crate::protocol::wire::switch::Switched;
+use crate::protocol::wire::word::StrongEvent;
 
 /// The orders in which three nodes can be started.
 const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];

@@ -1,6 +1,12 @@
 //! Members that do not belong, or do not understand.
 
 use super::*;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::wire::message::Message;
+use crate::protocol::wire::switch::Switched;
+use crate::protocol::wire::word::StrongEvent;
 
 /// Two halves of three nodes each that have never met.
 fn halves(change: fn(&mut Config)) -> Cluster {
@@ -139,7 +145,7 @@ fn a_message_of_the_log_counts_from_its_sender_only() {
     let (_, to, frame) = cluster.waiting[0].clone();
     let at = to.0 as usize - 1;
     let forger = 3 - primary - at;
-    let mut message = crate::protocol::codec::decode(&frame).unwrap().message;
+    let mut message = crate::protocol::wire::codec::decode(&frame).unwrap().message;
     let Message::Strong(word) = &mut message else { panic!("no word") };
     let Word::Core { from, .. } = &mut **word else { panic!("not of the log") };
     *from = (cluster.shard(forger).strong.standing.voter.unwrap(), 0);

@@ -1,8 +1,16 @@
 //! A group whose only voter loses what it knew.
 
 use super::*;
-use crate::protocol::event::Distrust;
-use crate::protocol::rebuild::LONELY_MAX;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::lifecycle::rebuild::LONELY_MAX;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::event::Distrust;
+use crate::protocol::wire::message::Message;
+use crate::protocol::wire::switch::Switched;
+use crate::protocol::wire::word::StrongEvent;
 
 /// Two members, of which one votes.
 fn two(mode: Mode) -> (Cluster, usize) {
@@ -32,7 +40,7 @@ fn all_is_well(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) {
 fn all_is_well_but_orphans(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) {
     cluster.until("a voter", |cluster| cluster.shards.iter().flatten().any(Shard::follows));
     cluster.until("everybody knows", |cluster| {
-        cluster.shards.iter().flatten().all(|it| it.epoch > old_epoch && it.fill.is_none())
+        cluster.shards.iter().flatten().all(|it| it.state.epoch > old_epoch && !it.is_filling())
     });
     for at in 0..cluster.shards.len() {
         assert_eq!(cluster.shard(at).strong.ledger().mode(), mode);
@@ -54,7 +62,7 @@ fn all_is_well_but_orphans(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) 
 }
 
 fn epoch(cluster: &Cluster) -> Epoch {
-    cluster.shards.iter().flatten().map(|shard| shard.epoch).max().unwrap()
+    cluster.shards.iter().flatten().map(|shard| shard.state.epoch).max().unwrap()
 }
 
 /// Its disk is gone.
@@ -224,7 +232,7 @@ fn a_member_is_away_while_the_voter_fills_itself() {
         let mut output = Output::default();
         cluster.shards[voter].as_mut().unwrap().rebuild(now, Distrust::Asked, &mut output);
         cluster.carry_out(voter, output);
-        cluster.until("it is filled", |cluster| cluster.shard(voter).fill.is_none());
+        cluster.until("it is filled", |cluster| !cluster.shard(voter).is_filling());
         assert_eq!(cluster.shard(voter).orphans().count(), 0);
         cluster.start(away);
         cluster.until("a voter", |cluster| cluster.shards.iter().flatten().any(Shard::follows));

@@ -1,9 +1,20 @@
 //! What a switch must survive.
 
+use bytes::Bytes;
+
 use super::*;
-use crate::protocol::boundary::Token;
-use crate::protocol::operation::Ends;
-use crate::protocol::time::WallTime;
+use crate::protocol::command::operation::{Ends, Mode};
+use crate::protocol::model::digest::Digest;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::time::WallTime;
+use crate::protocol::strong::Posture;
+use crate::protocol::wire::boundary::Token;
+use crate::protocol::wire::ledger::{Call, Voter};
+use crate::protocol::wire::message::Message;
+use crate::protocol::wire::outcome::Refusal;
+use crate::protocol::wire::switch::{SwitchOrder, Switched};
+use crate::protocol::wire::word::StrongEvent;
 
 /// What was on its way when a member was fenced does not count once strong mode has begun.
 #[test]
@@ -30,10 +41,10 @@ fn a_straggler_comes_too_late() {
 #[test]
 fn a_huge_counter_does_not_beat_a_later_epoch() {
     let mut cluster = Cluster::new(3, plain);
-    cluster.shards[1].as_mut().unwrap().lamport = Lamport(1 << 43);
+    cluster.shards[1].as_mut().unwrap().state.lamport = Lamport(1 << 43);
     cluster.write(1, "k", "huge");
     cluster.converge();
-    cluster.shards[2].as_mut().unwrap().lamport = Lamport(1 << 20);
+    cluster.shards[2].as_mut().unwrap().state.lamport = Lamport(1 << 20);
     assert_eq!(cluster.switch(2, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     cluster.write(0, "k", "strong");
     for at in 0..3 {
@@ -61,7 +72,7 @@ fn different_fingerprints_give_a_switch_up() {
         for at in spoilt {
             let rotten = format!("rotten {at}");
             let shard = cluster.shards[*at].as_mut().unwrap();
-            shard.store.spoil(b"k", Some(rotten.as_bytes()));
+            shard.state.store.spoil(b"k", Some(rotten.as_bytes()));
         }
         let switched = cluster.switch(2, Mode::Strong, &[]);
         if spoilt.len() == 2 {

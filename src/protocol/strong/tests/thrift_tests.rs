@@ -3,9 +3,13 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use super::super::thrift::{BUSY_SLOTS, HELD_MAX, PROBE_SLOTS};
 use super::*;
-use crate::protocol::boundary::Token;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::strong::group::Purpose;
+use crate::protocol::strong::thrift::{BUSY_SLOTS, HELD_MAX, PROBE_SLOTS};
+use crate::protocol::wire::boundary::Token;
+use crate::protocol::wire::switch::Switched;
 
 /// How long a message takes.
 const HOP: Duration = Duration::from_micros(100);

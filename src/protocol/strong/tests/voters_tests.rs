@@ -1,11 +1,23 @@
 //! Voters that come and go, and what they keep.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::*;
-use crate::protocol::record::{self, Append, Record};
-use crate::protocol::recovery::Recovery;
-use crate::protocol::time::WallTime;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::time::WallTime;
+use crate::protocol::shard::recovery::Recovery;
+use crate::protocol::strong::group::Purpose;
+use crate::protocol::strong::{CUT_BYTES, RECORDS_BYTES_MAX};
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::Voter;
+use crate::protocol::wire::message::Message;
+use crate::protocol::wire::record;
+use crate::protocol::wire::record::{Append, Record};
+use crate::protocol::wire::switch::{SwitchOrder, Switched};
+use crate::protocol::wire::word::StrongEvent;
 
 fn seats(cluster: &Cluster, at: usize) -> usize {
     cluster.shard(at).strong.ledger().seats.len()

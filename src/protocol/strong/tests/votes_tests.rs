@@ -1,6 +1,9 @@
 //! How many round trips a write takes, and which votes count.
 
 use super::*;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::wire::switch::Switched;
 
 /// Voters at rest, with the places of the primary and of two backups.
 fn at_rest(voters: usize) -> (Cluster, [usize; 3]) {
@@ -94,6 +97,6 @@ fn slow_handshakes_do_not_prevent_batching() {
 
 fn report_round_trip(cluster: &mut Cluster, time: Duration) {
     for (at, peer) in (0..25).map(|pair| (pair / 5, Cluster::id(pair % 5))) {
-        cluster.handle(at, crate::protocol::boundary::Input::PeerUp(peer, time));
+        cluster.handle(at, crate::protocol::wire::boundary::Input::PeerUp(peer, time));
     }
 }

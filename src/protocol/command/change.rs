@@ -1,0 +1,124 @@
+//! What a write does to a key, in the words of Redis' keyspace notifications.
+//!
+//! It is told from the cell that was merged and not from the command, so that it reads the same at the
+//! peer where the write was made and at every other. Where several commands of Redis make the same cells
+//! they share a word: `INCR` and `DECR` are `incrby`, and whatever takes an element out of a list is
+//! `lrem`. In strong mode, where `INCR` writes the string, it is `set`: members that do not vote get the cells and not
+//! the command, so to name the command would be to tell other words there.
+
+use crate::protocol::model::cell::{Content, Field, Key};
+use crate::protocol::model::role;
+use crate::protocol::model::role::Role;
+
+/// What happened to a key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Change {
+    /// Redis' word for it.
+    pub name: &'static str,
+    /// Redis' letter for the class that it belongs to.
+    pub class: char,
+}
+
+/// Keys, and what happened to them, in that order.
+pub type Changes = Vec<(Key, Change)>;
+
+impl Change {
+    /// The key is there no longer.
+    pub const DELETED: Self = Self { name: "del", class: 'g' };
+    /// The key's deadline has passed, by the clock of whoever says so.
+    pub const EXPIRED: Self = Self { name: "expired", class: 'x' };
+
+    /// What it means that a cell with this field now holds this; nothing for what no client knows.
+    pub(crate) fn of(field: &Field, content: &Content) -> Option<Self> {
+        let bytes = field.as_bytes();
+        let is_value = content.value().is_some();
+        let (name, class) = match (field.is_whole_key(), Role::of(bytes), is_value) {
+            (true, _, true) => ("set", '$'),
+            (true, _, false) => return Some(Self::DELETED),
+            (_, Role::Count, true) => ("incrby", '$'),
+            (_, Role::Deadline, true) => ("expire", 'g'),
+            (_, Role::Deadline, false) => ("persist", 'g'),
+            (_, Role::Hash, true) => ("hset", 'h'),
+            (_, Role::Hash, false) => ("hdel", 'h'),
+            (_, Role::Set, true) => ("sadd", 's'),
+            (_, Role::Set, false) => ("srem", 's'),
+            (_, Role::List, true) => match role::place(bytes) {
+                Some(place) if place.number < 0 => ("lpush", 'l'),
+                _ => ("rpush", 'l'),
+            },
+            (_, Role::List, false) => ("lrem", 'l'),
+            (_, Role::Sorted, true) => ("zadd", 'z'),
+            (_, Role::Sorted, false) => ("zrem", 'z'),
+            (_, Role::Count, false) | (_, Role::End | Role::Other, _) => return None,
+        };
+        Some(Self { name, class })
+    }
+}
+
+/// What a cell says, as a client would read it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Told {
+    /// Redis' word for what it does to the key; `none` for what no client knows.
+    pub change: &'static str,
+    /// The field or member within the key that it is about, if it is about one.
+    pub name: Option<Vec<u8>>,
+    /// The value, if it has one; of a number what its writer had added, of a deadline the milliseconds
+    /// since 1970.
+    pub value: Option<Vec<u8>>,
+}
+
+impl Told {
+    /// Reads a cell.
+    pub fn of(field: &Field, content: &Content) -> Self {
+        let bytes = field.as_bytes();
+        let role = if field.is_whole_key() { Role::Other } else { Role::of(bytes) };
+        let name = match role {
+            Role::Hash | Role::Sorted => Some(role::name(bytes)),
+            Role::Set => role::member(bytes).map(|(member, _)| member),
+            Role::Deadline | Role::End | Role::Count | Role::List | Role::Other => None,
+        };
+        let value = content.value().and_then(|value| match role {
+            Role::Set => None,
+            Role::Deadline => Some(role::deadline(value).to_string().into_bytes()),
+            Role::Count => Some(role::count_sum(value).to_string().into_bytes()),
+            Role::Sorted => Some(role::score(value).to_string().into_bytes()),
+            Role::End | Role::Hash | Role::List | Role::Other => Some(value.to_vec()),
+        });
+        let change = Change::of(field, content).map_or("none", |change| change.name);
+        Self { change, name: name.map(<[u8]>::to_vec), value }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::model::id::Origin;
+
+    /// Every kind of cell is told in a client's words, without what its field or value has beside them.
+    #[test]
+    fn cells_are_told_as_a_client_knows_them() {
+        let told = |field: Field, value: Option<&[u8]>| {
+            let content = value.map_or(Content::Tombstone, |value| Content::Value(value.into()));
+            let Told { change, name, value } = Told::of(&field, &content);
+            let text =
+                |bytes: Option<Vec<u8>>| bytes.map(|bytes| String::from_utf8(bytes).unwrap());
+            (change, text(name), text(value))
+        };
+        let some = |text: &str| Some(text.to_owned());
+        let origin = Origin(7);
+        let place = role::Place { number: 1, origin, index: 0 };
+        let counts = role::count_value(-3, None);
+        let count = counts.value().unwrap();
+        assert_eq!(told(Field::whole_key(), Some(b"v")), ("set", None, some("v")));
+        assert_eq!(told(Field::whole_key(), None), ("del", None, None));
+        assert_eq!(told(role::hash_field(b"f"), Some(b"v")), ("hset", some("f"), some("v")));
+        assert_eq!(told(role::hash_field(b"f"), None), ("hdel", some("f"), None));
+        assert_eq!(told(role::set_field(b"m", origin), Some(b"")), ("sadd", some("m"), None));
+        assert_eq!(told(role::count_field(origin), Some(count)), ("incrby", None, some("-3")));
+        assert_eq!(told(role::list_field(place), Some(b"e")), ("rpush", None, some("e")));
+        let score = role::score_value(1.5);
+        assert_eq!(told(role::sorted_field(b"m"), Some(&score)), ("zadd", some("m"), some("1.5")));
+        let deadline = role::deadline_value(12);
+        assert_eq!(told(role::deadline_field(), Some(&deadline)), ("expire", None, some("12")));
+    }
+}

@@ -1,0 +1,514 @@
+//! Laws of the data types: whatever happens to messages, in the end all peers answer alike, and nothing
+//! is lost that need not be.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::protocol::model::config::Config;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Dot;
+use crate::protocol::model::time::Time;
+use crate::protocol::model::version::Intervals;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::{Input, Output, Reply, Request, Token};
+use crate::protocol::wire::codec;
+
+const NODES: usize = 3;
+
+/// Keys on which anything may be asked for.
+const MIXED: [&str; 2] = ["m", "n"];
+
+/// A step of a run.
+#[derive(Clone, Debug)]
+enum Step {
+    /// A client asks a node for the operation with this number, on one of the keys.
+    Ask { node: usize, kind: u8, key: u8, name: u8 },
+    /// What has gathered at a node is carried out, or waits for more; it is as well before anything comes to it from
+    /// others.
+    CarryOut { node: usize, comes_back: bool },
+    /// The message at this place is delivered next.
+    Deliver { at: prop::sample::Index, fate: Fate },
+}
+
+/// What becomes of a message.
+#[derive(Clone, Copy, Debug)]
+enum Fate {
+    Arrives,
+    /// And comes once more, some time later.
+    ComesAgain,
+    IsLost,
+}
+
+/// The kinds of operations on one key that look at nothing else; see [`operation`].
+const SIMPLE: u8 = 16;
+
+/// All of them.
+const ALL: u8 = 26;
+
+fn steps(kinds: u8) -> impl Strategy<Value = Vec<Step>> {
+    let ask = (0..NODES, 0..kinds, 0..2u8, 0..3u8);
+    let ask = ask.prop_map(|(node, kind, key, name)| Step::Ask { node, kind, key, name });
+    let fate =
+        prop_oneof![3 => Just(Fate::Arrives), 1 => Just(Fate::ComesAgain), 1 => Just(Fate::IsLost)];
+    let deliver = (any::<prop::sample::Index>(), fate);
+    let deliver = deliver.prop_map(|(at, fate)| Step::Deliver { at, fate });
+    let carry_out = (0..NODES, any::<bool>());
+    let carry_out = carry_out.prop_map(|(node, comes_back)| Step::CarryOut { node, comes_back });
+    proptest::collection::vec(prop_oneof![4 => ask, 1 => carry_out, 6 => deliver], 0..130)
+}
+
+/// Nodes whose messages wait until they are delivered.
+struct Cluster {
+    now: Time,
+    shards: Vec<Shard>,
+    /// What each is to carry out.
+    outputs: Vec<Output>,
+    under_way: VecDeque<(usize, usize, Vec<u8>)>,
+}
+
+fn id(at: usize) -> NodeId {
+    NodeId(at as u128 + 1)
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let shards = (0..NODES).map(|at| {
+            let mut config = Config::new(id(at), Origin(at as u64 + 1), at as u64);
+            config.roster = false;
+            Shard::new(config)
+        });
+        let (shards, under_way) = (shards.collect(), VecDeque::new());
+        let outputs = (0..NODES).map(|_| Output::default()).collect();
+        let mut cluster = Self { now: Time::START, shards, outputs, under_way };
+        for at in 0..NODES {
+            for other in (0..NODES).filter(|other| *other != at) {
+                cluster.handle(at, Input::PeerUp(id(other), Duration::from_millis(1)));
+            }
+        }
+        cluster
+    }
+
+    fn handle(&mut self, at: usize, input: Input<'_>) {
+        self.shards[at].handle(self.now, input, &mut self.outputs[at]);
+        self.carry_out(at);
+    }
+
+    fn carry_out(&mut self, at: usize) {
+        let mut output = std::mem::take(&mut self.outputs[at]);
+        self.shards[at].finish(self.now, &mut output);
+        for send in output.send {
+            let frame = codec::encode(&send.envelope);
+            for to in send.to.iter() {
+                self.under_way.push_back((at, to.0 as usize - 1, frame.clone()));
+            }
+        }
+    }
+
+    fn deliver(&mut self, at: usize) {
+        let Some((from, to, frame)) = self.under_way.remove(at) else { return };
+        self.handle(
+            to,
+            Input::Message(
+                id(from),
+                codec::decode(&frame).expect("what was encoded can be decoded"),
+            ),
+        );
+    }
+
+    fn ask(&mut self, at: usize, operation: &Operation<'_>) -> Answer {
+        self.ask_and_see(at, operation).0
+    }
+
+    /// The answer, and the write that stands for what was asked; the output gathers more.
+    fn ask_and_see(
+        &mut self,
+        at: usize,
+        operation: &Operation<'_>,
+    ) -> (Answer, Option<(Stamp, Dot)>) {
+        let moment = Moment { wall: WallTime(1_000), dice: 3 };
+        let request = Input::Request(Token(0), Request::Operate { operation, moment });
+        self.shards[at].handle(self.now, request, &mut self.outputs[at]);
+        match self.outputs[at].reply.pop() {
+            Some((_, Reply::Operated { answer, written })) => (answer, written),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn step(&mut self, step: &Step) {
+        match step {
+            Step::Ask { .. } => {}
+            Step::CarryOut { node, comes_back } => {
+                self.outputs[*node].comes_back = *comes_back;
+                self.carry_out(*node);
+            }
+            Step::Deliver { .. } if self.under_way.is_empty() => {}
+            Step::Deliver { at, fate } => {
+                let at = at.index(self.under_way.len());
+                match fate {
+                    Fate::Arrives => self.deliver(at),
+                    Fate::ComesAgain => {
+                        self.under_way.push_back(self.under_way[at].clone());
+                        self.deliver(at);
+                    }
+                    Fate::IsLost => drop(self.under_way.remove(at)),
+                }
+            }
+        }
+    }
+
+    fn settle(&mut self) {
+        (0..NODES).for_each(|at| self.carry_out(at));
+        for _ in 0..200 {
+            while !self.under_way.is_empty() {
+                self.deliver(0);
+            }
+            let wakes = self.shards.iter().enumerate();
+            let wakes = wakes.filter_map(|(at, shard)| Some((shard.next_wake()?, at)));
+            let Some((time, at)) = wakes.min() else { return };
+            self.now = self.now.max(time);
+            self.handle(at, Input::Wake(WallTime(0)));
+        }
+    }
+}
+
+/// An operation that eventual mode takes.
+fn operation(kind: u8, key: &'static str, name: u8) -> Operation<'static> {
+    let other = if key == MIXED[0] { MIXED[1] } else { MIXED[0] }.into();
+    let name: Word<'static> = ["x", "y", "z"][usize::from(name)].into();
+    let key: Word<'static> = key.into();
+    match kind {
+        0 => {
+            let (expiry, when) = (Expiry::None, When::Always);
+            Operation::Text(Text::Set { key, value: "7".into(), expiry, when, get: false })
+        }
+        1 => Operation::Keys(Keys::Delete(vec![key])),
+        2..=4 => Operation::Text(Text::Add { key, by: i64::from(kind) }),
+        5 | 6 => Operation::Hash(Hash::Set(key, vec![(name, "v".into())])),
+        7 => Operation::Hash(Hash::Delete(key, vec![name])),
+        8..=10 => Operation::Sets(Sets::Add(key, vec![name])),
+        11 => Operation::Sets(Sets::Remove(key, vec![name])),
+        12 | 13 => {
+            let end = if kind == 12 { End::Left } else { End::Right };
+            Operation::Lists(Lists::Push { key, elements: vec![name, name], end, present: false })
+        }
+        16 => Operation::Lists(Lists::Remove(key, 0, name)),
+        17 => Operation::Sorted(Sorted::Remove(key, vec![name])),
+        18 => {
+            Operation::Sorted(Sorted::RemoveRange(key, By::Name(Name::First, Name::Closed(name))))
+        }
+        19 | 20 => {
+            let how = if kind == 19 { Combine::Union } else { Combine::Diff };
+            Operation::Sets(Sets::Store { how, to: key, keys: vec![key, other] })
+        }
+        21 => {
+            let (by, limit, to) = (By::Rank(0, 1), None, Some(key));
+            Operation::Sorted(Sorted::Range {
+                key: other,
+                by,
+                reverse: false,
+                limit,
+                scores: false,
+                to,
+            })
+        }
+        22 => Operation::Text(Text::SetMany(vec![(key, name), (other, "8".into())])),
+        23 => {
+            let add = Operation::Sets(Sets::Add(key, vec![name]));
+            let operations = vec![Operation::Keys(Keys::Delete(vec![key, other])), add];
+            Operation::Batch { watched: Vec::new(), operations }
+        }
+        24 => {
+            let (ends, only) = (Ends::At(1 << 40), Only::Always);
+            Operation::Keys(Keys::Expire { key, ends, only })
+        }
+        25 => Operation::Keys(Keys::Persist(key)),
+        _ => Operation::Sorted(Sorted::Add {
+            key,
+            when: When::Always,
+            toward: Toward::Any,
+            changed: false,
+            increment: false,
+            pairs: vec![(name, f64::from(kind))],
+        }),
+    }
+}
+
+/// All kinds of questions about a key, but for those that dice answer.
+pub(in crate::protocol) fn reads(key: &'static str) -> Vec<Operation<'static>> {
+    let (key, member): (Word<'static>, Word<'static>) = (key.into(), "x".into());
+    let part = Part { cursor: 0, count: 2, pattern: None };
+    let by = By::Rank(0, -1);
+    let scores = By::Score(Score { at: 14.0, open: true }, Score { at: 15.0, open: false });
+    let text = [
+        Text::Get(key),
+        Text::GetMany(vec![key, key]),
+        Text::Length(key),
+        Text::GetRange { key, start: -2, end: -1 },
+        Text::GetBit { key, at: 7 },
+        Text::CountBits { key, range: None, by_bits: false },
+        Text::CountBits { key, range: Some((1, -1)), by_bits: true },
+    ];
+    let keys = [
+        Keys::Exists(vec![key, key]),
+        Keys::Type(key),
+        Keys::TimeToLive { key, milliseconds: true },
+        Keys::ExpireTime { key, milliseconds: true },
+        Keys::Encoding(key),
+        Keys::Memory(key),
+        Keys::Size,
+    ];
+    let hash = [
+        Hash::All(key),
+        Hash::Names(key),
+        Hash::Values(key),
+        Hash::Size(key),
+        Hash::Get(key, member),
+        Hash::GetMany(key, vec![member, key]),
+        Hash::Exists(key, member),
+        Hash::Length(key, member),
+        Hash::Scan(key, part),
+    ];
+    let sets = [
+        Sets::Members(key),
+        Sets::Size(key),
+        Sets::Contains(key, member),
+        Sets::ContainsMany(key, vec![member, key]),
+        Sets::Combine(Combine::Inter, vec![key, key]),
+        Sets::Combine(Combine::Union, vec![key, key]),
+        Sets::Combine(Combine::Diff, vec![key, key]),
+        Sets::InterSize { keys: vec![key], limit: 2 },
+        Sets::Scan(key, part),
+    ];
+    let lists = [
+        Lists::Range(key, 0, -1),
+        Lists::Length(key),
+        Lists::Index(key, 1),
+        Lists::Index(key, -1),
+        Lists::Position { key, element: member, rank: -1, count: Some(0), compared_max: 0 },
+    ];
+    let sorted = [
+        Sorted::Range { key, by, reverse: false, limit: None, scores: true, to: None },
+        Sorted::Size(key),
+        Sorted::Score(key, member),
+        Sorted::Scores(key, vec![member, key]),
+        Sorted::Count(key, scores),
+        Sorted::Count(key, By::Name(Name::Open(member), Name::Last)),
+        Sorted::Range {
+            key,
+            by: scores,
+            reverse: true,
+            limit: Some((0, 2)),
+            scores: true,
+            to: None,
+        },
+        Sorted::Rank { key, member, reverse: true, score: true },
+        Sorted::Range {
+            key,
+            by: By::Name(Name::Closed(member), Name::Last),
+            reverse: false,
+            limit: None,
+            scores: false,
+            to: None,
+        },
+        Sorted::Scan(key, part),
+    ];
+    let reads = text.into_iter().map(Operation::Text).chain(keys.map(Operation::Keys));
+    let reads = reads.chain(hash.map(Operation::Hash)).chain(sets.map(Operation::Sets));
+    reads.chain(lists.map(Operation::Lists)).chain(sorted.map(Operation::Sorted)).collect()
+}
+
+/// What a node answers to them.
+fn answers(cluster: &mut Cluster, at: usize, key: &'static str) -> Vec<Answer> {
+    let mut answers: Vec<_> = reads(key).iter().map(|read| cluster.ask(at, read)).collect();
+    // By the same dice all choose the same.
+    let (key, scores): (Word<'static>, _) = (key.into(), true);
+    let hash = Operation::Hash(Hash::Random { key, count: Some(2), values: true });
+    let set = Operation::Sets(Sets::Random(key, Some(-2)));
+    let sorted = Operation::Sorted(Sorted::Random { key, count: Some(2), scores });
+    answers.extend([hash, set, sorted].iter().map(|read| cluster.ask(at, read)));
+    // Each peer tells its keys in an order of its own.
+    let Answer::Array(mut keys) =
+        cluster.ask(at, &Operation::Keys(Keys::All { pattern: "*".into() }))
+    else {
+        panic!("keys are an array")
+    };
+    keys.sort_by_key(|key| format!("{key:?}"));
+    answers.push(Answer::Array(keys));
+    answers
+}
+
+proptest! {
+    /// Whatever was asked where, and whatever was lost or came in another order: in the end all peers
+    /// answer every question alike, and their cells have the same fingerprint.
+    #[test]
+    fn all_answer_alike_in_the_end(steps in steps(ALL)) {
+        let mut cluster = Cluster::new();
+        for step in steps {
+            match step {
+                Step::Ask { node, kind, key, name } => {
+                    let key = MIXED[usize::from(key)];
+                    cluster.ask(node, &operation(kind, key, name));
+                    let members = cluster.ask(node, &Operation::Sets(Sets::Members(key.into())));
+                    if let Answer::Set(members) = members {
+                        let size = cluster.ask(node, &Operation::Sets(Sets::Size(key.into())));
+                        prop_assert_eq!(size, Answer::count(members.len()));
+                    }
+                }
+                other => cluster.step(&other),
+            }
+        }
+        cluster.settle();
+        for key in MIXED {
+            let first = answers(&mut cluster, 0, key);
+            for at in 1..NODES {
+                prop_assert_eq!(&answers(&mut cluster, at, key), &first, "node {} on {}", at, key);
+            }
+        }
+        let prints: BTreeSet<_> =
+            cluster.shards.iter().map(|shard| shard.store().fingerprint().to_string()).collect();
+        prop_assert_eq!(prints.len(), 1);
+    }
+
+    /// Of a number that nobody sets or deletes no increment is lost; in a set from which nobody removes
+    /// no member is; in a list no push.
+    #[test]
+    fn nothing_is_lost_that_nobody_replaced(steps in steps(SIMPLE)) {
+        let mut cluster = Cluster::new();
+        let (mut sum, mut members, mut pushed) = (0, BTreeSet::new(), 0);
+        for step in steps {
+            match step {
+                Step::Ask { node, kind: kind @ 2..=4, .. } => {
+                    sum += i64::from(kind);
+                    cluster.ask(node, &operation(kind, "count", 0));
+                }
+                Step::Ask { node, kind: kind @ 8..=10, name, .. } => {
+                    members.insert(name);
+                    cluster.ask(node, &operation(kind, "set", name));
+                }
+                Step::Ask { node, kind: kind @ 12..=13, name, .. } => {
+                    pushed += 2;
+                    cluster.ask(node, &operation(kind, "list", name));
+                }
+                other => cluster.step(&other),
+            }
+        }
+        cluster.settle();
+        for at in 0..NODES {
+            let count = cluster.ask(at, &Operation::Text(Text::Get("count".into())));
+            let expected = match sum {
+                0 => Answer::Nil,
+                sum => Answer::bulk(sum.to_string()),
+            };
+            prop_assert_eq!(count, expected);
+            let size = cluster.ask(at, &Operation::Sets(Sets::Size("set".into())));
+            prop_assert_eq!(size, Answer::count(members.len()));
+            let length = cluster.ask(at, &Operation::Lists(Lists::Length("list".into())));
+            prop_assert_eq!(length, Answer::count(pushed));
+        }
+    }
+
+    /// A number is what the last that set or deleted it has left, and every increment that began to count above that:
+    /// the model knows which of these had come to a node when it began.
+    #[test]
+    fn a_number_has_every_increment_that_nothing_covers(steps in steps(5)) {
+        let mut cluster = Cluster::new();
+        // Each that set or deleted it, with what it left; from where each node counts now; and each increment.
+        let (mut bases, mut from) = (BTreeMap::new(), [None; NODES]);
+        let mut increments = Vec::new();
+        for step in steps {
+            let Step::Ask { node, kind, .. } = step else {
+                cluster.step(&step);
+                continue;
+            };
+            let seen = bases.iter().filter(|((_, dot), _)| {
+                cluster.shards[node].vector().contains(*dot)
+            });
+            let seen = seen.map(|((stamp, _), _)| *stamp).max();
+            let (_, written) = cluster.ask_and_see(node, &operation(kind, "count", 0));
+            match (kind, written) {
+                (0, Some(written)) => drop(bases.insert(written, Some(7))),
+                // Where there was nothing to delete, nothing was written.
+                (1, written) => bases.extend(written.map(|written| (written, None))),
+                (_, written) => {
+                    let (own, _) = written.expect("an increment is written");
+                    let from = &mut from[node];
+                    *from = from.filter(|from| Some(*from) > seen).or(Some(own));
+                    increments.push((*from, i64::from(kind)));
+                }
+            }
+        }
+        cluster.settle();
+        let base = bases.last_key_value();
+        let stamp = base.map(|((stamp, _), _)| *stamp);
+        let counts = increments.iter().filter(|(from, _)| *from > stamp).map(|(_, by)| by);
+        let left = base.and_then(|(_, left)| *left);
+        let sum: i64 = counts.sum();
+        let expected = match (left, sum) {
+            (None, 0) => Answer::Nil,
+            (left, sum) => Answer::bulk((left.unwrap_or_default() + sum).to_string()),
+        };
+        for at in 0..NODES {
+            let count = cluster.ask(at, &Operation::Text(Text::Get("count".into())));
+            prop_assert_eq!(&count, &expected, "at node {}", at);
+        }
+    }
+
+    /// An add that no removal had seen stands, unless the whole key was deleted with a greater stamp: the model knows
+    /// of each node which adds have come to it.
+    #[test]
+    fn an_add_wins_over_a_removal_that_had_not_seen_it(steps in steps(SIMPLE)) {
+        let mut cluster = Cluster::new();
+        // The adds of each member: who added, with which number, and those a removal had seen.
+        let (mut adds, mut removed) = (BTreeMap::new(), BTreeSet::new());
+        // Their stamps, and the greatest with which the key was deleted.
+        let (mut stamps, mut deleted) = (BTreeMap::new(), None);
+        for step in steps {
+            match step {
+                Step::Ask { node, kind: 1, .. } => {
+                    let (_, written) = cluster.ask_and_see(node, &operation(1, "set", 0));
+                    deleted = deleted.max(written.map(|(stamp, _)| stamp));
+                }
+                Step::Ask { node, kind: kind @ 8..=11, name, .. } => {
+                    let before = cluster.shards[node].vector().clone();
+                    let (_, written) = cluster.ask_and_see(node, &operation(kind, "set", name));
+                    if kind == 11 {
+                        // Whoever has seen an add has seen the same origin's earlier ones, which it
+                        // replaced.
+                        let has_seen = |dot: &Dot| {
+                            let held = before.origin(dot.origin);
+                            let at_least = (dot.seq..).map(|seq| Dot { seq, ..*dot });
+                            let last = held.map_or(0, Intervals::last);
+                            at_least.take_while(|it| it.seq <= last).any(|it| {
+                                adds.get(&it) == Some(&name) && before.contains(it)
+                            })
+                        };
+                        let seen = adds.iter().filter(|(dot, of)| **of == name && has_seen(dot));
+                        removed.extend(seen.map(|(dot, _)| *dot));
+                    } else {
+                        // It may be one that stands already: then no removal has seen it.
+                        let (stamp, add) = written.expect("an add has a dot");
+                        stamps.insert(add, stamp);
+                        prop_assert!(!removed.contains(&add), "{:?} was removed", add);
+                        adds.insert(add, name);
+                    }
+                }
+                other => cluster.step(&other),
+            }
+        }
+        cluster.settle();
+        let stands = adds.iter().filter(|(dot, _)| {
+            !removed.contains(*dot) && stamps.get(*dot).copied() > deleted
+        });
+        let stands: BTreeSet<u8> = stands.map(|(_, name)| *name).collect();
+        for at in 0..NODES {
+            for name in &stands {
+                let member: Word<'static> = ["x", "y", "z"][usize::from(*name)].into();
+                let shown = cluster.ask(at, &Operation::Sets(Sets::Contains("set".into(), member)));
+                prop_assert_eq!(shown, Answer::flag(true), "member {} at node {}", name, at);
+            }
+        }
+    }
+}

@@ -1,0 +1,458 @@
+//! Operations: a client's command on keys, and the one function that makes cells of it.
+//!
+//! [`execute`] takes what a client asks for and what the keys show, and answers which cells are to be
+//! written and what the client is told. Both modes call it: in eventual mode each node for its own
+//! clients, in strong mode every replica for every entry of the replicated log, of which an entry is
+//! exactly one encoded operation ([`Operation::encode`]) with its [`Moment`].
+//!
+//! What must stay true:
+//! - It depends on its arguments and on what the keys show: on cells that have a value, never on
+//!   tombstones, which one replica may have collected already, and on nothing that only one node
+//!   knows. In strong mode it does not depend on the node either.
+//! - What would differ from replica to replica was decided by whoever proposed the operation: the time
+//!   and the dice are in the [`Moment`].
+//! - In strong mode a command means what Redis means. In eventual mode the commands that
+//!   [`Operation::needs_order`] names are refused, and the others write such cells that merging them
+//!   loses no update that need not be lost.
+//! - What one mode has written the other reads: the modes differ in which cells they write and not in
+//!   what cells mean. A number, for example, is a string plus what origins have counted since: strong
+//!   mode writes only the string.
+//! - A refused operation changes nothing.
+//!
+//! One file for each kind of value, with its operations and what they do; `desk` is where they read
+//! and write. Names and options as clients send them are the affair of the door.
+
+mod answer;
+mod desk;
+mod hashes;
+mod keys;
+#[cfg(test)]
+pub(crate) mod laws;
+mod lists;
+mod part;
+mod random;
+mod sets;
+mod sorted;
+mod text;
+
+use std::borrow::Borrow;
+use std::fmt;
+use std::ops::Deref;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::model::cell::Cells;
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::packed::DEPTH_MAX;
+use crate::protocol::model::stamp::{Dot, Stamp};
+use crate::protocol::model::time::WallTime;
+use crate::protocol::store::{Reader, Store};
+use desk::Desk;
+
+pub use crate::protocol::model::number::{exact_score, float, integer, range_end, score};
+pub use crate::protocol::store::Version;
+pub use answer::{ANSWER_BYTES_MAX, Answer, Refused, Why};
+pub use hashes::Hash;
+pub use keys::{Ends, Inside, Keys, Only, SCANNED_MAX};
+pub use lists::{End, Lists};
+pub use part::Part;
+pub use sets::{Combine, Sets};
+pub use sorted::{By, Name, Score, Sorted, Toward};
+pub use text::{Expiry, Text, When};
+
+/// The longest string that an operation makes: Redis' bound is half a gigabyte, ours is a cell's.
+pub const TEXT_BYTES_MAX: usize = crate::protocol::model::cell::VALUE_BYTES_MAX;
+
+/// The most operations in one batch: many times what a client sends between MULTI and EXEC.
+pub const BATCH_MAX: usize = 65_536;
+
+/// Room for an encoded operation at first: most need no more, and so one piece of memory.
+const USUAL_BYTES: usize = 192;
+
+/// The one byte that MessagePack never uses. It begins a `SET` without options, which goes on with the length of its key in
+/// one byte, the key and the value: the names of four variants took a fifth of the bytes, and every voter had to read them.
+const PLAIN_SET: u8 = 0xc1;
+
+/// One argument of an operation: bytes that somebody else owns.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Word<'a>(#[serde(borrow, with = "serde_bytes")] pub &'a [u8]);
+
+/// A client's command on keys.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum Operation<'a> {
+    /// On keys of any kind.
+    Keys(#[serde(borrow)] Keys<'a>),
+    /// On strings.
+    Text(#[serde(borrow)] Text<'a>),
+    /// On hashes.
+    Hash(#[serde(borrow)] Hash<'a>),
+    /// On sets.
+    Sets(#[serde(borrow)] Sets<'a>),
+    /// On lists.
+    Lists(#[serde(borrow)] Lists<'a>),
+    /// On sorted sets.
+    Sorted(#[serde(borrow)] Sorted<'a>),
+    /// Several operations as one: nothing comes between them.
+    Batch {
+        /// Keys that must be as they were: their versions when the client began to watch them.
+        #[serde(borrow)]
+        watched: Vec<(Word<'a>, Version)>,
+        /// The operations, none of them a batch.
+        #[serde(borrow)]
+        operations: Vec<Operation<'a>>,
+    },
+}
+
+/// All that an operation depends on beside the keys, decided by whoever proposes it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Moment {
+    /// The time.
+    pub wall: WallTime,
+    /// Decides everything random.
+    pub dice: u64,
+}
+
+/// How writes are ordered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Mode {
+    /// Every peer accepts writes; they are merged.
+    #[default]
+    Eventual,
+    /// One replicated log orders them.
+    Strong,
+}
+
+/// A word that names no [`Mode`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{text:?} is not a consistency mode: expected eventual or strong")]
+pub struct ParseModeError {
+    text: String,
+}
+
+impl FromStr for Mode {
+    type Err = ParseModeError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.trim().to_ascii_lowercase().as_str() {
+            "eventual" => Ok(Self::Eventual),
+            "strong" => Ok(Self::Strong),
+            _ => Err(ParseModeError { text: text.to_owned() }),
+        }
+    }
+}
+
+impl fmt::Display for Mode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Eventual => "eventual",
+            Self::Strong => "strong",
+        })
+    }
+}
+
+/// What comes of an operation.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Executed {
+    /// The cells to be written as one write; none if nothing changes.
+    pub cells: Cells,
+    /// What the client is told once they are written.
+    pub answer: Answer,
+    /// Always `None`; kept for programs written against 0.1.0.
+    pub stands: Option<(Stamp, Dot)>,
+    /// Always `false`; kept for programs written against 0.1.0.
+    pub renews: bool,
+}
+
+/// Who writes the cells that come of an operation.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Writer {
+    /// This node's origin in eventual mode, the log's in strong mode.
+    pub origin: Origin,
+    /// Ignored; kept for programs written against 0.1.0.
+    pub unsaid: u64,
+}
+
+impl From<Origin> for Writer {
+    fn from(origin: Origin) -> Self {
+        Self { origin, unsaid: u64::MAX }
+    }
+}
+
+/// Why bytes are no operation.
+#[derive(Debug, thiserror::Error)]
+pub enum DecodeError {
+    /// They are not what an operation looks like.
+    #[error("an operation cannot be decoded: {0}")]
+    Malformed(#[from] rmp_serde::decode::Error),
+    /// Something follows it.
+    #[error("an operation is followed by bytes that do not belong to it")]
+    Surplus,
+    /// A batch within a batch, or one that is too long.
+    #[error("a batch of operations that no client can have asked for")]
+    Batch,
+}
+
+impl Deref for Word<'_> {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        self.0
+    }
+}
+
+impl Borrow<[u8]> for Word<'_> {
+    fn borrow(&self) -> &[u8] {
+        self.0
+    }
+}
+
+impl AsRef<[u8]> for Word<'_> {
+    fn as_ref(&self) -> &[u8] {
+        self.0
+    }
+}
+
+impl<'a> From<&'a [u8]> for Word<'a> {
+    fn from(bytes: &'a [u8]) -> Self {
+        Self(bytes)
+    }
+}
+
+impl<'a> From<&'a str> for Word<'a> {
+    fn from(text: &'a str) -> Self {
+        Self(text.as_bytes())
+    }
+}
+
+impl<'a> Operation<'a> {
+    /// Whether it may change keys.
+    pub fn is_write(&self) -> bool {
+        match self {
+            Self::Keys(operation) => operation.is_write(),
+            Self::Text(operation) => operation.is_write(),
+            Self::Hash(operation) => operation.is_write(),
+            Self::Sets(operation) => operation.is_write(),
+            Self::Lists(operation) => operation.is_write(),
+            Self::Sorted(operation) => operation.is_write(),
+            Self::Batch { operations, .. } => operations.iter().any(Self::is_write),
+        }
+    }
+
+    /// Whether it may take more memory, so that it is refused where there is none. What only takes away,
+    /// or changes a deadline, is not: those are the commands that Redis does not mark with `denyoom`.
+    pub fn may_grow(&self) -> bool {
+        match self {
+            Self::Keys(operation) => operation.may_grow(),
+            Self::Text(operation) => operation.may_grow(),
+            Self::Hash(operation) => operation.may_grow(),
+            Self::Sets(operation) => operation.may_grow(),
+            Self::Lists(operation) => operation.may_grow(),
+            Self::Sorted(operation) => operation.may_grow(),
+            Self::Batch { operations, .. } => operations.iter().any(Self::may_grow),
+        }
+    }
+
+    /// Why eventual mode refuses it, if it does.
+    pub fn needs_order(&self) -> Option<Why> {
+        match self {
+            Self::Keys(operation) => operation.needs_order(),
+            Self::Text(operation) => operation.needs_order(),
+            Self::Hash(operation) => operation.needs_order(),
+            Self::Sets(operation) => operation.needs_order(),
+            Self::Lists(operation) => operation.needs_order(),
+            Self::Sorted(operation) => operation.needs_order(),
+            Self::Batch { watched, operations } => match watched.is_empty() {
+                true => operations.iter().find_map(Self::needs_order),
+                false => Some(Why::Together),
+            },
+        }
+    }
+
+    /// The keys that it names.
+    pub fn keys(&self) -> Vec<Word<'a>> {
+        match self {
+            Self::Keys(operation) => operation.keys(),
+            Self::Text(operation) => operation.keys(),
+            Self::Hash(operation) => vec![operation.key()],
+            Self::Sets(operation) => operation.keys(),
+            Self::Lists(operation) => operation.keys(),
+            Self::Sorted(operation) => operation.keys(),
+            Self::Batch { watched, operations } => {
+                let watched = watched.iter().map(|(key, _)| *key);
+                watched.chain(operations.iter().flat_map(Self::keys)).collect()
+            }
+        }
+    }
+
+    /// Whether it reads more than the keys that it names.
+    pub(crate) fn needs_store(&self) -> bool {
+        match self {
+            Self::Keys(operation) => operation.needs_store(),
+            Self::Batch { operations, .. } => operations.iter().any(Self::needs_store),
+            _ => false,
+        }
+    }
+
+    /// The bytes of an operation, as an entry of the log has them.
+    pub fn encode(&self) -> Vec<u8> {
+        if let Self::Text(Text::Set { key, value, expiry, when, get }) = self
+            && matches!((expiry, when, get), (Expiry::None, When::Always, false))
+            && let Ok(length) = u8::try_from(key.len())
+        {
+            return [&[PLAIN_SET, length], key.0, value.0].concat();
+        }
+        let mut bytes = Vec::with_capacity(USUAL_BYTES);
+        let mut serializer = rmp_serde::Serializer::new(&mut bytes);
+        self.serialize(&mut serializer).expect("an operation in memory can be encoded");
+        bytes
+    }
+
+    /// The operation that `bytes` are, which it borrows from.
+    ///
+    /// # Errors
+    /// When the bytes are not exactly one operation. Memory is taken only for what is there.
+    pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
+        if let [PLAIN_SET, length, rest @ ..] = bytes
+            && let Some((key, value)) = rest.split_at_checked(usize::from(*length))
+        {
+            let (key, value, expiry, when) = (Word(key), Word(value), Expiry::None, When::Always);
+            return Ok(Self::Text(Text::Set { key, value, expiry, when, get: false }));
+        }
+        let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
+        deserializer.set_max_depth(DEPTH_MAX);
+        let operation = Self::deserialize(&mut deserializer)?;
+        // The decoder does not say how far it has come, but reading on must find the end.
+        if !matches!(
+            u8::deserialize(&mut deserializer),
+            Err(rmp_serde::decode::Error::InvalidMarkerRead(_))
+        ) {
+            return Err(DecodeError::Surplus);
+        }
+        match &operation {
+            Self::Batch { operations, .. }
+                if operations.len() > BATCH_MAX
+                    || operations.iter().any(|it| matches!(it, Self::Batch { .. })) =>
+            {
+                Err(DecodeError::Batch)
+            }
+            _ => Ok(operation),
+        }
+    }
+}
+
+/// Executes an operation: which cells come of it, and what the client is told.
+///
+/// Writes that would be empty, or that an answer refuses, have no cells.
+pub fn execute(
+    store: &Store,
+    operation: &Operation<'_>,
+    moment: Moment,
+    mode: Mode,
+    writer: Writer,
+) -> Executed {
+    let mut desk = Desk::new(store.reader(), Some(store), moment, mode, writer);
+    let answer = perform(&mut desk, operation);
+    executed(desk, answer)
+}
+
+/// Pushes elements to a list as so many operations would in eventual mode: the cells of all, and the answer to the
+/// last. [`None`] if there is no list yet.
+pub(crate) fn push_elements(
+    store: &Store,
+    (key, elements, end): (Word<'_>, &[Word<'_>], End),
+    moment: Moment,
+    origin: Origin,
+) -> Option<Executed> {
+    let mut desk = Desk::new(store.reader(), Some(store), moment, Mode::Eventual, origin.into());
+    let length = lists::push_to_present(&mut desk, &key, elements, end).transpose()?;
+    Some(executed(desk, length.map_or_else(Answer::Refused, Answer::count)))
+}
+
+fn executed(desk: Desk<'_>, answer: Answer) -> Executed {
+    let cells = desk.into_cells();
+    let (cells, answer) = match answer {
+        refused @ Answer::Refused(_) => (Cells::new(), refused),
+        _ if cells.iter().any(|cell| cell.key.is_reserved()) => {
+            (Cells::new(), Refused::Reserved.into())
+        }
+        answer => (cells, answer),
+    };
+    Executed { cells, answer, stands: None, renews: false }
+}
+
+/// Answers an operation that only reads, past the shard. One that needs more than the keys it names,
+/// as a scan does, answers [`None`] and goes through [`execute`], as one that writes does.
+pub fn read(reader: &Reader, operation: &Operation<'_>, moment: Moment) -> Option<Answer> {
+    if operation.is_write() || operation.needs_store() {
+        return None;
+    }
+    let mut desk = Desk::new(reader, None, moment, Mode::Strong, Origin(0).into());
+    Some(perform(&mut desk, operation))
+}
+
+/// Answers an operation that only reads; one that writes changes nothing.
+pub fn look(store: &Store, operation: &Operation<'_>, moment: Moment) -> Answer {
+    let read = read(store.reader(), operation, moment);
+    read.unwrap_or_else(|| execute(store, operation, moment, Mode::Strong, Origin(0).into()).answer)
+}
+
+fn perform(desk: &mut Desk<'_>, operation: &Operation<'_>) -> Answer {
+    if desk.mode() == Mode::Eventual
+        && let Some(why) = operation.needs_order()
+    {
+        return Refused::NeedsOrder(why).into();
+    }
+    perform_allowed(desk, operation).unwrap_or_else(Answer::Refused)
+}
+
+fn perform_allowed(desk: &mut Desk<'_>, operation: &Operation<'_>) -> Result<Answer, Refused> {
+    match operation {
+        Operation::Keys(operation) => operation.perform(desk),
+        Operation::Text(operation) => operation.perform(desk),
+        Operation::Hash(operation) => operation.perform(desk),
+        Operation::Sets(operation) => operation.perform(desk),
+        Operation::Lists(operation) => operation.perform(desk),
+        Operation::Sorted(operation) => operation.perform(desk),
+        Operation::Batch { watched, operations } => {
+            let as_it_was = |(key, version): &(Word<'_>, Version)| desk.version(key) == *version;
+            if !watched.iter().all(as_it_was) {
+                return Ok(Answer::NilArray);
+            }
+            desk.stage();
+            perform_together(desk, operations)
+        }
+    }
+}
+
+/// One operation after the other. Those that are refused change nothing, and the others go on, as in Redis; but if all
+/// cannot be answered, none is done.
+fn perform_together(desk: &mut Desk<'_>, operations: &[Operation<'_>]) -> Result<Answer, Refused> {
+    let (mut answers, mut bytes, mut scanned) = (Vec::with_capacity(operations.len()), 0, 0);
+    for operation in operations {
+        let answer = match operation {
+            // What a scan comes across differs from replica to replica, so it must not decide what is done. It may tell
+            // nothing, and then goes on where it was.
+            Operation::Keys(Keys::Scan { cursor, .. }) if scanned > ANSWER_BYTES_MAX / 2 => {
+                Answer::Array(vec![Answer::bulk(cursor.to_string()), Answer::Array(Vec::new())])
+            }
+            _ if desk.is_full() && operation.is_write() => Refused::TooLong.into(),
+            _ => perform_allowed(desk, operation).unwrap_or_else(Answer::Refused),
+        };
+        match operation {
+            Operation::Keys(Keys::Scan { .. }) => scanned += answer.bytes(),
+            _ if answer == Answer::Refused(Refused::TooMuch) => return Err(Refused::TooMuch),
+            _ => bytes += answer.bytes(),
+        }
+        if bytes > ANSWER_BYTES_MAX {
+            return Err(Refused::TooMuch);
+        }
+        answers.push(answer);
+    }
+    Ok(Answer::Array(answers))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,132 @@
+//! Parts of large values: a few members per call, some at random, each name once.
+//!
+//! A scan goes through the members in the order of their hashes, and its cursor is such a hash. So
+//! whatever is added or removed meanwhile, a member that stays is told exactly once.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::answer::CHOSEN_MAX;
+use super::desk::Desk;
+use super::{ANSWER_BYTES_MAX, Answer, Refused, Word};
+use crate::protocol::model::glob;
+use crate::protocol::store::{Kind, Order, Shown, hash};
+
+/// How much a scan tells at most in one go, give or take a member, whatever its `COUNT`, which is a hint.
+const PART_BYTES: usize = 16 * 1024 * 1024;
+
+/// Which members a scan tells.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Part<'a> {
+    /// Where to go on; begins as 0.
+    pub cursor: u64,
+    /// About how many.
+    pub count: u64,
+    /// Only those that match.
+    #[serde(borrow)]
+    pub pattern: Option<Word<'a>>,
+}
+
+impl Part<'_> {
+    /// The next cursor and the members with what belongs to them; [`Answer::Nil`] for nothing. `name` and `value` tell
+    /// a member from its cell.
+    pub(super) fn answer(
+        &self,
+        shown: Shown<'_>,
+        kind: Kind,
+        name: fn(&[u8]) -> &[u8],
+        value: impl Fn(&[u8]) -> Answer,
+    ) -> Answer {
+        let count = usize::try_from(self.count).unwrap_or(usize::MAX).max(1);
+        let (mut told, mut next, mut looked_at, mut last) = (Vec::new(), 0, 0, None);
+        let mut bytes = 0;
+        let members = shown.ordered(kind, Order::Hash);
+        let from = members.as_ref().map_or(0, |it| it.before_hash(kind, self.cursor));
+        for (field, content) in members.iter().flat_map(|it| it.part(from..it.len())) {
+            let member = name(field.as_bytes());
+            if last == Some(member) {
+                continue;
+            }
+            let is_full = looked_at >= count || bytes >= PART_BYTES;
+            if is_full && last.map(hash) != Some(hash(member)) {
+                next = hash(member);
+                break;
+            }
+            (looked_at, last) = (looked_at + 1, Some(member));
+            if self.pattern.is_none_or(|pattern| glob::matches(&pattern, member)) {
+                bytes += member.len() + content.len();
+                told.push(Answer::bulk(member));
+                told.extend(Some(value(content)).filter(|value| *value != Answer::Nil));
+            }
+        }
+        Answer::Array(vec![Answer::bulk(next.to_string()), Answer::Array(told)])
+    }
+}
+
+/// Refuses names or values that are too long together to be answered; asked before they are copied.
+pub(super) fn are_short<'a>(mut all: impl Iterator<Item = &'a [u8]>) -> Result<(), Refused> {
+    let mut bytes = 0;
+    let is_short = all.all(|one| {
+        bytes += one.len();
+        bytes <= ANSWER_BYTES_MAX
+    });
+    if is_short { Ok(()) } else { Err(Refused::TooMuch) }
+}
+
+/// The pairs, each name once, with the last value.
+pub(super) fn last_of_each<'a, 'p, T: Copy>(
+    pairs: &'p [(Word<'a>, T)],
+) -> Cow<'p, [(Word<'a>, T)]> {
+    match pairs {
+        [_] => pairs.into(),
+        pairs => pairs.iter().copied().collect::<BTreeMap<_, _>>().into_iter().collect(),
+    }
+}
+
+/// The names, each once.
+pub(super) fn each_once<'a, 'p>(names: &'p [Word<'a>]) -> Cow<'p, [Word<'a>]> {
+    match names {
+        [_] => names.into(),
+        names => names.iter().copied().collect::<BTreeSet<_>>().into_iter().collect(),
+    }
+}
+
+/// Which of `size` elements a random choice takes: one, so many different ones, or, if the count is
+/// negative, so many, of which some may be the same.
+pub(super) fn choose(
+    desk: &mut Desk<'_>,
+    size: usize,
+    count: Option<i64>,
+) -> Result<Vec<usize>, Refused> {
+    if size == 0 {
+        return Ok(Vec::new());
+    }
+    let count = count.unwrap_or(1);
+    if count < 0 {
+        if count < -CHOSEN_MAX {
+            return Err(Refused::TooMany);
+        }
+        return Ok((count..0).map(|_| desk.below(size)).collect());
+    }
+    let count = usize::try_from(count).unwrap_or(usize::MAX).min(size);
+    if count < size / 4 {
+        // Source: Bentley and Floyd 1987, "Programming Pearls: A Sample of Brilliance", CACM 30(9).
+        let mut taken = BTreeSet::new();
+        let chosen = (size - count..size).map(|last| {
+            let one = desk.below(last + 1);
+            let one = if taken.contains(&one) { last } else { one };
+            taken.insert(one);
+            one
+        });
+        return Ok(chosen.collect());
+    }
+    let mut all: Vec<usize> = (0..size).collect();
+    for at in 0..count {
+        let other = at + desk.below(size - at);
+        all.swap(at, other);
+    }
+    all.truncate(count);
+    Ok(all)
+}

@@ -1,0 +1,380 @@
+//! Stories of operations on one node, in both modes.
+
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
+use crate::protocol::store::Kind;
+
+/// A store that one origin writes, one operation after the other.
+struct One {
+    store: Store,
+    lamport: u64,
+    mode: Mode,
+}
+
+impl One {
+    fn new(mode: Mode) -> Self {
+        Self { store: Store::new(1), lamport: 0, mode }
+    }
+
+    fn at<'a>(&mut self, wall: u64, operation: impl Into<Operation<'a>>) -> Answer {
+        let moment = Moment { wall: WallTime(wall), dice: 7 };
+        let bytes = operation.into().encode();
+        let operation = Operation::decode(&bytes).unwrap();
+        let executed = execute(&self.store, &operation, moment, self.mode, Origin(1).into());
+        let first = self.lamport + 1;
+        self.lamport += executed.cells.len() as u64;
+        let lamport = Lamport(self.lamport);
+        let stamp = Stamp { epoch: Epoch(0), lamport, origin: Origin(1) };
+        for (seq, cell) in (first..).zip(executed.cells) {
+            self.store.merge(stamp, seq, cell);
+        }
+        executed.answer
+    }
+}
+
+fn set(key: &'static str, value: &'static str, expiry: Expiry) -> Operation<'static> {
+    let (key, value) = (key.into(), value.into());
+    Operation::Text(Text::Set { key, value, expiry, when: When::Always, get: false })
+}
+
+fn get(key: &'static str) -> Operation<'static> {
+    Operation::Text(Text::Get(key.into()))
+}
+
+fn incr(key: &'static str) -> Operation<'static> {
+    Operation::Text(Text::Add { key: key.into(), by: 1 })
+}
+
+/// A key past its deadline shows nothing, and what is written then begins anew.
+#[test]
+fn a_deadline_passes_by_the_moment_alone() {
+    for mode in [Mode::Eventual, Mode::Strong] {
+        let mut one = One::new(mode);
+        assert_eq!(one.at(0, set("k", "5", Expiry::Ends(Ends::At(100)))), Answer::Ok);
+        assert_eq!(one.at(50, incr("k")), Answer::Integer(6));
+        assert_eq!(one.at(99, get("k")), Answer::bulk("6"));
+        assert_eq!(one.at(100, get("k")), Answer::Nil);
+        assert_eq!(
+            one.at(100, Operation::Keys(Keys::Delete(vec!["k".into()]))),
+            Answer::Integer(0)
+        );
+        assert_eq!(one.at(100, incr("k")), Answer::Integer(1));
+        let left = Keys::TimeToLive { key: "k".into(), milliseconds: true };
+        assert_eq!(one.at(100, Operation::Keys(left)), Answer::Integer(-1));
+    }
+}
+
+/// What was deleted does not count in what a key takes: peers forget it at different times.
+#[test]
+fn only_what_shows_takes_memory() {
+    let mut one = One::new(Mode::Strong);
+    let add = |member: &'static str| Operation::Sets(Sets::Add("s".into(), vec![member.into()]));
+    let memory = || Operation::Keys(Keys::Memory("s".into()));
+    one.at(0, add("a"));
+    let before = one.at(0, memory());
+    one.at(0, add("b"));
+    assert_ne!(one.at(0, memory()), before);
+    one.at(0, Operation::Sets(Sets::Remove("s".into(), vec!["b".into()])));
+    assert_eq!(one.at(0, memory()), before);
+}
+
+/// What an operation of a batch writes the next one sees, and it is all one write.
+#[test]
+fn a_batch_sees_itself() {
+    for mode in [Mode::Eventual, Mode::Strong] {
+        let mut one = One::new(mode);
+        let add = |members: &[&'static str]| {
+            let members = members.iter().map(|member| Word::from(*member)).collect();
+            Operation::Sets(Sets::Add("s".into(), members))
+        };
+        one.at(0, add(&["a"]));
+        let operations = vec![
+            set("k", "1", Expiry::None),
+            incr("k"),
+            add(&["b", "c"]),
+            Operation::Sets(Sets::Remove("s".into(), vec!["a".into(), "b".into()])),
+            Operation::Sets(Sets::Members("s".into())),
+            Operation::Lists(Lists::Length("s".into())),
+            Operation::Keys(Keys::Delete(vec!["k".into()])),
+            incr("k"),
+        ];
+        let answer = one.at(0, Operation::Batch { watched: Vec::new(), operations });
+        let members = Answer::Set(vec![Answer::bulk("c")]);
+        assert_eq!(
+            answer,
+            Answer::Array(vec![
+                Answer::Ok,
+                Answer::Integer(2),
+                Answer::Integer(2),
+                Answer::Integer(2),
+                members.clone(),
+                Refused::WrongKind.into(),
+                Answer::Integer(1),
+                Answer::Integer(1),
+            ])
+        );
+        assert_eq!(one.at(0, Operation::Sets(Sets::Members("s".into()))), members);
+        assert_eq!(one.at(0, get("k")), Answer::bulk("1"));
+    }
+}
+
+/// Elements put into a list, at one spot again and again, stand where they belong, and move few others.
+#[test]
+fn insertions_stand_where_they_belong() {
+    let mut one = One::new(Mode::Strong);
+    let elements: Vec<_> = (0..40).map(|number| number.to_string()).collect();
+    let words = elements.iter().map(|element| Word(element.as_bytes())).collect();
+    let push = Lists::Push { key: "l".into(), elements: words, end: End::Right, present: false };
+    one.at(0, Operation::Lists(push));
+    let mut expected = elements.clone();
+    for round in 0..400usize {
+        let (pivot, before) = ([7, 8, 7, 30][round % 4], round % 3 == 0);
+        let pivot = pivot.to_string();
+        let element = format!("new {round}");
+        let (pivot_word, element_word) = (Word(pivot.as_bytes()), Word(element.as_bytes()));
+        let key = "l".into();
+        let insert = Lists::Insert { key, before, pivot: pivot_word, element: element_word };
+        let at = expected.iter().position(|it| *it == pivot).unwrap();
+        expected.insert(at + usize::from(!before), element.clone());
+        assert_eq!(one.at(0, Operation::Lists(insert)), Answer::count(expected.len()));
+        let all = one.at(0, Operation::Lists(Lists::Range("l".into(), 0, -1)));
+        assert_eq!(all, Answer::bulks(&expected), "round {round}");
+    }
+    let trim = Operation::Lists(Lists::Trim("l".into(), 5, -7));
+    assert_eq!(one.at(0, trim), Answer::Ok);
+    let kept = &expected[5..expected.len() - 6];
+    let all = one.at(0, Operation::Lists(Lists::Range("l".into(), 0, -1)));
+    assert_eq!(all, Answer::bulks(kept));
+    for (number, element) in kept.iter().enumerate() {
+        let index = Lists::Index("l".into(), number as i64);
+        assert_eq!(one.at(0, Operation::Lists(index)), Answer::bulk(element));
+        let index = Lists::Index("l".into(), number as i64 - kept.len() as i64);
+        assert_eq!(one.at(0, Operation::Lists(index)), Answer::bulk(element));
+    }
+}
+
+fn add<'a>(kind: Kind, name: &'a str) -> Operation<'a> {
+    let (key, name) = ("k".into(), Word::from(name));
+    match kind {
+        Kind::Hash => Operation::Hash(Hash::Set(key, vec![(name, name)])),
+        Kind::Set => Operation::Sets(Sets::Add(key, vec![name])),
+        _ => Operation::Sorted(Sorted::Add {
+            key,
+            when: When::Always,
+            toward: Toward::Any,
+            changed: false,
+            increment: false,
+            pairs: vec![(name, 1.0)],
+        }),
+    }
+}
+
+/// A scan goes through a large value page by page and tells each member once; who is there from beginning to end
+/// is told, whoever comes and goes meanwhile.
+#[test]
+fn scans_tell_each_member_once() {
+    let names: Vec<_> = (0..1_000).map(|number| number.to_string()).collect();
+    for (kind, changes) in [Kind::Hash, Kind::Set, Kind::Sorted]
+        .into_iter()
+        .flat_map(|kind| [(kind, false), (kind, true)])
+    {
+        let mut one = One::new(Mode::Eventual);
+        for name in &names {
+            one.at(0, add(kind, name));
+        }
+        let (mut told, mut cursor, mut pages) = (Vec::new(), 0, 0);
+        loop {
+            let (key, part) = ("k".into(), Part { cursor, count: 10, pattern: None });
+            let answer = one.at(
+                0,
+                match kind {
+                    Kind::Hash => Operation::Hash(Hash::Scan(key, part)),
+                    Kind::Set => Operation::Sets(Sets::Scan(key, part)),
+                    _ => Operation::Sorted(Sorted::Scan(key, part)),
+                },
+            );
+            let Answer::Array(answer) = answer else { panic!("{answer:?}") };
+            let [Answer::Bulk(next), Answer::Array(page)] = &answer[..] else {
+                panic!("{answer:?}")
+            };
+            // Beside a name stands its value or score.
+            let names_of = page.iter().step_by(if kind == Kind::Set { 1 } else { 2 });
+            told.extend(names_of.cloned());
+            pages += 1;
+            cursor = std::str::from_utf8(next).unwrap().parse().unwrap();
+            if cursor == 0 {
+                break;
+            }
+            if changes {
+                one.at(0, add(kind, &format!("new {pages}")));
+                let (key, gone) = ("k".into(), vec![Word::from(names[pages].as_str())]);
+                one.at(
+                    0,
+                    match kind {
+                        Kind::Hash => Operation::Hash(Hash::Delete(key, gone)),
+                        Kind::Set => Operation::Sets(Sets::Remove(key, gone)),
+                        _ => Operation::Sorted(Sorted::Remove(key, gone)),
+                    },
+                );
+            }
+        }
+        let different: std::collections::BTreeSet<_> =
+            told.iter().map(|name| format!("{name:?}")).collect();
+        assert_eq!(different.len(), told.len(), "{kind:?}: one was told twice");
+        let stay = if changes { &names[pages..] } else { &names };
+        assert!(stay.iter().all(|name| told.contains(&Answer::bulk(name))), "{kind:?}");
+        assert!(changes || pages == 100, "{kind:?}: {pages} pages");
+    }
+}
+
+/// What looks through all keys sees those that the batch has made, and not those that it has deleted.
+#[test]
+fn a_batch_sees_all_its_keys() {
+    for mode in [Mode::Eventual, Mode::Strong] {
+        let mut one = One::new(mode);
+        for key in ["a", "b"] {
+            one.at(0, set(key, "1", Expiry::None));
+        }
+        let all = || Operation::Keys(Keys::All { pattern: "*".into() });
+        let scan = |cursor, count| {
+            Operation::Keys(Keys::Scan { cursor, count, pattern: None, kind: None })
+        };
+        let operations = vec![
+            Operation::Keys(Keys::Size),
+            Operation::Keys(Keys::Delete(vec!["a".into()])),
+            set("b", "2", Expiry::None),
+            set("c", "1", Expiry::None),
+            Operation::Keys(Keys::Size),
+            all(),
+            scan(0, 1),
+            scan(1, 1),
+            Operation::Keys(Keys::Delete(vec!["b".into()])),
+            Operation::Keys(Keys::Random),
+            Operation::Keys(Keys::Flush),
+            Operation::Keys(Keys::Size),
+            Operation::Keys(Keys::Random),
+            all(),
+            set("d", "1", Expiry::None),
+        ];
+        let answer = one.at(0, Operation::Batch { watched: Vec::new(), operations });
+        let scanned = |next: &str, keys: &[&str]| {
+            Answer::Array(vec![Answer::bulk(next), Answer::bulks(keys)])
+        };
+        let expected = vec![
+            Answer::Integer(2),
+            Answer::Integer(1),
+            Answer::Ok,
+            Answer::Ok,
+            Answer::Integer(2),
+            Answer::bulks(["b", "c"]),
+            scanned("1", &[]),
+            scanned("0", &["b", "c"]),
+            Answer::Integer(1),
+            Answer::bulk("c"),
+            Answer::Ok,
+            Answer::Integer(0),
+            Answer::Nil,
+            Answer::Array(Vec::new()),
+            Answer::Ok,
+        ];
+        assert_eq!(answer, Answer::Array(expected));
+        assert_eq!(one.at(0, all()), Answer::bulks(["d"]));
+        assert_eq!(one.at(0, Operation::Keys(Keys::Size)), Answer::Integer(1));
+    }
+}
+
+/// Each key is as likely as any other, however many are gone.
+#[test]
+fn a_random_key_may_be_any() {
+    let mut one = One::new(Mode::Eventual);
+    let names: Vec<String> = (0..1_000).map(|at| at.to_string()).collect();
+    for name in &names {
+        let (key, value) = (Word(name.as_bytes()), "1".into());
+        one.at(0, Operation::Text(Text::SetMany(vec![(key, value)])));
+    }
+    let gone = names.iter().filter(|name| !name.ends_with("99"));
+    one.at(0, Operation::Keys(Keys::Delete(gone.map(|name| Word(name.as_bytes())).collect())));
+    let mut times = BTreeMap::new();
+    for dice in 0..5_000 {
+        let moment = Moment { wall: WallTime(0), dice };
+        let random = Operation::Keys(Keys::Random);
+        let Answer::Bulk(key) = look(&one.store, &random, moment) else { panic!("there are keys") };
+        *times.entry(key).or_insert(0) += 1;
+    }
+    // Ten are left, each of which should come 500 times.
+    assert_eq!(times.len(), 10);
+    assert!(times.values().all(|times| (400..600).contains(times)), "{times:?}");
+}
+
+/// What would be answered with more than an answer may have is not done: neither by itself nor with others.
+#[test]
+fn what_is_too_long_to_be_answered_is_not_done() {
+    let mut one = One::new(Mode::Strong);
+    let value = vec![b'v'; 8 << 20];
+    one.at(0, Operation::Hash(Hash::Set("h".into(), vec![("f".into(), Word(&value))])));
+    let elements = vec![Word(&value); 33];
+    let push = Lists::Push { key: "l".into(), elements, end: End::Left, present: false };
+    one.at(0, Operation::Lists(push));
+    let too_much = Answer::Refused(Refused::TooMuch);
+    let many = Hash::GetMany("h".into(), vec!["f".into(); 33]);
+    assert_eq!(one.at(0, Operation::Hash(many)), too_much);
+    let random = Hash::Random { key: "h".into(), count: Some(-1_000_000), values: true };
+    assert_eq!(one.at(0, Operation::Hash(random)), too_much);
+    let pop = || Operation::Lists(Lists::Pop { key: "l".into(), end: End::Left, count: Some(33) });
+    assert_eq!(one.at(0, pop()), too_much);
+    let operations = vec![set("k", "1", Expiry::None), pop()];
+    assert_eq!(one.at(0, Operation::Batch { watched: Vec::new(), operations }), too_much);
+    assert_eq!(one.at(0, get("k")), Answer::Nil);
+    assert_eq!(one.at(0, Operation::Lists(Lists::Length("l".into()))), Answer::Integer(33));
+}
+
+/// What a scan comes across differs from replica to replica, so however much that is, it decides nothing: the rest of the
+/// batch is done, and scans go on where they were.
+#[test]
+fn a_scan_does_not_decide_about_a_batch() {
+    let mut one = One::new(Mode::Strong);
+    let names: Vec<String> = (0..1_000).map(|at| format!("{at:060000}")).collect();
+    for names in names.chunks(100) {
+        let pairs = names.iter().map(|name| (Word(name.as_bytes()), "1".into())).collect();
+        one.at(0, Operation::Text(Text::SetMany(pairs)));
+    }
+    let scan =
+        || Operation::Keys(Keys::Scan { cursor: 0, count: 1_000, pattern: None, kind: None });
+    let mut operations = vec![set("k", "1", Expiry::None)];
+    operations.extend((0..6).map(|_| scan()));
+    let answer = one.at(0, Operation::Batch { watched: Vec::new(), operations });
+    let Answer::Array(answers) = answer else { panic!("it is done: {answer:?}") };
+    let nothing = Answer::Array(vec![Answer::bulk("0"), Answer::Array(Vec::new())]);
+    assert_eq!(answers.iter().filter(|answer| **answer == nothing).count(), 3);
+    assert_eq!(one.at(0, get("k")), Answer::bulk("1"));
+}
+
+/// Bytes that are no operation are an error, whatever they are.
+#[test]
+fn what_is_no_operation_is_refused() {
+    let bytes = set("k", "v", Expiry::Keep).encode();
+    assert_eq!(Operation::decode(&bytes).unwrap(), set("k", "v", Expiry::Keep));
+    for length in 0..bytes.len() {
+        assert!(Operation::decode(&bytes[..length]).is_err(), "{length}");
+    }
+    let longer = [&bytes[..], b"x"].concat();
+    assert!(matches!(Operation::decode(&longer), Err(DecodeError::Surplus)));
+    let batch = |operations| Operation::Batch { watched: Vec::new(), operations };
+    let nested = batch(vec![batch(Vec::new())]).encode();
+    assert!(matches!(Operation::decode(&nested), Err(DecodeError::Batch)));
+}
+
+/// A plain `SET` is read in its short form, and in the long one that long keys and older journals have.
+#[test]
+fn a_plain_set_has_a_short_form() {
+    for (key_bytes, value) in [(0, ""), (1, "value"), (255, ""), (256, "value")] {
+        let operation = set("k".repeat(key_bytes).leak(), value, Expiry::None);
+        let (bytes, long) = (operation.encode(), rmp_serde::to_vec(&operation).unwrap());
+        assert_eq!(bytes.len() == 2 + key_bytes + value.len(), key_bytes < 256);
+        assert_eq!(Operation::decode(&bytes).unwrap(), operation);
+        assert_eq!(Operation::decode(&long).unwrap(), operation);
+        assert!(Operation::decode(&bytes[..=key_bytes]).is_err());
+    }
+}

@@ -1,0 +1,426 @@
+//! Strings, and the numbers in them.
+//!
+//! A string is the cell of its whole key. INCR in eventual mode does not write it: every origin has a
+//! cell with the sum of what it has added since the string was set, and what shows is the string plus
+//! these sums. So increments at different peers add up, and a SET begins anew. In strong mode INCR
+//! writes the string.
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use super::desk::Desk;
+use super::keys::Ends;
+use super::{Answer, Mode, Refused, TEXT_BYTES_MAX, Why, Word};
+use crate::protocol::model::cell::{Content, Field};
+use crate::protocol::model::number::{NoSum, count_shown, integer};
+use crate::protocol::model::{number, role};
+use crate::protocol::store::Kind;
+
+/// What becomes of the deadline of a key that is set.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum Expiry {
+    /// It has none from now on.
+    #[default]
+    None,
+    /// It stays.
+    Keep,
+    /// It is set.
+    Ends(Ends),
+}
+
+/// On which condition a key is set.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum When {
+    /// On none.
+    #[default]
+    Always,
+    /// If it shows nothing.
+    Absent,
+    /// If it shows something.
+    Present,
+}
+
+/// An operation on strings.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "each is the command of that name, its fields are its arguments")]
+pub enum Text<'a> {
+    Get(#[serde(borrow)] Word<'a>),
+    GetMany(#[serde(borrow)] Vec<Word<'a>>),
+    Set {
+        #[serde(borrow)]
+        key: Word<'a>,
+        value: Word<'a>,
+        expiry: Expiry,
+        when: When,
+        get: bool,
+    },
+    /// SETNX: as SET with NX, but answers a number.
+    SetAbsent {
+        #[serde(borrow)]
+        key: Word<'a>,
+        value: Word<'a>,
+    },
+    SetMany(#[serde(borrow)] Vec<(Word<'a>, Word<'a>)>),
+    /// MSETNX.
+    SetManyAbsent(#[serde(borrow)] Vec<(Word<'a>, Word<'a>)>),
+    /// GETDEL.
+    Take(#[serde(borrow)] Word<'a>),
+    /// GETEX; [`Expiry::None`] is PERSIST, [`Expiry::Keep`] changes nothing.
+    GetExpire {
+        #[serde(borrow)]
+        key: Word<'a>,
+        expiry: Expiry,
+    },
+    Append {
+        #[serde(borrow)]
+        key: Word<'a>,
+        value: Word<'a>,
+    },
+    Length(#[serde(borrow)] Word<'a>),
+    GetRange {
+        #[serde(borrow)]
+        key: Word<'a>,
+        start: i64,
+        end: i64,
+    },
+    SetRange {
+        #[serde(borrow)]
+        key: Word<'a>,
+        offset: i64,
+        value: Word<'a>,
+    },
+    Add {
+        #[serde(borrow)]
+        key: Word<'a>,
+        by: i64,
+    },
+    AddFloat {
+        #[serde(borrow)]
+        key: Word<'a>,
+        by: Word<'a>,
+    },
+    /// Bits are counted from the highest of the first byte on.
+    GetBit {
+        #[serde(borrow)]
+        key: Word<'a>,
+        at: u64,
+    },
+    SetBit {
+        #[serde(borrow)]
+        key: Word<'a>,
+        at: u64,
+        on: bool,
+    },
+    /// BITCOUNT.
+    CountBits {
+        #[serde(borrow)]
+        key: Word<'a>,
+        range: Option<(i64, i64)>,
+        /// Whether the range is one of bits, not of bytes.
+        by_bits: bool,
+    },
+}
+
+impl<'a> Text<'a> {
+    pub(super) fn is_write(&self) -> bool {
+        match self {
+            Self::Get(_) | Self::GetMany(_) | Self::Length(_) | Self::GetRange { .. } => false,
+            Self::GetBit { .. } | Self::CountBits { .. } => false,
+            Self::GetExpire { expiry, .. } => *expiry != Expiry::Keep,
+            _ => true,
+        }
+    }
+
+    /// Whether it may take more memory; see [`super::Operation::may_grow`].
+    pub(super) fn may_grow(&self) -> bool {
+        self.is_write() && !matches!(self, Self::Take(_) | Self::GetExpire { .. })
+    }
+
+    pub(super) fn needs_order(&self) -> Option<Why> {
+        match self {
+            Self::Set { when, get, .. } if *when != When::Always || *get => Some(Why::Condition),
+            Self::SetAbsent { .. }
+            | Self::SetManyAbsent(_)
+            | Self::Take(_)
+            | Self::Append { .. }
+            | Self::SetRange { .. }
+            | Self::SetBit { .. } => Some(Why::Condition),
+            Self::AddFloat { .. } => Some(Why::Count),
+            _ => None,
+        }
+    }
+
+    pub(super) fn keys(&self) -> Vec<Word<'a>> {
+        match self {
+            Self::GetMany(keys) => keys.clone(),
+            Self::SetMany(pairs) | Self::SetManyAbsent(pairs) => {
+                pairs.iter().map(|(key, _)| *key).collect()
+            }
+            Self::Get(key)
+            | Self::Take(key)
+            | Self::Length(key)
+            | Self::Set { key, .. }
+            | Self::SetAbsent { key, .. }
+            | Self::GetExpire { key, .. }
+            | Self::Append { key, .. }
+            | Self::GetRange { key, .. }
+            | Self::SetRange { key, .. }
+            | Self::Add { key, .. }
+            | Self::AddFloat { key, .. }
+            | Self::GetBit { key, .. }
+            | Self::SetBit { key, .. }
+            | Self::CountBits { key, .. } => vec![*key],
+        }
+    }
+
+    pub(super) fn perform(&self, desk: &mut Desk<'_>) -> Result<Answer, Refused> {
+        match self {
+            Self::Get(key) => get(desk, key),
+            Self::GetMany(keys) => {
+                // What is no string reads as nothing here.
+                let one = |key: &Word<'_>| get(desk, key).unwrap_or(Answer::Nil);
+                Ok(Answer::several(Answer::Array, keys.iter().map(one)))
+            }
+            Self::Set { key, value, expiry, when, get } => {
+                self::set(desk, key, value, *expiry, *when, *get)
+            }
+            Self::SetAbsent { key, value } => {
+                let absent = desk.kind(key).is_none();
+                if absent {
+                    write(desk, key, value, Expiry::None);
+                }
+                Ok(Answer::flag(absent))
+            }
+            Self::SetMany(pairs) => {
+                set_many(desk, pairs);
+                Ok(Answer::Ok)
+            }
+            Self::SetManyAbsent(pairs) => {
+                let absent = pairs.iter().all(|(key, _)| desk.kind(key).is_none());
+                if absent {
+                    set_many(desk, pairs);
+                }
+                Ok(Answer::flag(absent))
+            }
+            Self::Take(key) => {
+                let answer = get(desk, key)?;
+                desk.delete(key);
+                Ok(answer)
+            }
+            Self::GetExpire { key, expiry } => {
+                let answer = get(desk, key)?;
+                match (&answer, *expiry) {
+                    (Answer::Nil, _) | (_, Expiry::Keep) => {}
+                    (_, Expiry::None) => drop(desk.persist(key)),
+                    (_, Expiry::Ends(ends)) => {
+                        let at = ends.at(desk.now());
+                        desk.expire(key, at);
+                    }
+                }
+                Ok(answer)
+            }
+            Self::Append { key, value } => {
+                let mut text = bytes(desk, key)?.unwrap_or_default();
+                bounded(text.len(), value.len())?;
+                text.extend_from_slice(value);
+                let length = text.len();
+                write(desk, key, &text, Expiry::Keep);
+                Ok(Answer::count(length))
+            }
+            Self::Length(key) => desk.look_for(key, Kind::Text, |shown| {
+                Answer::count(shown.text().map_or(0, |text| text.len()))
+            }),
+            Self::GetRange { key, start, end } => desk.look_for(key, Kind::Text, |shown| {
+                let text = shown.text().unwrap_or_default();
+                Answer::bulk(
+                    number::text_span(*start, *end, text.len()).map_or(&[][..], |it| &text[it]),
+                )
+            }),
+            Self::SetRange { key, offset, value } => set_range(desk, key, *offset, value),
+            Self::Add { key, by } => add(desk, key, *by),
+            Self::AddFloat { key, by } => add_float(desk, key, by),
+            Self::GetBit { key, at } => desk.look_for(key, Kind::Text, |shown| {
+                let text = shown.text().unwrap_or_default();
+                let byte = usize::try_from(at / 8).ok().and_then(|at| text.get(at));
+                Answer::flag(byte.is_some_and(|byte| byte & mask(*at) != 0))
+            }),
+            Self::SetBit { key, at, on } => set_bit(desk, key, *at, *on),
+            Self::CountBits { key, range, by_bits } => desk.look_for(key, Kind::Text, |shown| {
+                let text = shown.text().unwrap_or_default();
+                let (start, end) = range.unwrap_or((0, -1));
+                let unit = if *by_bits { 1 } else { 8 };
+                let span = number::text_span(start, end, text.len() * 8 / unit).unwrap_or(0..0);
+                Answer::count(count_bits(&text, span.start * unit..span.end * unit))
+            }),
+        }
+    }
+}
+
+fn get(desk: &Desk<'_>, key: &[u8]) -> Result<Answer, Refused> {
+    desk.look_for(key, Kind::Text, |shown| match shown.kind() {
+        Some(_) => Answer::bulk_or_nil(shown.text()),
+        None => Answer::Nil,
+    })
+}
+
+/// The string as bytes of its own.
+fn bytes(desk: &Desk<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Refused> {
+    desk.look_for(key, Kind::Text, |shown| {
+        shown.kind().and_then(|_| shown.text()).map(|text| text.into_owned())
+    })
+}
+
+fn bounded(length: usize, more: usize) -> Result<(), Refused> {
+    match length.checked_add(more).is_some_and(|sum| sum <= TEXT_BYTES_MAX) {
+        true => Ok(()),
+        false => Err(Refused::TooLong),
+    }
+}
+
+/// Sets a string, whatever was there.
+pub(super) fn write(desk: &mut Desk<'_>, key: &[u8], value: &[u8], expiry: Expiry) {
+    let kept = match expiry {
+        Expiry::Keep => desk.look(key, |shown| shown.kind().and_then(|_| shown.deadline())),
+        _ => None,
+    };
+    let ends = match expiry {
+        Expiry::Ends(ends) => Some(ends.at(desk.now())),
+        _ => None,
+    };
+    if ends.is_some_and(|at| at <= desk.now().0) {
+        return desk.put(key, Field::whole_key(), Content::Tombstone);
+    }
+    desk.put(key, Field::whole_key(), Content::from(value));
+    if let Some(at) = ends.or(kept) {
+        desk.expire(key, at);
+    }
+}
+
+fn set(
+    desk: &mut Desk<'_>,
+    key: &[u8],
+    value: &[u8],
+    expiry: Expiry,
+    when: When,
+    gets: bool,
+) -> Result<Answer, Refused> {
+    let before = if gets { get(desk, key)? } else { Answer::Nil };
+    let done = match when {
+        When::Always => true,
+        When::Absent => desk.kind(key).is_none(),
+        When::Present => desk.kind(key).is_some(),
+    };
+    if done {
+        write(desk, key, value, expiry);
+    }
+    Ok(if gets || !done { before } else { Answer::Ok })
+}
+
+/// Of a key named twice the last value counts.
+fn set_many(desk: &mut Desk<'_>, pairs: &[(Word<'_>, Word<'_>)]) {
+    let last: std::collections::BTreeMap<_, _> = pairs.iter().copied().collect();
+    for (key, value) in last {
+        write(desk, &key, &value, Expiry::None);
+    }
+}
+
+fn set_range(
+    desk: &mut Desk<'_>,
+    key: &[u8],
+    offset: i64,
+    value: &[u8],
+) -> Result<Answer, Refused> {
+    let offset = usize::try_from(offset).map_err(|_| Refused::BadOffset)?;
+    let mut text = bytes(desk, key)?.unwrap_or_default();
+    if value.is_empty() {
+        return Ok(Answer::count(text.len()));
+    }
+    bounded(offset, value.len())?;
+    let end = offset + value.len();
+    if text.len() < end {
+        text.resize(end, 0);
+    }
+    text[offset..end].copy_from_slice(value);
+    write(desk, key, &text, Expiry::Keep);
+    Ok(Answer::count(text.len()))
+}
+
+/// Where a bit is in its byte.
+fn mask(at: u64) -> u8 {
+    0x80 >> (at % 8)
+}
+
+fn set_bit(desk: &mut Desk<'_>, key: &[u8], at: u64, on: bool) -> Result<Answer, Refused> {
+    let mut text = bytes(desk, key)?.unwrap_or_default();
+    let place = usize::try_from(at / 8).map_err(|_| Refused::BadOffset)?;
+    bounded(place, 1)?;
+    let grows = text.len() <= place;
+    if grows {
+        text.resize(place + 1, 0);
+    }
+    let was_on = text[place] & mask(at) != 0;
+    if was_on != on {
+        text[place] ^= mask(at);
+    }
+    if grows || was_on != on {
+        write(desk, key, &text, Expiry::Keep);
+    }
+    Ok(Answer::flag(was_on))
+}
+
+/// How many of the bits in a range are set.
+fn count_bits(text: &[u8], bits: Range<usize>) -> usize {
+    let bytes = &text[bits.start / 8..bits.end.div_ceil(8)];
+    let (Some(first), Some(last)) = (bytes.first(), bytes.last()) else { return 0 };
+    let all: usize = bytes.iter().map(|byte| byte.count_ones() as usize).sum();
+    // In the bytes at the ends there are bits that do not belong to the range.
+    let before = u32::from(*first) >> (8 - bits.start % 8);
+    let behind = u32::from(*last) & ((1 << (bits.end.next_multiple_of(8) - bits.end)) - 1);
+    all - (before.count_ones() + behind.count_ones()) as usize
+}
+
+fn add(desk: &mut Desk<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
+    let (before, counted, nothing) = desk.look_for(key, Kind::Text, |shown| {
+        let before = match (shown.sum(), desk.mode()) {
+            // Peers may have counted beyond what shows, and from there it goes on.
+            (Some(sum), Mode::Eventual) => Some(sum),
+            (Some(sum), Mode::Strong) => Some(count_shown(sum).into()),
+            (None, _) => shown.text().map_or(Some(0), |text| integer(&text)).map(i128::from),
+        };
+        let before = before.ok_or(Refused::NotInteger);
+        let nothing = shown.kind().is_none();
+        (before, shown.count(desk.origin()).filter(|_| !nothing), nothing)
+    })?;
+    let sum = before? + i128::from(by);
+    let after = count_shown(sum);
+    if sum != after.into() && sum.signum() == i128::from(by).signum() {
+        return Err(Refused::Overflow);
+    }
+    match desk.mode() {
+        Mode::Strong => write(desk, key, after.to_string().as_bytes(), Expiry::Keep),
+        Mode::Eventual => {
+            if nothing {
+                desk.begin(key);
+            }
+            // A count that began before a string that has been set since is covered, so what shows
+            // here goes on.
+            let (sum, from) = match counted {
+                Some((sum, from)) => (sum.checked_add(by).ok_or(Refused::Overflow)?, Some(from)),
+                None => (by, None),
+            };
+            desk.put(key, role::count_field(desk.origin()), role::count_value(sum, from));
+        }
+    }
+    Ok(Answer::Integer(after))
+}
+
+fn add_float(desk: &mut Desk<'_>, key: &[u8], by: &[u8]) -> Result<Answer, Refused> {
+    let before = bytes(desk, key)?.unwrap_or_else(|| b"0".to_vec());
+    let after = number::sum(&before, by).map_err(|not| match not {
+        NoSum::NotFloat => Refused::NotFloat,
+        NoSum::NotFinite => Refused::NotFinite,
+    })?;
+    write(desk, key, after.as_bytes(), Expiry::Keep);
+    Ok(Answer::bulk(after))
+}

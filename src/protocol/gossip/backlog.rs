@@ -1,0 +1,157 @@
+//! What linked peers held at their handshake and this node still lacks.
+//!
+//! The target is fixed at the handshake, so a node reaches it however fast clients keep writing.
+//!
+//! A node is *far behind* only when it returns: after a start, or after it had no link at all. Lag in
+//! steady operation never counts. Of two nodes that both lack writes only the one that lacks more is
+//! behind, so that the other keeps serving when a partition heals.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Gossip;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+use crate::protocol::model::version::VersionVector;
+use crate::protocol::state::Replicated;
+
+/// How many missing dots are far behind. Fewer arrive within a round trip, unless they are large.
+const FAR_DOTS: u64 = 1_000;
+
+/// How long after its first link a node counts as returning: long enough to meet the other members.
+const RETURN_WINDOW: Duration = Duration::from_secs(5);
+
+/// How long a node stays behind a peer that sends nothing. Then it serves what it has.
+const STALL_MAX: Duration = Duration::from_secs(5);
+
+/// The dots that each linked peer had and this node had not.
+#[derive(Debug, Default)]
+pub(crate) struct Backlog {
+    targets: BTreeMap<NodeId, VersionVector>,
+    /// Until when a handshake may start a catch-up.
+    returning_until: Option<Time>,
+    /// The peers that were ahead when this node returned.
+    catch_ups: BTreeMap<NodeId, CatchUp>,
+}
+
+#[derive(Debug)]
+struct CatchUp {
+    is_far: bool,
+    /// When it began, or a long delta was last under way.
+    active_at: Option<Time>,
+}
+
+impl Backlog {
+    /// Sets the target from a peer's first handshake on this link.
+    pub(crate) fn observe(&mut self, peer: NodeId, theirs: &VersionVector, ours: &VersionVector) {
+        self.targets.entry(peer).or_insert_with(|| {
+            let target = theirs.without(ours);
+            if self.returning_until.is_some() && target.dots() > ours.without(theirs).dots() {
+                let is_far = target.dots() >= FAR_DOTS;
+                self.catch_ups.insert(peer, CatchUp { is_far, active_at: None });
+            }
+            target
+        });
+    }
+
+    /// Notes that a node without links has got one.
+    pub(crate) fn reconnect(&mut self, now: Time) {
+        self.returning_until = Some(now + RETURN_WINDOW);
+    }
+
+    /// Ends catch-ups that are complete or have stalled. `is_receiving` tells whether a long delta
+    /// is under way.
+    pub(crate) fn advance(
+        &mut self,
+        now: Time,
+        ours: &VersionVector,
+        is_receiving: impl Fn() -> bool,
+    ) {
+        self.returning_until.take_if(|until| *until <= now);
+        self.catch_ups.retain(|peer, catch_up| {
+            if is_receiving() {
+                *catch_up = CatchUp { is_far: true, active_at: Some(now) };
+            }
+            now.since(*catch_up.active_at.get_or_insert(now)) < STALL_MAX
+                && self.targets.get(peer).is_some_and(|target| !ours.covers(target))
+        });
+    }
+
+    /// Whether this node has returned and still lacks much of what a linked peer had then.
+    pub(crate) fn is_far_behind(&self) -> bool {
+        self.catch_ups.values().any(|catch_up| catch_up.is_far)
+    }
+
+    /// Drops the target of a peer that can no longer supply it.
+    pub(crate) fn forget(&mut self, peer: NodeId) {
+        self.targets.remove(&peer);
+        self.catch_ups.remove(&peer);
+    }
+}
+
+impl Gossip {
+    /// Counts the dots still missing from the peer that was furthest ahead.
+    pub(crate) fn backlog(&self, state: &Replicated) -> u64 {
+        let missing =
+            self.backlog.targets.values().map(|target| target.without(&state.vector).dots());
+        missing.max().unwrap_or(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::model::id::Origin;
+
+    const PEER: NodeId = NodeId(1);
+
+    fn dots(origin: u64, count: u64) -> VersionVector {
+        let mut vector = VersionVector::default();
+        vector.insert_all(Origin(origin), 1, count);
+        vector
+    }
+
+    fn returned(theirs: &VersionVector, ours: &VersionVector) -> Backlog {
+        let mut backlog = Backlog::default();
+        backlog.reconnect(Time::START);
+        backlog.observe(PEER, theirs, ours);
+        backlog.advance(Time::START, ours, || false);
+        backlog
+    }
+
+    #[test]
+    fn a_node_is_behind_until_it_has_the_first_target_and_not_again_under_load() {
+        let mut backlog = returned(&dots(1, 5_000), &dots(1, 1));
+        let later = Time::START + 10 * STALL_MAX;
+        backlog.observe(PEER, &dots(1, 900_000), &dots(1, 4_999));
+        backlog.advance(later, &dots(1, 4_999), || true);
+        assert!(backlog.is_far_behind());
+        backlog.advance(later, &dots(1, 5_000), || true);
+        backlog.observe(NodeId(2), &dots(1, 900_000), &dots(1, 5_000));
+        backlog.advance(later, &dots(1, 5_000), || true);
+        assert!(!backlog.is_far_behind());
+    }
+
+    #[test]
+    fn a_lost_or_silent_peer_ends_the_catch_up() {
+        let [mut lost, mut silent] = [(); 2].map(|()| returned(&dots(1, 5_000), &dots(1, 1)));
+        lost.forget(PEER);
+        silent.advance(Time::START + STALL_MAX, &dots(1, 1), || false);
+        assert!(!lost.is_far_behind() && !silent.is_far_behind());
+    }
+
+    #[test]
+    fn few_writes_count_only_if_they_are_large() {
+        let mut backlog = returned(&dots(1, 50), &dots(1, 1));
+        assert!(!backlog.is_far_behind());
+        backlog.advance(Time::START, &dots(1, 2), || true);
+        assert!(backlog.is_far_behind());
+    }
+
+    #[test]
+    fn one_side_of_a_healed_partition_keeps_serving() {
+        let (more, less) = (dots(1, 9_000), dots(2, 5_000));
+        assert!(returned(&more, &less).is_far_behind());
+        assert!(!returned(&less, &more).is_far_behind());
+    }
+}

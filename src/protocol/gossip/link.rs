@@ -1,0 +1,257 @@
+//! The state of each link: which directions a handshake has opened, and what was told over it.
+
+use std::time::Duration;
+
+use super::Gossip;
+use crate::protocol::model::digest::DigestHash;
+use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::time::Time;
+use crate::protocol::state::Replicated;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::event::{Event, Misdeed};
+use crate::protocol::wire::member::{Greet, Standing};
+
+/// How many peers that are not cleared are asked to greet in one interval: as many as a push goes to.
+const UNCLEARED_ASKED_MAX: usize = 16;
+
+/// How often the pause between two such questions to one peer is doubled: to about a minute, if
+/// rounds come every second.
+const ASK_DOUBLINGS_MAX: u32 = 6;
+
+/// How often an entry is written anew for a peer whose counter is equal to its own: it may have lost to another's,
+/// and the next one as well if somebody retires this node meanwhile. A peer without room knows none of them.
+const EVEN_MAX: u8 = 4;
+
+/// What a greeting has changed on a link.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Opened {
+    /// Whether the peer has not been told yet how it stands now.
+    pub(crate) is_untold: bool,
+    /// Whether the link is open both ways, and was not before.
+    pub(crate) is_newly_open: bool,
+}
+
+impl Gossip {
+    /// Opens the link to a live peer that has greeted, as far as both standings allow.
+    pub(crate) fn open(
+        &mut self,
+        state: &Replicated,
+        (peer, origin): (NodeId, Origin),
+        greet: &Greet,
+        standing: Standing,
+        is_new_life: bool,
+    ) -> Option<Opened> {
+        let link = self.peers.live_mut(peer)?;
+        (link.standing, link.filling) = (standing, greet.filling);
+        (link.start, link.collected) = (greet.start, greet.rank.collected);
+        let before = (link.takes, link.gives);
+        let cleared = standing == Standing::Active;
+        let is_cleared_there = greet.standing_of(state.config.origin) == Some(Standing::Active);
+        link.takes = cleared && !greet.filling;
+        // What a node holds by its vector may be lost, if its records have a hole.
+        link.gives = cleared && !state.is_resyncing && !state.doubted && is_cleared_there;
+        let (takes, gives) = (link.takes, link.gives);
+        if takes && gives || is_new_life {
+            link.asked_in_vain = 0;
+        }
+        let is_untold = link.told != Some((origin, standing, state.is_resyncing));
+        let has_changed = before != (takes, gives);
+        if has_changed {
+            self.pushes.reroute();
+            self.exchanges.drop_directions(peer, !takes, !gives);
+        }
+        Some(Opened { is_untold, is_newly_open: has_changed && takes && gives })
+    }
+
+    /// Notes what a peer that has greeted holds, if this node can catch up from it.
+    pub(crate) fn note_backlog(
+        &mut self,
+        state: &Replicated,
+        peer: NodeId,
+        greet: &Greet,
+        standing: Standing,
+    ) {
+        match standing == Standing::Active && !greet.filling {
+            true => self.backlog.observe(peer, &greet.digest.0, &state.vector),
+            false => self.backlog.forget(peer),
+        }
+    }
+
+    /// Notes the hash of the vector that was reported to a peer.
+    pub(crate) fn note_report(&mut self, peer: NodeId, hash: DigestHash) {
+        if let Some(link) = self.peers.live_mut(peer) {
+            link.reported = Some(hash);
+        }
+    }
+
+    /// Forgets what was reported under an earlier origin.
+    pub(crate) fn forget_reports(&mut self) {
+        self.peers.all_mut().for_each(|link| link.reported = None);
+    }
+
+    /// Takes note of a link, or of its latest round trip. Returns whether it is new; `None` if it is not used.
+    pub(crate) fn link_up(
+        &mut self,
+        state: &Replicated,
+        now: Time,
+        peer: NodeId,
+        round_trip: Duration,
+    ) -> Option<bool> {
+        if peer == state.config.node || self.quarantined.contains(&peer) {
+            return None;
+        }
+        if self.peers.is_empty() {
+            self.backlog.reconnect(now);
+        }
+        let is_new = self.peers.up(peer, round_trip, !state.config.roster);
+        self.peers.update_slack(now);
+        self.pushes.reroute();
+        Some(is_new)
+    }
+
+    /// A link is gone, and with it any quarantine.
+    pub(crate) fn link_down(
+        &mut self,
+        state: &mut Replicated,
+        now: Time,
+        peer: NodeId,
+        output: &mut Output,
+    ) {
+        self.quarantined.remove(&peer);
+        self.part_from(state, peer, output);
+        self.peers.update_slack(now);
+    }
+
+    /// Takes nothing more from a peer until it has been down.
+    pub(crate) fn quarantine(
+        &mut self,
+        state: &mut Replicated,
+        peer: NodeId,
+        why: Misdeed,
+        output: &mut Output,
+    ) {
+        state.counters.quarantined += 1;
+        self.part_from(state, peer, output);
+        self.quarantined.insert(peer);
+        output.events.push(Event::Quarantined { peer, why });
+    }
+
+    /// Forgets all that is under way with a peer.
+    fn part_from(&mut self, state: &mut Replicated, peer: NodeId, output: &mut Output) {
+        self.give_up(state, |other, _| other == peer, output);
+        self.exchanges.forget(peer);
+        self.backlog.forget(peer);
+        self.asked.retain(|(_, _, asked)| *asked != peer);
+        if !self.peers.down(peer) {
+            return;
+        }
+        self.pushes.reroute();
+        if self.peers.is_empty() {
+            self.next_round = None;
+        }
+    }
+
+    /// Neither takes from a peer nor gives to it until it is cleared again.
+    pub(crate) fn close(&mut self, state: &mut Replicated, peer: NodeId, output: &mut Output) {
+        self.give_up(state, |other, _| other == peer, output);
+        self.exchanges.forget(peer);
+        self.pushes.reroute();
+        if let Some(link) = self.peers.live_mut(peer) {
+            (link.takes, link.gives) = (false, false);
+            (link.standing, link.reported) = (Standing::Unknown, None);
+        }
+    }
+
+    /// Closes all links until they are cleared again.
+    pub(crate) fn close_all(&mut self, state: &mut Replicated, output: &mut Output) {
+        let peers: Vec<_> = self.peers.ids().collect();
+        peers.into_iter().for_each(|peer| self.close(state, peer, output));
+    }
+
+    /// Notes that a live peer is being greeted, and returns how it stands here.
+    pub(crate) fn note_greeting(
+        &mut self,
+        state: &Replicated,
+        now: Time,
+        (peer, origin): (NodeId, Option<Origin>),
+        asks: bool,
+    ) -> Option<Standing> {
+        let link = self.peers.live_mut(peer)?;
+        link.told = origin.map(|origin| (origin, link.standing, state.is_resyncing));
+        if asks {
+            (link.asked, link.asked_in_vain) = (Some(now), link.asked_in_vain.saturating_add(1));
+        }
+        Some(link.standing)
+    }
+
+    /// Whether a live peer was not asked for a greeting within the last interval.
+    pub(crate) fn is_greeting_due(&self, state: &Replicated, now: Time, peer: NodeId) -> bool {
+        let is_due = |asked| now.since(asked) >= state.config.interval;
+        self.peers.live(peer).is_some_and(|link| link.asked.is_none_or(is_due))
+    }
+
+    /// The peers whose links are not open both ways and that are due to be asked again.
+    pub(crate) fn uncleared(&self, state: &Replicated, now: Time) -> Vec<NodeId> {
+        let interval = state.config.interval;
+        let due = |peer: &NodeId| {
+            self.peers.live(*peer).is_some_and(|link| {
+                let pause = interval * (1 << link.asked_in_vain.min(ASK_DOUBLINGS_MAX));
+                !(link.takes && link.gives) && link.asked.is_none_or(|at| now.since(at) >= pause)
+            })
+        };
+        let mut peers: Vec<_> = self.peers.ids().filter(due).collect();
+        peers.sort_by_key(|peer| self.peers.live(*peer).and_then(|link| link.asked));
+        peers.truncate(UNCLEARED_ASKED_MAX);
+        peers
+    }
+
+    /// Counts a tie between this node's entry and a peer's counter. Returns whether it is worth another try.
+    pub(crate) fn count_tie(&mut self, peer: NodeId) -> bool {
+        self.peers.live_mut(peer).is_some_and(|link| {
+            link.even = link.even.saturating_add(1);
+            link.even <= EVEN_MAX
+        })
+    }
+
+    /// Whether `node` is this node or has a link to it.
+    pub(crate) fn is_linked(&self, state: &Replicated, node: NodeId) -> bool {
+        node == state.config.node || self.peers.live(node).is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::model::config::Config;
+    use crate::protocol::wire::message::Message;
+
+    const PEER: NodeId = NodeId(2);
+
+    fn linked() -> (Replicated, Gossip) {
+        let config = Config { roster: false, ..Config::new(NodeId(1), Origin(1), 1) };
+        let (state, mut gossip) = (Replicated::empty(config), Gossip::default());
+        assert_eq!(gossip.link_up(&state, Time::START, PEER, Duration::ZERO), Some(true));
+        (state, gossip)
+    }
+
+    #[test]
+    fn a_quarantine_lasts_until_the_link_is_down() {
+        let ((mut state, mut gossip), mut output) = (linked(), Output::default());
+        gossip.quarantine(&mut state, PEER, Misdeed::Malformed, &mut output);
+        assert_eq!(gossip.link_up(&state, Time::START, PEER, Duration::ZERO), None);
+        assert!(!gossip.is_linked(&state, PEER));
+        gossip.link_down(&mut state, Time::START, PEER, &mut output);
+        assert_eq!(gossip.link_up(&state, Time::START, PEER, Duration::ZERO), Some(true));
+    }
+
+    #[test]
+    fn a_resyncing_node_only_takes() {
+        let ((mut state, mut gossip), mut output) = (linked(), Output::default());
+        state.is_resyncing = true;
+        gossip.open_round(&mut state, Time::START, PEER, &mut output);
+        let Message::Open { wish, .. } = output.send[0].envelope.message else {
+            panic!("no round")
+        };
+        assert!(wish.take && !wish.give);
+    }
+}

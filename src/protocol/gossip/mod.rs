@@ -1,0 +1,165 @@
+//! Gossip: spreading writes by eager push, and making up for lost pushes by anti-entropy rounds.
+//!
+//! [`Gossip`] owns the links and their deltas. It reads the replicated state and leaves merging to the shard.
+//!
+//! - `peers`, `link`: who is up, and which directions of each link are open.
+//! - `push`: eager pushes, their batching and relays.
+//! - `round`, `delta`: digests and the deltas that answer them.
+//! - `repair`: a full comparison when equal vectors hide different cells.
+//! - `backlog`: how far this node is behind its peers.
+
+mod backlog;
+pub mod delta;
+mod link;
+mod peers;
+mod push;
+mod repair;
+mod round;
+
+pub(crate) use peers::Peers;
+pub(crate) use round::load_of;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
+
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Dot;
+use crate::protocol::model::time::Time;
+use crate::protocol::state::Replicated;
+use crate::protocol::wire::boundary::{Output, Token};
+use crate::protocol::wire::chunk::Chunk;
+use crate::protocol::wire::message::RoundId;
+use backlog::Backlog;
+use delta::Exchanges;
+use push::Pushes;
+use repair::Repair;
+
+/// The links to peers, and all that is under way on them.
+#[derive(Debug, Default)]
+pub(crate) struct Gossip {
+    peers: Peers,
+    /// Peers from which nothing is taken until they are down.
+    quarantined: BTreeSet<NodeId>,
+    pushes: Pushes,
+    next_round: Option<Time>,
+    exchanges: Exchanges,
+    /// Questions to peers, and who waits for each answer.
+    asked: VecDeque<(RoundId, Token, NodeId)>,
+    repair: Repair,
+    backlog: Backlog,
+}
+
+impl Gossip {
+    /// The live peers.
+    pub(crate) fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
+    pub(crate) fn is_quarantined(&self, peer: NodeId) -> bool {
+        self.quarantined.contains(&peer)
+    }
+
+    /// When a delta stalls, a push is due or the next round begins.
+    pub(crate) fn deadline(&self, now: Time) -> Option<Time> {
+        let stalls = self.exchanges.deadline().map(|deadline| deadline + self.exchange_slack(now));
+        [stalls, self.pushes.deadline(), self.next_round].into_iter().flatten().min()
+    }
+
+    pub(crate) fn is_round_due(&self, now: Time) -> bool {
+        self.next_round.is_some_and(|at| at <= now)
+    }
+
+    /// The partner for the round that is due.
+    pub(crate) fn next_partner(&mut self, state: &mut Replicated) -> Option<NodeId> {
+        self.peers.next_partner(&mut state.rng)
+    }
+
+    /// Schedules the round after the one that was due.
+    pub(crate) fn end_round(&mut self, state: &Replicated, now: Time) {
+        self.next_round = Some(now + state.config.interval);
+    }
+
+    /// Puts pushes that were held back where those that follow can join them.
+    pub(crate) fn take_up_pushes(&mut self, output: &mut Output) {
+        self.pushes.take_up(output);
+    }
+
+    /// Holds an output's pushes back if others have left just now.
+    pub(crate) fn hold_back_pushes(&mut self, now: Time, output: &mut Output) {
+        self.pushes.hold_back(now, output);
+    }
+
+    /// Passes on what was gathered for relaying, if its window has closed.
+    pub(crate) fn flush_relays(&mut self, state: &Replicated, now: Time, output: &mut Output) {
+        self.pushes.wake(now, state.sender(), output);
+    }
+
+    /// How many deltas are being sent and how many received.
+    pub(crate) fn exchange_counts(&self) -> (usize, usize) {
+        (self.exchanges.outgoing.len(), self.exchanges.incoming.len())
+    }
+
+    /// Tells the outgoing deltas which cells the write of `dots` has displaced.
+    pub(crate) fn displaced(&mut self, state: &mut Replicated, dots: RangeInclusive<Dot>) {
+        self.exchanges.displaced(state.store.displaced(), dots);
+        state.store.forget_displaced();
+    }
+
+    /// Whether a chunk belongs to a delta that this node has asked for.
+    pub(crate) fn would_follow(&self, peer: NodeId, round: RoundId, chunk: &Chunk) -> bool {
+        self.exchanges.would_follow(peer, round, chunk)
+    }
+
+    pub(crate) fn is_receiving_from(&self, peer: NodeId) -> bool {
+        self.exchanges.incoming.iter().any(|(from, _)| *from == peer)
+    }
+
+    /// Whether a peer is being filled from here.
+    pub(crate) fn is_donor(&self) -> bool {
+        self.exchanges.fills()
+    }
+
+    /// Whether an outgoing delta has yet to send any of these cells.
+    pub(crate) fn owes(&self, dots: &[Dot]) -> bool {
+        self.exchanges.owe(dots)
+    }
+
+    /// Gives up the deltas that have yet to send any of these cells, and returns their number.
+    pub(crate) fn give_up_owing(&mut self, dots: &[Dot]) -> u64 {
+        self.exchanges.give_up_owing(dots)
+    }
+
+    /// Forgets all deltas, as the store is no longer the one that they were about.
+    pub(crate) fn drop_exchanges(&mut self) {
+        self.exchanges = Exchanges::default();
+    }
+
+    pub(crate) fn advance_backlog(&mut self, state: &Replicated, now: Time) {
+        self.backlog.advance(now, &state.vector, || self.exchanges.progress().is_some());
+    }
+
+    /// Whether this node lacks too much to serve reads.
+    pub(crate) fn is_far_behind(&self) -> bool {
+        self.backlog.is_far_behind()
+    }
+}
+
+impl Gossip {
+    /// Schedules the first round. A random phase keeps nodes that started together apart.
+    pub(crate) fn start_rounds(&mut self, state: &mut Replicated, now: Time) {
+        if self.next_round.is_none() {
+            self.next_round = Some(now + state.config.interval.mul_f64(state.rng.f64()));
+        }
+    }
+}
+
+#[cfg(test)]
+impl Gossip {
+    pub(crate) fn exchanges(&self) -> &Exchanges {
+        &self.exchanges
+    }
+
+    pub(crate) fn exchanges_mut(&mut self) -> &mut Exchanges {
+        &mut self.exchanges
+    }
+}

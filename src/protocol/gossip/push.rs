@@ -1,0 +1,262 @@
+//! Eager pushes: a write is sent the moment it is made, and passed on where peers are many.
+//!
+//! See `gossip` for who sends to whom. Here is what waits in between: at a hub, writes that are to
+//! be passed on are gathered per leg until the relay window closes, and then travel as one message.
+//!
+//! A write is pushed at once, unless another push left less than 1 ms ago. It then waits for the end of that
+//! millisecond, or until 256 KiB are waiting, and leaves with the writes made meanwhile.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Gossip;
+use super::peers::{Leg, Peers};
+use crate::protocol::model::cell::Write;
+use crate::protocol::model::config::Config;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+#[cfg(test)]
+use crate::protocol::state::Careless;
+use crate::protocol::state::{Merge, Replicated};
+use crate::protocol::wire::boundary::{Lane, Output, PUSH_BYTES_MAX, Send, Sender};
+use crate::protocol::wire::message::{Message, Span};
+
+/// The most bytes that a hub gathers before it passes them on without waiting any longer.
+const GATHERED_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
+
+/// How long pushes are held back after others have left. A message costs its sender and receivers some 80 µs of
+/// processor time together, however little it says, and a busy node makes five in a millisecond.
+const PAUSE: Duration = Duration::from_millis(1);
+
+/// How many bytes are held back at most, in messages of [`PUSH_BYTES_MAX`].
+const HELD_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
+
+/// When the shard asks to be woken for what it holds back, if nobody has come back by then.
+const PATIENCE: Duration = Duration::from_millis(10);
+
+/// The way of pushes from here, and what waits to be passed on.
+#[derive(Debug, Default)]
+pub(crate) struct Pushes {
+    /// The legs of a local write and the relay window, under the present view of who is up; worked
+    /// out when first needed, since peers often come and go many at a time.
+    route: Option<(Arc<[Leg]>, Duration)>,
+    gathered: Vec<(Leg, Write)>,
+    gathered_bytes: usize,
+    deadline: Option<Time>,
+    /// What was to leave too soon after the last pushes.
+    held: Vec<Send>,
+    /// Until when pushes are held back.
+    pause_until: Time,
+}
+
+impl Pushes {
+    /// Forgets the way after a peer has come or gone, or its round trip has changed.
+    pub(crate) fn reroute(&mut self) {
+        self.route = None;
+    }
+
+    /// The legs of a local write and the relay window.
+    fn route(&mut self, peers: &Peers, config: &Config) -> (Arc<[Leg]>, Duration) {
+        let route = self.route.get_or_insert_with(|| {
+            let window = config.relay_window.unwrap_or_else(|| peers.relay_window());
+            (peers.legs(config.node, config.fanout).into(), window)
+        });
+        route.clone()
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        let held = (!self.held.is_empty()).then(|| self.pause_until + PATIENCE);
+        self.deadline.into_iter().chain(held).min()
+    }
+
+    /// Puts what was held back where what follows can join it.
+    #[inline]
+    pub(crate) fn take_up(&mut self, output: &mut Output) {
+        if !self.held.is_empty() {
+            output.send.splice(..0, self.held.drain(..));
+        }
+    }
+
+    /// Holds an output's messages back if they are nothing but pushes and others have left just now; the last thing
+    /// before it is carried out.
+    pub(crate) fn hold_back(&mut self, now: Time, output: &mut Output) {
+        self.take_up(output);
+        let is_push = |send: &Send| {
+            send.lane == Lane::Push && matches!(send.envelope.message, Message::Push { .. })
+        };
+        let bytes: usize = output.send.iter().map(Send::bytes).sum();
+        let may_wait = std::mem::take(&mut output.comes_back) && now < self.pause_until;
+        if may_wait && bytes < HELD_BYTES_MAX && output.send.iter().all(is_push) {
+            self.held.append(&mut output.send);
+        } else if output.send.iter().any(is_push) {
+            self.pause_until = now + PAUSE;
+        }
+    }
+
+    /// Keeps a write to be sent with others when the window closes.
+    fn gather(&mut self, closes: Time, leg: &Leg, write: &Write, sender: Sender, out: &mut Output) {
+        self.gathered_bytes += write.bytes();
+        self.gathered.push((leg.clone(), write.clone()));
+        self.deadline.get_or_insert(closes);
+        if self.gathered_bytes > GATHERED_BYTES_MAX {
+            self.flush(sender, out);
+        }
+    }
+
+    /// Sends what was gathered, if its window has closed.
+    pub(crate) fn wake(&mut self, now: Time, sender: Sender, output: &mut Output) {
+        if self.deadline.is_some_and(|deadline| deadline <= now) {
+            self.flush(sender, output);
+        }
+    }
+
+    fn flush(&mut self, sender: Sender, output: &mut Output) {
+        self.deadline = None;
+        self.gathered_bytes = 0;
+        for (leg, write) in self.gathered.drain(..) {
+            sender.push(&leg.to, leg.relay, write, output);
+        }
+    }
+}
+
+impl Gossip {
+    /// When pushes that wait for others are to leave: by [`Shard::finish`].
+    pub(crate) fn speaks_at(&self) -> Option<Time> {
+        (!self.pushes.held.is_empty()).then_some(self.pushes.pause_until)
+    }
+
+    /// Sends a write of this node on its way to everybody.
+    pub(crate) fn push(
+        &mut self,
+        state: &mut Replicated,
+        now: Time,
+        write: &Write,
+        output: &mut Output,
+    ) {
+        let (legs, window) = self.pushes.route(&self.peers, &state.config);
+        let (sender, closes) = (state.sender(), now + window);
+        state.gave |= !legs.is_empty();
+        for leg in legs.iter() {
+            if leg.gathers {
+                self.pushes.gather(closes, leg, write, sender, output);
+            } else {
+                sender.push(&leg.to, leg.relay, write.clone(), output);
+            }
+        }
+    }
+
+    /// Passes on the writes of a push that asked for it.
+    pub(crate) fn relay(
+        &mut self,
+        state: &mut Replicated,
+        now: Time,
+        span: Span,
+        mut writes: Vec<Write>,
+        merged: Vec<Merge>,
+        output: &mut Output,
+    ) {
+        let only_standing = state.config.roster;
+        #[cfg(test)]
+        let only_standing = only_standing && !state.is_careless(Careless::RelaysLosers);
+        if only_standing {
+            // Only what stands here: what a tombstone has beaten here must not come to a node that
+            // has collected the tombstone.
+            let mut merged = merged.into_iter();
+            writes.retain(|_| merged.next() == Some(Merge::Stands));
+        }
+
+        state.gave |= !writes.is_empty();
+        let (_, window) = self.pushes.route(&self.peers, &state.config);
+        let (sender, closes) = (state.sender(), now + window);
+        for leg in self.peers.relay_legs(state.config.node, span, state.config.fanout) {
+            for write in &writes {
+                self.pushes.gather(closes, &leg, write, sender, output);
+            }
+        }
+    }
+
+    /// Drops pushed writes that would leave too many gaps in the vector.
+    pub(crate) fn drop_crowding(&self, state: &mut Replicated, writes: &mut Vec<Write>) {
+        let sent = writes.len();
+        writes.retain(|write| {
+            let seqs = (write.first_seq(), write.last_dot().seq);
+            state.vector.leaves_room_for(write.stamp.origin, seqs)
+        });
+        state.counters.writes_crowded_out += (sent - writes.len()) as u64;
+    }
+
+    /// Pushes a write straight to these peers.
+    pub(crate) fn push_to(
+        &self,
+        state: &mut Replicated,
+        to: &Arc<[NodeId]>,
+        write: &Write,
+        output: &mut Output,
+    ) {
+        state.gave = true;
+        state.sender().push(to, None, write.clone(), output);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::command::operation::{Moment, Operation, Sets};
+    use crate::protocol::model::id::Origin;
+    use crate::protocol::model::time::WallTime;
+    use crate::protocol::shard::Shard;
+    use crate::protocol::wire::boundary::{Input, Request, Token};
+
+    const BEGAN: Time = Time::from_nanos(1_000_000_000);
+
+    fn after(micros: u64) -> Time {
+        BEGAN + Duration::from_micros(micros)
+    }
+
+    fn shard(node: u128) -> Shard {
+        let config =
+            Config { roster: false, ..Config::new(NodeId(node), Origin(node as u64), node as u64) };
+        let mut shard = Shard::new(config);
+        let (peer, trip) = (NodeId(3 - node), Duration::from_millis(1));
+        shard.handle(Time::START, Input::PeerUp(peer, trip), &mut Output::default());
+        shard
+    }
+
+    /// What leaves when a member is added, and when the rest is to.
+    fn add(shard: &mut Shard, at: Time, name: &str) -> (Vec<Send>, Option<Time>) {
+        let mut output = Output::default();
+        let operation = Operation::Sets(Sets::Add("s".into(), vec![name.as_bytes().into()]));
+        let moment = Moment { wall: WallTime(1_000), dice: 0 };
+        let request = Request::Operate { operation: &operation, moment };
+        shard.handle(at, Input::Request(Token::default(), request), &mut output);
+        output.comes_back = true;
+        shard.finish(at, &mut output);
+        (output.send, shard.speaks_at())
+    }
+
+    /// Whatever a write changes and however many wait, it leaves 1 ms after the previous push.
+    #[test]
+    fn every_write_waits_for_the_same_pause() {
+        let mut shard = shard(1);
+        let mut add = |at, name: &str| {
+            let (left, speaks_at) = add(&mut shard, at, name);
+            (left.len(), speaks_at)
+        };
+        assert_eq!(add(after(0), "a"), (1, None));
+        assert_eq!(add(after(100), "a"), (0, Some(after(1_000))));
+        assert_eq!(add(after(1_000), "a"), (1, None));
+        for number in 0..400 {
+            assert_eq!(add(after(1_500), &number.to_string()), (0, Some(after(2_000))));
+        }
+        assert_eq!(add(after(2_000), "b"), (1, None));
+    }
+
+    #[test]
+    fn a_full_batch_does_not_wait() {
+        let mut shard = shard(1);
+        add(&mut shard, after(0), "a");
+        let name = |number: usize| format!("{number:010000}");
+        let sent = (1..100).find(|it| !add(&mut shard, after(100), &name(*it)).0.is_empty());
+        assert_eq!(sent, Some(HELD_BYTES_MAX / 10_000 + 1));
+    }
+}

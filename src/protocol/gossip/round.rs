@@ -1,0 +1,473 @@
+//! Rounds of anti-entropy: the promise behind the pushes.
+//!
+//! Every interval a node opens a round with one peer. It sends the hash of its version vector, and
+//! the vector itself if that is short. An equal hash ends the round in silence. Otherwise the round
+//! goes on in the directions that the opener's strategy wishes:
+//!
+//! | strategy | short vector | long vector |
+//! |---|---|---|
+//! | push | open, digest, delta | open, digest, delta |
+//! | pull | open, delta | open, digest, digest, delta |
+//! | push-pull | open, delta + digest, delta | open, digest, delta + digest, delta |
+//!
+//! A side that has nothing to give leaves its message out. Every step can be lost: nothing then
+//! waits for it but the next round.
+
+use std::time::Duration;
+
+use super::Gossip;
+use super::delta::{Followed, Incoming, Outgoing, PATIENCE};
+use crate::protocol::model::cell::{CellWrite, Write};
+use crate::protocol::model::config::Strategy;
+use crate::protocol::model::digest::{Digest, DigestHash};
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Dot;
+use crate::protocol::model::time::Time;
+use crate::protocol::model::version::VersionVector;
+use crate::protocol::state::Replicated;
+use crate::protocol::store::Fingerprint;
+use crate::protocol::wire::boundary::{Lane, Output, Token};
+use crate::protocol::wire::chunk::{Captured, Chunk, Load, Progress};
+use crate::protocol::wire::event::{Event, Misdeed};
+use crate::protocol::wire::message::{ExchangeId, Message, RoundId, Wish};
+
+/// The longest vector, in ranges, that opens a round along with its hash: at about 12 bytes each
+/// it costs less than one message more.
+const INLINE_RANGES_MAX: usize = 16;
+
+/// What a cell counts for in the store: its name and its value.
+fn name_and_value_bytes(cell: &CellWrite) -> u64 {
+    let value = cell.content.value().map_or(0, <[u8]>::len);
+    (cell.key.len() + cell.field.as_bytes().len() + value) as u64
+}
+
+/// How many questions to peers may wait for an answer; the oldest is forgotten, and its asker asks
+/// again or gives up.
+const ASKED_MAX: usize = 4_096;
+
+/// A delta of which all chunks have come.
+pub(crate) struct Completed {
+    peer: NodeId,
+    incoming: Incoming,
+    /// Whether it had several chunks, and so a stream of credit to be ended.
+    has_stream: bool,
+}
+
+/// What the writes of a chunk bring.
+pub(crate) fn load_of(writes: &[Write]) -> Load {
+    let cells = || writes.iter().flat_map(|write| &write.cells);
+    Load { cells: cells().count() as u64, bytes: cells().map(name_and_value_bytes).sum() }
+}
+
+impl Gossip {
+    /// Opens a round with `peer`.
+    pub(crate) fn open_round(
+        &mut self,
+        state: &mut Replicated,
+        now: Time,
+        peer: NodeId,
+        output: &mut Output,
+    ) {
+        let round = RoundId(state.rng.u64(..));
+        let short = state.vector.ranges() <= INLINE_RANGES_MAX;
+        let digest = short.then(|| self.tell(state, peer, round));
+        let strategy = state.config.strategy;
+        let wish = match state.is_resyncing {
+            true => Wish { take: true, give: false },
+            false => {
+                let take = strategy.takes() && self.exchanges.may_ask(peer, now);
+                Wish { take, give: strategy.gives() }
+            }
+        };
+        let (hash, fingerprint) = state.summary();
+        let open = Message::Open { round, hash, fingerprint, digest, wish };
+        self.peers.met(peer);
+        state.counters.rounds_opened += 1;
+        if state.config.trace {
+            output.events.push(Event::RoundOpened { peer, round });
+        }
+        state.sender().send(peer, Lane::Exchange { round, last: true }, open, output);
+    }
+
+    /// How far the delta has come that brings this node most of what it lacks, if one does.
+    pub(crate) fn progress(&self) -> Option<Progress> {
+        self.exchanges.progress()
+    }
+
+    /// Answers the opening of a round. Returns whether the peer holds the same writes but other cells.
+    #[allow(clippy::too_many_arguments, reason = "the fields of one message")]
+    pub(crate) fn receive_open(
+        &mut self,
+        state: &mut Replicated,
+        now: Time,
+        peer: NodeId,
+        round: RoundId,
+        (hash, fingerprint): (DigestHash, Fingerprint),
+        digest: Option<Digest>,
+        wish: Wish,
+        output: &mut Output,
+    ) -> bool {
+        let ours = state.summary();
+        // Who fills itself waits for the end of a delta, even of an empty one.
+        let filling = state.is_resyncing || self.peers.live(peer).is_some_and(|it| it.filling);
+        if ours.0 == hash && !filling {
+            self.note_lag(now, peer, 0);
+            state.counters.rounds_equal += 1;
+            if ours.1 == fingerprint {
+                self.repair.agrees(peer);
+            }
+            return ours.1 != fingerprint;
+        }
+        match digest {
+            Some(digest) => self.receive_digest(state, now, peer, round, digest, wish, output),
+            None => {
+                // The opener's wishes, seen from here.
+                let asks = state.is_resyncing || self.exchanges.may_ask(peer, now);
+                let wish = Wish { take: wish.give && asks, give: wish.take };
+                if wish.take || wish.give {
+                    self.send_digest(state, peer, round, wish, output);
+                }
+            }
+        }
+        false
+    }
+
+    fn note_lag(&mut self, now: Time, peer: NodeId, writes: u64) {
+        if let Some(link) = self.peers.live_mut(peer) {
+            link.lacked = Some((writes, now));
+        }
+    }
+
+    /// How many of the writes that this node held a live peer lacked when it last said what it holds, and when that
+    /// was; `None` if it has not yet.
+    pub(crate) fn lag(&self, peer: NodeId) -> Option<(u64, Time)> {
+        self.peers.live(peer)?.lacked
+    }
+
+    /// What this node holds, for `peer` to answer with a delta.
+    pub(crate) fn tell(&mut self, state: &Replicated, peer: NodeId, round: RoundId) -> Digest {
+        let vector = state.vector.to_send();
+        self.exchanges.tell(peer, round, DigestHash::of(&vector));
+        Digest(vector)
+    }
+
+    fn send_digest(
+        &mut self,
+        state: &Replicated,
+        peer: NodeId,
+        round: RoundId,
+        wish: Wish,
+        output: &mut Output,
+    ) {
+        let digest = self.tell(state, peer, round);
+        let message = Message::Digest { round, digest, wish };
+        state.sender().send(peer, Lane::Exchange { round, last: true }, message, output);
+    }
+
+    /// Goes on with a round, knowing what the peer holds and wishes.
+    pub(crate) fn receive_digest(
+        &mut self,
+        state: &mut Replicated,
+        now: Time,
+        peer: NodeId,
+        round: RoundId,
+        Digest(theirs): Digest,
+        wish: Wish,
+        output: &mut Output,
+    ) {
+        if let Err(why) = state.judge_claim(&theirs) {
+            return self.distrust(state, peer, why, output);
+        }
+        // Who claims nothing at all compares everything: it may lack nothing.
+        if !theirs.is_empty() {
+            self.note_lag(now, peer, state.vector.without(&theirs).dots());
+        }
+        // "Give" needs our digest, and only where the peer has something that we lack.
+        let lacks = state.is_resyncing
+            || !state.vector.covers(&theirs) && self.exchanges.may_ask(peer, now);
+        let tells = wish.give && lacks;
+        if wish.take && self.send_delta(state, now, peer, round, &theirs, tells, output) {
+            return;
+        }
+        if tells {
+            self.send_digest(state, peer, round, Wish { take: true, give: false }, output);
+        }
+    }
+
+    /// Begins to send a peer, which holds `theirs`, what it lacks; says whether there was anything,
+    /// and room to send it.
+    fn send_delta(
+        &mut self,
+        state: &mut Replicated,
+        now: Time,
+        peer: NodeId,
+        round: RoundId,
+        theirs: &VersionVector,
+        tells: bool,
+        output: &mut Output,
+    ) -> bool {
+        let link = self.peers.live(peer);
+        let filling = link.is_some_and(|link| link.filling);
+        let gives = !state.config.roster || link.is_some_and(|link| link.gives);
+        if self.exchanges.position(peer, round).is_some() || !gives {
+            return false;
+        }
+        let horizon = filling.then(|| state.horizon.to_send());
+        let captured = Captured { vector: state.vector.to_send(), lamport: state.lamport, horizon };
+        let id = ExchangeId(state.rng.u32(..));
+        let exchange = Outgoing::new(round, id, captured, theirs, now + PATIENCE);
+        let Some(mut exchange) = exchange else { return false };
+        exchange.estimate(&state.store);
+        let Some(chunk) = exchange.next_chunk(&state.store, state.config.delta_bytes_max) else {
+            return false;
+        };
+        let last = chunk.captured.is_some();
+        if !last && !self.exchanges.has_room() {
+            return false;
+        }
+        state.gave = true;
+        let digest = tells.then(|| self.tell(state, peer, round));
+        let message = Message::Delta { round, chunk, digest };
+        state.sender().send(peer, Lane::Exchange { round, last }, message, output);
+        if !last {
+            self.exchanges.outgoing.push((peer, exchange));
+            self.send_chunks(state, peer, round, output);
+        }
+        true
+    }
+
+    /// Sends as much of an exchange as there is credit for.
+    fn send_chunks(
+        &mut self,
+        state: &mut Replicated,
+        peer: NodeId,
+        round: RoundId,
+        output: &mut Output,
+    ) {
+        let sender = state.sender();
+        let Some(at) = self.exchanges.position(peer, round) else { return };
+        loop {
+            let (_, exchange) = &mut self.exchanges.outgoing[at];
+            if exchange.is_overrun() {
+                self.exchanges.outgoing.swap_remove(at);
+                state.counters.deltas_given_up += 1;
+                output.events.push(Event::GivenUp { peer, round });
+                return;
+            }
+            let bytes_max = state.config.delta_bytes_max;
+            let Some(chunk) = exchange.next_chunk(&state.store, bytes_max) else { return };
+            let last = chunk.captured.is_some();
+            let message = Message::Delta { round, chunk, digest: None };
+            sender.send(peer, Lane::Exchange { round, last }, message, output);
+            if last {
+                self.exchanges.outgoing.swap_remove(at);
+                return;
+            }
+        }
+    }
+
+    /// A peer shows what no correct one does, or what this node should know and does not.
+    fn distrust(
+        &mut self,
+        state: &mut Replicated,
+        peer: NodeId,
+        why: Misdeed,
+        output: &mut Output,
+    ) {
+        match why {
+            Misdeed::Impostor { .. } if state.config.roster => state.forgot = true,
+            _ => self.quarantine(state, peer, why, output),
+        }
+    }
+
+    pub(crate) fn receive_credit(
+        &mut self,
+        state: &mut Replicated,
+        now: Time,
+        peer: NodeId,
+        round: RoundId,
+        output: &mut Output,
+    ) {
+        let Some(at) = self.exchanges.position(peer, round) else { return };
+        self.exchanges.outgoing[at].1.add_credit(now + PATIENCE);
+        self.send_chunks(state, peer, round, output);
+    }
+
+    fn send_decline(&self, state: &Replicated, peer: NodeId, round: RoundId, output: &mut Output) {
+        let lane = Lane::Exchange { round, last: true };
+        state.sender().send(peer, lane, Message::Decline { round }, output);
+    }
+
+    /// A peer that takes its time over what others send it wants no more of ours. What it lacks then, it
+    /// will ask for.
+    pub(crate) fn receive_decline(
+        &mut self,
+        state: &Replicated,
+        peer: NodeId,
+        round: RoundId,
+        output: &mut Output,
+    ) {
+        if self.exchanges.decline(peer, round) {
+            self.send_decline(state, peer, round, output);
+        }
+    }
+
+    /// Asks those that were not to be asked, as a long delta came in, for what is still missing.
+    fn ask_postponed(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
+        if state.is_resyncing || self.exchanges.is_served(now) {
+            return;
+        }
+        for peer in self.exchanges.take_postponed() {
+            if self.peers.live(peer).is_some_and(|link| link.takes) {
+                self.open_round(state, now, peer, output);
+            }
+        }
+    }
+
+    pub(crate) fn receive_ask(
+        &mut self,
+        state: &Replicated,
+        peer: NodeId,
+        round: RoundId,
+        dot: Option<Dot>,
+        output: &mut Output,
+    ) {
+        let covers = dot.is_none_or(|dot| state.holds(dot));
+        let (hash, fingerprint) = state.summary();
+        let answer = Message::Answer { round, covers, hash, fingerprint };
+        state.sender().send(peer, Lane::Push, answer, output);
+    }
+
+    /// What slow links add to [`PATIENCE`]: a chunk takes several round trips while QUIC's window grows.
+    pub(crate) fn exchange_slack(&self, now: Time) -> Duration {
+        self.peers.slack.times(6, now)
+    }
+
+    /// Gives up exchanges, both ways, that `hopeless` points out by peer and deadline.
+    pub(crate) fn give_up(
+        &mut self,
+        state: &mut Replicated,
+        hopeless: impl Fn(NodeId, Time) -> bool,
+        output: &mut Output,
+    ) {
+        for (peer, round) in self.exchanges.remove(hopeless) {
+            state.counters.deltas_given_up += 1;
+            output.events.push(Event::GivenUp { peer, round });
+        }
+    }
+
+    /// Accounts for a chunk whose writes were applied. Returns the delta once all its chunks have come.
+    pub(crate) fn follow_chunk(
+        &mut self,
+        state: &Replicated,
+        now: Time,
+        (peer, round): (NodeId, RoundId),
+        chunk: Chunk,
+        (load, missing): (Load, usize),
+        output: &mut Output,
+    ) -> Option<(Captured, Completed)> {
+        let at = match self.exchanges.follow(peer, round, &chunk, now) {
+            Followed::By(at) => at,
+            Followed::No => return None,
+            Followed::Declined => {
+                self.send_decline(state, peer, round, output);
+                return None;
+            }
+        };
+        let Chunk { number, captured, load: expected, .. } = chunk;
+        let incoming = &mut self.exchanges.incoming[at].1;
+        incoming.writes += missing;
+        incoming.brought(load, expected);
+        let Some(captured) = incoming.applied(number, captured, now) else {
+            output.events.extend(self.exchanges.progress().map(Event::Filling));
+            let lane = Lane::Exchange { round, last: false };
+            state.sender().send(peer, lane, Message::Credit { round }, output);
+            return None;
+        };
+        let (_, incoming) = self.exchanges.incoming.remove(at);
+        Some((captured, Completed { peer, incoming, has_stream: number > 0 }))
+    }
+
+    /// Checks the vector at the end of a delta, and distrusts a sender whose claim is impossible.
+    pub(crate) fn trusts(
+        &mut self,
+        state: &mut Replicated,
+        peer: NodeId,
+        captured: &Captured,
+        output: &mut Output,
+    ) -> bool {
+        // Now that the greatest stamp has come, no number can be greater than its counter.
+        let claim = state.judge_claim(&captured.vector);
+        let verdict = claim.and_then(|()| state.judge_capture(captured));
+        verdict.map_err(|why| self.distrust(state, peer, why, output)).is_ok()
+    }
+
+    /// Ends a delta whose vector was merged.
+    pub(crate) fn end_delta(
+        &mut self,
+        state: &mut Replicated,
+        now: Time,
+        delta: Completed,
+        output: &mut Output,
+    ) {
+        let Completed { peer, incoming, has_stream } = delta;
+        let round = incoming.round;
+        state.counters.deltas_filled += 1;
+        output.events.push(Event::Filled { peer, round, writes: incoming.writes });
+        self.compared(state, peer, round, output);
+        if incoming.is_long() {
+            self.ask_postponed(state, now, output);
+        }
+        if has_stream {
+            let lane = Lane::Exchange { round, last: true };
+            state.sender().send(peer, lane, Message::Credit { round }, output);
+        }
+    }
+
+    /// Asks a peer what it holds. The answer goes to `token`.
+    pub(crate) fn ask(
+        &mut self,
+        state: &mut Replicated,
+        token: Token,
+        peer: NodeId,
+        dot: Option<Dot>,
+        output: &mut Output,
+    ) {
+        let round = RoundId(state.rng.u64(..));
+        if self.asked.len() == ASKED_MAX {
+            self.asked.pop_front();
+        }
+        self.asked.push_back((round, token, peer));
+        state.sender().send(peer, Lane::Push, Message::Ask { round, dot }, output);
+    }
+
+    /// Who waits for this answer of a peer.
+    pub(crate) fn take_asker(&mut self, peer: NodeId, round: RoundId) -> Option<Token> {
+        let at = self.asked.iter().position(|asked| asked.0 == round && asked.2 == peer)?;
+        self.asked.remove(at).map(|(_, token, _)| token)
+    }
+
+    /// Opens the first round with a new peer. If a round moves writes both ways, one of the two suffices.
+    pub(crate) fn open_first_round(
+        &mut self,
+        state: &mut Replicated,
+        now: Time,
+        peer: NodeId,
+        output: &mut Output,
+    ) {
+        if state.config.strategy != Strategy::PushPull || state.config.node < peer {
+            self.open_round(state, now, peer, output);
+        }
+    }
+
+    /// Gives up the deltas that have stalled.
+    pub(crate) fn give_up_stalled(
+        &mut self,
+        state: &mut Replicated,
+        now: Time,
+        output: &mut Output,
+    ) {
+        let slack = self.exchange_slack(now);
+        self.give_up(state, |_, deadline| deadline + slack <= now, output);
+    }
+}

@@ -1,0 +1,95 @@
+//! Deleted and expired keys under a memory limit.
+
+use super::cluster_tests::{Cluster, LONG, SECOND, id};
+use crate::protocol::command::operation::{Answer, Keys, Mode, Operation, Text};
+use crate::protocol::shard::Careless;
+
+fn limited(mode: Mode) -> Cluster {
+    let mut cluster =
+        Cluster::with(3, Careless::No, |config| config.memory_bytes_max = Some(20_000));
+    if mode == Mode::Strong {
+        cluster.switch(mode);
+    }
+    cluster
+}
+
+fn delete(cluster: &mut Cluster, key: &str) {
+    cluster.ask(0, Operation::Keys(Keys::Delete(vec![key.into()])));
+}
+
+/// Writes keys that are deleted or expire, until a write is refused.
+fn fill(cluster: &mut Cluster, deletes: bool) {
+    for number in 0..400 {
+        let key = format!("key{number}");
+        if !cluster.set(0, &key, 2) {
+            return;
+        }
+        if deletes {
+            delete(cluster, &key);
+        }
+    }
+    assert!(deletes, "expired keys never filled the memory");
+}
+
+#[test]
+fn a_majority_frees_memory_and_the_absent_member_resyncs() {
+    for mode in [Mode::Eventual, Mode::Strong] {
+        for deletes in [true, false] {
+            let mut cluster = limited(mode);
+            assert!(cluster.set(0, "deleted", 9_000));
+            cluster.pass(SECOND);
+            assert!(cluster.set(2, "own", 9_000));
+            cluster.stop(2);
+            delete(&mut cluster, "deleted");
+            fill(&mut cluster, deletes);
+            cluster.pass(25 * SECOND);
+            assert!(cluster.cells(0) < 10, "{mode:?}, {deletes}: {}", cluster.cells(0));
+            assert!(cluster.set(0, "later", 9_000) && cluster.set(1, "later", 9_000));
+            cluster.start(2);
+            cluster.pass(30 * SECOND);
+            assert!(cluster.agree(), "{mode:?}, {deletes}");
+            // In strong mode this needs the returned member's vote.
+            cluster.stop(0);
+            for at in 1..3 {
+                let shown = ["own", "later", "deleted"].map(|key| {
+                    cluster.ask(at, Operation::Text(Text::Get(key.into()))) != Answer::Nil
+                });
+                assert_eq!(shown, [true, true, false], "{mode:?}, {deletes}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_minority_retires_nobody_and_names_the_command() {
+    let mut cluster = limited(Mode::Eventual);
+    (1..3).for_each(|at| cluster.stop(at));
+    fill(&mut cluster, true);
+    cluster.pass(LONG);
+    assert_eq!(cluster.shard(0).roster.actives().count(), 3);
+    let advice = cluster.shard(0).memory_advice().unwrap();
+    assert!(advice.contains("`quorumor retire ") && advice.contains("1 more"), "{advice}");
+}
+
+#[test]
+fn live_data_below_the_limit_retires_nobody() {
+    let mut cluster = limited(Mode::Eventual);
+    cluster.stop(2);
+    let mut number = 0;
+    while !cluster.shard(0).state.uses_memory(90) {
+        number += 1;
+        cluster.set(0, &format!("key{number}"), 9_000);
+    }
+    delete(&mut cluster, "key1");
+    cluster.pass(LONG);
+    assert!(cluster.shard(0).roster.active(id(2)).is_some());
+}
+
+#[test]
+fn members_without_a_limit_hurry_for_one_that_is_full() {
+    let mut cluster = Cluster::new(3);
+    cluster.shards[0].as_mut().unwrap().limit_memory(Some(20_000));
+    fill(&mut cluster, false);
+    cluster.pass(25 * SECOND);
+    assert_eq!(cluster.cells(0), 0);
+}

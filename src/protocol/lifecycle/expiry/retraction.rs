@@ -1,0 +1,63 @@
+//! Taking claims back after the clocks were set back.
+//!
+//! A claim made while all clocks were ahead names a time in the future. If it went on gaining dots,
+//! live keys would count as purgeable, and a write to one would drop its other fields and its TTL.
+//! It cannot simply be dropped either, as another member may have purged keys by it. So a member
+//!
+//! 1. lowers `judged`, which stops every member's `ripe` from growing;
+//! 2. waits until all have done so, and have agreed on what all claim to be purgeable;
+//! 3. purges those keys, and then lowers the rest of its claim.
+
+use super::{Expiry, Slice};
+use crate::protocol::gossip::Gossip;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Stamp;
+use crate::protocol::model::time::WallTime;
+use crate::protocol::state::Replicated;
+use crate::protocol::store::claim::{Claim, Ripe};
+use crate::protocol::store::deadlines::bound_before;
+use crate::protocol::store::index::Slot;
+use crate::protocol::wire::boundary::Output;
+
+impl Expiry {
+    /// Whether this node's claim names a time that its clock has not reached.
+    pub(crate) fn claim_is_ahead(&self, state: &Replicated) -> bool {
+        let (own, heard) = (&self.own, state.wall_heard());
+        let claimed = own.judged.max(own.ripe.until);
+        WallTime(0) < heard && heard < claimed && state.wall() < claimed
+    }
+
+    /// Takes the next step, and answers what to claim now.
+    pub(crate) fn retract(
+        &mut self,
+        state: &mut Replicated,
+        gossip: &Gossip,
+        claims: Option<&[(NodeId, Stamp, Claim)]>,
+        output: &mut Output,
+    ) -> Claim {
+        let (wall, mut own) = (state.wall(), self.own.clone());
+        if own.judged > wall {
+            return Claim { judged: bound_before(self.well_passed(state)), ..own };
+        }
+        let all = || claims.into_iter().flatten().map(|(.., claim)| claim);
+        let Some(ripe) = Ripe::common(all().map(|claim| claim.ripe.clone())) else { return own };
+        if all().any(|claim| claim.judged > wall) {
+            return own;
+        }
+        if ripe.until > wall && !all().all(|claim| claim.agreed.covers(&ripe)) {
+            own.agreed.merge(&ripe);
+            return own;
+        }
+        let from = (bound_before(wall).0.saturating_add(1), Slot(0));
+        let is_agreed =
+            |(_, slot)| state.store.key_at(slot).is_some_and(|key| state.store.is_agreed(&key));
+        if own.agreed.until > wall && state.store.ended_from(from, own.agreed.until).any(is_agreed)
+        {
+            self.take_out(state, gossip, Slice { agreed: own.agreed.clone(), from }, output);
+            return own;
+        }
+        own.ripe.until = own.ripe.until.min(bound_before(wall));
+        own.agreed.until = own.agreed.until.min(own.ripe.until);
+        own
+    }
+}

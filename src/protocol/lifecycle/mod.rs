@@ -1,0 +1,9 @@
+//! The life of members and of data: roster, tombstone collection, expiry, resync and start-up.
+
+pub(crate) mod anew;
+pub mod expiry;
+pub mod rebuild;
+pub mod restore;
+pub mod roster;
+pub mod stability;
+pub(crate) mod startup;

@@ -1,0 +1,521 @@
+//! The roster: who belongs to the cluster, and from whom writes are taken.
+//!
+//! # Entries are cells
+//! The roster has one cell per member, under a key of the store's own: it spreads, merges and
+//! converges like everything else. A node writes its own entry when it first meets somebody, and
+//! after it has begun a new life; others may write that it is retired. That entries are ordinary
+//! writes is what makes collection safe (`stability`): whoever holds all that a member had written
+//! or seen also knows whom that member had let in by then.
+//!
+//! Who is let in, and who gives way, is decided when a link comes up: see `gate`.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use crate::protocol::gossip::Gossip;
+use crate::protocol::model::cell;
+use crate::protocol::model::cell::{CellWrite, Content, Field, Write};
+use crate::protocol::model::config::Config;
+use crate::protocol::model::digest::DigestHash;
+use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::stamp::{Dot, Stamp};
+use crate::protocol::model::time::{Time, WallTime};
+use crate::protocol::model::version::{Intervals, VersionVector};
+use crate::protocol::state::Replicated;
+use crate::protocol::store::Store;
+use crate::protocol::wire::declaration;
+
+pub use crate::protocol::wire::member::{
+    Former, Greet, MEMBERS_MAX, Member, Rank, Standing, State,
+};
+
+mod gate;
+mod replacement;
+
+pub(crate) use crate::protocol::wire::declaration::{Declaration, Site};
+
+/// The key of the roster.
+const ROSTER_KEY: &[u8] = cell::RESERVED_PREFIX;
+
+/// The longest name in an entry, in bytes.
+const NAME_BYTES_MAX: usize = 256;
+
+/// The greatest number of a life that others are believed, and of one that a record names: it grows
+/// by 2³² with every start, so that this is a start every second for some ten years with room above.
+pub(crate) const INCARNATION_MAX: u64 = 1 << 62;
+
+/// How many of its former origins a member names.
+const FORMER_MAX: usize = 8;
+
+/// The present life of another node, as far as it is known here.
+#[derive(Clone, Copy, Debug, Default)]
+struct Life {
+    incarnation: u64,
+    origin: Option<Origin>,
+    greeting: u32,
+    /// Incarnations up to this one are over.
+    over: u64,
+}
+
+/// Who belongs. See the module's documentation.
+#[derive(Debug, Default)]
+pub(crate) struct Roster {
+    members: BTreeMap<NodeId, (Stamp, Member)>,
+    declarations: BTreeMap<NodeId, Declaration>,
+    lives: BTreeMap<NodeId, Life>,
+    /// Members whose entries have changed since they were last looked at, and the first for whose there was no
+    /// room.
+    changed: BTreeSet<NodeId>,
+    /// Whether there was no room for an entry.
+    is_full: bool,
+    /// The dot of this node's own entry.
+    own: Option<Dot>,
+    greetings: u32,
+    /// Whether this node was told to leave, and so must not come back by itself.
+    leaving: bool,
+    /// Since when members are away.
+    away: BTreeMap<NodeId, Time>,
+}
+
+impl Roster {
+    /// Takes note of an entry that stands from now on.
+    pub(crate) fn note(&mut self, field: &Field, stamp: Stamp, content: &Content) {
+        let id = <[u8; 16]>::try_from(field.as_bytes()).map(NodeId::from_bytes);
+        let (Ok(node), Some(value)) = (id, content.value()) else { return };
+        let Some((member, declaration)) = declaration::decode(value) else { return };
+        let room = self.members.len() < MEMBERS_MAX || self.members.contains_key(&node);
+        let fits = member.name.len() <= NAME_BYTES_MAX && member.former.len() <= FORMER_MAX;
+        if !fits || member.incarnation > INCARNATION_MAX {
+            return;
+        }
+        if !room {
+            if !std::mem::replace(&mut self.is_full, true) {
+                self.changed.insert(node);
+            }
+            return;
+        }
+        let over = match member.state {
+            State::Active => member.incarnation.saturating_sub(1),
+            State::Retired | State::Left => member.incarnation,
+        };
+        let life = self.lives.entry(node).or_default();
+        life.over = life.over.max(over);
+        self.members.insert(node, (stamp, member));
+        match declaration {
+            Some(declaration) => self.declarations.insert(node, declaration),
+            None => self.declarations.remove(&node),
+        };
+        self.changed.insert(node);
+    }
+
+    /// The origin of a member that takes part.
+    pub(crate) fn active(&self, node: NodeId) -> Option<Origin> {
+        let (_, member) = self.members.get(&node)?;
+        (member.state == State::Active).then_some(member.origin)
+    }
+
+    /// The members that take part, with their origins.
+    pub(crate) fn actives(&self) -> impl Iterator<Item = (NodeId, Origin)> {
+        self.members.keys().filter_map(|node| Some((*node, self.active(*node)?)))
+    }
+
+    /// Which writes of former origins their members have seen to, for one that holds this.
+    pub(crate) fn seen_to(&self, vector: &VersionVector) -> BTreeMap<Origin, RangeInclusive<u64>> {
+        let former = self.members.values().flat_map(|(_, member)| &member.former);
+        let dense = |origin| vector.origin(origin).map_or(0, Intervals::dense);
+        let former = former.filter(|former| former.by.seq <= dense(former.by.origin));
+        former.map(|former| (former.origin, former.first..=former.last)).collect()
+    }
+
+    /// Whether `origin` is the present life of a peer.
+    pub(crate) fn is_life(&self, peer: NodeId, origin: Origin) -> bool {
+        self.lives.get(&peer).is_some_and(|life| life.origin == Some(origin))
+    }
+
+    /// Takes note of a greeting; `None` if it is a late one, else whether it begins a new life.
+    pub(crate) fn meet(&mut self, peer: NodeId, origin: Origin, greet: &Greet) -> Option<bool> {
+        if self.lives.len() >= MEMBERS_MAX && !self.lives.contains_key(&peer) {
+            return None;
+        }
+        let life = self.lives.entry(peer).or_default();
+        let before = (life.incarnation, life.greeting);
+        if (greet.incarnation, greet.number) <= before && life.origin.is_some() {
+            return None;
+        }
+        let new = life.origin != Some(origin);
+        if new && life.origin.is_some() && greet.incarnation == life.incarnation {
+            return None;
+        }
+        (life.incarnation, life.greeting) = (greet.incarnation, greet.number);
+        life.origin = Some(origin);
+        Some(new)
+    }
+
+    /// Whether a later life of a peer is known than this one.
+    pub(crate) fn is_older(&self, peer: NodeId, incarnation: u64) -> bool {
+        self.lives.get(&peer).is_some_and(|life| incarnation < life.incarnation)
+    }
+
+    pub(crate) fn is_over(&self, peer: NodeId, incarnation: u64) -> bool {
+        self.lives.get(&peer).is_some_and(|life| incarnation <= life.over)
+    }
+
+    /// The roster as a shard that has risen finds it in its store.
+    pub(crate) fn of(config: &Config, store: &Store) -> Self {
+        let mut roster = Self::default();
+        for (stamp, dot, cell) in store.cells_of(ROSTER_KEY) {
+            roster.note(&cell.field, stamp, &cell.content);
+            let own = cell.field.as_bytes() == config.node.to_bytes();
+            if own && roster.active(config.node) == Some(config.origin) {
+                roster.own = Some(dot);
+            }
+        }
+        roster
+    }
+}
+
+/// What a changed entry requires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Consequence {
+    /// There is no room for this member.
+    Unlisted(NodeId),
+    /// The link to this member rests on an outdated handshake.
+    Regreet(NodeId),
+    /// This node must go on as a new incarnation, with a number above `after`.
+    Renew { after: u64 },
+    /// This node's entry names an earlier incarnation.
+    Enroll,
+}
+
+/// The cell that writes a member's entry.
+pub(crate) fn entry_cell(
+    state: &Replicated,
+    node: NodeId,
+    member: &Member,
+    declaration: Option<&Declaration>,
+) -> CellWrite {
+    let field = Field::new(&node.to_bytes());
+    let (key, seen) = state.store.prepare(ROSTER_KEY, &field, state.config.origin);
+    CellWrite {
+        key,
+        field,
+        content: Content::from(&declaration::encode(member, declaration)[..]),
+        seen,
+    }
+}
+
+impl Roster {
+    /// All members, past ones included.
+    pub(crate) fn members(&self) -> impl Iterator<Item = (NodeId, &Member)> {
+        self.members.iter().map(|(node, (_, member))| (*node, member))
+    }
+
+    pub(crate) fn member(&self, node: NodeId) -> Option<&Member> {
+        self.members.get(&node).map(|(_, member)| member)
+    }
+
+    /// The stamp of a member's entry.
+    pub(crate) fn stamp(&self, node: NodeId) -> Option<Stamp> {
+        self.members.get(&node).map(|(stamp, _)| *stamp)
+    }
+
+    pub(crate) fn declaration(&self, node: NodeId) -> Option<&Declaration> {
+        self.declarations.get(&node)
+    }
+
+    pub(crate) fn declarations(&self) -> impl Iterator<Item = &Declaration> {
+        self.declarations.values()
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.leaving
+    }
+
+    pub(crate) fn leave(&mut self) {
+        self.leaving = true;
+    }
+
+    /// Takes back a decision to leave. Returns whether there was one.
+    pub(crate) fn stay(&mut self) -> bool {
+        std::mem::take(&mut self.leaving)
+    }
+
+    /// This node's entry was written as `dot`.
+    pub(crate) fn enrolled(&mut self, dot: Dot) {
+        self.own = Some(dot);
+    }
+
+    pub(crate) fn forget_own_entry(&mut self) {
+        self.own = None;
+    }
+
+    /// Has an entry looked at again, as if it had changed.
+    pub(crate) fn review(&mut self, node: NodeId) {
+        self.changed.insert(node);
+    }
+
+    pub(crate) fn linked(&mut self, peer: NodeId) {
+        self.away.remove(&peer);
+    }
+
+    /// Starts counting a member's absence, unless that has begun. Returns since when it is away.
+    pub(crate) fn unlinked(&mut self, peer: NodeId, now: Time) -> Option<Time> {
+        self.members.contains_key(&peer).then(|| *self.away.entry(peer).or_insert(now))
+    }
+
+    pub(crate) fn away_since(&self, node: NodeId) -> Option<Time> {
+        self.away.get(&node).copied()
+    }
+
+    /// How strong this node's side is.
+    pub(crate) fn rank(&self, state: &Replicated) -> Rank {
+        let first = self.actives().map(|(node, _)| node).min();
+        let members = self.actives().count();
+        Rank {
+            members: u32::try_from(members).unwrap_or(u32::MAX),
+            first: Reverse(first.unwrap_or(state.config.node)),
+            collected: state.horizon.dots(),
+            horizon: DigestHash::of(&state.horizon),
+        }
+    }
+
+    /// The latest origins of this node before the present one.
+    fn former_origins(&self, state: &Replicated) -> Vec<Former> {
+        let Some((_, member)) = self.members.get(&state.config.node) else {
+            return Vec::new();
+        };
+        let nobody = Dot { origin: Origin(0), seq: 0 };
+        let last = Former { origin: member.origin, first: 1, last: 0, by: nobody };
+        let is_over = member.origin != state.config.origin;
+        let mut former: Vec<_> =
+            member.former.iter().copied().chain(is_over.then_some(last)).collect();
+        former.drain(..former.len().saturating_sub(FORMER_MAX));
+        former
+    }
+
+    /// The entry, if one is needed, which tells that this node has seen to what it `had` written under its former origins, as far as its
+    /// donor did not hold that.
+    pub(crate) fn entry_after_resync(
+        &self,
+        state: &Replicated,
+        had: &VersionVector,
+        donors: &VersionVector,
+    ) -> Option<Member> {
+        let by = Dot { origin: state.config.origin, seq: state.seq };
+        let (mut former, mut is_news) = (self.former_origins(state), false);
+        for former in former.iter_mut().filter(|former| former.last == 0) {
+            let dense = |of: &VersionVector| of.origin(former.origin).map_or(0, Intervals::dense);
+            let (first, last) = (dense(donors) + 1, dense(had));
+            if first <= last {
+                (former.first, former.last, former.by, is_news) = (first, last, by, true);
+            }
+        }
+        is_news.then(|| self.entry_with(state, former))
+    }
+
+    /// What this node's entry should say now.
+    pub(crate) fn own_entry(&self, state: &Replicated) -> Member {
+        self.entry_with(state, self.former_origins(state))
+    }
+
+    fn entry_with(&self, state: &Replicated, former: Vec<Former>) -> Member {
+        let config = &state.config;
+        Member {
+            state: if self.leaving { State::Left } else { State::Active },
+            origin: config.origin,
+            incarnation: config.incarnation,
+            name: config.name.chars().take(NAME_BYTES_MAX / 4).collect(),
+            former,
+        }
+    }
+
+    /// What follows from the next changed entry that needs any action.
+    pub(crate) fn next_consequence(
+        &mut self,
+        state: &Replicated,
+        gossip: &Gossip,
+        now: Time,
+    ) -> Option<Consequence> {
+        while let Some(node) = self.changed.pop_first() {
+            let Some((_, member)) = self.members.get(&node) else {
+                return Some(Consequence::Unlisted(node));
+            };
+            let (entry, origin, incarnation) = (member.state, member.origin, member.incarnation);
+            if node != state.config.node {
+                // It says so itself: it is cut off from here, but not lost.
+                if entry == State::Active
+                    && let Some(since) = self.away.get_mut(&node)
+                {
+                    *since = now;
+                }
+                let open = gossip.peers().live(node).is_some_and(|link| link.takes || link.gives);
+                if open && (entry != State::Active || !self.is_life(node, origin)) {
+                    return Some(Consequence::Regreet(node));
+                }
+                continue;
+            }
+            let is_own = origin == state.config.origin;
+            match entry {
+                State::Active | State::Left if is_own => {}
+                State::Retired if is_own => return Some(Consequence::Renew { after: 0 }),
+                _ if incarnation >= state.config.incarnation => {
+                    return Some(Consequence::Renew { after: incarnation });
+                }
+                _ if !gossip.peers().is_empty() => return Some(Consequence::Enroll),
+                _ => self.own = None,
+            }
+        }
+        None
+    }
+
+    /// Whether more than half of the members are linked, this node included.
+    pub(crate) fn is_with_most(&self, state: &Replicated, gossip: &Gossip) -> bool {
+        let is_here =
+            |node: NodeId| node == state.config.node || gossip.peers().live(node).is_some();
+        let here = self.actives().filter(|(node, _)| is_here(*node)).count();
+        2 * here > self.actives().count()
+    }
+
+    pub(crate) fn describe_member(&self, node: NodeId) -> String {
+        let name = self.members.get(&node).map_or("", |(_, member)| &member.name);
+        format!("member {name:?}")
+    }
+
+    /// Names the members that are down, and what to do about them.
+    pub(crate) fn absence_advice(&self, state: &Replicated, gossip: &Gossip) -> Option<String> {
+        let members = self.actives().map(|(node, _)| node);
+        let mut absent = members
+            .filter(|node| *node != state.config.node && gossip.peers().live(*node).is_none());
+        let node = absent.next()?;
+        let others = match absent.count() {
+            0 => String::new(),
+            count => format!(" The same goes for {count} more: see `quorumor members`."),
+        };
+        Some(format!(
+            "Deleted and expired keys are kept for {}, which is down: start it, or run \
+             `quorumor retire {:.12}`.{others}",
+            self.describe_member(node),
+            node.to_string()
+        ))
+    }
+
+    /// The latest deadline that an active member claims to be purgeable.
+    pub(crate) fn purgeable_until(&self, state: &Replicated) -> WallTime {
+        let counts = |node| node == state.config.node || self.active(node).is_some();
+        let claims = state.store.claims().into_iter().filter(|(node, ..)| counts(*node));
+        claims.map(|(.., claim)| claim.ripe.until).max().unwrap_or_default()
+    }
+}
+
+/// Whether a write is a peer's own entry, under its present origin.
+pub(crate) fn is_entry_of((peer, origin): (NodeId, Origin), entry: &Write) -> bool {
+    let is_it =
+        |cell: &CellWrite| &*cell.key == ROSTER_KEY && cell.field.as_bytes() == peer.to_bytes();
+    matches!(&entry.cells[..], [cell] if is_it(cell)) && entry.stamp.origin == origin
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::protocol::gossip::delta::Captured;
+    use crate::protocol::model::stamp::Lamport;
+    use crate::protocol::model::time::WallTime;
+    use crate::protocol::shard::Shard;
+    use crate::protocol::wire::boundary::Output;
+    use crate::protocol::wire::boundary::{Input, Request, Token};
+    use crate::protocol::wire::event::Distrust;
+    use crate::protocol::wire::event::Event;
+
+    /// Story: a node that was retired goes on with all that it has, and is told that it is behind. It fills itself at
+    /// once, but does not begin anew a third time before a pause.
+    #[test]
+    fn who_was_retired_and_is_behind_begins_anew_once() {
+        let mut shard = Shard::new(Config::new(NodeId(0), Origin(0), 0));
+        let mut output = Output::default();
+        assert!(shard.renew(Time::START, 0, &mut output));
+        shard.rebuild(Time::START, Distrust::Behind, &mut output);
+        assert!(shard.is_filling());
+        let nothing = (&VersionVector::default(), VersionVector::default());
+        assert!(shard.resync.end(&mut shard.state, nothing, &mut output).is_some());
+        shard.rebuild(Time::START, Distrust::Behind, &mut output);
+        assert!(!shard.is_filling());
+    }
+
+    /// Story: a node fills itself, takes a write, and is retired. It goes on filling itself, and does not bring what
+    /// it had written back under the life that is over: in the end all of it is made anew.
+    #[test]
+    fn what_was_written_before_a_life_ended_is_made_anew() {
+        for why in [Distrust::Asked, Distrust::Behind] {
+            let mut shard = Shard::new(Config::new(NodeId(0), Origin(0), 0));
+            let mut output = Output::default();
+            let set = |shard: &mut Shard, key: &[u8], output: &mut Output| {
+                let request = Request::Set { key, value: b"v" };
+                shard.handle(Time::START, Input::Request(Token(0), request), output);
+            };
+            set(&mut shard, b"before", &mut output);
+            shard.rebuild(Time::START, why, &mut output);
+            set(&mut shard, b"meanwhile", &mut output);
+            let shown = |shard: &Shard| {
+                [&b"before"[..], b"meanwhile"].map(|key| shard.reader().contains(key, WallTime(0)))
+            };
+            assert_eq!(shown(&shard), [why == Distrust::Behind, true]);
+            assert!(shard.renew(Time::START + Duration::from_secs(9), 0, &mut output));
+            assert!(shard.is_filling() && shown(&shard) == [false; 2]);
+            let (vector, horizon) = (VersionVector::default(), Some(VersionVector::default()));
+            let nothing = Captured { vector, lamport: Lamport(0), horizon };
+            shard.finish_filling(Time::START + Duration::from_secs(9), nothing, &mut output);
+            assert_eq!(shown(&shard), [true; 2], "{why:?}");
+        }
+    }
+
+    /// Story: a member that cannot be reached says through others that it takes part: it is not lost, and is
+    /// counted as away anew.
+    #[test]
+    fn who_is_heard_of_is_not_lost() {
+        let mut shard = Shard::new(Config::new(NodeId(0), Origin(0), 0));
+        let (node, later) = (NodeId(1), Time::START + Duration::from_secs(9));
+        let mut hear = |state, now| {
+            let member = Member {
+                state,
+                origin: Origin(1),
+                incarnation: 1,
+                name: String::new(),
+                former: Vec::new(),
+            };
+            shard.roster.away.entry(node).or_insert(Time::START);
+            shard.enroll(now, node, member, &mut Output::default());
+            shard.settle_roster(now, &mut Output::default());
+            shard.away_since(node)
+        };
+        assert_eq!(hear(State::Retired, later), Some(Time::START));
+        assert_eq!(hear(State::Active, later), Some(later));
+    }
+
+    /// A cluster remembers so many members and no more. Of the first for whom there is no room it says so.
+    #[test]
+    fn a_full_roster_says_so_once() {
+        let mut shard = Shard::new(Config::new(NodeId(0), Origin(0), 0));
+        let mut unlisted = Vec::new();
+        for node in 1..MEMBERS_MAX as u64 + 3 {
+            assert_eq!(shard.is_roster_full(), node > MEMBERS_MAX as u64 + 1);
+            let (state, name) = (State::Active, String::new());
+            let member =
+                Member { state, origin: Origin(node), incarnation: 1, name, former: Vec::new() };
+            let mut output = Output::default();
+            shard.enroll(Time::START, NodeId(node.into()), member, &mut output);
+            shard.settle_roster(Time::START, &mut output);
+            unlisted.extend(output.events.into_iter().filter_map(|event| match event {
+                Event::Unlisted { node } => Some(node),
+                _ => None,
+            }));
+        }
+        assert_eq!(unlisted, [NodeId(MEMBERS_MAX as u128 + 1)]);
+    }
+}

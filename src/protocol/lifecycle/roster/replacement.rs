@@ -1,0 +1,60 @@
+//! Which absent members a starting node replaces.
+//!
+//! A node that restarts without its data directory has a new identity. Its old one would block tombstone
+//! collection and count towards every majority, so the new node retires it. Retiring a member by mistake
+//! loses nothing: it rejoins, resyncs and keeps the writes that only it had.
+
+use super::Roster;
+use crate::protocol::gossip::Gossip;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::state::Replicated;
+use crate::protocol::wire::declaration::Site;
+
+impl Roster {
+    /// Lists the unlinked members, in any state, that ran where this node runs.
+    ///
+    /// A name or an address alone counts only for a new identity. Nothing counts that a linked member
+    /// shares: cloned machines have one host name, and containers on several hosts one address.
+    pub(crate) fn predecessors(
+        &self,
+        state: &Replicated,
+        gossip: &Gossip,
+        site: Site,
+        is_new: bool,
+    ) -> Vec<NodeId> {
+        let site_of = |node: NodeId| self.declarations.get(&node).and_then(|it| it.site);
+        let name_of = |node: NodeId| self.members.get(&node).map(|(_, it)| &it.name);
+        let same_name = |node| name_of(node) == name_of(state.config.node);
+        let has_port = site.address.port() != 0;
+        let same_address =
+            |node| has_port && site_of(node).is_some_and(|it| it.address == site.address);
+        let same_site = |node| same_name(node) && site_of(node) == Some(site);
+        let is_unique = |same: &dyn Fn(NodeId) -> bool| !gossip.peers().ids().any(same);
+        // In-memory nodes on free ports of one machine all look alike, and no partition parts them.
+        let by_site = is_unique(&same_site) || !has_port && site.directory.is_none();
+        let by_name = is_new && is_unique(&same_name);
+        let by_address = is_new && is_unique(&same_address);
+        let absent = self.members.keys().copied().filter(|node| !gossip.is_linked(state, *node));
+        absent
+            .filter(|&it| {
+                by_site && same_site(it)
+                    || by_name && same_name(it)
+                    || by_address && same_address(it)
+            })
+            .collect()
+    }
+
+    /// The active members among `nodes`; `None` if there are any, and no majority of the rest is linked.
+    pub(crate) fn replaceable(
+        &self,
+        state: &Replicated,
+        gossip: &Gossip,
+        nodes: &[NodeId],
+    ) -> Option<Vec<NodeId>> {
+        let actives = self.actives().map(|(node, _)| node);
+        let (replaced, rest): (Vec<_>, Vec<_>) = actives.partition(|node| nodes.contains(node));
+        let has_majority =
+            2 * rest.iter().filter(|node| gossip.is_linked(state, **node)).count() > rest.len();
+        (has_majority || replaced.is_empty()).then_some(replaced)
+    }
+}

@@ -1,0 +1,61 @@
+//! Memory pressure: when deleted and expired keys must go sooner than usual.
+//!
+//! Purging them needs every active member (`stability`, `expiry`). Near the memory limit a majority
+//! retires an absent member after seconds instead of `retire_after`. The member resyncs when it
+//! returns and writes again what only it had (`rebuild`).
+
+use std::time::Duration;
+
+use super::Collection;
+use crate::protocol::lifecycle::roster::Roster;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::state::Replicated;
+use crate::protocol::wire::notice::Notice;
+
+/// From this share on, absent members are retired. The rest takes writes until the purge is done.
+const RETIRE_PERCENT: usize = 75;
+
+/// How long a member may be unlinked under pressure: long enough to dial it again.
+const ABSENCE_MAX: Duration = Duration::from_secs(2);
+
+/// The same when a purge would free little: long enough for a restart.
+const RESTART_TIME: Duration = Duration::from_secs(60);
+
+/// Below the limit, a resync is worth its cost only if at least one cell in so many can be purged.
+const GARBAGE_RATIO: usize = 16;
+
+impl Collection {
+    /// Whether a member that has been absent for so long is to be retired, because that is about to stop writes.
+    pub(crate) fn evicts(
+        &mut self,
+        state: &mut Replicated,
+        roster: &Roster,
+        node: NodeId,
+        absence: Duration,
+    ) -> bool {
+        if self.absence_max(state).is_none_or(|most| absence < most) || !self.evicted.insert(node) {
+            return false;
+        }
+        state.notify(Notice::Warning(format!(
+            "retiring {}, which is down: deleted and expired keys kept for it are filling \
+             --max-memory. It does not vote until it has returned and resynced, and keeps the writes \
+             that only it has",
+            roster.describe_member(node)
+        )));
+        true
+    }
+
+    /// How long a member may be absent at the current pressure; `None` without pressure.
+    fn absence_max(&self, state: &Replicated) -> Option<Duration> {
+        if !state.uses_memory(RETIRE_PERCENT) {
+            return None;
+        }
+        let expired = state.store.keys_live() - state.store.keys_shown(state.wall());
+        // An expired key has at least a value and a deadline.
+        let garbage = state.store.tombstones() + 2 * expired;
+        match garbage * GARBAGE_RATIO >= state.store.cells() {
+            true => Some(ABSENCE_MAX),
+            false => state.is_full().then_some(RESTART_TIME),
+        }
+    }
+}

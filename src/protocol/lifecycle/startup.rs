@@ -1,0 +1,242 @@
+//! A node's way from its start to full membership: link, catch up, replace its predecessor, vote.
+//!
+//! Start-up ends once the cluster can lose another node. It never begins again, so a healthy node does not
+//! turn unready because a peer is down.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+use crate::protocol::wire::declaration::Site;
+
+/// How long after its first link a node waits for the other members before it takes them for absent.
+const LINK_TIME: Duration = Duration::from_secs(3);
+
+/// How long an in-memory node waits to be found before it takes itself for the first of a new cluster:
+/// longer than the longest pause between two dials of a peer.
+const REDIAL_TIME: Duration = Duration::from_secs(8);
+
+/// How long a node in eventual mode waits to become a voter. It serves without that, and the voters may be lost.
+const VOTE_TIME: Duration = Duration::from_secs(30);
+
+/// How the operator started a node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Launch {
+    pub(crate) site: Site,
+    /// The explicit `--consistency`.
+    pub(crate) flag: Option<Mode>,
+    /// How many members a new strong cluster waits for, if fewer than `Config::voters`.
+    pub(crate) initial_voters: Option<usize>,
+    /// Random bytes from the system, which seed the consensus library.
+    pub(crate) entropy: [u8; 32],
+}
+
+/// Why a starting node is not ready.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum Unready {
+    #[error("starting: has met no peer yet")]
+    Alone,
+    #[error("starting: connecting to the other members")]
+    Linking,
+    #[error("starting: catching up on writes from its peers")]
+    Behind,
+    #[error("starting: not yet an up-to-date voter")]
+    NotVoting,
+    #[error("starting: the consistency mode is being switched")]
+    Switching,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    Alone {
+        since: Time,
+    },
+    Linking {
+        since: Time,
+    },
+    /// The node has the cluster's roster and data.
+    Joined {
+        since: Time,
+    },
+    Ready,
+}
+
+/// The state of start-up.
+#[derive(Clone, Debug)]
+pub(crate) struct Startup {
+    launch: Launch,
+    stage: Stage,
+    /// Whether this identity has never been in a roster.
+    is_new: bool,
+    /// Peers linked during start-up. They ran beside this node, so it does not replace them.
+    met: BTreeSet<NodeId>,
+    /// Members to retire as soon as a majority is linked.
+    replaces: Vec<NodeId>,
+}
+
+/// The facts on which start-up depends.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct StartupView {
+    pub(crate) has_peer: bool,
+    /// Whether a handshake has opened a link both ways; and whether all links to members and peers are so.
+    pub(crate) has_open_link: bool,
+    pub(crate) has_all_links: bool,
+    /// Whether the roster has several active members.
+    pub(crate) has_members: bool,
+    pub(crate) has_data: bool,
+    pub(crate) is_durable: bool,
+    pub(crate) is_catching_up: bool,
+    /// Whether this node should be an up-to-date voter and is not.
+    pub(crate) owes_vote: bool,
+    pub(crate) is_strong: bool,
+    pub(crate) is_switch_due: bool,
+}
+
+impl Startup {
+    pub(crate) fn new(now: Time, launch: Launch, is_new: bool) -> Self {
+        Self {
+            launch,
+            stage: Stage::Alone { since: now },
+            is_new,
+            met: BTreeSet::new(),
+            replaces: Vec::new(),
+        }
+    }
+
+    pub(crate) fn launch(&self) -> &Launch {
+        &self.launch
+    }
+
+    pub(crate) fn is_new(&self) -> bool {
+        self.is_new
+    }
+
+    pub(crate) fn has_met(&self, node: NodeId) -> bool {
+        self.met.contains(&node)
+    }
+
+    pub(crate) fn has_joined(&self) -> bool {
+        matches!(self.stage, Stage::Joined { .. } | Stage::Ready)
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        self.stage == Stage::Ready
+    }
+
+    /// The members to retire.
+    pub(crate) fn replaces(&self) -> &[NodeId] {
+        &self.replaces
+    }
+
+    pub(crate) fn replace(&mut self, nodes: Vec<NodeId>) {
+        self.replaces = nodes;
+    }
+
+    /// Whether [`Self::advance`] or a retirement has work to do.
+    pub(crate) fn is_starting(&self, has_peer: bool) -> bool {
+        match self.stage {
+            Stage::Alone { .. } => has_peer,
+            Stage::Linking { .. } | Stage::Joined { .. } => true,
+            Stage::Ready => !self.replaces.is_empty(),
+        }
+    }
+
+    /// Says why start-up has not finished.
+    pub(crate) fn unready(&self, now: Time, view: &StartupView) -> Option<Unready> {
+        match self.stage {
+            Stage::Ready => None,
+            Stage::Alone { since } if !view.has_peer => {
+                let patience = match view.is_durable {
+                    true if !view.has_members && view.has_data => Duration::ZERO,
+                    true => LINK_TIME,
+                    false => REDIAL_TIME,
+                };
+                (now.since(since) < patience).then_some(Unready::Alone)
+            }
+            _ if view.is_catching_up => Some(Unready::Behind),
+            Stage::Alone { .. } | Stage::Linking { .. } => Some(Unready::Linking),
+            Stage::Joined { since }
+                if view.owes_vote && (view.is_strong || now.since(since) < VOTE_TIME) =>
+            {
+                Some(Unready::NotVoting)
+            }
+            Stage::Joined { .. } => view.is_switch_due.then_some(Unready::Switching),
+        }
+    }
+
+    /// Takes the next step. Returns whether this node has just joined.
+    pub(crate) fn advance(
+        &mut self,
+        now: Time,
+        peers: impl Iterator<Item = NodeId>,
+        view: &StartupView,
+    ) -> bool {
+        self.met.extend(peers);
+        self.replaces.retain(|node| !self.met.contains(node));
+        let had_joined = self.has_joined();
+        if let Stage::Alone { .. } = self.stage {
+            self.stage = Stage::Linking { since: now };
+        }
+        let has_linked = |since| {
+            view.has_open_link
+                && !view.is_catching_up
+                && (view.has_all_links || now.since(since) >= LINK_TIME)
+        };
+        self.stage = match self.stage {
+            // A new node that lost its donor has only part of the data, and waits for a member.
+            Stage::Linking { .. } if !view.has_peer && !(self.is_new && view.has_members) => {
+                Stage::Alone { since: now }
+            }
+            Stage::Linking { since } if has_linked(since) => Stage::Joined { since: now },
+            Stage::Joined { .. } if self.unready(now, view).is_none() => Stage::Ready,
+            stage => stage,
+        };
+        self.has_joined() && !had_joined
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn starting(is_new: bool) -> Startup {
+        let site = Site { address: ([127, 0, 0, 1], 7400).into(), directory: None };
+        Startup::new(
+            Time::START,
+            Launch { site, flag: None, initial_voters: None, entropy: [0; 32] },
+            is_new,
+        )
+    }
+
+    #[test]
+    fn a_node_is_ready_after_linking_catching_up_and_voting() {
+        let (mut startup, now) = (starting(true), Time::START);
+        let mut view = StartupView { has_peer: true, is_strong: true, ..StartupView::default() };
+        let mut step = |view: &StartupView| {
+            (startup.advance(now, [NodeId(2)].into_iter(), view), startup.unready(now, view))
+        };
+        assert_eq!(step(&view), (false, Some(Unready::Linking)));
+        (view.has_open_link, view.has_all_links, view.is_catching_up) = (true, true, true);
+        assert_eq!(step(&view), (false, Some(Unready::Behind)));
+        (view.is_catching_up, view.owes_vote) = (false, true);
+        assert_eq!(step(&view), (true, Some(Unready::NotVoting)));
+        view.owes_vote = false;
+        assert_eq!(step(&view), (false, None));
+        assert!(startup.is_ready() && startup.has_met(NodeId(2)));
+    }
+
+    #[test]
+    fn a_lone_node_waits_longer_without_a_disk() {
+        let unready = |is_durable, waited| {
+            starting(false).unready(
+                Time::START + waited,
+                &StartupView { is_durable, ..StartupView::default() },
+            )
+        };
+        assert_eq!(unready(true, LINK_TIME), None);
+        assert_eq!(unready(false, LINK_TIME), Some(Unready::Alone));
+        assert_eq!(unready(false, REDIAL_TIME), None);
+    }
+}

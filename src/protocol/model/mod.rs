@@ -1,0 +1,14 @@
+//! The data model: ids, time, stamps, cells and version vectors. It imports no other part.
+
+pub mod cell;
+pub mod config;
+pub mod digest;
+pub mod glob;
+pub mod id;
+pub(crate) mod number;
+pub(crate) mod packed;
+pub(crate) mod role;
+pub(crate) mod slack;
+pub mod stamp;
+pub mod time;
+pub mod version;

@@ -1,0 +1,231 @@
+//! Numbers as clients write them, and ranges.
+
+use std::ops::Range;
+
+/// How many digits behind the point are exact.
+const FRACTION_DIGITS: usize = 17;
+
+/// How many before it are.
+const WHOLE_DIGITS: usize = 20;
+
+/// One, in units of the last of these digits.
+const ONE: i128 = 10i128.pow(FRACTION_DIGITS as u32);
+
+/// The longest number to the base of 16 that is read.
+const HEXADECIMAL_BYTES_MAX: usize = 64;
+
+/// Why two numbers have no sum.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum NoSum {
+    /// One of them is no number.
+    NotFloat,
+    /// It is not finite.
+    NotFinite,
+}
+
+/// Reads a whole number as strictly as Redis: no blanks, no plus, no zeros in front.
+pub fn integer(bytes: &[u8]) -> Option<i64> {
+    let digits = bytes.strip_prefix(b"-").unwrap_or(bytes);
+    let plain = match digits {
+        [b'0'] => bytes.len() == 1,
+        [b'1'..=b'9', rest @ ..] => digits.len() <= 19 && rest.iter().all(u8::is_ascii_digit),
+        _ => false,
+    };
+    if !plain { None } else { std::str::from_utf8(bytes).ok()?.parse().ok() }
+}
+
+/// The number that shows where peers have counted to `sum` together: none beyond 64 bits.
+pub(crate) fn count_shown(sum: i128) -> i64 {
+    sum.clamp(i64::MIN.into(), i64::MAX.into()) as i64
+}
+
+/// Reads a number with a fraction, or one that is called infinite; not what is no number, nor what is too
+/// great for one.
+pub fn float(bytes: &[u8]) -> Option<f64> {
+    let number = nearest(bytes)?;
+    let too_great = number.is_infinite() && bytes.iter().any(u8::is_ascii_digit);
+    (!too_great).then_some(number)
+}
+
+/// The same as a score has to be: what is too small for one is refused, and not taken for zero.
+pub fn exact_score(bytes: &[u8]) -> Option<f64> {
+    let mut digits = bytes.iter().take_while(|byte| !matches!(byte, b'e' | b'E'));
+    let is_zero = !digits.any(|digit| matches!(digit, b'1'..=b'9'));
+    float(bytes).filter(|number| *number != 0.0 || is_zero)
+}
+
+/// The same as the end of a range: what is too great or too small is infinite or zero, and nothing is zero, too.
+pub fn range_end(bytes: &[u8]) -> Option<f64> {
+    if bytes.is_empty() { Some(0.0) } else { nearest(bytes.trim_ascii_start()) }
+}
+
+fn nearest(bytes: &[u8]) -> Option<f64> {
+    let text = std::str::from_utf8(bytes).ok()?;
+    let number = text.parse().ok().or_else(|| hexadecimal(text))?;
+    (!number.is_nan()).then_some(number)
+}
+
+/// A number to the base of 16, as C writes them: `-0x1.8p3` is -12. None that is longer than anybody writes.
+fn hexadecimal(text: &str) -> Option<f64> {
+    let (negative, digits) = match text.strip_prefix('-') {
+        Some(digits) => (true, digits),
+        None => (false, text.strip_prefix('+').unwrap_or(text)),
+    };
+    let digits = digits.strip_prefix("0x").or_else(|| digits.strip_prefix("0X"))?;
+    if digits.len() > HEXADECIMAL_BYTES_MAX {
+        return None;
+    }
+    let (digits, power) = digits.split_once(['p', 'P']).unwrap_or((digits, "0"));
+    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+    let power = power.parse::<i32>().ok()?.checked_sub(4 * i32::try_from(fraction.len()).ok()?)?;
+    if whole.is_empty() && fraction.is_empty() {
+        return None;
+    }
+    let mut number = 0.0;
+    for digit in whole.chars().chain(fraction.chars()) {
+        number = number * 16.0 + f64::from(digit.to_digit(16)?);
+    }
+    // In two steps, each of which is in range: the power alone may not be where the number is.
+    let power = power.clamp(-2_000, 2_000);
+    let number = number * 2f64.powi(power / 2) * 2f64.powi(power - power / 2);
+    Some(if negative { -number } else { number })
+}
+
+/// The sum of two numbers as text. Decimal where both are short enough, as people expect it and as
+/// it comes out of a Redis whose floats have 128 bits.
+pub(crate) fn sum(one: &[u8], other: &[u8]) -> Result<String, NoSum> {
+    let (first, second) = (float(one), float(other));
+    let (Some(first), Some(second)) = (first, second) else { return Err(NoSum::NotFloat) };
+    if let (Some(one), Some(other)) = (decimal(one), decimal(other)) {
+        let sum = one + other;
+        let (sign, sum) = (if sum < 0 { "-" } else { "" }, sum.abs());
+        let text = format!("{sign}{}.{:0FRACTION_DIGITS$}", sum / ONE, sum % ONE);
+        return Ok(text.trim_end_matches('0').trim_end_matches('.').to_owned());
+    }
+    let sum = first + second;
+    if sum.is_finite() { Ok(sum.to_string()) } else { Err(NoSum::NotFinite) }
+}
+
+/// A score as text, as Redis writes it.
+pub fn score(number: f64) -> String {
+    match number {
+        _ if number.is_nan() => "nan".to_owned(),
+        f64::INFINITY => "inf".to_owned(),
+        f64::NEG_INFINITY => "-inf".to_owned(),
+        0.0 => if number.is_sign_negative() { "-0" } else { "0" }.to_owned(),
+        _ if (1e-4..1e17).contains(&number.abs()) => number.to_string(),
+        _ => {
+            let text = format!("{number:e}");
+            match text.split_once("e-") {
+                Some((digits, power)) => format!("{digits}e-{power:0>2}"),
+                None => text.replace('e', "e+"),
+            }
+        }
+    }
+}
+
+/// A decimal number of so many digits before the point, in units of the last digit that is exact, to which it is
+/// rounded.
+fn decimal(bytes: &[u8]) -> Option<i128> {
+    let (negative, bytes) = match bytes {
+        [b'-', rest @ ..] => (true, rest),
+        [b'+', rest @ ..] => (false, rest),
+        rest => (false, rest),
+    };
+    let mut parts = bytes.splitn(2, |byte| matches!(byte, b'e' | b'E'));
+    let (digits, exponent) = (parts.next()?, parts.next().unwrap_or(b"0"));
+    let exponent: i32 = std::str::from_utf8(exponent).ok()?.parse().ok()?;
+    let mut parts = digits.splitn(2, |byte| *byte == b'.');
+    let (whole, fraction) = (parts.next()?, parts.next().unwrap_or_default());
+    // Of the first digit, in the same units.
+    let first = i64::try_from(whole.len() + FRACTION_DIGITS).ok()? + i64::from(exponent) - 1;
+    let mut sum = 0;
+    for (at, byte) in (0..).zip(whole.iter().chain(fraction)) {
+        let digit = byte.checked_sub(b'0').filter(|digit| *digit <= 9)?;
+        sum += match first - at {
+            -1 => i128::from(digit >= 5),
+            power if power < 0 || digit == 0 => 0,
+            power if power < (WHOLE_DIGITS + FRACTION_DIGITS) as i64 => {
+                i128::from(digit) * 10i128.pow(power as u32)
+            }
+            _ => return None,
+        };
+    }
+    Some(if negative { -sum } else { sum })
+}
+
+/// The elements from `start` to `end`, both included, of `length`; negative ones count from the end.
+pub(crate) fn span(start: i64, end: i64, length: usize) -> Option<Range<usize>> {
+    let size = i64::try_from(length).ok()?;
+    let from = if start < 0 { (size.saturating_add(start)).max(0) } else { start };
+    let to = if end < 0 { size.saturating_add(end) } else { end.min(size - 1) };
+    (from <= to && from < size).then(|| from as usize..to as usize + 1)
+}
+
+/// As [`span`] for the bytes of a string, of which Redis shows the first where the end lies before it.
+pub(crate) fn text_span(start: i64, end: i64, length: usize) -> Option<Range<usize>> {
+    if start < 0 && end < 0 && start > end {
+        return None;
+    }
+    let size = i64::try_from(length).ok()?;
+    let end = if end < 0 { size.saturating_add(end).max(0) } else { end };
+    span(start, end, length)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sums of short decimals are exact, others as exact as a float.
+    #[test]
+    fn sums_are_what_people_expect() {
+        let sum = |one: &str, other: &str| sum(one.as_bytes(), other.as_bytes());
+        assert_eq!(sum("0.1", "0.2").unwrap(), "0.3");
+        assert_eq!(sum("10.50", "0.1").unwrap(), "10.6");
+        assert_eq!(sum("5.0e3", "2.0e2").unwrap(), "5200");
+        assert_eq!(sum("3", "-1.5").unwrap(), "1.5");
+        assert_eq!(sum("-1", "0.25").unwrap(), "-0.75");
+        assert_eq!(sum("0.00001", "1e-10").unwrap(), "0.0000100001");
+        assert_eq!(sum("0", "1e-18").unwrap(), "0");
+        assert_eq!(sum("1.5E+2", "-.5").unwrap(), "149.5");
+        assert_eq!(sum("1e20", "1").unwrap(), "100000000000000000000");
+        assert_eq!(sum("x", "1"), Err(NoSum::NotFloat));
+        assert_eq!(sum("inf", "1"), Err(NoSum::NotFinite));
+        assert_eq!(sum("nan", "1"), Err(NoSum::NotFloat));
+    }
+
+    /// Infinite is what is called so, not what does not fit.
+    #[test]
+    fn floats_are_read_as_in_redis() {
+        assert_eq!(float(b"-inf"), Some(f64::NEG_INFINITY));
+        assert_eq!(float(b"Infinity"), Some(f64::INFINITY));
+        assert_eq!(float(b"1e308"), Some(1e308));
+        for text in ["1e400", "-1e400", "nan", "", " 1", "1 ", "1e"] {
+            assert_eq!(float(text.as_bytes()), None, "{text}");
+        }
+        assert_eq!((range_end(b"1e400"), range_end(b"nan")), (Some(f64::INFINITY), None));
+        assert_eq!(
+            (range_end(b""), range_end(b" 1"), range_end(b" ")),
+            (Some(0.0), Some(1.0), None)
+        );
+        assert_eq!((float(b"0x0p2000"), float(b"0x1p-1074")), (Some(0.0), Some(5e-324)));
+        let sixteens = ["0x10", "-0x1.8p3", "+0X.8P-1", "0x", "0x1.", "0x1p", "0xg"];
+        let read = sixteens.map(|text| float(text.as_bytes()));
+        let numbers = [Some(16.0), Some(-12.0), Some(0.25), None, Some(1.0), None, None];
+        assert_eq!(read, numbers);
+        assert_eq!((exact_score(b"0e5"), exact_score(b"1e-400")), (Some(0.0), None));
+    }
+
+    /// Ranges are cut to what there is.
+    #[test]
+    fn ranges_are_cut() {
+        assert_eq!(span(0, -1, 3), Some(0..3));
+        assert_eq!(span(-100, 100, 3), Some(0..3));
+        assert_eq!(span(1, 0, 3), None);
+        assert_eq!(span(3, 9, 3), None);
+        assert_eq!(span(0, -4, 3), None);
+        assert_eq!(span(i64::MIN, i64::MAX, 0), None);
+        assert_eq!(text_span(0, -4, 3), Some(0..1));
+        assert_eq!(text_span(-1, -2, 3), None);
+    }
+}

@@ -1,0 +1,381 @@
+//! Writes of a message, packed: what follows from the write before is not said again.
+//!
+//! A delta is mostly writes of one origin, one after the other: each has the next number, and a Lamport
+//! counter that is a little greater. So the first write of an origin names it, and the counters of the
+//! next ones are told as steps, and a key that follows itself is not told again. That leaves six bytes
+//! beside the field and value of a cell, and one more with another key, of some 33.
+//!
+//! In a message they are one string of bytes of a form of their own: a busy node takes in hundreds of
+//! thousands in a second, and a third of that was the price of MessagePack, which says of every part
+//! what it is.
+//!
+//! # The bytes
+//! Numbers are in LEB128: seven bits a byte, the least first, and the high bit while more follow. A
+//! string has its length before it. First comes the number of writes; then of each
+//! - a byte that says what is told: its writer, dots that it covers, the number of its cells unless that is one; and
+//!   whether they were asked for one by one;
+//! - if told, the epoch and, in eight bytes, the origin;
+//! - the steps of its Lamport counter and of its number from what the one before lets expect;
+//! - if told, how many dots it covers, and how many cells it has;
+//! - its cells: a byte for what is told, the key unless it is that of the cell before, the field, the value unless
+//!   it is a tombstone, and if there are any the dots that its writer had seen.
+//!
+//! What must stay true: any writes whatever come back as they went. Steps wrap around, so that there are
+//! no numbers, of ours or from outside, for which there is no step, and none that overflow.
+
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serializer};
+use serde_bytes::Bytes;
+
+use super::cell::{
+    CellWrite, Cells, Content, Field, Key, Seen, WRITE_BYTES_MAX, WRITE_OVERHEAD_BYTES, Write,
+};
+use super::id::Origin;
+use super::stamp::{Dot, Epoch, Lamport, Stamp};
+
+/// For so many writes room is made because they are claimed to come: 60 KiB.
+const CLAIMED_MAX: usize = 512;
+
+/// The most that the writes of a message come to, as [`Write::bytes`] has it: twice the longest write, and a part of a
+/// delta is not much longer than one. In a few bytes a long key could be told of a million times.
+const UNPACKED_BYTES_MAX: usize = 2 * WRITE_BYTES_MAX;
+
+/// What is told of a write.
+const WRITER: u8 = 1;
+const COVERS: u8 = 1 << 1;
+const COUNT: u8 = 1 << 2;
+const APART: u8 = 1 << 3;
+
+/// What is told of a cell.
+const KEY: u8 = 1;
+const VALUE: u8 = 1 << 1;
+const SEEN: u8 = 1 << 2;
+
+/// What one write lets expect of the next.
+#[derive(Clone, Copy, Default)]
+struct Expected {
+    writer: Option<(Epoch, Origin)>,
+    lamport: u64,
+    seq: u64,
+}
+
+impl Expected {
+    fn after(write: &Write) -> Self {
+        let Stamp { epoch, lamport, origin } = write.stamp;
+        let seq = write.seq.wrapping_add(write.cells.len() as u64);
+        Self { writer: Some((epoch, origin)), lamport: lamport.0, seq }
+    }
+
+    /// What lets expect something of a first write is its writer alone.
+    fn first(writer: (Epoch, Origin)) -> Self {
+        Self { writer: Some(writer), lamport: 0, seq: 0 }
+    }
+}
+
+/// Packs writes.
+pub(crate) fn serialize<S: Serializer>(writes: &[Write], serializer: S) -> Result<S::Ok, S::Error> {
+    let mut packer = Packer(Vec::with_capacity(writes.iter().map(Write::bytes).sum()));
+    packer.number(writes.len() as u64);
+    let (mut expected, mut key) = (Expected::default(), None);
+    for write in writes {
+        packer.write(write, expected, &mut key);
+        expected = Expected::after(write);
+    }
+    serializer.serialize_bytes(&packer.0)
+}
+
+/// Unpacks writes.
+///
+/// # Errors
+/// When the bytes are none, the first write names no origin, or they come to more than a message has.
+pub(crate) fn deserialize<'a, D: Deserializer<'a>>(
+    deserializer: D,
+) -> Result<Vec<Write>, D::Error> {
+    let mut packed = Packed::new(<&Bytes>::deserialize(deserializer)?);
+    packed.writes().ok_or_else(|| D::Error::custom("invalid packed writes"))
+}
+
+/// Writes as they are packed.
+struct Packer(Vec<u8>);
+
+impl Packer {
+    fn number(&mut self, mut number: u64) {
+        while number >= 0x80 {
+            self.0.push(number as u8 | 0x80);
+            number >>= 7;
+        }
+        self.0.push(number as u8);
+    }
+
+    fn string(&mut self, bytes: &[u8]) {
+        self.number(bytes.len() as u64);
+        self.0.extend_from_slice(bytes);
+    }
+
+    fn write<'a>(&mut self, write: &'a Write, expected: Expected, last: &mut Option<&'a Key>) {
+        let Stamp { epoch, lamport, origin } = write.stamp;
+        let writer = (epoch, origin);
+        let names = expected.writer != Some(writer);
+        let known = if names { Expected::first(writer) } else { expected };
+        let tells = |what, told| if told { what } else { 0 };
+        let covers = write.covers > 0;
+        let many = write.cells.len() != 1;
+        let apart = tells(APART, write.apart);
+        self.0.push(tells(WRITER, names) | tells(COVERS, covers) | tells(COUNT, many) | apart);
+        if names {
+            self.number(epoch.0.into());
+            self.0.extend(origin.0.to_le_bytes());
+        }
+        self.number(lamport.0.wrapping_sub(known.lamport));
+        self.number(write.seq.wrapping_sub(known.seq));
+        if covers {
+            self.number(write.covers.into());
+        }
+        if many {
+            self.number(write.cells.len() as u64);
+        }
+        for CellWrite { key, field, content, seen } in &write.cells {
+            let (names, value) = (last.replace(key) != Some(key), content.value());
+            let has_seen = !seen.entries().is_empty();
+            self.0.push(tells(KEY, names) | tells(VALUE, value.is_some()) | tells(SEEN, has_seen));
+            if names {
+                self.string(key);
+            }
+            self.string(field.as_bytes());
+            if let Some(value) = value {
+                self.string(value);
+            }
+            if has_seen {
+                self.number(seen.entries().len() as u64);
+                for Dot { origin, seq } in seen.entries() {
+                    self.0.extend(origin.0.to_le_bytes());
+                    self.number(*seq);
+                }
+            }
+        }
+    }
+}
+
+/// What has not been unpacked yet, and how many bytes of writes may still come of it.
+struct Packed<'a> {
+    rest: &'a [u8],
+    left: usize,
+}
+
+impl<'a> Packed<'a> {
+    fn new(bytes: &'a [u8]) -> Self {
+        Self { rest: bytes, left: UNPACKED_BYTES_MAX }
+    }
+
+    fn byte(&mut self) -> Option<u8> {
+        let (first, rest) = self.rest.split_first()?;
+        self.rest = rest;
+        Some(*first)
+    }
+
+    fn number(&mut self) -> Option<u64> {
+        let (mut number, mut shift) = (0, 0);
+        loop {
+            let byte = self.byte()?;
+            number |= u64::from(byte & 0x7f).checked_shl(shift)?;
+            if byte < 0x80 {
+                return Some(number);
+            }
+            shift += 7;
+        }
+    }
+
+    fn string(&mut self) -> Option<&'a [u8]> {
+        let length = usize::try_from(self.number()?).ok()?;
+        let (bytes, rest) = self.rest.split_at_checked(length)?;
+        self.rest = rest;
+        Some(bytes)
+    }
+
+    fn origin(&mut self) -> Option<Origin> {
+        let (bytes, rest) = self.rest.split_first_chunk()?;
+        self.rest = rest;
+        Some(Origin(u64::from_le_bytes(*bytes)))
+    }
+
+    /// All of them; `None` if the bytes are no writes.
+    fn writes(&mut self) -> Option<Vec<Write>> {
+        let count = self.number()?;
+        let mut writes = Vec::with_capacity(CLAIMED_MAX.min(usize::try_from(count).ok()?));
+        let (mut expected, mut key) = (Expected::default(), None);
+        for _ in 0..count {
+            let write = self.write(expected, &mut key)?;
+            expected = Expected::after(&write);
+            writes.push(write);
+        }
+        self.rest.is_empty().then_some(writes)
+    }
+
+    fn write(&mut self, mut expected: Expected, key: &mut Option<Key>) -> Option<Write> {
+        self.left = self.left.checked_sub(WRITE_OVERHEAD_BYTES)?;
+        let told = self.byte()?;
+        if told & WRITER != 0 {
+            let epoch = Epoch(self.number()?.try_into().ok()?);
+            expected = Expected::first((epoch, self.origin()?));
+        }
+        let (epoch, origin) = expected.writer?;
+        let lamport = Lamport(expected.lamport.wrapping_add(self.number()?));
+        let seq = expected.seq.wrapping_add(self.number()?);
+        let covers = if told & COVERS == 0 { 0 } else { self.number()?.try_into().ok()? };
+        let count = if told & COUNT == 0 { 1 } else { self.number()? };
+        let mut cells = Cells::new();
+        for _ in 0..count {
+            cells.push(self.cell(key)?);
+        }
+        let apart = told & APART != 0;
+        Some(Write { stamp: Stamp { epoch, lamport, origin }, seq, cells, covers, apart })
+    }
+
+    fn cell(&mut self, last: &mut Option<Key>) -> Option<CellWrite> {
+        let told = self.byte()?;
+        if told & KEY != 0 {
+            *last = Some(self.string()?.into());
+        }
+        let (key, field) = (last.clone()?, Field::new(self.string()?));
+        let content =
+            if told & VALUE == 0 { Content::Tombstone } else { Content::from(self.string()?) };
+        let mut seen = Seen::default();
+        if told & SEEN != 0 {
+            let mut dots = Vec::new();
+            for _ in 0..self.number()? {
+                dots.push(Dot { origin: self.origin()?, seq: self.number()? });
+            }
+            seen = Seen::of(dots)?;
+        }
+        let cell = CellWrite { key, field, content, seen };
+        self.left = self.left.checked_sub(cell.bytes())?;
+        Some(cell)
+    }
+}
+
+/// The levels of nesting that a message can have, with room to spare.
+pub(crate) const DEPTH_MAX: usize = 24;
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde::Serialize;
+
+    use super::*;
+
+    #[derive(Serialize, Deserialize, PartialEq, Debug)]
+    struct Message(#[serde(with = "super")] Vec<Write>);
+
+    fn write(epoch: u32, lamport: u64, origin: u64, seq: u64, cells: Vec<CellWrite>) -> Write {
+        let stamp =
+            Stamp { epoch: Epoch(epoch), lamport: Lamport(lamport), origin: Origin(origin) };
+        Write { covers: seq as u32 % 3, apart: lamport % 2 == 1, ..Write::new(stamp, seq, cells) }
+    }
+
+    fn cell() -> CellWrite {
+        let (key, field) = ("key".into(), Field::whole_key());
+        CellWrite { key, field, content: Content::from(&b"value"[..]), seen: Seen::default() }
+    }
+
+    fn packed(writes: Vec<Write>) -> Vec<u8> {
+        rmp_serde::to_vec(&Message(writes)).unwrap()
+    }
+
+    /// Of writes in a row to one key each costs six bytes beside its field and value, and those that it covers.
+    #[test]
+    fn what_follows_is_not_said_again() {
+        let origin = u64::MAX / 3;
+        let row = |count: u64| {
+            (0..count).map(|n| write(0, (1 << 22) + n, origin, 3 * (1 << 20) + 3 * n, vec![cell()]))
+        };
+        let bytes = |count| packed(row(count).collect()).len();
+        assert_eq!((bytes(12) - bytes(2)) / 10, 6 + "value".len());
+    }
+
+    fn number() -> impl Strategy<Value = u64> {
+        prop_oneof![any::<u64>(), 0u64..5, u64::MAX - 5..=u64::MAX]
+    }
+
+    prop_compose! {
+        fn any_cell()(
+            key in 0u8..3,
+            field in proptest::collection::vec(any::<u8>(), 0..30),
+            value in proptest::option::of(proptest::collection::vec(any::<u8>(), 0..200)),
+            seen in proptest::collection::vec((number(), number()), 0..3),
+        ) -> CellWrite {
+            let mut cell = CellWrite {
+                key: Key::from(&[key][..]),
+                field: Field::from(field),
+                content: value.map_or(Content::Tombstone, Content::from),
+                seen: Seen::default(),
+            };
+            seen.into_iter().for_each(|(origin, seq)| {
+                cell.seen.insert(Dot { origin: Origin(origin), seq });
+            });
+            cell
+        }
+    }
+
+    proptest! {
+        /// Any writes come back as they went, whatever their numbers.
+        #[test]
+        fn writes_come_back(writes in proptest::collection::vec((
+            0u32..2, number(), 0u64..3, number(), proptest::collection::vec(any_cell(), 0..3),
+        ), 0..12)) {
+            let writes = writes.into_iter().map(|(epoch, lamport, origin, seq, cells)| {
+                write(epoch, lamport, origin, seq, cells)
+            });
+            let writes: Vec<Write> = writes.collect();
+            let bytes = packed(writes.clone());
+            prop_assert_eq!(rmp_serde::from_slice::<Message>(&bytes).unwrap(), Message(writes));
+        }
+
+        /// Any bytes are writes or an error.
+        #[test]
+        fn noise_is_survived(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+            let bytes = rmp_serde::to_vec(Bytes::new(&bytes)).unwrap();
+            if let Ok(Message(writes)) = rmp_serde::from_slice::<Message>(&bytes) {
+                prop_assert!(writes.len() <= bytes.len());
+            }
+        }
+
+        /// Of writes that are cut off nothing is taken in, nor of those that are followed by something.
+        #[test]
+        fn half_of_them_is_refused(cells in proptest::collection::vec(any_cell(), 1..3), at: u16) {
+            let mut packer = Packer(Vec::new());
+            packer.number(2);
+            let (first, mut key) = (write(1, 7, 2, 5, cells), None);
+            packer.write(&first, Expected::default(), &mut key);
+            packer.write(&first, Expected::after(&first), &mut key);
+            let whole = &packer.0;
+            let cut = usize::from(at) % whole.len();
+            prop_assert_eq!(Packed::new(whole).writes().map(|writes| writes.len()), Some(2));
+            prop_assert_eq!(Packed::new(&whole[..cut]).writes(), None);
+            prop_assert_eq!(Packed::new(&[whole, &[0][..]].concat()).writes(), None);
+        }
+    }
+
+    /// What refers to a writer or key before it where there is none, claims writes without end, or has a number that is
+    /// too long.
+    #[test]
+    fn what_cannot_be_is_refused() {
+        let refused = |bytes: &[u8]| Packed::new(bytes).writes().is_none();
+        let writer = [WRITER, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 1];
+        assert!(!refused(&[&[1], &writer[..], &[KEY, 1, b'k', 0]].concat()));
+        assert!(refused(&[&[1], &writer[..], &[0, 0]].concat()));
+        assert!(refused(&[1, 0, 1, 1, KEY, 1, b'k', 0]));
+        assert!(refused(&[[0xff; 9].as_slice(), &[1]].concat()));
+        assert!(refused(&[[0x80; 10].as_slice(), &[0]].concat()));
+    }
+
+    /// A long key that is told of once must not fill memory with writes that repeat it.
+    #[test]
+    fn what_would_come_to_too_much_is_refused() {
+        let key = Key::from(&vec![7; 64 * 1024][..]);
+        let tombstone = CellWrite { key, content: Content::Tombstone, ..cell() };
+        let writes = |count| vec![write(0, 9, 1, 3, vec![tombstone.clone()]); count];
+        let unpacked = |count| rmp_serde::from_slice::<Message>(&packed(writes(count)));
+        assert_eq!(unpacked(1_000).unwrap().0.len(), 1_000);
+        assert!(unpacked(3_000).is_err());
+    }
+}

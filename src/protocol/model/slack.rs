@@ -1,0 +1,70 @@
+//! Extra time for deadlines on slow links.
+//!
+//! The protocol's fixed timeouts cover round trips up to [`ROUND_TRIP_COVERED`]. What a link takes
+//! beyond that is its *slack*, and a deadline is extended by it once for each round trip that the
+//! work may need. The extension is applied when the deadline is checked, so it also covers work that
+//! began before the link slowed down.
+
+use std::time::Duration;
+
+use super::time::Time;
+
+/// The longest round trip that needs no slack; all built-in profiles stay below it.
+pub(crate) const ROUND_TRIP_COVERED: Duration = Duration::from_millis(250);
+
+/// A longer round trip counts as this one, so that a peer cannot postpone deadlines without bound.
+/// It is one and a half times that of a link with the greatest supported latency.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(6);
+
+/// How long slack outlasts its cause, so that work which is already overdue can finish.
+const LINGER: Duration = Duration::from_secs(3);
+
+/// The slack of a link with this round trip.
+pub(crate) fn of(round_trip: Duration) -> Duration {
+    round_trip.min(ROUND_TRIP_MAX).saturating_sub(ROUND_TRIP_COVERED)
+}
+
+/// The slack of a node's slowest link.
+#[derive(Debug, Default)]
+pub(crate) struct Slack {
+    current: Duration,
+    /// A greater former value, and until when it holds.
+    former: (Duration, Time),
+}
+
+impl Slack {
+    pub(crate) fn update(&mut self, now: Time, slowest_round_trip: Duration) {
+        let slack = of(slowest_round_trip);
+        if slack < self.current && self.current == self.times(1, now) {
+            self.former = (self.current, now + LINGER);
+        }
+        self.current = slack;
+    }
+
+    /// The extension for work that may need so many round trips.
+    pub(crate) fn times(&self, round_trips: u32, now: Time) -> Duration {
+        let (former, until) = self.former;
+        round_trips * if now < until { self.current.max(former) } else { self.current }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn slack_rises_at_once_lingers_and_is_bounded() {
+        let (mut slack, now) = (Slack::default(), Time::START);
+        slack.update(now, ROUND_TRIP_COVERED);
+        assert_eq!(slack.times(8, now), Duration::ZERO);
+        slack.update(now, ROUND_TRIP_COVERED + 2 * SECOND);
+        assert_eq!(slack.times(3, now), 6 * SECOND);
+        slack.update(now, ROUND_TRIP_COVERED + SECOND);
+        slack.update(now + SECOND, Duration::ZERO);
+        assert_eq!(slack.times(1, now + SECOND), 2 * SECOND);
+        assert_eq!(slack.times(1, now + LINGER), Duration::ZERO);
+        assert_eq!(of(Duration::MAX), of(ROUND_TRIP_MAX));
+    }
+}

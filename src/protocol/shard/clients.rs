@@ -1,0 +1,375 @@
+//! What clients ask of a shard, and the writes that come of it.
+//!
+//! In eventual mode a request is answered at once: its write is stamped above everything seen here,
+//! recorded, pushed and applied. In strong mode `strong` takes requests about keys in first.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use smallvec::smallvec;
+
+use super::Shard;
+use crate::protocol::command::operation::{
+    Answer, End, Executed, Mode, Moment, Operation, Word, execute, push_elements,
+};
+use crate::protocol::lifecycle::restore::{
+    BackedUp, RestoreRefused, Restored, missing, next_write,
+};
+use crate::protocol::model::cell;
+use crate::protocol::model::cell::{CellWrite, Cells, Content, KeptCell, Write};
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::stamp::{Dot, Stamp};
+use crate::protocol::model::time::{Time, WallTime};
+use crate::protocol::state::why::{Why, Writer};
+use crate::protocol::store::Cursor;
+use crate::protocol::strong::Posture;
+use crate::protocol::wire::boundary::{Output, Reply, Request, Token};
+use crate::protocol::wire::event::Distrust;
+
+impl Shard {
+    /// Answers a request, or takes it in to be answered later; says whether it did the latter.
+    pub(crate) fn request(
+        &mut self,
+        now: Time,
+        token: Token,
+        request: Request<'_>,
+        output: &mut Output,
+    ) -> bool {
+        let reserved = match request {
+            Request::Set { key, .. } => cell::is_reserved(key),
+            Request::SetAll(pairs) => pairs.iter().any(|(key, _)| cell::is_reserved(key)),
+            Request::Delete(keys) => keys.iter().any(|key| cell::is_reserved(key)),
+            _ => false,
+        };
+        if reserved {
+            output.reply.push((token, Reply::Reserved));
+            return false;
+        }
+        if let Request::Operate { moment, .. } = request {
+            self.check_time(now, moment.wall);
+        }
+        if self.defer(now, token, &request, output) {
+            return true;
+        }
+        if request.is_about_keys() {
+            self.state.tick(now);
+        }
+        let reply = match request {
+            Request::Operate { operation, moment }
+            | Request::OperateInOrder { operation, moment } => {
+                self.operate(now, operation, moment, output)
+            }
+            Request::Push { key, elements, end, moment } => {
+                self.push_elements(now, (key, elements, end), moment, output)
+            }
+            Request::Set { key, value } => {
+                let cell = self.cell_write(key, Content::from(value));
+                self.write(now, smallvec![cell], 0, output)
+            }
+            Request::SetAll(pairs) => {
+                let last: BTreeMap<_, _> = pairs.iter().copied().collect();
+                let cells = last.into_iter();
+                let cells = cells.map(|(key, value)| self.cell_write(key, value.into()));
+                let cells = cells.collect();
+                self.write(now, cells, 0, output)
+            }
+            Request::Delete(keys) => {
+                let (reader, wall) = (
+                    self.state.store.reader(),
+                    self.expiry.judged_at(&self.state, self.state.wall()),
+                );
+                let mut found: Vec<_> =
+                    keys.iter().copied().filter(|key| reader.contains(key, wall)).collect();
+                found.sort_unstable();
+                found.dedup();
+                let tombstone = |key: &&[u8]| self.cell_write(key, Content::Tombstone);
+                let cells: Cells = found.iter().map(tombstone).collect();
+                let changed = cells.len();
+                self.write(now, cells, changed, output)
+            }
+            Request::Retire { node } => self.retire(now, node, output),
+            Request::Leave => {
+                self.roster.leave();
+                self.enroll_self(now, output)
+            }
+            Request::Stay => self.stay(now, output),
+            Request::Rebuild => {
+                self.rebuild(now, Distrust::Asked, output);
+                if self.state.is_resyncing { Reply::Begun } else { Reply::Nothing }
+            }
+            Request::Ask { peer, dot } => {
+                self.tell_decisions(now, output);
+                self.gossip.ask(&mut self.state, token, peer, dot, output);
+                return false;
+            }
+            Request::Switch(order) => {
+                self.wish(now, token, order, output);
+                return false;
+            }
+        };
+        output.reply.push((token, reply));
+        false
+    }
+
+    pub(crate) fn cell_write(&self, key: &[u8], content: Content) -> CellWrite {
+        self.state.cell_write(key, content, self.expiry.judged_at(&self.state, self.state.wall()))
+    }
+
+    /// Makes one write of a client, unless it asks too much.
+    pub(crate) fn write(
+        &mut self,
+        now: Time,
+        cells: Cells,
+        changed: usize,
+        output: &mut Output,
+    ) -> Reply {
+        if self.state.is_full() && cells.iter().any(|cell| cell.content != Content::Tombstone) {
+            return Reply::OutOfMemory;
+        }
+        self.write_though_full(now, cells, changed, output)
+    }
+
+    /// The same for a write that takes no more memory than there was, or hardly any.
+    pub(crate) fn write_though_full(
+        &mut self,
+        now: Time,
+        cells: Cells,
+        changed: usize,
+        output: &mut Output,
+    ) -> Reply {
+        if cells.is_empty() {
+            return Reply::Nothing;
+        }
+        let Some(write) = self.state.stamped(cells) else { return Reply::Exhausted };
+        self.write_stamped(now, write, changed, output)
+    }
+
+    /// Makes one write of cells that were asked for one by one, unless they ask too much.
+    pub(crate) fn write_apart(&mut self, now: Time, cells: Cells, output: &mut Output) -> Reply {
+        if cells.is_empty() {
+            return Reply::Nothing;
+        }
+        if self.state.is_full() {
+            return Reply::OutOfMemory;
+        }
+        match self.state.stamped(cells) {
+            Some(write) => self.write_stamped(now, Write { apart: true, ..write }, 0, output),
+            None => Reply::Exhausted,
+        }
+    }
+
+    pub(crate) fn write_stamped(
+        &mut self,
+        now: Time,
+        write: Write,
+        changed: usize,
+        output: &mut Output,
+    ) -> Reply {
+        // Whatever is wrong with it, peers would not take it from us.
+        if !write.is_well_formed() || !self.state.takes(&write) {
+            return Reply::TooLarge;
+        }
+        let (stamp, dot) = self.make(now, write, output);
+        Reply::Written { stamp, dot, changed }
+    }
+
+    /// Makes a write that nobody asks for anew: whatever a client may do now, this has been accepted
+    /// before, or is the node's own. Answers its stamp and last dot; `None` if the counters are
+    /// exhausted.
+    ///
+    /// # Panics
+    /// If peers would not take it: only what they would has ever been accepted.
+    pub(crate) fn write_own(
+        &mut self,
+        now: Time,
+        cells: impl Into<Cells>,
+        output: &mut Output,
+    ) -> Option<(Stamp, Dot)> {
+        let write = self.state.stamped(cells.into())?;
+        assert!(write.is_well_formed(), "a write of this node's own is not well formed");
+        Some(self.make(now, write, output))
+    }
+
+    /// Applies a write of this node, records and pushes it.
+    pub(crate) fn make(&mut self, now: Time, write: Write, output: &mut Output) -> (Stamp, Dot) {
+        let (stamp, dot) = (write.stamp, write.last_dot());
+        self.state.issue(&write, output);
+        if self.state.config.eager {
+            self.gossip.push(&mut self.state, now, &write, output);
+        }
+        self.resync.keep(&write);
+        self.merge(write, output);
+        (stamp, dot)
+    }
+
+    /// Executes a client's operation and writes what comes of it.
+    pub(crate) fn operate(
+        &mut self,
+        now: Time,
+        operation: &Operation<'_>,
+        moment: Moment,
+        output: &mut Output,
+    ) -> Reply {
+        let origin = self.state.config.origin;
+        let moment = Moment { wall: self.expiry.judged_at(&self.state, moment.wall), ..moment };
+        let Executed { cells, answer, .. } =
+            execute(&self.state.store, operation, moment, Mode::Eventual, origin.into());
+        let reply = match operation.may_grow() {
+            true => self.write(now, cells, 0, output),
+            false => self.write_though_full(now, cells, 0, output),
+        };
+        answered(reply, answer)
+    }
+
+    /// Pushes elements to a list that were asked for one by one; see
+    /// [`Request::Push`](crate::protocol::wire::boundary::Request::Push).
+    pub(crate) fn push_elements(
+        &mut self,
+        now: Time,
+        (key, elements, end): (Word<'_>, &[Word<'_>], End),
+        moment: Moment,
+        output: &mut Output,
+    ) -> Reply {
+        let moment = Moment { wall: self.expiry.judged_at(&self.state, moment.wall), ..moment };
+        let push = (key, elements, end);
+        let executed = push_elements(&self.state.store, push, moment, self.state.config.origin);
+        let Some(Executed { cells, answer, .. }) = executed else { return Reply::Nothing };
+        answered(self.write_apart(now, cells, output), answer)
+    }
+
+    /// Lets cells and orphans take so much memory, or as much as there is, before clients' writes are refused.
+    pub fn limit_memory(&mut self, bytes_max: Option<usize>) {
+        self.state.config.memory_bytes_max = bytes_max;
+    }
+
+    /// Copies cells for a backup, about `bytes_max` bytes of them, from `cursor` on; and says where to
+    /// go on, or `None` at the end. As `Shard::export_cells`, for a caller that encodes them elsewhere;
+    /// but all cells of a key come together, as it depends on all of them what becomes of it when it is
+    /// restored.
+    pub fn back_up(&self, cursor: &Cursor, bytes_max: usize) -> (Vec<BackedUp>, Option<Cursor>) {
+        let (cells, next) = self.state.store.kept(cursor, bytes_max, false);
+        (cells.into_iter().map(BackedUp).collect(), next)
+    }
+
+    /// Restores the first cells of a backup, which stand in the order of [`cells`], key by key until
+    /// about `bytes_max` bytes are done, takes them out, and counts what became of them.
+    ///
+    /// # Errors
+    /// When a cell that is missing cannot be written. The keys before its own are dealt with and
+    /// counted; its own is taken out, and may be restored in part if it has many cells.
+    pub fn restore(
+        &mut self,
+        now: Time,
+        cells: &mut VecDeque<BackedUp>,
+        bytes_max: usize,
+        counts: &mut Restored,
+        output: &mut Output,
+    ) -> Result<(), RestoreRefused> {
+        if self.posture() != Posture::Direct {
+            return Err(RestoreRefused::Strong);
+        }
+        let mut restored = Ok(());
+        let mut bytes = 0;
+        while let Some(first) = cells.front()
+            && bytes < bytes_max
+            && restored.is_ok()
+        {
+            let key = first.0.cell.key.clone();
+            let others = cells.iter().position(|other| other.0.cell.key != key);
+            let of_key: Vec<_> = cells.drain(..others.unwrap_or(cells.len())).collect();
+            bytes += of_key.iter().map(BackedUp::bytes).sum::<usize>();
+            restored = self.restore_key(now, of_key, counts, output);
+        }
+        output.wake = self.next_wake();
+        restored
+    }
+
+    /// Restores the cells of one key. All are judged by what stands now, before any is written: a
+    /// whole key that is written anew is above fields that were above it.
+    pub(crate) fn restore_key(
+        &mut self,
+        now: Time,
+        cells: Vec<BackedUp>,
+        counts: &mut Restored,
+        output: &mut Output,
+    ) -> Result<(), RestoreRefused> {
+        let (mut beginning, mut missing) = missing(
+            &self.state,
+            self.expiry.judged_at(&self.state, self.state.wall()),
+            cells,
+            counts,
+        );
+        // Together, so that whoever has the whole key has the fields as well, unless there are many.
+        while !missing.is_empty() {
+            let together = next_write(&mut missing);
+            let beginning = std::mem::take(&mut beginning);
+            counts.restored += self.write_anew(now, beginning, together, output)?;
+        }
+        Ok(())
+    }
+
+    /// Writes cells of one key, after what it begins with, as a write of this node; answers how many.
+    pub(crate) fn write_anew(
+        &mut self,
+        now: Time,
+        beginning: Vec<CellWrite>,
+        cells: Vec<KeptCell>,
+        output: &mut Output,
+    ) -> Result<u64, RestoreRefused> {
+        let Some(greatest) = cells.iter().map(|kept| kept.stamp).max() else { return Ok(0) };
+        let key = cells.first().map(|kept| kept.cell.key.clone()).unwrap_or_else(|| "".into());
+        let (theirs, ours) = (greatest.lamport.0, self.lamport().0);
+        if self.state.is_runaway(greatest.lamport) {
+            return Err(RestoreRefused::Runaway { key, theirs, ours });
+        }
+        self.state.reach(greatest.lamport);
+        let count = cells.len() as u64;
+        let anew = cells.into_iter().map(|KeptCell { cell, .. }| {
+            let CellWrite { key, field, content, .. } = cell;
+            let (key, seen) = self.state.store.prepare(&key, &field, self.state.config.origin);
+            CellWrite { key, field, content, seen }
+        });
+        let anew = beginning.into_iter().chain(anew).collect();
+        match self.write(now, anew, 0, output) {
+            Reply::Written { .. } => Ok(count),
+            Reply::OutOfMemory => Err(RestoreRefused::OutOfMemory),
+            Reply::Exhausted => Err(RestoreRefused::Exhausted),
+            _ => Err(RestoreRefused::TooLarge { key }),
+        }
+    }
+
+    /// Whether to tell an event for each change of a key.
+    pub fn tell_changes(&mut self, tells: bool) {
+        if tells && !self.state.tells_changes {
+            self.expiry.tell_deadlines(&self.state);
+        }
+        self.state.tells_changes = tells;
+    }
+
+    /// Who writes under an origin.
+    pub(crate) fn writer(&self, origin: Origin) -> Writer {
+        let config = self.config();
+        if origin == config.origin {
+            return Writer { origin, node: Some((config.node, config.name.clone())) };
+        }
+        let member = self.members().find(|(_, member)| member.origin == origin);
+        Writer { origin, node: member.map(|(node, member)| (node, member.name.clone())) }
+    }
+}
+
+/// What a client is told of an operation whose cells were written, or refused.
+fn answered(reply: Reply, answer: Answer) -> Reply {
+    match reply {
+        Reply::Written { stamp, dot, .. } => {
+            Reply::Operated { answer, written: Some((stamp, dot)) }
+        }
+        Reply::Nothing => Reply::Operated { answer, written: None },
+        refused => refused,
+    }
+}
+
+impl Shard {
+    /// Why `key`, or `name` in it (a field of a hash, a member), shows what it shows.
+    pub fn why(&self, now: Time, wall: WallTime, key: &[u8], name: Option<&[u8]>) -> Why {
+        self.state.why(now, wall, key, name, |origin| self.writer(origin))
+    }
+}

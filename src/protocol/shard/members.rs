@@ -1,0 +1,476 @@
+//! Membership: roster entries, the handshake on a link, and start-up.
+
+use super::Shard;
+use crate::protocol::lifecycle::roster::is_entry_of;
+use crate::protocol::lifecycle::roster::{Consequence, INCARNATION_MAX, entry_cell};
+use crate::protocol::lifecycle::startup::{Launch, Startup, StartupView, Unready};
+use crate::protocol::model::cell::Write;
+use crate::protocol::model::digest::Digest;
+use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::time::Time;
+use crate::protocol::strong::Posture;
+use crate::protocol::wire::boundary::{Lane, Output, Reply};
+use crate::protocol::wire::declaration::Declaration;
+use crate::protocol::wire::event::{Distrust, Event, Misdeed};
+use crate::protocol::wire::member::{Greet, Member, Standing, State};
+use crate::protocol::wire::message::Message;
+use crate::protocol::wire::notice::Notice;
+
+impl Shard {
+    /// The members of the roster.
+    pub fn members(&self) -> impl Iterator<Item = (NodeId, &Member)> {
+        self.roster.members()
+    }
+
+    /// Whether there was no room for a member, so that it is not let in.
+    pub fn is_roster_full(&self) -> bool {
+        self.roster.is_full()
+    }
+
+    /// Whether what a peer sends is taken, by what is known of it now.
+    pub fn admits(&self, peer: NodeId, origin: Origin, message: &Message) -> bool {
+        let standing = match message {
+            _ if !self.state.config.roster => return true,
+            Message::Greet(_)
+            | Message::Strong(_)
+            | Message::Ask { .. }
+            | Message::Answer { .. }
+            | Message::Members { .. }
+            | Message::Publish { .. } => return true,
+            _ if !self.roster.is_life(peer, origin) => return false,
+            _ => self.gossip.peers().live(peer),
+        };
+        let Some(peer_now) = standing else { return false };
+        let is_whole = !self.state.is_resyncing;
+        match message {
+            Message::Push { .. } | Message::Report { .. } => peer_now.takes && is_whole,
+            Message::Delta { round, chunk, .. } => {
+                let follows = || self.gossip.would_follow(peer, *round, chunk);
+                peer_now.takes && (is_whole || self.resync.donor() == Some(peer) && follows())
+            }
+            Message::Open { .. } => peer_now.gives || peer_now.takes && is_whole,
+            _ => peer_now.gives || peer_now.takes,
+        }
+    }
+
+    /// Since when a member is away, as far as this node has noticed.
+    pub fn away_since(&self, node: NodeId) -> Option<Time> {
+        self.roster.away_since(node)
+    }
+
+    /// Writes an entry of the roster.
+    pub(crate) fn enroll(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        member: Member,
+        output: &mut Output,
+    ) -> Reply {
+        let state = member.state;
+        let is_own = node == self.state.config.node;
+        let declaration =
+            if is_own { self.declaration() } else { self.roster.declaration(node).cloned() };
+        let cell = entry_cell(&self.state, node, &member, declaration.as_ref());
+        let Some((stamp, dot)) = self.write_own(now, [cell], output) else {
+            return Reply::Exhausted;
+        };
+        if is_own {
+            self.roster.enrolled(dot);
+        }
+        output.events.push(Event::Enrolled { node, state, dot });
+        Reply::Written { stamp, dot, changed: 0 }
+    }
+
+    /// Writes this node's own entry.
+    pub(crate) fn enroll_self(&mut self, now: Time, output: &mut Output) -> Reply {
+        let member = self.roster.own_entry(&self.state);
+        self.enroll(now, self.state.config.node, member, output)
+    }
+
+    /// Takes part again after it was told to leave.
+    pub(crate) fn stay(&mut self, now: Time, output: &mut Output) -> Reply {
+        if !self.roster.stay() {
+            return Reply::Nothing;
+        }
+        if self.renew(now, 0, output) {
+            return Reply::Begun;
+        }
+        // Whoever knows that it had left says so when it greets, and by then it may begin anew.
+        self.enroll_self(now, output)
+    }
+
+    /// Retires another member.
+    pub(crate) fn retire(&mut self, now: Time, node: NodeId, output: &mut Output) -> Reply {
+        match self.roster.member(node) {
+            Some(member) if member.state == State::Active && node != self.state.config.node => {
+                let member = Member { state: State::Retired, ..member.clone() };
+                self.enroll(now, node, member, output)
+            }
+            _ => Reply::Unknown,
+        }
+    }
+
+    /// Goes on as a new origin, with all that is here: the old one is over, and what it said and is
+    /// still under way does not count any more. The new life has a greater number than `after`.
+    /// Answers whether it may begin now; if not, nothing has changed. A life that has been left is not
+    /// followed by another one.
+    pub(crate) fn renew(&mut self, now: Time, after: u64, output: &mut Output) -> bool {
+        if self.roster.is_leaving() || !self.resync.may_begin_anew(now) {
+            return false;
+        }
+        self.begin_life(after, output);
+        self.resync.put_away_own(&mut self.state, &mut self.gossip, output);
+        self.resync.keep_all();
+        output.events.push(Event::Renewed { origin: self.state.config.origin });
+        self.gossip.close_all(&mut self.state, output);
+        self.enroll_self(now, output);
+        self.greet_all(now, output);
+        true
+    }
+
+    /// Takes the next origin, of a life with a greater number than `after`, and one that no other copy
+    /// of this node's directory begins: the number of the present life is part of its dice.
+    pub(crate) fn begin_life(&mut self, after: u64, output: &mut Output) {
+        self.state.begin_incarnation(after, output);
+        self.roster.forget_own_entry();
+        self.gossip.forget_reports();
+    }
+
+    /// Draws the consequences of entries that have changed.
+    pub(crate) fn settle_roster(&mut self, now: Time, output: &mut Output) {
+        // Nobody else looks at this node's own entry: what the pause forbids now is still to be done.
+        let mut refused = false;
+        while let Some(consequence) = self.roster.next_consequence(&self.state, &self.gossip, now) {
+            match consequence {
+                Consequence::Unlisted(node) => output.events.push(Event::Unlisted { node }),
+                Consequence::Regreet(node) => {
+                    self.gossip.close(&mut self.state, node, output);
+                    self.greet(now, node, true, output);
+                }
+                Consequence::Renew { after } => refused |= !self.renew(now, after, output),
+                Consequence::Enroll => drop(self.enroll_self(now, output)),
+            }
+        }
+        if refused {
+            self.roster.review(self.state.config.node);
+        }
+    }
+
+    /// Meets a peer with which a link has come up.
+    pub(crate) fn meet(&mut self, now: Time, peer: NodeId, output: &mut Output) {
+        self.roster.linked(peer);
+        if self.roster.lacks_own_entry(&self.state) {
+            self.enroll_self(now, output);
+        }
+        self.greet(now, peer, true, output);
+    }
+
+    /// Greets a peer.
+    pub(crate) fn greet(&mut self, now: Time, peer: NodeId, asks: bool, output: &mut Output) {
+        let Some(greet) = self.roster.greeting(&self.state, &mut self.gossip, now, peer, asks)
+        else {
+            return;
+        };
+        let (knows, direct) = (self.knows(peer), self.posture() == Posture::Direct);
+        let greet = Greet { knows, direct, start: self.start(), ..greet };
+        self.state.sender().send(peer, Lane::Push, Message::Greet(Box::new(greet)), output);
+    }
+
+    /// Greets everybody, and wants to be greeted.
+    pub(crate) fn greet_all(&mut self, now: Time, output: &mut Output) {
+        let peers: Vec<_> = self.gossip.peers().ids().collect();
+        peers.into_iter().for_each(|peer| self.greet(now, peer, true, output));
+    }
+
+    /// Asks a peer to greet, unless that has just been done.
+    pub(crate) fn ask_greeting(&mut self, now: Time, peer: NodeId, output: &mut Output) {
+        if self.gossip.is_greeting_due(&self.state, now, peer) {
+            self.greet(now, peer, true, output);
+        }
+    }
+
+    /// Asks some peers that are not cleared both ways to greet: a greeting was lost.
+    pub(crate) fn ask_uncleared(&mut self, now: Time, output: &mut Output) {
+        let peers = self.gossip.uncleared(&self.state, now);
+        peers.into_iter().for_each(|peer| self.greet(now, peer, true, output));
+    }
+
+    /// Takes no notice of a message that does not count.
+    pub(crate) fn pass_over(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        origin: Origin,
+        output: &mut Output,
+    ) {
+        self.state.counters.messages_gated += 1;
+        let late = self.roster.is_other_life(peer, origin);
+        let cleared = self.gossip.peers().live(peer).is_some_and(|link| link.takes && link.gives);
+        if !late && !cleared {
+            self.ask_greeting(now, peer, output);
+        }
+    }
+
+    pub(crate) fn receive_greet(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        (origin, epoch): (Origin, Epoch),
+        mut greet: Greet,
+        output: &mut Output,
+    ) {
+        if !self.state.config.roster || self.gossip.peers().live(peer).is_none() {
+            return;
+        }
+        if !self.meet_generation(now, (peer, epoch), &greet, output) {
+            self.gossip.close(&mut self.state, peer, output);
+            if greet.asks {
+                self.greet(now, peer, false, output);
+            }
+            return;
+        }
+        if greet.yours > self.state.config.incarnation && greet.yours <= INCARNATION_MAX {
+            // The directory is an old copy: nobody takes this life for the present one.
+            self.renew(now, greet.yours, output);
+            return;
+        }
+        let meets = match greet.knows.take() {
+            Some(knows) => self.receive_knows(now, (peer, epoch), *knows, output),
+            None => self.reach_epoch(epoch, output),
+        };
+        if !meets {
+            return;
+        }
+        if greet.filling {
+            // It will have other cells than those that were compared.
+            self.gossip.forget_difference(peer);
+        }
+        if greet.direct {
+            self.state.config.hesitates = None;
+        }
+        self.hear_of_start(peer, greet.start, output);
+        let Some(new_life) = self.roster.meet(peer, origin, &greet) else {
+            self.state.counters.messages_gated += 1;
+            if self.roster.is_older(peer, greet.incarnation) {
+                self.ask_greeting(now, peer, output);
+            }
+            return;
+        };
+        let (theirs, ours) = (greet.lamport, self.state.lamport);
+        if self.state.is_runaway(theirs) {
+            return self.gossip.quarantine(
+                &mut self.state,
+                peer,
+                Misdeed::Runaway { theirs, ours },
+                output,
+            );
+        }
+        self.state.reach(theirs);
+        if new_life {
+            self.gossip.close(&mut self.state, peer, output);
+        }
+        let Digest(held) = &greet.digest;
+        if self.state.judge_claim(held).is_err() {
+            return self.rebuild(now, Distrust::Amnesia, output);
+        }
+        let covered = self.collection.is_covered_by(&self.state, (peer, origin), held);
+        if !self.roster.is_over(peer, greet.incarnation)
+            && (covered || greet.filling)
+            && let Some(entry) = greet.entry.take()
+        {
+            self.take_entry(peer, origin, entry, output);
+        }
+        self.read_clocks(now);
+        let standing = self.roster.standing((peer, origin), &greet, covered);
+        self.gossip.note_backlog(&self.state, peer, &greet, standing);
+        if let Some(enrolled) = self.hear_own_standing(now, peer, &greet, output) {
+            self.open_link(now, (peer, origin), &greet, (standing, new_life, enrolled), output);
+        }
+    }
+
+    /// Acts on what a peer says of this node. Returns whether this node has enrolled again; `None` if the
+    /// handshake must start over.
+    pub(crate) fn hear_own_standing(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        greet: &Greet,
+        output: &mut Output,
+    ) -> Option<bool> {
+        match greet.standing_of(self.state.config.origin) {
+            Some(Standing::Unknown)
+                if self.roster.must_enroll(&self.state, &mut self.gossip, peer, greet.lamport) =>
+            {
+                self.enroll_self(now, output);
+                Some(true)
+            }
+            Some(Standing::Retired) => {
+                self.renew(now, 0, output);
+                None
+            }
+            Some(Standing::Behind)
+                if !self.state.is_resyncing
+                    && (greet.digest.0.covers(&self.state.horizon)
+                        || self.roster.rank(&self.state) < greet.rank) =>
+            {
+                self.rebuild(now, Distrust::Behind, output);
+                self.resync.prefer(peer, greet.rank.collected);
+                None
+            }
+            _ => Some(false),
+        }
+    }
+
+    /// Completes a handshake: opens the link as far as both standings allow, and answers if needed.
+    pub(crate) fn open_link(
+        &mut self,
+        now: Time,
+        (peer, origin): (NodeId, Origin),
+        greet: &Greet,
+        (standing, new_life, enrolled): (Standing, bool, bool),
+        output: &mut Output,
+    ) {
+        let filling = self.state.is_resyncing;
+        let Some(opened) = self.gossip.open(&self.state, (peer, origin), greet, standing, new_life)
+        else {
+            return;
+        };
+        if greet.asks || enrolled || opened.is_untold {
+            self.greet(now, peer, false, output);
+        }
+        if self.state.doubted && standing == Standing::Active {
+            self.rebuild(now, Distrust::Asked, output);
+        } else if filling {
+            self.resync.seek_donor(&mut self.state, &mut self.gossip, now, output);
+        } else if opened.is_newly_open {
+            self.gossip.open_first_round(&mut self.state, now, peer, output);
+        }
+    }
+
+    /// Takes a peer's own entry out of its greeting.
+    pub(crate) fn take_entry(
+        &mut self,
+        peer: NodeId,
+        origin: Origin,
+        entry: Write,
+        output: &mut Output,
+    ) {
+        if !is_entry_of((peer, origin), &entry) || self.state.judge(&entry).is_err() {
+            return;
+        }
+        self.state.reach(entry.stamp.lamport);
+        self.merge(entry, output);
+    }
+
+    /// Retires members that this node replaces, if it is linked with a majority of the rest. Returns
+    /// whether none of them is left.
+    pub(crate) fn replace(&mut self, now: Time, nodes: &[NodeId], output: &mut Output) -> bool {
+        let Some(replaced) = self.roster.replaceable(&self.state, &self.gossip, nodes) else {
+            return false;
+        };
+        for node in replaced {
+            self.retire(now, node, output);
+            self.state.notify(Notice::Info(format!(
+                "this node replaces member {node}, which is now retired"
+            )));
+        }
+        true
+    }
+
+    /// What this node's roster entry declares.
+    pub(crate) fn declaration(&self) -> Option<Declaration> {
+        Some(Declaration { site: Some(self.launched()?.site), ..self.flag_declaration() })
+    }
+
+    /// Tells a shard how it was started, before its first input. Without this call it follows no flag,
+    /// replaces no member and is always ready.
+    pub(crate) fn launch(&mut self, now: Time, launch: Launch, output: &mut Output) {
+        let is_new = self.roster.member(self.state.config.node).is_none();
+        self.startup = Some(Startup::new(now, launch, is_new));
+        self.store_flag(output);
+    }
+
+    /// Says why start-up has not finished.
+    pub(crate) fn unready(&self, now: Time) -> Option<Unready> {
+        let startup = self.startup.as_ref().filter(|startup| !startup.is_ready())?;
+        startup.unready(now, &self.startup_view())
+    }
+
+    pub(crate) fn launched(&self) -> Option<&Launch> {
+        self.startup.as_ref().map(Startup::launch)
+    }
+
+    /// Whether this node has linked with the cluster and caught up since its start.
+    pub(crate) fn has_joined(&self) -> bool {
+        self.startup.as_ref().is_some_and(Startup::has_joined)
+    }
+
+    /// Whether [`Self::advance_startup`] has work to do.
+    pub(crate) fn is_starting(&self) -> bool {
+        self.startup.as_ref().is_some_and(|it| it.is_starting(self.peers().next().is_some()))
+    }
+
+    pub(crate) fn advance_startup(&mut self, now: Time, output: &mut Output) {
+        let Some(startup) = self.startup.as_ref().filter(|_| self.is_starting()) else { return };
+        // The flag and the greetings below must still see the old stage.
+        let (mut next, view) = (startup.clone(), self.startup_view());
+        if next.advance(now, self.peers(), &view) {
+            let replaces = self.succeed_predecessors(&next, output);
+            next.replace(replaces);
+        }
+        if self.unready(now) == Some(Unready::NotVoting) {
+            // Only a voter's handshake says that a change of the voter set is complete.
+            let voters: Vec<_> = self.peers().filter(|peer| self.votes(*peer)).collect();
+            voters.into_iter().for_each(|voter| self.ask_greeting(now, voter, output));
+        }
+        if !self.state.is_resyncing && self.replace(now, next.replaces(), output) {
+            next.replace(Vec::new());
+        }
+        self.startup = Some(next);
+    }
+
+    pub(crate) fn startup_view(&self) -> StartupView {
+        let members = self.roster.actives().map(|(node, _)| node);
+        StartupView {
+            has_peer: self.peers().next().is_some(),
+            has_open_link: self.peers().any(|peer| self.is_open_to(peer)),
+            has_all_links: members.chain(self.peers()).all(|node| self.is_open_to(node)),
+            has_members: self.roster.actives().count() > 1,
+            has_data: !self.state.vector.is_empty(),
+            is_durable: self.state.keeps_records(),
+            is_catching_up: self.state.is_resyncing || self.gossip.backlog(&self.state) > 0,
+            owes_vote: self.owes_vote(),
+            is_strong: self.has_log(),
+            is_switch_due: self.is_switch_due(),
+        }
+    }
+
+    /// Takes over the flag of the latest predecessor, and returns the members to retire.
+    pub(crate) fn succeed_predecessors(
+        &mut self,
+        startup: &Startup,
+        output: &mut Output,
+    ) -> Vec<NodeId> {
+        let mut nodes = self.roster.predecessors(
+            &self.state,
+            &self.gossip,
+            startup.launch().site,
+            startup.is_new(),
+        );
+        nodes.retain(|node| !startup.has_met(*node));
+        let recency =
+            |node: &NodeId| (self.roster.active(*node).is_some(), self.roster.stamp(*node));
+        let latest = nodes.iter().copied().max_by_key(recency);
+        if nodes.is_empty() && startup.is_new() && self.has_log() && self.links_most_voters() {
+            // Whatever its name, a newcomer takes the place of a voter that is down. In strong mode that
+            // voter accepts no writes on its own.
+            let mut members = self.roster.actives().map(|(node, _)| node);
+            nodes.extend(members.find(|it| {
+                self.votes(*it) && !self.gossip.is_linked(&self.state, *it) && !startup.has_met(*it)
+            }));
+        }
+        self.inherit_flag(latest, output);
+        nodes
+    }
+}

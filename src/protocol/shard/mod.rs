@@ -1,0 +1,497 @@
+//! A shard: the protocol as a value with one verb.
+//!
+//! [`Shard::handle`] takes what happened and when, changes the shard, and writes what is to be done
+//! into an [`Output`]. It owns no clock, socket, task, logger or dice that were not handed to it, so
+//! the real server and the simulator are two callers of the same code, and a run is decided by its
+//! inputs.
+//!
+//! An output is carried out in the order of its fields: `append` (make durable), `send` (try, never
+//! wait), `reply`, `events`, `wake`. Many inputs may share one output: pushes then travel together,
+//! and one sync serves them all.
+//!
+//! # Eventual mode
+//! A request is applied at once, stamped above everything seen, and pushed to the peers (`gossip`).
+//! A push is an optimisation that may be dropped anywhere. The periodic round is the promise: with
+//! one partner at a time, the hash of the version vector, and where it differs, digests and deltas
+//! (`delta`) in the direction that the strategy asks for.
+//!
+//! Sources: Demers et al. 1987 for rounds; van Renesse et al. 2008, "Efficient Reconciliation and
+//! Flow Control for Anti-Entropy Protocols", for budgets; Lamport 1978 for stamps.
+
+use std::fmt;
+use std::time::Duration;
+
+use crate::protocol::command::operation::Mode;
+use crate::protocol::gossip::Gossip;
+use crate::protocol::lifecycle::expiry::Expiry;
+use crate::protocol::lifecycle::rebuild::{Attic, Resync};
+use crate::protocol::lifecycle::roster::Roster;
+use crate::protocol::lifecycle::stability::Collection;
+use crate::protocol::lifecycle::startup::Startup;
+use crate::protocol::model::config::{Config, Strategy};
+use crate::protocol::model::digest::DigestHash;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::{Dot, Lamport};
+use crate::protocol::model::time::Time;
+use crate::protocol::model::version::VersionVector;
+use crate::protocol::state::Replicated;
+use crate::protocol::state::clock::Clock;
+use crate::protocol::store::availability::Availability;
+use crate::protocol::store::{Cursor, Fingerprint, Reader, Store};
+use crate::protocol::strong::Strong;
+use crate::protocol::wire::boundary::{Counters, Input, Output, Reply};
+use crate::protocol::wire::chunk::Progress;
+use crate::protocol::wire::event::{Conflict, Distrust};
+use crate::protocol::wire::message::{Envelope, Message, Scope, WIRE_VERSION};
+use crate::protocol::wire::notice::Notice;
+use crate::protocol::wire::record::Append;
+
+#[cfg(test)]
+pub(crate) use crate::protocol::state::Careless;
+
+mod clients;
+mod members;
+pub mod recovery;
+mod replication;
+mod upkeep;
+
+/// One partition of the key space at one node. See the module's documentation.
+pub struct Shard {
+    pub(crate) state: Replicated,
+    pub(super) gossip: Gossip,
+    pub(super) roster: Roster,
+    pub(super) collection: Collection,
+    pub(super) expiry: Expiry,
+    pub(super) resync: Resync,
+    pub(super) strong: Strong,
+    startup: Option<Startup>,
+    /// Whether something is to be seen to by [`Shard::settle`].
+    pub(super) is_unsettled: bool,
+}
+
+impl Shard {
+    /// A shard with what an earlier one held.
+    pub(super) fn risen(mut state: Replicated, attic: Option<Attic>, strong: Strong) -> Self {
+        (state.epoch, state.orphan_bytes) = (strong.epoch(), strong.orphan_bytes());
+        state.is_resyncing = attic.is_some();
+        let expiry = Expiry::of(&state.config, &state.store);
+        expiry.go_on_claiming(&mut state);
+        let mut shard = Self {
+            roster: Roster::of(&state.config, &state.store),
+            state,
+            gossip: Gossip::default(),
+            collection: Collection::default(),
+            expiry,
+            resync: Resync::resumed(attic),
+            strong,
+            startup: None,
+            is_unsettled: false,
+        };
+        shard.settle_ready();
+        shard.publish_availability();
+        shard
+    }
+}
+
+impl Shard {
+    /// An empty shard.
+    pub fn new(config: Config) -> Self {
+        Self::risen(Replicated::empty(config), None, Strong::default())
+    }
+
+    /// What the shard was told when it started, or since then.
+    pub fn config(&self) -> &Config {
+        &self.state.config
+    }
+
+    /// Changes how writes spread, and whether they are traced, until the next restart.
+    pub(crate) fn retune(&mut self, strategy: Strategy, eager: bool, trace: bool) {
+        (self.state.config.strategy, self.state.config.eager, self.state.config.trace) =
+            (strategy, eager, trace);
+    }
+
+    /// The cells.
+    pub fn store(&self) -> &Store {
+        &self.state.store
+    }
+
+    /// Answers reads without entering the shard.
+    pub fn reader(&self) -> Reader {
+        self.state.store.reader().clone()
+    }
+
+    /// What this node holds.
+    pub fn vector(&self) -> &VersionVector {
+        &self.state.vector
+    }
+
+    /// The greatest Lamport counter seen.
+    pub fn lamport(&self) -> Lamport {
+        self.state.lamport
+    }
+
+    /// The peers that are up.
+    pub fn peers(&self) -> impl Iterator<Item = NodeId> {
+        self.gossip.peers().ids().filter(|peer| !self.is_foreign(*peer))
+    }
+
+    /// What was counted.
+    pub fn counters(&self) -> &Counters {
+        &self.state.counters
+    }
+
+    /// How many deltas are being sent and how many received.
+    pub fn exchanges(&self) -> (usize, usize) {
+        self.gossip.exchange_counts()
+    }
+
+    /// The latest conflicts, oldest first; a bounded number.
+    pub fn conflicts(&self) -> impl Iterator<Item = &Conflict> {
+        self.state.conflicts()
+    }
+
+    /// Takes in what happened at `now` and says what is to be done.
+    ///
+    /// Never fails: what a peer or client does wrong is refused, counted and told.
+    pub fn handle(&mut self, now: Time, input: Input<'_>, output: &mut Output) {
+        self.state.set_now(now);
+        self.gossip.take_up_pushes(output);
+        if self.halted().is_some() {
+            return self.handle_halted(&input, output);
+        }
+        match input {
+            Input::Request(token, request) => {
+                let is_about_keys = request.is_about_keys();
+                if self.request(now, token, request, output) {
+                    // It has gathered with others, and `finish` sees to them.
+                    return;
+                }
+                if is_about_keys {
+                    // Many come at once; what follows from them is seen to once.
+                    self.is_unsettled = true;
+                    return;
+                }
+            }
+            Input::Message(peer, envelope) => self.receive(now, peer, envelope, output),
+            Input::PeerUp(peer, round_trip) => self.peer_up(now, peer, round_trip, output),
+            Input::PeerDown(peer) => self.peer_down(now, peer, output),
+            Input::Durable(token) => self.made_durable(now, token, output),
+            Input::Wake(wall) => {
+                self.hear_time(now, wall);
+                self.read_clocks(now);
+                self.wake(now, output);
+            }
+        }
+        self.settle(now, output);
+    }
+
+    /// Sees to what follows from all that was taken in.
+    pub(super) fn settle(&mut self, now: Time, output: &mut Output) {
+        self.is_unsettled = false;
+        self.state.note_arrivals(now);
+        if self.state.config.roster {
+            if std::mem::take(&mut self.state.forgot) {
+                self.rebuild(now, Distrust::Amnesia, output);
+            }
+            self.settle_roster(now, output);
+            self.collection.schedule(&self.state, now);
+            self.expiry.schedule(&self.state, now);
+        }
+        self.settle_strong(now, output);
+        self.gossip.advance_backlog(&self.state, now);
+        self.publish_availability();
+        output.wake = self.next_wake();
+    }
+
+    /// The same, breaking a rule.
+    #[cfg(test)]
+    pub(crate) fn breaking(mut self, careless: Careless) -> Self {
+        self.state.careless = careless;
+        self
+    }
+
+    /// A message of this shard, for what its caller has to say to peers.
+    pub fn wrap(&self, message: Message) -> Envelope {
+        self.state.sender().envelope(message)
+    }
+
+    pub(super) fn next_wake(&self) -> Option<Time> {
+        if self.halted().is_some() {
+            return self.halted_deadline();
+        }
+        let deadlines = [
+            self.gossip.deadline(self.state.now()),
+            self.resync.left_alone(&self.state, &self.gossip, &self.roster),
+            self.collection.deadline(),
+            self.expiry.deadline(),
+            self.strong_deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    // Applying.
+
+    // Peers.
+
+    fn peer_up(&mut self, now: Time, peer: NodeId, round_trip: Duration, output: &mut Output) {
+        let Some(is_new) = self.gossip.link_up(&self.state, now, peer, round_trip) else { return };
+        self.retime_log();
+        if !is_new {
+            return;
+        }
+        self.collection.linked(peer);
+        match self.state.config.roster {
+            true => self.meet(now, peer, output),
+            false => self.gossip.open_first_round(&mut self.state, now, peer, output),
+        }
+        self.gossip.start_rounds(&mut self.state, now);
+    }
+
+    fn peer_down(&mut self, now: Time, peer: NodeId, output: &mut Output) {
+        self.roster.unlinked(peer, now);
+        self.gossip.link_down(&mut self.state, now, peer, output);
+        self.lost_voter(peer, output);
+    }
+
+    fn receive(&mut self, now: Time, peer: NodeId, envelope: Envelope, output: &mut Output) {
+        let ours = (WIRE_VERSION, self.state.config.shard, Scope::default());
+        let theirs = (envelope.version, envelope.shard, envelope.scope);
+        if ours != theirs || self.gossip.is_quarantined(peer) {
+            self.state.counters.messages_refused += 1;
+            return;
+        }
+        let (origin, epoch) = (envelope.origin, envelope.epoch);
+        let of_any_epoch = matches!(envelope.message, Message::Greet(_) | Message::Strong(_));
+        if epoch != self.state.epoch && !of_any_epoch {
+            // One of the two has not heard yet that an epoch has begun: greetings tell.
+            self.state.counters.messages_refused += 1;
+            if self.state.config.roster {
+                self.ask_greeting(now, peer, output);
+            }
+            return;
+        }
+        if envelope.message.brings_writes() && !self.fence_admits(peer) {
+            self.state.counters.messages_gated += 1;
+            return;
+        }
+        if !self.admits(peer, origin, &envelope.message) {
+            return self.pass_over(now, peer, origin, output);
+        }
+        match envelope.message {
+            Message::Greet(greet) => self.receive_greet(now, peer, (origin, epoch), *greet, output),
+            Message::Strong(word) => self.receive_word(now, peer, (origin, epoch), *word, output),
+            Message::Report { vector, wants } => {
+                self.collection.receive_report(
+                    &mut self.state,
+                    &mut self.gossip,
+                    &self.roster,
+                    peer,
+                    origin,
+                    vector,
+                    wants,
+                    output,
+                );
+            }
+            Message::Push { writes, relay } => self.receive_push(now, peer, writes, relay, output),
+            Message::Open { round, hash, fingerprint, digest, wish } => {
+                if self.gossip.receive_open(
+                    &mut self.state,
+                    now,
+                    peer,
+                    round,
+                    (hash, fingerprint),
+                    digest,
+                    wish,
+                    output,
+                ) {
+                    self.differ(now, peer, hash, output);
+                }
+            }
+            Message::Digest { round, digest, wish } => {
+                self.gossip.receive_digest(&mut self.state, now, peer, round, digest, wish, output);
+            }
+            Message::Delta { round, chunk, digest } => {
+                self.receive_delta(now, (peer, round), chunk, digest, output);
+            }
+            Message::Credit { round } => {
+                self.gossip.receive_credit(&mut self.state, now, peer, round, output)
+            }
+            Message::Decline { round } => {
+                self.gossip.receive_decline(&self.state, peer, round, output)
+            }
+            Message::Ask { round, dot } => {
+                self.tell_decisions(now, output);
+                self.gossip.receive_ask(&self.state, peer, round, dot, output);
+            }
+            // Links and subscribers are the caller's affair.
+            Message::Members { .. } | Message::Publish { .. } => {
+                self.state.counters.messages_refused += 1;
+            }
+            Message::Answer { round, covers, hash, fingerprint } => {
+                if let Some(token) = self.gossip.take_asker(peer, round) {
+                    output.reply.push((token, Reply::Answer { peer, covers, hash, fingerprint }));
+                }
+            }
+        }
+    }
+
+    // Time.
+
+    fn wake(&mut self, now: Time, output: &mut Output) {
+        self.gossip.flush_relays(&self.state, now, output);
+        self.collect(now, output);
+        self.expire(now, output);
+        if self
+            .resync
+            .left_alone(&self.state, &self.gossip, &self.roster)
+            .is_some_and(|at| at <= now)
+        {
+            self.finish_alone(now, output);
+        }
+        if self.gossip.is_round_due(now) {
+            if self.state.is_resyncing {
+                self.go_on_filling(now, output);
+            } else if let Some(partner) = self.gossip.next_partner(&mut self.state) {
+                let link = self.gossip.peers().live(partner).map(|link| (link.takes, link.gives));
+                if link != Some((false, false)) {
+                    self.gossip.open_round(&mut self.state, now, partner, output);
+                    let expiry_waits = self.expiry.awaits_reports(&self.state);
+                    self.collection.exchange_reports(
+                        &mut self.state,
+                        &mut self.gossip,
+                        &self.roster,
+                        partner,
+                        expiry_waits,
+                        output,
+                    );
+                }
+                // A skewed clock may only look so by old readings, which a handshake renews.
+                if link != Some((true, true)) || self.state.is_clock_skewed() {
+                    self.greet(now, partner, true, output);
+                }
+                if self.state.config.roster {
+                    self.ask_uncleared(now, output);
+                }
+            }
+            self.gossip.end_round(&self.state, now);
+            self.strong_round(now);
+        }
+        self.gossip.give_up_stalled(&mut self.state, now, output);
+    }
+}
+
+impl fmt::Debug for Shard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Shard")
+            .field("node", &self.state.config.node)
+            .field("shard", &self.state.config.shard)
+            .field("lamport", &self.state.lamport)
+            .field("store", &self.state.store)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Shard {
+    /// What was there when this number was given out is durable now.
+    pub(crate) fn made_durable(&mut self, now: Time, token: u64, output: &mut Output) {
+        self.state.note_durable(token);
+        self.log_durable(now, token, output);
+    }
+
+    /// Makes the current state visible to readers.
+    pub(crate) fn publish_availability(&self) {
+        let has_donor = self.resync.donor().is_some();
+        let state = match () {
+            () if self.halted().is_some() => Availability::Halted,
+            () if has_donor || self.gossip.is_far_behind() => Availability::Loading,
+            () if self.state.config.hesitates.is_some() && self.mode() == Mode::Eventual => {
+                Availability::Starting
+            }
+            () => Availability::Serving,
+        };
+        self.state.store.reader().availability().set(state);
+    }
+
+    /// What this node holds, in short.
+    pub fn summary(&self) -> (DigestHash, Fingerprint) {
+        self.state.summary()
+    }
+
+    /// Whether this node holds a dot and all before it of its origin.
+    pub fn holds(&self, dot: Dot) -> bool {
+        self.state.holds(dot)
+    }
+
+    /// Takes the queued notices, oldest first.
+    pub(crate) fn take_notices(&mut self) -> Vec<Notice> {
+        self.state.take_notices()
+    }
+
+    /// Whether cells and orphans take as much memory as they may. What peers wrote is taken all the same:
+    /// else this node would never agree with them again.
+    pub fn is_full(&self) -> bool {
+        self.state.is_full()
+    }
+
+    /// Records that this node has ended in order: no counter was used beyond those in the records, so
+    /// the next life goes on counting where this one ends.
+    pub fn end(&self, output: &mut Output) {
+        self.state.end(output)
+    }
+
+    /// Records who this node is as a writer, for a snapshot of its own.
+    pub fn export_life(&self, append: &mut Append) {
+        self.state.export_life(append)
+    }
+
+    /// Records what it holds, apart from the cells.
+    pub fn export_head(&self, append: &mut Append) {
+        self.state.export_head(append)
+    }
+
+    /// Records cells, about `bytes_max` bytes of them, from `cursor` on; answers where to go on, or
+    /// `None` at the end.
+    ///
+    /// Cells may change between two calls: what changes meanwhile is in the records that the shard
+    /// appends, and those are to be applied after these.
+    pub fn export_cells(
+        &self,
+        cursor: &Cursor,
+        bytes_max: usize,
+        append: &mut Append,
+    ) -> Option<Cursor> {
+        self.state.export_cells(cursor, bytes_max, append)
+    }
+
+    /// The clock that stamps client writes.
+    pub fn clock(&self) -> Clock {
+        self.state.clock()
+    }
+
+    /// The remembered conflicts with the time of each, newest first.
+    pub(crate) fn latest_conflicts(&self) -> impl Iterator<Item = (Time, &Conflict)> {
+        self.state.latest_conflicts()
+    }
+
+    /// When pushes that wait for others are to leave: by [`Shard::finish`].
+    pub fn speaks_at(&self) -> Option<Time> {
+        self.gossip.speaks_at()
+    }
+
+    /// How far the delta has come that brings this node most of what it lacks, if one does.
+    pub fn progress(&self) -> Option<Progress> {
+        self.gossip.progress()
+    }
+
+    /// How many of the writes that this node held a live peer lacked when it last said what it holds, and when that
+    /// was; `None` if it has not yet.
+    pub fn lag(&self, peer: NodeId) -> Option<(u64, Time)> {
+        self.gossip.lag(peer)
+    }
+}
+
+#[cfg(test)]
+mod laws;
+
+#[cfg(test)]
+mod tests;

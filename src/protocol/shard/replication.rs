@@ -1,0 +1,263 @@
+//! Merging writes, and the pushes and deltas that bring them.
+
+use super::Shard;
+use crate::protocol::gossip::load_of;
+use crate::protocol::model::cell::{CellWrite, Content, Write};
+use crate::protocol::model::digest::{Digest, DigestHash};
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Dot;
+use crate::protocol::model::time::Time;
+#[cfg(test)]
+use crate::protocol::state::Careless;
+use crate::protocol::state::Merge;
+use crate::protocol::store::claim::is_claim;
+use crate::protocol::store::{Cell, Merged};
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::chunk::Chunk;
+use crate::protocol::wire::event::{Event, Misdeed};
+use crate::protocol::wire::message::{RoundId, Span, Wish};
+
+impl Shard {
+    /// Marks and merges the cells of a write that are missing.
+    pub(crate) fn merge(&mut self, write: Write, output: &mut Output) -> Merge {
+        let dots = write.dot()..=write.last_dot();
+        let covered_first = write.first_seq();
+        let Write { stamp, seq: first, cells, covers, apart } = write;
+        let keeps_records = self.state.keeps_records();
+        if covered_first < first {
+            self.state.vector.insert_all(stamp.origin, covered_first, first - 1);
+        }
+        let (mut missing, mut stands) = (false, true);
+        let whole = (2..=WHOLE_CELLS_MAX).contains(&cells.len()) && !apart;
+        let several = whole.then(|| self.state.store.reader().several());
+        output.append.hold();
+        for (more, cell) in (0..).zip(cells) {
+            output.append.go_on();
+            let dot = Dot { origin: stamp.origin, seq: first + more };
+            if !self.state.vector.insert(dot) {
+                stands = false;
+                continue;
+            }
+            missing = true;
+            self.expiry.clear(&mut self.state, &mut self.gossip, &cell.key, output);
+            let append = &mut output.append;
+            let mark = append.mark();
+            let saw_nothing = cell.seen.is_empty();
+            let lost = keeps_records.then(|| cell.seen.clone());
+            if keeps_records {
+                // Before it goes away into the store.
+                append.cell(stamp, dot.seq, covers, &cell);
+            }
+            let CellWrite { key, field, content, seen } = cell;
+            let change =
+                self.state.tells_changes.then(|| self.state.change(&key, &field, &content));
+            let reserved = key.is_reserved().then(|| content.clone());
+            let new = Cell::new(stamp, dot.seq, content, seen);
+            let merged = self.state.store.merge_cell(&key, &field, new);
+            match (lost, &merged) {
+                (Some(seen), Merged::Ended { .. }) => {
+                    append.take_back(mark);
+                    // The end may be collected before this is read again.
+                    let (key, field) = (key.clone(), field.clone());
+                    let cell = CellWrite { key, field, content: Content::Tombstone, seen };
+                    append.cell(stamp, dot.seq, covers, &cell);
+                }
+                (Some(seen), Merged::Lost { .. } | Merged::Known) => {
+                    append.take_back(mark);
+                    append.lost((stamp, dot.seq, covers), (&key, &field, &seen));
+                }
+                (None, _) | (_, Merged::Won { .. }) => {}
+            }
+            if let Some(content) = reserved {
+                match merged {
+                    Merged::Won { .. } if is_claim(&key) => {
+                        self.expiry.hear_claim(&self.state, &content)
+                    }
+                    Merged::Won { .. } => self.roster.note(&field, stamp, &content),
+                    Merged::Ended { .. } | Merged::Lost { .. } | Merged::Known => stands = false,
+                }
+                continue;
+            }
+            match merged {
+                Merged::Won { lost } => {
+                    for loser in lost {
+                        let forgotten = loser.is_deletion && saw_nothing;
+                        if !forgotten || !self.collection.had_collected(&self.state, dot, loser.dot)
+                        {
+                            let name = (key.clone(), field.clone());
+                            self.state.conflict(name, stamp, loser.stamp, output);
+                        }
+                    }
+                    if let Some((change, was_there)) = change {
+                        self.state.tell_change(&key, change, was_there, output);
+                    }
+                    if self.state.config.trace {
+                        output.events.push(Event::Visible { key, stamp, dot });
+                    }
+                }
+                Merged::Ended { concurrent_with } | Merged::Lost { concurrent_with } => {
+                    stands = false;
+                    if let Some(winner) = concurrent_with {
+                        self.state.conflict((key, field), winner, stamp, output);
+                    }
+                }
+                Merged::Known => stands = false,
+            }
+        }
+        output.append.release();
+        drop(several);
+        self.gossip.displaced(&mut self.state, dots);
+        match (missing, stands) {
+            (true, true) => Merge::Stands,
+            (true, false) => Merge::Missing,
+            (false, _) => Merge::Known,
+        }
+    }
+
+    /// Applies a peer's writes; says what became of each, or `None` if the peer is quarantined.
+    pub(crate) fn apply(
+        &mut self,
+        peer: NodeId,
+        writes: Vec<Write>,
+        output: &mut Output,
+    ) -> Option<Vec<Merge>> {
+        // All are judged before any is applied: a message counts as a whole or not at all.
+        let misdeed = writes.iter().find_map(|write| self.state.judge(write).err());
+        if let Some(why) = misdeed.or_else(|| self.state.judge_origins(&writes).err()) {
+            if self.state.config.roster && matches!(why, Misdeed::Impostor { .. }) {
+                self.state.forgot = true;
+                return None;
+            }
+            self.gossip.quarantine(&mut self.state, peer, why, output);
+            return None;
+        }
+        let mut merged = Vec::with_capacity(writes.len());
+        for write in writes {
+            self.state.lamport = self.state.lamport.max(write.stamp.lamport);
+            let requests = write.requests() as u64;
+            let merge = self.merge(write, output);
+            match merge {
+                Merge::Stands | Merge::Missing => self.state.counters.writes_remote += requests,
+                Merge::Known => self.state.counters.writes_repeated += requests,
+            }
+            merged.push(merge);
+        }
+        Some(merged)
+    }
+
+    /// Sends a write of the replicated log to those who do not vote, if this voter is the primary.
+    pub(crate) fn push_log(&mut self, write: &Write, output: &mut Output) {
+        if !self.state.config.eager || !self.is_primary() {
+            return;
+        }
+        let to = self.learners();
+        if !to.is_empty() {
+            self.gossip.push_to(&mut self.state, &to, write, output);
+        }
+    }
+
+    /// Applies a peer's push and passes it on where it asks for that.
+    pub(crate) fn receive_push(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        mut writes: Vec<Write>,
+        relay: Option<Span>,
+        output: &mut Output,
+    ) {
+        self.sift(&mut writes);
+        self.gossip.drop_crowding(&mut self.state, &mut writes);
+        // The span shrinks with every step, so nothing goes in circles, even where it reaches back to
+        // the writer.
+        let passed_on = relay.map(|span| (span, writes.clone()));
+        let Some(merged) = self.apply(peer, writes, output) else { return };
+        let Some((span, writes)) = passed_on else { return };
+        self.gossip.relay(&mut self.state, now, span, writes, merged, output);
+    }
+
+    pub(crate) fn receive_delta(
+        &mut self,
+        now: Time,
+        (peer, round): (NodeId, RoundId),
+        mut chunk: Chunk,
+        digest: Option<Digest>,
+        output: &mut Output,
+    ) {
+        let mut writes = std::mem::take(&mut chunk.writes);
+        self.sift(&mut writes);
+        let load = load_of(&writes);
+        self.gossip.compare(&mut self.state, peer, round, &writes, output);
+        self.resync.look_beneath(&writes, self.state.config.hash_seed);
+        let Some(merged) = self.apply(peer, writes, output) else { return };
+        let missing = merged.iter().filter(|merge| **merge != Merge::Known).count();
+        if let Some(digest) = digest {
+            self.gossip.receive_digest(
+                &mut self.state,
+                now,
+                peer,
+                round,
+                digest,
+                Wish { take: true, give: false },
+                output,
+            );
+        }
+        let complete = self.gossip.follow_chunk(
+            &self.state,
+            now,
+            (peer, round),
+            chunk,
+            (load, missing),
+            output,
+        );
+        let Some((mut captured, delta)) = complete else { return };
+        self.sift_captured(&mut captured);
+        if !self.gossip.trusts(&mut self.state, peer, &captured, output) {
+            return;
+        }
+        match self.state.is_resyncing {
+            true => self.finish_filling(now, captured, output),
+            false => self.state.hold(&captured.vector, output),
+        }
+        self.gossip.end_delta(&mut self.state, now, delta, output);
+    }
+
+    /// A peer holds the same dots but other cells.
+    pub(crate) fn differ(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        hash: DigestHash,
+        output: &mut Output,
+    ) {
+        if self.state.is_resyncing {
+            return;
+        }
+        let is_new = self.gossip.report_damage(&mut self.state, now, peer, hash, output);
+        if self.has_log() {
+            return self.differ_from_voter(now, peer, output);
+        }
+        #[cfg(test)]
+        if self.state.is_careless(Careless::LeavesDamage) {
+            return;
+        }
+        // What a fenced member has told others of its cells must stay true.
+        if is_new && !self.is_fenced() {
+            self.gossip.begin_comparison(&mut self.state, peer, output);
+        }
+    }
+
+    /// In strong mode a peer has other cells: begins anew if it is this node that is damaged.
+    pub(crate) fn differ_from_voter(&mut self, now: Time, peer: NodeId, output: &mut Output) {
+        if !self.votes(peer) || !self.gossip.confirms_damage(&mut self.state, peer) {
+            return;
+        }
+        let voters = self.gossip.differing().filter(|peer| self.votes(*peer));
+        if self.are_against(voters.count()) {
+            self.begin_as_the_others(now, Some(peer), output);
+        }
+    }
+}
+
+/// The most cells of a write that readers see all of or nothing: merging them takes about a millisecond, for which they
+/// may have to wait.
+const WHOLE_CELLS_MAX: usize = 1_000;

@@ -1,0 +1,45 @@
+//! Tells listeners which keys a merge has changed.
+
+use super::Replicated;
+use crate::protocol::command::change::Change;
+use crate::protocol::model::cell::{Content, Field, Key};
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::event::Event;
+
+impl Replicated {
+    /// What a cell that comes would mean for its key, and whether the key is there.
+    pub(crate) fn change(
+        &self,
+        key: &Key,
+        field: &Field,
+        content: &Content,
+    ) -> (Option<Change>, bool) {
+        (Change::of(field, content), self.store.reader().remains(key))
+    }
+
+    /// Tells that a key has changed, unless it was not there and is not there now.
+    pub(crate) fn tell_change(
+        &self,
+        key: &Key,
+        change: Option<Change>,
+        was_there: bool,
+        output: &mut Output,
+    ) {
+        let is_there = self.store.reader().remains(key);
+        // What comes while this node fills itself is old to everybody else.
+        if self.is_resyncing || !was_there && !is_there {
+            return;
+        }
+        let mut tell = |change| {
+            let event = Event::Changed { key: key.clone(), change };
+            // A command with many fields is one change.
+            if output.events.last() != Some(&event) {
+                output.events.push(event);
+            }
+        };
+        change.into_iter().for_each(&mut tell);
+        if !is_there && change != Some(Change::DELETED) {
+            tell(Change::DELETED);
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! The clock behind stamps: a Lamport counter, or a hybrid logical clock.
+//!
+//! A hybrid clock raises the Lamport counter to the physical time before each client write, so that of two
+//! concurrent writes the later wins. Stamps keep their format and order, and the counter never decreases.
+//! Hence nodes may switch clocks at any restart, and a cluster may mix them.
+//!
+//! Drift is bounded at the writer, which stays within [`DRIFT_MAX`] of the median of the members' clocks.
+//! A receiver could only reject a write that has already been acknowledged.
+//!
+//! Source: Kulkarni et al. 2014, "Logical Physical Clocks and Consistent Snapshots in Globally Distributed
+//! Databases".
+
+use std::fmt;
+use std::ops::Range;
+use std::str::FromStr;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::Replicated;
+use crate::protocol::model::stamp::Lamport;
+use crate::protocol::model::time::{Time, WallTime};
+use crate::protocol::wire::notice::Notice;
+
+/// How far a node's physical time may be from the cluster's: far more than NTP leaves on a LAN.
+pub const DRIFT_MAX: Duration = Duration::from_millis(500);
+
+/// Hybrid counters are microseconds since 1970, counted from the start of this range. It lies above any
+/// plain counter, lasts beyond the year 2100, and is exact in a JSON number.
+const HYBRID_COUNTERS: Range<u64> = 1 << 52..1 << 53;
+
+/// The greatest physical time in microseconds; the rest of the range is left for counting.
+const MICROSECONDS_MAX: u64 = (1 << 52) - (1 << 48);
+
+/// How a node stamps writes in eventual mode.
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
+)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Clock {
+    /// Counts writes: after a partition the busier side wins.
+    #[default]
+    Lamport,
+    /// Also follows physical time: after a partition the later write wins.
+    Hybrid,
+}
+
+/// Text that names no [`Clock`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not a clock: expected lamport or hybrid")]
+pub struct ParseClockError(String);
+
+/// The physical part of a hybrid clock.
+#[derive(Debug, Default)]
+pub(crate) struct Hybrid {
+    /// The bounded physical time, and when it was read.
+    reading: (WallTime, Time),
+    /// Whether the bound overrides this node's own clock.
+    pub(crate) is_skewed: bool,
+    /// Whether the counter was last seen far ahead of the physical time.
+    is_overtaken: bool,
+}
+
+impl Hybrid {
+    fn counter(&self, now: Time) -> Lamport {
+        let (wall, at) = self.reading;
+        let time = Duration::from_millis(wall.0).saturating_add(now.since(at));
+        Lamport(HYBRID_COUNTERS.start + time.as_micros().min(MICROSECONDS_MAX.into()) as u64)
+    }
+
+    /// Reads the clocks, and warns once when something is wrong with them.
+    fn update(
+        &mut self,
+        now: Time,
+        own: WallTime,
+        mut clocks: Vec<WallTime>,
+        counter: Lamport,
+    ) -> Option<Notice> {
+        clocks.push(own);
+        clocks.sort_unstable();
+        // Of two middle clocks the earlier, because a counter that ran ahead cannot come back.
+        let (median, drift) = (clocks[(clocks.len() - 1) / 2].0, DRIFT_MAX.as_millis() as u64);
+        let bounded = own.0.clamp(median.saturating_sub(drift), median.saturating_add(drift));
+        self.reading = (WallTime(bounded), now);
+        let ahead = Duration::from_micros(counter.0.saturating_sub(self.counter(now).0));
+        let was_skewed = std::mem::replace(&mut self.is_skewed, bounded != own.0);
+        // Two clocks may be twice the drift apart, and a restart skips about a second of counters.
+        let was_overtaken = std::mem::replace(&mut self.is_overtaken, ahead > 10 * DRIFT_MAX);
+        let text = if self.is_skewed && !was_skewed {
+            let skew = Duration::from_millis(own.0.abs_diff(median));
+            format!(
+                "this node's clock is {skew:.1?} off the cluster's, which its stamps follow instead"
+            )
+        } else if self.is_overtaken && !was_overtaken {
+            format!(
+                "stamps are {ahead:.0?} ahead of the clock and act as Lamport stamps until it catches up"
+            )
+        } else {
+            return None;
+        };
+        Some(Notice::Warning(format!("{text}; check time synchronization (NTP)")))
+    }
+}
+
+impl FromStr for Clock {
+    type Err = ParseClockError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.trim().to_ascii_lowercase().as_str() {
+            "lamport" => Ok(Self::Lamport),
+            "hybrid" => Ok(Self::Hybrid),
+            _ => Err(ParseClockError(text.to_owned())),
+        }
+    }
+}
+
+impl fmt::Display for Clock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Lamport => "lamport",
+            Self::Hybrid => "hybrid",
+        })
+    }
+}
+
+impl Replicated {
+    /// The clock that stamps client writes.
+    pub(crate) fn clock(&self) -> Clock {
+        if self.hybrid.is_some() { Clock::Hybrid } else { Clock::Lamport }
+    }
+
+    /// Refreshes the hybrid clock from this node's wall clock and those of other members.
+    pub(crate) fn update_hybrid(&mut self, now: Time, others: Vec<WallTime>) {
+        let (own, counter) = (self.wall(), self.lamport);
+        if let Some(notice) =
+            self.hybrid.as_mut().and_then(|it| it.update(now, own, others, counter))
+        {
+            self.notify(notice);
+        }
+    }
+
+    /// Raises the counter to the physical time, before a client's request runs.
+    pub(crate) fn tick(&mut self, now: Time) {
+        if let Some(hybrid) = &self.hybrid {
+            self.reach(hybrid.counter(now));
+        }
+    }
+
+    /// Whether a foreign counter is too far ahead to be believed. Hybrid counters always are believed,
+    /// so that empty nodes and nodes with a Lamport clock can join.
+    pub(crate) fn is_runaway(&self, theirs: Lamport) -> bool {
+        theirs.0.saturating_sub(self.lamport.0) > self.config.lamport_jump_max
+            && !HYBRID_COUNTERS.contains(&theirs.0)
+    }
+
+    pub(crate) fn use_clock(&mut self, clock: Clock) {
+        self.hybrid = (clock == Clock::Hybrid).then(Hybrid::default);
+    }
+
+    /// Whether the hybrid clock follows the cluster's time in place of this node's.
+    pub(crate) fn is_clock_skewed(&self) -> bool {
+        self.hybrid.as_ref().is_some_and(|it| it.is_skewed)
+    }
+}

@@ -1,0 +1,76 @@
+//! Checks on the writes and version vectors that peers send.
+
+use std::collections::BTreeSet;
+
+use super::Replicated;
+use crate::protocol::gossip::delta::Captured;
+use crate::protocol::model::cell::Write;
+use crate::protocol::model::stamp::Dot;
+use crate::protocol::model::version::{Intervals, ORIGINS_MAX, VersionVector};
+use crate::protocol::wire::event::Misdeed;
+
+impl Replicated {
+    /// Whether `write`, which a peer sent, may be applied.
+    pub(crate) fn judge(&self, write: &Write) -> Result<(), Misdeed> {
+        let (theirs, ours) = (write.stamp.lamport, self.lamport);
+        // Nobody is in a later epoch than the messages that we accept.
+        if !write.is_well_formed() || write.stamp.epoch > self.epoch {
+            return Err(Misdeed::Malformed);
+        }
+        if self.is_runaway(theirs) {
+            return Err(Misdeed::Runaway { theirs, ours });
+        }
+        self.judge_origin(write.last_dot())
+    }
+
+    /// Whether there is room for all origins that a message names.
+    pub(crate) fn judge_origins(&self, writes: &[Write]) -> Result<(), Misdeed> {
+        let origins = writes.iter().map(|write| write.stamp.origin);
+        let unknown = origins.filter(|origin| self.vector.origin(*origin).is_none());
+        // Nearly every message names none that is unknown.
+        let unknown: BTreeSet<_> = unknown.collect();
+        let origins = self.vector.len() + unknown.len();
+        if unknown.is_empty() || origins <= ORIGINS_MAX {
+            return Ok(());
+        }
+        Err(Misdeed::Crowd { origins })
+    }
+
+    /// Whether `dot`, which a peer has, is not one of ours that we never made.
+    fn judge_origin(&self, dot: Dot) -> Result<(), Misdeed> {
+        match dot.origin == self.config.origin && dot.seq > self.seq {
+            true => Err(Misdeed::Impostor { dot, made: self.seq }),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether a peer can hold what it claims to, as far as we can know.
+    pub(crate) fn judge_claim(&self, theirs: &VersionVector) -> Result<(), Misdeed> {
+        let origin = self.config.origin;
+        let seq = theirs.origin(origin).map_or(0, Intervals::last);
+        self.judge_origin(Dot { origin, seq })
+    }
+
+    /// Whether the vector that ends a delta may be merged: from then on we do not ask for what it
+    /// names.
+    ///
+    /// No dot has a number above the Lamport counter of its stamp, and that counter is told along
+    /// with the vector: the cell with the greatest stamp may have been a tombstone that is collected.
+    pub(crate) fn judge_capture(&mut self, captured: &Captured) -> Result<(), Misdeed> {
+        let (theirs, ours) = (captured.lamport, self.lamport);
+        if self.is_runaway(theirs) {
+            return Err(Misdeed::Runaway { theirs, ours });
+        }
+        let theirs = &captured.vector;
+        let origins = self.vector.len_with(theirs);
+        if origins > ORIGINS_MAX {
+            return Err(Misdeed::Crowd { origins });
+        }
+        let dots = theirs.iter().map(|(origin, held)| Dot { origin, seq: held.last() });
+        self.lamport = self.lamport.max(captured.lamport);
+        match dots.into_iter().find(|dot| dot.seq > self.lamport.0) {
+            Some(dot) => Err(Misdeed::Overclaim { dot }),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,272 @@
+//! Where the cell of each dot is kept, in the order of the dots: the slot of its key, and its place there.
+//!
+//! Every merge takes one dot out and puts one in, mostly at the end, and a delta walks through a
+//! range of them. So the numbers of an origin are cut into blocks of [`BLOCK`]; a block has two bits for
+//! each number and the homes of those that are kept, at 8 bytes each. A block without any is dropped,
+//! so what the index takes depends on the cells that are kept and not on how often they were
+//! overwritten. A tree of single dots takes five times the memory and twice the time.
+//!
+//! A number that is taken out leaves its home behind until half of them are left: the dots of keys that are
+//! overwritten lie all over the index, and to move what comes after each was a tenth of a merge.
+
+use std::collections::BTreeMap;
+
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::stamp::Dot;
+
+/// How many numbers share a block: enough that the tree of blocks is small, few enough that their bits are found
+/// in one place in memory.
+const BLOCK: u64 = 256;
+
+/// Numbers whose bits share a word.
+const WORD: u64 = 64;
+
+/// Blocks with fewer homes are not tightened: they would grow again with the next writes to a key that is written all
+/// the time.
+const LEFT_MAX: usize = if cfg!(test) { 2 } else { 8 };
+
+/// The number of a key, given when it first appears.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+pub(crate) struct Slot(pub(crate) u32);
+
+/// Where a cell is kept.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Home {
+    /// The slot of its key.
+    pub(crate) slot: Slot,
+    /// Its place among the cells of the key, if these are many; see `store::cells`.
+    pub(crate) place: u32,
+}
+
+/// The dots of all cells that are kept.
+#[derive(Debug, Default)]
+pub(crate) struct Index {
+    origins: BTreeMap<Origin, Blocks>,
+}
+
+/// By `seq / BLOCK`.
+type Blocks = BTreeMap<u64, Block>;
+
+/// [`BLOCK`] numbers in a row, of which some are kept.
+#[derive(Debug, Default)]
+struct Block {
+    /// Bit `n % WORD` of word `n / WORD` is set if number `n` of the block is kept.
+    kept: Bits,
+    /// The same for the numbers that have homes: those that are kept, and some that no longer are.
+    housed: Bits,
+    /// The homes of those, in their order.
+    homes: Vec<Home>,
+}
+
+type Bits = [u64; (BLOCK / WORD) as usize];
+
+/// The bits that are set in a word, each by itself.
+fn ones(mut word: u64) -> impl Iterator<Item = u64> {
+    std::iter::from_fn(move || {
+        let first = word & word.wrapping_neg();
+        word ^= first;
+        (first != 0).then_some(first)
+    })
+}
+
+impl Block {
+    /// The word of a number, and its bit in there.
+    fn bit(seq: u64) -> (usize, u64) {
+        let within = seq % BLOCK;
+        ((within / WORD) as usize, 1 << (within % WORD))
+    }
+
+    /// Where the home of a number is, or would be.
+    fn place(&self, seq: u64) -> usize {
+        let (word, bit) = Self::bit(seq);
+        let before: u32 = self.housed[..word].iter().map(|word| word.count_ones()).sum();
+        (before + (self.housed[word] & (bit - 1)).count_ones()) as usize
+    }
+
+    fn keeps(&self, seq: u64) -> bool {
+        let (word, bit) = Self::bit(seq);
+        self.kept[word] & bit != 0
+    }
+
+    fn is_empty(&self) -> bool {
+        self.kept == Bits::default()
+    }
+
+    fn insert(&mut self, seq: u64, home: Home) {
+        let ((word, bit), at) = (Self::bit(seq), self.place(seq));
+        match self.homes.get_mut(at) {
+            Some(left) if self.housed[word] & bit != 0 => *left = home,
+            _ => self.homes.insert(at, home),
+        }
+        self.kept[word] |= bit;
+        self.housed[word] |= bit;
+    }
+
+    fn remove(&mut self, seq: u64) {
+        let (word, bit) = Self::bit(seq);
+        self.kept[word] &= !bit;
+        let kept: u32 = self.kept.iter().map(|word| word.count_ones()).sum();
+        if self.homes.len() >= LEFT_MAX && kept as usize * 2 <= self.homes.len() {
+            self.tighten();
+        }
+    }
+
+    /// Drops the homes that were left behind.
+    fn tighten(&mut self) {
+        let words = self.housed.iter().zip(&self.kept);
+        let mut stay =
+            words.flat_map(|(housed, kept)| ones(*housed).map(move |bit| kept & bit != 0));
+        self.homes.retain(|_| stay.next() == Some(true));
+        self.homes.shrink_to(LEFT_MAX);
+        self.housed = self.kept;
+    }
+
+    fn home(&self, seq: u64) -> Option<Home> {
+        if self.keeps(seq) { self.homes.get(self.place(seq)).copied() } else { None }
+    }
+
+    fn home_mut(&mut self, seq: u64) -> Option<&mut Home> {
+        let at = self.place(seq);
+        if self.keeps(seq) { self.homes.get_mut(at) } else { None }
+    }
+
+    /// The first kept number at or after number `from` of the block, counted within it.
+    fn next(&self, from: u64) -> Option<u64> {
+        let first = (from / WORD) as usize;
+        let at_or_after = !0 << (from % WORD);
+        let words = (first..).zip(&self.kept[first..]);
+        let mut words =
+            words.map(|(at, word)| (at, if at == first { word & at_or_after } else { *word }));
+        let (at, word) = words.find(|(_, word)| *word != 0)?;
+        Some(at as u64 * WORD + u64::from(word.trailing_zeros()))
+    }
+
+    /// The last kept number before number `before` of the block, counted within it.
+    fn previous(&self, before: u64) -> Option<u64> {
+        let last = (before / WORD) as usize;
+        let below = (1 << (before % WORD)) - 1;
+        let words = (0..).zip(&self.kept).take(last + 1);
+        let words = words.map(|(at, word)| (at, if at == last { word & below } else { *word }));
+        let (at, word) = words.filter(|(_, word)| *word != 0).last()?;
+        Some(at as u64 * WORD + u64::from(word.ilog2()))
+    }
+}
+
+impl Index {
+    /// Adds a dot that is not listed.
+    pub(crate) fn insert(&mut self, dot: Dot, home: Home) {
+        let blocks = self.origins.entry(dot.origin).or_default();
+        let number = dot.seq / BLOCK;
+        // Nearly always: the last block is found without a look at the others.
+        match blocks.last_entry().filter(|last| *last.key() == number) {
+            Some(last) => last.into_mut().insert(dot.seq, home),
+            None => blocks.entry(number).or_default().insert(dot.seq, home),
+        }
+    }
+
+    /// Takes note that the cell of a dot has another place in its key, if the dot is listed.
+    pub(crate) fn place(&mut self, dot: Dot, place: u32) {
+        let blocks = self.origins.get_mut(&dot.origin);
+        let block = blocks.and_then(|blocks| blocks.get_mut(&(dot.seq / BLOCK)));
+        if let Some(home) = block.and_then(|block| block.home_mut(dot.seq)) {
+            home.place = place;
+        }
+    }
+
+    /// Removes a dot, if it is listed.
+    pub(crate) fn remove(&mut self, dot: Dot) {
+        let Some(blocks) = self.origins.get_mut(&dot.origin) else { return };
+        let Some(block) = blocks.get_mut(&(dot.seq / BLOCK)) else { return };
+        block.remove(dot.seq);
+        if block.is_empty() {
+            blocks.remove(&(dot.seq / BLOCK));
+            if blocks.is_empty() {
+                self.origins.remove(&dot.origin);
+            }
+        }
+    }
+
+    /// Where the cell of a dot is kept.
+    pub(crate) fn home(&self, dot: Dot) -> Option<Home> {
+        self.origins.get(&dot.origin)?.get(&(dot.seq / BLOCK))?.home(dot.seq)
+    }
+
+    /// The last number before `before` of an origin that is listed.
+    pub(crate) fn previous(&self, origin: Origin, before: u64) -> Option<u64> {
+        let last = before / BLOCK;
+        // Only the first block looked at can have nothing: none is empty.
+        self.origins.get(&origin)?.range(..=last).rev().find_map(|(number, block)| {
+            let within = block.previous(if *number == last { before % BLOCK } else { BLOCK })?;
+            Some(number * BLOCK + within)
+        })
+    }
+
+    /// The first number at or after `from` of an origin that is listed.
+    pub(crate) fn next(&self, origin: Origin, from: u64) -> Option<u64> {
+        let first = from / BLOCK;
+        // Only the first block can have nothing more: none is empty.
+        self.origins.get(&origin)?.range(first..).find_map(|(number, block)| {
+            let within = block.next(if *number == first { from % BLOCK } else { 0 })?;
+            Some(number * BLOCK + within)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn dots() -> impl Strategy<Value = Dot> {
+        let near_the_end = (u64::MAX - 300)..=u64::MAX;
+        let seq = prop_oneof![8 => 1..40u64, 4 => 200..600u64, 1 => near_the_end];
+        (0..3u64, seq).prop_map(|(origin, seq)| Dot { origin: Origin(origin), seq })
+    }
+
+    proptest! {
+        /// Whatever is put in and taken out, the index is an ordered map of dots.
+        #[test]
+        fn the_index_is_an_ordered_map(
+            steps in proptest::collection::vec((dots(), 0..4u8, any::<u32>()), 0..300),
+            probes in proptest::collection::vec(dots(), 20),
+        ) {
+            let (mut index, mut model) = (Index::default(), BTreeMap::new());
+            for (dot, step, number) in steps {
+                let home = Home { slot: Slot(number), place: number / 2 };
+                match step {
+                    0 => {
+                        index.remove(dot);
+                        model.remove(&dot);
+                    }
+                    1 => {
+                        index.place(dot, number);
+                        model.entry(dot).and_modify(|home: &mut Home| home.place = number);
+                    }
+                    _ => {
+                        if model.insert(dot, home).is_some() {
+                            index.remove(dot);
+                        }
+                        index.insert(dot, home);
+                    }
+                }
+            }
+            for block in index.origins.values().flat_map(BTreeMap::values) {
+                let kept: u32 = block.kept.iter().map(|word| word.count_ones()).sum();
+                prop_assert!(block.homes.len() <= LEFT_MAX.max(2 * kept as usize));
+            }
+            for dot in probes {
+                prop_assert_eq!(index.home(dot), model.get(&dot).copied());
+                let end = Dot { seq: u64::MAX, ..dot };
+                let next = model.range(dot..=end).next().map(|(dot, _)| dot.seq);
+                prop_assert_eq!(index.next(dot.origin, dot.seq), next);
+                let start = Dot { seq: 0, ..dot };
+                let previous = model.range(start..dot).next_back().map(|(dot, _)| dot.seq);
+                prop_assert_eq!(index.previous(dot.origin, dot.seq), previous);
+            }
+            let origins: Vec<_> = model.keys().map(|dot| dot.origin).collect();
+            model.keys().for_each(|dot| index.remove(*dot));
+            prop_assert!(index.origins.is_empty(), "what is empty goes: {origins:?}");
+        }
+    }
+}

@@ -1,0 +1,593 @@
+//! The cells of one shard, with the indexes that find them by name and by dot.
+//!
+//! The shard is the only writer. Anybody may hold a [`Reader`], which answers reads from the same
+//! concurrent map without entering the shard. Nobody iterates that map, whose order is random:
+//! whatever needs an order has an index. Keys get a number when they first appear (their *slot*),
+//! which makes the scan cursor and keeps the index of dots (`index`) small.
+//!
+//! What must stay true:
+//! - a cell with a field is kept only while its stamp is not below its key's whole-key cell's;
+//! - the dot index names exactly the cells that are kept, tombstones included;
+//! - the fingerprint is the sum of the hashes of the live cells, so it depends on which cells are
+//!   live and not on the order in which they came; keys whose deadline has passed for everybody
+//!   (`expiry`) are left out of it, as one node may have forgotten them and another not yet;
+//! - the list of tombstones names exactly the tombstones that are kept;
+//! - a slot belongs to one key as long as anything of that key is kept, and to nobody or another key
+//!   afterwards.
+//!
+//! Keys of the store's owner ([`Key::is_reserved`]) are cells like all others, but no client ever
+//! sees them: neither counts nor scans name them.
+//!
+//! When a tombstone may be collected is not decided here but in `stability`.
+
+pub(crate) mod availability;
+mod cells;
+pub(crate) mod claim;
+pub(super) mod deadlines;
+mod ending;
+mod ends;
+mod entry;
+pub(crate) mod headroom;
+pub(crate) mod index;
+mod names;
+mod orders;
+mod places;
+mod reader;
+mod removal;
+mod shown;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use dashmap::DashMap;
+use foldhash::fast::FixedState;
+use serde::{Deserialize, Serialize};
+use twox_hash::{XxHash3_64, XxHash3_128};
+
+use crate::protocol::model::cell::{CellWrite, Content, Field, KeptCell, Key, Seen};
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::stamp::{Dot, Stamp};
+use crate::protocol::model::time::WallTime;
+use claim::Ripe;
+use deadlines::Deadlines;
+use ending::Before;
+use headroom::Headroom;
+use index::{Home, Index, Slot};
+
+pub(super) use entry::{Cell, Entry};
+pub(super) use orders::{Edge, Order, Ordered, hash};
+pub use reader::{Reader, Version};
+#[cfg(test)]
+pub(crate) use removal::prevails;
+pub(super) use shown::Shown;
+pub use shown::{Kind, Text};
+
+/// How many slots a scan passes in one go that show nothing, such as those of keys that were deleted: it takes a
+/// fraction of a millisecond.
+const PASSED_MAX: usize = 1_000;
+
+/// About how much memory a cell takes beside its key and value; measured by the bench `protocol`.
+const CELL_BYTES_EXTRA: usize = 216;
+
+/// About how much memory the list of deadlines takes for a key.
+const DEADLINE_BYTES_EXTRA: usize = 48;
+
+/// A place among all cells that are kept: in the order of the slots, and of the fields of each key.
+#[derive(Clone, Debug, Default)]
+pub struct Cursor {
+    slot: u64,
+    /// The last cell of that slot's key that was handed out.
+    after: Option<Field>,
+}
+
+/// A hash of all live cells of a shard that does not depend on the order of their arrival.
+///
+/// The sum modulo 2¹²⁸ of one XXH3 hash per cell. It finds damage, not malice.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Fingerprint(u128);
+
+/// A version that was replaced by one whose writer does not say that it had seen it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Loser {
+    /// Its place in the order.
+    pub stamp: Stamp,
+    /// Its name.
+    pub dot: Dot,
+    /// Whether it is a tombstone: of one that was collected, nobody can say that it was seen.
+    pub is_deletion: bool,
+}
+
+/// What became of one cell of a write.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Merged {
+    /// It is now what the cell holds.
+    Won {
+        /// Versions that it replaced although its writer had not seen them.
+        lost: Vec<Loser>,
+    },
+    /// It is what the cell holds, but as a deletion: an end of the key covers it.
+    Ended {
+        /// The end, where it was written without having seen this one.
+        concurrent_with: Option<Stamp>,
+    },
+    /// A greater version stood already.
+    Lost {
+        /// The winner, where it was written without having seen this one.
+        concurrent_with: Option<Stamp>,
+    },
+    /// This very version stood already.
+    Known,
+}
+
+type Map = DashMap<Key, Box<Entry>, FixedState>;
+
+/// The cells of one shard. See the module's documentation.
+pub struct Store {
+    map: Arc<Map>,
+    reader: Reader,
+    /// The key of each slot, while anything is kept of it.
+    keys: Vec<Option<Key>>,
+    /// Slots without a key, to be given out again.
+    free: Vec<Slot>,
+    books: Books,
+    agreed: Ripe,
+}
+
+/// What is known of all cells together; changes with every merge.
+#[derive(Default)]
+struct Books {
+    /// Guards the tables of large keys against chosen names; changes nothing visible.
+    hasher: FixedState,
+    /// The cells that are kept, by their dots.
+    index: Index,
+    /// The tombstones among them.
+    tombstones: BTreeSet<Dot>,
+    /// Of all live cells, those of keys that have passed included.
+    fingerprint: Fingerprint,
+    /// That of the cells of the store's owner.
+    reserved: Fingerprint,
+    deadlines: Deadlines,
+    /// Up to where deadlines have passed for everybody, by each member that says so.
+    bounds: BTreeMap<Field, WallTime>,
+    keys_live: usize,
+    cells: usize,
+    bytes: usize,
+    headroom: Headroom,
+    /// Dots whose cells were replaced or covered lately.
+    displaced: Vec<Dot>,
+}
+
+impl Store {
+    /// An empty store; `hash_seed` guards its map against chosen keys and changes nothing visible.
+    pub fn new(hash_seed: u64) -> Self {
+        let hasher = FixedState::with_seed(hash_seed);
+        let map = Arc::new(Map::with_hasher(hasher.clone()));
+        Self {
+            reader: Reader::new(Arc::clone(&map)),
+            map,
+            keys: Vec::new(),
+            free: Vec::new(),
+            books: Books::new(hasher),
+            agreed: Ripe::default(),
+        }
+    }
+
+    /// Answers reads from the same cells.
+    pub fn reader(&self) -> &Reader {
+        &self.reader
+    }
+
+    /// The hash of all live cells, but for keys whose deadlines have passed for everybody.
+    pub fn fingerprint(&self) -> Fingerprint {
+        let mut fingerprint = self.books.fingerprint;
+        fingerprint.remove(self.books.deadlines.hidden().0);
+        fingerprint
+    }
+
+    /// The same of the cells of clients.
+    pub(super) fn clients_fingerprint(&self) -> Fingerprint {
+        let mut clients = self.fingerprint();
+        clients.remove(self.books.reserved.0);
+        clients
+    }
+
+    /// The same, leaving out keys with deadlines up to `wall`, give or take what is between two bounds.
+    pub(super) fn clients_fingerprint_at(&self, wall: WallTime) -> Fingerprint {
+        let mut clients = self.books.fingerprint;
+        clients.remove(self.books.deadlines.sum_until(deadlines::bound_before(wall)).0);
+        clients.remove(self.books.reserved.0);
+        clients
+    }
+
+    /// The dots of the live cells of a key.
+    pub(super) fn live_dots(&self, key: &[u8]) -> Vec<Dot> {
+        let Some(entry) = self.map.get(key) else { return Vec::new() };
+        let live = entry.cells().filter(|(_, cell)| cell.shows());
+        live.map(|(_, cell)| cell.dot()).collect()
+    }
+
+    /// How many keys show something, be it past its deadline.
+    pub fn keys_live(&self) -> usize {
+        self.books.keys_live
+    }
+
+    /// How many cells are kept, tombstones included.
+    pub fn cells(&self) -> usize {
+        self.books.cells
+    }
+
+    /// How many tombstones are kept.
+    pub fn tombstones(&self) -> usize {
+        self.books.tombstones.len()
+    }
+
+    /// The dots of the tombstones that are kept, in order, from `from` on.
+    pub(super) fn tombstones_from(&self, from: Dot) -> impl Iterator<Item = Dot> {
+        self.books.tombstones.range(from..).copied()
+    }
+
+    /// Bytes of the keys and values of all cells kept.
+    pub fn bytes(&self) -> usize {
+        self.books.bytes
+    }
+
+    /// About how much memory the cells and their indexes take, but for the orders in which large keys are read.
+    pub fn memory_bytes(&self) -> usize {
+        self.books.cells_bytes() + DEADLINE_BYTES_EXTRA * self.books.deadlines.len()
+    }
+
+    /// As [`Reader::prepare`].
+    pub(super) fn prepare(&self, key: &[u8], field: &Field, origin: Origin) -> (Key, Seen) {
+        self.reader.prepare(key, field, origin)
+    }
+
+    /// What a writer here would have seen of a cell: it, and what it covers or is covered by.
+    ///
+    /// Exact for a cell. What is seen of a whole key with fields names one dot per origin for all of
+    /// them, and so may pass over an older write to one field that had not been seen.
+    pub fn seen(&self, key: &[u8], field: &Field, origin: Origin) -> Seen {
+        self.prepare(key, field, origin).1
+    }
+
+    /// Merges one cell of a write that has `stamp`; it is the `seq`-th of its origin.
+    ///
+    /// What it displaces is added to `Store::displaced`.
+    pub fn merge(&mut self, stamp: Stamp, seq: u64, cell: CellWrite) -> Merged {
+        let CellWrite { key, field, content, seen } = cell;
+        self.merge_cell(&key, &field, Cell::new(stamp, seq, content, seen))
+    }
+
+    /// The same for a cell whose name its caller has a use for.
+    pub(super) fn merge_cell(&mut self, key: &Key, field: &Field, mut new: Cell) -> Merged {
+        let Self { map, keys, free, books, .. } = self;
+        let mut new_slot = Slot(0);
+        let mut guard = match map.get_mut(&**key) {
+            Some(guard) => guard,
+            None => {
+                new_slot = free.pop().unwrap_or_else(|| {
+                    keys.push(None);
+                    u32::try_from(keys.len() - 1).map(Slot).expect("4 billion keys in a shard")
+                });
+                keys[new_slot.0 as usize] = Some(key.clone());
+                map.entry(key.clone()).or_default()
+            }
+        };
+        let entry: &mut Entry = &mut guard;
+        new.slot = entry.slot().unwrap_or(new_slot);
+        let slot = new.slot;
+        let before = Before::of(key, entry, books);
+        let merged = entry.merge(key, field, new, books);
+        books.settle(key, entry, slot, before);
+        if claim::is_claim(key) {
+            let cell = entry.cell(field).and_then(|cell| cell.content.value());
+            books.take_bound(field.clone(), cell);
+        }
+        merged
+    }
+
+    /// Merges a cell that is known to have lost, if what it lost to is still kept.
+    pub(super) fn lose(&mut self, stamp: Stamp, seq: u64, cell: CellWrite) {
+        if self.would_lose(stamp, seq, &cell) {
+            self.merge(stamp, seq, cell);
+        }
+    }
+
+    /// Whether something greater stands where this version of a cell is to go.
+    pub(super) fn would_lose(&self, stamp: Stamp, seq: u64, cell: &CellWrite) -> bool {
+        let Some(entry) = self.map.get(&*cell.key) else { return false };
+        let (content, seen) = (cell.content.clone(), cell.seen.clone());
+        entry.beats(&cell.key, &cell.field, &Cell::new(stamp, seq, content, seen), |_| false)
+    }
+
+    /// Whether anything with a greater stamp stands that a later version of this cell would lose to,
+    /// replace or cover; what `but` names does not count.
+    pub(super) fn outranks(
+        &self,
+        stamp: Stamp,
+        seq: u64,
+        cell: &CellWrite,
+        but: impl Fn(Dot) -> bool,
+    ) -> bool {
+        let Some(entry) = self.map.get(&*cell.key) else { return false };
+        if cell.field.is_whole_key() {
+            let mut others = entry.cells().map(|(_, other)| other);
+            return others.any(|other| other.stamp() > stamp && !but(other.dot()));
+        }
+        let (content, seen) = (cell.content.clone(), cell.seen.clone());
+        let new = Cell::new(stamp, seq, content, seen);
+        entry.has_outlived(&cell.field, &new, &but)
+            || entry.beats(&cell.key, &cell.field, &new, but)
+    }
+
+    /// Puts a cell back as [`Store::kept`] handed it out.
+    pub(super) fn restore(&mut self, kept: KeptCell) {
+        let KeptCell { stamp, seq, cell, known } = kept;
+        let name = (!known.is_empty()).then(|| (cell.key.clone(), cell.field.clone()));
+        let merged = self.merge(stamp, seq, cell);
+        if let (Some((key, field)), Merged::Won { .. }) = (name, merged)
+            && let Some(mut entry) = self.map.get_mut(&*key)
+            && let Some(cell) = entry.cell_mut(&field)
+        {
+            cell.known.merge(&known);
+        }
+    }
+
+    /// The cells from `cursor` on, about `bytes_max` bytes of them, and where to go on; `None` at the
+    /// end. Unless `cuts_keys`, all cells of a key come together, however many they are.
+    pub(super) fn kept(
+        &self,
+        cursor: &Cursor,
+        bytes_max: usize,
+        cuts_keys: bool,
+    ) -> (Vec<KeptCell>, Option<Cursor>) {
+        let from = usize::try_from(cursor.slot).unwrap_or(usize::MAX).min(self.keys.len());
+        let (mut cells, mut bytes) = (Vec::new(), 0);
+        for (slot, key) in (cursor.slot..).zip(&self.keys[from..]) {
+            let mut after = cursor.after.clone().filter(|_| slot == cursor.slot);
+            let Some(key) = key else { continue };
+            let Some(entry) = self.map.get(&**key) else { continue };
+            for (field, cell) in entry.cells_after(after.clone().as_ref()) {
+                if bytes >= bytes_max && (cuts_keys || after.is_none()) {
+                    return (cells, Some(Cursor { slot, after }));
+                }
+                let field = field.cloned().unwrap_or_default();
+                after = Some(field.clone());
+                let (content, seen) = (cell.content.clone(), cell.seen.clone());
+                let write = CellWrite { key: key.clone(), field, content, seen };
+                bytes += write.bytes();
+                let (stamp, seq, known) = (cell.stamp(), cell.seq.get(), cell.known.clone());
+                cells.push(KeptCell { stamp, seq, cell: write, known });
+            }
+        }
+        (cells, None)
+    }
+
+    /// The dots whose cells were replaced or covered since they were last forgotten.
+    pub(super) fn displaced(&self) -> &[Dot] {
+        &self.books.displaced
+    }
+
+    /// Forgets what was displaced so far.
+    pub(crate) fn forget_displaced(&mut self) {
+        self.books.displaced.clear();
+    }
+
+    /// The first number at or after `from` of `origin` that a kept cell has.
+    pub(super) fn next_seq(&self, origin: Origin, from: u64) -> Option<u64> {
+        self.books.index.next(origin, from)
+    }
+
+    /// The dots of all cells that are kept of the write with `stamp`, of which `dot` is one.
+    pub(super) fn dots_of(&self, stamp: Stamp, dot: Dot) -> impl Iterator<Item = Dot> {
+        let Dot { origin, seq } = dot;
+        let at = move |seq| Dot { origin, seq };
+        let is_of = move |seq: &u64| self.stamp(at(*seq)) == Some(stamp);
+        let step = move |seq: &u64| self.books.index.previous(origin, *seq);
+        let before = std::iter::successors(step(&seq), step).take_while(is_of);
+        let step = move |seq: &u64| self.next_seq(origin, seq.checked_add(1)?);
+        let after = std::iter::successors(Some(seq), step).take_while(is_of);
+        before.chain(after).map(at)
+    }
+
+    /// The end that covers the cell that `dot` names, if that is kept all the same.
+    pub(super) fn end_over(&self, dot: Dot) -> Option<Dot> {
+        self.find_in(
+            dot,
+            |_, entry, field, cell| {
+                if cell.shows() { None } else { entry.end_of(field, cell) }
+            },
+        )?
+    }
+
+    /// Whether the cell that `dot` names is kept and has a value.
+    pub(super) fn shows(&self, dot: Dot) -> bool {
+        self.find(dot, |_, _, cell| cell.shows()).unwrap_or_default()
+    }
+
+    /// The stamp of the cell that `dot` names, if it is kept.
+    pub(super) fn stamp(&self, dot: Dot) -> Option<Stamp> {
+        self.find(dot, |_, _, cell| cell.stamp())
+    }
+
+    /// The cell that `dot` names with its stamp, if it is kept.
+    pub(super) fn cell(&self, dot: Dot) -> Option<(Stamp, CellWrite)> {
+        self.find(dot, |key, field, cell| {
+            let field = field.cloned().unwrap_or_default();
+            let (key, content, seen) = (key.clone(), cell.content.clone(), cell.seen.clone());
+            (cell.stamp(), CellWrite { key, field, content, seen })
+        })
+    }
+
+    fn find<T>(&self, dot: Dot, read: impl FnOnce(&Key, Option<&Field>, &Cell) -> T) -> Option<T> {
+        self.find_in(dot, |key, _, field, cell| read(key, field, cell))
+    }
+
+    fn find_in<T>(
+        &self,
+        dot: Dot,
+        read: impl FnOnce(&Key, &Entry, Option<&Field>, &Cell) -> T,
+    ) -> Option<T> {
+        let home = self.books.index.home(dot)?;
+        let key = self.keys[home.slot.0 as usize].as_ref().expect("the index names only kept keys");
+        let entry = self.map.get(&**key).expect("the index names only keys that are kept");
+        let (field, cell) = entry.find(dot, home.place)?;
+        Some(read(key, &entry, field, cell))
+    }
+
+    /// Of the cells of `key` whose fields `wanted` names, the one with the greatest stamp: its numbers,
+    /// and the bytes of its value unless it is a tombstone.
+    pub(super) fn greatest(
+        &self,
+        key: &[u8],
+        wanted: impl Fn(&Field) -> bool,
+    ) -> Option<(Stamp, Dot, Option<usize>)> {
+        let entry = self.map.get(key)?;
+        let whole = Field::whole_key();
+        let cells = entry.cells().filter(|(field, _)| wanted(field.unwrap_or(&whole)));
+        let cell = cells.map(|(_, cell)| cell).max_by_key(|cell| cell.stamp())?;
+        Some((cell.stamp(), cell.dot(), cell.content.value().map(<[u8]>::len)))
+    }
+
+    /// How many keys a scan over everything looks at.
+    pub(super) fn slots(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// The key in a slot and its kind, if it shows something at `now`.
+    pub(super) fn shown_in(&self, slot: usize, now: WallTime) -> Option<(&Key, Kind)> {
+        let key = self.keys.get(slot)?.as_ref().filter(|key| !key.is_reserved())?;
+        self.reader.kind(key, now).map(|kind| (key, kind))
+    }
+
+    /// Hands keys that show something at `now` to `found`, from `cursor` on: `count` of them, or fewer if many
+    /// slots are passed that show nothing.
+    ///
+    /// Returns the cursor to go on with, or 0 at the end. A key that lives through the whole scan
+    /// is handed out exactly once.
+    pub fn scan(
+        &self,
+        cursor: u64,
+        count: usize,
+        now: WallTime,
+        mut found: impl FnMut(&Key, Kind),
+    ) -> u64 {
+        let from = usize::try_from(cursor).unwrap_or(usize::MAX).min(self.keys.len());
+        let most = from.saturating_add(count).saturating_add(PASSED_MAX).min(self.keys.len());
+        let (mut at, mut left) = (from, count.max(1));
+        while at < most && left > 0 {
+            if let Some((key, kind)) = self.shown_in(at, now) {
+                found(key, kind);
+                left -= 1;
+            }
+            at += 1;
+        }
+        if at == self.keys.len() { 0 } else { at as u64 }
+    }
+}
+
+impl fmt::Debug for Store {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Store")
+            .field("keys_live", &self.books.keys_live)
+            .field("cells", &self.books.cells)
+            .field("fingerprint", &self.books.fingerprint)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Books {
+    fn new(hasher: FixedState) -> Self {
+        Self { hasher, ..Self::default() }
+    }
+
+    /// Enters a cell that is kept from now on, in this place among those of its key.
+    fn keep(&mut self, key: &Key, field: &Field, new: &Cell, place: u32) {
+        if let Content::Value(value) = &new.content {
+            let hash = hash_cell(key, field, new, value);
+            self.fingerprint.add(hash);
+            if key.is_reserved() {
+                self.reserved.add(hash);
+            }
+        }
+        if new.content == Content::Tombstone {
+            self.tombstones.insert(new.dot());
+        }
+        self.index.insert(new.dot(), Home { slot: new.slot, place });
+        self.cells += 1;
+        self.bytes += bytes_of(key, field, new);
+        self.headroom.grow_to(self.cells_bytes());
+    }
+
+    fn cells_bytes(&self) -> usize {
+        self.bytes + CELL_BYTES_EXTRA * self.cells
+    }
+
+    /// Strikes out a cell whose place another takes.
+    fn displace(&mut self, key: &Key, field: &Field, old: &Cell) {
+        self.strike(key, field, old);
+        self.displaced.push(old.dot());
+    }
+
+    /// Strikes out a cell that is kept no longer.
+    fn strike(&mut self, key: &Key, field: &Field, old: &Cell) {
+        if old.content == Content::Tombstone {
+            self.tombstones.remove(&old.dot());
+        }
+        if let Content::Value(value) = &old.content {
+            let hash = hash_cell(key, field, old, value);
+            self.fingerprint.remove(hash);
+            if key.is_reserved() {
+                self.reserved.remove(hash);
+            }
+        }
+        self.index.remove(old.dot());
+        self.cells -= 1;
+        self.bytes -= bytes_of(key, field, old);
+    }
+}
+
+fn bytes_of(key: &Key, field: &Field, cell: &Cell) -> usize {
+    key.len() + field.as_bytes().len() + cell.content.value().map_or(0, <[u8]>::len)
+}
+
+/// The hash of one live cell: of its name, its numbers and its value, each hashed with what the one
+/// before gives as the seed.
+fn hash_cell(key: &Key, field: &Field, cell: &Cell, value: &[u8]) -> u128 {
+    let name = match field.is_whole_key() {
+        true => XxHash3_64::oneshot(key),
+        false => XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(key), field.as_bytes()),
+    };
+    let epoch = u64::from(cell.epoch.0);
+    let mut numbers = [0; 32];
+    let parts = [epoch, cell.lamport.0, cell.origin.0, cell.seq.get()];
+    for (at, number) in numbers.chunks_exact_mut(8).zip(parts) {
+        at.copy_from_slice(&number.to_le_bytes());
+    }
+    XxHash3_128::oneshot_with_seed(XxHash3_64::oneshot_with_seed(name, &numbers), value)
+}
+
+impl Fingerprint {
+    fn add(&mut self, hash: u128) {
+        self.0 = self.0.wrapping_add(hash);
+    }
+
+    fn remove(&mut self, hash: u128) {
+        self.0 = self.0.wrapping_sub(hash);
+    }
+}
+
+impl fmt::Display for Fingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+impl fmt::Debug for Fingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "fingerprint {self}")
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests;

@@ -1,0 +1,61 @@
+//! What a member declares about how it was started.
+//!
+//! A declaration follows the [`Member`] in the member's roster cell, so it replicates and persists with
+//! it. Cells written by 0.1.0 have none.
+
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::member::Member;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::packed::DEPTH_MAX;
+use crate::protocol::model::stamp::Epoch;
+
+/// Where a node runs. A node that lost its identity recognizes its predecessor by this.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Site {
+    /// The machine's address and the configured peer port, which is 0 if the system picks it.
+    pub(crate) address: SocketAddr,
+    /// A hash of the data directory's path; `None` for a node that keeps nothing on disk.
+    pub(crate) directory: Option<u64>,
+}
+
+/// How a member was started. Fields are encoded by name, so later releases can add some.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Declaration {
+    pub(crate) site: Option<Site>,
+    /// The last explicit `--consistency`.
+    pub(crate) flag: Option<Mode>,
+    /// Its vote for a switch, if the flag changed.
+    pub(crate) request: Option<ModeRequest>,
+    /// The ids of requests that `quorumor mode` cancelled at this member.
+    pub(crate) cancelled: Vec<u64>,
+}
+
+/// Encodes the value of a roster cell.
+pub(crate) fn encode(member: &Member, declaration: Option<&Declaration>) -> Vec<u8> {
+    let mut value = rmp_serde::to_vec(member).expect("an entry in memory can be encoded");
+    if let Some(declaration) = declaration {
+        rmp_serde::encode::write_named(&mut value, declaration).expect("a Vec takes all bytes");
+    }
+    value
+}
+
+/// Decodes the value of a roster cell.
+pub(crate) fn decode(value: &[u8]) -> Option<(Member, Option<Declaration>)> {
+    let mut reader = rmp_serde::Deserializer::from_read_ref(value);
+    reader.set_max_depth(DEPTH_MAX);
+    let member = Member::deserialize(&mut reader).ok()?;
+    Some((member, Declaration::deserialize(&mut reader).ok()))
+}
+
+/// A member's vote for a switch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct ModeRequest {
+    pub(crate) id: u64,
+    pub(crate) to: Mode,
+    /// The last strong epoch when the request was made.
+    pub(crate) after: Option<Epoch>,
+}

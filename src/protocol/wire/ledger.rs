@@ -1,0 +1,274 @@
+//! The ledger: what the replicated log decides beside the cells, and the entries that decide it.
+//!
+//! Every voter applies the same entries in the same order to the same state, so all come to the same
+//! ledger. Members that do not vote take over a voter's. It says in which epoch the cluster is, how
+//! writes are ordered in it, which writes of earlier epochs count, and who votes.
+//!
+//! # Epochs
+//! An even epoch is an eventual one, an odd one strong. The log of a strong epoch writes under an
+//! origin of its own; its n-th cell has the dot n and a counter n above the *base*, the greatest
+//! counter of the epoch before. A write of an epoch before the last strong one counts only if the base
+//! of that one has its dot. A switch that is given up goes on to the next eventual epoch, never back.
+
+use std::collections::BTreeMap;
+use std::ops::Not;
+
+use serde::{Deserialize, Serialize};
+use twox_hash::XxHash3_64;
+
+use crate::protocol::command::operation::{Mode, Moment};
+use crate::protocol::model::cell::CellWrite;
+use crate::protocol::model::digest::Digest;
+use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::packed::DEPTH_MAX;
+use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
+use crate::protocol::model::time::WallTime;
+use crate::protocol::model::version::VersionVector;
+use crate::protocol::store::Fingerprint;
+
+/// The most voters: beyond this each more makes writes slower and none safer.
+pub const VOTERS_MAX: usize = 9;
+
+/// What a call takes in an encoded entry beside its operation, and the entry itself beside its calls.
+const CALL_BYTES_EXTRA: usize = 32;
+
+/// How a group began.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Charter {
+    /// Names the group.
+    pub id: [u8; 16],
+    /// The first voters, and where they sit.
+    pub voters: BTreeMap<Voter, NodeId>,
+    /// How many there should be in the end.
+    pub wanted: u32,
+    /// The groups that this one comes after, the last one last: their voters were all lost.
+    #[serde(default)]
+    pub succeeds: Vec<[u8; 16]>,
+}
+
+/// What is going on in an epoch.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) enum Phase {
+    /// What the epoch says.
+    #[default]
+    Settled,
+    /// Eventual mode is about to end: these members do not write any more.
+    Preparing {
+        /// Everybody who takes part.
+        members: Vec<NodeId>,
+        /// The voter that asked for it.
+        by: Voter,
+        /// The members that are left out by name, and the life that each is in.
+        #[serde(default)]
+        without: Vec<(NodeId, u64)>,
+    },
+}
+
+/// The last strong epoch, which may be the present one.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Opened {
+    /// Its number.
+    pub(crate) epoch: Epoch,
+    /// Which writes of earlier epochs count.
+    pub(crate) base: Digest,
+    /// The counter that stamps of the log count from.
+    pub(crate) lamport: Lamport,
+    /// The origin that the log writes under.
+    pub(crate) origin: Origin,
+    /// How many cells the log has written.
+    pub(crate) count: u64,
+}
+
+/// What the log has decided beside the cells.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Ledger {
+    /// The present epoch.
+    pub(crate) epoch: Epoch,
+    pub(crate) phase: Phase,
+    pub(crate) opened: Option<Opened>,
+    /// Who votes, and where.
+    pub(crate) seats: BTreeMap<Voter, NodeId>,
+    /// How many voters there should be.
+    pub(crate) wanted: u32,
+    /// The number of slots applied.
+    pub(crate) slot: u64,
+    /// The greatest time that an entry has named since the last rewind.
+    pub(crate) wall: WallTime,
+    /// How often seats were taken or left.
+    #[serde(default)]
+    pub(crate) seatings: u64,
+    /// How often the time was set back.
+    #[serde(default)]
+    pub(crate) rewinds: u32,
+}
+
+/// A client's operation on its way to the log.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Call {
+    /// The operation, encoded.
+    #[serde(with = "serde_bytes")]
+    pub(crate) operation: Vec<u8>,
+    pub(crate) moment: Moment,
+    /// Whether it comes behind the writes before it although it only reads.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) in_order: bool,
+}
+
+/// A [`Call`] as it stands in an entry, whose bytes it borrows: every voter reads every one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct CallRef<'a> {
+    #[serde(with = "serde_bytes")]
+    pub(crate) operation: &'a [u8],
+    pub(crate) moment: Moment,
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) in_order: bool,
+}
+
+impl<'a> From<&'a Call> for CallRef<'a> {
+    fn from(call: &'a Call) -> Self {
+        Self { operation: &call.operation, moment: call.moment, in_order: call.in_order }
+    }
+}
+
+impl From<CallRef<'_>> for Call {
+    fn from(call: CallRef<'_>) -> Self {
+        Self { operation: call.operation.to_vec(), moment: call.moment, in_order: call.in_order }
+    }
+}
+
+/// An entry of the replicated log.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) enum Entry<'a> {
+    /// Clients' operations, in this order.
+    Calls {
+        /// The life of a voter that proposes it, and its number in that life: whoever waits for the
+        /// answers knows it by these.
+        by: u64,
+        number: u64,
+        /// Only in this epoch.
+        epoch: Epoch,
+        #[serde(borrow)]
+        calls: Vec<CallRef<'a>>,
+        /// How many rewinds the proposer had applied. After another one the calls' times are void.
+        #[serde(default)]
+        rewinds: u32,
+    },
+    /// Eventual mode is to end: `epoch` is to be the next one.
+    Prepare {
+        epoch: Epoch,
+        members: Vec<NodeId>,
+        by: Voter,
+        #[serde(default)]
+        without: Vec<(NodeId, u64)>,
+    },
+    /// The strong epoch `epoch` begins. All voters that hold the base have this fingerprint.
+    Open { epoch: Epoch, base: Digest, lamport: Lamport, fingerprint: Fingerprint },
+    /// The strong epoch `epoch` is not to be.
+    Abort { epoch: Epoch },
+    /// The strong epoch before `epoch` ends.
+    Relax { epoch: Epoch },
+    /// Voters take their seats, or leave them, after so many such changes. It is passed over if there have been
+    /// others: an entry may be decided long after it was proposed, and several to the same end.
+    Seats { changes: Vec<(Voter, Option<NodeId>)>, after: u64 },
+    /// A write of an earlier epoch that nobody else had: written now if its writer had seen all that its
+    /// key shows.
+    Adopt { stamp: Stamp, dot: Dot, cell: CellWrite },
+    /// There should be so many voters from now on. It is passed over unless there should be so many `before`.
+    Voters { wanted: u32, before: u32 },
+    /// The clocks were set back, and the log follows them.
+    Rewind(Rewind),
+}
+
+impl Ledger {
+    /// How writes are ordered.
+    pub(crate) fn mode(&self) -> Mode {
+        if self.epoch.0 % 2 == 1 { Mode::Strong } else { Mode::Eventual }
+    }
+
+    /// Whether a write with this stamp and dot counts; one to the store's own keys always does.
+    pub(crate) fn admits(&self, stamp: Stamp, dot: Dot) -> bool {
+        self.opened
+            .as_ref()
+            .is_none_or(|opened| stamp.epoch >= opened.epoch || opened.base.0.contains(dot))
+    }
+
+    /// Whether who holds this has all that happened before the present epoch.
+    pub(crate) fn is_ready(&self, held: &VersionVector) -> bool {
+        let Some(opened) = &self.opened else { return true };
+        if self.mode() == Mode::Strong {
+            return true;
+        }
+        let log = held.origin(opened.origin).map_or(0, |log| log.dense());
+        log >= opened.count && held.covers(&opened.base.0)
+    }
+
+    /// The seat of a node.
+    pub(crate) fn seat_of(&self, node: NodeId) -> Option<Voter> {
+        self.seats.iter().find(|(_, at)| **at == node).map(|(voter, _)| *voter)
+    }
+
+    /// How many voters there may be: as many as are wanted, an odd number.
+    pub(crate) fn seats_max(&self) -> usize {
+        let wanted = (self.wanted as usize).clamp(1, VOTERS_MAX);
+        if wanted.is_multiple_of(2) { wanted - 1 } else { wanted }
+    }
+
+    /// How many voters are a majority.
+    pub(crate) fn majority(&self) -> usize {
+        self.seats.len() / 2 + 1
+    }
+}
+
+/// The origin that the log of an epoch writes under.
+pub(crate) fn log_origin(group: &[u8; 16], epoch: Epoch) -> Origin {
+    let mut bytes = [0; 20];
+    bytes[..16].copy_from_slice(group);
+    bytes[16..].copy_from_slice(&epoch.0.to_be_bytes());
+    Origin(XxHash3_64::oneshot(&bytes))
+}
+
+impl<'a> Entry<'a> {
+    /// The bytes that the log keeps.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let calls = if let Self::Calls { calls, .. } = self { &calls[..] } else { &[] };
+        let room: usize = calls.iter().map(|call| call.operation.len() + CALL_BYTES_EXTRA).sum();
+        let mut bytes = Vec::with_capacity(room + CALL_BYTES_EXTRA);
+        let mut serializer = rmp_serde::Serializer::new(&mut bytes);
+        self.serialize(&mut serializer).expect("an entry in memory can be encoded");
+        bytes
+    }
+
+    /// The entry that `bytes` are; none if they are not.
+    pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
+        deserializer.set_max_depth(DEPTH_MAX);
+        Self::deserialize(&mut deserializer).ok()
+    }
+}
+
+/// A voter, by a number that is never used again.
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize,
+)]
+pub struct Voter(pub u32);
+
+/// A log entry that sets the log's time back.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Rewind {
+    /// It applies only in this epoch and after exactly so many rewinds: several voters propose it.
+    pub(crate) epoch: Epoch,
+    pub(crate) rewinds: u32,
+    /// One instant, by the log's time and by the clocks.
+    pub(crate) from: WallTime,
+    pub(crate) to: WallTime,
+    /// Deadlines with a greater counter move back too.
+    pub(crate) since: Lamport,
+}
+
+/// The most bytes of one entry of the log, and of one slot: eight times the longest batch of requests
+/// that is made of several, so that only a single large request comes near it.
+pub(crate) const ENTRY_BYTES_MAX: usize = 16 << 20;
+
+/// The most bytes of what a client asks for, or of an orphan, in one entry: beside it are the names of what
+/// it is, and the time.
+pub(crate) const CALL_BYTES_MAX: usize = ENTRY_BYTES_MAX - 4096;

@@ -1,0 +1,20 @@
+//! What crosses the boundary of a shard: inputs and outputs, messages, journal records and events.
+//!
+//! These are plain data. The parts above decide what they mean.
+
+pub mod boundary;
+pub(crate) mod chunk;
+pub mod codec;
+pub(crate) mod declaration;
+pub mod event;
+pub(crate) mod ledger;
+pub(crate) mod lineage;
+pub(crate) mod member;
+pub mod message;
+pub(crate) mod notice;
+pub(crate) mod orphan;
+pub(crate) mod outcome;
+pub mod record;
+pub(crate) mod standing;
+pub(crate) mod switch;
+pub(crate) mod word;

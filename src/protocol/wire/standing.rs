@@ -1,0 +1,143 @@
+//! A node's durable state in strong mode: its vote, its fence and its copy of the ledger.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::declaration::ModeRequest;
+use super::ledger::{Charter, Ledger, Voter};
+use super::lineage::Lineage;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::time::WallTime;
+
+/// How many former voters are remembered, to answer what they still ask.
+pub(crate) const GUESTS_MAX: usize = 32;
+
+/// What a member knows of the group and of itself in it.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Standing {
+    pub(crate) charter: Option<Charter>,
+    /// As whom this member votes.
+    pub(crate) voter: Option<Voter>,
+    /// The epoch before which it makes no more writes of its own; not after the present one: no fence.
+    pub(crate) fenced: Epoch,
+    /// The members that are fenced together with this one.
+    pub(crate) fenced_with: Vec<NodeId>,
+    /// Whether, as a voter, it takes the log's writes from the log only.
+    pub(crate) following: bool,
+    /// Whether something is here that does not count, and is still to be put away.
+    pub(crate) left_out: bool,
+    /// Whether this member has seen itself in a seat as that voter.
+    pub(crate) seated: bool,
+    /// Where voters sit that are about to be seated.
+    pub(crate) guests: BTreeMap<Voter, NodeId>,
+    pub(crate) ledger: Ledger,
+    /// The last `--consistency`; absent in directories of 0.1.0.
+    #[serde(default)]
+    pub(crate) flag: Option<StoredFlag>,
+    #[serde(default)]
+    pub(crate) lineage: Lineage,
+}
+
+impl Standing {
+    /// Whether the node has consented to a group.
+    pub(crate) fn has_charter(&self) -> bool {
+        self.charter.is_some()
+    }
+
+    /// Whether the node votes.
+    pub(crate) fn votes(&self) -> bool {
+        self.voter.is_some()
+    }
+
+    /// The node never speaks again as the voter that it was.
+    pub(crate) fn forget_voter(&mut self) {
+        self.voter = None;
+        self.seated = false;
+        self.following = false;
+    }
+
+    /// Whatever others tell of the group is news.
+    pub(crate) fn forget_slots(&mut self) {
+        self.ledger.slot = 0;
+    }
+
+    /// Whether this member has a seat by this ledger, as the voter that it is.
+    pub(crate) fn sits(&self, ledger: &Ledger) -> bool {
+        self.voter.is_some_and(|voter| ledger.seats.contains_key(&voter))
+    }
+
+    /// Gives a voter its seat, or takes it away; whether that changed anything. Only as many are seated as there
+    /// should be, and the last voter stays.
+    pub(crate) fn seat(&mut self, voter: Voter, node: Option<NodeId>) -> bool {
+        let ledger = &mut self.ledger;
+        let seats = ledger.seats.len();
+        let Some(node) = node else {
+            let left = if seats < 2 { None } else { ledger.seats.remove(&voter) };
+            let Some(node) = left else { return false };
+            if self.guests.len() >= GUESTS_MAX {
+                self.guests.pop_first();
+            }
+            self.guests.insert(voter, node);
+            return true;
+        };
+        let is_full = seats > 1 && seats >= ledger.seats_max();
+        if is_full || ledger.seat_of(node).is_some() {
+            return false;
+        }
+        ledger.seats.insert(voter, node);
+        true
+    }
+
+    /// Without a group: the epoch to begin with.
+    pub(crate) fn begin_at(&mut self, epoch: Epoch) {
+        self.ledger.epoch = self.ledger.epoch.max(epoch);
+    }
+
+    /// Takes note of how far the ledger has come.
+    pub(crate) fn apply(&mut self, applied: Applied) {
+        self.ledger.slot = applied.slot;
+        self.ledger.wall = applied.wall;
+        if let Some(opened) = &mut self.ledger.opened {
+            opened.count = applied.count;
+        }
+    }
+
+    pub(crate) fn applied(&self) -> Applied {
+        let Ledger { slot, wall, opened, .. } = &self.ledger;
+        let count = opened.as_ref().map_or(0, |opened| opened.count);
+        Applied { slot: *slot, wall: *wall, count }
+    }
+}
+
+/// How far the ledger has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Applied {
+    pub(crate) slot: u64,
+    pub(crate) wall: WallTime,
+    pub(crate) count: u64,
+}
+
+/// What a node stores about its flag.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct StoredFlag {
+    pub(crate) mode: Option<Mode>,
+    pub(crate) change: FlagChange,
+    /// See [`Declaration::cancelled`].
+    pub(crate) cancelled: Vec<u64>,
+    /// Whether `quorumor mode eventual` was given before the cluster was ever strong.
+    pub(crate) declined: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum FlagChange {
+    /// The flag has not changed, or the change has been dealt with.
+    Settled,
+    /// The node is new; it compares its flag with its predecessor's once it has the roster.
+    Unknown,
+    /// The flag changed, and the node does not know the cluster's current mode yet.
+    Changed,
+    Requested(ModeRequest),
+}
