@@ -59,6 +59,13 @@ pub struct DevArgs {
     interval: super::settings::Interval,
 }
 
+impl DevArgs {
+    /// Whether the nodes' start-up would log more lines than a terminal shows.
+    pub(super) fn is_large(&self) -> bool {
+        self.nodes > 4
+    }
+}
+
 /// One peer with its listeners.
 struct Peer {
     node: Node,

@@ -127,6 +127,8 @@ fn parse_command() -> Command {
 pub fn main() -> ExitCode {
     let command = parse_command();
     let assumed = match command {
+        // Every link that comes up is logged, which would scroll the banner away.
+        Command::Dev(ref args) if args.is_large() => "warn,quinn=error,rustls=error",
         Command::Dev(_) | Command::Node(_) => "warn,quorumor=info,quinn=error,rustls=error",
         Command::Facetwit(_) => "warn,quinn=error,rustls=error",
         // Nodes come and go by the dozen here, and the report says what matters.
