@@ -227,7 +227,7 @@ impl Node {
         take: impl Fn(Token, Reply) + Send + Sync + 'static,
         waker: Waker,
     ) -> Arc<Answers> {
-        self.inner().asked.taker(Box::new(take), waker)
+        self.replica().asked.taker(Box::new(take), waker)
     }
 
     /// Asks the shard, and waits for its answer if that comes later.
@@ -235,7 +235,7 @@ impl Node {
         &self,
         ask: impl FnOnce(&mut Entered<'_>, Token) -> Option<Reply>,
     ) -> Reply {
-        let question = self.inner().asked.question();
+        let question = self.replica().asked.question();
         let reply = {
             let mut entered = self.enter();
             let reply = ask(&mut entered, question.token);
@@ -260,7 +260,7 @@ impl Node {
     /// Waits until `count` peers hold `dot` and all before it of its origin, or until `deadline`
     /// (`None`: for ever); answers how many do, as far as they have said so by then.
     pub async fn wait(&self, dot: Dot, count: usize, deadline: Option<Instant>) -> usize {
-        let question = self.inner().asked.question();
+        let question = self.replica().asked.question();
         let mut covered = BTreeSet::new();
         let mut patience = PATIENCE_FIRST;
         loop {
@@ -302,7 +302,7 @@ impl Node {
     pub async fn hold(&self, dot: Dot, deadline: Option<Instant>) -> bool {
         loop {
             // Before looking: nothing that comes in between is missed.
-            let heard = self.inner().heard.listen();
+            let heard = self.replica().heard.listen();
             if self.enter().shard().holds(dot) {
                 return true;
             }
@@ -322,7 +322,7 @@ impl Node {
     /// Asks every live peer once whether it holds `dot` and all before it of its origin; answers for
     /// all active members, as far as they have answered by `deadline`.
     pub async fn holders(&self, dot: Dot, deadline: Option<Instant>) -> Vec<Holder> {
-        let question = self.inner().asked.question();
+        let question = self.replica().asked.question();
         let asked = Instant::now();
         let until = deadline.unwrap_or(asked);
         let peers: BTreeSet<NodeId> = self.peers().collect();
@@ -360,7 +360,7 @@ impl Node {
     /// Asks all live peers what they hold, again and again until everybody agrees or `deadline`
     /// has come; answers the last state of affairs.
     pub async fn agreement(&self, deadline: Instant) -> Agreement {
-        let question = self.inner().asked.question();
+        let question = self.replica().asked.question();
         let mut holds: BTreeMap<NodeId, _> = BTreeMap::new();
         let mut patience = PATIENCE_FIRST;
         loop {

@@ -18,8 +18,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
-use super::durable::IDENTITY_BLOB;
 use super::node::Node;
+use super::replica::durable::IDENTITY_BLOB;
 use crate::net::{IdentityError, NodeIdentity};
 use crate::protocol::boundary::Reply;
 use crate::protocol::record::{Append, RECORD_VERSION, RecordError};

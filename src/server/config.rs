@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::durable::StorageConfig;
+use super::replica::durable::StorageConfig;
 use crate::net::{Emulation, NodeIdentity, Secret};
 use crate::protocol::cell::VALUE_BYTES_MAX;
 use crate::protocol::config::{FANOUT_DEFAULT, INTERVAL_DEFAULT, Strategy, VOTERS_DEFAULT};

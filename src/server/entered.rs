@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use super::line::Inside;
-use super::node::{Inner, Slot};
+use super::replica::line::Inside;
+use super::replica::{Replica, Slot};
 use crate::protocol::boundary::{Input, Reply, Request, Token};
 use crate::protocol::cell::Key;
 use crate::protocol::id::NodeId;
@@ -21,7 +21,7 @@ use crate::storage::Position;
 /// meanwhile, which wait for the same lock. What the batch asks for (pushes, events) is done when
 /// this is dropped.
 pub struct Entered<'a> {
-    inner: &'a Inner,
+    replica: &'a Replica,
     pub(super) slot: Inside<'a>,
     now: Time,
     /// Whether anything was asked for; who only looks leaves nothing to be carried out.
@@ -32,9 +32,9 @@ pub struct Entered<'a> {
 }
 
 impl<'a> Entered<'a> {
-    pub(super) fn new(inner: &'a Inner, slot: Inside<'a>, now: Time) -> Self {
+    pub(super) fn new(replica: &'a Replica, slot: Inside<'a>, now: Time) -> Self {
         let writes = slot.shard.counters().writes_local;
-        Self { inner, slot, now, touched: false, comes_back: false, writes }
+        Self { replica, slot, now, touched: false, comes_back: false, writes }
     }
 
     /// Sets a string.
@@ -54,7 +54,7 @@ impl<'a> Entered<'a> {
 
     /// Retires a member that is away, in either mode: the roster does not go through the log.
     pub(super) fn retire(&mut self, node: NodeId) -> Reply {
-        match self.inner.takes_writes() {
+        match self.replica.takes_writes() {
             true => self.say(Request::Retire { node }),
             false => Reply::Unwritable,
         }
@@ -137,12 +137,12 @@ impl<'a> Entered<'a> {
             return None;
         }
         self.slot.output.comes_back = self.comes_back;
-        self.inner.carry_out(&mut self.slot, self.now)
+        self.replica.carry_out(&mut self.slot, self.now)
     }
 
     pub(super) fn request(&mut self, request: Request<'_>) -> Reply {
         let looks = matches!(request, Request::Operate { operation, .. } if !operation.is_write());
-        if !looks && !self.inner.takes_writes() {
+        if !looks && !self.replica.takes_writes() {
             return Reply::Unwritable;
         }
         let Slot { shard, output } = &mut *self.slot;
@@ -152,7 +152,7 @@ impl<'a> Entered<'a> {
         self.touched = true;
         shard.handle(self.now, Input::Request(Token::default(), request), output);
         let (_, reply) = output.reply.pop().expect("an eventual request is answered at once");
-        self.inner.sample_reply(shard, self.now, &reply);
+        self.replica.sample_reply(shard, self.now, &reply);
         reply
     }
 
@@ -166,12 +166,12 @@ impl<'a> Entered<'a> {
         shard.handle(self.now, Input::Request(token, request), output);
         let Some(at) = output.reply.iter().skip(before).position(|(of, _)| *of == token) else {
             if writes {
-                self.inner.sample_proposal(shard, self.now, token);
+                self.replica.sample_proposal(shard, self.now, token);
             }
             return None;
         };
         let (_, reply) = output.reply.remove(before + at);
-        self.inner.sample_reply(shard, self.now, &reply);
+        self.replica.sample_reply(shard, self.now, &reply);
         Some(reply)
     }
 
@@ -182,7 +182,7 @@ impl<'a> Entered<'a> {
 
     /// Whether clients' writes are taken.
     pub(super) fn takes_writes(&self) -> bool {
-        self.inner.takes_writes()
+        self.replica.takes_writes()
     }
 
     /// Restores cells of a backup; see [`Shard::restore`].
@@ -192,7 +192,7 @@ impl<'a> Entered<'a> {
         bytes_max: usize,
         counts: &mut Restored,
     ) -> Result<(), RestoreRefused> {
-        if !self.inner.takes_writes() {
+        if !self.replica.takes_writes() {
             return Err(RestoreRefused::Unwritable);
         }
         self.touched = true;
@@ -208,7 +208,7 @@ impl<'a> Entered<'a> {
         moment: Moment,
     ) -> Option<Reply> {
         let Slot { shard, output } = &mut *self.slot;
-        if !self.inner.takes_writes() {
+        if !self.replica.takes_writes() {
             return Some(Reply::Unwritable);
         } else if shard.is_full() {
             return Some(Reply::OutOfMemory);

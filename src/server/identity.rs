@@ -7,8 +7,8 @@
 
 use std::path::Path;
 
-use super::durable::IDENTITY_BLOB;
 use super::node::StartError;
+use super::replica::durable::IDENTITY_BLOB;
 use crate::lock::Mutex;
 use crate::net::NodeIdentity;
 use crate::storage::{self, Directory, Examined, StorageError};

@@ -43,6 +43,6 @@ impl CommandLatency {
 
 impl Node {
     pub(crate) fn command_latency(&self) -> &CommandLatency {
-        &self.inner().command_latency
+        &self.host().command_latency
     }
 }

@@ -201,7 +201,7 @@ impl Node {
             address: Some(self.address().to_string()),
             state: MemberState::Up,
             this: true,
-            since_seconds: Some(self.inner().epoch.elapsed().as_secs_f64()),
+            since_seconds: Some(self.host().epoch.elapsed().as_secs_f64()),
             round_trip_ms: None,
         };
         let peers = self.net().peers().into_iter();
@@ -282,7 +282,7 @@ impl Node {
     /// # Errors
     /// When no peer is up, or none holds it in time. The node goes on as before then.
     pub async fn leave(&self, within: Duration) -> Result<(), LeaveError> {
-        let leaving = &self.inner().leaving;
+        let leaving = &self.host().leaving;
         let begun = leaving.stage.compare_exchange(
             Leaving::STAYS,
             Leaving::BEGUN,
@@ -308,7 +308,7 @@ impl Node {
     /// Nobody waits for an answer: it is pushed, and a node that is closed lets its pushes drain. Without
     /// eager pushes nobody hears of it.
     pub(super) fn leave_for_good(&self) {
-        if self.inner().durable.is_none() && self.inner().takes_writes() {
+        if self.replica().durable.is_none() && self.replica().takes_writes() {
             let mut entered = self.enter();
             if !entered.shard().has_vote() && entered.shard().peers().next().is_some() {
                 entered.leave();
@@ -318,7 +318,7 @@ impl Node {
 
     /// Waits until the node has left the cluster and is to be closed.
     pub async fn left(&self) {
-        let leaving = &self.inner().leaving;
+        let leaving = &self.host().leaving;
         loop {
             let left = leaving.left.listen();
             if leaving.stage.load(Ordering::Acquire) == Leaving::LEFT {

@@ -1,6 +1,6 @@
 //! One real node: carries out what the protocol asks for, with real clocks, links and dice.
 //!
-//! A [`Node`] owns a shard behind a short lock, the links to its peers, and a timer. Everything that
+//! A [`Node`] is a `host` (identity, clock, links) and a `replica` (a shard behind a short lock). Everything that
 //! happens (a client's batch, a frame from a peer, a link that comes or goes, a deadline) enters the
 //! shard once, and the output is carried out before the lock is let go: frames are handed to bounded
 //! queues that never wait, so the lock is held for microseconds and never across an await. There is
@@ -8,18 +8,16 @@
 //!
 //! Programs embed a node through this room; the doors in `api` are two more callers.
 //!
-//! - `node`: the node itself.
+//! - `node`: starts and stops both, and routes frames by their shard.
+//! - `host`: what exists once per node: links, failure detection, addresses, counters.
+//! - `replica`: what exists per shard: its lock, journal, timer and convergence samples.
+//! - `wakeup`: interrupts a sleeping timer task.
 //! - `config`: what it is told.
-//! - `detect`: who answers.
-//! - `durable`: what it keeps on disk, and what waits for that.
 //! - `faults`: link faults set at run time.
 //! - `identity`: who its data directory says that it is.
-//! - `tell`: what it prints of what happens.
-//! - `aside`: what is large is encoded and decoded where nobody waits for it.
 //! - `ask`: questions to peers: who covers this write, does everybody agree.
 //! - `publish`: what clients tell each other, at this node and at peers.
 //! - `status`: what it says about itself.
-//! - `convergence`: sampling how long writes take to reach all peers.
 //! - `latency`: histograms of command latency.
 //! - `progress`: how far it is when it is filled by another.
 //! - `mode`: the consistency mode, and switching it.
@@ -31,21 +29,16 @@
 //! - `twin`: giving way to a node with the same identity.
 //! - `backup`: all that it holds as one stream, and back.
 
-mod addresses;
 mod advice;
-mod aside;
 mod ask;
 mod backup;
 pub(crate) mod cluster;
 mod config;
-mod convergence;
-mod detect;
-mod durable;
 mod entered;
 mod faults;
+mod host;
 mod identity;
 mod latency;
-mod line;
 mod members;
 mod mode;
 mod node;
@@ -56,11 +49,12 @@ pub(crate) mod probe;
 mod progress;
 mod publish;
 mod recover;
+mod replica;
 mod restart;
 pub(crate) mod rpc;
 mod status;
-mod tell;
 mod twin;
+mod wakeup;
 
 pub use crate::net::LinkFault;
 pub use crate::protocol::restore::Restored;
@@ -73,11 +67,9 @@ pub use cluster::{
     Cluster, Inspection, Link, LocalOptions, Outcome, Peer, PeerError, Presence, Version,
 };
 pub use config::{NodeConfig, Observer};
-pub(crate) use convergence::ConvergenceMetrics;
-pub use detect::Liveness;
-pub use durable::{Journaled, StorageConfig};
 pub use entered::Entered;
 pub use faults::FaultError;
+pub use host::detect::Liveness;
 pub use identity::examine;
 pub(crate) use latency::{CommandClass, CommandLatency};
 pub use members::{LeaveError, MemberError, MemberState, MemberStatus};
@@ -89,5 +81,7 @@ pub use orphans::{Exact, OrphanStatus};
 pub use progress::FillStatus;
 pub use publish::Listener;
 pub(crate) use recover::RecoverError;
+pub(crate) use replica::convergence::ConvergenceMetrics;
+pub use replica::durable::{Journaled, StorageConfig};
 pub use status::{Blocker, Collection, MessageCount, PeerStatus, Security, Status, StorageStatus};
 pub use twin::GaveWay;

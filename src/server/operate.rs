@@ -1,6 +1,5 @@
 //! Operations of clients, and the moment at which they are executed: all that a shard does not own.
 
-use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -40,7 +39,7 @@ impl Node {
     /// cells come in between again and again. `read` may be called more than once.
     #[inline]
     pub fn read<T>(&self, mut read: impl FnMut(&Reader) -> T) -> T {
-        let reader = &self.inner().reader;
+        let reader = &self.replica().reader;
         for _ in 0..READ_ATTEMPTS {
             if let Some(found) = reader.undivided(&mut read) {
                 return found;
@@ -48,7 +47,7 @@ impl Node {
             // Whoever merges may need this processor.
             thread::yield_now();
         }
-        let _inside = self.inner().inside();
+        let _inside = self.replica().inside();
         read(reader)
     }
 
@@ -132,7 +131,7 @@ impl Node {
     /// Whether requests are answered at once, by this node alone: in eventual mode, unless a switch is
     /// under way.
     pub fn is_direct(&self) -> bool {
-        self.inner().posture.load(Ordering::Acquire) == Posture::Direct as u8
+        self.replica().has_posture(Posture::Direct)
     }
 
     /// Executes an operation in either mode.

@@ -75,7 +75,7 @@ impl Node {
 
     #[inline]
     pub(crate) fn availability(&self) -> Availability {
-        self.inner().reader.availability().load()
+        self.replica().reader.availability().load()
     }
 }
 

@@ -12,7 +12,8 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::RwLock;
 
-use super::node::{Inner, Node};
+use super::host::Host;
+use super::node::Node;
 use crate::net::Lane;
 use crate::protocol::change::Changes;
 use crate::protocol::message::{Message, PUBLISHED_BYTES_MAX, Published};
@@ -63,14 +64,14 @@ impl Node {
             changed: Box::new(changed),
             hears_changes: AtomicBool::new(false),
         });
-        self.inner().listeners.add(&listener);
+        self.host().listeners.add(&listener);
         listener
     }
 
     /// Whether a listener is told of changes from now on.
     pub fn hear_changes(&self, listener: &Listener, hears: bool) {
         listener.hears_changes.store(hears, Ordering::Release);
-        let listeners = self.inner().listeners.all();
+        let listeners = self.host().listeners.all();
         let anybody = listeners.iter().any(|it| it.hears_changes.load(Ordering::Acquire));
         self.enter().slot.shard.tell_changes(anybody);
     }
@@ -94,8 +95,8 @@ impl Node {
             room = room.saturating_sub(bytes);
         }
         // What was written before is heard of before.
-        if self.inner().holds_back() || !self.is_direct() {
-            self.inner().speak();
+        if self.replica().holds_back() || !self.is_direct() {
+            self.replica().speak();
         }
         let entered = self.enter();
         let peers: Vec<_> = entered.shard().peers().collect();
@@ -103,9 +104,9 @@ impl Node {
         let frames: Vec<_> = frames.into_iter().map(wrap).collect();
         drop(entered);
         for frame in frames {
-            self.inner().send(&peers, Lane::Talk, &frame);
+            self.host().send(&peers, Lane::Talk, &frame);
         }
-        for listener in self.inner().listeners.all() {
+        for listener in self.host().listeners.all() {
             if except.is_none_or(|except| !Arc::ptr_eq(except, &listener)) {
                 (listener.published)(messages.clone());
             }
@@ -113,7 +114,7 @@ impl Node {
     }
 }
 
-impl Inner {
+impl Host {
     /// A peer told what was published there.
     pub(super) fn heard_published(&self, messages: &[Published]) {
         for listener in self.listeners.all() {

@@ -58,7 +58,7 @@ impl Node {
         to: Option<Mode>,
         dry_run: bool,
     ) -> Result<RecoveryReport, RecoverError> {
-        sleep(UPTIME_MIN.saturating_sub(self.inner().epoch.elapsed())).await;
+        sleep(UPTIME_MIN.saturating_sub(self.host().epoch.elapsed())).await;
         let plan = || self.enter().shard().plan_recovery(to);
         wait_until(DETECTION_TIME, || plan().is_ok()).await;
         if dry_run {

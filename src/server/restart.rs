@@ -48,7 +48,7 @@ impl Node {
     /// to begin, and passes its vote on if the others cannot decide without it.
     pub async fn drain(&self, within: Duration) {
         let deadline = Instant::now() + within;
-        let is_volatile = self.inner().durable.is_none();
+        let is_volatile = self.replica().durable.is_none();
         let vector = self.enter().shard().vector().clone();
         let mut idle_until = Instant::now() + if is_volatile { IDLE_TIME } else { Duration::ZERO };
         let mut has_waited = false;

@@ -13,12 +13,13 @@ use async_std::future::timeout;
 use async_std::task;
 use serde::{Deserialize, Serialize};
 
-use super::convergence;
-use super::node::{Inner, Node};
+use super::host::Host;
+use super::node::Node;
+use super::replica::convergence;
 use super::{cluster, probe};
 use crate::lock::Mutex;
 use crate::net::{Lane, Sent, URGENT_EXCHANGE};
-use crate::protocol::id::NodeId;
+use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::time::Time;
 
 /// Tags the frames of this channel. The protocol's exchanges have random ids.
@@ -67,7 +68,7 @@ pub(crate) struct Responses {
 enum Frame {
     Request { id: u64, sent: Duration, request: Request },
     Response { id: u64, sent: Duration, callee: (Duration, Duration), response: Response },
-    Sampling(convergence::Message),
+    Sampling(ShardId, convergence::Message),
 }
 
 type Waiter = Sender<(Response, Timing)>;
@@ -116,10 +117,10 @@ impl Node {
             return Some((response, Timing { caller: span, callee: span }));
         }
         let (id, (waiter, response)) = (fastrand::u64(..), channel::bounded(1));
-        let waiting = &self.inner().calls.waiting;
+        let waiting = &self.host().calls.waiting;
         waiting.lock().insert((peer, id), waiter);
         let frame = Frame::Request { id, sent: self.uptime(), request };
-        let response = match self.inner().send_rpc(peer, &frame) {
+        let response = match self.host().send_rpc(peer, &frame) {
             true => timeout(limit, response.recv()).await.ok().and_then(Result::ok),
             false => None,
         };
@@ -133,39 +134,50 @@ impl Node {
             Request::Cluster(command) => Response::Cluster(cluster::serve(&self, command).await),
         }
     }
-}
 
-impl Inner {
     /// Handles a frame of [`EXCHANGE`] without blocking the link's thread.
     pub(super) fn receive_rpc(&self, peer: NodeId, bytes: &[u8]) {
-        let Some(node) = self.node().filter(|_| bytes.len() <= FRAME_BYTES_MAX) else { return };
-        let arrived = node.uptime();
+        if !self.has_started() || bytes.len() > FRAME_BYTES_MAX {
+            return;
+        }
+        let (calls, arrived) = (&self.host().calls, self.uptime());
         match rmp_serde::from_slice(bytes) {
-            Ok(Frame::Request { .. })
-                if self.calls.serving.load(Ordering::Relaxed) >= SERVING_MAX => {}
+            Ok(Frame::Request { .. }) if calls.serving.load(Ordering::Relaxed) >= SERVING_MAX => {}
             Ok(Frame::Request { id, sent, request }) => {
-                self.calls.serving.fetch_add(1, Ordering::Relaxed);
+                calls.serving.fetch_add(1, Ordering::Relaxed);
+                let node = self.clone();
                 task::spawn(async move {
                     let response = node.clone().serve(request).await;
                     let callee = (arrived, node.uptime());
-                    node.inner().send_rpc(peer, &Frame::Response { id, sent, callee, response });
-                    node.inner().calls.serving.fetch_sub(1, Ordering::Relaxed);
+                    node.host().send_rpc(peer, &Frame::Response { id, sent, callee, response });
+                    node.host().calls.serving.fetch_sub(1, Ordering::Relaxed);
                 });
             }
             Ok(Frame::Response { id, sent, callee, response }) => {
-                if let Some(waiter) = self.calls.waiting.lock().remove(&(peer, id)) {
+                if let Some(waiter) = calls.waiting.lock().remove(&(peer, id)) {
                     // The caller may have just timed out.
                     let _ = waiter.try_send((response, Timing { caller: (sent, arrived), callee }));
                 }
             }
-            Ok(Frame::Sampling(message)) => self.receive_sampling(peer, message),
+            Ok(Frame::Sampling(shard, message)) => {
+                if let Some(replica) = self.replica_of(shard) {
+                    replica.receive_sampling(peer, message);
+                }
+            }
             Err(error) => log::debug!("dropped an RPC frame from {peer:?}: {error}"),
         }
     }
+}
 
+impl Host {
     /// Sends a one-way message of convergence sampling. Returns whether it was queued.
-    pub(super) fn send_sampling(&self, peer: NodeId, message: convergence::Message) -> bool {
-        self.send_rpc(peer, &Frame::Sampling(message))
+    pub(super) fn send_sampling(
+        &self,
+        peer: NodeId,
+        shard: ShardId,
+        message: convergence::Message,
+    ) -> bool {
+        self.send_rpc(peer, &Frame::Sampling(shard, message))
     }
 
     /// Returns whether the frame was queued.

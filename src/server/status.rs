@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::detect::Liveness;
-use super::durable::Durable;
+use super::host::detect::Liveness;
 use super::members::{MemberState, MemberStatus};
 use super::mode::StrongStatus;
 use super::node::Node;
 use super::progress::FillStatus;
+use super::replica::durable::Durable;
 use crate::net::discovery::DiscoveryStatus;
 use crate::protocol::boundary::Counters;
 use crate::protocol::config::Durability;
@@ -387,7 +387,7 @@ impl Node {
             eager: shard.config().eager,
             interval_ms: config.interval.as_secs_f64() * 1e3,
             fanout: config.fanout,
-            uptime_seconds: self.inner().epoch.elapsed().as_secs_f64(),
+            uptime_seconds: self.host().epoch.elapsed().as_secs_f64(),
             storage: None,
             writes_refused: None,
             memory_bytes: shard.memory_bytes(),
@@ -405,8 +405,8 @@ impl Node {
             fingerprint: fingerprint.to_string(),
             counters,
             sent: self.sent(),
-            sends_dropped: self.inner().sent.dropped(),
-            frames_damaged: self.inner().frames_damaged(),
+            sends_dropped: self.host().sent.dropped(),
+            frames_damaged: self.host().frames_damaged(),
             refused: 0,
             discovery: net.discovery(),
             peers: Vec::new(),
@@ -418,19 +418,19 @@ impl Node {
                     || shard
                         .members()
                         .any(|(node, member)| node != self.id() && member.state == State::Active)),
-            detector: self.inner().detector.counters(),
+            detector: self.host().detector.counters(),
         };
         let filling: Vec<_> = shard.peers().filter(|peer| shard.fills_itself(*peer)).collect();
         let lags: BTreeMap<_, _> =
             shard.peers().filter_map(|peer| Some((peer, shard.lag(peer)?))).collect();
         drop(entered);
         let now = self.now();
-        let liveness = self.inner().detector.liveness(now);
+        let liveness = self.host().detector.liveness(now);
         let state_of = |peer| {
             let known = liveness.iter().find(|(node, _)| *node == peer);
             known.map_or((PeerState::Up, 0.0), |(_, it)| (it.state, it.state_seconds))
         };
-        let storage = self.inner().durable.as_ref().map(StorageStatus::of);
+        let storage = self.replica().durable.as_ref().map(StorageStatus::of);
         let writes_refused = self.refuses_writes();
         let status = Status { storage, writes_refused, ..status };
         let peers = net.peers().into_iter();

@@ -48,7 +48,7 @@ impl Node {
     /// Waits until this node has to end since another one has its identity and has been running
     /// longer. It takes no more writes then; whoever runs it closes it.
     pub async fn gave_way(&self) -> GaveWay {
-        let twin = &self.inner().twin;
+        let twin = &self.host().twin;
         loop {
             let met = twin.met.listen();
             if let Some(why) = twin.met() {

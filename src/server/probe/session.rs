@@ -4,8 +4,8 @@
 //! writes the session's terms to a marker key, and resumes the lease if it finds that key after a restart.
 //! A TTL on the probe keys would change the measured write and depend on the wall clocks.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use async_std::task;
@@ -18,7 +18,7 @@ use crate::protocol::event::Event;
 use crate::protocol::operation::{Answer, Keys, Mode, Operation, Word};
 use crate::protocol::time::Time;
 use crate::server::SwitchOptions;
-use crate::server::node::{Inner, Node};
+use crate::server::node::{Node, WeakNode};
 
 const MARKER: &[u8] = b"__probe:quorumor-session";
 
@@ -90,7 +90,7 @@ pub(in crate::server) async fn serve(
     id: u64,
     command: Command,
 ) -> Result<Outcome, Refusal> {
-    let probes = &node.inner().probes;
+    let probes = &node.host().probes;
     let session =
         || probes.session.lock().clone().filter(|it| it.id == id).ok_or(Refusal::NoSession);
     let phase = || session()?.renew().and(probes.phase.lock().clone().ok_or(Refusal::NoSession));
@@ -139,7 +139,7 @@ async fn write_marker(node: &Node, id: u64, terms: Terms) -> Result<(), String> 
 }
 
 fn begin(node: &Node, id: u64, terms: Terms) -> Result<Arc<Session>, Refusal> {
-    let mut current = node.inner().probes.session.lock();
+    let mut current = node.host().probes.session.lock();
     if current.is_some() {
         return Err(Refusal::Busy);
     } else if terms.keys > OPERATIONS_MAX {
@@ -155,7 +155,7 @@ fn begin(node: &Node, id: u64, terms: Terms) -> Result<Arc<Session>, Refusal> {
     });
     *current = Some(Arc::clone(&session));
     log::info!("comparison {id:016x} is attached through {:?}", terms.coordinator);
-    let weak = node.inner().this.get().cloned().unwrap_or_default();
+    let weak = node.downgrade();
     task::spawn(Arc::clone(&session).supervise(weak, terms.coordinator == node.id()));
     Ok(session)
 }
@@ -187,15 +187,14 @@ impl Session {
     }
 
     /// Waits for the end of the lease, then retries the cleanup for as long as the node runs.
-    async fn supervise(self: Arc<Self>, node: Weak<Inner>, is_coordinator: bool) {
+    async fn supervise(self: Arc<Self>, node: WeakNode, is_coordinator: bool) {
         while !self.has_ended() {
             task::sleep(CHECK_INTERVAL).await;
         }
         let (mut is_turn, mut has_deleted, mut last_error) = (is_coordinator, false, String::new());
-        while let Some(node) = node.upgrade().and_then(|it| it.node()).filter(|it| !it.is_closed())
-        {
+        while let Some(node) = node.upgrade().filter(|it| it.has_started() && !it.is_closed()) {
             let is_idle = self.in_flight.load(Ordering::SeqCst) == 0;
-            let (probes, config) = (&node.inner().probes, node.config());
+            let (probes, config) = (&node.host().probes, node.config());
             probes.replace_phase(None);
             node.enter().slot.shard.retune(config.strategy, config.eager, config.trace);
             if std::mem::replace(&mut is_turn, true) && is_idle {

@@ -39,29 +39,30 @@ use futures_lite::future;
 
 use self::compact::{SNAPSHOT_INTERVAL, live_bytes, snapshot};
 use self::lag::Lag;
-use super::identity::{Identified, Unkept, identify};
-use super::node::{Inner, Node, StartError};
+use super::Replica;
 use crate::lock::Mutex;
 use crate::net::NodeIdentity;
-use crate::protocol::boundary::{Reply, Token};
+use crate::protocol::boundary::{Input, Reply, Token};
 use crate::protocol::config::{Config, Durability};
 use crate::protocol::record::{Append, PIECE_BYTES_MAX};
 use crate::protocol::recovery::Recovery;
 use crate::protocol::roster::State as MemberState;
 use crate::protocol::shard::Shard;
 use crate::protocol::strong::Refusal;
+use crate::server::identity::{Identified, Unkept, identify};
+use crate::server::node::{Node, StartError};
 use crate::storage::{
     Directory, Journal, JournalOptions, PAYLOAD_BYTES_MAX, Position, RecoveredFrame, Rejected,
     State, Stopped, Sync,
 };
 
-pub(super) mod compact;
+pub(in crate::server) mod compact;
 mod lag;
 
 const _: () = assert!(PIECE_BYTES_MAX <= PAYLOAD_BYTES_MAX, "the journal takes every piece");
 
 /// The small file with the key that gives a node its id.
-pub(super) const IDENTITY_BLOB: &str = "identity";
+pub(in crate::server) const IDENTITY_BLOB: &str = "identity";
 
 /// Records of an output that are longer than this are handed to the journal instead of copied there.
 const LARGE_RECORDS_BYTES: usize = 1 << 20;
@@ -95,7 +96,7 @@ impl StorageConfig {
 }
 
 /// The durable side of a node.
-pub(super) struct Durable {
+pub(in crate::server) struct Durable {
     journal: Journal,
     durability: Durability,
     sync_interval: Duration,
@@ -107,7 +108,7 @@ pub(super) struct Durable {
     /// Told by the syncing thread after every sync.
     synced: Event,
     /// The node, once it runs; told by the syncing thread.
-    node: Arc<OnceLock<Weak<Inner>>>,
+    weak: Arc<OnceLock<Weak<Replica>>>,
     recovered: Recovered,
     snapshotting: AtomicBool,
     /// Why the last snapshot was given up, if it was.
@@ -129,9 +130,9 @@ impl fmt::Debug for Journaled {
 
 /// What a start found.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Recovered {
-    pub(super) cells: usize,
-    pub(super) took: Duration,
+pub(in crate::server) struct Recovered {
+    pub(in crate::server) cells: usize,
+    pub(in crate::server) took: Duration,
 }
 
 /// What the shard wants to be told of.
@@ -144,16 +145,16 @@ struct Tells {
 }
 
 /// A node's shard and identity as its directory has them.
-pub(super) struct Risen {
-    pub(super) durable: Durable,
-    pub(super) identity: NodeIdentity,
-    pub(super) shard: Shard,
+pub(in crate::server) struct Risen {
+    pub(in crate::server) durable: Durable,
+    pub(in crate::server) identity: NodeIdentity,
+    pub(in crate::server) shard: Shard,
 }
 
 /// Opens a data directory and makes a shard of it. Blocks.
 ///
 /// `identity` is for a directory that has none; `config` makes a shard's configuration of an id.
-pub(super) fn rise(
+pub(in crate::server) fn rise(
     storage: &StorageConfig,
     identity: &NodeIdentity,
     config: impl FnOnce(&NodeIdentity) -> Result<Config, StartError>,
@@ -180,13 +181,13 @@ pub(super) fn rise(
             log::info!("reading {}: {percent} %", storage.directory.display());
         }
     };
-    let slot = Arc::new(OnceLock::<Weak<Inner>>::new());
+    let slot = Arc::new(OnceLock::<Weak<Replica>>::new());
     let released = Arc::clone(&slot);
     let options = JournalOptions {
         salvage: storage.salvage,
         on_durable: Box::new(move |position| {
-            if let Some(inner) = released.get().and_then(Weak::upgrade) {
-                inner.released(position);
+            if let Some(replica) = released.get().and_then(Weak::upgrade) {
+                replica.released(position);
             }
         }),
         ..JournalOptions::new(Sync::Interval(storage.sync_interval))
@@ -251,7 +252,7 @@ pub(super) fn rise(
         answers: Mutex::default(),
         waiting: Mutex::default(),
         synced: Event::new(),
-        node: slot,
+        weak: slot,
         recovered: Recovered { cells, took },
         snapshotting: AtomicBool::new(false),
         hindered: Mutex::new(None),
@@ -263,14 +264,14 @@ pub(super) fn rise(
 
 impl Durable {
     /// Tells the syncing thread whose journal it is.
-    pub(super) fn attach(&self, node: Weak<Inner>) {
+    pub(in crate::server) fn attach(&self, weak: Weak<Replica>) {
         // Once, at the start.
-        let _ = self.node.set(node);
+        let _ = self.weak.set(weak);
     }
 
     /// Appends an output's records; the place in the journal that the answers to clients wait for, if
     /// they do.
-    pub(super) fn append(&self, append: &mut Append) -> Option<Position> {
+    pub(in crate::server) fn append(&self, append: &mut Append) -> Option<Position> {
         let mut waits = None;
         if !append.records.is_empty() || append.tell.is_some() {
             // Locked until all is appended, so that places are in the order of the shard's outputs.
@@ -287,10 +288,10 @@ impl Durable {
             let last = tells.last;
             if let Some(token) = append.tell {
                 tells.waiting.push_back((last, token));
-                let node = self.node.get().and_then(Weak::upgrade);
-                if let Some(inner) = node.filter(|_| last <= self.journal.durable()) {
+                let weak = self.weak.get().and_then(Weak::upgrade);
+                if let Some(replica) = weak.filter(|_| last <= self.journal.durable()) {
                     // No sync will come for it; and the shard is locked here.
-                    async_std::task::spawn(async move { inner.released(last) });
+                    async_std::task::spawn(async move { replica.released(last) });
                 }
             }
             let lags = self.durability == Durability::Interval
@@ -329,7 +330,7 @@ impl Durable {
     }
 
     /// Ends the task that wakes clients, as there is no node any more.
-    pub(super) fn let_go(&self) {
+    pub(in crate::server) fn let_go(&self) {
         self.synced.notify(usize::MAX);
     }
 
@@ -348,33 +349,33 @@ impl Durable {
     }
 
     /// Whether clients' writes are taken.
-    pub(super) fn is_open(&self) -> bool {
+    pub(in crate::server) fn is_open(&self) -> bool {
         self.journal.is_open()
     }
 
     /// Whether so much waits for the disk that clients and peers should wait as well.
-    pub(super) fn is_crowded(&self) -> bool {
+    pub(in crate::server) fn is_crowded(&self) -> bool {
         self.journal.is_crowded()
     }
 
     /// What the journal can do now.
-    pub(super) fn state(&self) -> State {
+    pub(in crate::server) fn state(&self) -> State {
         self.journal.state()
     }
 
-    pub(super) fn journal(&self) -> &Journal {
+    pub(in crate::server) fn journal(&self) -> &Journal {
         &self.journal
     }
 
-    pub(super) fn durability(&self) -> Durability {
+    pub(in crate::server) fn durability(&self) -> Durability {
         self.durability
     }
 
-    pub(super) fn recovered(&self) -> Recovered {
+    pub(in crate::server) fn recovered(&self) -> Recovered {
         self.recovered
     }
 
-    pub(super) fn sync_interval(&self) -> Duration {
+    pub(in crate::server) fn sync_interval(&self) -> Duration {
         self.sync_interval
     }
 
@@ -396,10 +397,14 @@ impl Durable {
     }
 }
 
-impl Inner {
+impl Replica {
     /// Hands on the answers that the shard has given, to whoever waits for them: now, or when the
     /// journal is durable up to `waits`.
-    pub(super) fn answer(&self, waits: Option<Position>, replies: &mut Vec<(Token, Reply)>) {
+    pub(in crate::server) fn answer(
+        &self,
+        waits: Option<Position>,
+        replies: &mut Vec<(Token, Reply)>,
+    ) {
         let replies = replies.drain(..);
         let (Some(durable), Some(position)) = (&self.durable, waits) else {
             replies.for_each(|(token, reply)| self.asked.answer(token, reply));
@@ -448,7 +453,7 @@ impl Inner {
         };
         // It stands for those before it as well.
         if let Some((_, token)) = last {
-            self.made_durable(token);
+            self.handle(Input::Durable(token));
         }
     }
 }
@@ -460,29 +465,29 @@ impl Node {
     /// # Errors
     /// When the journal cannot make it durable, now or ever; the error says why.
     pub async fn synced(&self) -> Result<(), Stopped> {
-        let Some(durable) = &self.inner().durable else { return Ok(()) };
+        let Some(durable) = &self.replica().durable else { return Ok(()) };
         durable.journal.sync_now();
         durable.journal.synced(durable.journal.appended()).await
     }
 
     /// Waits until a batch whose answers had to wait for that is durable; see
-    /// [`super::Entered::finish`].
+    /// [`crate::server::Entered::finish`].
     ///
     /// # Errors
     /// As [`Node::synced`].
     pub async fn durable(&self, position: Position) -> Result<(), Stopped> {
-        let Some(durable) = &self.inner().durable else { return Ok(()) };
+        let Some(durable) = &self.replica().durable else { return Ok(()) };
         future::poll_fn(|context| durable.poll_synced(position, context)).await
     }
 
     /// Up to where this node's journal is durable; everything if it keeps nothing.
     pub fn durable_position(&self) -> Position {
-        self.inner().durable.as_ref().map_or(Position(u64::MAX), |it| it.journal.durable())
+        self.replica().durable.as_ref().map_or(Position(u64::MAX), |it| it.journal.durable())
     }
 
     /// Whether a place in the journal is durable, or will not be; `None` while it may become so.
     pub fn is_durable(&self, position: Position) -> Option<Result<(), Stopped>> {
-        let Some(durable) = &self.inner().durable else { return Some(Ok(())) };
+        let Some(durable) = &self.replica().durable else { return Some(Ok(())) };
         durable.journal.is_synced(position)
     }
 
@@ -493,7 +498,7 @@ impl Node {
         tell: impl Fn() + Send + std::marker::Sync + 'static,
     ) -> Arc<Journaled> {
         let told = Arc::new(Journaled(Box::new(tell)));
-        if let Some(durable) = &self.inner().durable {
+        if let Some(durable) = &self.replica().durable {
             durable.told.lock().push(Arc::downgrade(&told));
         }
         told
@@ -501,12 +506,12 @@ impl Node {
 
     /// Whether the disk is so far behind that clients' requests should wait.
     pub fn is_crowded(&self) -> bool {
-        self.inner().durable.as_ref().is_some_and(|it| it.is_crowded() && it.is_open())
+        self.replica().durable.as_ref().is_some_and(|it| it.is_crowded() && it.is_open())
     }
 
     /// Waits while the disk is so far behind that more would only fill the memory.
     pub async fn uncrowded(&self) {
-        let Some(durable) = &self.inner().durable else { return };
+        let Some(durable) = &self.replica().durable else { return };
         while durable.is_crowded() && durable.is_open() {
             // Half of a crowd is gone by the time that its last is written.
             if durable.journal.synced(durable.journal.appended()).await.is_err() {
@@ -517,13 +522,13 @@ impl Node {
 
     /// Why clients' writes are refused now, in words; `None` while they are taken.
     pub fn refuses_writes(&self) -> Option<String> {
-        if self.inner().leaving.has_begun() {
+        if self.host().leaving.has_begun() {
             return Some("the node is leaving the cluster".to_owned());
         }
-        if let Some(why) = self.inner().twin.met() {
+        if let Some(why) = self.host().twin.met() {
             return Some(format!("the node is stopping: {why}"));
         }
-        let durable = self.inner().durable.as_ref()?;
+        let durable = self.replica().durable.as_ref()?;
         match durable.state() {
             State::Open => None,
             State::Full { reason } => Some(format!("no space in the data directory: {reason}")),
@@ -540,11 +545,12 @@ impl Node {
 }
 
 /// Wakes the clients whose writes have become durable.
-pub(super) async fn keep_answering(node: Weak<Inner>) {
+pub(in crate::server) async fn keep_answering(weak: Weak<Replica>) {
     loop {
         let listener = {
-            let inner = node.upgrade();
-            let Some(durable) = inner.as_ref().and_then(|inner| inner.durable.as_ref()) else {
+            let replica = weak.upgrade();
+            let Some(durable) = replica.as_ref().and_then(|replica| replica.durable.as_ref())
+            else {
                 return;
             };
             let listener = durable.synced.listen();
@@ -556,22 +562,22 @@ pub(super) async fn keep_answering(node: Weak<Inner>) {
 }
 
 /// Follows what the journal can do, and tells it.
-pub(super) async fn keep_state(node: Weak<Inner>, journal: Journal) {
+pub(in crate::server) async fn keep_state(weak: Weak<Replica>, journal: Journal) {
     let mut seen = journal.state();
     loop {
-        let Some(inner) = node.upgrade() else { return };
-        if let Some(durable) = &inner.durable {
+        let Some(replica) = weak.upgrade() else { return };
+        if let Some(durable) = &replica.durable {
             durable.changed();
         }
-        inner.answer_durable();
-        drop(inner);
+        replica.answer_durable();
+        drop(replica);
         match &seen {
             State::Open => {}
             State::Closed => return,
             State::CatchingUp => {
                 log::info!("the data directory is being brought up to date");
                 while journal.state() == State::CatchingUp {
-                    snapshot(&node).await;
+                    snapshot(&weak).await;
                     Timer::after(SNAPSHOT_INTERVAL).await;
                 }
             }

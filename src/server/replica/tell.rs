@@ -1,14 +1,18 @@
 //! What a node prints of the story of its shard, and whom else it tells.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use super::advice::{TO_BEGIN, awaited};
-use super::node::{Inner, QUARANTINE};
+use super::Replica;
 use crate::protocol::event::Event;
 use crate::protocol::roster::MEMBERS_MAX;
 use crate::protocol::strong::StrongEvent;
 use crate::protocol::time::Time;
 use crate::protocol::wire::notice::Notice;
+use crate::server::advice::{TO_BEGIN, awaited};
+
+/// How long a peer that misbehaved is kept out.
+const QUARANTINE: Duration = Duration::from_secs(60);
 
 /// Logs a notice at its level.
 pub(super) fn log_notice(notice: Notice) {
@@ -19,7 +23,7 @@ pub(super) fn log_notice(notice: Notice) {
     }
 }
 
-impl Inner {
+impl Replica {
     /// Tells what happened, and those who listen which keys have changed.
     pub(super) fn tell_all(&self, now: Time, events: impl Iterator<Item = Event>) {
         let mut changes = Vec::new();
@@ -29,15 +33,12 @@ impl Inner {
                 changes.push((key, change));
             }
         }
-        self.heard_changes(&changes);
+        self.host.heard_changes(&changes);
     }
 
     /// Prints an event, draws its consequences for the links, and hands it to the observer.
     fn tell(&self, now: Time, event: &Event) {
-        self.probes.observe(now, event);
         match event {
-            // Traced for an attached comparison only; the observer has not asked for these.
-            Event::Visible { .. } | Event::RoundOpened { .. } if !self.config.trace => return,
             Event::Visible { .. } | Event::RoundOpened { .. } | Event::Changed { .. } => {}
             Event::Conflict(conflict) => log::debug!(
                 "{}: {} lost to {}, written without knowledge of it",
@@ -95,14 +96,12 @@ impl Inner {
             Event::Strong(event) => self.tell_strong(event),
             Event::Quarantined { peer, why } => {
                 log::warn!("{peer:?} is quarantined for {QUARANTINE:?}: {why}");
-                if let Some(net) = self.net.get() {
+                if let Some(net) = self.host.net.get() {
                     net.disconnect(*peer, &why.to_string(), QUARANTINE);
                 }
             }
         }
-        if let Some(observer) = &self.config.observer {
-            observer(now, event);
-        }
+        self.host.observe(now, event);
     }
 
     /// Prints an event about the replicated log and the mode.

@@ -16,13 +16,14 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::node::{Inner, Node};
+use super::Replica;
 use crate::lock::Mutex;
 use crate::protocol::boundary::{Reply, Token};
 use crate::protocol::id::NodeId;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Dot;
 use crate::protocol::time::Time;
+use crate::server::node::Node;
 pub(crate) use samples::ConvergenceMetrics;
 use samples::Samples;
 use watches::{Watch, Watches};
@@ -41,7 +42,7 @@ const BURST: u32 = 5;
 
 /// A sampling message. If one is lost, the sample is counted as incomplete.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Message {
+pub(in crate::server) enum Message {
     /// Asks for [`Message::Held`] once the receiver holds `dot` and all earlier writes of its origin.
     Watch { id: u64, dot: Dot },
     /// The response, sent `waited` after the watch arrived.
@@ -49,7 +50,7 @@ pub(super) enum Message {
 }
 
 /// A node's own samples, and the watches that it serves for its peers.
-pub(super) struct Convergence {
+pub(in crate::server) struct Convergence {
     /// When the next write may be sampled, in nanoseconds of the node's clock.
     due_at: AtomicU64,
     /// These two spare the shard's hot path the locks.
@@ -61,7 +62,7 @@ pub(super) struct Convergence {
 
 impl Convergence {
     /// A node that does not sample still serves its peers' watches.
-    pub(super) fn new(is_sampling: bool) -> Self {
+    pub(in crate::server) fn new(is_sampling: bool) -> Self {
         Self {
             due_at: AtomicU64::new(if is_sampling { 0 } else { u64::MAX }),
             has_proposals: AtomicBool::new(false),
@@ -72,12 +73,12 @@ impl Convergence {
     }
 
     /// Abandons the samples that wait for a peer whose link went down.
-    pub(super) fn peer_lost(&self, peer: NodeId) {
+    pub(in crate::server) fn peer_lost(&self, peer: NodeId) {
         self.samples.lock().peer_lost(peer);
     }
 
     /// Drops the samples and watches that are older than [`TIMEOUT`].
-    pub(super) fn expire(&self, now: Time) {
+    pub(in crate::server) fn expire(&self, now: Time) {
         self.samples.lock().expire(now);
         self.watches.lock().expire(now);
     }
@@ -101,19 +102,19 @@ impl Convergence {
 impl Node {
     /// The convergence times of the samples that finished in the last minute, oldest first; at most 600.
     pub(crate) fn recent_convergence(&self) -> Vec<Duration> {
-        self.inner().convergence.samples.lock().recent(self.now())
+        self.replica().convergence.samples.lock().recent(self.now())
     }
 
     /// The results of all samples since the start.
     pub(crate) fn convergence_metrics(&self) -> ConvergenceMetrics {
-        self.inner().convergence.samples.lock().metrics()
+        self.replica().convergence.samples.lock().metrics()
     }
 }
 
-impl Inner {
+impl Replica {
     /// Samples a request that was answered at once, if it wrote and a sample is due.
     #[inline]
-    pub(super) fn sample_reply(&self, shard: &Shard, now: Time, reply: &Reply) {
+    pub(in crate::server) fn sample_reply(&self, shard: &Shard, now: Time, reply: &Reply) {
         if self.is_sample_due(now)
             && let Some(dot) = written(reply)
         {
@@ -124,7 +125,7 @@ impl Inner {
 
     /// Samples a write that the log answers later, if a sample is due.
     #[inline]
-    pub(super) fn sample_proposal(&self, shard: &Shard, now: Time, token: Token) {
+    pub(in crate::server) fn sample_proposal(&self, shard: &Shard, now: Time, token: Token) {
         if self.is_sample_due(now) {
             self.convergence.charge(now, shard.peers().count());
             self.convergence.samples.lock().propose(token, now);
@@ -134,7 +135,7 @@ impl Inner {
 
     /// Starts the samples whose proposals are among `replies`, and answers the watches that are met.
     #[inline]
-    pub(super) fn advance_samples(&self, shard: &Shard, replies: &[(Token, Reply)]) {
+    pub(in crate::server) fn advance_samples(&self, shard: &Shard, replies: &[(Token, Reply)]) {
         if !replies.is_empty() && self.convergence.has_proposals.load(Ordering::Relaxed) {
             self.start_committed(shard, replies);
         }
@@ -144,8 +145,8 @@ impl Inner {
     }
 
     /// Handles a peer's message without blocking the link's thread.
-    pub(super) fn receive_sampling(&self, peer: NodeId, message: Message) {
-        let now = self.now();
+    pub(in crate::server) fn receive_sampling(&self, peer: NodeId, message: Message) {
+        let now = self.host.now();
         match message {
             Message::Held { id, waited } => {
                 self.convergence.samples.lock().held(id, peer, waited, now);
@@ -155,13 +156,13 @@ impl Inner {
                 if let Some(slot) = self.inside_if_free() {
                     self.answer_watches(&slot.shard);
                 } else if self.convergence.watches.lock().schedule_check()
-                    && let Some(node) = self.node()
+                    && let Some(replica) = self.this.upgrade()
                 {
                     // The thread in the shard may be past its own check.
                     async_std::task::spawn_blocking(move || {
-                        let slot = node.inner().inside();
-                        node.inner().convergence.watches.lock().begin_check();
-                        node.inner().answer_watches(&slot.shard);
+                        let slot = replica.inside();
+                        replica.convergence.watches.lock().begin_check();
+                        replica.answer_watches(&slot.shard);
                     });
                 }
             }
@@ -172,7 +173,7 @@ impl Inner {
     #[inline]
     fn is_sample_due(&self, now: Time) -> bool {
         now.as_nanos() >= self.convergence.due_at.load(Ordering::Relaxed)
-            && !self.probes.is_recording()
+            && !self.host.probes.is_recording()
     }
 
     fn start_committed(&self, shard: &Shard, replies: &[(Token, Reply)]) {
@@ -194,14 +195,14 @@ impl Inner {
             return;
         }
         // A non-voter can get the log's reply before gossip brings it the write.
-        let own = (!shard.holds(dot)).then_some(self.id);
-        let (awaited, now) = (peers.iter().copied().chain(own).collect(), self.now());
+        let own = (!shard.holds(dot)).then_some(self.host.id);
+        let (awaited, now) = (peers.iter().copied().chain(own).collect(), self.host.now());
         let id = self.convergence.samples.lock().start(began, now, awaited);
         if let Some(peer) = own {
             self.convergence.watch(dot, Watch { peer, id, arrived: now });
         }
         for peer in peers {
-            if !self.send_sampling(peer, Message::Watch { id, dot }) {
+            if !self.host.send_sampling(peer, self.id, Message::Watch { id, dot }) {
                 return self.convergence.samples.lock().unsent(id);
             }
         }
@@ -213,12 +214,12 @@ impl Inner {
         self.convergence.has_watches.store(!watches.is_empty(), Ordering::Relaxed);
         drop(watches);
         for Watch { peer, id, arrived } in met {
-            let now = self.now();
+            let now = self.host.now();
             let waited = now.since(arrived);
-            if peer == self.id {
+            if peer == self.host.id {
                 self.convergence.samples.lock().held(id, peer, waited, now);
             } else {
-                self.send_sampling(peer, Message::Held { id, waited });
+                self.host.send_sampling(peer, self.id, Message::Held { id, waited });
             }
         }
     }

@@ -1,19 +1,23 @@
 //! Who answers: the failure detector of a node, with real datagrams and the node's clock.
 //!
 //! The detector itself is [`Membership`], a value. Here it gets what happens on the links, its wakes
-//! come from the node's one timer, and what it says is done: a peer that is down loses its link at once,
+//! come from [`keep_time`], and what it says is done: a peer that is down loses its link at once,
 //! so that the shard stops waiting for it, and is dialled again as ever.
 //!
 //! What must stay true: nothing waits while the lock is held, and nobody who holds the shard's lock
 //! comes here.
 
 use std::collections::BTreeMap;
+use std::sync::Weak;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
+use async_io::Timer;
 use bytes::Bytes;
+use futures_lite::future;
 use serde::Serialize;
 
+use super::Host;
 use crate::lock::Mutex;
 use crate::net::{Lane, Net, Sent};
 use crate::protocol::id::NodeId;
@@ -21,6 +25,7 @@ use crate::protocol::membership::{
     Membership, MembershipCounters, MembershipEvent, MembershipInput, MembershipOutput, PeerState,
 };
 use crate::protocol::time::Time;
+use crate::server::wakeup::{NEVER, Wakeup};
 
 /// What peers hear whose link is ended because they do not answer.
 const DOES_NOT_ANSWER: &str = "does not answer";
@@ -29,10 +34,11 @@ const DOES_NOT_ANSWER: &str = "does not answer";
 const OFFLINE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The failure detector of one node.
-pub(super) struct Detector {
+pub(in crate::server) struct Detector {
     slot: Mutex<Slot>,
     /// When it wants to be woken, in nanoseconds of the node's clock. All that follows may change it.
     wake_at: AtomicU64,
+    wakeup: Wakeup,
 }
 
 struct Slot {
@@ -57,7 +63,7 @@ pub struct Liveness {
 
 impl Detector {
     /// The detector of node `me`, whose clock shows `now`.
-    pub(super) fn new(me: NodeId, now: Time) -> Result<Self, getrandom::Error> {
+    pub(in crate::server) fn new(me: NodeId, now: Time) -> Result<Self, getrandom::Error> {
         let mut seed = [0; 8];
         getrandom::fill(&mut seed)?;
         // A clock that was set back is no harm: peers say that they know a later run.
@@ -65,16 +71,21 @@ impl Detector {
         let renewal = renewal.map_or(1, |since| since.as_millis().try_into().unwrap_or(1));
         let membership = Membership::new(me, renewal, u64::from_le_bytes(seed), now);
         let slot = Slot { membership, output: MembershipOutput::default(), names: BTreeMap::new() };
-        Ok(Self { slot: Mutex::new(slot), wake_at: AtomicU64::new(u64::MAX) })
+        Ok(Self { slot: Mutex::new(slot), wake_at: AtomicU64::new(NEVER), wakeup: Wakeup::new() })
     }
 
     /// When it wants to be woken, in nanoseconds of the node's clock. All that follows may change it.
-    pub(super) fn wake_at(&self) -> u64 {
+    fn wake_at(&self) -> u64 {
         self.wake_at.load(Ordering::SeqCst)
     }
 
+    /// Makes [`keep_time`] check whether the host is closed.
+    pub(super) fn interrupt(&self) {
+        self.wakeup.interrupt();
+    }
+
     /// A link is up.
-    pub(super) fn linked(&self, net: &Net, now: Time, peer: NodeId, name: &str) {
+    pub(in crate::server) fn linked(&self, net: &Net, now: Time, peer: NodeId, name: &str) {
         let mut slot = self.slot.lock();
         slot.names.insert(peer, name.to_owned());
         self.take(&mut slot, net, now, MembershipInput::Linked(peer));
@@ -85,17 +96,17 @@ impl Detector {
     }
 
     /// A link is gone.
-    pub(super) fn unlinked(&self, net: &Net, now: Time, peer: NodeId) {
+    pub(in crate::server) fn unlinked(&self, net: &Net, now: Time, peer: NodeId) {
         self.take(&mut self.slot.lock(), net, now, MembershipInput::Unlinked(peer));
     }
 
     /// A datagram came.
-    pub(super) fn datagram(&self, net: &Net, now: Time, from: NodeId, bytes: &[u8]) {
+    pub(in crate::server) fn datagram(&self, net: &Net, now: Time, from: NodeId, bytes: &[u8]) {
         self.take(&mut self.slot.lock(), net, now, MembershipInput::Datagram { from, bytes });
     }
 
     /// Its time has come. `epoch` is when the node's clock showed zero.
-    pub(super) fn wake(&self, net: &Net, now: Time, epoch: Instant) {
+    fn wake(&self, net: &Net, now: Time, epoch: Instant) {
         if net.is_offline() {
             // As for a stopped process, the silence is its own: it accuses nobody.
             return self.wake_at.store((now + OFFLINE_INTERVAL).as_nanos(), Ordering::SeqCst);
@@ -113,7 +124,7 @@ impl Detector {
     }
 
     /// Whether each peer that was linked since the start answers.
-    pub(super) fn liveness(&self, now: Time) -> Vec<(NodeId, Liveness)> {
+    pub(in crate::server) fn liveness(&self, now: Time) -> Vec<(NodeId, Liveness)> {
         let slot = self.slot.lock();
         let peers = slot.membership.peers().map(|(node, state, since)| {
             let name = slot.names.get(&node).cloned().unwrap_or_default();
@@ -124,7 +135,7 @@ impl Detector {
     }
 
     /// What it has counted.
-    pub(super) fn counters(&self) -> MembershipCounters {
+    pub(in crate::server) fn counters(&self) -> MembershipCounters {
         self.slot.lock().membership.counters()
     }
 
@@ -151,7 +162,29 @@ impl Detector {
                 MembershipEvent::Alive(peer) => log::debug!("{} ({peer:?}) answers", name(&peer)),
             }
         }
-        let wake_at = output.wake.take().map_or(u64::MAX, Time::as_nanos);
+        let wake_at = output.wake.take().map_or(NEVER, Time::as_nanos);
         self.wake_at.store(wake_at, Ordering::SeqCst);
+        self.wakeup.request(wake_at);
+    }
+}
+
+/// Wakes the detector at its deadlines until the host is closed or dropped.
+pub(in crate::server) async fn keep_time(host: Weak<Host>) {
+    while let Some(host) = host.upgrade() {
+        let (detector, sooner) = (&host.detector, host.detector.wakeup.listen());
+        let Some(net) = host.net.get().filter(|_| !host.is_closed()) else { return };
+        let wake_at = detector.wake_at();
+        if wake_at <= host.now().as_nanos() {
+            detector.wake(net, host.now(), host.epoch);
+            drop(host);
+            future::yield_now().await;
+            continue;
+        }
+        detector.wakeup.arm(wake_at);
+        if detector.wake_at() == wake_at {
+            let timer = host.instant(wake_at).map_or_else(Timer::never, Timer::at);
+            drop(host);
+            future::or(async { _ = timer.await }, sooner).await;
+        }
     }
 }

@@ -10,15 +10,15 @@
 
 use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
+use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicUsize, Ordering, fence};
-use std::sync::{MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
-use super::node::{Inner, Slot};
-use super::operate::wall;
+use super::{Replica, Slot};
 use crate::lock::Mutex;
 use crate::net::Cork;
 use crate::protocol::boundary::Input;
+use crate::server::operate::wall;
 
 /// So many bytes of messages may stand in the line: a few of the largest. Who brings more waits.
 const BYTES_MAX: usize = 256 << 20;
@@ -56,14 +56,14 @@ impl Line {
 }
 
 /// The inside of the shard. Whoever drops it works off the line.
-pub(super) struct Inside<'a> {
+pub(in crate::server) struct Inside<'a> {
     slot: MutexGuard<'a, Slot>,
     /// These are dropped after the lock, in this order.
     _cork: Cork,
     _errand: Errand<'a>,
 }
 
-struct Errand<'a>(&'a Inner);
+struct Errand<'a>(&'a Replica);
 
 impl Drop for Errand<'_> {
     fn drop(&mut self) {
@@ -85,14 +85,14 @@ impl DerefMut for Inside<'_> {
     }
 }
 
-impl Inner {
+impl Replica {
     /// Enters the shard; waits until it is free.
-    pub(super) fn inside(&self) -> Inside<'_> {
+    pub(in crate::server) fn inside(&self) -> Inside<'_> {
         Inside { slot: self.shard.lock(), _cork: Cork::new(), _errand: Errand(self) }
     }
 
     /// The same, once all that stands in the line has been taken in.
-    pub(super) fn inside_after_all(&self) -> Inside<'_> {
+    pub(in crate::server) fn inside_after_all(&self) -> Inside<'_> {
         let mut inside = self.inside();
         while let Some(input) = self.line.pop() {
             self.take_in(&mut inside, input);
@@ -101,13 +101,13 @@ impl Inner {
     }
 
     /// The same, if nobody is in it.
-    pub(super) fn inside_if_free(&self) -> Option<Inside<'_>> {
+    pub(in crate::server) fn inside_if_free(&self) -> Option<Inside<'_>> {
         Some(Inside { slot: self.shard.try_lock()?, _cork: Cork::new(), _errand: Errand(self) })
     }
 
     /// Takes one input into the shard and carries out what comes of it: at once, or when whoever is in the shard comes
     /// out.
-    pub(super) fn handle(&self, input: Input<'static>) {
+    pub(in crate::server) fn handle(&self, input: Input<'static>) {
         if self.line.is_empty()
             && let Some(mut inside) = self.inside_if_free()
         {
@@ -146,16 +146,16 @@ impl Inner {
             drop(cork);
             if began.elapsed() >= ERRAND_MAX
                 && !self.line.is_empty()
-                && let Some(node) = self.this.get().and_then(Weak::upgrade)
+                && let Some(replica) = self.this.upgrade()
             {
-                drop(async_std::task::spawn_blocking(move || node.work_off()));
+                drop(async_std::task::spawn_blocking(move || replica.work_off()));
                 return;
             }
         }
     }
 
     fn take_in(&self, slot: &mut Slot, input: Input<'static>) {
-        let now = self.now();
+        let now = self.host.now();
         let is_message = matches!(input, Input::Message(..));
         // It may have waited.
         let input = if let Input::Wake(_) = input { Input::Wake(wall()) } else { input };

@@ -10,14 +10,12 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::marker;
-use std::sync::Weak;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use bytes::Bytes;
-
-use super::node::Inner;
+use super::Host;
 use crate::lock::Mutex;
-use crate::net::{Lane as Link, Net, URGENT_EXCHANGE};
+use crate::net::{Lane as Link, URGENT_EXCHANGE};
 use crate::protocol::boundary::{Lane, Send};
 use crate::protocol::id::NodeId;
 use crate::protocol::message::RoundId;
@@ -39,9 +37,9 @@ pub(super) struct Aside {
 /// An exchange with a peer.
 type Line = (NodeId, RoundId);
 
-impl Inner {
+impl Host {
     /// Sends a message; later, if it is large or follows one that is. To be called for one message at a time.
-    pub(super) fn send_aside(&self, send: Send) {
+    pub(in crate::server) fn send_aside(self: &Arc<Self>, send: Send) {
         let (Lane::Exchange { round, .. }, [peer]) = (send.lane, &send.to[..]) else {
             return self.send_one(send);
         };
@@ -60,7 +58,7 @@ impl Inner {
         }
         lines.insert(line, VecDeque::new());
         drop(lines);
-        self.aside(bytes, move |inner| inner.send_line(line, send));
+        self.aside(bytes, move |host| host.send_line(line, send));
     }
 
     /// Sends a message and those that have come to follow it.
@@ -76,27 +74,26 @@ impl Inner {
         }
     }
 
-    /// Takes a frame of a peer in; later, if it is large.
-    pub(super) fn hear_aside(&self, net: &Net, peer: NodeId, lane: Link, bytes: Bytes) {
-        match lane {
-            Link::Exchange { id, .. } if bytes.len() > LARGE_BYTES && id != URGENT_EXCHANGE => {
-                let net = net.clone();
-                self.aside(bytes.len(), move |inner| inner.hear(&net, peer, &bytes));
-            }
-            _ => self.hear(net, peer, &bytes),
-        }
+    /// Whether a received frame should be decoded by [`Self::aside`].
+    pub(in crate::server) fn is_large(lane: Link, bytes: usize) -> bool {
+        matches!(lane, Link::Exchange { id, .. } if bytes > LARGE_BYTES && id != URGENT_EXCHANGE)
     }
 
-    fn aside(&self, bytes: usize, work: impl FnOnce(&Self) + marker::Send + 'static) {
+    /// Does `work` on a message of `bytes` on another thread, or here if too much is in progress.
+    pub(in crate::server) fn aside(
+        self: &Arc<Self>,
+        bytes: usize,
+        work: impl FnOnce(&Self) + marker::Send + 'static,
+    ) {
         let before = self.aside.bytes.fetch_add(bytes, Ordering::AcqRel);
-        let node = self.this.get().and_then(Weak::upgrade);
-        let done = move |inner: &Self| {
-            work(inner);
-            inner.aside.bytes.fetch_sub(bytes, Ordering::AcqRel);
+        let host = Arc::clone(self);
+        let done = move || {
+            work(&host);
+            host.aside.bytes.fetch_sub(bytes, Ordering::AcqRel);
         };
-        match node.filter(|_| before + bytes <= ASIDE_BYTES_MAX) {
-            Some(node) => drop(async_std::task::spawn_blocking(move || done(&node))),
-            None => done(self),
+        match before + bytes <= ASIDE_BYTES_MAX {
+            true => drop(async_std::task::spawn_blocking(done)),
+            false => done(),
         }
     }
 }

@@ -6,15 +6,15 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::node::Inner;
+use super::Host;
+use super::send::wrap;
 use crate::lock::Mutex;
 use crate::net::{Lane, Net};
 use crate::protocol::id::NodeId;
 use crate::protocol::message::{MEMBERS_MAX, Member, Message};
-use crate::protocol::shard::Shard;
 
 /// Advertised addresses kept per node; a host name may have several.
 const ADVERTISED_MAX: usize = 4;
@@ -31,11 +31,11 @@ const ADVERTISE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The advertised addresses of this node and its linked peers.
 #[derive(Default)]
-pub(super) struct Addresses(Mutex<BTreeMap<NodeId, Vec<SocketAddr>>>);
+pub(in crate::server) struct Addresses(Mutex<BTreeMap<NodeId, Vec<SocketAddr>>>);
 
 impl Addresses {
     /// Tells a newly linked peer where the members are, and the members where it is.
-    pub(super) fn introduce(&self, node: &Inner, net: &Net, new: NodeId) {
+    pub(in crate::server) fn introduce(&self, node: &Host, net: &Net, new: NodeId) {
         let peers = net.addresses();
         let mut members = Vec::new();
         self.0.lock().retain(|id, addresses| {
@@ -55,14 +55,20 @@ impl Addresses {
     }
 
     /// Dials the unlinked members that `sender` reports, and passes on what it advertises.
-    pub(super) fn receive(&self, node: &Inner, net: &Net, sender: NodeId, members: &[Member]) {
+    pub(in crate::server) fn receive(
+        &self,
+        node: &Arc<Host>,
+        net: &Net,
+        sender: NodeId,
+        members: &[Member],
+    ) {
         let linked = peers_except(net, sender);
         // The sender's own address is kept as a hint too, for redialling after a lost link.
         let wanted = members.iter().filter(|it| it.node != node.id && !linked.contains(&it.node));
         let hints: Vec<_> = wanted.take(MEMBERS_MAX).map(|member| member.address).collect();
         let is_announcement = members.windows(2).all(|pair| pair[0].node == pair[1].node);
         if is_announcement && linked.len() > ANNOUNCERS && !hints.is_empty() {
-            let node = node.this.get().cloned().unwrap_or_default();
+            let node = Arc::downgrade(node);
             async_std::task::spawn(async move {
                 async_std::task::sleep(NEWCOMER_TIME).await;
                 if let Some(net) = node.upgrade().as_ref().and_then(|node| node.net.get()) {
@@ -84,7 +90,7 @@ impl Addresses {
     }
 
     /// Forgets what a peer advertised; it may return with other settings.
-    pub(super) fn unlinked(&self, peer: NodeId) {
+    pub(in crate::server) fn unlinked(&self, peer: NodeId) {
         self.0.lock().remove(&peer);
     }
 
@@ -95,7 +101,7 @@ impl Addresses {
 }
 
 /// Advertises the current addresses of `host` to all peers until the node closes.
-pub(super) async fn keep_advertising(node: Weak<Inner>, host: String, port: u16) {
+pub(in crate::server) async fn keep_advertising(node: Weak<Host>, host: String, port: u16) {
     let running = || node.upgrade().filter(|node| !node.is_closed());
     let resolve = || Some(running()?.net.get()?.resolve(&host, port));
     let mut was_failing = false;
@@ -111,7 +117,7 @@ pub(super) async fn keep_advertising(node: Weak<Inner>, host: String, port: u16)
     }
 }
 
-fn advertise(node: &Inner, addresses: impl Iterator<Item = SocketAddr>) {
+fn advertise(node: &Host, addresses: impl Iterator<Item = SocketAddr>) {
     let Some(net) = node.net.get() else { return };
     let addresses: Vec<_> = addresses.take(ADVERTISED_MAX).collect();
     if node.addresses.update(node.id, &addresses) {
@@ -132,18 +138,10 @@ fn peers_except(net: &Net, except: NodeId) -> Vec<NodeId> {
     net.addresses().into_keys().filter(|id| *id != except).collect()
 }
 
-/// Sends `members` without making the calling thread wait for the shard's lock.
-fn send(node: &Inner, to: Vec<NodeId>, mut members: Vec<Member>) {
+fn send(node: &Host, to: Vec<NodeId>, mut members: Vec<Member>) {
     if to.is_empty() || members.is_empty() {
         return;
     }
     members.truncate(MEMBERS_MAX);
-    let send = move |node: &Inner, shard: &Shard| {
-        node.send(&to, Lane::Push, &shard.wrap(Message::Members { members }));
-    };
-    if let Some(inside) = node.inside_if_free() {
-        send(node, &inside.shard);
-    } else if let Some(node) = node.this.get().and_then(Weak::upgrade) {
-        async_std::task::spawn_blocking(move || send(&node, &node.inside().shard));
-    }
+    node.send(&to, Lane::Push, &wrap(Message::Members { members }));
 }

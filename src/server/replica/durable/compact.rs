@@ -10,7 +10,7 @@ use std::time::Duration;
 use async_io::Timer;
 use futures_lite::FutureExt;
 
-use super::{Durable, Inner};
+use super::{Durable, Replica};
 use crate::protocol::id::Origin;
 use crate::protocol::record::Append;
 use crate::protocol::shard::Shard;
@@ -73,12 +73,12 @@ impl Durable {
 }
 
 /// Writes the state anew when the journal has become long.
-pub(in crate::server) async fn keep_compact(node: Weak<Inner>) {
+pub(in crate::server) async fn keep_compact(weak: Weak<Replica>) {
     let mut before = Position::default();
     loop {
         let has_grown = {
             let journal =
-                node.upgrade().and_then(|it| Some(it.durable.as_ref()?.journal.unguarded()));
+                weak.upgrade().and_then(|it| Some(it.durable.as_ref()?.journal.unguarded()));
             let Some(journal) = journal else { return };
             let grown = async {
                 journal.segment_begun().await;
@@ -90,9 +90,11 @@ pub(in crate::server) async fn keep_compact(node: Weak<Inner>) {
             };
             grown.or(waited).await
         };
-        let Some(inner) = node.upgrade().filter(|inner| !inner.is_closed()) else { return };
-        let Some(durable) = &inner.durable else { return };
-        let live_bytes = live_bytes(&inner.inside().shard);
+        let Some(replica) = weak.upgrade().filter(|replica| !replica.host.is_closed()) else {
+            return;
+        };
+        let Some(durable) = &replica.durable else { return };
+        let live_bytes = live_bytes(&replica.inside().shard);
         let position = durable.journal.appended();
         let records = position.0 - std::mem::replace(&mut before, position).0;
         let is_quiet = !has_grown && records <= QUIET_RECORDS_MAX;
@@ -101,23 +103,23 @@ pub(in crate::server) async fn keep_compact(node: Weak<Inner>) {
         let due = durable.is_open()
             && (durable.wants_snapshot(disk_bytes, live_bytes, is_quiet)
                 || has_grown && durable.is_pressed(disk_bytes, live_bytes));
-        drop(inner);
+        drop(replica);
         if due {
-            snapshot(&node).await;
+            snapshot(&weak).await;
         }
     }
 }
 
 /// Writes the state anew, unless that is being done; tells what came of it.
-pub(super) async fn snapshot(node: &Weak<Inner>) {
-    let node = node.clone();
+pub(super) async fn snapshot(weak: &Weak<Replica>) {
+    let weak = weak.clone();
     let written = async_std::task::spawn_blocking(move || {
-        let Some(inner) = node.upgrade() else { return };
-        let Some(durable) = &inner.durable else { return };
+        let Some(replica) = weak.upgrade() else { return };
+        let Some(durable) = &replica.durable else { return };
         if durable.snapshotting.swap(true, Ordering::AcqRel) {
             return;
         }
-        match inner.write_snapshot(durable) {
+        match replica.write_snapshot(durable) {
             Ok(Some(bytes)) => {
                 log::info!("wrote a snapshot of {bytes} bytes");
                 durable.unkept.keep();
@@ -137,7 +139,7 @@ pub(super) async fn snapshot(node: &Weak<Inner>) {
     written.await;
 }
 
-impl Inner {
+impl Replica {
     /// Nothing comes of it while the node fills itself anew: what it has put away for that is in the
     /// journal only.
     fn write_snapshot(&self, durable: &Durable) -> Result<Option<u64>, StorageError> {

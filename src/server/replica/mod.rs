@@ -1,0 +1,238 @@
+//! A replica: one node's copy of one shard, with its lock, journal and timer.
+//!
+//! Every input enters the shard once, and its output is carried out before the lock is released. The
+//! replica uses its host for the clock, for sending to peers and listeners, and to learn that the node
+//! is stopping.
+
+pub(super) mod convergence;
+pub(super) mod durable;
+pub(super) mod line;
+mod tell;
+mod timers;
+
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use event_listener::Event as Signal;
+
+use super::ask::Asked;
+use super::host::Host;
+use super::operate::wall;
+use super::progress::FillWords;
+use super::wakeup::{NEVER, Wakeup};
+use crate::lock::Mutex;
+use crate::net;
+use crate::protocol::boundary::{Input, Output};
+use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::message::Envelope;
+use crate::protocol::shard::Shard;
+use crate::protocol::store::Reader;
+use crate::protocol::strong::Posture;
+use crate::protocol::time::Time;
+use crate::storage::Position;
+use convergence::Convergence;
+use durable::Durable;
+use line::Line;
+
+/// When pushes that wait are tried again if somebody is in the shard.
+const SPEAK_PAUSE: Duration = Duration::from_millis(1);
+
+/// The state that a node has for each shard that it holds.
+pub(super) struct Replica {
+    pub(super) id: ShardId,
+    pub(super) reader: Reader,
+    pub(super) durable: Option<Durable>,
+    pub(super) asked: Asked,
+    /// Notified after each message of a peer, which may have brought writes.
+    pub(super) heard: Signal,
+    host: Arc<Host>,
+    /// To be entered by [`Replica::inside`] or [`Replica::handle`].
+    shard: Mutex<Slot>,
+    line: Line,
+    /// When the shard wants to be woken, in nanoseconds of the host's clock.
+    wake_at: AtomicU64,
+    /// When its batched pushes are due.
+    speaks_at: AtomicU64,
+    wakeup: Wakeup,
+    /// Copies of the shard's state that can be read without its lock.
+    filling: AtomicBool,
+    posture: AtomicU8,
+    fill_words: FillWords,
+    convergence: Convergence,
+    /// The replica itself, for work on other threads.
+    this: Weak<Self>,
+}
+
+/// The shard and the output that its inputs share.
+pub(super) struct Slot {
+    pub(super) shard: Shard,
+    pub(super) output: Output,
+}
+
+impl Replica {
+    /// Wraps a launched shard and starts the tasks of its journal. The output in `slot` is carried
+    /// out with the first input.
+    pub(super) fn new(
+        host: Arc<Host>,
+        slot: Slot,
+        durable: Option<Durable>,
+        is_sampling: bool,
+    ) -> Arc<Self> {
+        let replica = Arc::new_cyclic(|this| Self {
+            id: slot.shard.config().shard,
+            reader: slot.shard.reader(),
+            durable,
+            asked: Asked::default(),
+            heard: Signal::new(),
+            host,
+            line: Line::default(),
+            wake_at: AtomicU64::new(NEVER),
+            speaks_at: AtomicU64::new(NEVER),
+            wakeup: Wakeup::new(),
+            filling: AtomicBool::new(slot.shard.is_filling()),
+            posture: AtomicU8::new(slot.shard.posture() as u8),
+            fill_words: FillWords::default(),
+            convergence: Convergence::new(is_sampling),
+            shard: Mutex::new(slot),
+            this: this.clone(),
+        });
+        if let Some(durable) = &replica.durable {
+            let weak = || Arc::downgrade(&replica);
+            durable.attach(weak());
+            // The replica is dropped with the node's last handle, whatever this task waits for.
+            let journal = durable.journal().unguarded();
+            async_std::task::spawn(durable::keep_answering(weak()));
+            async_std::task::spawn(durable::keep_state(weak(), journal));
+            async_std::task::spawn(durable::compact::keep_compact(weak()));
+        }
+        replica
+    }
+
+    /// Starts the timers, once the host has its links.
+    pub(super) fn start(&self) {
+        // So that the shard says when it wants to be woken.
+        self.handle(Input::Wake(wall()));
+        net::spawn(timers::keep_time(self.this.clone()));
+        async_std::task::spawn(timers::keep_round_trips(self.this.clone()));
+    }
+
+    /// Ends the timer and sends what is still batched, once the host is closed.
+    pub(super) fn stop(&self) {
+        self.wakeup.interrupt();
+        self.speak();
+    }
+
+    /// Records that this node ends in order, and closes its journal. Blocks.
+    pub(super) fn end(&self) {
+        let Some(durable) = &self.durable else { return };
+        {
+            let mut slot = self.inside_after_all();
+            let Slot { shard, output } = &mut *slot;
+            shard.end(output);
+            self.carry_out(&mut slot, self.host.now());
+        }
+        if !durable.is_open() {
+            log::error!(
+                "the data directory lacks some of this node's writes: they are recovered from \
+                 peers that hold them"
+            );
+        }
+        durable.journal().close();
+    }
+
+    /// Takes in a peer's message for this shard.
+    pub(super) fn receive(&self, peer: NodeId, envelope: Envelope) {
+        // Writes would queue up behind a slow disk; a gossip round brings them later.
+        if envelope.message.brings_writes()
+            && self.durable.as_ref().is_some_and(Durable::is_crowded)
+        {
+            return self.host.sent.count_dropped();
+        }
+        self.handle(Input::Message(peer, envelope));
+    }
+
+    pub(super) fn peer_down(&self, peer: NodeId) {
+        self.handle(Input::PeerDown(peer));
+        self.convergence.peer_lost(peer);
+    }
+
+    /// Whether clients' writes are taken.
+    #[inline]
+    pub(super) fn takes_writes(&self) -> bool {
+        self.durable.as_ref().is_none_or(Durable::is_open) && self.host.is_serving()
+    }
+
+    /// Whether it is resyncing, and shows only what has arrived so far.
+    #[inline]
+    pub(super) fn is_filling(&self) -> bool {
+        self.filling.load(Ordering::Acquire)
+    }
+
+    /// Whether requests are answered in this way now.
+    #[inline]
+    pub(super) fn has_posture(&self, posture: Posture) -> bool {
+        self.posture.load(Ordering::Acquire) == posture as u8
+    }
+
+    /// Sends the batched pushes if they are due; otherwise returns when they are.
+    pub(super) fn speak_if_due(&self) -> Option<Instant> {
+        let speaks_at = self.speaks_at.load(Ordering::Acquire);
+        if speaks_at == NEVER {
+            return None;
+        }
+        if speaks_at > self.host.now().as_nanos() {
+            return self.host.instant(speaks_at);
+        }
+        let Some(mut inside) = self.inside_if_free() else {
+            // Whoever is in the shard sends them as well, if it has anything to be carried out.
+            return Some(Instant::now() + SPEAK_PAUSE);
+        };
+        self.carry_out(&mut inside, self.host.now());
+        None
+    }
+
+    /// Sends the pushes and decisions that wait for others now.
+    pub(super) fn speak(&self) {
+        let (mut slot, now) = (self.inside(), self.host.now());
+        let Slot { shard, output } = &mut *slot;
+        shard.tell_decisions(now, output);
+        self.carry_out(&mut slot, now);
+    }
+
+    /// Whether pushes wait for others.
+    pub(super) fn holds_back(&self) -> bool {
+        self.speaks_at.load(Ordering::Acquire) != NEVER
+    }
+
+    /// Carries out what a shard has put into its output, in the order of its fields, and empties it.
+    ///
+    /// Answers the place in the journal that answers to clients wait for, if they do.
+    pub(super) fn carry_out(&self, slot: &mut Slot, now: Time) -> Option<Position> {
+        let Slot { shard, output } = slot;
+        shard.finish(now, output);
+        // Before anything is said to anybody: who has answered a fence answers nothing past the log.
+        self.posture.store(shard.posture() as u8, Ordering::Release);
+        let durable = self.durable.as_ref();
+        let waits = durable.and_then(|durable| durable.append(&mut output.append));
+        output.send.drain(..).for_each(|send| self.host.send_aside(send));
+        self.advance_samples(shard, &output.reply);
+        self.answer(waits, &mut output.reply);
+        self.tell_all(now, output.events.drain(..));
+        shard.take_notices().into_iter().for_each(tell::log_notice);
+        let speaks_at = shard.speaks_at().map_or(NEVER, Time::as_nanos);
+        self.speaks_at.store(speaks_at, Ordering::Release);
+        let wake_at = output.wake.take().map_or(NEVER, Time::as_nanos);
+        self.wake_at.store(wake_at, Ordering::SeqCst);
+        self.wakeup.request(wake_at);
+        waits
+    }
+}
+
+impl Drop for Replica {
+    fn drop(&mut self) {
+        if let Some(durable) = &self.durable {
+            durable.let_go();
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! The tasks that tell a replica that time has passed. None keeps it alive while it waits.
+
+use std::collections::BTreeMap;
+use std::sync::Weak;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use async_io::Timer;
+use futures_lite::future;
+
+use super::{Replica, Slot};
+use crate::net::{Alarm, Net};
+use crate::protocol::boundary::Input;
+use crate::protocol::id::NodeId;
+use crate::protocol::strong::Posture;
+use crate::server::operate::wall;
+use crate::server::wakeup::NEVER;
+
+/// How often the measured round trips are told to the shard.
+const ROUND_TRIP_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Wakes the shard when it wants to be woken; on the thread of QUIC, which sends what it says.
+///
+/// A busy voter's deadlines are always a few milliseconds away, and may be a millisecond late: that thread's own alarm wakes
+/// nobody else for them. Gossip has the fine timer, since a relay waits for less than that.
+pub(super) async fn keep_time(replica: Weak<Replica>) {
+    while let Some(replica) = replica.upgrade() {
+        let sooner = replica.wakeup.listen();
+        if replica.host.is_closed() {
+            return;
+        }
+        let wake_at = replica.wake_at.load(Ordering::SeqCst);
+        if wake_at <= replica.host.now().as_nanos() {
+            // It says anew when it wants to be woken, which may be later if it is busy.
+            replica.wake_at.store(NEVER, Ordering::SeqCst);
+            replica.handle(Input::Wake(wall()));
+            drop(replica);
+            future::yield_now().await;
+            continue;
+        }
+        replica.wakeup.arm(wake_at);
+        if replica.wake_at.load(Ordering::SeqCst) != wake_at {
+            // Whoever changed it may have seen the alarm before.
+            continue;
+        }
+        let deadline = replica.host.instant(wake_at);
+        let is_voter = replica.has_posture(Posture::Log);
+        drop(replica);
+        let woken = async {
+            match deadline {
+                Some(deadline) if is_voter => Alarm::new(deadline).await,
+                Some(deadline) => drop(Timer::at(deadline).await),
+                None => future::pending().await,
+            }
+        };
+        future::or(woken, sooner).await;
+    }
+}
+
+/// Tells the shard how long the links take, which sets how long a hub gathers. Also expires
+/// convergence samples.
+pub(super) async fn keep_round_trips(replica: Weak<Replica>) {
+    let mut told = BTreeMap::new();
+    loop {
+        Timer::after(ROUND_TRIP_INTERVAL).await;
+        let Some(replica) = replica.upgrade().filter(|it| !it.host.is_closed()) else { return };
+        replica.convergence.expire(replica.host.now());
+        let links = replica.host.net.get().map(Net::round_trips).unwrap_or_default().into_iter();
+        told = links
+            .filter(|(peer, time)| told.get(peer) == Some(time) || replica.retime(*peer, *time))
+            .collect();
+    }
+}
+
+impl Replica {
+    /// Tells the shard the latest round trip to a peer, unless its link has gone down meanwhile.
+    /// Returns false if the shard was busy.
+    fn retime(&self, peer: NodeId, round_trip: Duration) -> bool {
+        let now = self.host.now();
+        let Some(mut slot) = self.inside_if_free() else { return false };
+        let Slot { shard, output } = &mut *slot;
+        if shard.peers().any(|live| live == peer) {
+            shard.handle(now, Input::PeerUp(peer, round_trip), output);
+            self.carry_out(&mut slot, now);
+        }
+        true
+    }
+}
