@@ -6,10 +6,10 @@
 
 use std::collections::BTreeSet;
 
-use super::command::{Command, Flags, Group, Refusal, find, served};
-use super::parse::{Arguments, integer};
+use super::command::{Command, Flags, Group, Refusal, served};
+use super::parse::Arguments;
 use super::reply::Replies;
-use super::table::SERVED;
+use crate::protocol::command::parse::{Call, SERVED};
 use crate::protocol::glob;
 
 /// Answers `COMMAND`: every served command in full.
@@ -71,33 +71,21 @@ pub fn reply_list(arguments: Arguments<'_>, replies: &mut Replies) {
 
 /// Answers `COMMAND GETKEYS full-command`; `arguments` are the full command.
 pub fn reply_keys(arguments: Arguments<'_>, replies: &mut Replies) {
-    let command = match find(arguments) {
-        Ok(command) => command,
+    let call = match Call::new(arguments) {
+        Ok(call) => call,
         Err(Refusal::Arity(_)) => {
             return replies.error("ERR Invalid number of arguments specified for command");
         }
         Err(_) => return replies.error("ERR Invalid command specified"),
     };
-    let (first, last, step) = command.keys;
-    if command.flags.has(Flags::MOVABLE_KEYS) {
-        let count = integer(arguments.at(1)).and_then(|count| usize::try_from(count).ok());
-        let keys = arguments.skip(2);
-        let Some(count) = count.filter(|count| (1..=keys.len()).contains(count)) else {
-            return replies.error("ERR Invalid arguments specified for command");
-        };
-        replies.array(count);
-        return keys.iter().take(count).for_each(|key| replies.bulk(key));
+    match call.keys() {
+        None => replies.error("ERR Invalid arguments specified for command"),
+        Some(keys) if keys.len() == 0 => replies.error("ERR The command has no key arguments"),
+        Some(keys) => {
+            replies.array(keys.len());
+            keys.for_each(|key| replies.bulk(key));
+        }
     }
-    if first == 0 {
-        return replies.error("ERR The command has no key arguments");
-    }
-    let position = |index: i16| match usize::try_from(index) {
-        Ok(index) => index,
-        Err(_) => arguments.len() - usize::from(index.unsigned_abs()),
-    };
-    let keys = (position(first)..=position(last)).step_by(usize::from(step.unsigned_abs()));
-    replies.array(keys.clone().count());
-    keys.for_each(|index| replies.bulk(arguments.at(index)));
 }
 
 /// Answers the `HELP` of a container from what the table says about its subcommands.

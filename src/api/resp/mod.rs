@@ -10,7 +10,7 @@
 //!   [`describe`] also tells to clients. `keys` has those that must be fast, `info` what `INFO` tells.
 //! - `pubsub` knows who has subscribed to what, `notify` what changes of keys are published.
 //! - `own` has the commands that Redis does not have.
-//! - `ask` makes operations of the other commands on keys, `operate` has them executed and answered,
+//! - `operate` has the other commands on keys parsed (`protocol::command::parse`), executed and answered,
 //!   and `transaction` makes one of what stands between MULTI and EXEC.
 //! - [`reply`] writes replies in either version of the protocol.
 //! - [`clients`] knows who is connected, [`settings`] what the operator decided, `config` what clients see
@@ -30,7 +30,6 @@
 //! Left out: scripts, streams, users other than `default`, TLS (the door is meant
 //! for loopback or a trusted network; peers speak QUIC), more than one database.
 
-mod ask;
 pub mod buffers;
 pub mod clients;
 pub mod command;
@@ -57,7 +56,6 @@ mod redis_tests;
 pub mod reply;
 pub mod session;
 pub mod settings;
-mod table;
 #[cfg(test)]
 mod tests;
 mod timing;

@@ -3,12 +3,12 @@
 //! What only reads goes past the shard where the keys it names are enough. Everything else enters the
 //! shard, with the batch that it is part of.
 
-use super::ask::{Asked, Misread};
 use super::command::{Command, needs_strong};
 use super::keys::{Batch, keys, outcome};
 use super::parse::{ALIKE_BYTES_MAX, Arguments};
 use super::reply::Replies;
 use crate::protocol::boundary::Reply;
+use crate::protocol::command::parse::{Call, Misread};
 use crate::protocol::operation::{
     self, Answer, Keys, Lists, Mode, Moment, Operation, SCANNED_MAX, Text, When, Word,
 };
@@ -57,7 +57,7 @@ pub(super) fn push(
     if arguments.len() != 3 || !any_fits || alike.clone().next().is_none() {
         return None;
     }
-    let asked = (command.ask.as_ref()?.0)(&Asked { arguments, now: batch.now });
+    let asked = Call { command, arguments }.operation(batch.now)?;
     let Ok(Operation::Lists(Lists::Push { key, mut elements, end, .. })) = asked else {
         return None;
     };
@@ -107,14 +107,14 @@ pub(super) fn read<'a>(
     arguments: Arguments<'a>,
     replies: &mut Replies,
 ) -> Option<Result<Operation<'a>, Misread>> {
-    let Some(ask) = &command.ask else {
+    let Some(parsed) = (Call { command, arguments }).operation(batch.now) else {
         let name = spelled(command);
         replies.error(format!(
             "ERR '{name}' cannot be part of a transaction here: only commands on keys can"
         ));
         return None;
     };
-    let operation = match (ask.0)(&Asked { arguments, now: batch.now }) {
+    let operation = match parsed {
         Ok(operation) => operation,
         Err(misread) => return Some(Err(misread)),
     };

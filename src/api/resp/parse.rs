@@ -28,6 +28,9 @@ use memchr::memchr;
 use super::buffers::{BUFFER_BYTES, Buffers};
 use super::words;
 use crate::protocol::cell::VALUE_BYTES_MAX;
+pub(super) use crate::protocol::command::parse::Kept;
+use crate::protocol::command::parse::Span;
+pub use crate::protocol::command::parse::{Arguments, integer};
 
 /// Longest inline request, and longest line that states a length: 64 KiB, as in Redis.
 pub const LINE_BYTES_MAX: usize = 64 * 1024;
@@ -130,66 +133,12 @@ pub enum Trust {
     Authenticated,
 }
 
-/// Where one argument lies, relative to the start of its request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Span {
-    start: u32,
-    end: u32,
-}
-
-/// The arguments of one request, the command's name first. Never empty.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Arguments<'a> {
-    source: &'a [u8],
-    spans: &'a [Span],
-    /// What has arrived behind the request.
-    behind: &'a [u8],
-}
-
 impl<'a> Arguments<'a> {
-    /// How many arguments there are, the command's name included.
-    #[inline]
-    pub fn len(&self) -> usize {
-        self.spans.len()
-    }
-
-    /// Whether there are none, which a request never has.
-    pub fn is_empty(&self) -> bool {
-        self.spans.is_empty()
-    }
-
-    /// The argument at `index`, the command's name being 0.
-    #[inline]
-    pub fn get(&self, index: usize) -> Option<&'a [u8]> {
-        let span = self.spans.get(index)?;
-        self.source.get(span.start as usize..span.end as usize)
-    }
-
-    /// The argument at `index`, or nothing as an empty one: for places that an arity check covers.
-    #[inline]
-    pub fn at(&self, index: usize) -> &'a [u8] {
-        self.get(index).unwrap_or_default()
-    }
-
-    /// The arguments from `index` on.
-    #[inline]
-    pub fn skip(&self, index: usize) -> Arguments<'a> {
-        Arguments { spans: self.spans.get(index..).unwrap_or_default(), ..*self }
-    }
-
     /// The requests that follow and say the same but for the last argument.
     pub(super) fn alike(&self) -> Alike<'a> {
         let last = self.spans.len().checked_sub(2).and_then(|at| self.spans.get(at));
         let same = last.and_then(|last| self.source.get(..last.end as usize + b"\r\n".len()));
         Alike { same: same.unwrap_or_default(), rest: self.behind }
-    }
-
-    /// All arguments in order.
-    #[inline]
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone + use<'a> {
-        let source = self.source;
-        let bytes = move |span: &Span| source.get(span.start as usize..span.end as usize);
-        self.spans.iter().map(move |span| bytes(span).unwrap_or_default())
     }
 }
 
@@ -219,31 +168,6 @@ impl<'a> Iterator for Alike<'a> {
         let (argument, behind) = last.get(body..)?.split_at_checked(length)?;
         self.rest = behind.strip_prefix(b"\r\n").filter(|_| length <= ALIKE_BYTES_MAX)?;
         Some(argument)
-    }
-}
-
-/// The arguments of a request that is executed later.
-#[derive(Debug)]
-pub(super) struct Kept {
-    source: Box<[u8]>,
-    spans: Box<[Span]>,
-}
-
-impl Kept {
-    /// A copy of what a client sent.
-    pub(super) fn of(arguments: Arguments<'_>) -> Self {
-        let (source, spans) = (arguments.source.into(), arguments.spans.into());
-        Self { source, spans }
-    }
-
-    /// How many bytes it takes, about.
-    pub(super) fn bytes(&self) -> usize {
-        self.source.len() + size_of_val(&*self.spans)
-    }
-
-    /// What the client sent.
-    pub(super) fn arguments(&self) -> Arguments<'_> {
-        Arguments { source: &self.source, spans: &self.spans, behind: &[] }
     }
 }
 
@@ -592,30 +516,6 @@ fn full_line(
         Some(_) => &[],
     };
     Ok(Some((digits, at + length + 2)))
-}
-
-/// A whole number as Redis reads one (`string2ll`): no sign but `-`, no blanks, no leading zeros.
-pub fn integer(digits: &[u8]) -> Option<i64> {
-    let (negative, magnitude) = match digits.strip_prefix(b"-") {
-        Some(magnitude) => (true, magnitude),
-        None => (false, digits),
-    };
-    match magnitude {
-        [] => return None,
-        [b'0'] => return (!negative).then_some(0),
-        [b'0', ..] => return None,
-        _ => {}
-    }
-    let mut number = 0_i64;
-    for &byte in magnitude {
-        let digit = byte.wrapping_sub(b'0');
-        if digit > 9 {
-            return None;
-        }
-        // Counted downwards, because the most negative number has no positive twin.
-        number = number.checked_mul(10)?.checked_sub(i64::from(digit))?;
-    }
-    if negative { Some(number) } else { number.checked_neg() }
 }
 
 #[cfg(test)]

@@ -8,11 +8,11 @@ use std::net::TcpStream;
 use std::process::{Child, Command as Process, Stdio};
 use std::time::{Duration, Instant};
 
-use super::ask::Asked;
 use super::buffers::Buffers;
 use super::command;
 use super::parse::{BULK_BYTES_MAX, Requests, Trust};
 use super::reply::{Protocol, Replies};
+use crate::protocol::command::parse::Call;
 use crate::protocol::id::Origin;
 use crate::protocol::operation::{Keys, Mode, Moment, Operation, execute};
 use crate::protocol::stamp::{Epoch, Lamport, Stamp};
@@ -139,8 +139,8 @@ impl Ours {
         match command::find(arguments) {
             Err(refusal) => refusal.write(arguments, &mut replies),
             Ok(command) => {
-                let asked = Asked { arguments, now: WallTime(now) };
-                match (command.ask.as_ref().unwrap().0)(&asked) {
+                let call = Call { command, arguments };
+                match call.operation(WallTime(now)).unwrap() {
                     Err(misread) => replies.error(misread.text(command.name)),
                     Ok(operation) => {
                         let is_faulty = matches!(operation, Operation::Keys(Keys::Faulty { .. }));

@@ -335,7 +335,7 @@ impl Session {
             let kind = match command.verb {
                 Verb::Exec => Gathered::Transaction,
                 Verb::Watch => Gathered::Reads,
-                _ if command.ask.is_none() => Gathered::Nothing,
+                _ if !command.is_operation() => Gathered::Nothing,
                 _ if !command.flags.has(Flags::READONLY) => Gathered::Writes,
                 _ if self.card.reads_locally() => Gathered::Nothing,
                 _ => Gathered::Reads,

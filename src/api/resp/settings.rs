@@ -10,16 +10,8 @@ use super::parse::BULK_BYTES_MAX;
 /// Most clients at a time, unless configured; as in Redis.
 pub const CLIENTS_MAX: usize = 10_000;
 
-/// The longest pattern that a client may ask with. Matching takes up to pattern times text steps, so
-/// a pattern of megabytes against long keys would hold up everybody else; Redis has no limit.
-pub const PATTERN_BYTES_MAX: usize = 4096;
-
-/// What a client is told whose pattern is longer than that.
-pub(super) const PATTERN_TOO_LONG: &str = "ERR pattern is longer than 4096 bytes";
-
-/// What a client is told of a number that must have 32 bits, as of a database.
-pub(super) const NOT_SMALL: &str =
-    "ERR value is out of range, value must between -2147483648 and 2147483647";
+pub use crate::protocol::command::parse::PATTERN_BYTES_MAX;
+pub(super) use crate::protocol::command::parse::{NOT_SMALL, PATTERN_TOO_LONG};
 
 /// What the operator has decided about this door.
 #[derive(Debug, Clone)]

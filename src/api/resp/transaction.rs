@@ -16,7 +16,6 @@
 
 use std::sync::Arc;
 
-use super::ask::Misread;
 use super::command::{Command, Refusal, Verb, needs_strong};
 use super::door::Shared;
 use super::keys::Batch;
@@ -27,6 +26,7 @@ use super::{ordered, pubsub};
 use crate::lock::Mutex;
 use crate::protocol::boundary::Reply;
 use crate::protocol::cell::WRITE_BYTES_MAX;
+use crate::protocol::command::parse::Misread;
 use crate::protocol::message::Published;
 use crate::protocol::operation::{self, Answer, BATCH_MAX, Keys, Operation, Version, Why, Word};
 use crate::protocol::stamp::{Dot, Stamp};

@@ -1,26 +1,26 @@
 //! The commands on lists.
 
-use super::{Asked, Misread, Read};
-use crate::protocol::operation::{Answer, End, Lists, Operation, Refused};
+use super::reader::{Asked, Misread, Read};
+use crate::protocol::command::operation::{Answer, End, Lists, Operation, Refused};
 use crate::protocol::store::Kind;
 
 fn push<'a>(it: &Asked<'a>, end: End, present: bool) -> Read<'a> {
     Ok(Operation::Lists(Lists::Push { key: it.word(1), elements: it.words(2), end, present }))
 }
 
-pub(in crate::api::resp) fn lpush<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn lpush<'a>(it: &Asked<'a>) -> Read<'a> {
     push(it, End::Left, false)
 }
 
-pub(in crate::api::resp) fn rpush<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn rpush<'a>(it: &Asked<'a>) -> Read<'a> {
     push(it, End::Right, false)
 }
 
-pub(in crate::api::resp) fn lpushx<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn lpushx<'a>(it: &Asked<'a>) -> Read<'a> {
     push(it, End::Left, true)
 }
 
-pub(in crate::api::resp) fn rpushx<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn rpushx<'a>(it: &Asked<'a>) -> Read<'a> {
     push(it, End::Right, true)
 }
 
@@ -33,15 +33,15 @@ fn pop<'a>(it: &Asked<'a>, end: End) -> Read<'a> {
     Ok(Operation::Lists(Lists::Pop { key: it.word(1), end, count }))
 }
 
-pub(in crate::api::resp) fn lpop<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn lpop<'a>(it: &Asked<'a>) -> Read<'a> {
     pop(it, End::Left)
 }
 
-pub(in crate::api::resp) fn rpop<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn rpop<'a>(it: &Asked<'a>) -> Read<'a> {
     pop(it, End::Right)
 }
 
-pub(in crate::api::resp) fn lmpop<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn lmpop<'a>(it: &Asked<'a>) -> Read<'a> {
     let (keys, mut next) = it.counted_keys(1)?.ok_or(Refused::Syntax)?;
     let end = end(it, next)?;
     let mut count = 1;
@@ -63,25 +63,25 @@ fn end(it: &Asked<'_>, at: usize) -> Result<End, Misread> {
     }
 }
 
-pub(in crate::api::resp) fn lrange<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn lrange<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Lists(Lists::Range(it.word(1), it.integer(2)?, it.integer(3)?)))
 }
 
-pub(in crate::api::resp) fn llen<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn llen<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Lists(Lists::Length(it.word(1))))
 }
 
-pub(in crate::api::resp) fn lindex<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn lindex<'a>(it: &Asked<'a>) -> Read<'a> {
     let element = it.integer(2).map(|at| Operation::Lists(Lists::Index(it.word(1), at)));
     it.behind_key(Kind::List, || Answer::Nil, element)
 }
 
-pub(in crate::api::resp) fn lset<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn lset<'a>(it: &Asked<'a>) -> Read<'a> {
     let set = it.integer(2).map(|at| Operation::Lists(Lists::Set(it.word(1), at, it.word(3))));
     it.behind_key(Kind::List, || Refused::NoKey.into(), set)
 }
 
-pub(in crate::api::resp) fn linsert<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn linsert<'a>(it: &Asked<'a>) -> Read<'a> {
     let before = it.is(2, "before");
     if !before && !it.is(2, "after") {
         return Err(Refused::Syntax.into());
@@ -90,25 +90,25 @@ pub(in crate::api::resp) fn linsert<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Lists(Lists::Insert { key, before, pivot, element }))
 }
 
-pub(in crate::api::resp) fn lrem<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn lrem<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Lists(Lists::Remove(it.word(1), it.integer(2)?, it.word(3))))
 }
 
-pub(in crate::api::resp) fn ltrim<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn ltrim<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Lists(Lists::Trim(it.word(1), it.integer(2)?, it.integer(3)?)))
 }
 
-pub(in crate::api::resp) fn lmove<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn lmove<'a>(it: &Asked<'a>) -> Read<'a> {
     let (from_end, to_end) = (end(it, 3)?, end(it, 4)?);
     Ok(Operation::Lists(Lists::Move { from: it.word(1), to: it.word(2), from_end, to_end }))
 }
 
-pub(in crate::api::resp) fn rpoplpush<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn rpoplpush<'a>(it: &Asked<'a>) -> Read<'a> {
     let (from, to) = (it.word(1), it.word(2));
     Ok(Operation::Lists(Lists::Move { from, to, from_end: End::Right, to_end: End::Left }))
 }
 
-pub(in crate::api::resp) fn lpos<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn lpos<'a>(it: &Asked<'a>) -> Read<'a> {
     let (mut rank, mut count, mut compared_max) = (1, None, 0);
     for at in (3..it.len()).step_by(2) {
         if at + 1 == it.len() {

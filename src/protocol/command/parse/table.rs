@@ -4,8 +4,9 @@
 //! `COMMAND` and route by them. Every command of Redis 7 stands in exactly one of two lists: served, or
 //! not supported. So a client is never told that a command it knows does not exist.
 
-use super::ask::{Ask, Asked, Read, hashes, keys, lists, sets, sorted, text};
-use super::command::{Command, Flags, Group, Verb};
+use super::reader::{Ask, Asked, Read};
+use super::spec::{Command, Flags, Group, Verb};
+use super::{hashes, keys, lists, sets, sorted, text};
 
 use Group::{
     Bits, Connection, Generic, Hash, List, Own, Pubsub, Server, Set, Sorted, Text, Together,
@@ -86,7 +87,7 @@ impl Command {
 
 /// Everything that a client can call. One command per line reads better than rustfmt's one argument.
 #[rustfmt::skip]
-pub(super) static SERVED: &[Command] = &[
+pub(crate) static SERVED: &[Command] = &[
     row(Verb::Get, "get", 2, READ_FAST, Text, "1.0.0", "Returns the value of a key.").one_key().asking(text::get)
         .taking("key"),
     row(Verb::Set, "set", -3, WRITE_MEMORY, Text, "1.0.0", "Sets the value of a key.").one_key().asking(text::set)

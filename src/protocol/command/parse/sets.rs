@@ -1,34 +1,34 @@
 //! The commands on sets.
 
-use super::{Asked, Misread, Read};
-use crate::protocol::operation::{Combine, Operation, Refused, Sets};
+use super::reader::{Asked, Misread, Read};
+use crate::protocol::command::operation::{Combine, Operation, Refused, Sets};
 use crate::protocol::store::Kind;
 
-pub(in crate::api::resp) fn sadd<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn sadd<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sets(Sets::Add(it.word(1), it.words(2))))
 }
 
-pub(in crate::api::resp) fn srem<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn srem<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sets(Sets::Remove(it.word(1), it.words(2))))
 }
 
-pub(in crate::api::resp) fn smembers<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn smembers<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sets(Sets::Members(it.word(1))))
 }
 
-pub(in crate::api::resp) fn sismember<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn sismember<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sets(Sets::Contains(it.word(1), it.word(2))))
 }
 
-pub(in crate::api::resp) fn smismember<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn smismember<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sets(Sets::ContainsMany(it.word(1), it.words(2))))
 }
 
-pub(in crate::api::resp) fn scard<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn scard<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sets(Sets::Size(it.word(1))))
 }
 
-pub(in crate::api::resp) fn spop<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn spop<'a>(it: &Asked<'a>) -> Read<'a> {
     let count = match it.len() {
         2 => None,
         3 => Some(it.positive(2)?),
@@ -37,7 +37,7 @@ pub(in crate::api::resp) fn spop<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sets(Sets::Pop(it.word(1), count)))
 }
 
-pub(in crate::api::resp) fn srandmember<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn srandmember<'a>(it: &Asked<'a>) -> Read<'a> {
     let count = match it.len() {
         2 => None,
         3 => Some(it.random_count(2)?),
@@ -46,36 +46,36 @@ pub(in crate::api::resp) fn srandmember<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sets(Sets::Random(it.word(1), count)))
 }
 
-pub(in crate::api::resp) fn smove<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn smove<'a>(it: &Asked<'a>) -> Read<'a> {
     let (from, to, member) = (it.word(1), it.word(2), it.word(3));
     Ok(Operation::Sets(Sets::Move { from, to, member }))
 }
 
-pub(in crate::api::resp) fn sinter<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn sinter<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sets(Sets::Combine(Combine::Inter, it.words(1))))
 }
 
-pub(in crate::api::resp) fn sunion<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn sunion<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sets(Sets::Combine(Combine::Union, it.words(1))))
 }
 
-pub(in crate::api::resp) fn sdiff<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn sdiff<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sets(Sets::Combine(Combine::Diff, it.words(1))))
 }
 
-pub(in crate::api::resp) fn sinterstore<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn sinterstore<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sets(Sets::Store { how: Combine::Inter, to: it.word(1), keys: it.words(2) }))
 }
 
-pub(in crate::api::resp) fn sunionstore<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn sunionstore<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sets(Sets::Store { how: Combine::Union, to: it.word(1), keys: it.words(2) }))
 }
 
-pub(in crate::api::resp) fn sdiffstore<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn sdiffstore<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sets(Sets::Store { how: Combine::Diff, to: it.word(1), keys: it.words(2) }))
 }
 
-pub(in crate::api::resp) fn sintercard<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn sintercard<'a>(it: &Asked<'a>) -> Read<'a> {
     let too_many = Misread::Text("ERR Number of keys can't be greater than number of args");
     let (keys, next) = it.counted_keys(1)?.ok_or(too_many)?;
     let mut limit = 0;
@@ -88,6 +88,6 @@ pub(in crate::api::resp) fn sintercard<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sets(Sets::InterSize { keys, limit }))
 }
 
-pub(in crate::api::resp) fn sscan<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn sscan<'a>(it: &Asked<'a>) -> Read<'a> {
     it.part(Kind::Set, |key, part| Operation::Sets(Sets::Scan(key, part)))
 }

@@ -1,12 +1,12 @@
 //! The commands on sorted sets.
 
-use super::{Asked, Misread, Read};
-use crate::protocol::operation::{
+use super::reader::{Asked, Misread, Read};
+use crate::protocol::command::operation::{
     By, Name, Operation, Refused, Score, Sorted, Toward, When, Word, range_end,
 };
 use crate::protocol::store::Kind;
 
-pub(in crate::api::resp) fn zadd<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zadd<'a>(it: &Asked<'a>) -> Read<'a> {
     add(it, false)
 }
 
@@ -64,23 +64,23 @@ fn add<'a>(it: &Asked<'a>, mut increment: bool) -> Read<'a> {
     Ok(Operation::Sorted(Sorted::Add { key, when, toward, changed, increment, pairs }))
 }
 
-pub(in crate::api::resp) fn zincrby<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zincrby<'a>(it: &Asked<'a>) -> Read<'a> {
     add(it, true)
 }
 
-pub(in crate::api::resp) fn zrem<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zrem<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sorted(Sorted::Remove(it.word(1), it.words(2))))
 }
 
-pub(in crate::api::resp) fn zscore<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zscore<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sorted(Sorted::Score(it.word(1), it.word(2))))
 }
 
-pub(in crate::api::resp) fn zmscore<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zmscore<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sorted(Sorted::Scores(it.word(1), it.words(2))))
 }
 
-pub(in crate::api::resp) fn zcard<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zcard<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sorted(Sorted::Size(it.word(1))))
 }
 
@@ -119,23 +119,23 @@ fn by_rank<'a>(it: &Asked<'a>, start: usize, end: usize) -> Result<By<'a>, Misre
     Ok(By::Rank(it.integer(start)?, it.integer(end)?))
 }
 
-pub(in crate::api::resp) fn zcount<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zcount<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sorted(Sorted::Count(it.word(1), by_score(it, 2, 3)?)))
 }
 
-pub(in crate::api::resp) fn zlexcount<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zlexcount<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sorted(Sorted::Count(it.word(1), by_name(it, 2, 3)?)))
 }
 
-pub(in crate::api::resp) fn zremrangebyscore<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zremrangebyscore<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sorted(Sorted::RemoveRange(it.word(1), by_score(it, 2, 3)?)))
 }
 
-pub(in crate::api::resp) fn zremrangebylex<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zremrangebylex<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sorted(Sorted::RemoveRange(it.word(1), by_name(it, 2, 3)?)))
 }
 
-pub(in crate::api::resp) fn zremrangebyrank<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zremrangebyrank<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Sorted(Sorted::RemoveRange(it.word(1), by_rank(it, 2, 3)?)))
 }
 
@@ -198,31 +198,31 @@ fn range<'a>(
     Ok(Operation::Sorted(Sorted::Range { key: it.word(key), by, reverse, limit, scores, to }))
 }
 
-pub(in crate::api::resp) fn zrange<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zrange<'a>(it: &Asked<'a>) -> Read<'a> {
     range(it, 1, Fixed::Nothing, false, false)
 }
 
-pub(in crate::api::resp) fn zrangestore<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zrangestore<'a>(it: &Asked<'a>) -> Read<'a> {
     range(it, 2, Fixed::Nothing, false, true)
 }
 
-pub(in crate::api::resp) fn zrevrange<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zrevrange<'a>(it: &Asked<'a>) -> Read<'a> {
     range(it, 1, Fixed::Rank, true, false)
 }
 
-pub(in crate::api::resp) fn zrangebyscore<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zrangebyscore<'a>(it: &Asked<'a>) -> Read<'a> {
     range(it, 1, Fixed::Score, false, false)
 }
 
-pub(in crate::api::resp) fn zrevrangebyscore<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zrevrangebyscore<'a>(it: &Asked<'a>) -> Read<'a> {
     range(it, 1, Fixed::Score, true, false)
 }
 
-pub(in crate::api::resp) fn zrangebylex<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zrangebylex<'a>(it: &Asked<'a>) -> Read<'a> {
     range(it, 1, Fixed::Name, false, false)
 }
 
-pub(in crate::api::resp) fn zrevrangebylex<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zrevrangebylex<'a>(it: &Asked<'a>) -> Read<'a> {
     range(it, 1, Fixed::Name, true, false)
 }
 
@@ -235,11 +235,11 @@ fn rank<'a>(it: &Asked<'a>, reverse: bool) -> Read<'a> {
     Ok(Operation::Sorted(Sorted::Rank { key: it.word(1), member: it.word(2), reverse, score }))
 }
 
-pub(in crate::api::resp) fn zrank<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zrank<'a>(it: &Asked<'a>) -> Read<'a> {
     rank(it, false)
 }
 
-pub(in crate::api::resp) fn zrevrank<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zrevrank<'a>(it: &Asked<'a>) -> Read<'a> {
     rank(it, true)
 }
 
@@ -252,19 +252,19 @@ fn pop<'a>(it: &Asked<'a>, greatest: bool) -> Read<'a> {
     Ok(Operation::Sorted(Sorted::Pop { key: it.word(1), greatest, count }))
 }
 
-pub(in crate::api::resp) fn zpopmin<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zpopmin<'a>(it: &Asked<'a>) -> Read<'a> {
     pop(it, false)
 }
 
-pub(in crate::api::resp) fn zpopmax<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zpopmax<'a>(it: &Asked<'a>) -> Read<'a> {
     pop(it, true)
 }
 
-pub(in crate::api::resp) fn zrandmember<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zrandmember<'a>(it: &Asked<'a>) -> Read<'a> {
     let (count, scores) = it.chosen("withscores")?;
     Ok(Operation::Sorted(Sorted::Random { key: it.word(1), count, scores }))
 }
 
-pub(in crate::api::resp) fn zscan<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn zscan<'a>(it: &Asked<'a>) -> Read<'a> {
     it.part(Kind::Sorted, |key, part| Operation::Sorted(Sorted::Scan(key, part)))
 }

@@ -1,14 +1,16 @@
 //! The commands on strings.
 
-use super::{Asked, Misread, Read, Unit};
-use crate::protocol::operation::{Answer, Expiry, Operation, Refused, TEXT_BYTES_MAX, Text, When};
+use super::reader::{Asked, Misread, Read, Unit};
+use crate::protocol::command::operation::{
+    Answer, Expiry, Operation, Refused, TEXT_BYTES_MAX, Text, When,
+};
 use crate::protocol::store::Kind;
 
-pub(in crate::api::resp) fn get<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn get<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Text(Text::Get(it.word(1))))
 }
 
-pub(in crate::api::resp) fn mget<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn mget<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Text(Text::GetMany(it.words(1))))
 }
 
@@ -44,7 +46,7 @@ impl Deadline {
     }
 }
 
-pub(in crate::api::resp) fn set<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn set<'a>(it: &Asked<'a>) -> Read<'a> {
     let (mut deadline, mut when, mut get) = (Deadline::default(), When::Always, false);
     let mut at = 3;
     while at < it.len() {
@@ -64,11 +66,11 @@ pub(in crate::api::resp) fn set<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Text(Text::Set { key: it.word(1), value: it.word(2), expiry, when, get }))
 }
 
-pub(in crate::api::resp) fn setex<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn setex<'a>(it: &Asked<'a>) -> Read<'a> {
     set_until(it, true)
 }
 
-pub(in crate::api::resp) fn psetex<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn psetex<'a>(it: &Asked<'a>) -> Read<'a> {
     set_until(it, false)
 }
 
@@ -78,20 +80,20 @@ fn set_until<'a>(it: &Asked<'a>, seconds: bool) -> Read<'a> {
     Ok(Operation::Text(Text::Set { key, value, expiry, when, get }))
 }
 
-pub(in crate::api::resp) fn setnx<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn setnx<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Text(Text::SetAbsent { key: it.word(1), value: it.word(2) }))
 }
 
-pub(in crate::api::resp) fn getset<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn getset<'a>(it: &Asked<'a>) -> Read<'a> {
     let (key, value, when) = (it.word(1), it.word(2), When::Always);
     Ok(Operation::Text(Text::Set { key, value, expiry: Expiry::None, when, get: true }))
 }
 
-pub(in crate::api::resp) fn getdel<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn getdel<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Text(Text::Take(it.word(1))))
 }
 
-pub(in crate::api::resp) fn getex<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn getex<'a>(it: &Asked<'a>) -> Read<'a> {
     let (mut deadline, mut at) = (Deadline::default(), 2);
     while at < it.len() {
         at = deadline.take(it, at, "persist").ok_or(Refused::Syntax)?;
@@ -103,28 +105,28 @@ pub(in crate::api::resp) fn getex<'a>(it: &Asked<'a>) -> Read<'a> {
     it.behind_key(Kind::Text, || Answer::Nil, get)
 }
 
-pub(in crate::api::resp) fn mset<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn mset<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Text(Text::SetMany(it.pairs(1)?)))
 }
 
-pub(in crate::api::resp) fn msetnx<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn msetnx<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Text(Text::SetManyAbsent(it.pairs(1)?)))
 }
 
-pub(in crate::api::resp) fn append<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn append<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Text(Text::Append { key: it.word(1), value: it.word(2) }))
 }
 
-pub(in crate::api::resp) fn strlen<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn strlen<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Text(Text::Length(it.word(1))))
 }
 
-pub(in crate::api::resp) fn getrange<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn getrange<'a>(it: &Asked<'a>) -> Read<'a> {
     let (start, end) = (it.integer(2)?, it.integer(3)?);
     Ok(Operation::Text(Text::GetRange { key: it.word(1), start, end }))
 }
 
-pub(in crate::api::resp) fn setrange<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn setrange<'a>(it: &Asked<'a>) -> Read<'a> {
     let offset = it.integer(2)?;
     if offset < 0 {
         return Err(Refused::BadOffset.into());
@@ -132,25 +134,25 @@ pub(in crate::api::resp) fn setrange<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Text(Text::SetRange { key: it.word(1), offset, value: it.word(3) }))
 }
 
-pub(in crate::api::resp) fn incr<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn incr<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Text(Text::Add { key: it.word(1), by: 1 }))
 }
 
-pub(in crate::api::resp) fn decr<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn decr<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Text(Text::Add { key: it.word(1), by: -1 }))
 }
 
-pub(in crate::api::resp) fn incrby<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn incrby<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Text(Text::Add { key: it.word(1), by: it.integer(2)? }))
 }
 
-pub(in crate::api::resp) fn decrby<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn decrby<'a>(it: &Asked<'a>) -> Read<'a> {
     let by = it.integer(2)?.checked_neg();
     let by = by.ok_or(Misread::Text("ERR decrement would overflow"))?;
     Ok(Operation::Text(Text::Add { key: it.word(1), by }))
 }
 
-pub(in crate::api::resp) fn incrbyfloat<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn incrbyfloat<'a>(it: &Asked<'a>) -> Read<'a> {
     let sum = Operation::Text(Text::AddFloat { key: it.word(1), by: it.word(2) });
     it.behind_key(Kind::Text, || Refused::NotFloat.into(), it.float(2).map(|_| sum))
 }
@@ -165,11 +167,11 @@ fn bit(it: &Asked<'_>, bytes_max: usize) -> Result<u64, Misread> {
     if at / 8 < bytes_max as u64 { Ok(at) } else { Err(Misread::Text(text)) }
 }
 
-pub(in crate::api::resp) fn getbit<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn getbit<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Text(Text::GetBit { key: it.word(1), at: bit(it, READ_BYTES_MAX)? }))
 }
 
-pub(in crate::api::resp) fn setbit<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn setbit<'a>(it: &Asked<'a>) -> Read<'a> {
     let at = bit(it, TEXT_BYTES_MAX)?;
     let on = match it.arguments.at(3) {
         b"0" => false,
@@ -179,7 +181,7 @@ pub(in crate::api::resp) fn setbit<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Text(Text::SetBit { key: it.word(1), at, on }))
 }
 
-pub(in crate::api::resp) fn bitcount<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn bitcount<'a>(it: &Asked<'a>) -> Read<'a> {
     it.behind_key(Kind::Text, || Answer::Integer(0), bits(it))
 }
 

@@ -7,22 +7,25 @@
 //!
 //! Some commands look at their key before they read all arguments; see [`Asked::behind_key`].
 
-pub(super) mod hashes;
-pub(super) mod keys;
-pub(super) mod lists;
-pub(super) mod sets;
-pub(super) mod sorted;
-pub(super) mod text;
-
 use std::fmt;
 
-use super::parse::{Arguments, integer};
-use super::settings::{NOT_SMALL, PATTERN_BYTES_MAX, PATTERN_TOO_LONG};
-use crate::protocol::operation::{
+use super::arguments::{Arguments, integer};
+use crate::protocol::command::operation::{
     Answer, Ends, Expiry, Keys, Operation, Part, Refused, Word, exact_score, float,
 };
+use crate::protocol::model::time::WallTime;
 use crate::protocol::store::Kind;
-use crate::protocol::time::WallTime;
+
+/// The longest pattern that a client may ask with. Matching takes up to pattern times text steps, so
+/// a pattern of megabytes against long keys would hold up everybody else; Redis has no limit.
+pub const PATTERN_BYTES_MAX: usize = 4096;
+
+/// What a client is told whose pattern is longer than that.
+pub(crate) const PATTERN_TOO_LONG: &str = "ERR pattern is longer than 4096 bytes";
+
+/// What a client is told of a number that must have 32 bits, as of a database.
+pub(crate) const NOT_SMALL: &str =
+    "ERR value is out of range, value must between -2147483648 and 2147483647";
 
 /// The operation that a request is.
 pub(super) type Read<'a> = Result<Operation<'a>, Misread>;
@@ -42,7 +45,7 @@ pub(super) struct Asked<'a> {
 
 /// Why a request is no operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Misread {
+pub(crate) enum Misread {
     /// What an operation says as well.
     Refused(Refused),
     /// A text for this case alone.
@@ -63,7 +66,7 @@ impl From<Refused> for Misread {
 
 impl Misread {
     /// What the client is told, for the command of that name.
-    pub(super) fn text(&self, command: &str) -> Vec<u8> {
+    pub(crate) fn text(&self, command: &str) -> Vec<u8> {
         match self {
             Self::Refused(refused) => refused.to_string().into_bytes(),
             Self::Text(text) => text.as_bytes().to_vec(),
@@ -86,48 +89,53 @@ impl fmt::Debug for Ask {
 }
 
 impl<'a> Asked<'a> {
-    fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.arguments.len()
     }
 
-    fn word(&self, index: usize) -> Word<'a> {
+    pub(super) fn word(&self, index: usize) -> Word<'a> {
         Word(self.arguments.at(index))
     }
 
-    fn words(&self, from: usize) -> Vec<Word<'a>> {
+    pub(super) fn words(&self, from: usize) -> Vec<Word<'a>> {
         self.arguments.skip(from).iter().map(Word).collect()
     }
 
-    fn integer(&self, index: usize) -> Result<i64, Misread> {
+    pub(super) fn integer(&self, index: usize) -> Result<i64, Misread> {
         Ok(integer(self.arguments.at(index)).ok_or(Refused::NotInteger)?)
     }
 
     /// A number of 32 bits.
-    fn small(&self, index: usize) -> Result<i32, Misread> {
+    pub(super) fn small(&self, index: usize) -> Result<i32, Misread> {
         i32::try_from(self.integer(index)?).map_err(|_| Misread::Text(NOT_SMALL))
     }
 
-    fn float(&self, index: usize) -> Result<f64, Misread> {
+    pub(super) fn float(&self, index: usize) -> Result<f64, Misread> {
         Ok(float(self.arguments.at(index)).ok_or(Refused::NotFloat)?)
     }
 
-    fn score(&self, index: usize) -> Result<f64, Misread> {
+    pub(super) fn score(&self, index: usize) -> Result<f64, Misread> {
         Ok(exact_score(self.arguments.at(index)).ok_or(Refused::NotFloat)?)
     }
 
     /// A number that is at least so great; else, and if it is none, the client is told `text`.
-    fn at_least(&self, least: u64, index: usize, text: &'static str) -> Result<u64, Misread> {
+    pub(super) fn at_least(
+        &self,
+        least: u64,
+        index: usize,
+        text: &'static str,
+    ) -> Result<u64, Misread> {
         let number = integer(self.arguments.at(index)).and_then(|it| u64::try_from(it).ok());
         number.filter(|number| *number >= least).ok_or(Misread::Text(text))
     }
 
     /// A count that is not negative.
-    fn positive(&self, index: usize) -> Result<u64, Misread> {
+    pub(super) fn positive(&self, index: usize) -> Result<u64, Misread> {
         self.at_least(0, index, "ERR value is out of range, must be positive")
     }
 
     /// How many elements are wanted at random: negative if one may come more than once.
-    fn random_count(&self, index: usize) -> Result<i64, Misread> {
+    pub(super) fn random_count(&self, index: usize) -> Result<i64, Misread> {
         match self.integer(index)? {
             i64::MIN => Err(Misread::Text(
                 "ERR value is out of range, value must between -9223372036854775807 and \
@@ -138,7 +146,7 @@ impl<'a> Asked<'a> {
     }
 
     /// `key [count [word]]`: how many elements are wanted at random, and whether each with what the word names.
-    fn chosen(&self, word: &str) -> Result<(Option<i64>, bool), Misread> {
+    pub(super) fn chosen(&self, word: &str) -> Result<(Option<i64>, bool), Misread> {
         let count = if self.len() > 2 { Some(self.random_count(2)?) } else { None };
         match self.len() {
             2 | 3 => Ok((count, false)),
@@ -152,12 +160,12 @@ impl<'a> Asked<'a> {
     }
 
     /// An option as clients may write it, in either case.
-    fn is(&self, index: usize, option: &str) -> bool {
+    pub(super) fn is(&self, index: usize, option: &str) -> bool {
         self.arguments.get(index).is_some_and(|it| it.eq_ignore_ascii_case(option.as_bytes()))
     }
 
     /// The pairs from an argument on.
-    fn pairs(&self, from: usize) -> Result<Vec<(Word<'a>, Word<'a>)>, Misread> {
+    pub(super) fn pairs(&self, from: usize) -> Result<Vec<(Word<'a>, Word<'a>)>, Misread> {
         if self.len() <= from || !(self.len() - from).is_multiple_of(2) {
             return Err(Misread::Arity);
         }
@@ -165,7 +173,10 @@ impl<'a> Asked<'a> {
     }
 
     /// `numkeys key [key ...]` from an argument on, and where it goes on; nothing if there are fewer.
-    fn counted_keys(&self, at: usize) -> Result<Option<(Vec<Word<'a>>, usize)>, Misread> {
+    pub(super) fn counted_keys(
+        &self,
+        at: usize,
+    ) -> Result<Option<(Vec<Word<'a>>, usize)>, Misread> {
         let count = self.at_least(1, at, "ERR numkeys should be greater than 0")?;
         let count = usize::try_from(count).ok().filter(|count| *count < self.len() - at);
         Ok(count
@@ -173,7 +184,7 @@ impl<'a> Asked<'a> {
     }
 
     /// A pattern; see [`PATTERN_BYTES_MAX`].
-    fn pattern(&self, index: usize) -> Result<Word<'a>, Misread> {
+    pub(super) fn pattern(&self, index: usize) -> Result<Word<'a>, Misread> {
         match self.arguments.at(index).len() {
             ..=PATTERN_BYTES_MAX => Ok(self.word(index)),
             _ => Err(Misread::Text(PATTERN_TOO_LONG)),
@@ -182,7 +193,12 @@ impl<'a> Asked<'a> {
 
     /// What is read of the arguments behind a key that Redis looks at first: what is wrong with them is said only
     /// where that holds such a value, and without the key the answer is `absent`.
-    fn behind_key(&self, kind: Kind, absent: fn() -> Answer, read: Read<'a>) -> Read<'a> {
+    pub(super) fn behind_key(
+        &self,
+        kind: Kind,
+        absent: fn() -> Answer,
+        read: Read<'a>,
+    ) -> Read<'a> {
         match read {
             Err(Misread::Refused(fault)) => {
                 let (key, absent) = (self.word(1), absent());
@@ -193,7 +209,11 @@ impl<'a> Asked<'a> {
     }
 
     /// `key cursor [MATCH pattern] [COUNT count]`, of which `scan` makes an operation.
-    fn part(&self, kind: Kind, scan: impl FnOnce(Word<'a>, Part<'a>) -> Operation<'a>) -> Read<'a> {
+    pub(super) fn part(
+        &self,
+        kind: Kind,
+        scan: impl FnOnce(Word<'a>, Part<'a>) -> Operation<'a>,
+    ) -> Read<'a> {
         let cursor = self.cursor(2)?;
         let part = match self.part_from(cursor, 3) {
             Ok((_, Some(_))) => Err(Refused::Syntax.into()),
@@ -204,7 +224,7 @@ impl<'a> Asked<'a> {
     }
 
     /// Where a scan goes on.
-    fn cursor(&self, at: usize) -> Result<u64, Misread> {
+    pub(super) fn cursor(&self, at: usize) -> Result<u64, Misread> {
         let text = std::str::from_utf8(self.arguments.at(at)).unwrap_or("none");
         // As in C, none is the first, and a negative one is beyond all that there is.
         let negative = || text.parse().ok().map(i64::cast_unsigned);
@@ -213,7 +233,11 @@ impl<'a> Asked<'a> {
     }
 
     /// `[MATCH pattern] [COUNT count] [TYPE type]` from an argument on.
-    fn part_from(&self, cursor: u64, at: usize) -> Result<(Part<'a>, Option<Word<'a>>), Misread> {
+    pub(super) fn part_from(
+        &self,
+        cursor: u64,
+        at: usize,
+    ) -> Result<(Part<'a>, Option<Word<'a>>), Misread> {
         let (mut part, mut kind) = (Part { cursor, count: 10, pattern: None }, None);
         for at in (at..self.len()).step_by(2) {
             if at + 1 == self.len() {
@@ -234,7 +258,7 @@ impl<'a> Asked<'a> {
     }
 
     /// A time in seconds or milliseconds, from now or from 1970.
-    fn time(&self, index: usize, unit: &Unit) -> Result<Ends, Misread> {
+    pub(super) fn time(&self, index: usize, unit: &Unit) -> Result<Ends, Misread> {
         let number = self.integer(index)?;
         let milliseconds = if unit.seconds { number.checked_mul(1_000) } else { Some(number) };
         let milliseconds = milliseconds.ok_or(Misread::BadTime)?;
@@ -247,7 +271,7 @@ impl<'a> Asked<'a> {
     }
 
     /// A time to which a value is set, which Redis wants to be positive.
-    fn deadline(&self, index: usize, unit: &Unit) -> Result<Expiry, Misread> {
+    pub(super) fn deadline(&self, index: usize, unit: &Unit) -> Result<Expiry, Misread> {
         match self.integer(index)? {
             ..=0 => Err(Misread::BadTime),
             _ => self.time(index, unit).map(Expiry::Ends),
@@ -257,14 +281,14 @@ impl<'a> Asked<'a> {
 
 /// What a client's time means.
 #[derive(PartialEq)]
-struct Unit {
-    seconds: bool,
-    absolute: bool,
+pub(super) struct Unit {
+    pub(super) seconds: bool,
+    pub(super) absolute: bool,
 }
 
 impl Unit {
     /// EX, PX, EXAT and PXAT.
-    fn of(option: &[u8]) -> Option<Self> {
+    pub(super) fn of(option: &[u8]) -> Option<Self> {
         let is = |word: &str| option.eq_ignore_ascii_case(word.as_bytes());
         let (seconds, absolute) = (is("ex") || is("exat"), is("exat") || is("pxat"));
         (seconds || absolute || is("px")).then_some(Self { seconds, absolute })

@@ -1,29 +1,29 @@
 //! The commands on keys of any kind.
 
-use super::{Asked, Misread, Read, Unit};
-use crate::protocol::operation::{Inside, Keys, Only, Operation, Part, Refused};
+use super::reader::{Asked, Misread, Read, Unit};
+use crate::protocol::command::operation::{Inside, Keys, Only, Operation, Part, Refused};
 
-pub(in crate::api::resp) fn del<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn del<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Keys(Keys::Delete(it.words(1))))
 }
 
-pub(in crate::api::resp) fn exists<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn exists<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Keys(Keys::Exists(it.words(1))))
 }
 
-pub(in crate::api::resp) fn type_of<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn type_of<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Keys(Keys::Type(it.word(1))))
 }
 
-pub(in crate::api::resp) fn rename<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn rename<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Keys(Keys::Rename { from: it.word(1), to: it.word(2), absent: false }))
 }
 
-pub(in crate::api::resp) fn renamenx<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn renamenx<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Keys(Keys::Rename { from: it.word(1), to: it.word(2), absent: true }))
 }
 
-pub(in crate::api::resp) fn copy<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn copy<'a>(it: &Asked<'a>) -> Read<'a> {
     let (mut replace, mut at) = (false, 3);
     while at < it.len() {
         if it.is(at, "replace") {
@@ -41,19 +41,19 @@ pub(in crate::api::resp) fn copy<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Keys(Keys::Copy { from: it.word(1), to: it.word(2), replace }))
 }
 
-pub(in crate::api::resp) fn expire<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn expire<'a>(it: &Asked<'a>) -> Read<'a> {
     expire_at(it, &Unit { seconds: true, absolute: false })
 }
 
-pub(in crate::api::resp) fn pexpire<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn pexpire<'a>(it: &Asked<'a>) -> Read<'a> {
     expire_at(it, &Unit { seconds: false, absolute: false })
 }
 
-pub(in crate::api::resp) fn expireat<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn expireat<'a>(it: &Asked<'a>) -> Read<'a> {
     expire_at(it, &Unit { seconds: true, absolute: true })
 }
 
-pub(in crate::api::resp) fn pexpireat<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn pexpireat<'a>(it: &Asked<'a>) -> Read<'a> {
     expire_at(it, &Unit { seconds: false, absolute: true })
 }
 
@@ -89,43 +89,43 @@ fn expire_at<'a>(it: &Asked<'a>, unit: &Unit) -> Read<'a> {
     Ok(Operation::Keys(Keys::Expire { key: it.word(1), ends, only }))
 }
 
-pub(in crate::api::resp) fn persist<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn persist<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Keys(Keys::Persist(it.word(1))))
 }
 
-pub(in crate::api::resp) fn ttl<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn ttl<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Keys(Keys::TimeToLive { key: it.word(1), milliseconds: false }))
 }
 
-pub(in crate::api::resp) fn pttl<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn pttl<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Keys(Keys::TimeToLive { key: it.word(1), milliseconds: true }))
 }
 
-pub(in crate::api::resp) fn expiretime<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn expiretime<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Keys(Keys::ExpireTime { key: it.word(1), milliseconds: false }))
 }
 
-pub(in crate::api::resp) fn pexpiretime<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn pexpiretime<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Keys(Keys::ExpireTime { key: it.word(1), milliseconds: true }))
 }
 
-pub(in crate::api::resp) fn object_encoding<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn object_encoding<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Keys(Keys::Encoding(it.word(2))))
 }
 
-pub(in crate::api::resp) fn object_refcount<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn object_refcount<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Keys(Keys::Inside { key: it.word(2), wanted: Inside::References }))
 }
 
-pub(in crate::api::resp) fn object_freq<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn object_freq<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Keys(Keys::Inside { key: it.word(2), wanted: Inside::Frequency }))
 }
 
-pub(in crate::api::resp) fn object_idletime<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn object_idletime<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Keys(Keys::Inside { key: it.word(2), wanted: Inside::IdleTime }))
 }
 
-pub(in crate::api::resp) fn memory_usage<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn memory_usage<'a>(it: &Asked<'a>) -> Read<'a> {
     match it.len() {
         3 => {}
         5 if it.is(3, "samples") => {
@@ -138,15 +138,15 @@ pub(in crate::api::resp) fn memory_usage<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Keys(Keys::Memory(it.word(2))))
 }
 
-pub(in crate::api::resp) fn dbsize<'a>(_: &Asked<'a>) -> Read<'a> {
+pub(super) fn dbsize<'a>(_: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Keys(Keys::Size))
 }
 
-pub(in crate::api::resp) fn randomkey<'a>(_: &Asked<'a>) -> Read<'a> {
+pub(super) fn randomkey<'a>(_: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Keys(Keys::Random))
 }
 
-pub(in crate::api::resp) fn flush<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn flush<'a>(it: &Asked<'a>) -> Read<'a> {
     match it.len() {
         1 => Ok(Operation::Keys(Keys::Flush)),
         2 if it.is(1, "sync") || it.is(1, "async") => Ok(Operation::Keys(Keys::Flush)),
@@ -154,11 +154,11 @@ pub(in crate::api::resp) fn flush<'a>(it: &Asked<'a>) -> Read<'a> {
     }
 }
 
-pub(in crate::api::resp) fn keys<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn keys<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Keys(Keys::All { pattern: it.pattern(1)? }))
 }
 
-pub(in crate::api::resp) fn scan<'a>(it: &Asked<'a>) -> Read<'a> {
+pub(super) fn scan<'a>(it: &Asked<'a>) -> Read<'a> {
     let (Part { cursor, count, pattern }, kind) = it.part_from(it.cursor(1)?, 2)?;
     Ok(Operation::Keys(Keys::Scan { cursor, count, pattern, kind }))
 }

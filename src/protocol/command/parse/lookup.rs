@@ -1,0 +1,172 @@
+//! Finds a command by its name, in either case.
+//!
+//! This runs once per request, so it uses a hash table built at compile time and allocates nothing.
+
+use super::arguments::Arguments;
+use super::spec::Command;
+use super::table::{NOT_YET, NOT_YET_WITHIN, SERVED};
+
+/// Says why a request is not executed.
+#[derive(Debug, Clone, Copy)]
+pub enum Refusal {
+    /// No such command, here or in Redis 7.
+    Unknown,
+    /// A container that has no such subcommand.
+    UnknownSubcommand,
+    /// A wrong number of arguments.
+    Arity(&'static Command),
+    /// A subcommand with more arguments than it takes.
+    Surplus,
+    /// A command of Redis 7 that is not supported, most of them only not yet; a subcommand's name with its
+    /// container's, divided by a bar.
+    NotYet(&'static str),
+    /// A line of HTTP: somebody tricks a browser into writing here. Redis hangs up as well.
+    OtherProtocol,
+}
+
+/// The command that a request calls, its number of arguments checked.
+///
+/// # Errors
+/// A [`Refusal`] when it cannot be executed, whatever the state of the connection.
+pub fn find(arguments: Arguments<'_>) -> Result<&'static Command, Refusal> {
+    let command = match lookup(arguments.at(0)) {
+        Some(Entry::Served(command)) => command,
+        Some(Entry::Refused(refusal)) => return Err(refusal),
+        None => return Err(unknown(arguments.at(0))),
+    };
+    let command = if command.subcommands.is_empty() || arguments.len() == 1 {
+        command
+    } else {
+        command
+            .subcommand(arguments.at(1))
+            .ok_or_else(|| no_subcommand(command, arguments.at(1)))?
+    };
+    if command.takes(arguments.len()) { Ok(command) } else { Err(Refusal::Arity(command)) }
+}
+
+/// What to make of a name that is in no list.
+#[cold]
+fn unknown(name: &[u8]) -> Refusal {
+    let http = [&b"post"[..], b"host:"].iter().any(|word| word.eq_ignore_ascii_case(name));
+    if http { Refusal::OtherProtocol } else { Refusal::Unknown }
+}
+
+/// What to make of a name that is not among those of a container.
+#[cold]
+fn no_subcommand(container: &'static Command, name: &[u8]) -> Refusal {
+    let is_it = |whole: &&&str| {
+        whole.split_once('|').is_some_and(|(of, own)| {
+            of == container.name && own.as_bytes().eq_ignore_ascii_case(name)
+        })
+    };
+    match NOT_YET_WITHIN.iter().find(is_it) {
+        Some(name) => Refusal::NotYet(name),
+        None => Refusal::UnknownSubcommand,
+    }
+}
+
+/// What is known of a name.
+enum Entry {
+    Served(&'static Command),
+    Refused(Refusal),
+}
+
+/// Slots of the hash table; at about a quarter full nearly every name is found at its first slot.
+const SLOTS: usize = 1024;
+
+/// For each slot 0, or one plus a position in the three lists one after the other.
+static INDEX: [u16; SLOTS] = index();
+
+const fn index() -> [u16; SLOTS] {
+    let mut slots = [0; SLOTS];
+    let mut position = 0;
+    while position < SERVED.len() + NOT_YET.len() {
+        let mut slot = hash(name_at(position).as_bytes());
+        while slots[slot] != 0 {
+            slot = (slot + 1) % SLOTS;
+        }
+        // Fits: the lists together are shorter than the table, which the loop above relies on too.
+        slots[slot] = position as u16 + 1;
+        position += 1;
+    }
+    slots
+}
+
+const fn name_at(position: usize) -> &'static str {
+    if position < SERVED.len() { SERVED[position].name } else { NOT_YET[position - SERVED.len()] }
+}
+
+/// Some letters, in lower case, and the length tell nearly all names apart.
+const fn hash(name: &[u8]) -> usize {
+    let length = name.len();
+    if length == 0 {
+        return 0;
+    }
+    let letters = name[0] as u64
+        | (name[length / 3] as u64) << 8
+        | (name[length / 2] as u64) << 16
+        | (name[length - 1] as u64) << 24
+        | (name[length.saturating_sub(2)] as u64) << 32;
+    let told = (letters | 0x20_2020_2020) | (length as u64) << 40;
+    (told.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - SLOTS.ilog2())) as usize
+}
+
+#[inline]
+fn lookup(name: &[u8]) -> Option<Entry> {
+    let mut slot = hash(name);
+    loop {
+        let position = usize::from(INDEX[slot]).checked_sub(1)?;
+        if name_at(position).as_bytes().eq_ignore_ascii_case(name) {
+            return Some(entry(position));
+        }
+        slot = (slot + 1) % SLOTS;
+    }
+}
+
+fn entry(position: usize) -> Entry {
+    if let Some(command) = SERVED.get(position) {
+        return Entry::Served(command);
+    }
+    Entry::Refused(Refusal::NotYet(name_at(position)))
+}
+
+/// The served command with this name (`get`, `client|id`, `CONFIG`), if there is one.
+pub(crate) fn served(name: &[u8]) -> Option<&'static Command> {
+    let (container, own) = match memchr::memchr(b'|', name) {
+        Some(bar) => (&name[..bar], Some(&name[bar + 1..])),
+        None => (name, None),
+    };
+    match (lookup(container)?, own) {
+        (Entry::Served(command), None) => Some(command),
+        (Entry::Served(command), Some(own)) => command.subcommand(own),
+        (Entry::Refused(_), _) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Law: every name is found, in either case, where it was put; and no name stands twice.
+    #[test]
+    fn every_name_is_found() {
+        let count = SERVED.len() + NOT_YET.len();
+        let mut names: Vec<&str> = (0..count).map(name_at).collect();
+        for name in &names {
+            for name in [name.to_ascii_lowercase(), name.to_ascii_uppercase()] {
+                let found = match lookup(name.as_bytes()) {
+                    Some(Entry::Served(command)) => command.name,
+                    Some(Entry::Refused(Refusal::NotYet(name))) => name,
+                    _ => "",
+                };
+                assert_eq!(found, name.to_ascii_lowercase());
+            }
+        }
+        names.sort_unstable();
+        names.dedup();
+        assert_eq!(names.len(), count);
+        assert!(lookup(b"").is_none());
+        assert!(lookup(&[b'x'; 1000]).is_none());
+        assert!(lookup(b"\xff\xfe").is_none());
+    }
+}

@@ -1,0 +1,115 @@
+//! Parses a Redis command, given as a list of arguments, into its keys and its [`Operation`].
+//!
+//! [`Call`] is the entry point. It needs no connection and no node, so a listener, a script and a router
+//! can all use it. A caller without a RESP buffer collects its arguments into a [`Kept`].
+//!
+//! `table` lists the commands, `spec` defines its rows and `lookup` searches it. `reader` and one file per
+//! data type parse the arguments.
+
+mod arguments;
+mod hashes;
+mod keys;
+mod lists;
+mod lookup;
+mod reader;
+mod sets;
+mod sorted;
+mod spec;
+mod table;
+mod text;
+
+pub use arguments::{Arguments, integer};
+pub(crate) use arguments::{Kept, Span};
+pub(crate) use lookup::served;
+pub use lookup::{Refusal, find};
+pub use reader::PATTERN_BYTES_MAX;
+pub(crate) use reader::{Misread, NOT_SMALL, PATTERN_TOO_LONG};
+pub use spec::{Command, Flags, Group, Verb};
+pub(crate) use table::SERVED;
+
+use crate::protocol::command::operation::Operation;
+use crate::protocol::model::time::WallTime;
+use reader::Asked;
+
+/// A command with arguments, its name first, whose number it accepts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Call<'c, 'a> {
+    pub(crate) command: &'c Command,
+    pub(crate) arguments: Arguments<'a>,
+}
+
+impl<'a> Call<'_, 'a> {
+    /// Looks up the command and checks its arity.
+    pub(crate) fn new(arguments: Arguments<'a>) -> Result<Self, Refusal> {
+        Ok(Self { command: find(arguments)?, arguments })
+    }
+
+    /// The keys that the call names; `None` if its `numkeys` argument is invalid.
+    pub(crate) fn keys(&self) -> Option<impl ExactSizeIterator<Item = &'a [u8]> + use<'a>> {
+        let arguments = self.arguments;
+        let position = |index: i16| match usize::try_from(index) {
+            Ok(index) => index,
+            Err(_) => arguments.len() - usize::from(index.unsigned_abs()),
+        };
+        let (positions, step) = match self.command.keys {
+            _ if self.command.flags.has(Flags::MOVABLE_KEYS) => {
+                let count = usize::try_from(integer(arguments.at(1))?).ok();
+                (2..2 + count.filter(|count| (1..arguments.len() - 1).contains(count))?, 1)
+            }
+            (0, ..) => (0..0, 1),
+            (first, last, step) => (position(first)..position(last) + 1, step.unsigned_abs()),
+        };
+        Some(positions.step_by(step.into()).map(move |index| arguments.at(index)))
+    }
+
+    /// Parses the arguments; `now` bounds relative expiry times. `None` for a command that is no
+    /// operation on keys, such as `PING`.
+    #[inline]
+    pub(crate) fn operation(&self, now: WallTime) -> Option<Result<Operation<'a>, Misread>> {
+        Some((self.command.ask?.0)(&Asked { arguments: self.arguments, now }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::command::operation::{Text, Word};
+
+    fn kept(line: &str) -> Kept {
+        line.split(' ').map(str::as_bytes).collect()
+    }
+
+    #[test]
+    fn a_list_of_arguments_parses_without_a_connection() {
+        let (get, bad, ping) = (kept("GET k"), kept("set k v ex 0"), kept("ping"));
+        let operation = |kept| Call::new(Kept::arguments(kept)).unwrap().operation(WallTime(0));
+        let Some(Ok(Operation::Text(Text::Get(Word(key))))) = operation(&get) else {
+            panic!("GET is an operation");
+        };
+        assert_eq!(key, b"k");
+        assert!(matches!(operation(&bad), Some(Err(Misread::BadTime))));
+        assert!(operation(&ping).is_none());
+        assert!(matches!(Call::new(kept("get").arguments()), Err(Refusal::Arity(_))));
+        assert!(matches!(Call::new(Kept::from_iter([]).arguments()), Err(Refusal::Unknown)));
+    }
+
+    #[test]
+    fn a_call_names_its_keys() {
+        for (line, expected) in [
+            ("get a", Some("a")),
+            ("mset a 1 b 2", Some("ab")),
+            ("copy a b replace", Some("ab")),
+            ("object encoding a", Some("a")),
+            ("dbsize", Some("")),
+            ("sintercard 2 a b", Some("ab")),
+            ("sintercard 1 a limit 1", Some("a")),
+            ("sintercard 3 a b", None),
+            ("sintercard 0 a", None),
+        ] {
+            let kept = kept(line);
+            let keys = Call::new(kept.arguments()).unwrap().keys();
+            let joined = keys.map(|keys| keys.collect::<Vec<_>>().concat());
+            assert_eq!(joined.as_deref(), expected.map(str::as_bytes), "{line}");
+        }
+    }
+}

@@ -1,0 +1,301 @@
+//! What the command table says about one command: its name, arity, flags and key positions.
+
+use super::reader::Ask;
+
+/// What a served command does, for the session to match on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(missing_docs, reason = "each is the command of that name; the table says what it does")]
+pub enum Verb {
+    Acl,
+    AclCat,
+    AclHelp,
+    AclList,
+    AclUsers,
+    AclWhoami,
+    Auth,
+    Client,
+    ClientGetname,
+    ClientGetredir,
+    ClientHelp,
+    ClientId,
+    ClientInfo,
+    ClientKill,
+    ClientList,
+    ClientPause,
+    ClientReply,
+    ClientSetinfo,
+    ClientSetname,
+    ClientToggle,
+    ClientTracking,
+    ClientTrackinginfo,
+    ClientUnblock,
+    ClientUnpause,
+    Command,
+    CommandCount,
+    CommandDocs,
+    CommandGetkeys,
+    CommandHelp,
+    CommandInfo,
+    CommandList,
+    Config,
+    ConfigGet,
+    ConfigHelp,
+    ConfigResetstat,
+    ConfigRewrite,
+    ConfigSet,
+    Discard,
+    Echo,
+    Exec,
+    Get,
+    Hello,
+    Info,
+    Memory,
+    MemoryDoctor,
+    MemoryHelp,
+    MemoryMallocStats,
+    MemoryPurge,
+    MemoryStats,
+    Mget,
+    Latency,
+    LatencyDoctor,
+    LatencyEmpty,
+    LatencyGraph,
+    LatencyHelp,
+    LatencyHistogram,
+    LatencyReset,
+    Module,
+    ModuleHelp,
+    ModuleList,
+    Multi,
+    Object,
+    ObjectHelp,
+    OwnDigest,
+    OwnMembers,
+    OwnMode,
+    OwnStamp,
+    OwnTrace,
+    OwnWaitfor,
+    OwnWhy,
+    /// An operation on keys, which goes its way as a value.
+    Operate,
+    Ping,
+    Psubscribe,
+    Publish,
+    /// Adds elements to a list, in one go with those that follow in a pipeline.
+    Push,
+    Pubsub,
+    PubsubChannels,
+    PubsubHelp,
+    PubsubNumpat,
+    PubsubNumsub,
+    Punsubscribe,
+    Quit,
+    Readonly,
+    Readwrite,
+    Reset,
+    Role,
+    Select,
+    Set,
+    Slowlog,
+    SlowlogGet,
+    SlowlogHelp,
+    SlowlogLen,
+    SlowlogReset,
+    Subscribe,
+    Swapdb,
+    Time,
+    Unsubscribe,
+    Unwatch,
+    Wait,
+    Watch,
+}
+
+/// The chapter of the Redis manual that a command belongs to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Group {
+    /// About the bits of string values; Redis calls it `bitmap`.
+    Bits,
+    /// About the connection.
+    Connection,
+    /// About keys of any type.
+    Generic,
+    /// About hashes.
+    Hash,
+    /// About lists.
+    List,
+    /// What Redis does not have.
+    Own,
+    /// About messages between clients.
+    Pubsub,
+    /// About sets.
+    Set,
+    /// About sorted sets.
+    Sorted,
+    /// About several commands as one.
+    Together,
+    /// About the node.
+    Server,
+    /// About string values; Redis calls it `string`.
+    Text,
+}
+
+/// Properties of a command, as clients know them from `COMMAND`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Flags(u16);
+
+impl Flags {
+    /// No property.
+    pub const NONE: Self = Self(0);
+    /// May change keys.
+    pub const WRITE: Self = Self(1);
+    /// Never changes keys.
+    pub const READONLY: Self = Self(1 << 1);
+    /// May need more memory.
+    pub const DENYOOM: Self = Self(1 << 2);
+    /// Is for operators.
+    pub const ADMIN: Self = Self(1 << 3);
+    /// Not from scripts.
+    pub const NOSCRIPT: Self = Self(1 << 4);
+    /// Also while the node loads its data.
+    pub const LOADING: Self = Self(1 << 5);
+    /// Also while the node's data may be old.
+    pub const STALE: Self = Self(1 << 6);
+    /// Takes constant or logarithmic time per key.
+    pub const FAST: Self = Self(1 << 7);
+    /// Also before authentication.
+    pub const NO_AUTH: Self = Self(1 << 8);
+    /// Also while the node is busy.
+    pub const ALLOW_BUSY: Self = Self(1 << 9);
+    /// Is about messages between clients.
+    pub const PUBSUB: Self = Self(1 << 10);
+    /// Says itself how many keys follow.
+    pub const MOVABLE_KEYS: Self = Self(1 << 11);
+
+    /// The names that `COMMAND` uses, lowest bit first.
+    const NAMES: [&'static str; 12] = [
+        "write",
+        "readonly",
+        "denyoom",
+        "admin",
+        "noscript",
+        "loading",
+        "stale",
+        "fast",
+        "no_auth",
+        "allow_busy",
+        "pubsub",
+        "movablekeys",
+    ];
+
+    /// These properties and `other`.
+    pub const fn and(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
+    /// Whether all of `other` are among these.
+    pub const fn has(self, other: Self) -> bool {
+        self.0 & other.0 == other.0
+    }
+
+    pub(crate) fn names(self) -> impl Iterator<Item = &'static str> + Clone {
+        let set = move |bit: &usize| self.0 & (1 << bit) != 0;
+        (0..Self::NAMES.len()).filter(set).map(|bit| Self::NAMES[bit])
+    }
+}
+
+/// One command that clients can call, or one subcommand (`client|id`).
+#[derive(Debug)]
+pub struct Command {
+    /// What it does.
+    pub verb: Verb,
+    /// Its name in lower case; a subcommand's with its container's, divided by a bar.
+    pub name: &'static str,
+    /// How many arguments it takes, its name included; negative: at least that many.
+    pub arity: i16,
+    /// Its properties.
+    pub flags: Flags,
+    /// Its chapter.
+    pub group: Group,
+    /// The version of Redis that brought it.
+    pub since: &'static str,
+    /// What it does, for people.
+    pub summary: &'static str,
+    /// What follows its name, for people.
+    pub usage: &'static str,
+    /// First key, last key (negative: from the end) and step; zeros if there are none.
+    pub keys: (i16, i16, i16),
+    /// Its subcommands, if it is a container.
+    pub subcommands: &'static [Command],
+    /// What makes an operation on keys of it, if it is one.
+    pub(super) ask: Option<Ask>,
+}
+
+impl Command {
+    /// Whether its arguments parse to an operation on keys.
+    pub(crate) fn is_operation(&self) -> bool {
+        self.ask.is_some()
+    }
+
+    pub(super) const fn one_key(mut self) -> Self {
+        self.keys = (1, 1, 1);
+        self
+    }
+
+    pub(super) const fn second_key(mut self) -> Self {
+        self.keys = (2, 2, 1);
+        self
+    }
+
+    pub(super) const fn all_keys(mut self, step: i16) -> Self {
+        self.keys = (1, -1, step);
+        self
+    }
+
+    pub(super) const fn some_keys(mut self, first: i16, last: i16) -> Self {
+        self.keys = (first, last, 1);
+        self
+    }
+
+    pub(super) const fn no_key(mut self) -> Self {
+        self.keys = (0, 0, 0);
+        self
+    }
+
+    /// The first argument says how many keys follow it.
+    pub(super) const fn counted_keys(mut self) -> Self {
+        self.keys = (0, 0, 0);
+        self.flags = self.flags.and(Flags::MOVABLE_KEYS);
+        self
+    }
+
+    pub(super) const fn with(mut self, subcommands: &'static [Command]) -> Self {
+        self.subcommands = subcommands;
+        self
+    }
+
+    pub(super) const fn taking(mut self, usage: &'static str) -> Self {
+        self.usage = usage;
+        self
+    }
+
+    /// Whether `count` arguments, the name included, are a number it takes.
+    #[inline]
+    pub(crate) fn takes(&self, count: usize) -> bool {
+        let arity = usize::from(self.arity.unsigned_abs());
+        if self.arity < 0 { count >= arity } else { count == arity }
+    }
+
+    /// Its name without the container's.
+    pub(crate) fn own_name(&self) -> &'static str {
+        self.name.split_once('|').map_or(self.name, |(_, own)| own)
+    }
+
+    /// The name of the container, or its own if it is in none.
+    pub(crate) fn container(&self) -> &'static str {
+        self.name.split_once('|').map_or(self.name, |(container, _)| container)
+    }
+
+    pub(super) fn subcommand(&self, name: &[u8]) -> Option<&'static Command> {
+        self.subcommands.iter().find(|sub| sub.own_name().as_bytes().eq_ignore_ascii_case(name))
+    }
+}
