@@ -6,6 +6,7 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::store::Cursor;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::record::{Append, Begin};
+use crate::protocol::wire::standing::Standing;
 
 impl Replicated {
     /// What this node holds for good, and may tell the others to hold.
@@ -49,6 +50,13 @@ impl Replicated {
         if self.keeps_records() {
             output.append.counter(self.lamport);
             output.append.end();
+        }
+    }
+
+    /// Records the standing.
+    pub(crate) fn record_standing(&self, standing: &Standing, output: &mut Output) {
+        if self.keeps_records() {
+            output.append.standing(standing);
         }
     }
 

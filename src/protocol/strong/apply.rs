@@ -35,57 +35,58 @@ enum Action<'a> {
 
 impl Shard {
     /// A slot is decided.
-    pub(super) fn committed(
+    pub(crate) fn committed(
         &mut self,
         now: Time,
         slot: u64,
         entries: Vec<Bytes>,
         output: &mut Output,
     ) {
-        self.strong.thrift.decide(now, slot);
+        self.strong.log.thrift.decide(now, slot);
         let next = self.strong.ledger().slot;
-        if slot < next && self.strong.pending.is_empty() {
+        if slot < next && self.strong.log.pending.is_empty() {
             // A start hands out again what was applied before it.
             return;
         }
         if !self.follows() || slot != next {
             let bytes: usize = entries.iter().map(Bytes::len).sum();
             let strong = &mut self.strong;
-            if strong.pending.is_empty() {
-                strong.pending_bytes = 0;
+            if strong.log.pending.is_empty() {
+                strong.log.pending_bytes = 0;
             }
-            if strong.pending.len() >= PENDING_SLOTS_MAX || strong.pending_bytes > PENDING_BYTES_MAX
+            if strong.log.pending.len() >= PENDING_SLOTS_MAX
+                || strong.log.pending_bytes > PENDING_BYTES_MAX
             {
                 // It goes on from a later state of another voter.
-                strong.pending.clear();
-                strong.pending_bytes = 0;
+                strong.log.pending.clear();
+                strong.log.pending_bytes = 0;
             }
-            strong.pending_bytes += bytes;
-            strong.pending.push_back((slot, entries));
+            strong.log.pending_bytes += bytes;
+            strong.log.pending.push_back((slot, entries));
             return;
         }
         self.apply_slot(now, slot, entries, output);
     }
 
     /// Applies what has waited until this voter follows again.
-    pub(super) fn apply_pending(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn apply_pending(&mut self, now: Time, output: &mut Output) {
         while self.follows() {
             let next = self.strong.ledger().slot;
-            match self.strong.pending.pop_front() {
+            match self.strong.log.pending.pop_front() {
                 None => break,
                 Some((slot, _)) if slot < next => {}
                 Some((slot, entries)) if slot == next => {
                     self.apply_slot(now, slot, entries, output);
                 }
                 Some(gap) => {
-                    self.strong.pending.push_front(gap);
+                    self.strong.log.pending.push_front(gap);
                     self.stop_following(output);
                 }
             }
         }
     }
 
-    pub(super) fn apply_slot(
+    pub(crate) fn apply_slot(
         &mut self,
         now: Time,
         slot: u64,
@@ -99,8 +100,8 @@ impl Shard {
             }
         };
         output.append.hold();
-        self.strong.slot_bytes = 0;
-        self.strong.applying = true;
+        self.strong.log.slot_bytes = 0;
+        self.strong.log.applying = true;
         self.strong.standing.ledger.slot = slot + 1;
         self.see_decision(now);
         for (entry, operations) in entries {
@@ -111,13 +112,13 @@ impl Shard {
                 break;
             }
         }
-        match std::mem::take(&mut self.strong.changed) {
+        match std::mem::take(&mut self.strong.log.changed) {
             true => self.record_standing(output),
             false => self.record_applied(output),
         }
         output.append.release();
-        self.strong.applying = false;
-        if std::mem::take(&mut self.strong.greets) {
+        self.strong.log.applying = false;
+        if std::mem::take(&mut self.strong.log.greets) {
             // Voters believe the log only, and refuse what is pushed in an epoch that they do not know.
             self.tell_decisions(now, output);
             self.greet_all(now, output);
@@ -127,9 +128,9 @@ impl Shard {
     /// Tells all peers what the ledger is now; once for a slot, when all of it has been applied. A slot has
     /// several entries, and whoever took over what is between two of them would take over nothing more of
     /// the same slot.
-    pub(super) fn tell_ledger(&mut self, now: Time, output: &mut Output) {
-        match self.strong.applying {
-            true => self.strong.greets = true,
+    pub(crate) fn tell_ledger(&mut self, now: Time, output: &mut Output) {
+        match self.strong.log.applying {
+            true => self.strong.log.greets = true,
             false => self.greet_all(now, output),
         }
     }
@@ -176,7 +177,7 @@ impl Shard {
         (calls, operations): (Vec<CallRef<'_>>, &[Action<'_>]),
         output: &mut Output,
     ) {
-        let askers = match by == self.strong.life {
+        let askers = match by == self.strong.log.life {
             true => self.strong.requests.decided(number),
             false => None,
         };
@@ -185,7 +186,7 @@ impl Shard {
         let is_late = ledger.epoch != epoch || ledger.mode() != Mode::Strong;
         let mut calls = calls.into_iter().zip(operations);
         // What comes after the end of its epoch is not done.
-        while !is_late && self.strong.slot_bytes <= SLOT_WRITES_BYTES_MAX {
+        while !is_late && self.strong.log.slot_bytes <= SLOT_WRITES_BYTES_MAX {
             let Some((call, operation)) = calls.next() else { return };
             let asker = askers.next();
             let outcome = self.apply_call(operation, call.moment, asker.is_some(), output);
@@ -234,7 +235,7 @@ impl Shard {
     }
 
     /// Makes writes of the log: one, unless that would be longer than members take.
-    pub(super) fn write_log(
+    pub(crate) fn write_log(
         &mut self,
         cells: impl IntoIterator<Item = CellWrite>,
         output: &mut Output,
@@ -250,7 +251,7 @@ impl Shard {
                 bytes += cell.bytes();
                 some.push(cell);
             }
-            self.strong.slot_bytes += bytes;
+            self.strong.log.slot_bytes += bytes;
             let opened = self.strong.standing.ledger.opened.as_mut()?;
             let seq = opened.count + 1;
             opened.count += some.len() as u64;
@@ -277,7 +278,7 @@ impl Shard {
             return;
         }
         ledger.phase = phase;
-        self.strong.changed = true;
+        self.strong.log.changed = true;
         self.prepare_begins(now);
     }
 
@@ -305,7 +306,7 @@ impl Shard {
         // What was forgotten by then is over for the log as well. The time of the last strong epoch
         // does not carry over: the clocks may have been set back since.
         self.strong.standing.ledger.wall = self.roster.purgeable_until(&self.state);
-        self.strong.log_time = LogTime::default();
+        self.strong.log.log_time = LogTime::default();
         self.enter(now, output);
         if !holds || differs {
             self.stop_following(output);

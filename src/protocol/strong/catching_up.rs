@@ -42,23 +42,23 @@ const STATE_PATIENCE: Duration = Duration::from_secs(2);
 
 impl Shard {
     /// The origin of the present epoch's log, if there is one or was one last.
-    pub(super) fn log_now(&self) -> Option<Origin> {
+    pub(crate) fn log_now(&self) -> Option<Origin> {
         self.strong.ledger().opened.as_ref().map(|opened| opened.origin)
     }
 
     /// This voter cannot apply what comes next: it has to go on from another's state.
-    pub(in crate::protocol) fn stop_following(&mut self, output: &mut Output) {
+    pub(crate) fn stop_following(&mut self, output: &mut Output) {
         if !std::mem::take(&mut self.strong.standing.following) {
             return;
         }
-        self.strong.changed = true;
+        self.strong.log.changed = true;
         self.record_standing(output);
         self.tell_strong(StrongEvent::Lagging, output);
     }
 
     /// Takes out of what a peer sends what does not count in this epoch, and what a voter takes from the
     /// log only.
-    pub(in crate::protocol) fn sift(&self, writes: &mut Vec<Write>) {
+    pub(crate) fn sift(&self, writes: &mut Vec<Write>) {
         let ledger = self.strong.ledger();
         if ledger.opened.is_none() {
             return;
@@ -72,7 +72,7 @@ impl Shard {
     }
 
     /// Takes out of a peer's vector what a voter knows from the log only.
-    pub(in crate::protocol) fn sift_captured(&mut self, captured: &mut Captured) {
+    pub(crate) fn sift_captured(&mut self, captured: &mut Captured) {
         if self.is_bound()
             && let Some(log) = self.log_now()
         {
@@ -85,23 +85,23 @@ impl Shard {
     }
 
     /// Asks for another voter's state, if this one needs it.
-    pub(super) fn look_for_state(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn look_for_state(&mut self, now: Time, output: &mut Output) {
         let standing = &self.strong.standing;
         let holds_more = standing.left_out || self.state.is_resyncing;
         // Without a seat the log would tell it nothing more, and it would take itself for up to date.
         let sits = standing.sits(&standing.ledger);
-        if self.strong.group.is_none() || standing.following || holds_more || !sits {
-            self.strong.lags_since = None;
+        if self.strong.log.group.is_none() || standing.following || holds_more || !sits {
+            self.strong.log.lags_since = None;
             return;
         }
         if standing.ledger.opened.is_none() && standing.ledger.slot == 0 && self.is_alone_in_group()
         {
             return;
         }
-        let since = *self.strong.lags_since.get_or_insert(now);
+        let since = *self.strong.log.lags_since.get_or_insert(now);
         let patience = STATE_PATIENCE + self.gossip.peers().slack.times(2, now);
         if now.since(since) >= patience && self.holds_its_slot() {
-            self.strong.lags_since = None;
+            self.strong.log.lags_since = None;
             self.follow_again(output);
             return self.go_on_following(now, output);
         }
@@ -114,11 +114,11 @@ impl Shard {
             .collect();
         let Some(donor) = self.state.rng.choice(others) else { return };
         let waits = self.gossip.is_receiving_from(donor);
-        let asked = self.strong.asked_state.is_some_and(|at| now.since(at) < LOOK_INTERVAL);
+        let asked = self.strong.log.asked_state.is_some_and(|at| now.since(at) < LOOK_INTERVAL);
         if asked {
             return;
         }
-        self.strong.asked_state = Some(now);
+        self.strong.log.asked_state = Some(now);
         if !waits {
             self.gossip.open_round(&mut self.state, now, donor, output);
         }
@@ -144,18 +144,18 @@ impl Shard {
 
     /// Whether the log brings `slot` next, or has brought it.
     fn can_go_on_at(&self, slot: u64) -> bool {
-        let decided = self.strong.group.as_ref().map(|group| group.decided());
-        let next = self.strong.pending.iter().map(|(slot, _)| *slot).find(|it| *it >= slot);
+        let decided = self.strong.log.group.as_ref().map(|group| group.decided());
+        let next = self.strong.log.pending.iter().map(|(slot, _)| *slot).find(|it| *it >= slot);
         decided.is_some_and(|decided| decided <= slot) || next == Some(slot)
     }
 
     /// Follows from now on, from the slot that the ledger names.
     fn follow_again(&mut self, output: &mut Output) {
         self.strong.standing.following = true;
-        self.see_own_seat();
+        self.strong.standing.see_own_seat();
         // What they were to hear of may be among the slots that are passed over.
-        self.strong.wishes.ask_anew();
-        self.strong.ready = false;
+        self.strong.switch.ask_anew();
+        self.strong.log.ready = false;
         self.record_standing(output);
         let slot = self.strong.ledger().slot;
         self.tell_strong(StrongEvent::CaughtUp { slot }, output);
@@ -172,7 +172,7 @@ impl Shard {
         self.strong.ledger().seats.values().all(|node| *node == self.state.config.node)
     }
 
-    pub(super) fn receive_catch(
+    pub(crate) fn receive_catch(
         &mut self,
         peer: NodeId,
         epoch: Epoch,
@@ -181,10 +181,11 @@ impl Shard {
     ) {
         let gives = self.gossip.peers().live(peer).is_some_and(|link| link.gives);
         let ledger = self.strong.ledger();
-        if !self.follows() || !gives || epoch != ledger.epoch || !self.strong.pending.is_empty() {
+        if !self.follows() || !gives || epoch != ledger.epoch || !self.strong.log.pending.is_empty()
+        {
             return;
         }
-        let Some(group) = &self.strong.group else { return };
+        let Some(group) = &self.strong.log.group else { return };
         if group.decided() != ledger.slot {
             return;
         }
@@ -221,7 +222,7 @@ impl Shard {
         self.say(peer, Word::Install(Box::new(install)), output);
     }
 
-    pub(super) fn receive_install(
+    pub(crate) fn receive_install(
         &mut self,
         now: Time,
         (peer, epoch): (NodeId, Epoch),
@@ -231,7 +232,7 @@ impl Shard {
         let Install { ledger, core, chunk, fingerprint } = install;
         let standing = &self.strong.standing;
         let Chunk { writes, captured: Some(captured), .. } = chunk else { return };
-        if self.strong.group.is_none()
+        if self.strong.log.group.is_none()
             || standing.following
             || standing.left_out
             || self.state.is_resyncing
@@ -267,7 +268,7 @@ impl Shard {
         if fingerprint.is_some_and(|theirs| theirs != holds) {
             // One of the two has had other cells under the same dots all along. This one has not waited in vain, and
             // does not go on with what it has.
-            self.strong.lags_since = None;
+            self.strong.log.lags_since = None;
             output.append.release();
             return self.differ_from_voter(now, peer, output);
         }
@@ -277,7 +278,7 @@ impl Shard {
         let whole = log.is_none_or(|(log, _)| {
             self.state.vector.origin(log).map_or(0, |held| held.dense()) == count
         });
-        let taken = match &mut self.strong.group {
+        let taken = match &mut self.strong.log.group {
             Some(group) if whole => group.install(now, slot, core),
             _ => Err(super::group::Refused::Stopped),
         };
@@ -292,7 +293,7 @@ impl Shard {
     }
 
     /// Puts away cells that are not those of the voters, of which `voter` is one: nothing may be applied to them.
-    pub(in crate::protocol) fn begin_as_the_others(
+    pub(crate) fn begin_as_the_others(
         &mut self,
         now: Time,
         voter: Option<NodeId>,
@@ -307,14 +308,14 @@ impl Shard {
     }
 
     /// Looks whether all that happened before the present epoch is here by now.
-    pub(in crate::protocol) fn settle_ready(&mut self) {
-        if !self.strong.ready {
-            self.strong.ready = self.strong.standing.ledger.is_ready(&self.state.vector);
+    pub(crate) fn settle_ready(&mut self) {
+        if !self.strong.log.ready {
+            self.strong.log.ready = self.strong.standing.ledger.is_ready(&self.state.vector);
         }
     }
 
     /// Begins anew if what is here does not all count, as soon as that may be.
-    pub(super) fn look_at_what_was_left_out(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn look_at_what_was_left_out(&mut self, now: Time, output: &mut Output) {
         if !self.strong.standing.left_out {
             return;
         }
@@ -327,7 +328,7 @@ impl Shard {
 
     /// The cells that are here beyond what the last strong epoch began with and what its log has written.
     /// Nearly all that a member holds is in the base, and is not looked at: it may be very much.
-    pub(super) fn beyond_base(&self) -> impl Iterator<Item = Dot> {
+    pub(crate) fn beyond_base(&self) -> impl Iterator<Item = Dot> {
         let opened = self.strong.ledger().opened.as_ref();
         let beyond = opened.map(|opened| {
             let beyond = self.state.vector.minus(&opened.base.0);
@@ -359,18 +360,16 @@ impl Shard {
     }
 
     /// An epoch has begun here: what does not count in it is put away.
-    pub(super) fn enter(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn enter(&mut self, now: Time, output: &mut Output) {
         let ledger = &self.strong.standing.ledger;
         let (epoch, mode) = (ledger.epoch, ledger.mode());
-        self.strong.changed = true;
+        self.strong.log.changed = true;
         self.state.epoch = epoch;
-        self.strong.ready = false;
-        let drive = self.strong.drive.take();
-        self.strong.fencing = Default::default();
+        self.strong.log.ready = false;
+
         self.settle_ready();
         self.tell_strong(StrongEvent::Entered { epoch, mode }, output);
-        let in_the_way = drive.and_then(|drive| drive.in_the_way).unwrap_or_default();
-        self.wishes_end(&in_the_way, output);
+        self.end_switch(output);
         let opened = self.strong.ledger().opened.as_ref().map(|opened| opened.epoch);
         if self.state.is_resyncing {
             self.strong.standing.left_out = false;
@@ -378,7 +377,7 @@ impl Shard {
                 // Written here since it fills itself: the others do not take it.
                 self.resync.put_away_own(&mut self.state, &mut self.gossip, output);
             }
-        } else if std::mem::replace(&mut self.strong.judged, opened) != opened {
+        } else if std::mem::replace(&mut self.strong.log.judged, opened) != opened {
             self.strong.standing.left_out = self.holds_what_does_not_count();
         }
         let left_out = self.strong.standing.left_out;

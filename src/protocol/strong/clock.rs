@@ -19,21 +19,21 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Call;
 
 /// The smallest difference that counts as a clock being set, rather than as delay.
-pub(in crate::protocol) const STEP_MILLISECONDS_MIN: u64 = 1_000;
+pub(crate) const STEP_MILLISECONDS_MIN: u64 = 1_000;
 
 /// What a clock shows at `now`, given an earlier reading.
-pub(super) fn extrapolate((wall, at): (WallTime, Time), now: Time) -> WallTime {
+pub(crate) fn extrapolate((wall, at): (WallTime, Time), now: Time) -> WallTime {
     let since = u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX);
     WallTime(wall.0.saturating_add(since))
 }
 
 /// What the clocks of other members showed, and when they said so.
 #[derive(Debug, Default)]
-pub(super) struct Clocks(BTreeMap<NodeId, (WallTime, Time)>);
+pub(crate) struct Clocks(BTreeMap<NodeId, (WallTime, Time)>);
 
 impl Clocks {
     /// Takes note of what a member's clock shows; zero says that it does not know.
-    pub(super) fn hear(&mut self, now: Time, node: NodeId, wall: WallTime) {
+    pub(crate) fn hear(&mut self, now: Time, node: NodeId, wall: WallTime) {
         if wall > WallTime(0) && (self.0.len() < HEARD_MAX || self.0.contains_key(&node)) {
             self.0.insert(node, (wall, now));
         }
@@ -45,7 +45,7 @@ impl Clocks {
     }
 
     /// Lowers readings that are ahead of `wall`: they may be from before the clocks were set back.
-    pub(super) fn cap(&mut self, now: Time, wall: WallTime) {
+    pub(crate) fn cap(&mut self, now: Time, wall: WallTime) {
         for reading in self.0.values_mut() {
             *reading = (extrapolate(*reading, now).min(wall), now);
         }
@@ -54,8 +54,8 @@ impl Clocks {
 
 impl Shard {
     /// What another member's clock shows, if it has said.
-    pub(in crate::protocol) fn clock_of(&self, now: Time, node: NodeId) -> Option<WallTime> {
-        self.strong.clocks.show(now, node)
+    pub(crate) fn clock_of(&self, now: Time, node: NodeId) -> Option<WallTime> {
+        self.strong.log.clocks.show(now, node)
     }
 
     /// The known clocks of the voters, latest first.
@@ -63,7 +63,7 @@ impl Shard {
         let ledger = self.strong.ledger();
         let clock = |node: &NodeId| match *node == self.state.config.node {
             true => Some(self.state.wall()).filter(|wall| *wall > WallTime(0)),
-            false => self.strong.clocks.show(now, *node),
+            false => self.strong.log.clocks.show(now, *node),
         };
         let mut clocks: Vec<WallTime> = ledger.seats.values().filter_map(clock).collect();
         clocks.sort_unstable_by(|one, other| other.cmp(one));
@@ -76,7 +76,7 @@ impl Shard {
     }
 
     /// The time by the clocks, if this node's and those of a majority are well behind the log.
-    pub(in crate::protocol) fn clocks_behind_log(&self, now: Time) -> Option<WallTime> {
+    pub(crate) fn clocks_behind_log(&self, now: Time) -> Option<WallTime> {
         let limit = WallTime(self.log_wall()?.0.saturating_sub(STEP_MILLISECONDS_MIN));
         let own = Some(self.state.wall()).filter(|own| WallTime(0) < *own && *own < limit)?;
         let most =
@@ -85,17 +85,17 @@ impl Shard {
     }
 
     /// Reports this node's clock to the voters soon, even if the log is idle.
-    pub(in crate::protocol) fn report_clock(&mut self) {
-        self.strong.told = (u64::MAX, None);
+    pub(crate) fn report_clock(&mut self) {
+        self.strong.log.told = (u64::MAX, None);
     }
 
     /// Calls with the time that is right for an entry that is proposed now; their own, that of the nodes
     /// where they were asked for, if too little is known.
-    pub(super) fn timed(&self, now: Time, mut calls: Vec<Call>) -> Vec<Call> {
+    pub(crate) fn timed(&self, now: Time, mut calls: Vec<Call>) -> Vec<Call> {
         let most = self.voters_time(now);
         let limit = self.strong.ledger().wall.0.saturating_sub(STEP_MILLISECONDS_MIN);
         let running =
-            most.filter(|most| most.0 < limit).and_then(|_| self.strong.log_time.running(now));
+            most.filter(|most| most.0 < limit).and_then(|_| self.strong.log.log_time.running(now));
         if let Some(wall) = running.or(most) {
             calls.iter_mut().for_each(|call| call.moment.wall = wall);
         }
@@ -103,12 +103,7 @@ impl Shard {
     }
 
     /// Proposes an entry that does nothing but bring the log to this time.
-    pub(in crate::protocol) fn propose_time(
-        &mut self,
-        now: Time,
-        wall: WallTime,
-        output: &mut Output,
-    ) {
+    pub(crate) fn propose_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
         if self.posture() == Posture::Log {
             let operation = Operation::Keys(Keys::Delete(Vec::new())).encode();
             let call = Call { operation, moment: Moment { wall, dice: 0 }, in_order: false };
@@ -118,7 +113,7 @@ impl Shard {
 
     /// Whether a request has to be an entry of the log: it writes, or comes behind writes, or it reads what may have
     /// ended, and the log decides the time.
-    pub(super) fn goes_through_the_log(&self, call: &Call) -> bool {
+    pub(crate) fn goes_through_the_log(&self, call: &Call) -> bool {
         // In the log an undecodable call would halt every voter. The read path refuses it.
         let Ok(operation) = Operation::decode(&call.operation) else {
             return super::restoring::Batch::decode(&call.operation).is_some();

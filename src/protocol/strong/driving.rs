@@ -16,30 +16,30 @@ use crate::protocol::wire::ledger::Voter;
 
 impl Shard {
     /// The timing that suits the links to the other voters now.
-    pub(super) fn link_timing(&self) -> Timing {
+    pub(crate) fn link_timing(&self) -> Timing {
         let links =
             self.strong.ledger().seats.values().filter_map(|node| self.gossip.peers().live(*node));
         Timing::of(links.map(|link| link.round_trip).collect())
     }
 
     /// Adapts the log's timers to the links to the other voters.
-    pub(in crate::protocol) fn retime_log(&mut self) {
+    pub(crate) fn retime_log(&mut self) {
         let timing = self.link_timing();
-        if let Some(group) = &mut self.strong.group {
+        if let Some(group) = &mut self.strong.log.group {
             group.retime(timing);
         }
     }
 
     /// How many small entries this voter may have in flight, if its log is pipelined. If only a slow handshake
     /// made the links look long, that is one, so that writes are still batched.
-    pub(super) fn pipeline_depth(&self) -> Option<usize> {
-        let is_pipelined = self.strong.group.as_ref()?.timing.slots_in_flight() > 1;
+    pub(crate) fn pipeline_depth(&self) -> Option<usize> {
+        let is_pipelined = self.strong.log.group.as_ref()?.timing.slots_in_flight() > 1;
         is_pipelined.then(|| self.link_timing().slots_in_flight() as usize)
     }
 
     /// Has a sync made for records that waited for the next one.
-    pub(super) fn hurry(&mut self, output: &mut Output) {
-        if std::mem::take(&mut self.strong.unhurried) {
+    pub(crate) fn hurry(&mut self, output: &mut Output) {
+        if std::mem::take(&mut self.strong.log.unhurried) {
             output.append.urgent = true;
             // Nobody looks at an output without records, unless it is to tell something.
             self.state.be_told(output);
@@ -47,12 +47,12 @@ impl Shard {
     }
 
     /// Does what the log wants done.
-    pub(super) fn advance_log(&mut self, now: Time, output: &mut Output) {
-        if self.strong.group.is_none() {
+    pub(crate) fn advance_log(&mut self, now: Time, output: &mut Output) {
+        if self.strong.log.group.is_none() {
             return;
         }
         if self.log_deadline().is_some_and(|at| at <= now)
-            && let Some(group) = &mut self.strong.group
+            && let Some(group) = &mut self.strong.log.group
         {
             group.wake(now);
             // This voter may be about to take over, and what it says then waits for all that was recorded.
@@ -61,7 +61,7 @@ impl Shard {
         let mut todo = VecDeque::new();
         loop {
             let mut done = Vec::new();
-            if let Some(group) = &mut self.strong.group {
+            if let Some(group) = &mut self.strong.log.group {
                 group.take(&mut done);
             }
             todo.extend(done);
@@ -86,17 +86,17 @@ impl Shard {
                     self.record_group(number, replace, &records, output);
                     #[cfg(test)]
                     if self.state.is_careless(Careless::SyncsLate) {
-                        if let Some(group) = &mut self.strong.group {
+                        if let Some(group) = &mut self.strong.log.group {
                             todo.extend(group.persisted(now, number));
                         }
                         return;
                     }
                     // The next sync has it as well, and without one `look` asks for it.
                     output.append.urgent |= awaited;
-                    self.strong.unhurried = !output.append.urgent;
+                    self.strong.log.unhurried = !output.append.urgent;
                     let token = self.state.be_told(output);
-                    self.strong.persisting.push_back((token, number));
-                } else if let Some(group) = &mut self.strong.group {
+                    self.strong.log.persisting.push_back((token, number));
+                } else if let Some(group) = &mut self.strong.log.group {
                     todo.extend(group.persisted(now, number));
                 }
             }
@@ -110,16 +110,16 @@ impl Shard {
     }
 
     /// Records up to those with this token are durable.
-    pub(in crate::protocol) fn log_durable(&mut self, now: Time, token: u64, output: &mut Output) {
-        while self.strong.gated.front().is_some_and(|(waits, ..)| *waits <= token) {
-            let Some((_, to, word)) = self.strong.gated.pop_front() else { break };
+    pub(crate) fn log_durable(&mut self, now: Time, token: u64, output: &mut Output) {
+        while self.strong.log.gated.front().is_some_and(|(waits, ..)| *waits <= token) {
+            let Some((_, to, word)) = self.strong.log.gated.pop_front() else { break };
             self.say_or_hear(now, to, word, output);
         }
         let mut last = None;
-        while self.strong.persisting.front().is_some_and(|(waits, _)| *waits <= token) {
-            last = self.strong.persisting.pop_front().map(|(_, number)| number);
+        while self.strong.log.persisting.front().is_some_and(|(waits, _)| *waits <= token) {
+            last = self.strong.log.persisting.pop_front().map(|(_, number)| number);
         }
-        let (Some(number), Some(group)) = (last, &mut self.strong.group) else { return };
+        let (Some(number), Some(group)) = (last, &mut self.strong.log.group) else { return };
         let mut todo: VecDeque<_> = group.persisted(now, number).into();
         while let Some(done) = todo.pop_front() {
             self.carry_on(now, done, &mut todo, output);
@@ -128,12 +128,12 @@ impl Shard {
 
     /// Drops what the log need not keep any more; says whether it did.
     fn cut_log(&mut self, now: Time) -> bool {
-        let follows = self.follows() && self.strong.pending.is_empty();
+        let follows = self.follows() && self.strong.log.pending.is_empty();
         let slot = self.strong.ledger().slot;
-        let Some(group) = &mut self.strong.group else { return false };
+        let Some(group) = &mut self.strong.log.group else { return false };
         let kept = group.slots_kept();
         let is_far = |(voter, node): (&Voter, &NodeId)| {
-            let applied = self.strong.heard.get(voter).map(|(_, applied)| *applied);
+            let applied = self.strong.log.heard.get(voter).map(|(_, applied)| *applied);
             self.gossip.peers().live(*node).is_some()
                 && applied.is_some_and(|it| it.saturating_add(kept / 2) < slot)
         };
@@ -155,7 +155,7 @@ impl Shard {
     fn hasten_seating(&mut self, now: Time, output: &mut Output) -> bool {
         let slot = self.strong.ledger().slot;
         let waits = |group: &Group| group.orders(slot).nth(1).is_some();
-        let is_due = self.strong.group.as_ref().is_some_and(waits)
+        let is_due = self.strong.log.group.as_ref().is_some_and(waits)
             && self.follows()
             && self.is_primary()
             && self.strong.requests.is_answered();

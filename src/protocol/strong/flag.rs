@@ -85,7 +85,7 @@ impl Shard {
     }
 
     /// Compares the flag of this start with the stored one, and stores it.
-    pub(in crate::protocol) fn store_flag(&mut self, output: &mut Output) {
+    pub(crate) fn store_flag(&mut self, output: &mut Output) {
         let flag = self.flag();
         let stored = match self.strong.standing.flag.clone() {
             Some(stored) if flag.is_none() || flag == stored.mode => stored,
@@ -97,16 +97,12 @@ impl Shard {
                 StoredFlag { mode: flag, change, cancelled: Vec::new(), declined: false }
             }
         };
-        self.strong.starting.is_declined |= stored.declined;
+        self.strong.switch.starting.is_declined |= stored.declined;
         self.record_flag(stored, output);
     }
 
     /// Compares a new node's flag with that of the member it replaces.
-    pub(in crate::protocol) fn inherit_flag(
-        &mut self,
-        predecessor: Option<NodeId>,
-        output: &mut Output,
-    ) {
+    pub(crate) fn inherit_flag(&mut self, predecessor: Option<NodeId>, output: &mut Output) {
         if self.flag_change() != FlagChange::Unknown {
             return;
         }
@@ -123,14 +119,14 @@ impl Shard {
     }
 
     /// The flag's part of this node's declaration.
-    pub(in crate::protocol) fn flag_declaration(&self) -> Declaration {
+    pub(crate) fn flag_declaration(&self) -> Declaration {
         let Some(stored) = &self.strong.standing.flag else { return Declaration::default() };
         let (flag, cancelled) = (stored.mode, stored.cancelled.clone());
         Declaration { site: None, flag, request: self.own_request(), cancelled }
     }
 
     /// Whether a switch is under way, or the flags ask for one and nothing is in its way.
-    pub(in crate::protocol) fn is_switch_due(&self) -> bool {
+    pub(crate) fn is_switch_due(&self) -> bool {
         self.is_switching()
             || self.obstacle().is_none()
             || self.is_awaited()
@@ -139,19 +135,19 @@ impl Shard {
     }
 
     /// Whether this node holds requests because its flag asks for strong mode.
-    pub(super) fn flag_awaits_strong(&self) -> bool {
+    pub(crate) fn flag_awaits_strong(&self) -> bool {
         self.flag() == Some(Mode::Strong)
             && self.flag_change() != FlagChange::Settled
             && !self.has_log()
     }
 
     /// Whether [`Self::follow_flag`] has work to do.
-    pub(super) fn is_flag_pending(&self) -> bool {
+    pub(crate) fn is_flag_pending(&self) -> bool {
         self.flag().is_some_and(|flag| self.has_changed_to(flag))
     }
 
     /// Publishes or ends this node's request, and asks for the switch when it is this node's turn.
-    pub(super) fn follow_flag(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn follow_flag(&mut self, now: Time, output: &mut Output) {
         if self.launched().is_none() || self.state.is_resyncing || self.roster.is_leaving() {
             return;
         }
@@ -165,7 +161,7 @@ impl Shard {
                 false => FlagChange::Settled,
             },
             (FlagChange::Requested(request), _) if !self.is_open_request(&request) => {
-                self.strong.wishes.forget_start();
+                self.strong.switch.wishes.forget_start();
                 FlagChange::Settled
             }
             // A node that began strong mode on its own has no predecessor.
@@ -192,19 +188,19 @@ impl Shard {
     }
 
     /// Cancels all open requests, because the operator confirmed the current mode.
-    pub(super) fn cancel_requests(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn cancel_requests(&mut self, now: Time, output: &mut Output) {
         let actives = self.roster.actives().filter_map(|(node, _)| self.roster.declaration(node));
         let cancelled = actives.filter_map(|it| it.request).filter(|it| self.is_current(it));
         let cancelled = cancelled.map(|request| request.id).collect();
         self.update_flag(output, |stored| {
             (stored.change, stored.cancelled) = (FlagChange::Settled, cancelled)
         });
-        self.strong.next = Some(now);
+        self.strong.log.poll_now(now);
     }
 
     /// Remembers across restarts that the cluster is not to start in strong mode.
-    pub(super) fn decline_strong_start(&mut self, output: &mut Output) {
-        self.strong.starting.is_declined = true;
+    pub(crate) fn decline_strong_start(&mut self, output: &mut Output) {
+        self.strong.switch.starting.is_declined = true;
         self.update_flag(output, |stored| stored.declined = true);
     }
 
@@ -243,7 +239,7 @@ impl Shard {
         let members = self.members_without(&[]);
         let linked = members.iter().filter(|node| self.is_open_to(**node)).count();
         match members.len() {
-            1 => self.has_group() || self.strong.starting.is_declined,
+            1 => self.has_group() || self.strong.switch.starting.is_declined,
             all => self.has_joined() && 2 * linked > all,
         }
     }
@@ -288,8 +284,9 @@ impl Shard {
         let waits = self.flag_waits_for().filter(|_| self.is_flag_pending() && !self.is_awaited());
         let advice =
             waits.map(|what| format!("{holds}waiting for {what}")).or_else(|| self.flag_warning());
-        if let Some(advice) = advice.filter(|advice| *advice != self.strong.starting.advice) {
-            self.strong.starting.advice.clone_from(&advice);
+        if let Some(advice) = advice.filter(|advice| *advice != self.strong.switch.starting.advice)
+        {
+            self.strong.switch.starting.advice.clone_from(&advice);
             self.state.notify(Notice::Warning(advice));
         }
     }

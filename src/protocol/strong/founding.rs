@@ -24,7 +24,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A group that is about to begin.
 #[derive(Debug)]
-pub(super) struct Founding {
+pub(crate) struct Founding {
     charter: Charter,
     waits_for: BTreeSet<NodeId>,
     deadline: Time,
@@ -32,20 +32,20 @@ pub(super) struct Founding {
 
 impl Founding {
     /// Who has not consented yet.
-    pub(super) fn waits_for(&self) -> Vec<NodeId> {
+    pub(crate) fn waits_for(&self) -> Vec<NodeId> {
         self.waits_for.iter().copied().collect()
     }
 }
 
 impl Shard {
     /// Whether a group of voters exists, as far as this member knows.
-    pub(super) fn has_group(&self) -> bool {
-        !self.strong.ledger().seats.is_empty()
+    pub(crate) fn has_group(&self) -> bool {
+        self.strong.standing.has_group()
     }
 
     /// Begins to found a group among the active members, but for those that the order leaves out.
-    pub(super) fn found(&mut self, now: Time, order: &SwitchOrder, output: &mut Output) {
-        if self.strong.founding.is_some() || self.has_group() || self.is_recovering() {
+    pub(crate) fn found(&mut self, now: Time, order: &SwitchOrder, output: &mut Output) {
+        if self.strong.voters.founding.is_some() || self.has_group() || self.is_recovering() {
             return;
         }
         let members: BTreeSet<NodeId> = self.members_without(&order.without).into_iter().collect();
@@ -78,7 +78,8 @@ impl Shard {
         self.consent(charter.clone(), output);
         let waits_for =
             members.into_iter().filter(|node| *node != self.state.config.node).collect();
-        self.strong.founding = Some(Founding { charter, waits_for, deadline: now + PATIENCE });
+        self.strong.voters.founding =
+            Some(Founding { charter, waits_for, deadline: now + PATIENCE });
         self.look_at_founding(now, output);
     }
 
@@ -90,7 +91,7 @@ impl Shard {
     }
 
     /// A number that no voter has had: drawn at random.
-    pub(super) fn fresh_voter(&mut self, taken: &BTreeMap<Voter, NodeId>) -> Voter {
+    pub(crate) fn fresh_voter(&mut self, taken: &BTreeMap<Voter, NodeId>) -> Voter {
         loop {
             let voter = Voter(self.state.rng.u32(1..));
             if !taken.contains_key(&voter) && !self.strong.ledger().seats.contains_key(&voter) {
@@ -109,12 +110,12 @@ impl Shard {
     }
 
     /// Asks those who have not consented, and begins when all have.
-    pub(super) fn look_at_founding(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn look_at_founding(&mut self, now: Time, output: &mut Output) {
         let slack = self.gossip.peers().slack.times(2, now);
-        let Some(founding) = &self.strong.founding else { return };
+        let Some(founding) = &self.strong.voters.founding else { return };
         if founding.waits_for.is_empty() {
             let charter = founding.charter.clone();
-            self.strong.founding = None;
+            self.strong.voters.founding = None;
             self.begin_group(&charter, output);
             // Whoever wished for a switch gets it now.
             self.look_at_switch(now, output);
@@ -124,7 +125,7 @@ impl Shard {
         let charter = founding.charter.clone();
         let waits_for: Vec<_> = founding.waits_for.iter().copied().collect();
         if founding.deadline + slack <= now {
-            self.strong.founding = None;
+            self.strong.voters.founding = None;
             self.unfound(&charter.id, output);
             return self.answer_wishes(Switched::Unreachable { nodes: waits_for }, output);
         }
@@ -134,7 +135,7 @@ impl Shard {
     }
 
     /// The group begins: all have consented.
-    pub(super) fn begin_group(&mut self, charter: &Charter, output: &mut Output) {
+    pub(crate) fn begin_group(&mut self, charter: &Charter, output: &mut Output) {
         let seats = charter.voters.clone();
         let voter = seats.iter().find(|(_, node)| **node == self.state.config.node);
         let voter = voter.map(|(voter, _)| *voter);
@@ -162,7 +163,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn receive_found(
+    pub(crate) fn receive_found(
         &mut self,
         now: Time,
         peer: NodeId,
@@ -183,11 +184,11 @@ impl Shard {
             // The greeting tells which group there is.
             Some(_) if self.has_group() => return self.greet(now, peer, false, output),
             Some(id) => {
-                if let Some(founding) = &self.strong.founding
+                if let Some(founding) = &self.strong.voters.founding
                     && founding.charter.id == id
                     && wanted < id
                 {
-                    self.strong.founding = None;
+                    self.strong.voters.founding = None;
                     self.unfound(&id, output);
                     self.consent(charter, output);
                 }
@@ -201,7 +202,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn receive_founded(
+    pub(crate) fn receive_founded(
         &mut self,
         now: Time,
         peer: NodeId,
@@ -219,7 +220,7 @@ impl Shard {
                 (true, false) => {}
             }
         }
-        let Some(founding) = &mut self.strong.founding else { return };
+        let Some(founding) = &mut self.strong.voters.founding else { return };
         if founding.charter.id == id {
             founding.waits_for.remove(&peer);
             if founding.waits_for.is_empty() {
@@ -228,13 +229,13 @@ impl Shard {
         } else if id < founding.charter.id {
             // Whoever wishes for a switch waits for what becomes of the other one.
             let own = founding.charter.id;
-            self.strong.founding = None;
+            self.strong.voters.founding = None;
             self.unfound(&own, output);
         }
     }
 
-    pub(super) fn receive_unfound(&mut self, id: [u8; 16], output: &mut Output) {
-        if self.has_group() || self.strong.founding.is_some() {
+    pub(crate) fn receive_unfound(&mut self, id: [u8; 16], output: &mut Output) {
+        if self.has_group() || self.strong.voters.founding.is_some() {
             return;
         }
         if self.strong.standing.charter.take_if(|charter| charter.id == id).is_some() {

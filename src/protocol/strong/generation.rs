@@ -42,28 +42,28 @@ pub(crate) struct BackupSource {
 
 /// What the latest handshake of each peer said.
 #[derive(Debug, Default)]
-pub(super) struct Generations {
-    pub(super) peers: BTreeMap<NodeId, Seen>,
+pub(crate) struct Generations {
+    pub(crate) peers: BTreeMap<NodeId, Seen>,
     /// Since when this process has been merging the survivors' data.
-    pub(super) merging_since: Option<Time>,
+    pub(crate) merging_since: Option<Time>,
     /// The last warning that was logged.
     warned: Option<String>,
 }
 
 #[derive(Debug)]
-pub(super) struct Seen {
-    pub(super) relation: Relation,
-    pub(super) is_superseded: bool,
+pub(crate) struct Seen {
+    pub(crate) relation: Relation,
+    pub(crate) is_superseded: bool,
     number: u32,
-    pub(super) epoch: Epoch,
+    pub(crate) epoch: Epoch,
     /// The peer's place among the voters, if it has lost that voter's records.
-    pub(super) lost_vote: Option<Voter>,
+    pub(crate) lost_vote: Option<Voter>,
     /// What the peer held once it had joined the running recovery.
-    pub(super) held: Option<VersionVector>,
+    pub(crate) held: Option<VersionVector>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Relation {
+pub(crate) enum Relation {
     Same,
     /// This node moves to the peer's generation.
     Join,
@@ -191,12 +191,17 @@ impl Shard {
 
     /// Whether the cluster was recovered without this node.
     pub(crate) fn is_superseded(&self) -> bool {
-        self.strong.standing.lineage.superseded_by.is_some()
+        self.strong.standing.is_superseded()
     }
 
     /// Whether a peer belongs to another generation.
     pub(crate) fn is_foreign(&self, peer: NodeId) -> bool {
-        self.strong.generations.peers.get(&peer).is_some_and(|it| it.relation == Relation::Foreign)
+        self.strong
+            .voters
+            .generations
+            .peers
+            .get(&peer)
+            .is_some_and(|it| it.relation == Relation::Foreign)
     }
 
     /// What the operator has to do about nodes of different generations.
@@ -211,7 +216,7 @@ impl Shard {
             ));
         }
         let foreign = self.gossip.peers().ids().filter(|peer| self.is_foreign(*peer));
-        let foreign = foreign.filter_map(|peer| self.strong.generations.peers.get(&peer));
+        let foreign = foreign.filter_map(|peer| self.strong.voters.generations.peers.get(&peer));
         let (theirs, is_superseded) = foreign.map(|it| (it.number, it.is_superseded)).max()?;
         if is_superseded && theirs >= ours {
             return Some("this node does not join peers that a recovery has left behind; it needs a link to a \
@@ -240,7 +245,7 @@ impl Shard {
     }
 
     /// Retires the members of the backed-up cluster at the first start of a restored directory.
-    pub(in crate::protocol) fn retire_backed_up_members(&mut self, output: &mut Output) {
+    pub(crate) fn retire_backed_up_members(&mut self, output: &mut Output) {
         if std::mem::take(&mut self.strong.standing.lineage.has_old_roster) {
             for node in self.members_without(&[self.state.config.node]) {
                 self.retire(Time::START, node, output);
@@ -250,16 +255,16 @@ impl Shard {
     }
 
     /// Whether a consensus message that a peer sent in `epoch` belongs to this generation.
-    pub(super) fn shares_generation(&self, peer: NodeId, epoch: Epoch) -> bool {
+    pub(crate) fn shares_generation(&self, peer: NodeId, epoch: Epoch) -> bool {
         let generation = &self.strong.standing.lineage.generation;
-        match self.strong.generations.peers.get(&peer) {
+        match self.strong.voters.generations.peers.get(&peer) {
             Some(seen) => seen.relation == Relation::Same && epoch >= generation.epoch,
             None => generation.kind == Kind::Original || peer == self.state.config.node,
         }
     }
 
     /// Compares generations in a handshake, and returns whether the rest of it counts.
-    pub(in crate::protocol) fn meet_generation(
+    pub(crate) fn meet_generation(
         &mut self,
         now: Time,
         (peer, epoch): (NodeId, Epoch),
@@ -305,25 +310,25 @@ impl Shard {
 
     fn remember(&mut self, peer: NodeId, seen: Seen) {
         let may_warn = seen.relation == Relation::Foreign || self.is_superseded();
-        let peers = &mut self.strong.generations.peers;
+        let peers = &mut self.strong.voters.generations.peers;
         if peers.len() >= MEMBERS_MAX {
             peers.retain(|peer, _| self.gossip.peers().live(*peer).is_some());
         }
         peers.insert(peer, seen);
         if may_warn
             && let Some(warning) = self.generation_warning()
-            && self.strong.generations.warned.as_ref() != Some(&warning)
+            && self.strong.voters.generations.warned.as_ref() != Some(&warning)
         {
-            self.strong.generations.warned = Some(warning.clone());
+            self.strong.voters.generations.warned = Some(warning.clone());
             self.state.notify(Notice::Warning(warning));
         }
     }
 
     /// Moves this node to another generation. Every link needs a new handshake.
-    pub(super) fn join_generation(&mut self, now: Time, lineage: Lineage, output: &mut Output) {
+    pub(crate) fn join_generation(&mut self, now: Time, lineage: Lineage, output: &mut Output) {
         self.state.notify(Notice::Info(format!("joined generation {}", lineage.generation.number)));
         self.strong.standing.lineage = lineage;
-        for seen in self.strong.generations.peers.values_mut() {
+        for seen in self.strong.voters.generations.peers.values_mut() {
             seen.held = None;
             if seen.relation == Relation::Same {
                 seen.relation = Relation::Pending;

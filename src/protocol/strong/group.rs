@@ -30,8 +30,8 @@ use crate::protocol::store::headroom::Headroom;
 use crate::protocol::wire::ledger::{Charter, ENTRY_BYTES_MAX, Voter};
 use format::{are_decisions, mark_of, orders, unabridge};
 
-pub(super) use format::{Head, Purpose};
-pub(super) use timing::Timing;
+pub(crate) use format::{Head, Purpose};
+pub(crate) use timing::Timing;
 
 mod format;
 mod timing;
@@ -44,7 +44,7 @@ const MEMORY_PER_RECORDED_BYTE: usize = 4;
 
 /// What the log wants done.
 #[derive(Debug)]
-pub(super) enum Done {
+pub(crate) enum Done {
     /// Send to another voter, now.
     Send(Voter, Bytes),
     /// Make durable; [`Group::persisted`] follows.
@@ -74,7 +74,7 @@ pub(super) enum Done {
 
 /// Why the log takes nothing now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Refused {
+pub(crate) enum Refused {
     /// Too much is under way.
     Busy,
     /// An entry is too long.
@@ -93,9 +93,9 @@ struct Unsynced {
 }
 
 /// One voter's part of the log.
-pub(super) struct Group {
+pub(crate) struct Group {
     replica: Replica,
-    pub(super) timing: Timing,
+    pub(crate) timing: Timing,
     /// How much later than it asks the library is woken, because the links are slow.
     lag: Duration,
     voter: Voter,
@@ -141,7 +141,7 @@ impl Group {
     ///
     /// # Errors
     /// When the records are not those of such a voter.
-    pub(super) fn new(
+    pub(crate) fn new(
         charter: &Charter,
         voter: Voter,
         seed: [u8; 32],
@@ -187,54 +187,54 @@ impl Group {
     }
 
     /// Which voter this is.
-    pub(super) fn voter(&self) -> Voter {
+    pub(crate) fn voter(&self) -> Voter {
         self.voter
     }
 
     /// The number of the last record that is durable.
-    pub(super) fn durable(&self) -> u64 {
+    pub(crate) fn durable(&self) -> u64 {
         self.durable
     }
 
     /// The records since the last checkpoint, and the number of the last one.
-    pub(super) fn records(&self) -> (u64, &[Bytes]) {
+    pub(crate) fn records(&self) -> (u64, &[Bytes]) {
         (self.number, &self.records)
     }
 
     /// How many bytes of records there are since the last checkpoint.
-    pub(super) fn records_bytes(&self) -> usize {
+    pub(crate) fn records_bytes(&self) -> usize {
         self.records_bytes
     }
 
     /// The number of slots that were handed out as decided.
-    pub(super) fn decided(&self) -> u64 {
+    pub(crate) fn decided(&self) -> u64 {
         self.replica.emitted_index()
     }
 
     /// The number of slots known to be decided.
-    pub(super) fn committed(&self) -> u64 {
+    pub(crate) fn committed(&self) -> u64 {
         self.replica.commit_index()
     }
 
     /// Puts an entry into the line for the log.
-    pub(super) fn propose(&mut self, now: Time, entry: Bytes) -> Result<(), Refused> {
+    pub(crate) fn propose(&mut self, now: Time, entry: Bytes) -> Result<(), Refused> {
         let result = self.replica.propose(at(now), entry).map(drop).map_err(refused);
         self.drain();
         result
     }
 
     /// The first slot after all of which this voter has recorded anything.
-    pub(super) fn mark(&self) -> u64 {
+    pub(crate) fn mark(&self) -> u64 {
         self.mark.max(self.replica.commit_index())
     }
 
     /// Who votes on `slot`, and on later ones as far as that is known already.
-    pub(super) fn orders(&self, slot: u64) -> impl Iterator<Item = &[Voter]> {
+    pub(crate) fn orders(&self, slot: u64) -> impl Iterator<Item = &[Voter]> {
         self.orders[self.holds(slot)..].iter().map(|(_, voters)| &voters[..])
     }
 
     /// The first of the slots that the same vote on as on `slot`.
-    pub(super) fn since(&self, slot: u64) -> u64 {
+    pub(crate) fn since(&self, slot: u64) -> u64 {
         self.orders[self.holds(slot)].0
     }
 
@@ -244,7 +244,7 @@ impl Group {
     }
 
     /// Whether this voter has a say on `slot`.
-    pub(super) fn votes_on(&self, slot: u64) -> bool {
+    pub(crate) fn votes_on(&self, slot: u64) -> bool {
         self.orders(slot).next().is_some_and(|voters| voters.contains(&self.voter))
     }
 
@@ -252,7 +252,7 @@ impl Group {
     ///
     /// A request that is too far ahead has the library catch up, and is dropped. Whoever takes over from a dead primary
     /// would wait until it asks again; so the request is handed in once more when this voter is so far.
-    pub(super) fn receive(&mut self, now: Time, bytes: Bytes) {
+    pub(crate) fn receive(&mut self, now: Time, bytes: Bytes) {
         if let Purpose::Request(slot) | Purpose::SlowRequest(slot) = Purpose::of(&bytes)
             && slot >= self.committed() + self.timing.slots_recorded()
         {
@@ -269,7 +269,7 @@ impl Group {
     }
 
     /// All records up to this number are durable.
-    pub(super) fn persisted(&mut self, now: Time, number: u64) -> Vec<Done> {
+    pub(crate) fn persisted(&mut self, now: Time, number: u64) -> Vec<Done> {
         let mut done = Vec::new();
         while self.waiting.front().is_some_and(|first| first.number <= number) {
             let Some(Unsynced { number, id, then }) = self.waiting.pop_front() else {
@@ -288,7 +288,7 @@ impl Group {
     /// Whoever the log has not taken in yet yields to those that vote. They do not believe it when it says what
     /// is decided, and if it was always the first to drive what has stalled, they would never come to do anything
     /// else.
-    pub(super) fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         let deadline =
             self.replica.next_deadline().map(|deadline| Time::from_nanos(deadline.0) + self.lag);
         if self.is_needed {
@@ -299,12 +299,12 @@ impl Group {
     }
 
     /// Adapts the timers to the links as they are now.
-    pub(super) fn retime(&mut self, current: Timing) {
+    pub(crate) fn retime(&mut self, current: Timing) {
         self.lag = self.timing.lag(current);
     }
 
     /// Lets time pass.
-    pub(super) fn wake(&mut self, now: Time) {
+    pub(crate) fn wake(&mut self, now: Time) {
         // It fails only if actions were left behind, which `take` never does.
         let result = self.replica.handle_timeout(at(now));
         debug_assert!(result.is_ok(), "{result:?}");
@@ -312,7 +312,7 @@ impl Group {
     }
 
     /// Proposes that these vote from now on.
-    pub(super) fn seat(&mut self, now: Time, voters: &[Voter]) -> Result<(), Refused> {
+    pub(crate) fn seat(&mut self, now: Time, voters: &[Voter]) -> Result<(), Refused> {
         let voters = voters.iter().map(|voter| NodeId(voter.0)).collect();
         let result = self.replica.propose_reconfiguration(at(now), voters, Vec::new());
         self.drain();
@@ -320,23 +320,23 @@ impl Group {
     }
 
     /// How many slots have been handed out since the last checkpoint.
-    pub(super) fn slots_kept(&self) -> u64 {
+    pub(crate) fn slots_kept(&self) -> u64 {
         self.slots
     }
 
     /// Whether enough has come since the last checkpoint to make another.
-    pub(super) fn is_long(&self, slots_max: u64, bytes_max: usize) -> bool {
+    pub(crate) fn is_long(&self, slots_max: u64, bytes_max: usize) -> bool {
         self.slots >= slots_max || self.slots > 0 && self.records_bytes >= bytes_max
     }
 
     /// The state of the log itself, as of the last slot handed out.
-    pub(super) fn core(&self) -> Bytes {
+    pub(crate) fn core(&self) -> Bytes {
         self.replica.core_state()
     }
 
     /// Drops all slots that were handed out: their effects are recorded before what this leaves to be
     /// recorded.
-    pub(super) fn cut(&mut self, now: Time) {
+    pub(crate) fn cut(&mut self, now: Time) {
         let core = self.replica.core_state();
         self.slots = 0;
         if let Some(through) = self.replica.emitted_index().checked_sub(1) {
@@ -348,7 +348,7 @@ impl Group {
 
     /// Goes on from another voter's state before `slot`; says whether that was needed. An error says
     /// that it does not belong to this log.
-    pub(super) fn install(&mut self, now: Time, slot: u64, core: Bytes) -> Result<bool, Refused> {
+    pub(crate) fn install(&mut self, now: Time, slot: u64, core: Bytes) -> Result<bool, Refused> {
         let Some(through) = slot.checked_sub(1) else { return Ok(false) };
         let result = self.replica.install_snapshot(at(now), Slot(through), core);
         self.drain();
@@ -359,7 +359,7 @@ impl Group {
     /// Whom the others forward to, as far as this voter knows.
     ///
     /// The library does not tell; it is read from its state, whose format the pinned version fixes.
-    pub(super) fn primary(&self) -> Option<Voter> {
+    pub(crate) fn primary(&self) -> Option<Voter> {
         orders(&self.core())?
             .into_iter()
             .rev()
@@ -370,13 +370,13 @@ impl Group {
     }
 
     /// Who votes, or is about to.
-    pub(super) fn members(&self) -> Vec<Voter> {
+    pub(crate) fn members(&self) -> Vec<Voter> {
         orders(&self.core()).and_then(|mut orders| orders.pop()).unwrap_or_default().1
     }
 
     /// Whether the others count on this voter: it votes, is about to, or did so on slots that too few of those
     /// who vote now know to be decided.
-    pub(super) fn is_needed(&self) -> bool {
+    pub(crate) fn is_needed(&self) -> bool {
         self.is_needed
     }
 
@@ -414,7 +414,7 @@ impl Group {
     }
 
     /// Takes what is to be done after a call.
-    pub(super) fn take(&mut self, done: &mut Vec<Done>) {
+    pub(crate) fn take(&mut self, done: &mut Vec<Done>) {
         let mut actions = std::mem::take(&mut self.actions);
         for action in actions.drain(..) {
             match action {

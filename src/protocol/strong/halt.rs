@@ -13,15 +13,15 @@ use crate::protocol::wire::notice::Notice;
 impl Shard {
     /// Why this shard has stopped and what to do, if it has.
     pub(crate) fn halted(&self) -> Option<&str> {
-        self.strong.halted.as_deref()
+        self.strong.log.halted.as_deref()
     }
 
     /// Stops until the next start.
-    pub(super) fn halt(&mut self, cause: &str) {
-        if let Some(group) = self.strong.group.take() {
+    pub(crate) fn halt(&mut self, cause: &str) {
+        if let Some(group) = self.strong.log.group.take() {
             // A snapshot that is taken from now on must still contain them.
             let (number, records) = group.records();
-            self.strong.recovered = (number, records.to_vec());
+            self.strong.log.recovered = (number, records.to_vec());
         }
         let reason = format!(
             "this node has stopped: {cause}. Another version of Quorumor may have written that. The \
@@ -29,23 +29,23 @@ impl Shard {
              nodes are healthy, you can instead move the directory away and start with an empty one"
         );
         self.state.notify(Notice::Error(reason.clone()));
-        self.strong.halted = Some(reason);
+        self.strong.log.halted = Some(reason);
         self.publish_availability();
     }
 
     /// Handles an input after a halt. Requests that were under way time out as usual.
-    pub(in crate::protocol) fn handle_halted(&mut self, input: &Input<'_>, output: &mut Output) {
+    pub(crate) fn handle_halted(&mut self, input: &Input<'_>, output: &mut Output) {
         let now = self.state.now();
         if let Input::Request(token, _) = input {
             output.reply.push((*token, Reply::Refused(Refusal::NoQuorum)));
         }
         self.give_up_requests(now, output);
-        self.strong.next = self.strong.requests.waits().then(|| now + super::LOOK_INTERVAL);
+        self.strong.log.next = self.strong.requests.waits().then(|| now + super::LOOK_INTERVAL);
         output.wake = self.next_wake();
     }
 
     /// When a halted shard next looks at the requests that were under way.
-    pub(in crate::protocol) fn halted_deadline(&self) -> Option<Time> {
-        self.strong.next
+    pub(crate) fn halted_deadline(&self) -> Option<Time> {
+        self.strong.log.next
     }
 }

@@ -24,7 +24,7 @@ const BETWEEN: Duration = Duration::from_millis(500);
 
 /// Until when the log's timers stand still.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Still {
+pub(crate) struct Still {
     /// Since when nothing has been decided.
     since: Time,
     until: Time,
@@ -32,26 +32,26 @@ pub(super) struct Still {
 
 impl Shard {
     /// A message of the log is sent or has come.
-    pub(super) fn see_message(&mut self, now: Time, bytes: usize) {
+    pub(crate) fn see_message(&mut self, now: Time, bytes: usize) {
         if bytes <= LARGE_BYTES {
             return;
         }
-        self.strong.still.take_if(|still| still.until + BETWEEN <= now);
-        let still = self.strong.still.get_or_insert(Still { since: now, until: now });
+        self.strong.log.still.take_if(|still| still.until + BETWEEN <= now);
+        let still = self.strong.log.still.get_or_insert(Still { since: now, until: now });
         let until = now + TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
         still.until = still.until.max(until.min(still.since + STILL_MAX));
     }
 
     /// The log has decided something.
-    pub(super) fn see_decision(&mut self, now: Time) {
-        if let Some(still) = &mut self.strong.still {
+    pub(crate) fn see_decision(&mut self, now: Time) {
+        if let Some(still) = &mut self.strong.log.still {
             still.since = now;
         }
     }
 
     /// When the clock matters next to the log.
-    pub(super) fn log_deadline(&self) -> Option<Time> {
-        let deadline = self.strong.group.as_ref()?.deadline()?;
-        Some(self.strong.still.map_or(deadline, |still| deadline.max(still.until)))
+    pub(crate) fn log_deadline(&self) -> Option<Time> {
+        let deadline = self.strong.log.group.as_ref()?.deadline()?;
+        Some(self.strong.log.still.map_or(deadline, |still| deadline.max(still.until)))
     }
 }

@@ -40,9 +40,11 @@ mod driving;
 mod flag;
 mod founding;
 mod generation;
-mod group;
+pub(crate) mod group;
 mod halt;
 mod large;
+pub(crate) mod log;
+mod mode;
 mod orphans;
 mod progress;
 mod reads;
@@ -60,9 +62,10 @@ mod telling;
 #[cfg(test)]
 mod tests;
 mod thrift;
+mod voters;
 mod wishes;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -76,10 +79,14 @@ use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
 #[cfg(test)]
 use crate::protocol::state::Careless;
-use crate::protocol::wire::boundary::{Lane, Output, PUSH_BYTES_MAX};
+#[cfg(test)]
+use crate::protocol::wire::boundary::Lane;
+use crate::protocol::wire::boundary::Output;
+#[cfg(test)]
 use crate::protocol::wire::event::Event;
 use crate::protocol::wire::ledger::{Ledger, Phase};
-use crate::protocol::wire::message::{Message, RoundId};
+#[cfg(test)]
+use crate::protocol::wire::message::Message;
 use crate::protocol::wire::standing::Standing;
 use group::{Group, Head, Purpose};
 use requests::Requests;
@@ -93,7 +100,7 @@ pub use crate::protocol::wire::switch::Start;
 pub use crate::protocol::wire::switch::{SwitchOrder, Switched};
 pub use crate::protocol::wire::word::Knows;
 pub use crate::protocol::wire::word::{StrongEvent, Vote, Word};
-pub(super) use clock::STEP_MILLISECONDS_MIN;
+pub(crate) use clock::STEP_MILLISECONDS_MIN;
 pub(crate) use generation::BackupSource;
 
 pub use recording::LogRecords;
@@ -102,7 +109,7 @@ pub(crate) use restoring::Batch;
 pub use status::{StrongStatus, VoterStatus};
 
 /// How often is looked at what waits: a few times within the time that a client should not notice.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How many slots may pass until the log is cut: as many as a voter can be away without having to be
 /// filled from another's state.
@@ -124,9 +131,6 @@ const PENDING_SLOTS_MAX: usize = 4_096;
 /// And how many bytes of them.
 const PENDING_BYTES_MAX: usize = 64 << 20;
 
-/// How many words may wait for the disk: what is dropped is asked for again.
-const GATED_MAX: usize = 1_024;
-
 /// How requests are answered here now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
@@ -143,97 +147,34 @@ pub enum Posture {
 
 /// Everything about the log and the mode at one member.
 #[derive(Debug, Default)]
-pub(super) struct Strong {
-    pub(super) standing: Standing,
-    group: Option<Group>,
-    /// Records that a start has found, until the group is made of them.
-    recovered: (u64, Vec<Bytes>),
-    /// Why this member has stopped; see `halt`.
-    halted: Option<String>,
-    /// Names this life as a proposer.
-    life: u64,
-    /// Tokens of records that are being made durable, with the record's number.
-    persisting: VecDeque<(u64, u64)>,
-    /// Whether no sync has been asked for the last of them yet.
-    unhurried: bool,
-    /// What is said to members once what was recorded is durable.
-    gated: VecDeque<(u64, NodeId, Word)>,
-    /// Slots that wait until this voter follows again.
-    pending: VecDeque<(u64, Vec<Bytes>)>,
-    pending_bytes: usize,
-    /// How many bytes the slot that is being applied has written so far.
-    slot_bytes: usize,
-    /// Whether a slot of the log is being applied.
-    applying: bool,
-    /// Whether everybody is to be greeted once it has been.
-    greets: bool,
-    requests: Requests,
-    clocks: clock::Clocks,
-    log_time: rewind::LogTime,
-    thrift: thrift::Thrift,
-    /// Whether all that happened before the present epoch is here.
-    ready: bool,
-    /// What was heard of voters: the number of their last record, and how far they have come.
-    heard: BTreeMap<Voter, (u64, u64)>,
-    generations: generation::Generations,
-    founding: Option<founding::Founding>,
-    succession: Option<succession::Succession>,
-    /// For whom the only voter waits, as it was told last.
-    lacking: Vec<NodeId>,
-    drive: Option<switch::Drive>,
-    wishes: wishes::Wishes,
-    starting: start::Starting,
-    fencing: switch::Fencing,
-    orphans: orphans::Orphans,
-    /// When to look next.
-    next: Option<Time>,
+pub(crate) struct Strong {
+    pub(crate) standing: Standing,
+    pub(crate) log: log::Log,
+    pub(crate) requests: Requests,
+    pub(crate) orphans: orphans::Orphans,
+    pub(crate) voters: voters::Voters,
+    pub(crate) switch: mode::Switch,
     /// See [`Config::hesitates`](crate::protocol::model::config::Config::hesitates).
     hesitates_until: Option<Time>,
-    /// When this voter last asked for another's state.
-    asked_state: Option<Time>,
-    /// Since when this voter needs another's state.
-    lags_since: Option<Time>,
-    asked_seat: Option<Time>,
-    /// The voters that cannot be reached, and since when.
-    away: BTreeMap<NodeId, Time>,
-    /// While a large message of the log is on its way.
-    still: Option<large::Still>,
-    /// When a voter last gave up its seat.
-    unseated: Option<Time>,
-    /// How many slots had been applied when the seats last changed, as far as that was since the start.
-    seated_at: u64,
-    /// How many slots the other voters were last told to be applied here, and when.
-    told: (u64, Option<Time>),
-    primary: Option<Voter>,
-    /// Voters that have greeted since the start: they would have said if this one had forgotten
-    /// anything.
-    greeted: BTreeSet<NodeId>,
-    /// Whether the standing has changed and is to be recorded.
-    changed: bool,
-    /// How many slots others are known to have applied.
-    ahead: u64,
-    /// How many were applied here when others were known to have more, and since when it is no more.
-    stuck: Option<(u64, Time)>,
-    /// The strong epoch of which was looked whether all counts that is here.
-    judged: Option<Epoch>,
 }
 
 impl Strong {
     /// With what a start has found.
-    pub(super) fn risen(
+    pub(crate) fn risen(
         standing: Standing,
         recovered: (u64, Vec<Bytes>),
         orphans: BTreeMap<Dot, Orphan>,
     ) -> Self {
-        Self { standing, recovered, orphans: orphans::Orphans::of(orphans), ..Self::default() }
+        let (log, orphans) = (log::Log::of(recovered), orphans::Orphans::of(orphans));
+        Self { standing, log, orphans, ..Self::default() }
     }
 
-    fn ledger(&self) -> &Ledger {
+    pub(crate) fn ledger(&self) -> &Ledger {
         &self.standing.ledger
     }
 
     /// The epoch that a start begins in.
-    pub(super) fn epoch(&self) -> Epoch {
+    pub(crate) fn epoch(&self) -> Epoch {
         self.standing.ledger.epoch
     }
 }
@@ -243,7 +184,10 @@ impl Shard {
     pub fn posture(&self) -> Posture {
         let standing = &self.strong.standing;
         let ledger = &standing.ledger;
-        if self.strong.halted.is_some() || standing.fenced > ledger.epoch || self.is_superseded() {
+        if self.strong.log.halted.is_some()
+            || standing.fenced > ledger.epoch
+            || self.is_superseded()
+        {
             return Posture::Held;
         }
         match ledger.mode() {
@@ -252,14 +196,14 @@ impl Shard {
             Mode::Strong if standing.sits(ledger) && ledger.seats.len() == 1 => Posture::Held,
             // It votes again as soon as enough others have greeted.
             Mode::Strong
-                if self.strong.group.is_none() && standing.seated && standing.following =>
+                if self.strong.log.group.is_none() && standing.seated && standing.following =>
             {
                 Posture::Held
             }
             Mode::Strong => Posture::Forward,
             // Eventual mode is about to end, and a write of a member without a fence would not count.
             Mode::Eventual if ledger.phase != Phase::Settled => Posture::Held,
-            Mode::Eventual if !self.strong.ready => Posture::Held,
+            Mode::Eventual if !self.strong.log.ready => Posture::Held,
             // Which mode holds it may have forgotten.
             Mode::Eventual
                 if self.state.doubted && standing.charter.is_some() && !self.follows() =>
@@ -275,10 +219,8 @@ impl Shard {
 
     /// Whether this voter hears what becomes of all that it puts to the log now: not if it is about to vote no
     /// longer, and not yet if slots are to come that the log does not tell it.
-    fn hears_what_it_puts(&self) -> bool {
-        let standing = &self.strong.standing;
-        let votes = |group: &Group| group.votes_on(standing.ledger.slot);
-        self.strong.group.as_ref().is_some_and(votes) && standing.sits(&standing.ledger)
+    pub(crate) fn hears_what_it_puts(&self) -> bool {
+        self.strong.log.hears_what_it_puts(&self.strong.standing)
     }
 
     /// How writes are ordered.
@@ -291,8 +233,8 @@ impl Shard {
     }
 
     /// Whether this voter applies what the log decides.
-    pub(super) fn follows(&self) -> bool {
-        self.strong.group.is_some() && self.strong.standing.following
+    pub(crate) fn follows(&self) -> bool {
+        self.strong.log.follows(&self.strong.standing)
     }
 
     /// Whether this voter takes the log's writes from the log only: also while it waits to vote again.
@@ -301,19 +243,12 @@ impl Shard {
     }
 
     /// Sends a word to a member, behind the decisions that were held back for it.
-    pub(super) fn say(&mut self, to: NodeId, word: Word, output: &mut Output) {
-        for word in self.strong.thrift.take_decisions(to).chain([word]) {
-            let message = Message::Strong(Box::new(word));
-            let lane = match message.bytes() > PUSH_BYTES_MAX {
-                true => Lane::Exchange { round: RoundId(self.state.rng.u64(..)), last: true },
-                false => Lane::Vote,
-            };
-            self.state.sender().send(to, lane, message, output);
-        }
+    pub(crate) fn say(&mut self, to: NodeId, word: Word, output: &mut Output) {
+        self.strong.log.say(&mut self.state, to, word, output);
     }
 
     /// Says a word to a member, which may be this one.
-    fn say_or_hear(&mut self, now: Time, to: NodeId, word: Word, output: &mut Output) {
+    pub(crate) fn say_or_hear(&mut self, now: Time, to: NodeId, word: Word, output: &mut Output) {
         match to == self.state.config.node {
             true => {
                 let from = (self.state.config.origin, self.state.epoch);
@@ -324,24 +259,19 @@ impl Shard {
     }
 
     /// Says a word once everything recorded so far is durable.
-    fn say_durably(&mut self, now: Time, to: NodeId, word: Word, output: &mut Output) {
-        if !self.state.keeps_records() {
-            return self.say_or_hear(now, to, word, output);
+    pub(crate) fn say_durably(&mut self, now: Time, to: NodeId, word: Word, output: &mut Output) {
+        match self.state.keeps_records() {
+            true => self.strong.log.say_durably(&mut self.state, to, word, output),
+            false => self.say_or_hear(now, to, word, output),
         }
-        if self.strong.gated.len() >= GATED_MAX {
-            return;
-        }
-        output.append.urgent = true;
-        let token = self.state.be_told(output);
-        self.strong.gated.push_back((token, to, word));
     }
 
-    pub(super) fn tell_strong(&self, event: StrongEvent, output: &mut Output) {
-        output.events.push(Event::Strong(Box::new(event)));
+    pub(crate) fn tell_strong(&self, event: StrongEvent, output: &mut Output) {
+        output.tell_strong(event);
     }
 
     /// Takes in what a member says.
-    pub(super) fn receive_word(
+    pub(crate) fn receive_word(
         &mut self,
         now: Time,
         peer: NodeId,
@@ -373,9 +303,9 @@ impl Shard {
                     self.ask_greeting(now, peer, output);
                 }
                 self.see_message(now, bytes.len());
-                self.strong.thrift.hear(now, peer, Purpose::of(&bytes));
+                self.strong.log.thrift.hear(now, peer, Purpose::of(&bytes));
                 let follows = self.follows();
-                match &mut self.strong.group {
+                match &mut self.strong.log.group {
                     // The message is as good as lost: the log waits for this voter, or goes on without it.
                     Some(group) if !follows && group.records_bytes() > RECORDS_BYTES_MAX => {}
                     Some(group) if group.voter() == to => group.receive(now, bytes),
@@ -383,7 +313,7 @@ impl Shard {
                 }
             }
             Word::Applied { from, slot, wall, primary } if self.node_of(from.0) == Some(peer) => {
-                self.strong.clocks.hear(now, peer, wall);
+                self.strong.log.clocks.hear(now, peer, wall);
                 self.hear_of(from, slot);
                 self.hear_of_primary(primary);
             }
@@ -424,23 +354,23 @@ impl Shard {
     }
 
     /// What the log and the mode want after anything has happened.
-    pub(super) fn settle_strong(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn settle_strong(&mut self, now: Time, output: &mut Output) {
         self.begin_voting(now);
         self.advance_log(now, output);
-        if self.strong.halted.is_some() {
+        if self.strong.log.halted.is_some() {
             return;
         }
         self.settle_thrift(now, output);
         self.settle_ready();
         self.settle_hesitation(now);
         self.settle_posture(now, output);
-        if self.strong.next.is_some_and(|at| at <= now) {
-            self.strong.next = None;
+        if self.strong.log.next.is_some_and(|at| at <= now) {
+            self.strong.log.next = None;
             self.look(now, output);
             self.advance_log(now, output);
         }
-        if self.strong.next.is_none() && self.has_to_look() {
-            self.strong.next = Some(now + LOOK_INTERVAL);
+        if self.strong.log.next.is_none() && self.has_to_look() {
+            self.strong.log.next = Some(now + LOOK_INTERVAL);
         }
     }
 
@@ -466,22 +396,23 @@ impl Shard {
             self.advance_log(now, output);
         }
         self.send_forwarded(now, output);
-        if self.strong.next.is_none() && self.has_to_look() {
-            self.strong.next = Some(now + LOOK_INTERVAL);
+        if self.strong.log.next.is_none() && self.has_to_look() {
+            self.strong.log.next = Some(now + LOOK_INTERVAL);
         }
     }
 
     /// Looks at what waits with every round as well: there may be a seat to be taken.
-    pub(super) fn strong_round(&mut self, now: Time) {
+    pub(crate) fn strong_round(&mut self, now: Time) {
         if self.has_group() {
-            self.strong.next = Some(now);
+            self.strong.log.next = Some(now);
         }
     }
 
-    pub(super) fn strong_deadline(&self) -> Option<Time> {
+    pub(crate) fn strong_deadline(&self) -> Option<Time> {
         let strong = &self.strong;
         let hesitates = self.state.config.hesitates.and(strong.hesitates_until);
-        let deadlines = [self.log_deadline(), strong.thrift.deadline(), strong.next, hesitates];
+        let deadlines =
+            [self.log_deadline(), strong.log.thrift.deadline(), strong.log.next, hesitates];
         deadlines.into_iter().flatten().min()
     }
 
@@ -497,25 +428,18 @@ impl Shard {
         let strong = &self.strong;
         let votes = strong.standing.voter.is_some();
         strong.requests.waits()
-            || strong.founding.is_some()
-            || self.is_bereft()
-            || self.is_recovering()
-            || strong.drive.is_some()
-            || strong.wishes.waits()
-            || strong.fencing.waits()
+            || self.switch_waits()
             || votes
                 && (!strong.standing.following || strong.standing.ledger.phase != Phase::Settled)
-            || !strong.ready
+            || !strong.log.ready
             || strong.standing.ledger.seat_of(self.state.config.node) != strong.standing.voter
             || self.is_starting()
-            || self.is_flag_pending()
-            || self.awaits_strong()
             || strong.orphans.waits() && strong.standing.ledger.mode() == Mode::Strong
             || strong.standing.left_out
             || self.is_behind()
-            || strong.log_time.is_ahead()
-            || strong.unhurried
-            || strong.group.is_some() && strong.told.0 != strong.standing.ledger.slot
+            || strong.log.log_time.is_ahead()
+            || strong.log.unhurried
+            || strong.log.group.is_some() && strong.log.told.0 != strong.standing.ledger.slot
     }
 
     /// Looks at what waits.
@@ -542,8 +466,8 @@ impl Shard {
         self.look_at_log_time(now, output);
         self.look_at_orphans(now, output);
         self.look_at_what_was_left_out(now, output);
-        if let Some(group) = &self.strong.group {
-            self.strong.primary = group.primary();
+        if let Some(group) = &self.strong.log.group {
+            self.strong.log.primary = group.primary();
         }
         self.send_forwarded(now, output);
     }
@@ -565,7 +489,7 @@ impl Shard {
         ledger.slot = 0;
         let charter = charter.clone();
         let nothing = (0, Vec::new());
-        self.strong.group =
+        self.strong.log.group =
             Group::new(&charter, voter, [7; 32], nothing, now, self.link_timing()).ok();
     }
 
@@ -573,13 +497,13 @@ impl Shard {
     fn begin_voting(&mut self, now: Time) {
         let standing = &self.strong.standing;
         let (None, None, Some(charter), Some(voter)) =
-            (&self.strong.halted, &self.strong.group, &standing.charter, standing.voter)
+            (&self.strong.log.halted, &self.strong.log.group, &standing.charter, standing.voter)
         else {
             return;
         };
         // Who has spoken before waits until enough others have told what they have heard of it.
-        let speaks_again = self.strong.recovered.0 > 0;
-        if speaks_again && self.strong.greeted.len() + 1 < standing.ledger.majority() {
+        let speaks_again = self.strong.log.recovered.0 > 0;
+        if speaks_again && self.strong.log.greeted.len() + 1 < standing.ledger.majority() {
             return;
         }
         let mut seed = [0; 32];
@@ -591,43 +515,40 @@ impl Shard {
             charter,
             voter,
             seed,
-            self.strong.recovered.clone(),
+            self.strong.log.recovered.clone(),
             now,
             self.link_timing(),
         ) {
             Ok(group) => {
-                self.strong.recovered = (0, Vec::new());
-                self.strong.group = Some(group);
-                self.strong.life = self.state.rng.u64(..);
+                self.strong.log.recovered = (0, Vec::new());
+                self.strong.log.group = Some(group);
+                self.strong.log.life = self.state.rng.u64(..);
             }
             Err(error) => self.halt(&format!("it cannot read its consensus records ({error})")),
         }
     }
 
     /// Whether this voter is the primary, as far as it knows.
-    pub(super) fn is_primary(&self) -> bool {
-        self.strong.primary.is_some() && self.strong.primary == self.strong.standing.voter
+    pub(crate) fn is_primary(&self) -> bool {
+        self.strong.log.primary.is_some() && self.strong.log.primary == self.strong.standing.voter
     }
 
     /// The peers that get the log's writes by push: members that do not vote.
-    pub(super) fn learners(&self) -> Arc<[NodeId]> {
+    pub(crate) fn learners(&self) -> Arc<[NodeId]> {
         let seats = &self.strong.ledger().seats;
         let votes = |peer: &NodeId| seats.values().any(|node| node == peer);
         self.gossip.peers().receivers().filter(|peer| !votes(peer)).collect()
     }
 
     /// Where a voter sits.
-    fn node_of(&self, voter: Voter) -> Option<NodeId> {
-        let standing = &self.strong.standing;
-        let seat = standing.ledger.seats.get(&voter);
-        let first = || standing.charter.as_ref().and_then(|charter| charter.voters.get(&voter));
-        seat.or_else(first).or_else(|| standing.guests.get(&voter)).copied()
+    pub(crate) fn node_of(&self, voter: Voter) -> Option<NodeId> {
+        self.strong.standing.node_of(voter)
     }
 }
 
 impl Strong {
     /// About how much memory the orphans take.
-    pub(super) fn orphan_bytes(&self) -> usize {
+    pub(crate) fn orphan_bytes(&self) -> usize {
         self.orphans.memory_bytes()
     }
 }

@@ -56,7 +56,7 @@ const VERDICTS_MAX: usize = 4_096;
 
 /// The orphans that this member keeps.
 #[derive(Debug, Default)]
-pub(super) struct Orphans {
+pub(crate) struct Orphans {
     kept: BTreeMap<Dot, Orphan>,
     /// What these come to in records.
     bytes: usize,
@@ -76,7 +76,7 @@ pub(super) struct Orphans {
 }
 
 impl Orphans {
-    pub(super) fn of(kept: BTreeMap<Dot, Orphan>) -> Self {
+    pub(crate) fn of(kept: BTreeMap<Dot, Orphan>) -> Self {
         let mut orphans = Self::default();
         kept.into_values().for_each(|orphan| orphans.keep(orphan));
         orphans
@@ -115,12 +115,12 @@ impl Orphans {
         })
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.kept.len()
     }
 
     /// Whether any is still to be offered.
-    pub(super) fn waits(&self) -> bool {
+    pub(crate) fn waits(&self) -> bool {
         !self.open.is_empty()
     }
 
@@ -188,7 +188,7 @@ impl Shard {
     }
 
     /// Keeps writes that do not count, and tells of all of them at once.
-    pub(in crate::protocol) fn keep_orphans(
+    pub(crate) fn keep_orphans(
         &mut self,
         left_out: Vec<(Stamp, Dot, CellWrite)>,
         output: &mut Output,
@@ -251,7 +251,7 @@ impl Shard {
     }
 
     /// What becomes of a write that this node has put away; `is_last`: it was the only voter for certain.
-    pub(in crate::protocol) fn fate(&self, stamp: Stamp, dot: Dot, is_last: bool) -> Fate {
+    pub(crate) fn fate(&self, stamp: Stamp, dot: Dot, is_last: bool) -> Fate {
         let ledger = self.strong.ledger();
         match &ledger.opened {
             None => Fate::Anew,
@@ -271,7 +271,7 @@ impl Shard {
     }
 
     /// Offers orphans to the log, or to a voter.
-    pub(super) fn look_at_orphans(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn look_at_orphans(&mut self, now: Time, output: &mut Output) {
         let posture = self.posture();
         let orphans = &mut self.strong.orphans;
         let due = orphans.offered.is_none_or(|at| now.since(at) >= OFFER_INTERVAL);
@@ -305,7 +305,7 @@ impl Shard {
     }
 
     /// A member that does not vote offers orphans.
-    pub(super) fn receive_offer(
+    pub(crate) fn receive_offer(
         &mut self,
         now: Time,
         peer: NodeId,
@@ -335,7 +335,7 @@ impl Shard {
     }
 
     /// A voter says what the log has decided of orphans.
-    pub(super) fn receive_decided(
+    pub(crate) fn receive_decided(
         &mut self,
         peer: NodeId,
         decided: Vec<(Dot, bool)>,
@@ -349,7 +349,7 @@ impl Shard {
     }
 
     /// The log has decided of an orphan, which may be another member's.
-    pub(super) fn orphan_decided(&mut self, dot: Dot, adopted: bool, output: &mut Output) {
+    pub(crate) fn orphan_decided(&mut self, dot: Dot, adopted: bool, output: &mut Output) {
         let orphans = &mut self.strong.orphans;
         orphans.decide(dot, adopted);
         // What it decided first holds.
@@ -381,7 +381,7 @@ impl Shard {
 
 impl Orphans {
     /// About how much memory the kept orphans take.
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes + ORPHAN_MEMORY_EXTRA * self.kept.len()
     }
 }

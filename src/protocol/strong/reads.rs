@@ -33,7 +33,7 @@ const ASK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A question that is under way, and the reads that wait for it.
 #[derive(Debug)]
-pub(super) struct Question {
+pub(crate) struct Question {
     number: u64,
     /// The highest mark that was answered.
     mark: u64,
@@ -41,20 +41,20 @@ pub(super) struct Question {
     /// When it was asked last.
     asked: Time,
     /// When the reads are refused.
-    pub(super) deadline: Time,
-    pub(super) reads: Waiting,
+    pub(crate) deadline: Time,
+    pub(crate) reads: Waiting,
 }
 
 impl Shard {
     /// Asks on behalf of the reads that have gathered; what comes until all of them are answered gathers for the
     /// next question.
-    pub(super) fn ask_marks(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn ask_marks(&mut self, now: Time, output: &mut Output) {
         let requests = &mut self.strong.requests;
         if requests.question.is_some() || requests.reads.is_empty() {
             return;
         }
         let reads = std::mem::take(&mut requests.reads);
-        let Some(group) = &self.strong.group else {
+        let Some(group) = &self.strong.log.group else {
             // It votes no longer.
             return reads
                 .into_iter()
@@ -70,7 +70,7 @@ impl Shard {
     }
 
     /// Asks those that have not answered for some time.
-    pub(super) fn ask_marks_again(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn ask_marks_again(&mut self, now: Time, output: &mut Output) {
         let question = &self.strong.requests.question;
         let interval = ASK_INTERVAL + self.gossip.peers().slack.times(1, now) / 2;
         if question.as_ref().is_some_and(|it| now.since(it.asked) >= interval) {
@@ -79,10 +79,10 @@ impl Shard {
     }
 
     /// Asks all voters that have not answered.
-    pub(super) fn ask_voters(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn ask_voters(&mut self, now: Time, output: &mut Output) {
         let applied = self.strong.ledger().slot;
         let (Some(question), Some(group)) =
-            (&mut self.strong.requests.question, &self.strong.group)
+            (&mut self.strong.requests.question, &self.strong.log.group)
         else {
             return;
         };
@@ -98,7 +98,7 @@ impl Shard {
     }
 
     /// Answers a question.
-    pub(super) fn tell_mark(
+    pub(crate) fn tell_mark(
         &mut self,
         now: Time,
         peer: NodeId,
@@ -106,14 +106,14 @@ impl Shard {
         number: u64,
         output: &mut Output,
     ) {
-        if let Some(group) = self.strong.group.as_ref().filter(|group| group.voter() == to) {
+        if let Some(group) = self.strong.log.group.as_ref().filter(|group| group.voter() == to) {
             let mark = group.mark();
-            self.strong.thrift.attend(now, peer);
+            self.strong.log.thrift.attend(now, peer);
             self.say(peer, Word::Mark { from: to, number, mark }, output);
         }
     }
 
-    pub(super) fn receive_mark(
+    pub(crate) fn receive_mark(
         &mut self,
         peer: NodeId,
         from: Voter,
@@ -135,9 +135,10 @@ impl Shard {
     }
 
     /// Answers the reads that wait for the question, once a majority has answered it and enough is applied.
-    pub(super) fn settle_question(&mut self, output: &mut Output) {
+    pub(crate) fn settle_question(&mut self, output: &mut Output) {
         let applied = self.strong.ledger().slot;
-        let (Some(question), Some(group)) = (&self.strong.requests.question, &self.strong.group)
+        let (Some(question), Some(group)) =
+            (&self.strong.requests.question, &self.strong.log.group)
         else {
             return;
         };
@@ -159,7 +160,7 @@ impl Shard {
     }
 
     /// Answers by what is here.
-    pub(super) fn answer_reads(&mut self, reads: Waiting, output: &mut Output) {
+    pub(crate) fn answer_reads(&mut self, reads: Waiting, output: &mut Output) {
         let wall = self.strong.ledger().wall;
         for (asker, call) in reads {
             let moment = Moment { wall, ..call.moment };

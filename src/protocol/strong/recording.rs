@@ -17,14 +17,12 @@ const PART_BYTES: usize = 1 << 20;
 
 impl Shard {
     /// Records the standing.
-    pub(super) fn record_standing(&self, output: &mut Output) {
-        if self.state.keeps_records() {
-            output.append.standing(&self.strong.standing);
-        }
+    pub(crate) fn record_standing(&self, output: &mut Output) {
+        self.state.record_standing(&self.strong.standing, output);
     }
 
     /// Records how far the ledger has come.
-    pub(super) fn record_applied(&self, output: &mut Output) {
+    pub(crate) fn record_applied(&self, output: &mut Output) {
         if self.state.keeps_records() {
             output.append.applied(self.strong.standing.applied());
         }
@@ -32,7 +30,7 @@ impl Shard {
 
     /// Records what the log wants durable, as one unit: a checkpoint has what all slots under way hold, and
     /// may be more than the journal takes in one piece, but half of one must not replace what was before.
-    pub(super) fn record_group(
+    pub(crate) fn record_group(
         &self,
         number: u64,
         replace: bool,
@@ -53,9 +51,9 @@ impl Shard {
     /// own records of this moment, to be added to it later.
     pub fn export_strong(&self, append: &mut Append) -> LogRecords {
         append.standing(&self.strong.standing);
-        let group = self.strong.group.as_ref().map(Group::records);
+        let group = self.strong.log.group.as_ref().map(Group::records);
         let (number, records): (u64, &[Bytes]) =
-            group.unwrap_or((self.strong.recovered.0, &self.strong.recovered.1));
+            group.unwrap_or((self.strong.log.recovered.0, &self.strong.log.recovered.1));
         LogRecords { number, records: records.to_vec() }
     }
 }
@@ -89,7 +87,7 @@ impl LogRecords {
 }
 
 /// Records of the log in parts of about [`PART_BYTES`], in order; at least one, which may be empty.
-pub(super) fn parts(records: &[Bytes]) -> Vec<&[Bytes]> {
+pub(crate) fn parts(records: &[Bytes]) -> Vec<&[Bytes]> {
     let mut parts = Vec::new();
     let (mut first, mut bytes) = (0, 0);
     for (at, record) in records.iter().enumerate() {

@@ -62,7 +62,7 @@ pub(crate) enum RecoveryRefused {
 }
 
 /// An eventual epoch after `epoch`, and after any that a switch in `epoch` can have led to.
-pub(super) fn epoch_after(epoch: Epoch) -> Epoch {
+pub(crate) fn epoch_after(epoch: Epoch) -> Epoch {
     Epoch(epoch.0.saturating_add(4) & !1)
 }
 
@@ -71,10 +71,16 @@ impl Shard {
     pub(crate) fn plan_recovery(&self, to: Option<Mode>) -> Result<RecoveryPlan, RecoveryRefused> {
         let survivors: Vec<_> = [self.state.config.node].into_iter().chain(self.peers()).collect();
         let merging = self.strong.standing.lineage.merging.as_ref();
-        let is_unmet = |peer| !self.strong.generations.peers.contains_key(&peer);
+        let is_unmet = |peer| !self.strong.voters.generations.peers.contains_key(&peer);
         let is_successor = |peer| {
             self.is_foreign(peer)
-                && self.strong.generations.peers.get(&peer).is_some_and(|it| !it.is_superseded)
+                && self
+                    .strong
+                    .voters
+                    .generations
+                    .peers
+                    .get(&peer)
+                    .is_some_and(|it| !it.is_superseded)
         };
         let is_donor = |peer| self.is_filling() && !self.fills_itself(peer);
         if self.roster.is_leaving() {
@@ -105,7 +111,8 @@ impl Shard {
         output: &mut Output,
     ) -> Result<RecoveryPlan, RecoveryRefused> {
         let plan = self.plan_recovery(to)?;
-        let seen = plan.survivors.iter().filter_map(|it| self.strong.generations.peers.get(it));
+        let seen =
+            plan.survivors.iter().filter_map(|it| self.strong.voters.generations.peers.get(it));
         let latest = seen.map(|seen| seen.epoch).fold(self.state.epoch, Epoch::max);
         let wanted = match self.strong.ledger().wanted {
             0 => u32::try_from(self.state.config.voters).unwrap_or(u32::MAX),
@@ -132,7 +139,7 @@ impl Shard {
     }
 
     /// This node's place among the voters, if it has lost that voter's records.
-    pub(super) fn lost_vote(&self) -> Option<Voter> {
+    pub(crate) fn lost_vote(&self) -> Option<Voter> {
         let seat = self.strong.ledger().seat_of(self.state.config.node);
         seat.filter(|seat| Some(*seat) != self.strong.standing.voter)
     }
@@ -147,7 +154,7 @@ impl Shard {
             return 2 * up > members.len() && !self.is_superseded();
         }
         let votes = |(voter, node): &(&Voter, &NodeId)| {
-            let seen = self.strong.generations.peers.get(node);
+            let seen = self.strong.voters.generations.peers.get(node);
             let lost = [self.lost_vote(), seen.and_then(|seen| seen.lost_vote)];
             is_up(**node) && !lost.contains(&Some(**voter))
         };
@@ -156,7 +163,7 @@ impl Shard {
     }
 
     /// Step 1, if the generation that this node has just joined is a running recovery.
-    pub(super) fn begin_merging(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn begin_merging(&mut self, now: Time, output: &mut Output) {
         let lineage = &self.strong.standing.lineage;
         let Some(merging) = lineage.merging.clone() else { return };
         let epoch = lineage.generation.epoch;
@@ -166,15 +173,13 @@ impl Shard {
         // A flag that was changed earlier must not undo the mode chosen now.
         self.cancel_requests(now, output);
         let strong = &mut self.strong;
-        (strong.founding, strong.succession, strong.primary) = (None, None, None);
-        (strong.ahead, strong.stuck, strong.seated_at) = (0, None, 0);
-        strong.heard.clear();
-        strong.greeted.clear();
-        strong.gated.clear();
-        strong.starting.voting.clear();
-        strong.thrift = Default::default();
-        strong.generations.merging_since = None;
-        strong.next = Some(now);
+        (strong.voters.founding, strong.voters.succession, strong.voters.seated_at) =
+            (None, None, 0);
+        strong.log.reset();
+        strong.switch.starting.voting.clear();
+
+        strong.voters.generations.merging_since = None;
+        strong.log.poll_now(now);
         let standing = &mut strong.standing;
         let (wall, wanted) = (standing.ledger.wall, merging.wanted);
         standing.ledger = Ledger { epoch, wall, wanted, ..Ledger::default() };
@@ -193,16 +198,17 @@ impl Shard {
     }
 
     /// Step 2, at the coordinator.
-    pub(super) fn look_at_recovery(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn look_at_recovery(&mut self, now: Time, output: &mut Output) {
         let merging = self.strong.standing.lineage.merging.clone();
         let Some(merging) = merging.filter(|it| it.coordinator == self.state.config.node) else {
             return;
         };
-        let since = *self.strong.generations.merging_since.get_or_insert(now);
+        let since = *self.strong.voters.generations.merging_since.get_or_insert(now);
         let (mut silent, mut ahead) = (Vec::new(), Vec::new());
         for node in merging.survivors.iter().copied().filter(|node| *node != self.state.config.node)
         {
-            let seen = self.gossip.peers().live(node).and(self.strong.generations.peers.get(&node));
+            let seen =
+                self.gossip.peers().live(node).and(self.strong.voters.generations.peers.get(&node));
             match seen.and_then(|seen| seen.held.as_ref()) {
                 None => silent.push(node),
                 Some(held) if self.fills_itself(node) || self.state.vector.covers(held) => {}
@@ -226,7 +232,8 @@ impl Shard {
         output.append.hold();
         self.end_merging();
         for node in self.members_without(&[self.state.config.node]) {
-            let seen = self.gossip.peers().live(node).and(self.strong.generations.peers.get(&node));
+            let seen =
+                self.gossip.peers().live(node).and(self.strong.voters.generations.peers.get(&node));
             if seen.is_none_or(|seen| seen.relation != Relation::Same) {
                 self.retire(now, node, output);
             }
@@ -238,10 +245,10 @@ impl Shard {
     }
 
     /// Notes that the new log exists. The caller records the standing.
-    pub(super) fn end_merging(&mut self) {
+    pub(crate) fn end_merging(&mut self) {
         if self.strong.standing.lineage.merging.take().is_some() {
             // The operator has chosen the mode; `--consistency` does not bootstrap another.
-            self.strong.wishes.forget_start();
+            self.strong.switch.wishes.forget_start();
             let number = self.generation();
             self.state
                 .notify(Notice::Info(format!("recovery complete: this is generation {number}")));

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::reads::Question;
-use super::{LOOK_INTERVAL, Posture, Voter, group};
+use super::{LOOK_INTERVAL, Posture, group};
 #[cfg(test)]
 use crate::protocol::command::operation;
 use crate::protocol::command::operation::{
@@ -38,7 +38,7 @@ mod passing;
 
 /// How long a request waits until the client is told that its outcome is not known, or that there is
 /// no quorum: longer than any failure of a minority takes.
-pub(super) const PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
 
 /// How many round trips that may take on slow links: forwarding, the wait for a takeover, and a contested slot.
 const ROUND_TRIPS_MAX: u32 = 10;
@@ -58,7 +58,7 @@ const ENTRIES_IN_FLIGHT_MAX: usize = 16;
 const LARGE_ENTRIES_IN_FLIGHT_MAX: usize = 4;
 
 /// The most requests that wait at one member.
-pub(super) const WAITING_MAX: usize = 262_144;
+pub(crate) const WAITING_MAX: usize = 262_144;
 
 /// The most bytes of requests that wait at one member.
 const WAITING_BYTES_MAX: usize = 256 << 20;
@@ -68,7 +68,7 @@ const TAKEN_MAX: usize = 8_192;
 
 /// Who waits for an answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Asker {
+pub(crate) enum Asker {
     /// A client here.
     Client(Token, Shape),
     /// A member that has passed it on, under its number.
@@ -79,7 +79,7 @@ pub(super) enum Asker {
 
 /// What a client's answer looks like.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Shape {
+pub(crate) enum Shape {
     /// As that of an operation.
     Operated,
     /// As that of a plain write.
@@ -87,7 +87,7 @@ pub(super) enum Shape {
 }
 
 /// Requests that wait for the same thing.
-pub(super) type Waiting = Vec<(Asker, Call)>;
+pub(crate) type Waiting = Vec<(Asker, Call)>;
 
 /// About how many bytes each of these takes.
 fn sizes(waiting: &[(Asker, Call)]) -> impl Iterator<Item = usize> {
@@ -106,18 +106,18 @@ fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
 
 /// What waits.
 #[derive(Debug, Default)]
-pub(super) struct Requests {
+pub(crate) struct Requests {
     writes: Waiting,
     /// Whether they are what an entry had no room for.
     writes_left: bool,
-    pub(super) reads: Waiting,
+    pub(crate) reads: Waiting,
     passing: Waiting,
     /// Whether they are what a word to a voter had no room for.
     passing_left: bool,
     held: VecDeque<(Time, Asker, Call)>,
     /// Entries of this voter that are not decided.
     proposed: BTreeMap<u64, Proposed>,
-    pub(super) question: Option<Question>,
+    pub(crate) question: Option<Question>,
     /// What was passed to voters.
     passed: BTreeMap<u64, Passed>,
     /// What was given back, and who has done so since the last of it went out.
@@ -137,7 +137,7 @@ pub(super) struct Requests {
     /// When that was last counted, and how often it was.
     counted: Option<Time>,
     #[cfg(test)]
-    pub(super) counts: usize,
+    pub(crate) counts: usize,
 }
 
 /// The numbers of requests that one member has passed on.
@@ -182,7 +182,7 @@ struct Passed {
 
 impl Requests {
     /// Whether nothing has gathered.
-    pub(super) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.writes.is_empty()
             && self.reads.is_empty()
             && self.passing.is_empty()
@@ -191,17 +191,17 @@ impl Requests {
     }
 
     /// How many writes have gathered.
-    pub(super) fn writes_gathered(&self) -> usize {
+    pub(crate) fn writes_gathered(&self) -> usize {
         self.writes.len()
     }
 
     /// Whether no entry of this voter is under way.
-    pub(super) fn is_answered(&self) -> bool {
+    pub(crate) fn is_answered(&self) -> bool {
         self.proposed.is_empty()
     }
 
     /// Whether anybody waits.
-    pub(super) fn waits(&self) -> bool {
+    pub(crate) fn waits(&self) -> bool {
         !self.writes.is_empty()
             || !self.reads.is_empty()
             || !self.held.is_empty()
@@ -234,15 +234,20 @@ impl Requests {
         }
     }
 
+    /// Asks anew for the reads that wait: what was answered to a former voter counts for nobody else.
+    pub(crate) fn reopen_question(&mut self) {
+        self.reads.extend(self.question.take().into_iter().flat_map(|it| it.reads));
+    }
+
     /// Who waits for this entry.
-    pub(super) fn decided(&mut self, number: u64) -> Option<Vec<Asker>> {
+    pub(crate) fn decided(&mut self, number: u64) -> Option<Vec<Asker>> {
         self.proposed.remove(&number).map(|entry| entry.askers)
     }
 }
 
 impl Shard {
     /// Takes in a client's request if it is not to be answered at once; says whether it did.
-    pub(in crate::protocol) fn defer(
+    pub(crate) fn defer(
         &mut self,
         now: Time,
         token: Token,
@@ -293,7 +298,7 @@ impl Shard {
     }
 
     /// Sends a request on its way, by what holds now.
-    pub(super) fn dispatch(&mut self, now: Time, asker: Asker, call: Call, output: &mut Output) {
+    pub(crate) fn dispatch(&mut self, now: Time, asker: Asker, call: Call, output: &mut Output) {
         let requests = &mut self.strong.requests;
         if let Asker::Peer(peer, _) = asker
             && requests.returns(peer)
@@ -333,13 +338,13 @@ impl Shard {
             }
             Posture::Log => self.strong.requests.reads.push((asker, call)),
         }
-        if self.strong.next.is_none() {
-            self.strong.next = Some(now + LOOK_INTERVAL);
+        if self.strong.log.next.is_none() {
+            self.strong.log.next = Some(now + LOOK_INTERVAL);
         }
     }
 
     /// Sends requests on their way that were in an entry and not done, before those that came after them.
-    pub(super) fn go_on_anew(
+    pub(crate) fn go_on_anew(
         &mut self,
         now: Time,
         undone: impl Iterator<Item = (Asker, Call)>,
@@ -379,17 +384,8 @@ impl Shard {
     }
 
     /// Whether a majority of the voters can be reached, as far as links tell.
-    pub(super) fn has_quorum(&self) -> bool {
-        let ledger = self.strong.ledger();
-        let here = |node: NodeId| {
-            node == self.state.config.node || self.gossip.peers().live(node).is_some()
-        };
-        let up = ledger.seats.values().filter(|node| here(**node)).count();
-        // Who has a seat may not be taken in by the log yet, and who has lost its own may still vote.
-        let may_vote = |voter: &&Voter| self.node_of(**voter).is_none_or(here);
-        let decides = |voters: &[Voter]| 2 * voters.iter().filter(may_vote).count() > voters.len();
-        let mut orders = self.strong.group.iter().flat_map(|group| group.orders(ledger.slot));
-        up >= ledger.majority() && orders.all(decides) && !self.is_bereft() && !self.is_superseded()
+    pub(crate) fn has_quorum(&self) -> bool {
+        self.strong.log.has_quorum(&self.state, self.gossip.peers(), &self.strong.standing)
     }
 
     /// Whether what clients ask can be done, as far as links tell: who does not vote needs one voter only.
@@ -420,7 +416,7 @@ impl Shard {
     }
 
     /// Answers whoever waits.
-    pub(super) fn answer(&mut self, asker: Asker, outcome: Outcome, output: &mut Output) {
+    pub(crate) fn answer(&mut self, asker: Asker, outcome: Outcome, output: &mut Output) {
         let (token, shape) = match asker {
             Asker::Client(token, shape) => (token, shape),
             Asker::Nobody => return,
@@ -452,7 +448,7 @@ impl Shard {
     }
 
     /// Lets go on what was held, in its order, once it may.
-    pub(super) fn settle_posture(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn settle_posture(&mut self, now: Time, output: &mut Output) {
         if self.strong.requests.held.is_empty() || self.posture() == Posture::Held {
             return;
         }
@@ -466,7 +462,7 @@ impl Shard {
     }
 
     /// Proposes what has gathered.
-    pub(super) fn propose_gathered(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn propose_gathered(&mut self, now: Time, output: &mut Output) {
         let depth = self.pipeline_depth();
         // What comes while entries are under way gathers: the fewer they are, the less each costs. Two of
         // them may be decided in any order, so what one leaves over waits until it is decided: a client
@@ -489,7 +485,7 @@ impl Shard {
         self.pass_on(now, output);
     }
 
-    pub(super) fn propose_calls(
+    pub(crate) fn propose_calls(
         &mut self,
         now: Time,
         askers: Vec<Asker>,
@@ -505,7 +501,7 @@ impl Shard {
         let number = requests.next_entry;
         requests.next_entry += 1;
         let calls = self.timed(now, calls);
-        let (by, epoch) = (self.strong.life, self.strong.standing.ledger.epoch);
+        let (by, epoch) = (self.strong.log.life, self.strong.standing.ledger.epoch);
         let entry = Entry::Calls {
             by,
             number,
@@ -515,7 +511,7 @@ impl Shard {
         };
         let entry = entry.encode();
         let bytes = entry.len();
-        let proposed = match &mut self.strong.group {
+        let proposed = match &mut self.strong.log.group {
             Some(group) => group.propose(now, entry.into()),
             None => Err(group::Refused::Stopped),
         };
@@ -570,7 +566,7 @@ impl Shard {
         Vec::new()
     }
 
-    pub(super) fn refuse_all(&mut self, calls: Waiting, refusal: Refusal, output: &mut Output) {
+    pub(crate) fn refuse_all(&mut self, calls: Waiting, refusal: Refusal, output: &mut Output) {
         for (asker, _) in calls {
             self.answer(asker, Outcome::Refused(refusal), output);
         }
@@ -579,7 +575,7 @@ impl Shard {
     // What takes too long.
 
     /// Answers those who have waited too long.
-    pub(super) fn give_up_requests(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn give_up_requests(&mut self, now: Time, output: &mut Output) {
         let has_quorum = self.has_quorum();
         let is_awaited = self.awaits_strong() && !self.is_switching();
         let is_switching = self.strong.ledger().phase != Phase::Settled;

@@ -99,7 +99,7 @@ impl Batch {
         rmp_serde::from_slice(bytes).ok()
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let batch: Self = rmp_serde::from_slice(bytes.strip_prefix(&[TAG])?).ok()?;
         let cells = batch.cells.iter().map(|(_, cell)| cell);
         let is_valid = cells.clone().all(|cell| cell.fits() && !cell.key.is_reserved())
@@ -124,7 +124,7 @@ impl Shard {
     }
 
     /// Applies a decided batch; `None` if no strong epoch is open.
-    pub(super) fn apply_restore(&mut self, batch: &Batch, output: &mut Output) -> Option<Outcome> {
+    pub(crate) fn apply_restore(&mut self, batch: &Batch, output: &mut Output) -> Option<Outcome> {
         let (mut counts, mut written) = (Restored::default(), None);
         for cells in batch.cells.chunk_by(|(_, a), (_, b)| a.key == b.key) {
             let ledger = self.strong.ledger();

@@ -34,7 +34,7 @@ const CONFIRMATION_MAX: Duration = Duration::from_secs(600);
 
 /// What one voter has seen of the log's time.
 #[derive(Debug, Default)]
-pub(super) struct LogTime {
+pub(crate) struct LogTime {
     /// A recent time of the log, and when it was seen.
     anchor: Option<(WallTime, Time)>,
     /// The log's counter when its time last jumped forward, or was first seen.
@@ -47,19 +47,19 @@ pub(super) struct LogTime {
 
 impl LogTime {
     /// The log's time if it had kept running.
-    pub(super) fn running(&self, now: Time) -> Option<WallTime> {
+    pub(crate) fn running(&self, now: Time) -> Option<WallTime> {
         self.anchor.map(|anchor| extrapolate(anchor, now))
     }
 
-    pub(super) fn is_ahead(&self) -> bool {
+    pub(crate) fn is_ahead(&self) -> bool {
         self.ahead_since.is_some()
     }
 }
 
 impl Shard {
     /// Moves the log's time forward to `wall`, if that is later.
-    pub(super) fn advance_log_time(&mut self, now: Time, wall: WallTime) {
-        let (ledger, time) = (&mut self.strong.standing.ledger, &mut self.strong.log_time);
+    pub(crate) fn advance_log_time(&mut self, now: Time, wall: WallTime) {
+        let (ledger, time) = (&mut self.strong.standing.ledger, &mut self.strong.log.log_time);
         if wall <= ledger.wall && time.anchor.is_some() {
             return;
         }
@@ -78,16 +78,16 @@ impl Shard {
     }
 
     /// Proposes a rewind if the log has stayed ahead of the clocks.
-    pub(super) fn look_at_log_time(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn look_at_log_time(&mut self, now: Time, output: &mut Output) {
         let Some(to) = self.clocks_behind_log(now).filter(|_| self.posture() == Posture::Log)
         else {
-            self.strong.log_time.ahead_since = None;
+            self.strong.log.log_time.ahead_since = None;
             return;
         };
         self.advance_log_time(now, to);
-        let time = &self.strong.log_time;
+        let time = &self.strong.log.log_time;
         let (Some(ahead_since), Some(from)) = (time.ahead_since, time.running(now)) else {
-            self.strong.log_time.ahead_since = Some(now);
+            self.strong.log.log_time.ahead_since = Some(now);
             // The voters report their clocks again when they have applied it.
             return self.propose_time(now, to, output);
         };
@@ -97,13 +97,13 @@ impl Shard {
         {
             let ledger = self.strong.ledger();
             let (epoch, rewinds, since) = (ledger.epoch, ledger.rewinds, time.steady_since);
-            self.strong.log_time.ahead_since = Some(now);
-            self.strong.log_time.steady_at = None;
+            self.strong.log.log_time.ahead_since = Some(now);
+            self.strong.log.log_time.steady_at = None;
             self.propose_entry(now, &Entry::Rewind(Rewind { epoch, rewinds, from, to, since }));
         }
     }
 
-    pub(super) fn apply_rewind(&mut self, now: Time, rewind: Rewind, output: &mut Output) {
+    pub(crate) fn apply_rewind(&mut self, now: Time, rewind: Rewind, output: &mut Output) {
         let ledger = &mut self.strong.standing.ledger;
         if (ledger.mode(), ledger.epoch, ledger.rewinds)
             != (Mode::Strong, rewind.epoch, rewind.rewinds)
@@ -114,9 +114,9 @@ impl Shard {
         let old = ledger.wall.max(rewind.from);
         let new = WallTime(old.0 - step);
         (ledger.wall, ledger.rewinds) = (new, ledger.rewinds.wrapping_add(1));
-        self.strong.changed = true;
-        self.strong.log_time = LogTime::default();
-        self.strong.clocks.cap(now, new);
+        self.strong.log.changed = true;
+        self.strong.log.log_time = LogTime::default();
+        self.strong.log.clocks.cap(now, new);
         let adjust = |(deadline, slot): (u64, Slot)| {
             let key = self.state.store.key_at(slot)?;
             let stamp = self.state.store.deadline_stamp(&key)?;

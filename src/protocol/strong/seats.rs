@@ -44,7 +44,7 @@ impl Shard {
     }
 
     /// Whether this member has yet to vote or the voter set is changing, so that stopping a voter is unsafe.
-    pub(in crate::protocol) fn owes_vote(&self) -> bool {
+    pub(crate) fn owes_vote(&self) -> bool {
         let ledger = self.strong.ledger();
 
         // Eventual mode serves without a quorum, and no voter can join then.
@@ -52,7 +52,7 @@ impl Shard {
             return false;
         }
         if !self.votes(self.state.config.node) {
-            let is_changing = !self.strong.starting.voting.iter().eq(ledger.seats.keys());
+            let is_changing = !self.strong.switch.starting.voting.iter().eq(ledger.seats.keys());
             return self.has_free_seat()
                 || ledger.seats.values().any(|node| !self.gossip.is_linked(&self.state, *node))
                 || is_changing;
@@ -63,7 +63,7 @@ impl Shard {
     }
 
     /// Whether this member is linked with a majority of the voters in its ledger.
-    pub(in crate::protocol) fn links_most_voters(&self) -> bool {
+    pub(crate) fn links_most_voters(&self) -> bool {
         let ledger = self.strong.ledger();
         ledger.seats.values().filter(|node| self.gossip.is_linked(&self.state, **node)).count()
             >= ledger.majority()
@@ -106,7 +106,7 @@ impl Shard {
     /// The seat of a voter that this member has not reached for long.
     fn seat_of_away(&self, now: Time) -> Option<Voter> {
         let away = |node: &NodeId| {
-            let since = self.strong.away.get(node);
+            let since = self.strong.voters.away.get(node);
             since.is_some_and(|since| now.since(*since) >= REPLACED_AFTER)
         };
         let mut seats = self.strong.ledger().seats.iter();
@@ -132,14 +132,14 @@ impl Shard {
         let others =
             self.strong.ledger().seats.values().filter(|node| **node != self.state.config.node);
         let away = others.filter(|node| self.gossip.peers().live(**node).is_none());
-        let since = |node: &NodeId| self.strong.away.get(node).copied().unwrap_or(now);
-        self.strong.away = away.map(|node| (*node, since(node))).collect();
+        let since = |node: &NodeId| self.strong.voters.away.get(node).copied().unwrap_or(now);
+        self.strong.voters.away = away.map(|node| (*node, since(node))).collect();
     }
 
     /// Whether the log still counts on this member's vote.
     pub fn has_vote(&self) -> bool {
         self.strong.ledger().seat_of(self.state.config.node).is_some()
-            || self.strong.group.as_ref().is_some_and(super::Group::is_needed)
+            || self.strong.log.group().is_some_and(super::Group::is_needed)
     }
 
     /// The other voters that are away, if without this one too few would be up to decide anything.
@@ -153,18 +153,18 @@ impl Shard {
     }
 
     /// Asks for a seat, if there should be one; and sees to changes that are under way.
-    pub(super) fn look_at_seats(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn look_at_seats(&mut self, now: Time, output: &mut Output) {
         if !self.has_group() || self.state.is_resyncing || self.is_bereft() {
             return;
         }
         self.see_who_is_away(now);
         let is_recent = |at: Option<Time>, pause| at.is_some_and(|at| now.since(at) < pause);
-        if is_recent(self.strong.asked_seat, ASK_INTERVAL)
-            || is_recent(self.strong.unseated, HANDOVER)
+        if is_recent(self.strong.voters.asked_seat, ASK_INTERVAL)
+            || is_recent(self.strong.voters.unseated, HANDOVER)
         {
             return;
         }
-        self.strong.asked_seat = Some(now);
+        self.strong.voters.asked_seat = Some(now);
         self.see_to_seats(now);
         if self.roster.is_leaving() {
             return;
@@ -178,7 +178,7 @@ impl Shard {
         let may_replace = || self.seat_of_gone().or_else(|| self.seat_of_away(now)).is_some();
         let room = self.has_free_seat() || may_replace();
         if own.is_none() && !room {
-            if self.strong.group.as_ref().is_some_and(|group| !group.is_needed()) {
+            if self.strong.log.group().is_some_and(|group| !group.is_needed()) {
                 // Somebody else was seated: without a seat the log tells it nothing.
                 self.forget_voter(StrongEvent::Unseated, output);
             }
@@ -212,7 +212,7 @@ impl Shard {
             return;
         }
         let ledger = self.strong.ledger();
-        let Some(mut members) = self.strong.group.as_ref().map(super::Group::members) else {
+        let Some(mut members) = self.strong.log.group().map(super::Group::members) else {
             return;
         };
         if !self.sees_to_seats(&members) {
@@ -227,12 +227,12 @@ impl Shard {
         // Without whoever is taken in nothing may be decided any more: it has to be there, under this number, and to
         // know of its seat.
         let knows = |voter: &Voter| {
-            let heard = self.strong.heard.get(voter);
-            heard.is_some_and(|(_, applied)| *applied >= self.strong.seated_at)
+            let heard = self.strong.log.heard(*voter);
+            heard.is_some_and(|(_, applied)| applied >= self.strong.voters.seated_at)
         };
         let mut joining = ledger.seats.iter().filter(|(voter, _)| !members.contains(voter));
         let absent = joining.find(|(voter, _)| !knows(voter)).map(|(voter, node)| (*voter, *node));
-        let Some(group) = &mut self.strong.group else { return };
+
         members.sort_unstable();
         if let Some((voter, node)) = absent {
             if self.gossip.peers().live(node).is_none() {
@@ -241,7 +241,7 @@ impl Shard {
         } else if members != seats {
             // If a change is under way it is tried again. Those who vote then must be able to decide something.
             if can_decide {
-                let _ = group.seat(now, &seats);
+                self.strong.log.seat(now, &seats);
             }
         } else if too_many
             && can_decide
@@ -267,7 +267,7 @@ impl Shard {
             return None;
         }
         let mut others = seats.iter().filter(|(voter, node)| {
-            **node != self.state.config.node && Some(**voter) != self.strong.primary
+            **node != self.state.config.node && Some(**voter) != self.strong.log.primary()
         });
         let is_down = |(_, node): &(&Voter, &NodeId)| self.gossip.peers().live(**node).is_none();
         let last = others.clone().next_back();
@@ -275,7 +275,7 @@ impl Shard {
         other.or_else(|| ledger.seat_of(self.state.config.node))
     }
 
-    pub(super) fn receive_seat(
+    pub(crate) fn receive_seat(
         &mut self,
         now: Time,
         peer: NodeId,
@@ -290,7 +290,7 @@ impl Shard {
         if !self.follows() || ledger.phase != Phase::Settled || ledger.seats.contains_key(&voter) {
             return;
         }
-        let Some(group) = &self.strong.group else { return };
+        let Some(group) = &self.strong.log.group else { return };
         let mut members = group.members();
         members.sort_unstable();
         if !members.iter().eq(ledger.seats.keys()) {
@@ -324,7 +324,7 @@ impl Shard {
         self.propose_seats(now, leaves.into_iter().chain([(voter, Some(peer))]).collect());
     }
 
-    pub(super) fn apply_seats(
+    pub(crate) fn apply_seats(
         &mut self,
         now: Time,
         changes: &[(Voter, Option<NodeId>)],
@@ -341,45 +341,26 @@ impl Shard {
             return;
         }
         standing.ledger.seatings += 1;
-        self.see_own_seat();
+        self.strong.standing.see_own_seat();
         // Whose seat another one takes at once is gone, or has forgotten what it had put to the log.
         let is_given_up = changes.iter().all(|(_, node)| node.is_none());
-        self.strong.unseated = is_given_up.then_some(now);
-        self.strong.seated_at = self.strong.ledger().slot;
-        self.strong.changed = true;
-        self.strong.asked_seat = None;
-        self.strong.next = Some(now);
+        self.strong.voters.unseated = is_given_up.then_some(now);
+        self.strong.voters.seated_at = self.strong.ledger().slot;
+        self.strong.log.note_changed();
+        self.strong.voters.asked_seat = None;
+        self.strong.log.poll_now(now);
         self.tell_ledger(now, output);
     }
 
-    /// Takes note if this member is in its seat.
-    pub(super) fn see_own_seat(&mut self) {
-        let standing = &mut self.strong.standing;
-        standing.seated |= standing.sits(&standing.ledger);
-    }
-
     /// These vote from now on.
-    pub(super) fn seated(&mut self, voters: &[Voter], output: &mut Output) {
+    pub(crate) fn seated(&mut self, voters: &[Voter], output: &mut Output) {
         let nodes = voters.iter().filter_map(|voter| self.node_of(*voter)).collect();
         self.tell_strong(StrongEvent::Seated { nodes }, output);
     }
 
     /// Never speaks under its number again, and tells why.
-    pub(super) fn forget_voter(&mut self, why: StrongEvent, output: &mut Output) {
-        self.strong.standing.forget_voter();
-        let number =
-            self.strong.group.as_ref().map_or(self.strong.recovered.0, |it| it.records().0);
-        self.strong.group = None;
-        self.strong.recovered = (number + 1, Vec::new());
-        self.strong.pending.clear();
-        self.strong.persisting.clear();
-        // What was answered to the voter that it was counts for nobody else.
-        let question = self.strong.requests.question.take();
-        self.strong.requests.reads.extend(question.into_iter().flat_map(|it| it.reads));
-        if self.state.keeps_records() {
-            output.append.group(number + 1, true, &[]);
-        }
-        self.record_standing(output);
-        self.tell_strong(why, output);
+    pub(crate) fn forget_voter(&mut self, why: StrongEvent, output: &mut Output) {
+        self.strong.requests.reopen_question();
+        self.strong.log.forget_voter(&self.state, &mut self.strong.standing, why, output);
     }
 }

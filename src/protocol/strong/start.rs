@@ -30,13 +30,13 @@ const RETRY_DOUBLINGS_MAX: u32 = 6;
 
 /// What a member remembers of the start of its cluster.
 #[derive(Debug, Default)]
-pub(super) struct Starting {
+pub(crate) struct Starting {
     /// Whether somebody has asked to do without strong mode.
-    pub(super) is_declined: bool,
+    pub(crate) is_declined: bool,
     /// The advice about the flag that was logged last.
-    pub(super) advice: String,
+    pub(crate) advice: String,
     /// Who votes in the log, by the last handshake of a voter.
-    pub(super) voting: BTreeSet<super::Voter>,
+    pub(crate) voting: BTreeSet<super::Voter>,
     /// Since when this member awaits strong mode.
     since: Option<Time>,
     /// When it last tried to begin, and how often it has.
@@ -59,27 +59,27 @@ impl Shard {
     }
 
     fn awaits_first_strong(&self) -> bool {
-        let is_declined = self.strong.starting.is_declined;
+        let is_declined = self.strong.switch.starting.is_declined;
         self.state.config.starts_strong && !is_declined && self.strong.ledger().opened.is_none()
     }
 
     /// What to tell others of the start.
-    pub(in crate::protocol) fn start(&self) -> Start {
+    pub(crate) fn start(&self) -> Start {
         // Who was told of peers does not begin without any.
         let least = if self.state.config.alone_after.is_none() { 2 } else { 1 };
         let voters =
             self.launched().and_then(|it| it.initial_voters).unwrap_or(self.state.config.voters);
         match self.strong.ledger().opened {
-            None if self.strong.starting.is_declined => Start::Eventual,
+            None if self.strong.switch.starting.is_declined => Start::Eventual,
             None if self.awaits_first_strong() => Start::Strong(voters.max(least)),
             _ => Start::Untold,
         }
     }
 
     /// Whether the cluster has been in strong mode or is on its way there.
-    pub(super) fn has_begun(&self) -> bool {
+    pub(crate) fn has_begun(&self) -> bool {
         let ledger = self.strong.ledger();
-        let is_founding = self.strong.founding.is_some();
+        let is_founding = self.strong.voters.founding.is_some();
         ledger.opened.is_some() || ledger.phase != Phase::Settled || is_founding
     }
 
@@ -93,12 +93,12 @@ impl Shard {
             Start::Strong(members) => Some((members, node)),
             _ => None,
         };
-        let is_open = !self.has_begun() && !self.strong.starting.is_declined;
+        let is_open = !self.has_begun() && !self.strong.switch.starting.is_declined;
         self.linked().into_iter().filter_map(awaits).min().filter(|_| is_open)
     }
 
     /// Has the cluster switched to strong mode, if that falls to this member and enough others are there.
-    pub(super) fn begin_strong(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn begin_strong(&mut self, now: Time, output: &mut Output) {
         // Who lacks much would hold up all others until it has that.
         if !self.awaits_first_strong()
             || self.state.is_resyncing
@@ -106,10 +106,10 @@ impl Shard {
         {
             return;
         }
-        if self.strong.wishes.waits() {
-            return self.strong.starting.extend_attempt(now);
+        if self.strong.switch.wishes.waits() {
+            return self.strong.switch.starting.extend_attempt(now);
         }
-        let since = *self.strong.starting.since.get_or_insert(now);
+        let since = *self.strong.switch.starting.since.get_or_insert(now);
         self.tell_start(output);
         let Some((members, starter)) = self.starter() else { return };
         let linked = self.linked().len();
@@ -123,16 +123,16 @@ impl Shard {
     }
 
     /// Asks for a switch, with growing pauses between attempts.
-    pub(super) fn try_switch(&mut self, now: Time, to: Mode) {
-        if self.strong.wishes.waits() {
-            return self.strong.starting.extend_attempt(now);
+    pub(crate) fn try_switch(&mut self, now: Time, to: Mode) {
+        if self.strong.switch.wishes.waits() {
+            return self.strong.switch.starting.extend_attempt(now);
         }
-        let is_due = self.strong.starting.tried.is_none_or(|(at, times)| {
+        let is_due = self.strong.switch.starting.tried.is_none_or(|(at, times)| {
             now.since(at) >= RETRY_INTERVAL * (1 << times.min(RETRY_DOUBLINGS_MAX))
         });
         if is_due {
-            let times = self.strong.starting.tried.map_or(0, |(_, times)| times + 1);
-            self.strong.starting.tried = Some((now, times));
+            let times = self.strong.switch.starting.tried.map_or(0, |(_, times)| times + 1);
+            self.strong.switch.starting.tried = Some((now, times));
             self.wish_to_start(now, to);
         }
     }
@@ -140,42 +140,37 @@ impl Shard {
     /// Tells for whom this member waits, if that has changed.
     fn tell_start(&mut self, output: &mut Output) {
         let waits_for = (self.missing_to_start(), self.start_waits_for());
-        let is_new = self.strong.starting.told.as_ref() != Some(&waits_for);
+        let is_new = self.strong.switch.starting.told.as_ref() != Some(&waits_for);
         if is_new && waits_for != (0, Vec::new()) {
             let (missing, nodes) = waits_for.clone();
             self.tell_strong(StrongEvent::Awaits { missing, nodes }, output);
         }
-        self.strong.starting.told = Some(waits_for);
+        self.strong.switch.starting.told = Some(waits_for);
     }
 
     /// Somebody asks for eventual mode: it holds here, and whoever hears of that goes along.
-    pub(super) fn start_eventual(&mut self, now: Time, output: &mut Output) {
-        if !self.has_begun() && !self.strong.starting.is_declined {
+    pub(crate) fn start_eventual(&mut self, now: Time, output: &mut Output) {
+        if !self.has_begun() && !self.strong.switch.starting.is_declined {
             self.decline_strong_start(output);
             self.greet_all(now, output);
         }
     }
 
     /// Takes in what a peer knows of the start.
-    pub(in crate::protocol) fn hear_of_start(
-        &mut self,
-        peer: NodeId,
-        start: Start,
-        output: &mut Output,
-    ) {
+    pub(crate) fn hear_of_start(&mut self, peer: NodeId, start: Start, output: &mut Output) {
         if start == Start::Eventual && self.strong.ledger().opened.is_none() {
             if self.awaits_first_strong() {
                 self.tell_strong(StrongEvent::StaysEventual { peer }, output);
             }
-            if !self.strong.starting.is_declined {
+            if !self.strong.switch.starting.is_declined {
                 self.decline_strong_start(output);
-                self.strong.wishes.forget_start();
+                self.strong.switch.wishes.forget_start();
             }
         }
     }
 
     /// Whether strong mode is to begin here.
-    pub(super) fn is_awaited(&self) -> bool {
+    pub(crate) fn is_awaited(&self) -> bool {
         self.starter().is_some()
     }
 
@@ -186,13 +181,13 @@ impl Shard {
     }
 
     /// How many members are missing until strong mode begins.
-    pub(super) fn missing_to_start(&self) -> usize {
+    pub(crate) fn missing_to_start(&self) -> usize {
         let wanted = self.starter().map_or(0, |(members, _)| members);
         wanted.saturating_sub(self.linked().len())
     }
 
     /// The members without which strong mode does not begin.
-    pub(super) fn start_waits_for(&self) -> Vec<NodeId> {
+    pub(crate) fn start_waits_for(&self) -> Vec<NodeId> {
         if !self.is_awaited() {
             return Vec::new();
         }

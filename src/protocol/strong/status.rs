@@ -7,7 +7,6 @@ use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::shard::Shard;
 use crate::protocol::store::Fingerprint;
-use crate::protocol::wire::ledger::Phase;
 
 /// One voter, as seen from a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,53 +71,45 @@ impl Shard {
     }
 
     /// Whether a log writes for clients in this epoch.
-    pub(in crate::protocol) fn has_log(&self) -> bool {
-        self.strong.ledger().mode() == Mode::Strong
+    pub(crate) fn has_log(&self) -> bool {
+        self.strong.standing.has_log()
     }
 
     /// The time that the log has come to, if it writes in this epoch and this voter applies it.
-    pub(in crate::protocol) fn log_wall(&self) -> Option<WallTime> {
+    pub(crate) fn log_wall(&self) -> Option<WallTime> {
         (self.has_log() && self.follows()).then(|| self.strong.ledger().wall)
     }
 
     /// Whether a member votes.
-    pub(in crate::protocol) fn votes(&self, node: NodeId) -> bool {
+    pub(crate) fn votes(&self, node: NodeId) -> bool {
         self.strong.ledger().seat_of(node).is_some()
     }
 
     /// Whether so many voters with other cells show that it is this member that is damaged: more than half of them, or
     /// all others if it waits for the state of one. If it cannot wait any longer, as it can keep no more of the log,
     /// those will do that can be reached.
-    pub(in crate::protocol) fn are_against(&self, count: usize) -> bool {
+    pub(crate) fn are_against(&self, count: usize) -> bool {
         let seats = &self.strong.ledger().seats;
         if count * 2 > seats.len() {
             return true;
         }
         let is_full = |group: &Group| group.records_bytes() > RECORDS_BYTES_MAX;
-        let is_full = self.strong.group.as_ref().is_some_and(is_full);
+        let is_full = self.strong.log.group.as_ref().is_some_and(is_full);
         let counts = |node: &&NodeId| !is_full || self.gossip.peers().live(**node).is_some();
         let others = seats.values().filter(|node| **node != self.state.config.node).filter(counts);
         self.votes(self.state.config.node) && !self.follows() && count >= others.count()
     }
 
     /// Whether this member has promised to write nothing more in the present epoch.
-    pub(in crate::protocol) fn is_fenced(&self) -> bool {
+    pub(crate) fn is_fenced(&self) -> bool {
         self.strong.standing.fenced > self.state.epoch
-    }
-
-    /// Whether a switch is under way.
-    pub(super) fn is_switching(&self) -> bool {
-        let ledger = self.strong.ledger();
-        ledger.phase != Phase::Settled
-            || self.strong.standing.fenced > ledger.epoch
-            || self.strong.founding.is_some()
     }
 
     /// How the log and the mode stand here.
     pub fn strong_status(&self) -> StrongStatus {
         let standing = &self.strong.standing;
         let ledger = &standing.ledger;
-        let group = self.strong.group.as_ref();
+        let group = self.strong.log.group.as_ref();
         let votes = |group: &Group, voter| {
             group.orders(ledger.slot).next().is_some_and(|voters| voters.contains(voter))
         };
@@ -129,12 +120,13 @@ impl Shard {
             joins: group.is_some_and(|group| !votes(group, voter)),
             applied: match Some(*voter) == standing.voter {
                 true => Some(ledger.slot),
-                false => self.strong.heard.get(voter).map(|(_, applied)| *applied),
+                false => self.strong.log.heard.get(voter).map(|(_, applied)| *applied),
             },
         });
         let only = || ledger.seats.keys().next().copied().filter(|_| ledger.seats.len() == 1);
-        let primary = group.and_then(super::Group::primary).or(self.strong.primary).or_else(only);
-        let heard = self.strong.heard.values().map(|(_, applied)| *applied).max().unwrap_or(0);
+        let primary =
+            group.and_then(super::Group::primary).or(self.strong.log.primary).or_else(only);
+        let heard = self.strong.log.heard.values().map(|(_, applied)| *applied).max().unwrap_or(0);
         let opened = ledger.opened.as_ref();
         let of_log = opened.and_then(|opened| self.state.vector.origin(opened.origin));
         StrongStatus {

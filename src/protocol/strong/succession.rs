@@ -48,7 +48,7 @@ const FETCHED_FROM_MAX: usize = 16;
 
 /// A succession that is under way here.
 #[derive(Debug)]
-pub(super) struct Succession {
+pub(crate) struct Succession {
     proposal: Proposal,
     answers: Answers,
     asked: Option<Time>,
@@ -79,18 +79,12 @@ fn begins_at(log: Epoch, mode: Mode) -> Option<Epoch> {
 
 impl Shard {
     /// Whether this member was the only voter, as far as it knows, and cannot go on as that.
-    pub(in crate::protocol) fn is_bereft(&self) -> bool {
-        let standing = &self.strong.standing;
-        self.has_the_only_seat() && !(standing.sits(&standing.ledger) && standing.following)
-    }
-
-    fn has_the_only_seat(&self) -> bool {
-        let seats = &self.strong.ledger().seats;
-        seats.len() == 1 && seats.values().all(|node| *node == self.state.config.node)
+    pub(crate) fn is_bereft(&self) -> bool {
+        self.strong.standing.is_bereft(self.state.config.node)
     }
 
     /// Whether it was for certain: its records are whole, or each active member has told what it knows.
-    pub(in crate::protocol) fn is_surely_bereft(&self) -> bool {
+    pub(crate) fn is_surely_bereft(&self) -> bool {
         let standing = &self.strong.standing;
         let has_told = |node: &NodeId| {
             *node == self.state.config.node
@@ -101,8 +95,8 @@ impl Shard {
     }
 
     /// For whom a member waits that is bereft.
-    pub(super) fn bereft_waits_for(&self) -> Vec<NodeId> {
-        match &self.strong.succession {
+    pub(crate) fn bereft_waits_for(&self) -> Vec<NodeId> {
+        match &self.strong.voters.succession {
             Some(succession) => succession.waits_for(),
             None if self.is_bereft() => {
                 let members = self.members_without(&[]);
@@ -113,22 +107,22 @@ impl Shard {
     }
 
     /// Goes on with a succession, or begins one.
-    pub(super) fn look_at_succession(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn look_at_succession(&mut self, now: Time, output: &mut Output) {
         if !self.is_bereft() || self.roster.is_leaving() {
-            self.strong.succession = None;
-            self.strong.lacking.clear();
+            self.strong.voters.succession = None;
+            self.strong.voters.lacking.clear();
             return;
         }
         let members = self.members_without(&[]);
         let must_fill = self.state.is_resyncing || self.state.doubted && members.len() > 1;
         if must_fill || self.strong.standing.left_out {
-            self.strong.succession = None;
+            self.strong.voters.succession = None;
             return self.tell_lacking(output);
         }
         if !self.proposes_to(&members) && !self.propose_succession(members, output) {
             return self.tell_lacking(output);
         }
-        let Some(succession) = &mut self.strong.succession else { return };
+        let Some(succession) = &mut self.strong.voters.succession else { return };
         let is_due = succession.asked.is_none_or(|at| now.since(at) >= LOOK_INTERVAL);
         let have_all_answered = succession.waits_for().is_empty();
         if have_all_answered {
@@ -156,8 +150,8 @@ impl Shard {
     /// Says for whom it waits, once.
     fn tell_lacking(&mut self, output: &mut Output) {
         let nodes = self.bereft_waits_for();
-        if self.strong.lacking != nodes {
-            self.strong.lacking.clone_from(&nodes);
+        if self.strong.voters.lacking != nodes {
+            self.strong.voters.lacking.clone_from(&nodes);
             if !nodes.is_empty() {
                 self.tell_strong(StrongEvent::Bereft { nodes }, output);
             }
@@ -167,7 +161,7 @@ impl Shard {
     /// Whether the succession that is under way is what these members should be asked for.
     fn proposes_to(&self, members: &[NodeId]) -> bool {
         let ledger = self.strong.ledger();
-        self.strong.succession.as_ref().is_some_and(|succession| {
+        self.strong.voters.succession.as_ref().is_some_and(|succession| {
             let Proposal { after, members: asked, .. } = &succession.proposal;
             *after == (ledger.epoch, ledger.slot) && asked == members
         })
@@ -176,7 +170,7 @@ impl Shard {
     /// Begins a succession, if all members can be reached: who is asked makes no more writes until it has
     /// ended. Says whether it did.
     fn propose_succession(&mut self, members: Vec<NodeId>, output: &mut Output) -> bool {
-        self.strong.succession = None;
+        self.strong.voters.succession = None;
         let ledger = self.strong.ledger();
         let (after, mode) = ((ledger.epoch, ledger.slot), ledger.mode());
         let epoch = log_after(ledger.epoch).and_then(|log| begins_at(log, mode));
@@ -194,11 +188,11 @@ impl Shard {
         let proposal = Proposal { number: self.state.rng.u64(..), group, after, epoch, members };
         let answers =
             [(self.state.config.node, (VersionVector::default(), self.state.lamport))].into();
-        self.strong.succession = Some(Succession { proposal, answers, asked: None });
+        self.strong.voters.succession = Some(Succession { proposal, answers, asked: None });
         true
     }
 
-    pub(super) fn fetch_from(&mut self, now: Time, members: &[NodeId], output: &mut Output) {
+    pub(crate) fn fetch_from(&mut self, now: Time, members: &[NodeId], output: &mut Output) {
         let brings = |node: &NodeId| self.gossip.is_receiving_from(*node);
         let nodes = members.iter().copied();
         let nodes = nodes.filter(|node| self.gossip.peers().live(*node).is_some() && !brings(node));
@@ -211,7 +205,7 @@ impl Shard {
     /// Begins the new group: all active members write nothing by themselves, and what they hold is here.
     fn succeed(&mut self, now: Time, lamport: Lamport, output: &mut Output) {
         let Some(Succession { proposal: Proposal { epoch, .. }, .. }) =
-            self.strong.succession.take()
+            self.strong.voters.succession.take()
         else {
             return;
         };
@@ -222,7 +216,7 @@ impl Shard {
 
     /// Enters `epoch` as the only voter of a new group. Its log has the epoch `log` and starts from
     /// what this node holds.
-    pub(super) fn begin_log_alone(
+    pub(crate) fn begin_log_alone(
         &mut self,
         now: Time,
         (log, epoch): (Epoch, Epoch),
@@ -256,11 +250,11 @@ impl Shard {
         output.append.urgent = true;
         self.tell_strong(StrongEvent::Succeeded { epoch }, output);
         self.enter(now, output);
-        self.strong.next = Some(now);
+        self.strong.log.poll_now(now);
     }
 
     /// A member that was the only voter asks for consent.
-    pub(super) fn receive_succeed(
+    pub(crate) fn receive_succeed(
         &mut self,
         now: Time,
         peer: NodeId,
@@ -278,7 +272,7 @@ impl Shard {
         let knows_more = (ledger.epoch, ledger.slot) > proposal.after
             || !ledger.seats.values().all(|node| *node == peer);
         // It has just been seated, and may hold what was decided with its consent.
-        let votes = self.strong.group.as_ref().is_some_and(|it| it.members().contains(&it.voter()));
+        let votes = self.strong.log.group().is_some_and(|it| it.members().contains(&it.voter()));
         if !is_ours || knows_more || votes || proposal.epoch <= ledger.epoch {
             return self.ask_greeting(now, peer, output);
         }
@@ -292,25 +286,25 @@ impl Shard {
     }
 
     /// A member consents, and tells what it holds.
-    pub(super) fn receive_consent(
+    pub(crate) fn receive_consent(
         &mut self,
         now: Time,
         (peer, number): (NodeId, u64),
         held: VersionVector,
         lamport: Lamport,
     ) {
-        if let Some(Succession { proposal, answers, .. }) = &mut self.strong.succession
+        if let Some(Succession { proposal, answers, .. }) = &mut self.strong.voters.succession
             && proposal.number == number
             && proposal.members.contains(&peer)
         {
             answers.insert(peer, (held, lamport));
-            self.strong.next = Some(now);
+            self.strong.log.poll_now(now);
         }
     }
 
     /// Whether a group that comes after this member's own may be taken over: its founder was the only voter
     /// by all that is known here, so nobody can have gone on without it.
-    pub(super) fn is_succeeded_by(&self, charter: &Charter, epoch: Epoch) -> bool {
+    pub(crate) fn is_succeeded_by(&self, charter: &Charter, epoch: Epoch) -> bool {
         let ours = &self.strong.standing.charter;
         let founder = charter.voters.values().next();
         ours.as_ref().is_some_and(|ours| charter.succeeds.contains(&ours.id))
@@ -319,7 +313,7 @@ impl Shard {
     }
 
     /// The fence of a succession ends with it, if another member's ledger shows that there are other voters.
-    pub(super) fn lift_fence(&mut self, theirs: &Ledger) {
+    pub(crate) fn lift_fence(&mut self, theirs: &Ledger) {
         let standing = &mut self.strong.standing;
         let next = standing.ledger.epoch.0.saturating_add(1);
         let founders: Vec<_> = standing.ledger.seats.values().copied().collect();

@@ -51,10 +51,10 @@ const ROUND_TRIPS_MAX: u32 = 10;
 const DRAINED_FROM_MAX: usize = 16;
 
 /// What fenced members hold, and their counters.
-pub(super) type Answers = BTreeMap<NodeId, (VersionVector, Lamport)>;
+pub(crate) type Answers = BTreeMap<NodeId, (VersionVector, Lamport)>;
 
 /// What all of them hold together, and the greatest counter.
-pub(super) fn join(answers: &Answers) -> (VersionVector, Lamport) {
+pub(crate) fn join(answers: &Answers) -> (VersionVector, Lamport) {
     let (mut base, mut lamport) = (VersionVector::default(), Lamport(0));
     for (held, theirs) in answers.values() {
         base.merge(held);
@@ -69,7 +69,7 @@ const AWAY_PATIENCE: Duration = Duration::from_secs(1);
 
 /// A switch that this voter drives, or watches.
 #[derive(Debug)]
-pub(super) struct Drive {
+pub(crate) struct Drive {
     epoch: Epoch,
     began: Time,
     /// From when on this voter drives.
@@ -79,27 +79,56 @@ pub(super) struct Drive {
     drained: BTreeMap<NodeId, Fingerprint>,
     proposed: Option<Time>,
     /// The members for which it is given up, as far as this voter knows.
-    pub(super) in_the_way: Option<Vec<NodeId>>,
+    pub(crate) in_the_way: Option<Vec<NodeId>>,
 }
 
 /// What a fenced member was asked.
 #[derive(Debug, Default)]
-pub(super) struct Fencing {
+pub(crate) struct Fencing {
     drain: Option<(NodeId, Epoch, VersionVector)>,
     rounds: Option<Time>,
 }
 
 impl Fencing {
-    pub(super) fn waits(&self) -> bool {
+    pub(crate) fn waits(&self) -> bool {
         self.drain.is_some()
     }
 }
 
 impl Shard {
+    /// Whether a switch is under way.
+    pub(crate) fn is_switching(&self) -> bool {
+        let ledger = self.strong.ledger();
+        ledger.phase != Phase::Settled
+            || self.strong.standing.fenced > ledger.epoch
+            || self.strong.voters.founding.is_some()
+    }
+
+    /// Whether a switch, a bootstrap or a recovery needs polling.
+    pub(crate) fn switch_waits(&self) -> bool {
+        let strong = &self.strong;
+        strong.voters.founding.is_some()
+            || self.is_bereft()
+            || self.is_recovering()
+            || strong.switch.drive.is_some()
+            || strong.switch.wishes.waits()
+            || strong.switch.fencing.waits()
+            || self.is_flag_pending()
+            || self.awaits_strong()
+    }
+
+    /// An epoch has begun, which ends any switch.
+    pub(crate) fn end_switch(&mut self, output: &mut Output) {
+        let drive = self.strong.switch.drive.take();
+        self.strong.switch.fencing = Default::default();
+        let in_the_way = drive.and_then(|drive| drive.in_the_way).unwrap_or_default();
+        self.wishes_end(&in_the_way, output);
+    }
+
     /// Retires the members that a switch has left out, now that its epoch has begun: not before, since it
     /// might have been given up. Every voter does so, since any may fail, and the first one suffices. A
     /// later life of such a member is not meant.
-    pub(super) fn retire_left_out(
+    pub(crate) fn retire_left_out(
         &mut self,
         now: Time,
         without: &[(NodeId, u64)],
@@ -128,17 +157,17 @@ impl Shard {
     }
 
     /// Proposes an entry that nobody waits for by itself; says whether it was taken.
-    pub(super) fn propose_entry(&mut self, now: Time, entry: &Entry<'_>) -> bool {
-        let Some(group) = &mut self.strong.group else { return false };
-        group.propose(now, entry.encode().into()).is_ok()
+    pub(crate) fn propose_entry(&mut self, now: Time, entry: &Entry<'_>) -> bool {
+        self.strong.log.propose_entry(now, entry)
     }
 
     /// For whom this member waits: for the switch that it drives, to found a group or to succeed one.
-    pub(super) fn waits_for(&self) -> Vec<NodeId> {
+    pub(crate) fn waits_for(&self) -> Vec<NodeId> {
         let ledger = self.strong.ledger();
-        let (Phase::Preparing { members, .. }, Some(drive)) = (&ledger.phase, &self.strong.drive)
+        let (Phase::Preparing { members, .. }, Some(drive)) =
+            (&ledger.phase, &self.strong.switch.drive)
         else {
-            let founding = self.strong.founding.as_ref();
+            let founding = self.strong.voters.founding.as_ref();
             let waits_for = founding.map(super::founding::Founding::waits_for);
             let waits_for = waits_for.unwrap_or_else(|| self.bereft_waits_for());
             return if waits_for.is_empty() { self.start_waits_for() } else { waits_for };
@@ -156,7 +185,7 @@ impl Shard {
     // Driving.
 
     /// The log has prepared a switch.
-    pub(super) fn prepare_begins(&mut self, now: Time) {
+    pub(crate) fn prepare_begins(&mut self, now: Time) {
         let ledger = &self.strong.standing.ledger;
         let Phase::Preparing { by, .. } = &ledger.phase else { return };
         let Some(epoch) = ledger.epoch.0.checked_add(1).map(Epoch) else { return };
@@ -169,7 +198,7 @@ impl Shard {
                     * (1 + u32::try_from(rank).unwrap_or(u32::MAX / 8))
             }
         };
-        self.strong.drive = Some(Drive {
+        self.strong.switch.drive = Some(Drive {
             epoch,
             began: now,
             drives_at: now + pause,
@@ -179,23 +208,23 @@ impl Shard {
             proposed: None,
             in_the_way: None,
         });
-        for wish in &mut self.strong.wishes.waiting {
+        for wish in &mut self.strong.switch.wishes.waiting {
             // Of several that were proposed the first has come to pass.
             wish.begun = wish.order.refused_by(ledger).is_none();
         }
-        self.strong.next = Some(now);
+        self.strong.log.poll_now(now);
     }
 
-    pub(super) fn drive(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn drive(&mut self, now: Time, output: &mut Output) {
         let Phase::Preparing { members, .. } = self.strong.ledger().phase.clone() else { return };
         if !self.follows() {
             return;
         }
-        if self.strong.drive.is_none() {
+        if self.strong.switch.drive.is_none() {
             // After a restart.
             self.prepare_begins(now);
         }
-        let Some(drive) = &self.strong.drive else { return };
+        let Some(drive) = &self.strong.switch.drive else { return };
         let epoch = drive.epoch;
         let slack = self.gossip.peers().slack.times(1, now);
         let waited =
@@ -212,7 +241,7 @@ impl Shard {
         if self.give_up_uncovered(now, output) {
             return;
         }
-        let Some(drive) = &self.strong.drive else { return };
+        let Some(drive) = &self.strong.switch.drive else { return };
         let lacking: Vec<_> =
             members.iter().copied().filter(|node| !drive.answers.contains_key(node)).collect();
         let is_away = |node: &NodeId| {
@@ -236,7 +265,7 @@ impl Shard {
     /// count. Says whether it did.
     fn give_up_uncovered(&mut self, now: Time, output: &mut Output) -> bool {
         let nodes = self.uncovered();
-        if nodes.is_empty() || self.strong.drive.is_none() {
+        if nodes.is_empty() || self.strong.switch.drive.is_none() {
             return false;
         }
         self.tell_strong(StrongEvent::Joined { nodes: nodes.clone() }, output);
@@ -246,29 +275,29 @@ impl Shard {
 
     /// Has the log give the switch up, since these members are in the way.
     fn give_up_switch(&mut self, now: Time, nodes: Vec<NodeId>) {
-        let Some(drive) = &mut self.strong.drive else { return };
+        let Some(drive) = &mut self.strong.switch.drive else { return };
         drive.in_the_way = Some(nodes);
         let epoch = drive.epoch;
         self.propose_end(now, &Entry::Abort { epoch });
     }
 
     /// Takes note of the members for which a switch was given up: if it took too long, those that it waits for.
-    pub(super) fn see_who_is_in_the_way(&mut self) {
+    pub(crate) fn see_who_is_in_the_way(&mut self) {
         let waits_for = self.waits_for();
-        if let Some(drive) = &mut self.strong.drive {
+        if let Some(drive) = &mut self.strong.switch.drive {
             drive.in_the_way.get_or_insert(waits_for);
         }
     }
 
     fn propose_end(&mut self, now: Time, entry: &Entry<'_>) {
         if self.propose_entry(now, entry)
-            && let Some(drive) = &mut self.strong.drive
+            && let Some(drive) = &mut self.strong.switch.drive
         {
             drive.proposed = Some(now);
         }
     }
 
-    pub(super) fn receive_fenced(
+    pub(crate) fn receive_fenced(
         &mut self,
         now: Time,
         peer: NodeId,
@@ -279,7 +308,7 @@ impl Shard {
     ) {
         let Phase::Preparing { members, .. } = &self.strong.ledger().phase else { return };
         let members = members.clone();
-        let Some(drive) = &mut self.strong.drive else { return };
+        let Some(drive) = &mut self.strong.switch.drive else { return };
         if drive.epoch != epoch || !members.contains(&peer) || drive.base.is_some() {
             return;
         }
@@ -290,7 +319,7 @@ impl Shard {
     /// Once all members are fenced, has the voters drain.
     fn drain(&mut self, now: Time, members: &[NodeId], output: &mut Output) {
         let voters: Vec<_> = self.strong.ledger().seats.values().copied().collect();
-        let Some(drive) = &mut self.strong.drive else { return };
+        let Some(drive) = &mut self.strong.switch.drive else { return };
         if !members.iter().all(|node| drive.answers.contains_key(node)) {
             return;
         }
@@ -310,7 +339,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn receive_drained(
+    pub(crate) fn receive_drained(
         &mut self,
         now: Time,
         peer: NodeId,
@@ -319,7 +348,7 @@ impl Shard {
         output: &mut Output,
     ) {
         let is_voter = self.strong.ledger().seat_of(peer).is_some();
-        let Some(drive) = &mut self.strong.drive else { return };
+        let Some(drive) = &mut self.strong.switch.drive else { return };
         let Some((_, hash, _)) = &drive.base else { return };
         if drive.epoch != epoch || *hash != base || !is_voter || drive.proposed.is_some() {
             return;
@@ -336,7 +365,8 @@ impl Shard {
     /// knows of every member that a fenced one knew of.
     fn open(&mut self, now: Time, output: &mut Output) {
         let majority = self.strong.ledger().majority();
-        let Some(Drive { epoch, drained, base: Some((base, _, lamport)), .. }) = &self.strong.drive
+        let Some(Drive { epoch, drained, base: Some((base, _, lamport)), .. }) =
+            &self.strong.switch.drive
         else {
             return;
         };
@@ -352,7 +382,7 @@ impl Shard {
 
     // Being fenced.
 
-    pub(super) fn receive_fence(
+    pub(crate) fn receive_fence(
         &mut self,
         now: Time,
         peer: NodeId,
@@ -372,7 +402,7 @@ impl Shard {
     }
 
     /// Makes no more writes of its own until this epoch has begun.
-    pub(super) fn be_fenced(&mut self, epoch: Epoch, members: &[NodeId], output: &mut Output) {
+    pub(crate) fn be_fenced(&mut self, epoch: Epoch, members: &[NodeId], output: &mut Output) {
         let standing = &mut self.strong.standing;
         if standing.fenced != epoch || standing.fenced_with != members {
             standing.fenced = epoch;
@@ -385,12 +415,12 @@ impl Shard {
     }
 
     /// Whether a fenced member takes what a peer sends.
-    pub(in crate::protocol) fn fence_admits(&self, peer: NodeId) -> bool {
+    pub(crate) fn fence_admits(&self, peer: NodeId) -> bool {
         let standing = &self.strong.standing;
         standing.fenced <= self.state.epoch || standing.fenced_with.contains(&peer)
     }
 
-    pub(super) fn receive_drain(
+    pub(crate) fn receive_drain(
         &mut self,
         now: Time,
         peer: NodeId,
@@ -402,26 +432,26 @@ impl Shard {
         if standing.fenced != epoch || epoch <= self.state.epoch || standing.voter.is_none() {
             return;
         }
-        self.strong.fencing.drain = Some((peer, epoch, base));
+        self.strong.switch.fencing.drain = Some((peer, epoch, base));
         self.look_at_fence(now, output);
     }
 
     /// Answers a voter that asked to drain, once all of it is here.
-    pub(super) fn look_at_fence(&mut self, now: Time, output: &mut Output) {
-        let Some((peer, epoch, base)) = &self.strong.fencing.drain else { return };
+    pub(crate) fn look_at_fence(&mut self, now: Time, output: &mut Output) {
+        let Some((peer, epoch, base)) = &self.strong.switch.fencing.drain else { return };
         let (peer, epoch) = (*peer, *epoch);
         if !self.state.is_resyncing && self.state.vector.covers(base) {
             let base = DigestHash::of(base);
-            self.strong.fencing.drain = None;
+            self.strong.switch.fencing.drain = None;
             let fingerprint = self.state.store.clients_fingerprint();
             let drained = Word::Drained { epoch, base, fingerprint };
             return self.say_durably(now, peer, drained, output);
         }
-        let asked = self.strong.fencing.rounds;
+        let asked = self.strong.switch.fencing.rounds;
         if asked.is_some_and(|at| now.since(at) < 2 * LOOK_INTERVAL) {
             return;
         }
-        self.strong.fencing.rounds = Some(now);
+        self.strong.switch.fencing.rounds = Some(now);
         let members = self.strong.standing.fenced_with.iter().copied();
         let members: Vec<_> =
             members.filter(|node| self.gossip.peers().live(*node).is_some()).collect();

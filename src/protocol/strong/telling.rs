@@ -20,7 +20,7 @@ use crate::protocol::wire::word::Knows;
 
 impl Shard {
     /// What to tell a peer.
-    pub(in crate::protocol) fn knows(&self, peer: NodeId) -> Option<Box<Knows>> {
+    pub(crate) fn knows(&self, peer: NodeId) -> Option<Box<Knows>> {
         let charter = self.strong.standing.charter.clone();
         let lineage = self.strong.standing.lineage.clone();
         if charter.is_none() && lineage == Lineage::default() && self.clock() == Clock::Lamport {
@@ -28,7 +28,7 @@ impl Shard {
         }
         let ledger = self.strong.ledger();
         let seat = ledger.seat_of(peer);
-        let heard = seat.and_then(|voter| Some((voter, self.strong.heard.get(&voter)?.0)));
+        let heard = seat.and_then(|voter| Some((voter, self.strong.log.heard(voter)?.0)));
         let mut ledger = self.has_group().then(|| ledger.clone());
         let standing = &self.strong.standing;
         if let Some(ledger) = &mut ledger
@@ -39,7 +39,7 @@ impl Shard {
             let members = standing.fenced_with.clone();
             ledger.phase = Phase::Preparing { members, by: Voter(0), without: Vec::new() };
         }
-        let (wall, primary) = (self.state.wall(), self.strong.primary);
+        let (wall, primary) = (self.state.wall(), self.strong.log.primary());
         let votes = self.votes_alone();
         let lost_vote = self.lost_vote();
         Some(Box::new(Knows { charter, ledger, heard, wall, primary, votes, lineage, lost_vote }))
@@ -48,15 +48,15 @@ impl Shard {
     /// Who votes from now on, once most of them have applied all slots that others voted on. Until then somebody
     /// who votes no longer may be needed, with its records, to get one of these slots decided again. Nobody if
     /// this member does not follow the log.
-    pub(super) fn votes_alone(&self) -> BTreeSet<Voter> {
+    pub(crate) fn votes_alone(&self) -> BTreeSet<Voter> {
         let slot = self.strong.ledger().slot;
-        let Some(group) = self.strong.group.as_ref().filter(|_| self.follows()) else {
+        let Some(group) = self.strong.log.group().filter(|_| self.follows()) else {
             return BTreeSet::new();
         };
         let since = group.since(slot);
         let has_come = |voter: &&Voter| {
-            let heard = self.strong.heard.get(voter);
-            **voter == group.voter() || heard.is_some_and(|(_, applied)| *applied >= since)
+            let heard = self.strong.log.heard(**voter);
+            **voter == group.voter() || heard.is_some_and(|(_, applied)| applied >= since)
         };
         let now = group.orders(slot).next().unwrap_or_default();
         let alone = now.iter().filter(has_come).count() > now.len() / 2;
@@ -64,7 +64,7 @@ impl Shard {
     }
 
     /// Takes in what a peer tells; says whether it can be taken part with.
-    pub(in crate::protocol) fn receive_knows(
+    pub(crate) fn receive_knows(
         &mut self,
         now: Time,
         (peer, epoch): (NodeId, Epoch),
@@ -72,13 +72,13 @@ impl Shard {
         output: &mut Output,
     ) -> bool {
         let Knows { charter, ledger, heard, wall, primary, votes, .. } = knows;
-        self.strong.clocks.hear(now, peer, wall);
+        self.strong.log.hear_clock(now, peer, wall);
         let Some(charter) = charter else { return self.reach_epoch(epoch, output) };
         self.recall(heard, output);
         let Some(theirs) = ledger else { return true };
         let ours = self.strong.standing.charter.as_ref().map(|charter| charter.id);
         if ours == Some(charter.id) && self.strong.ledger().seat_of(peer).is_some() {
-            self.strong.greeted.insert(peer);
+            self.strong.log.note_greeted(peer);
         }
         if self.has_group() && self.is_succeeded_by(&charter, theirs.epoch) {
             if self.strong.standing.voter.is_some() {
@@ -108,12 +108,12 @@ impl Shard {
         }
         if ours != Some(charter.id) {
             // Its own group was never in use, or there was none.
-            self.strong.founding = None;
+            self.strong.voters.founding = None;
             self.strong.standing.charter = Some(charter);
             self.strong.standing.ledger = Ledger { epoch: self.state.epoch, ..Ledger::default() };
             self.record_standing(output);
         } else if !self.has_group() {
-            self.strong.founding = None;
+            self.strong.voters.founding = None;
             self.begin_group(&charter, output);
         }
         let standing = &self.strong.standing;
@@ -130,7 +130,7 @@ impl Shard {
         self.hear_of_slots(theirs.slot);
         self.hear_of_primary(primary);
         if !votes.is_empty() {
-            self.strong.starting.voting = votes;
+            self.strong.switch.starting.voting = votes;
         }
         self.adopt(now, theirs, output);
         true
@@ -138,7 +138,7 @@ impl Shard {
 
     /// Takes over a peer's epoch, if neither knows of a group: what it has was brought back from a cluster
     /// that has switched.
-    pub(in crate::protocol) fn reach_epoch(&mut self, epoch: Epoch, output: &mut Output) -> bool {
+    pub(crate) fn reach_epoch(&mut self, epoch: Epoch, output: &mut Output) -> bool {
         let is_eventual = epoch.0.is_multiple_of(2);
         if self.strong.standing.charter.is_none() && epoch > self.state.epoch && is_eventual {
             self.state.epoch = epoch;
@@ -175,10 +175,7 @@ impl Shard {
         let (Some((voter, heard)), true) = (heard, self.strong.standing.voter.is_some()) else {
             return;
         };
-        let own = match &self.strong.group {
-            Some(group) => group.records().0,
-            None => self.strong.recovered.0,
-        };
+        let own = self.strong.log.last_record();
         if self.strong.standing.voter == Some(voter) && heard > own {
             self.forget_voter(StrongEvent::Forgot, output);
         }

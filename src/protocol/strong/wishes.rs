@@ -34,7 +34,7 @@ const WISHES_MAX: usize = 64;
 
 /// Who wishes for a switch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Wisher {
+pub(crate) enum Wisher {
     Client(Token),
     Peer(NodeId, u64),
     /// The configuration.
@@ -42,15 +42,15 @@ pub(super) enum Wisher {
 }
 
 #[derive(Debug)]
-pub(super) struct Wish {
+pub(crate) struct Wish {
     by: Wisher,
-    pub(super) order: SwitchOrder,
+    pub(crate) order: SwitchOrder,
     deadline: Time,
     /// The voter it was passed to, under this number.
     passed: Option<(NodeId, u64)>,
     /// How often a voter has said that something else is under way.
     refused: u32,
-    pub(super) begun: bool,
+    pub(crate) begun: bool,
     /// What a voter has said came of it, while the epoch has not begun here yet.
     heard: Option<Switched>,
     /// Whether the mode that it wishes for holds already, as far as is known here.
@@ -69,8 +69,8 @@ enum Claim {
 
 /// The wishes that wait here.
 #[derive(Debug, Default)]
-pub(super) struct Wishes {
-    pub(super) waiting: Vec<Wish>,
+pub(crate) struct Wishes {
+    pub(crate) waiting: Vec<Wish>,
     next: u64,
 }
 
@@ -83,23 +83,23 @@ impl Wish {
 
 impl Wishes {
     /// Somebody has asked to do without strong mode from the start.
-    pub(super) fn forget_start(&mut self) {
+    pub(crate) fn forget_start(&mut self) {
         self.waiting.retain(|wish| wish.by != Wisher::Start);
     }
 
     /// Has the log asked once more which mode holds.
-    pub(super) fn ask_anew(&mut self) {
+    pub(crate) fn ask_anew(&mut self) {
         self.waiting.iter_mut().for_each(|wish| wish.claim = Claim::Unasked);
     }
 
-    pub(super) fn waits(&self) -> bool {
+    pub(crate) fn waits(&self) -> bool {
         !self.waiting.is_empty()
     }
 }
 
 impl Shard {
     /// Wishes for a switch; the answer comes later.
-    pub(in crate::protocol) fn wish(
+    pub(crate) fn wish(
         &mut self,
         now: Time,
         token: Token,
@@ -109,7 +109,7 @@ impl Shard {
         self.add_wish(now, Wisher::Client(token), order.clone(), output);
     }
 
-    pub(super) fn receive_switch(
+    pub(crate) fn receive_switch(
         &mut self,
         now: Time,
         peer: NodeId,
@@ -118,17 +118,17 @@ impl Shard {
         output: &mut Output,
     ) {
         let by = Wisher::Peer(peer, id);
-        if self.strong.wishes.waiting.iter().all(|wish| wish.by != by) {
+        if self.strong.switch.wishes.waiting.iter().all(|wish| wish.by != by) {
             self.add_wish(now, by, order, output);
         }
     }
 
     fn add_wish(&mut self, now: Time, by: Wisher, order: SwitchOrder, output: &mut Output) {
-        if self.strong.wishes.waiting.len() >= WISHES_MAX {
+        if self.strong.switch.wishes.waiting.len() >= WISHES_MAX {
             return self.answer_wisher(by, Switched::Underway, output);
         }
         let deadline = now + WISH_PATIENCE;
-        self.strong.wishes.waiting.push(Wish::new(by, order, deadline));
+        self.strong.switch.wishes.waiting.push(Wish::new(by, order, deadline));
         self.look_at_switch(now, output);
     }
 
@@ -141,13 +141,13 @@ impl Shard {
     }
 
     /// Answers all wishes alike.
-    pub(super) fn answer_wishes(&mut self, outcome: Switched, output: &mut Output) {
-        for wish in std::mem::take(&mut self.strong.wishes.waiting) {
+    pub(crate) fn answer_wishes(&mut self, outcome: Switched, output: &mut Output) {
+        for wish in std::mem::take(&mut self.strong.switch.wishes.waiting) {
             self.answer_wisher(wish.by, outcome.clone(), output);
         }
     }
 
-    pub(super) fn receive_switched(
+    pub(crate) fn receive_switched(
         &mut self,
         peer: NodeId,
         id: u64,
@@ -155,7 +155,7 @@ impl Shard {
         output: &mut Output,
     ) {
         let epoch = self.strong.ledger().epoch;
-        let waiting = &mut self.strong.wishes.waiting;
+        let waiting = &mut self.strong.switch.wishes.waiting;
         let Some(at) = waiting.iter().position(|wish| wish.passed == Some((peer, id))) else {
             return;
         };
@@ -173,13 +173,13 @@ impl Shard {
 
     /// An epoch has begun: the wishes that had begun, or were for it, are answered, others are looked at again.
     /// If a switch was given up, these members were in the way.
-    pub(super) fn wishes_end(&mut self, in_the_way: &[NodeId], output: &mut Output) {
+    pub(crate) fn wishes_end(&mut self, in_the_way: &[NodeId], output: &mut Output) {
         let (epoch, mode) = (self.strong.ledger().epoch, self.strong.ledger().mode());
         let is_over = |wish: &mut Wish| match &wish.heard {
             Some(heard) => heard.epoch() <= Some(epoch),
             None => wish.begun,
         };
-        let over = self.strong.wishes.waiting.extract_if(.., is_over);
+        let over = self.strong.switch.wishes.waiting.extract_if(.., is_over);
         for wish in over.collect::<Vec<_>>() {
             let outcome = wish.heard.unwrap_or(match wish.order.to == mode {
                 true => Switched::Done { epoch },
@@ -187,39 +187,39 @@ impl Shard {
             });
             self.answer_wisher(wish.by, outcome, output);
         }
-        self.strong.wishes.ask_anew();
+        self.strong.switch.wishes.ask_anew();
     }
 
     /// There should be so many voters from now on: the wishes for that go on, and those that asked whether the log
     /// goes on in this mode.
-    pub(super) fn apply_voters(
+    pub(crate) fn apply_voters(
         &mut self,
         now: Time,
         wanted: u32,
         before: u32,
         output: &mut Output,
     ) {
-        for wish in &mut self.strong.wishes.waiting {
+        for wish in &mut self.strong.switch.wishes.waiting {
             wish.begun &= wish.order.voters != Some(wanted);
             if wish.claim == Claim::Asked(wanted) {
                 wish.claim = Claim::Confirmed;
             }
         }
-        self.strong.next = Some(now);
+        self.strong.log.poll_now(now);
         let ledger = &mut self.strong.standing.ledger;
         if ledger.wanted != before {
             return;
         }
         ledger.wanted = wanted;
-        self.strong.changed = true;
-        self.strong.asked_seat = None;
+        self.strong.log.note_changed();
+        self.strong.voters.asked_seat = None;
         self.tell_ledger(now, output);
     }
 
     /// Goes on with wishes, and with a switch that is under way.
-    pub(super) fn look_at_switch(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn look_at_switch(&mut self, now: Time, output: &mut Output) {
         self.begin_strong(now, output);
-        let mut waiting = std::mem::take(&mut self.strong.wishes.waiting);
+        let mut waiting = std::mem::take(&mut self.strong.switch.wishes.waiting);
         let mut stays = Vec::new();
         for mut wish in waiting.drain(..) {
             match self.consider(now, &mut wish, output) {
@@ -232,15 +232,19 @@ impl Shard {
                 None => stays.push(wish),
             }
         }
-        stays.append(&mut self.strong.wishes.waiting);
-        self.strong.wishes.waiting = stays;
+        stays.append(&mut self.strong.switch.wishes.waiting);
+        self.strong.switch.wishes.waiting = stays;
         self.drive(now, output);
     }
 
     /// Wishes for the mode that this member was started for.
-    pub(super) fn wish_to_start(&mut self, now: Time, to: Mode) {
+    pub(crate) fn wish_to_start(&mut self, now: Time, to: Mode) {
         let order = SwitchOrder::to(to);
-        self.strong.wishes.waiting.push(Wish::new(Wisher::Start, order, now + WISH_PATIENCE));
+        self.strong.switch.wishes.waiting.push(Wish::new(
+            Wisher::Start,
+            order,
+            now + WISH_PATIENCE,
+        ));
     }
 
     /// What a wish comes to for the mode that holds.
@@ -263,7 +267,7 @@ impl Shard {
     }
 
     /// Whether writes go both ways between a member and this one.
-    pub(in crate::protocol) fn is_open_to(&self, node: NodeId) -> bool {
+    pub(crate) fn is_open_to(&self, node: NodeId) -> bool {
         node == self.state.config.node
             || self.gossip.peers().live(node).is_some_and(|link| link.takes && link.gives)
     }
@@ -278,7 +282,7 @@ impl Shard {
         }
         let is_asked = wish.begun || wish.passed.is_some() || matches!(wish.claim, Claim::Asked(_));
         let is_asked = is_asked || wish.heard.is_some();
-        if is_asked || self.strong.founding.is_some() {
+        if is_asked || self.strong.voters.founding.is_some() {
             return None;
         }
         let ledger = self.strong.ledger();
@@ -326,7 +330,7 @@ impl Shard {
             return Some(Switched::Possible { members, voters });
         }
         if !self.follows() {
-            if self.strong.group.is_none() && self.strong.standing.seated {
+            if self.strong.log.group().is_none() && self.strong.standing.seated {
                 // It is about to vote.
                 return None;
             }
@@ -339,7 +343,7 @@ impl Shard {
                 .find(|it| self.is_open_to(*it));
             let Some(voter) = voter else { return Some(Switched::NoQuorum) };
             let id = self.state.rng.u64(..);
-            self.strong.wishes.next = id;
+            self.strong.switch.wishes.next = id;
             wish.passed = Some((voter, id));
             self.say(voter, Word::Switch { id, order: wish.order.clone() }, output);
             return None;
@@ -401,7 +405,7 @@ impl Shard {
     }
 
     /// The active members, and this one, but for those that are left out.
-    pub(super) fn members_without(&self, without: &[NodeId]) -> Vec<NodeId> {
+    pub(crate) fn members_without(&self, without: &[NodeId]) -> Vec<NodeId> {
         let members = self.roster.actives().map(|(node, _)| node).chain([self.state.config.node]);
         let members: BTreeSet<_> = members.filter(|node| !without.contains(node)).collect();
         members.into_iter().collect()

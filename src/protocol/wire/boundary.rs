@@ -290,6 +290,11 @@ pub struct Counters {
 }
 
 impl Output {
+    /// Emits an event of strong mode.
+    pub(crate) fn tell_strong(&mut self, event: super::word::StrongEvent) {
+        self.events.push(Event::Strong(Box::new(event)));
+    }
+
     /// Forgets everything but keeps the memory.
     pub fn clear(&mut self) {
         self.append.reuse();

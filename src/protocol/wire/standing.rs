@@ -52,6 +52,38 @@ impl Standing {
         self.voter.is_some()
     }
 
+    /// Whether a group of voters exists, as far as this member knows.
+    pub(crate) fn has_group(&self) -> bool {
+        !self.ledger.seats.is_empty()
+    }
+
+    /// Whether a log writes for clients in this epoch.
+    pub(crate) fn has_log(&self) -> bool {
+        self.ledger.mode() == Mode::Strong
+    }
+
+    /// Whether the cluster was recovered without this node.
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.lineage.superseded_by.is_some()
+    }
+
+    /// Whether this member, `own`, was the only voter and cannot go on as that.
+    pub(crate) fn is_bereft(&self, own: NodeId) -> bool {
+        self.ledger.seats.values().eq([&own]) && !(self.sits(&self.ledger) && self.following)
+    }
+
+    /// Where a voter sits.
+    pub(crate) fn node_of(&self, voter: Voter) -> Option<NodeId> {
+        let seat = self.ledger.seats.get(&voter);
+        let first = || self.charter.as_ref().and_then(|charter| charter.voters.get(&voter));
+        seat.or_else(first).or_else(|| self.guests.get(&voter)).copied()
+    }
+
+    /// Takes note if this member is in its seat.
+    pub(crate) fn see_own_seat(&mut self) {
+        self.seated |= self.sits(&self.ledger);
+    }
+
     /// The node never speaks again as the voter that it was.
     pub(crate) fn forget_voter(&mut self) {
         self.voter = None;

@@ -36,7 +36,7 @@ const PRIMARY_PRIORITY: &[u8] = &u64::MAX.to_le_bytes();
 
 /// What a message of the log is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in super::super) enum Purpose {
+pub(crate) enum Purpose {
     /// The primary asks for a slot to be recorded, in the step in which the replies of any majority decide it.
     Request(u64),
     /// Any voter asks for that in another step, or without the primary's priority.
@@ -52,22 +52,22 @@ pub(in super::super) enum Purpose {
 }
 
 impl Purpose {
-    pub(in super::super) fn of(message: &[u8]) -> Self {
+    pub(crate) fn of(message: &[u8]) -> Self {
         Head::of(message).map_or(Self::Other, |head| head.purpose)
     }
 }
 
 /// What a message of the log begins with.
-pub(in super::super) struct Head {
+pub(crate) struct Head {
     /// Whom the library takes it to come from.
-    pub(in super::super) from: Voter,
+    pub(crate) from: Voter,
     purpose: Purpose,
 }
 
 impl Head {
     /// The library does not tell; it is read from the message, whose format the pinned version fixes. None if it is
     /// no message.
-    pub(in super::super) fn of(message: &[u8]) -> Option<Self> {
+    pub(crate) fn of(message: &[u8]) -> Option<Self> {
         let (kind, rest) = message.strip_prefix(b"QP\x01")?.split_first()?;
         // Behind cluster and epoch.
         let from = rest.get(16 + 8..)?.first_chunk()?;

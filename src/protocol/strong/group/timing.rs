@@ -27,13 +27,13 @@ const PIPELINE_SLOTS: u32 = 64;
 
 /// Timing for a given round trip between voters; the default suits a LAN.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::protocol::strong) struct Timing {
+pub(crate) struct Timing {
     round_trip: Duration,
 }
 
 impl Timing {
     /// Uses the median round trip to the other voters, the upper one of two.
-    pub(in crate::protocol::strong) fn of(mut round_trips: Vec<Duration>) -> Self {
+    pub(crate) fn of(mut round_trips: Vec<Duration>) -> Self {
         round_trips.sort_unstable();
         Self { round_trip: round_trips.get(round_trips.len() / 2).copied().unwrap_or_default() }
     }
@@ -74,7 +74,7 @@ impl Timing {
         HEDGE_MAX.max(3 * self.round_trip)
     }
 
-    pub(in crate::protocol::strong) fn slots_in_flight(self) -> u32 {
+    pub(crate) fn slots_in_flight(self) -> u32 {
         let slots = self.round_trip.div_duration_f32(SLOT_INTERVAL) as u32;
         if self.round_trip < PIPELINE_FROM { 1 } else { slots.min(PIPELINE_SLOTS) }
     }

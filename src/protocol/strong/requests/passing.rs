@@ -20,12 +20,7 @@ const REFUSING_TIME: Duration = Duration::from_secs(1);
 impl Shard {
     /// Has a voter do what this member does not: a client's request is passed on, and what was passed on is given
     /// back, with all that the member sends until it has heard of that.
-    pub(in crate::protocol::strong) fn send_elsewhere(
-        &mut self,
-        asker: Asker,
-        call: Call,
-        output: &mut Output,
-    ) {
+    pub(crate) fn send_elsewhere(&mut self, asker: Asker, call: Call, output: &mut Output) {
         match asker {
             Asker::Client(..) => self.strong.requests.passing.push((asker, call)),
             Asker::Peer(peer, _) => {
@@ -39,13 +34,13 @@ impl Shard {
     }
 
     /// The voter to which requests are passed: the nearest way to the primary, else any.
-    pub(in crate::protocol::strong) fn voter_for_requests(&self) -> Option<NodeId> {
+    pub(crate) fn voter_for_requests(&self) -> Option<NodeId> {
         let strong = &self.strong;
         let refuses = |node| {
             strong.requests.refusing.get(node).is_some_and(|until| self.state.now() < *until)
         };
         // Whoever has just got its seat does not follow the log yet.
-        let follows = |voter| strong.heard.contains_key(voter);
+        let follows = |voter| strong.log.heard.contains_key(voter);
         let seats =
             strong.ledger().seats.iter().filter(|(_, node)| **node != self.state.config.node);
         let linked = seats
@@ -102,7 +97,7 @@ impl Shard {
 
     /// Passes on what has gathered. Two words may come in any order, so what one leaves over waits until
     /// it is answered.
-    pub(super) fn pass_on(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn pass_on(&mut self, now: Time, output: &mut Output) {
         if !self.take_back() {
             return;
         }
@@ -137,7 +132,7 @@ impl Shard {
         self.say(to, Said::Forward { calls, anew }, output);
     }
 
-    pub(in crate::protocol::strong) fn receive_forward(
+    pub(crate) fn receive_forward(
         &mut self,
         now: Time,
         (peer, origin): (NodeId, Origin),
@@ -157,7 +152,7 @@ impl Shard {
         }
     }
 
-    pub(in crate::protocol::strong) fn receive_forwarded(
+    pub(crate) fn receive_forwarded(
         &mut self,
         now: Time,
         peer: NodeId,
@@ -202,7 +197,7 @@ impl Shard {
     }
 
     /// Tells members what became of what they have passed on.
-    pub(in crate::protocol::strong) fn send_forwarded(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn send_forwarded(&mut self, now: Time, output: &mut Output) {
         // What the log decided is durable at a majority; what was done past it is so here, later.
         let waits = output.append.awaited && self.state.config.durability == Durability::Always;
         for (peer, mut outcomes) in std::mem::take(&mut self.strong.requests.outcomes) {
@@ -219,7 +214,7 @@ impl Shard {
     }
 
     /// The link to a member is down: what it was asked for has no known outcome.
-    pub(in crate::protocol) fn lost_voter(&mut self, peer: NodeId, output: &mut Output) {
+    pub(crate) fn lost_voter(&mut self, peer: NodeId, output: &mut Output) {
         self.strong.requests.outcomes.remove(&peer);
         self.strong.requests.refusing.remove(&peer);
         self.give_up_passed(|passed| passed.to == peer, output);
