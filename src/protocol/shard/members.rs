@@ -401,11 +401,6 @@ impl Shard {
         self.startup.as_ref().map(Startup::launch)
     }
 
-    /// Whether this node has linked with the cluster and caught up since its start.
-    pub(crate) fn has_joined(&self) -> bool {
-        self.startup.as_ref().is_some_and(Startup::has_joined)
-    }
-
     /// Whether [`Self::advance_startup`] has work to do.
     pub(crate) fn is_starting(&self) -> bool {
         self.startup.as_ref().is_some_and(|it| it.is_starting(self.peers().next().is_some()))

@@ -53,7 +53,9 @@ mod clients;
 mod members;
 pub mod recovery;
 mod replication;
+mod switch;
 mod upkeep;
+mod voters;
 
 /// One partition of the key space at one node. See the module's documentation.
 pub struct Shard {

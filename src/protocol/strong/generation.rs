@@ -15,21 +15,24 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::recover::epoch_after;
-use super::{Posture, Standing, Voter};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::lifecycle::roster::{Greet, MEMBERS_MAX};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
-use crate::protocol::shard::Shard;
-use crate::protocol::wire::boundary::Output;
-use crate::protocol::wire::ledger::{Ledger, Phase};
-use crate::protocol::wire::lineage::Kind;
-use crate::protocol::wire::lineage::{Generation, Lineage};
+use crate::protocol::strong::Posture;
+use crate::protocol::strong::context::{Context, View};
+use crate::protocol::wire::ledger::{Ledger, Phase, Voter};
+use crate::protocol::wire::lineage::{Generation, Kind, Lineage};
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::record::Append;
+use crate::protocol::wire::standing::Standing;
+use recover::epoch_after;
+
+mod recover;
+
+pub(crate) use recover::{RecoveryPlan, RecoveryRefused};
 
 /// The state of the node that took a backup.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -43,25 +46,26 @@ pub(crate) struct BackupSource {
 /// What the latest handshake of each peer said.
 #[derive(Debug, Default)]
 pub(crate) struct Generations {
-    pub(crate) peers: BTreeMap<NodeId, Seen>,
+    peers: BTreeMap<NodeId, Seen>,
     /// Since when this process has been merging the survivors' data.
-    pub(crate) merging_since: Option<Time>,
+    merging_since: Option<Time>,
     /// The last warning that was logged.
     warned: Option<String>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Seen {
-    pub(crate) relation: Relation,
-    pub(crate) is_superseded: bool,
+struct Seen {
+    relation: Relation,
+    is_superseded: bool,
     number: u32,
-    pub(crate) epoch: Epoch,
+    epoch: Epoch,
     /// The peer's place among the voters, if it has lost that voter's records.
-    pub(crate) lost_vote: Option<Voter>,
+    lost_vote: Option<Voter>,
     /// What the peer held once it had joined the running recovery.
-    pub(crate) held: Option<VersionVector>,
+    held: Option<VersionVector>,
 }
 
+/// How a peer's generation relates to this node's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Relation {
     Same,
@@ -183,40 +187,25 @@ fn relate(ours: &Side<'_>, theirs: &Side<'_>) -> Relation {
     }
 }
 
-impl Shard {
-    /// How many times this cluster was recovered or restored into a new directory.
-    pub(crate) fn generation(&self) -> u32 {
-        self.strong.standing.lineage.generation.number
-    }
-
-    /// Whether the cluster was recovered without this node.
-    pub(crate) fn is_superseded(&self) -> bool {
-        self.strong.standing.is_superseded()
-    }
-
+impl Generations {
     /// Whether a peer belongs to another generation.
     pub(crate) fn is_foreign(&self, peer: NodeId) -> bool {
-        self.strong
-            .voters
-            .generations
-            .peers
-            .get(&peer)
-            .is_some_and(|it| it.relation == Relation::Foreign)
+        self.peers.get(&peer).is_some_and(|it| it.relation == Relation::Foreign)
     }
 
     /// What the operator has to do about nodes of different generations.
-    pub(crate) fn generation_warning(&self) -> Option<String> {
+    pub(crate) fn generation_warning(&self, view: View<'_>) -> Option<String> {
         const REJOIN: &str = "move its data directory aside and start it empty";
-        let ours = self.generation();
-        if let Some(theirs) = self.strong.standing.lineage.superseded_by {
+        let ours = view.generation();
+        if let Some(theirs) = view.standing.lineage.superseded_by {
             return Some(format!(
                 "the cluster was recovered as generation {theirs} without this node, which keeps its \
                  data (`quorumor backup` copies it) but serves no clients. To rejoin, stop this node, \
                  {REJOIN}"
             ));
         }
-        let foreign = self.gossip.peers().ids().filter(|peer| self.is_foreign(*peer));
-        let foreign = foreign.filter_map(|peer| self.strong.voters.generations.peers.get(&peer));
+        let foreign = view.gossip.peers().ids().filter(|peer| self.is_foreign(*peer));
+        let foreign = foreign.filter_map(|peer| self.peers.get(&peer));
         let (theirs, is_superseded) = foreign.map(|it| (it.number, it.is_superseded)).max()?;
         if is_superseded && theirs >= ours {
             return Some("this node does not join peers that a recovery has left behind; it needs a link to a \
@@ -234,112 +223,94 @@ impl Shard {
     }
 
     /// What a backup records about this node.
-    pub(crate) fn backup_source(&self) -> BackupSource {
-        let needs_quorum = self.has_group() && self.posture() != Posture::Direct;
+    pub(crate) fn backup_source(&self, view: View<'_>, posture: Posture) -> BackupSource {
+        let needs_quorum = view.standing.has_group() && posture != Posture::Direct;
         BackupSource {
-            generation: self.strong.standing.lineage.generation.clone(),
-            epoch: self.state.epoch,
-            is_switching: self.is_fenced() || needs_quorum,
-            has_lost_quorum: needs_quorum && !self.has_working_majority(),
-        }
-    }
-
-    /// Retires the members of the backed-up cluster at the first start of a restored directory.
-    pub(crate) fn retire_backed_up_members(&mut self, output: &mut Output) {
-        if std::mem::take(&mut self.strong.standing.lineage.has_old_roster) {
-            for node in self.members_without(&[self.state.config.node]) {
-                self.retire(Time::START, node, output);
-            }
-            self.record_standing(output);
+            generation: view.standing.lineage.generation.clone(),
+            epoch: view.state.epoch,
+            is_switching: view.is_fenced() || needs_quorum,
+            has_lost_quorum: needs_quorum && !self.has_working_majority(view),
         }
     }
 
     /// Whether a consensus message that a peer sent in `epoch` belongs to this generation.
-    pub(crate) fn shares_generation(&self, peer: NodeId, epoch: Epoch) -> bool {
-        let generation = &self.strong.standing.lineage.generation;
-        match self.strong.voters.generations.peers.get(&peer) {
+    pub(crate) fn shares_generation(&self, view: View<'_>, peer: NodeId, epoch: Epoch) -> bool {
+        let generation = &view.standing.lineage.generation;
+        match self.peers.get(&peer) {
             Some(seen) => seen.relation == Relation::Same && epoch >= generation.epoch,
-            None => generation.kind == Kind::Original || peer == self.state.config.node,
+            None => generation.kind == Kind::Original || peer == view.state.config.node,
         }
     }
 
-    /// Compares generations in a handshake, and returns whether the rest of it counts.
-    pub(crate) fn meet_generation(
-        &mut self,
-        now: Time,
-        (peer, epoch): (NodeId, Epoch),
-        greet: &Greet,
-        output: &mut Output,
-    ) -> bool {
-        let (knows, original) = (greet.knows.as_deref(), Lineage::default());
-        let lineage = knows.map_or(&original, |knows| &knows.lineage);
-        let ledger = knows.and_then(|knows| knows.ledger.as_ref());
-        let theirs = Side { node: peer, lineage, ledger, held: &greet.digest.0 };
-        let ours = Side {
-            node: self.state.config.node,
-            lineage: &self.strong.standing.lineage,
-            ledger: self.has_group().then(|| self.strong.ledger()),
-            held: &self.state.vector,
-        };
-        let (mut relation, superseded_by) = (relate(&ours, &theirs), ours.superseded_by(&theirs));
-        if relation == Relation::Join {
-            let lineage = Lineage::new(lineage.generation.clone(), lineage.merging.clone());
-            self.join_generation(now, lineage, output);
-            relation = Relation::Same;
-        } else if superseded_by.is_some() && !self.is_superseded() {
-            self.strong.standing.lineage.superseded_by = superseded_by;
-            self.record_standing(output);
-            output.append.urgent = true;
-            self.greet_all(now, output);
-        }
-        let is_same = relation == Relation::Same;
-        if is_same && ledger.is_some() {
-            self.end_merging();
-        }
-        let seen = Seen {
-            relation,
-            is_superseded: lineage.superseded_by.is_some(),
-            number: lineage.generation.number,
-            epoch,
-            lost_vote: knows.and_then(|knows| knows.lost_vote),
-            held: (is_same && self.is_recovering()).then(|| greet.digest.0.clone()),
-        };
-        self.remember(peer, seen);
-        is_same
-    }
-
-    fn remember(&mut self, peer: NodeId, seen: Seen) {
-        let may_warn = seen.relation == Relation::Foreign || self.is_superseded();
-        let peers = &mut self.strong.voters.generations.peers;
+    fn remember(&mut self, cx: &mut Context<'_>, peer: NodeId, seen: Seen) {
+        let may_warn = seen.relation == Relation::Foreign || cx.standing.is_superseded();
+        let peers = &mut self.peers;
         if peers.len() >= MEMBERS_MAX {
-            peers.retain(|peer, _| self.gossip.peers().live(*peer).is_some());
+            peers.retain(|peer, _| cx.gossip.peers().live(*peer).is_some());
         }
         peers.insert(peer, seen);
         if may_warn
-            && let Some(warning) = self.generation_warning()
-            && self.strong.voters.generations.warned.as_ref() != Some(&warning)
+            && let Some(warning) = self.generation_warning(cx.view())
+            && self.warned.as_ref() != Some(&warning)
         {
-            self.strong.voters.generations.warned = Some(warning.clone());
-            self.state.notify(Notice::Warning(warning));
+            self.warned = Some(warning.clone());
+            cx.state.notify(Notice::Warning(warning));
         }
     }
 
+    /// The linked peers that belong to no other generation.
+    fn peers(&self, view: View<'_>) -> impl Iterator<Item = NodeId> {
+        view.gossip.peers().ids().filter(move |peer| !self.is_foreign(*peer))
+    }
+
+    /// Notes what a peer's handshake said of its generation.
+    pub(crate) fn note_handshake(
+        &mut self,
+        cx: &mut Context<'_>,
+        (peer, epoch): (NodeId, Epoch),
+        greet: &Greet,
+        relation: Relation,
+    ) {
+        let knows = greet.knows.as_deref();
+        let is_same = relation == Relation::Same;
+        let seen = Seen {
+            relation,
+            is_superseded: knows.is_some_and(|knows| knows.lineage.superseded_by.is_some()),
+            number: knows
+                .map_or(Generation::default().number, |knows| knows.lineage.generation.number),
+            epoch,
+            lost_vote: knows.and_then(|knows| knows.lost_vote),
+            held: (is_same && cx.view().is_recovering()).then(|| greet.digest.0.clone()),
+        };
+        self.remember(cx, peer, seen);
+    }
+
     /// Moves this node to another generation. Every link needs a new handshake.
-    pub(crate) fn join_generation(&mut self, now: Time, lineage: Lineage, output: &mut Output) {
-        self.state.notify(Notice::Info(format!("joined generation {}", lineage.generation.number)));
-        self.strong.standing.lineage = lineage;
-        for seen in self.strong.voters.generations.peers.values_mut() {
+    pub(crate) fn join(&mut self, cx: &mut Context<'_>, lineage: Lineage) {
+        cx.state.notify(Notice::Info(format!("joined generation {}", lineage.generation.number)));
+        cx.standing.lineage = lineage;
+        for seen in self.peers.values_mut() {
             seen.held = None;
             if seen.relation == Relation::Same {
                 seen.relation = Relation::Pending;
             }
         }
-        self.gossip.close_all(&mut self.state, output);
-        output.append.hold();
-        self.begin_merging(now, output);
-        self.record_standing(output);
-        output.append.release();
-        output.append.urgent = true;
-        self.greet_all(now, output);
+        cx.gossip.close_all(cx.state, cx.output);
     }
+}
+
+/// How this node's generation relates to that of a handshake, and the number of the generation that has
+/// replaced this node's, if the peer knows of one.
+pub(crate) fn compare(view: View<'_>, peer: NodeId, greet: &Greet) -> (Relation, Option<u32>) {
+    let (knows, original) = (greet.knows.as_deref(), Lineage::default());
+    let lineage = knows.map_or(&original, |knows| &knows.lineage);
+    let ledger = knows.and_then(|knows| knows.ledger.as_ref());
+    let theirs = Side { node: peer, lineage, ledger, held: &greet.digest.0 };
+    let ours = Side {
+        node: view.state.config.node,
+        lineage: &view.standing.lineage,
+        ledger: view.standing.has_group().then(|| &view.standing.ledger),
+        held: &view.state.vector,
+    };
+    (relate(&ours, &theirs), ours.superseded_by(&theirs))
 }

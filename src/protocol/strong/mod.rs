@@ -36,34 +36,26 @@
 mod apply;
 mod catching_up;
 mod clock;
+pub(crate) mod context;
 mod driving;
-mod flag;
-mod founding;
-mod generation;
+pub(crate) mod generation;
 pub(crate) mod group;
 mod halt;
 mod large;
 pub(crate) mod log;
-mod mode;
+pub(crate) mod mode;
 mod orphans;
 mod progress;
 mod reads;
 mod recording;
-mod recover;
 mod requests;
 mod restoring;
 mod rewind;
-mod seats;
-mod start;
 mod status;
-mod succession;
-mod switch;
-mod telling;
 #[cfg(test)]
 mod tests;
 mod thrift;
-mod voters;
-mod wishes;
+pub(crate) mod voters;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -103,8 +95,8 @@ pub use crate::protocol::wire::word::{StrongEvent, Vote, Word};
 pub(crate) use clock::STEP_MILLISECONDS_MIN;
 pub(crate) use generation::BackupSource;
 
+pub(crate) use generation::{RecoveryPlan, RecoveryRefused};
 pub use recording::LogRecords;
-pub(crate) use recover::{RecoveryPlan, RecoveryRefused};
 pub(crate) use restoring::Batch;
 pub use status::{StrongStatus, VoterStatus};
 
@@ -153,6 +145,7 @@ pub(crate) struct Strong {
     pub(crate) requests: Requests,
     pub(crate) orphans: orphans::Orphans,
     pub(crate) voters: voters::Voters,
+    pub(crate) generations: generation::Generations,
     pub(crate) switch: mode::Switch,
     /// See [`Config::hesitates`](crate::protocol::model::config::Config::hesitates).
     hesitates_until: Option<Time>,

@@ -1,17 +1,105 @@
 //! The switch between eventual and strong mode.
+//!
+//! The mode itself is in the ledger, which is durable. [`Switch`] keeps what is under way.
+//!
+//! - `wishes`: requests for a switch, and their answers.
+//! - `switch`: the protocol that fences, drains and opens a strong epoch.
+//! - `start`: the first switch of a cluster that starts in strong mode.
+//! - `flag`: switches requested by a changed `--consistency`.
+
+mod flag;
+mod start;
+mod switch;
+mod wishes;
+
+use super::context::View;
+use start::Starting;
+use switch::{Drive, Fencing};
+use wishes::Wishes;
+
+pub(crate) use flag::{
+    cancel_requests, flag_declaration, inherit_flag, is_flag_blocked, is_flag_pending, is_switching,
+};
+pub(crate) use switch::receive_fence;
+pub(crate) use wishes::conclude;
 
 /// What one member keeps in memory about switches.
 #[derive(Debug, Default)]
 pub(crate) struct Switch {
-    pub(crate) drive: Option<super::switch::Drive>,
-    pub(crate) wishes: super::wishes::Wishes,
-    pub(crate) starting: super::start::Starting,
-    pub(crate) fencing: super::switch::Fencing,
+    drive: Option<Drive>,
+    fencing: Fencing,
+    wishes: Wishes,
+    starting: Starting,
 }
 
 impl Switch {
-    /// Has the log asked once more which mode holds.
-    pub(crate) fn ask_anew(&mut self) {
-        self.wishes.ask_anew();
+    /// Whether anything here needs polling.
+    pub(crate) fn waits(&self, view: View<'_>) -> bool {
+        self.drive.is_some()
+            || self.wishes.waits()
+            || self.fencing.waits()
+            || is_flag_pending(view)
+            || self.awaits_strong(view)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::command::operation::Mode;
+    use crate::protocol::model::id::NodeId;
+    use crate::protocol::model::stamp::{Epoch, Lamport};
+    use crate::protocol::model::version::VersionVector;
+    use crate::protocol::strong::context::Effect;
+    use crate::protocol::strong::context::fixture::{OWN, Parts};
+    use crate::protocol::strong::voters::Voters;
+    use crate::protocol::wire::boundary::{Reply, Token};
+    use crate::protocol::wire::ledger::{Phase, Voter};
+    use crate::protocol::wire::switch::{SwitchOrder, Switched};
+    use crate::protocol::wire::word::Word;
+
+    const PEER: NodeId = NodeId(2);
+
+    fn preparing() -> Parts {
+        let mut parts = Parts::new();
+        parts.link(PEER);
+        parts.standing.voter = Some(Voter(1));
+        parts.standing.ledger.seats = [(Voter(1), OWN)].into();
+        parts.standing.ledger.phase =
+            Phase::Preparing { members: vec![OWN, PEER], by: Voter(1), without: Vec::new() };
+        parts
+    }
+
+    /// The voters are asked to drain only when every member has answered its fence.
+    #[test]
+    fn draining_waits_for_all_fences() {
+        let (mut parts, mut switch) = (preparing(), Switch::default());
+        let mut cx = parts.context();
+        assert!(switch.prepare_begins(cx.standing, cx.gossip.peers(), cx.now));
+        let held = || (VersionVector::default(), Lamport(0));
+        switch.receive_fenced(&mut cx, OWN, Epoch(1), held());
+        switch.receive_fenced(&mut cx, PEER, Epoch(3), held());
+        assert_eq!(switch.waits_for(cx.view(), &Voters::default()), [PEER]);
+        assert!(cx.effects.is_empty());
+        switch.receive_fenced(&mut cx, PEER, Epoch(1), held());
+        assert!(matches!(cx.effects[..], [Effect::Say(OWN, Word::Drain { .. })]));
+        assert_eq!(switch.waits_for(cx.view(), &Voters::default()), [OWN]);
+    }
+
+    /// A client whose switch is given up learns which members were in the way.
+    #[test]
+    fn an_aborted_switch_names_the_members_in_the_way() {
+        let (mut parts, mut switch) = (preparing(), Switch::default());
+        let mut cx = parts.context();
+        switch.wish(&mut cx, Token(4), &SwitchOrder::to(Mode::Strong));
+        assert!(switch.prepare_begins(cx.standing, cx.gossip.peers(), cx.now));
+        switch.blame(vec![PEER]);
+        (cx.standing.ledger.epoch, cx.standing.ledger.phase) = (Epoch(2), Phase::Settled);
+        switch.end_epoch(&mut cx);
+        assert!(!switch.waits(cx.view()));
+        let [(Token(4), Reply::Switched(outcome))] = &parts.output.reply[..] else {
+            panic!("{:?}", parts.output.reply)
+        };
+        assert_eq!(*outcome, Switched::Aborted { epoch: Epoch(2), nodes: vec![PEER] });
     }
 }

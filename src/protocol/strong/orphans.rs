@@ -282,7 +282,7 @@ impl Shard {
         if posture == Posture::Log {
             if self.has_quorum() {
                 for orphan in self.orphans_to_offer() {
-                    self.propose_entry(now, &orphan.into_entry());
+                    self.strong.log.propose_entry(now, &orphan.into_entry());
                 }
             }
             return;
@@ -327,7 +327,7 @@ impl Shard {
                 known.offers.pop_front();
             }
             known.offers.push_back((dot, peer));
-            self.propose_entry(now, &orphan.into_entry());
+            self.strong.log.propose_entry(now, &orphan.into_entry());
         }
         if !decided.is_empty() {
             self.say(peer, Word::Decided { orphans: decided }, output);

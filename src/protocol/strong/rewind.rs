@@ -99,7 +99,9 @@ impl Shard {
             let (epoch, rewinds, since) = (ledger.epoch, ledger.rewinds, time.steady_since);
             self.strong.log.log_time.ahead_since = Some(now);
             self.strong.log.log_time.steady_at = None;
-            self.propose_entry(now, &Entry::Rewind(Rewind { epoch, rewinds, from, to, since }));
+            self.strong
+                .log
+                .propose_entry(now, &Entry::Rewind(Rewind { epoch, rewinds, from, to, since }));
         }
     }
 

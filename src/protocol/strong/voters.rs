@@ -1,23 +1,124 @@
-//! The voter set: its bootstrap, its changes, and recovery after the quorum is lost.
+//! The voter set: who votes in the log, and how that changes.
+//!
+//! The voters themselves are in the ledger, which is durable. [`Voters`] keeps what is under way.
+//!
+//! - `founding`: bootstrap of the first voter set.
+//! - `seats`: adding, replacing and removing voters.
+//! - `succession`: recovery when the only voter has lost its records.
+//! - `telling`: the voter set and the ledger in handshakes.
 
-use std::collections::BTreeMap;
+mod founding;
+mod seats;
+mod succession;
+mod telling;
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::context::View;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
+use crate::protocol::wire::ledger::Voter;
+use founding::Founding;
+use succession::Succession;
+
+pub(crate) use seats::{has_two_voters, has_vote, links_most_voters, voters_missed, votes_of_gone};
+pub(crate) use succession::{begin_recovered_log, is_surely_bereft, receive_succeed};
+#[cfg(test)]
+pub(crate) use telling::votes_alone;
+pub(crate) use telling::{knows, reach_epoch};
 
 /// What one member keeps in memory about the voter set.
 #[derive(Debug, Default)]
 pub(crate) struct Voters {
-    pub(crate) generations: super::generation::Generations,
-    pub(crate) founding: Option<super::founding::Founding>,
-    pub(crate) succession: Option<super::succession::Succession>,
+    founding: Option<Founding>,
+    succession: Option<Succession>,
     /// For whom the only voter waits, as it was told last.
-    pub(crate) lacking: Vec<NodeId>,
-    pub(crate) asked_seat: Option<Time>,
+    lacking: Vec<NodeId>,
+    asked_seat: Option<Time>,
     /// The voters that cannot be reached, and since when.
-    pub(crate) away: BTreeMap<NodeId, Time>,
+    away: BTreeMap<NodeId, Time>,
     /// When a voter last gave up its seat.
-    pub(crate) unseated: Option<Time>,
+    unseated: Option<Time>,
     /// How many slots had been applied when the seats last changed, as far as that was since the start.
-    pub(crate) seated_at: u64,
+    seated_at: u64,
+    /// Who votes in the log, by the last handshake of a voter.
+    voting: BTreeSet<Voter>,
+}
+
+impl Voters {
+    /// Whether this member is collecting consents for the first voter set.
+    pub(crate) fn is_bootstrapping(&self) -> bool {
+        self.founding.is_some()
+    }
+
+    /// The members that a bootstrap or a succession waits for.
+    pub(crate) fn waits_for(&self, view: View<'_>) -> Vec<NodeId> {
+        self.founding.as_ref().map_or_else(|| self.bereft_waits_for(view), Founding::waits_for)
+    }
+
+    /// Forgets what belongs to the old log, as a recovery replaces it.
+    pub(crate) fn reset(&mut self) {
+        (self.founding, self.succession, self.seated_at) = (None, None, 0);
+        self.voting.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::command::operation::Mode;
+    use crate::protocol::strong::context::Effect;
+    use crate::protocol::strong::context::fixture::{OWN, Parts};
+    use crate::protocol::wire::ledger::Charter;
+    use crate::protocol::wire::switch::SwitchOrder;
+    use crate::protocol::wire::word::Word;
+
+    const PEER: NodeId = NodeId(2);
+
+    fn charter(id: u8) -> Charter {
+        Charter { id: [id; 16], voters: [(Voter(5), PEER)].into(), wanted: 1, succeeds: Vec::new() }
+    }
+
+    /// A node that is alone needs no consent, and becomes the only voter at once.
+    #[test]
+    fn a_single_node_bootstraps_at_once() {
+        let (mut parts, mut voters) = (Parts::new(), Voters::default());
+        let mut cx = parts.context();
+        voters.found(&mut cx, &SwitchOrder::to(Mode::Strong));
+        assert!(matches!(cx.effects[..], [Effect::AdvanceSwitch, Effect::GreetAll]));
+        assert!(!voters.is_bootstrapping());
+        assert_eq!(cx.standing.ledger.seats.len(), 1);
+        assert_eq!(cx.standing.ledger.seat_of(OWN), cx.standing.voter);
+    }
+
+    /// A member consents to a second voter set only after the first has been withdrawn.
+    #[test]
+    fn a_member_consents_to_one_bootstrap_at_a_time() {
+        let (mut parts, mut voters) = (Parts::new(), Voters::default());
+        let mut offer = |voters: &mut Voters, withdrawn: u8, id| {
+            let mut cx = parts.context();
+            voters.receive_unfound(&mut cx, [withdrawn; 16]);
+            voters.receive_found(&mut cx, PEER, charter(id));
+            match cx.effects[..] {
+                [Effect::SayDurably(PEER, Word::Founded { id })] => id[0],
+                _ => panic!("{:?}", cx.effects),
+            }
+        };
+        assert_eq!(offer(&mut voters, 0, 9), 9);
+        assert_eq!(offer(&mut voters, 0, 8), 9);
+        assert_eq!(offer(&mut voters, 9, 8), 8);
+    }
+
+    /// Of two changes that were proposed against the same voter set, only the first counts.
+    #[test]
+    fn a_stale_change_is_ignored() {
+        let (mut parts, mut voters) = (Parts::new(), Voters::default());
+        parts.standing.ledger.seats = [(Voter(1), OWN)].into();
+        parts.standing.ledger.wanted = 3;
+        let mut cx = parts.context();
+        voters.apply_seats(&mut cx, &[(Voter(2), Some(PEER))], 0);
+        voters.apply_seats(&mut cx, &[(Voter(3), Some(NodeId(3)))], 0);
+        assert_eq!(cx.standing.ledger.seats, [(Voter(1), OWN), (Voter(2), PEER)].into());
+        assert!(matches!(cx.effects[..], [Effect::TellLedger]));
+    }
 }

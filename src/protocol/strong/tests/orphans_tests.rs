@@ -155,7 +155,7 @@ fn an_orphan_that_is_offered_twice_is_made_once() {
         let Orphan { stamp, dot, cell, .. } = orphan.clone();
         let shard = cluster.shards[at].as_mut().unwrap();
         for _ in 0..2 {
-            shard.propose_entry(now, &Entry::Adopt { stamp, dot, cell: cell.clone() });
+            shard.strong.log.propose_entry(now, &Entry::Adopt { stamp, dot, cell: cell.clone() });
         }
         cluster.handle(at, Input::Wake(WallTime(0)));
     }

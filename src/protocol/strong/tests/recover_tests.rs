@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::protocol::command::operation::Mode;
-use crate::protocol::strong::recover::{RecoveryPlan, RecoveryRefused};
+use crate::protocol::strong::generation::{RecoveryPlan, RecoveryRefused};
 use crate::protocol::strong::status::StrongStatus;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::notice::Notice;
@@ -59,7 +59,7 @@ fn old_members_neither_overwrite_nor_wipe_and_rejoin_empty() {
         cluster.stop(0);
         (0..3).rev().for_each(|at| cluster.start(at));
         cluster.pass(A_WHILE);
-        assert_eq!(cluster.shard(0).members_without(&[]), [Cluster::id(0)]);
+        assert_eq!(cluster.shard(0).view().members_without(&[]), [Cluster::id(0)]);
         for at in [1, 2] {
             assert!(cluster.holds_key(at, "deleted") && !cluster.holds_key(at, "new"));
             assert_eq!(cluster.begin_recovery(at, mode), Err(RecoveryRefused::Superseded));

@@ -27,7 +27,7 @@ fn propose_seat(cluster: &mut Cluster, at: usize, voter: Voter, node: Option<Nod
     let (now, shard) = (cluster.now, cluster.shards[at].as_mut().unwrap());
     let after = shard.strong.ledger().seatings;
     let entry = Entry::Seats { changes: vec![(voter, node)], after };
-    assert!(shard.propose_entry(now, &entry));
+    assert!(shard.strong.log.propose_entry(now, &entry));
     cluster.handle(at, Input::Wake(WallTime(0)));
 }
 
@@ -112,7 +112,7 @@ fn who_votes_no_longer_is_needed_until_the_others_have_come_past_its_slots() {
     let order = SwitchOrder { voters: Some(3), ..SwitchOrder::to(Mode::Strong) };
     let wish = cluster.ask(0, Request::Switch(&order));
     assert_eq!(cluster.switched(wish), Switched::Already { epoch: Epoch(1) });
-    let votes = |cluster: &Cluster| cluster.shard(0).votes_alone().len();
+    let votes = |cluster: &Cluster| voters::votes_alone(cluster.shard(0).view()).len();
     cluster.until("three to vote", |cluster| votes(cluster) == 3);
     let shard = cluster.shards[0].as_mut().unwrap();
     let strong = &mut shard.strong;

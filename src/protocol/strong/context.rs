@@ -1,0 +1,276 @@
+//! What the voter set and the mode switch see of the parts below them, and what they ask of the shard.
+//!
+//! Queries take a [`View`] and changes take a [`Context`]. Work that needs the whole shard, such as a handshake,
+//! is queued as an [`Effect`]. The shard carries the effects out in order when the method returns, so nothing that
+//! the method does after queueing one may depend on it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::log::Log;
+use super::requests::Requests;
+use crate::protocol::gossip::Gossip;
+use crate::protocol::lifecycle::roster::Roster;
+use crate::protocol::lifecycle::startup::{Launch, Startup};
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::{Epoch, Lamport};
+use crate::protocol::model::time::Time;
+use crate::protocol::model::version::VersionVector;
+use crate::protocol::state::Replicated;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::Voter;
+use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::word::{StrongEvent, Word};
+
+/// Read access to the lower parts.
+#[derive(Clone, Copy)]
+pub(crate) struct View<'a> {
+    pub(crate) state: &'a Replicated,
+    pub(crate) gossip: &'a Gossip,
+    pub(crate) roster: &'a Roster,
+    pub(crate) startup: Option<&'a Startup>,
+    pub(crate) standing: &'a Standing,
+    pub(crate) log: &'a Log,
+}
+
+/// Write access to the lower parts, for one step.
+pub(crate) struct Context<'a> {
+    pub(crate) now: Time,
+    pub(crate) state: &'a mut Replicated,
+    pub(crate) gossip: &'a mut Gossip,
+    pub(crate) roster: &'a Roster,
+    pub(crate) startup: Option<&'a Startup>,
+    pub(crate) standing: &'a mut Standing,
+    pub(crate) log: &'a mut Log,
+    pub(crate) requests: &'a mut Requests,
+    pub(crate) output: &'a mut Output,
+    pub(crate) effects: Vec<Effect>,
+}
+
+/// What the shard does when a step has returned.
+#[derive(Debug)]
+pub(crate) enum Effect {
+    /// Send a handshake.
+    Greet(NodeId),
+    /// Ask for a handshake, unless that has just been done.
+    AskGreeting(NodeId),
+    GreetAll,
+    /// Announce the ledger, after the slot that is being applied.
+    TellLedger,
+    /// Send a message to a member, which may be this one.
+    Say(NodeId, Word),
+    /// The same, once all records so far are durable.
+    SayDurably(NodeId, Word),
+    /// Open rounds with these members.
+    Fetch(Vec<NodeId>),
+    /// Begin the epoch that the ledger names.
+    EnterEpoch,
+    RecordStanding,
+    /// Go on with the switch requests that wait.
+    AdvanceSwitch,
+    /// Refuse the switch requests that wait, as these members are unreachable.
+    FailSwitch(Vec<NodeId>),
+}
+
+/// What fenced members hold, and their counters.
+pub(crate) type Answers = BTreeMap<NodeId, (VersionVector, Lamport)>;
+
+/// What all of them hold together, and the greatest counter.
+pub(crate) fn join(answers: &Answers) -> (VersionVector, Lamport) {
+    let (mut base, mut lamport) = (VersionVector::default(), Lamport(0));
+    for (held, theirs) in answers.values() {
+        base.merge(held);
+        lamport = lamport.max(*theirs);
+    }
+    (base, lamport)
+}
+
+/// From how many members a founder fetches at once.
+const FETCHED_FROM_MAX: usize = 16;
+
+impl<'a> View<'a> {
+    /// How the operator started this node.
+    pub(crate) fn launched(self) -> Option<&'a Launch> {
+        self.startup.map(Startup::launch)
+    }
+
+    /// Whether this node has linked with the cluster and caught up since its start.
+    pub(crate) fn has_joined(self) -> bool {
+        self.startup.is_some_and(Startup::has_joined)
+    }
+
+    /// The active members, and this one, but for those that are left out.
+    pub(crate) fn members_without(self, without: &[NodeId]) -> Vec<NodeId> {
+        let members = self.roster.actives().map(|(node, _)| node).chain([self.state.config.node]);
+        let members: BTreeSet<_> = members.filter(|node| !without.contains(node)).collect();
+        members.into_iter().collect()
+    }
+
+    /// Whether writes go both ways between a member and this one.
+    pub(crate) fn is_open_to(self, node: NodeId) -> bool {
+        node == self.state.config.node
+            || self.gossip.peers().live(node).is_some_and(|link| link.takes && link.gives)
+    }
+
+    /// Whether a live peer has said that it is resyncing.
+    pub(crate) fn fills_itself(self, peer: NodeId) -> bool {
+        self.gossip.peers().live(peer).is_some_and(|link| link.filling)
+    }
+
+    /// Whether a member votes.
+    pub(crate) fn votes(self, node: NodeId) -> bool {
+        self.standing.ledger.seat_of(node).is_some()
+    }
+
+    /// Whether a majority of the voters can be reached, as far as links tell.
+    pub(crate) fn has_quorum(self) -> bool {
+        self.log.has_quorum(self.state, self.gossip.peers(), self.standing)
+    }
+
+    /// Whether this member was the only voter, as far as it knows, and cannot go on as that.
+    pub(crate) fn is_bereft(self) -> bool {
+        self.standing.is_bereft(self.state.config.node)
+    }
+
+    /// This node's place among the voters, if it has lost that voter's records.
+    pub(crate) fn lost_vote(self) -> Option<Voter> {
+        let seat = self.standing.ledger.seat_of(self.state.config.node);
+        seat.filter(|seat| Some(*seat) != self.standing.voter)
+    }
+
+    /// Whether this member has promised to write nothing more in the present epoch.
+    pub(crate) fn is_fenced(self) -> bool {
+        self.standing.fenced > self.state.epoch
+    }
+
+    /// Whether a recovery is still merging the survivors' data.
+    pub(crate) fn is_recovering(self) -> bool {
+        self.standing.lineage.merging.is_some()
+    }
+
+    /// How many times this cluster was recovered or restored into a new directory.
+    pub(crate) fn generation(self) -> u32 {
+        self.standing.lineage.generation.number
+    }
+
+    /// The last epoch in which strong mode began.
+    pub(crate) fn last_strong_epoch(self) -> Option<Epoch> {
+        self.standing.ledger.opened.as_ref().map(|opened| opened.epoch)
+    }
+}
+
+impl Context<'_> {
+    pub(crate) fn view(&self) -> View<'_> {
+        let Self { state, gossip, roster, startup, standing, log, .. } = self;
+        View { state, gossip, roster, startup: *startup, standing, log }
+    }
+
+    /// Queues work for the shard.
+    pub(crate) fn then(&mut self, effect: Effect) {
+        self.effects.push(effect);
+    }
+
+    pub(crate) fn record_standing(&mut self) {
+        self.state.record_standing(self.standing, self.output);
+    }
+
+    /// Sends a message to a peer at once.
+    pub(crate) fn say(&mut self, to: NodeId, word: Word) {
+        self.log.say(self.state, to, word, self.output);
+    }
+
+    /// Never speaks under its number again, and tells why.
+    pub(crate) fn forget_voter(&mut self, why: StrongEvent) {
+        self.requests.reopen_question();
+        self.log.forget_voter(self.state, self.standing, why, self.output);
+    }
+
+    /// Makes no more writes of its own until this epoch has begun.
+    pub(crate) fn be_fenced(&mut self, epoch: Epoch, members: &[NodeId]) {
+        if self.standing.fenced != epoch || self.standing.fenced_with != members {
+            self.standing.fenced = epoch;
+            self.standing.fenced_with = members.to_vec();
+            // What it tells of its cells from now on must stay true.
+            self.gossip.give_up_repair();
+            self.record_standing();
+            self.output.tell_strong(StrongEvent::Fenced { epoch });
+        }
+    }
+
+    /// Opens rounds with those of these members that are up and are not sending a delta already.
+    pub(crate) fn fetch_from(&mut self, mut members: Vec<NodeId>) {
+        members.retain(|node| {
+            self.gossip.peers().live(*node).is_some() && !self.gossip.is_receiving_from(*node)
+        });
+        for node in members.into_iter().take(FETCHED_FROM_MAX) {
+            self.gossip.open_round(self.state, self.now, node, self.output);
+        }
+    }
+}
+
+/// The lower parts of one node, for tests of a single component.
+#[cfg(test)]
+pub(crate) mod fixture {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::protocol::model::config::Config;
+    use crate::protocol::model::id::Origin;
+    use crate::protocol::state::Recording;
+    use crate::protocol::store::Store;
+
+    pub(crate) const OWN: NodeId = NodeId(1);
+
+    pub(crate) struct Parts {
+        pub(crate) now: Time,
+        pub(crate) standing: Standing,
+        pub(crate) output: Output,
+        state: Replicated,
+        gossip: Gossip,
+        roster: Roster,
+        log: Log,
+        requests: Requests,
+    }
+
+    impl Parts {
+        /// An empty node, [`OWN`], without peers.
+        pub(crate) fn new() -> Self {
+            let config = Config::new(OWN, Origin(1), 7);
+            let state = Replicated::new(
+                config,
+                Store::new(7),
+                VersionVector::default(),
+                Recording::default(),
+            );
+            Self {
+                now: Time::START,
+                standing: Standing::default(),
+                output: Output::default(),
+                roster: Roster::of(&state.config, &state.store),
+                state,
+                gossip: Gossip::default(),
+                log: Log::default(),
+                requests: Requests::default(),
+            }
+        }
+
+        pub(crate) fn link(&mut self, peer: NodeId) {
+            self.gossip.link_up(&self.state, self.now, peer, Duration::from_millis(1));
+        }
+
+        pub(crate) fn context(&mut self) -> Context<'_> {
+            let Self { now, standing, output, state, gossip, roster, log, requests } = self;
+            Context {
+                now: *now,
+                state,
+                gossip,
+                roster,
+                startup: None,
+                standing,
+                log,
+                requests,
+                output,
+                effects: Vec::new(),
+            }
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Recovery after the majority is lost, on the operator's request (compare etcd's
+//! `--force-new-cluster`).
+//!
+//! 1. The node that is asked, the *coordinator*, starts a new generation and names the peers that it
+//!    reaches as *survivors*. Each of them drops the old log and holds client requests.
+//! 2. The coordinator fetches whatever any survivor holds, so it does not matter which one was asked.
+//! 3. It starts a new log as the only voter and retires all other members. Voters are then added as
+//!    in any cluster.
+//!
+//! Both transitions are recorded, so a restart resumes. If the coordinator is lost, the operator asks
+//! another survivor. Log entries that no survivor had applied are lost.
+
+use std::time::Duration;
+
+use super::{Generations, Relation};
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::strong::context::{Context, Effect, View};
+use crate::protocol::wire::ledger::{Ledger, Voter};
+use crate::protocol::wire::lineage::{Lineage, Merging};
+
+/// How long the coordinator waits for a survivor that does not answer: long enough for a restart.
+const SURVIVOR_PATIENCE: Duration = Duration::from_secs(10);
+
+/// What a recovery does.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct RecoveryPlan {
+    pub(crate) generation: u32,
+    pub(crate) mode: Mode,
+    /// The nodes that continue, this one included.
+    pub(crate) survivors: Vec<NodeId>,
+    /// The members and voters that are left behind.
+    pub(crate) lost: Vec<NodeId>,
+}
+
+/// Why a recovery does not start. Nothing was changed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum RecoveryRefused {
+    #[error(
+        "the cluster still has a quorum, so there is nothing to recover; `quorumor retire NODE` \
+         removes a member that is gone for good"
+    )]
+    HasQuorum,
+    #[error("a recovery is already running; `quorumor status` shows when it has finished")]
+    Underway,
+    #[error("this node is still connecting to or syncing from a peer; try again shortly")]
+    Syncing,
+    #[error("this node is leaving the cluster; run the command on another survivor")]
+    Leaving,
+    #[error(
+        "the cluster has already been recovered without this node, and is running. To rejoin, stop this node, \
+         move its data directory aside and start it empty. To continue from this node instead, stop the \
+         recovered nodes first"
+    )]
+    Superseded,
+}
+
+/// An eventual epoch after `epoch`, and after any that a switch in `epoch` can have led to.
+pub(super) fn epoch_after(epoch: Epoch) -> Epoch {
+    Epoch(epoch.0.saturating_add(4) & !1)
+}
+
+impl Generations {
+    /// What a recovery would do now, in mode `to` or else the `current` one.
+    pub(crate) fn plan_recovery(
+        &self,
+        view: View<'_>,
+        to: Option<Mode>,
+        current: Mode,
+    ) -> Result<RecoveryPlan, RecoveryRefused> {
+        let survivors: Vec<_> =
+            [view.state.config.node].into_iter().chain(self.peers(view)).collect();
+        let merging = view.standing.lineage.merging.as_ref();
+        let is_unmet = |peer| !self.peers.contains_key(&peer);
+        let is_successor = |peer| {
+            self.is_foreign(peer) && self.peers.get(&peer).is_some_and(|it| !it.is_superseded)
+        };
+        let is_donor = |peer| view.state.is_resyncing && !view.fills_itself(peer);
+        if view.roster.is_leaving() {
+            return Err(RecoveryRefused::Leaving);
+        } else if view.standing.is_superseded() && view.gossip.peers().ids().any(is_successor) {
+            return Err(RecoveryRefused::Superseded);
+        } else if merging.is_some_and(|it| survivors.contains(&it.coordinator)) {
+            return Err(RecoveryRefused::Underway);
+        } else if self.peers(view).any(|peer| is_unmet(peer) || is_donor(peer)) {
+            return Err(RecoveryRefused::Syncing);
+        } else if merging.is_none() && self.has_working_majority(view) {
+            return Err(RecoveryRefused::HasQuorum);
+        }
+        let mut lost = view.members_without(&survivors);
+        lost.extend(view.standing.ledger.seats.values().filter(|node| !survivors.contains(node)));
+        lost.sort_unstable();
+        lost.dedup();
+        let mode = to.or(merging.map(|it| it.mode)).unwrap_or(current);
+        Ok(RecoveryPlan { generation: view.generation().saturating_add(1), mode, survivors, lost })
+    }
+
+    /// Whether most voters are reachable and able to vote; without voters, most members.
+    pub(crate) fn has_working_majority(&self, view: View<'_>) -> bool {
+        let is_up =
+            |node: NodeId| node == view.state.config.node || self.peers(view).any(|it| it == node);
+        if !view.standing.has_group() {
+            let members = view.members_without(&[]);
+            let up = members.iter().filter(|node| is_up(**node)).count();
+            return 2 * up > members.len() && !view.standing.is_superseded();
+        }
+        let votes = |(voter, node): &(&Voter, &NodeId)| {
+            let seen = self.peers.get(node);
+            let lost = [view.lost_vote(), seen.and_then(|seen| seen.lost_vote)];
+            is_up(**node) && !lost.contains(&Some(**voter))
+        };
+        let ledger = &view.standing.ledger;
+        view.has_quorum() && ledger.seats.iter().filter(votes).count() >= ledger.majority()
+    }
+
+    /// The new generation that carries out a plan.
+    pub(crate) fn fork(&self, cx: &mut Context<'_>, plan: &RecoveryPlan) -> Lineage {
+        let seen = plan.survivors.iter().filter_map(|it| self.peers.get(it));
+        let latest = seen.map(|seen| seen.epoch).fold(cx.state.epoch, Epoch::max);
+        let wanted = match cx.standing.ledger.wanted {
+            0 => u32::try_from(cx.state.config.voters).unwrap_or(u32::MAX),
+            wanted => wanted,
+        };
+        let (coordinator, survivors) = (cx.state.config.node, plan.survivors.clone());
+        let merging = Merging { coordinator, survivors, mode: plan.mode, wanted };
+        let old = &cx.standing.lineage.generation;
+        let generation = old.recovered(cx.state.rng.u64(..), epoch_after(latest), &cx.state.vector);
+        Lineage::new(generation, Some(merging))
+    }
+
+    /// Step 1: drops the old log's ledger and enters the epoch of the new generation.
+    pub(crate) fn reset_ledger(&mut self, cx: &mut Context<'_>, wanted: u32) {
+        self.merging_since = None;
+        cx.log.poll_now(cx.now);
+        let standing = &mut *cx.standing;
+        let (epoch, wall) = (standing.lineage.generation.epoch, standing.ledger.wall);
+        standing.ledger = Ledger { epoch, wall, wanted, ..Ledger::default() };
+        (standing.charter, standing.left_out, standing.fenced) = (None, false, Epoch(0));
+        standing.guests.clear();
+        cx.state.epoch = epoch;
+    }
+
+    /// Step 2, at the coordinator. Returns the mode to continue in, once it holds all that the survivors do.
+    pub(crate) fn merge_survivors(&mut self, cx: &mut Context<'_>) -> Option<Mode> {
+        let merging = cx.standing.lineage.merging.clone();
+        let merging = merging.filter(|it| it.coordinator == cx.state.config.node)?;
+        let since = *self.merging_since.get_or_insert(cx.now);
+        let (mut silent, mut ahead) = (Vec::new(), Vec::new());
+        for node in merging.survivors.iter().copied().filter(|node| *node != cx.state.config.node) {
+            let seen = cx.gossip.peers().live(node).and(self.peers.get(&node));
+            match seen.and_then(|seen| seen.held.as_ref()) {
+                None => silent.push(node),
+                Some(held) if cx.view().fills_itself(node) || cx.state.vector.covers(held) => {}
+                Some(_) => ahead.push(node),
+            }
+        }
+        silent.iter().chain(&ahead).for_each(|node| cx.then(Effect::AskGreeting(*node)));
+        if cx.state.is_resyncing {
+            return None;
+        }
+        let is_done =
+            ahead.is_empty() && (silent.is_empty() || cx.now.since(since) >= SURVIVOR_PATIENCE);
+        cx.then(Effect::Fetch(ahead));
+        is_done.then_some(merging.mode)
+    }
+
+    /// The members that step 3 retires.
+    pub(crate) fn left_behind(&self, view: View<'_>) -> Vec<NodeId> {
+        let mut members = view.members_without(&[view.state.config.node]);
+        members.retain(|node| {
+            let seen = view.gossip.peers().live(*node).and(self.peers.get(node));
+            seen.is_none_or(|seen| seen.relation != Relation::Same)
+        });
+        members
+    }
+}

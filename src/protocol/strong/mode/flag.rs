@@ -1,0 +1,312 @@
+//! Switching the mode by restarting with a changed `--consistency`.
+//!
+//! Each node stores its last explicit flag. A changed flag becomes a request in the node's roster entry, and
+//! when a majority of the members request a mode, one of them asks for the ordinary switch.
+//!
+//! A request names the last strong epoch, so any switch ends it for good. `quorumor mode` for the mode that
+//! already holds cancels the open requests. Hence only a flag changed after that command can undo it.
+
+use super::Switch;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::lifecycle::roster::Declaration;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::strong::context::{Context, View};
+use crate::protocol::strong::voters::Voters;
+use crate::protocol::wire::declaration::ModeRequest;
+use crate::protocol::wire::ledger::Phase;
+use crate::protocol::wire::notice::Notice;
+use crate::protocol::wire::standing::{FlagChange, StoredFlag};
+
+/// What a requested switch waits for.
+#[derive(Debug)]
+enum Obstacle {
+    Contact,
+    Restarts(usize),
+    Members(Vec<NodeId>),
+    Quorum,
+}
+
+impl Switch {
+    /// Says what a switch requested by flag waits for, and what the operator can do.
+    pub(crate) fn flag_waits_for(&self, view: View<'_>) -> Option<String> {
+        let (mode, to) = (view.standing.ledger.mode(), other_mode(view));
+        if !has_changed_to(view, to) && requesters(view).is_empty() {
+            return None;
+        }
+        let (what, remedy) = match self.obstacle(view)? {
+            Obstacle::Contact => {
+                ("contact with a majority of the members".to_owned(), "start the others".to_owned())
+            }
+            Obstacle::Restarts(count) => (
+                format!(
+                    "{count} more member{} to restart with a changed `--consistency {to}`",
+                    if count == 1 { "" } else { "s" }
+                ),
+                format!("`quorumor mode {to}` switches now"),
+            ),
+            Obstacle::Members(nodes) => {
+                let name = |node: &NodeId| match view.roster.member(*node) {
+                    Some(member) => format!("{} ({node})", member.name.escape_debug()),
+                    None => node.to_string(),
+                };
+                let names: Vec<_> = nodes.iter().map(name).collect();
+                (
+                    format!("{} to come up", names.join(", ")),
+                    "`quorumor retire NODE` removes a lost member".to_owned(),
+                )
+            }
+            Obstacle::Quorum => (
+                "a majority of the voters".to_owned(),
+                "start them, or run `quorumor recover` if they are lost".to_owned(),
+            ),
+        };
+        Some(format!(
+            "{what} before switching to {to} mode; {remedy}; `quorumor mode {mode}` cancels the switch"
+        ))
+    }
+
+    /// Warns of a flag that disagrees with the cluster and will not switch it.
+    pub(crate) fn flag_warning(&self, view: View<'_>) -> Option<String> {
+        let (flag, mode) = (flag(view)?, view.standing.ledger.mode());
+        let is_ignored = flag != mode && !has_changed_to(view, flag) && !self.awaits_strong(view);
+        (is_ignored && self.knows_mode(view)).then(|| {
+            format!(
+                "this node runs with `--consistency {flag}`, but the cluster is in {mode} mode: run \
+                 `quorumor mode {flag}` to switch it, or restart this node with `--consistency {mode}`"
+            )
+        })
+    }
+
+    /// Compares the flag of this start with the stored one, and stores it.
+    pub(crate) fn store_flag(&mut self, cx: &mut Context<'_>) {
+        let flag = flag(cx.view());
+        let stored = match cx.standing.flag.clone() {
+            Some(stored) if flag.is_none() || flag == stored.mode => stored,
+            Some(stored) => StoredFlag { mode: flag, change: FlagChange::Changed, ..stored },
+            None => {
+                // A directory with data and no stored flag counts as unchanged.
+                let is_new = cx.state.vector.is_empty() && !cx.standing.has_group();
+                let change = if is_new { FlagChange::Unknown } else { FlagChange::Settled };
+                StoredFlag { mode: flag, change, cancelled: Vec::new(), declined: false }
+            }
+        };
+        self.starting.is_declined |= stored.declined;
+        record_flag(cx, stored);
+    }
+
+    /// Whether a switch is under way, or the flags ask for one and nothing is in its way.
+    pub(crate) fn is_switch_due(&self, view: View<'_>, voters: &Voters) -> bool {
+        is_switching(view, voters)
+            || self.obstacle(view).is_none()
+            || self.is_awaited(view, voters)
+                && self.missing_to_start(view, voters) == 0
+                && self.start_waits_for(view, voters).is_empty()
+    }
+
+    /// Remembers across restarts that the cluster is not to start in strong mode.
+    pub(super) fn decline_strong_start(&mut self, cx: &mut Context<'_>) {
+        self.starting.is_declined = true;
+        update_flag(cx, |stored| stored.declined = true);
+    }
+
+    /// Whether the mode known here is the cluster's, rather than that from before the restart.
+    fn knows_mode(&self, view: View<'_>) -> bool {
+        let members = view.members_without(&[]);
+        let linked = members.iter().filter(|node| view.is_open_to(**node)).count();
+        match members.len() {
+            1 => view.standing.has_group() || self.starting.is_declined,
+            all => view.has_joined() && 2 * linked > all,
+        }
+    }
+
+    fn obstacle(&self, view: View<'_>) -> Option<Obstacle> {
+        let mut members = view.members_without(&[]);
+        let missing = (members.len() / 2 + 1).saturating_sub(requesters(view).len());
+        members.retain(|node| !view.is_open_to(*node));
+        if !self.knows_mode(view) {
+            Some(Obstacle::Contact)
+        } else if missing > 0 {
+            Some(Obstacle::Restarts(missing))
+        } else if !view.standing.has_log() && !members.is_empty() {
+            Some(Obstacle::Members(members))
+        } else {
+            (view.standing.has_group() && !view.has_quorum()).then_some(Obstacle::Quorum)
+        }
+    }
+
+    fn log_flag_advice(&mut self, cx: &mut Context<'_>, voters: &Voters) {
+        let holds = if flag_awaits_strong(cx.view()) { "holding client requests and " } else { "" };
+        let waits = self
+            .flag_waits_for(cx.view())
+            .filter(|_| is_flag_pending(cx.view()) && !self.is_awaited(cx.view(), voters));
+        let advice = waits
+            .map(|what| format!("{holds}waiting for {what}"))
+            .or_else(|| self.flag_warning(cx.view()));
+        if let Some(advice) = advice.filter(|advice| *advice != self.starting.advice) {
+            self.starting.advice.clone_from(&advice);
+            cx.state.notify(Notice::Warning(advice));
+        }
+    }
+
+    /// Makes or ends this node's request. Returns whether this node follows its flag now.
+    pub(crate) fn update_request(&mut self, cx: &mut Context<'_>) -> bool {
+        if cx.view().launched().is_none() || cx.state.is_resyncing || cx.roster.is_leaving() {
+            return false;
+        }
+        let change = match (flag_change(cx.view()), flag(cx.view())) {
+            (FlagChange::Changed, Some(to)) if self.knows_mode(cx.view()) => {
+                match to == other_mode(cx.view()) {
+                    true => FlagChange::Requested(ModeRequest {
+                        id: cx.state.rng.u64(..),
+                        to,
+                        after: cx.view().last_strong_epoch(),
+                    }),
+                    false => FlagChange::Settled,
+                }
+            }
+            (FlagChange::Requested(request), _) if !is_open_request(cx.view(), &request) => {
+                self.forget_start();
+                FlagChange::Settled
+            }
+            // A node that began strong mode on its own has no predecessor.
+            (FlagChange::Unknown, _)
+                if cx.standing.has_group() && cx.roster.members().next().is_none() =>
+            {
+                FlagChange::Settled
+            }
+            (change, _) => change,
+        };
+        update_flag(cx, |stored| stored.change = change);
+        true
+    }
+
+    /// Asks for the switch when it is this node's turn.
+    pub(crate) fn request_switch(&mut self, cx: &mut Context<'_>, voters: &Voters) {
+        self.log_flag_advice(cx, voters);
+        let first =
+            requesters(cx.view()).into_iter().find(|node| cx.gossip.is_linked(cx.state, *node));
+        if first == Some(cx.state.config.node) && self.obstacle(cx.view()).is_none() {
+            self.try_switch(cx, other_mode(cx.view()));
+        }
+    }
+}
+
+/// Whether this node holds requests for a switch that restarting more members would not bring about.
+pub(crate) fn is_flag_blocked(view: View<'_>) -> bool {
+    let lacks_member =
+        view.roster.actives().any(|(node, _)| !view.gossip.is_linked(view.state, node));
+    flag_awaits_strong(view) && is_flag_pending(view) && view.has_joined() && lacks_member
+}
+
+/// Compares a new node's flag with that of the member it replaces.
+pub(crate) fn inherit_flag(cx: &mut Context<'_>, predecessor: Option<NodeId>) {
+    if flag_change(cx.view()) != FlagChange::Unknown {
+        return;
+    }
+    let before = predecessor.and_then(|node| cx.roster.declaration(node)).cloned();
+    update_flag(cx, |stored| {
+        stored.change = FlagChange::Settled;
+        let Some(before) = before else { return };
+        stored.mode = stored.mode.or(before.flag);
+        stored.change = match stored.mode == before.flag {
+            true => before.request.map_or(FlagChange::Settled, FlagChange::Requested),
+            false => FlagChange::Changed,
+        };
+    });
+}
+
+/// The flag's part of this node's declaration.
+pub(crate) fn flag_declaration(view: View<'_>) -> Declaration {
+    let Some(stored) = &view.standing.flag else { return Declaration::default() };
+    let (flag, cancelled) = (stored.mode, stored.cancelled.clone());
+    Declaration { site: None, flag, request: own_request(view), cancelled }
+}
+
+/// Whether this node holds requests because its flag asks for strong mode.
+pub(super) fn flag_awaits_strong(view: View<'_>) -> bool {
+    flag(view) == Some(Mode::Strong)
+        && flag_change(view) != FlagChange::Settled
+        && !view.standing.has_log()
+}
+
+/// Whether [`Switch::update_request`] has work to do.
+pub(crate) fn is_flag_pending(view: View<'_>) -> bool {
+    flag(view).is_some_and(|flag| has_changed_to(view, flag))
+}
+
+/// Cancels all open requests, because the operator confirmed the current mode.
+pub(crate) fn cancel_requests(cx: &mut Context<'_>) {
+    let actives = cx.roster.actives().filter_map(|(node, _)| cx.roster.declaration(node));
+    let cancelled = actives.filter_map(|it| it.request).filter(|it| is_current(cx.view(), it));
+    let cancelled = cancelled.map(|request| request.id).collect();
+    update_flag(cx, |stored| (stored.change, stored.cancelled) = (FlagChange::Settled, cancelled));
+    cx.log.poll_now(cx.now);
+}
+
+fn flag(view: View<'_>) -> Option<Mode> {
+    view.launched()?.flag
+}
+
+fn flag_change(view: View<'_>) -> FlagChange {
+    view.standing.flag.as_ref().map_or(FlagChange::Settled, |stored| stored.change)
+}
+
+fn has_changed_to(view: View<'_>, mode: Mode) -> bool {
+    flag(view) == Some(mode)
+        && matches!(flag_change(view), FlagChange::Changed | FlagChange::Requested(_))
+}
+
+/// A start without the flag suspends the request.
+fn own_request(view: View<'_>) -> Option<ModeRequest> {
+    match flag_change(view) {
+        FlagChange::Requested(request) if flag(view).is_some() => Some(request),
+        _ => None,
+    }
+}
+
+fn other_mode(view: View<'_>) -> Mode {
+    if view.standing.has_log() { Mode::Eventual } else { Mode::Strong }
+}
+
+fn is_current(view: View<'_>, request: &ModeRequest) -> bool {
+    request.to == other_mode(view) && request.after == view.last_strong_epoch()
+}
+
+fn is_open_request(view: View<'_>, request: &ModeRequest) -> bool {
+    let mut declarations = view.roster.declarations();
+    is_current(view, request) && !declarations.any(|it| it.cancelled.contains(&request.id))
+}
+
+/// The active members with an open request, by id.
+fn requesters(view: View<'_>) -> Vec<NodeId> {
+    let request = |node: NodeId| match node == view.state.config.node {
+        true => own_request(view),
+        false => view.roster.declaration(node)?.request,
+    };
+    let mut members = view.members_without(&[]);
+    members.retain(|node| request(*node).is_some_and(|request| is_open_request(view, &request)));
+    members
+}
+
+fn update_flag(cx: &mut Context<'_>, update: impl FnOnce(&mut StoredFlag)) {
+    if let Some(mut stored) = cx.standing.flag.clone() {
+        update(&mut stored);
+        record_flag(cx, stored);
+    }
+}
+
+fn record_flag(cx: &mut Context<'_>, stored: StoredFlag) {
+    if cx.standing.flag.as_ref() != Some(&stored) {
+        cx.standing.flag = Some(stored);
+        cx.record_standing();
+        cx.output.append.urgent = true;
+    }
+}
+
+/// Whether a switch is under way.
+pub(crate) fn is_switching(view: View<'_>, voters: &Voters) -> bool {
+    let ledger = &view.standing.ledger;
+    ledger.phase != Phase::Settled
+        || view.standing.fenced > ledger.epoch
+        || voters.is_bootstrapping()
+}

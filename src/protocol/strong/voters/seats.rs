@@ -1,0 +1,360 @@
+//! Who votes: voters that come, go, and come back without their records.
+//!
+//! A change is two steps. An entry of the log tells where the new voter sits, so that every voter can
+//! send to it; then the log itself is asked to take it in. One change at a time, so that no majority of
+//! the old voters and of the new ones could fail to meet.
+//!
+//! A voter whose records are gone, or older than what others have heard from it, could contradict what
+//! it has said. It never speaks under its number again, but asks for a seat under a new one.
+//!
+//! There should be as many voters as was asked for, an odd number of them, as far as there are members.
+
+use std::time::Duration;
+
+use super::Voters;
+use super::founding::fresh_voter;
+use super::telling::votes_alone;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+use crate::protocol::strong::context::{Context, Effect, View};
+use crate::protocol::strong::group::Group;
+use crate::protocol::wire::ledger::{Entry, Phase, VOTERS_MAX, Voter};
+use crate::protocol::wire::word::{StrongEvent, Word};
+
+/// How often a member asks for a seat.
+const ASK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a voter that has given up its seat goes on voting: until what it had put to the log is decided, of which
+/// it would not hear afterwards. Its clients would be told that nobody knows the outcome.
+const HANDOVER: Duration = Duration::from_millis(100);
+
+/// How long a voter may be out of reach before a member without a seat gets its own. It may never come back: who
+/// has lost its directory is somebody else. If it does, it votes no longer, and may get a seat that becomes free.
+const REPLACED_AFTER: Duration = Duration::from_secs(5);
+
+impl Voters {
+    /// Whether this member has yet to vote or the voter set is changing, so that stopping a voter is unsafe.
+    pub(crate) fn owes_vote(&self, view: View<'_>) -> bool {
+        let ledger = &view.standing.ledger;
+
+        // Eventual mode serves without a quorum, and no voter can join then.
+        if !view.standing.has_group() || !view.standing.has_log() && !links_most_voters(view) {
+            return false;
+        }
+        if !view.votes(view.state.config.node) {
+            let is_changing = !self.voting.iter().eq(ledger.seats.keys());
+            return has_free_seat(view)
+                || ledger.seats.values().any(|node| !view.gossip.is_linked(view.state, *node))
+                || is_changing;
+        }
+        view.log.is_behind(view.standing)
+            || !view.log.hears_what_it_puts(view.standing)
+            || !votes_alone(view).iter().eq(ledger.seats.keys())
+    }
+
+    /// The seat of a voter that this member has not reached for long.
+    fn seat_of_away(&self, view: View<'_>, now: Time) -> Option<Voter> {
+        let away = |node: &NodeId| {
+            let since = self.away.get(node);
+            since.is_some_and(|since| now.since(*since) >= REPLACED_AFTER)
+        };
+        let mut seats = view.standing.ledger.seats.iter();
+        seats.find(|(_, node)| away(node)).map(|(voter, _)| *voter)
+    }
+
+    /// Takes note of the voters that cannot be reached.
+    fn see_who_is_away(&mut self, cx: &mut Context<'_>) {
+        let others =
+            cx.standing.ledger.seats.values().filter(|node| **node != cx.state.config.node);
+        let away = others.filter(|node| cx.gossip.peers().live(**node).is_none());
+        let since = |node: &NodeId| self.away.get(node).copied().unwrap_or(cx.now);
+        self.away = away.map(|node| (*node, since(node))).collect();
+    }
+
+    /// Asks for a seat, if there should be one; and sees to changes that are under way.
+    pub(crate) fn look_at_seats(&mut self, cx: &mut Context<'_>) {
+        if !cx.standing.has_group() || cx.state.is_resyncing || cx.view().is_bereft() {
+            return;
+        }
+        self.see_who_is_away(cx);
+        let is_recent = |at: Option<Time>, pause| at.is_some_and(|at| cx.now.since(at) < pause);
+        if is_recent(self.asked_seat, ASK_INTERVAL) || is_recent(self.unseated, HANDOVER) {
+            return;
+        }
+        self.asked_seat = Some(cx.now);
+        self.see_to_seats(cx);
+        if cx.roster.is_leaving() {
+            return;
+        }
+        let ledger = &cx.standing.ledger;
+        let own = ledger.seat_of(cx.state.config.node);
+        let voter = cx.standing.voter;
+        if own.is_some() && own == voter {
+            return;
+        }
+        let may_replace =
+            || seat_of_gone(cx.view()).or_else(|| self.seat_of_away(cx.view(), cx.now)).is_some();
+        let room = has_free_seat(cx.view()) || may_replace();
+        if own.is_none() && !room {
+            if cx.log.group().is_some_and(|group| !group.is_needed()) {
+                // Somebody else was seated: without a seat the log tells it nothing.
+                cx.forget_voter(StrongEvent::Unseated);
+            }
+            return;
+        }
+        let voter = match voter {
+            Some(voter) => voter,
+            None => {
+                let taken = ledger.seats.clone();
+                let voter = fresh_voter(cx, &taken);
+                cx.standing.voter = Some(voter);
+                cx.standing.following = false;
+                cx.record_standing();
+                voter
+            }
+        };
+        let seats = cx.standing.ledger.seats.values().copied();
+        let others: Vec<_> = seats
+            .filter(|node| *node != cx.state.config.node && cx.gossip.peers().live(*node).is_some())
+            .collect();
+        if let Some(node) = cx.state.rng.choice(others) {
+            cx.then(Effect::SayDurably(node, Word::Seat { voter }));
+        }
+    }
+
+    /// Has the log take in the voters of the ledger, and gives up seats that are too many.
+    fn see_to_seats(&self, cx: &mut Context<'_>) {
+        if !cx.log.follows(cx.standing) || cx.standing.ledger.phase != Phase::Settled {
+            return;
+        }
+        let ledger = &cx.standing.ledger;
+        let Some(mut members) = cx.log.group().map(Group::members) else {
+            return;
+        };
+        if !sees_to_seats(cx.view(), &members) {
+            return;
+        }
+        let seats: Vec<Voter> = ledger.seats.keys().copied().collect();
+        let is_left_even =
+            seats.len() > 2 && seats.len().is_multiple_of(2) && !has_free_seat(cx.view());
+        let too_many = ledger.seats.len() > voters_wanted(cx.view()) || is_left_even;
+        let gone = seat_of_gone(cx.view());
+        let can_decide = cx.view().has_quorum();
+        // Without whoever is taken in nothing may be decided any more: it has to be there, under this number, and to
+        // know of its seat.
+        let knows = |voter: &Voter| {
+            let heard = cx.log.heard(*voter);
+            heard.is_some_and(|(_, applied)| applied >= self.seated_at)
+        };
+        let mut joining = ledger.seats.iter().filter(|(voter, _)| !members.contains(voter));
+        let absent = joining.find(|(voter, _)| !knows(voter)).map(|(voter, node)| (*voter, *node));
+        members.sort_unstable();
+        if let Some((voter, node)) = absent {
+            if cx.gossip.peers().live(node).is_none() {
+                propose_seats(cx, vec![(voter, None)]);
+            }
+        } else if members != seats {
+            // If a change is under way it is tried again. Those who vote then must be able to decide something.
+            if can_decide {
+                cx.log.seat(cx.now, &seats);
+            }
+        } else if too_many
+            && can_decide
+            && let Some(voter) = gone.or_else(|| seat_too_many(cx.view()))
+        {
+            propose_seats(cx, vec![(voter, None)]);
+        }
+    }
+
+    pub(crate) fn receive_seat(&self, cx: &mut Context<'_>, peer: NodeId, voter: Voter) {
+        let ledger = &cx.standing.ledger;
+        if ledger.seats.get(&voter) == Some(&peer) {
+            // It has not heard of it.
+            return cx.then(Effect::Greet(peer));
+        }
+        if !cx.log.follows(cx.standing)
+            || ledger.phase != Phase::Settled
+            || ledger.seats.contains_key(&voter)
+        {
+            return;
+        }
+        let Some(group) = cx.log.group() else { return };
+        let mut members = group.members();
+        members.sort_unstable();
+        if !members.iter().eq(ledger.seats.keys()) {
+            // A change is under way. If it is to seat this peer under a number that it has given up, it is taken back;
+            // and if those who are to vote could decide nothing, whose vote still counts keeps it.
+            let given_up = ledger.seat_of(peer).filter(|voter| !members.contains(voter));
+            if let Some(voter) = given_up {
+                propose_seats(cx, vec![(voter, None)]);
+            } else if members.contains(&voter) && !cx.view().has_quorum() {
+                propose_seats(cx, vec![(voter, Some(peer))]);
+            }
+            return;
+        }
+        // What is proposed while nothing can be decided is done later, when it may be wrong.
+        if !cx.view().has_quorum() {
+            return;
+        }
+        // One judges who is away, and gives away free seats: where a link is missing others would give them to and fro.
+        let sees_to_seats = sees_to_seats(cx.view(), &members);
+        let away = self.seat_of_away(cx.view(), cx.now).filter(|_| sees_to_seats);
+        let old = ledger.seat_of(peer).or_else(|| seat_of_gone(cx.view())).or(away);
+        let is_member = cx.roster.active(peer).is_some();
+        let room = has_free_seat(cx.view());
+        if !is_member || old.is_none() && !(room && sees_to_seats) {
+            return;
+        }
+        // The only voter keeps its seat until another has one, and gives it up then as one too many.
+        let is_only = ledger.seats.len() == 1;
+        let replaces = old.filter(|_| !is_only && (!room || ledger.seat_of(peer).is_some()));
+        let leaves = replaces.map(|voter| (voter, None));
+        propose_seats(cx, leaves.into_iter().chain([(voter, Some(peer))]).collect());
+    }
+
+    pub(crate) fn apply_seats(
+        &mut self,
+        cx: &mut Context<'_>,
+        changes: &[(Voter, Option<NodeId>)],
+        after: u64,
+    ) {
+        let standing = &mut *cx.standing;
+        // While a switch is under way the majority that drains is that of before.
+        if standing.ledger.phase != Phase::Settled || after != standing.ledger.seatings {
+            return;
+        }
+        let changed = changes.iter().filter(|(voter, node)| standing.seat(*voter, *node)).count();
+        if changed == 0 {
+            return;
+        }
+        standing.ledger.seatings += 1;
+        cx.standing.see_own_seat();
+        // Whose seat another one takes at once is gone, or has forgotten what it had put to the log.
+        let is_given_up = changes.iter().all(|(_, node)| node.is_none());
+        self.unseated = is_given_up.then_some(cx.now);
+        self.seated_at = cx.standing.ledger.slot;
+        cx.log.note_changed();
+        self.asked_seat = None;
+        cx.log.poll_now(cx.now);
+        cx.then(Effect::TellLedger);
+    }
+
+    /// There should be `wanted` voters from now on, unless that number is no longer `before`.
+    pub(crate) fn apply_wanted(&mut self, cx: &mut Context<'_>, wanted: u32, before: u32) {
+        cx.log.poll_now(cx.now);
+        let ledger = &mut cx.standing.ledger;
+        if ledger.wanted != before {
+            return;
+        }
+        ledger.wanted = wanted;
+        cx.log.note_changed();
+        self.asked_seat = None;
+        cx.then(Effect::TellLedger);
+    }
+}
+
+/// How many voters there should be now.
+fn voters_wanted(view: View<'_>) -> usize {
+    voters_among(view, view.roster.actives().count())
+}
+
+/// Whether the voter set should grow. Only live members count: a dead one would raise the majority
+/// without adding a vote.
+fn has_free_seat(view: View<'_>) -> bool {
+    let live = view.roster.actives().filter(|(node, _)| view.gossip.is_linked(view.state, *node));
+    view.standing.ledger.seats.len() < voters_among(view, live.count())
+}
+
+/// Whether this member is linked with a majority of the voters in its ledger.
+pub(crate) fn links_most_voters(view: View<'_>) -> bool {
+    let ledger = &view.standing.ledger;
+    ledger.seats.values().filter(|node| view.gossip.is_linked(view.state, **node)).count()
+        >= ledger.majority()
+}
+
+/// How many of so many members should vote.
+fn voters_among(view: View<'_>, members: usize) -> usize {
+    let wanted = view.standing.ledger.wanted as usize;
+    let members = members.max(1);
+    let wanted = wanted.clamp(1, VOTERS_MAX).min(members);
+    if wanted.is_multiple_of(2) { wanted - 1 } else { wanted }
+}
+
+/// The seats of members that have gone for good.
+fn seats_of_gone(view: View<'_>) -> impl Iterator<Item = (Voter, NodeId)> {
+    let gone = move |node: &NodeId| {
+        view.roster.member(*node).is_some() && view.roster.active(*node).is_none()
+    };
+    let seats = view.standing.ledger.seats.iter().map(|(voter, node)| (*voter, *node));
+    seats.filter(move |(_, node)| gone(node))
+}
+
+fn seat_of_gone(view: View<'_>) -> Option<Voter> {
+    seats_of_gone(view).next().map(|(voter, _)| voter)
+}
+
+/// The members that have gone for good and whose votes the log counts on all the same, as too few voters are up to
+/// give their seats up.
+pub(crate) fn votes_of_gone(view: View<'_>) -> Vec<NodeId> {
+    let gone = seats_of_gone(view).filter(|_| !view.has_quorum());
+    gone.map(|(_, node)| node).collect()
+}
+
+/// Whether two members vote, or are about to: see `seat_too_many`.
+pub(crate) fn has_two_voters(view: View<'_>) -> bool {
+    let ledger = &view.standing.ledger;
+    ledger.seats.len() > 1 && ledger.wanted > 1 && view.roster.actives().count() == 2
+}
+
+/// Whether this voter is the one that sees to the seats: the first that is up and that the log has taken in, who
+/// leaves only if there is nobody else. If two take themselves for it, the log takes what comes first.
+fn sees_to_seats(view: View<'_>, members: &[Voter]) -> bool {
+    // Whoever the log has not taken in may not be able to: it may have come back without that number.
+    let is_up =
+        |node: NodeId| node == view.state.config.node || view.gossip.peers().live(node).is_some();
+    let seats = view.standing.ledger.seats.iter();
+    let able = seats.filter(|(voter, node)| members.contains(voter) && is_up(**node));
+    let stays = |(_, node): &(&Voter, &NodeId)| view.roster.active(**node).is_some();
+    let first = able.clone().find(stays).or_else(|| able.clone().next());
+    first.map(|(_, node)| *node) == Some(view.state.config.node)
+}
+
+/// Whether the log still counts on this member's vote.
+pub(crate) fn has_vote(view: View<'_>) -> bool {
+    view.standing.ledger.seat_of(view.state.config.node).is_some()
+        || view.log.group().is_some_and(Group::is_needed)
+}
+
+/// The other voters that are away, if without this one too few would be up to decide anything.
+pub(crate) fn voters_missed(view: View<'_>) -> Vec<NodeId> {
+    let seats = &view.standing.ledger.seats;
+    let others = seats.values().copied().filter(|node| *node != view.state.config.node);
+    let (up, away): (Vec<_>, Vec<_>) =
+        others.partition(|node| view.gossip.peers().live(*node).is_some());
+    let suffices = away.is_empty() || up.len() > away.len();
+    if suffices || !has_vote(view) { Vec::new() } else { away }
+}
+
+/// Puts changes of seats to the log, which count only if no others come before them.
+fn propose_seats(cx: &mut Context<'_>, changes: Vec<(Voter, Option<NodeId>)>) {
+    let after = cx.standing.ledger.seatings;
+    cx.log.propose_entry(cx.now, &Entry::Seats { changes, after });
+}
+
+/// A seat beyond an odd number of them: it makes writes slower and nothing safer. One of somebody who
+/// cannot be reached, else the last one; this member's own only if there is no other. Two are left as they are
+/// unless there should be one, since the other one is a copy.
+fn seat_too_many(view: View<'_>) -> Option<Voter> {
+    let ledger = &view.standing.ledger;
+    let seats = &ledger.seats;
+    if seats.len() < 3 && ledger.wanted > 1 {
+        return None;
+    }
+    let mut others = seats.iter().filter(|(voter, node)| {
+        **node != view.state.config.node && Some(**voter) != view.log.primary()
+    });
+    let is_down = |(_, node): &(&Voter, &NodeId)| view.gossip.peers().live(**node).is_none();
+    let last = others.clone().next_back();
+    let other = others.find(is_down).or(last).map(|(voter, _)| *voter);
+    other.or_else(|| ledger.seat_of(view.state.config.node))
+}

@@ -1,0 +1,180 @@
+//! What greetings tell of the group and the mode.
+//!
+//! A member that does not vote, or has been away, learns here in which epoch the cluster is. A voter
+//! that follows the log believes the log only. Two groups cannot become one once both have been in use:
+//! such members do not take part with each other.
+
+use std::collections::BTreeSet;
+
+use super::Voters;
+use super::founding::begin_group;
+use super::succession::{is_succeeded_by, lift_fence};
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::state::clock::Clock;
+use crate::protocol::strong::context::{Context, Effect, View};
+use crate::protocol::wire::event::Misdeed;
+use crate::protocol::wire::ledger::{Charter, Ledger, Phase, Voter};
+use crate::protocol::wire::lineage::Lineage;
+use crate::protocol::wire::word::{Knows, StrongEvent};
+
+impl Voters {
+    /// Takes in what a peer tells; says whether it can be taken part with.
+    pub(crate) fn receive_knows(
+        &mut self,
+        cx: &mut Context<'_>,
+        (peer, epoch): (NodeId, Epoch),
+        knows: Knows,
+    ) -> bool {
+        let Knows { charter, ledger, heard, primary, votes, .. } = knows;
+        let Some(charter) = charter else { return reach_epoch(cx, epoch) };
+        recall(cx, heard);
+        let Some(theirs) = ledger else { return true };
+        let ours = cx.standing.charter.as_ref().map(|charter| charter.id);
+        if ours == Some(charter.id) && cx.standing.ledger.seat_of(peer).is_some() {
+            cx.log.note_greeted(peer);
+        }
+        if cx.standing.has_group() && is_succeeded_by(cx.view(), &charter, theirs.epoch) {
+            if cx.standing.voter.is_some() {
+                cx.forget_voter(StrongEvent::Unseated);
+            }
+            cx.standing.ledger.seats.clear();
+        }
+        let is_succeeded = |ours: &Charter| ours.succeeds.contains(&charter.id);
+        if cx.standing.charter.as_ref().is_some_and(is_succeeded) {
+            // It will hear from the greeting that answers.
+            return true;
+        }
+        if ours != Some(charter.id) && cx.standing.has_group() {
+            let opened = (cx.standing.ledger.opened.is_some(), theirs.opened.is_some());
+            match opened {
+                (true, true) => {
+                    let voters = |ledger: &Ledger| ledger.seats.values().copied().collect();
+                    let (ours, theirs) = (voters(&cx.standing.ledger), voters(&theirs));
+                    cx.output.tell_strong(StrongEvent::Strangers { peer, ours, theirs });
+                    cx.gossip.quarantine(cx.state, peer, Misdeed::Stranger, cx.output);
+                    return false;
+                }
+                (true, false) => return true,
+                (false, false) if ours < Some(charter.id) => return true,
+                _ => cx.forget_voter(StrongEvent::Unseated),
+            }
+        }
+        if ours != Some(charter.id) {
+            // Its own group was never in use, or there was none.
+            self.founding = None;
+            cx.standing.charter = Some(charter);
+            cx.standing.ledger = Ledger { epoch: cx.state.epoch, ..Ledger::default() };
+            cx.record_standing();
+        } else if !cx.standing.has_group() {
+            self.founding = None;
+            begin_group(cx, &charter);
+        }
+        let standing = &*cx.standing;
+        let lost_seat = standing.seated
+            && theirs.slot > standing.ledger.slot
+            && !votes.is_empty()
+            && standing
+                .voter
+                .is_some_and(|it| !theirs.seats.contains_key(&it) && !votes.contains(&it));
+        if lost_seat {
+            // The log goes on without this voter, which may never be told so by it.
+            cx.forget_voter(StrongEvent::Unseated);
+        }
+        cx.log.hear_of_slots(cx.standing, theirs.slot);
+        cx.log.hear_of_primary(primary);
+        if !votes.is_empty() {
+            self.voting = votes;
+        }
+        adopt(cx, theirs);
+        true
+    }
+}
+
+/// What to tell a peer.
+pub(crate) fn knows(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
+    let charter = view.standing.charter.clone();
+    let lineage = view.standing.lineage.clone();
+    if charter.is_none() && lineage == Lineage::default() && view.state.clock() == Clock::Lamport {
+        return None;
+    }
+    let ledger = &view.standing.ledger;
+    let seat = ledger.seat_of(peer);
+    let heard = seat.and_then(|voter| Some((voter, view.log.heard(voter)?.0)));
+    let mut ledger = view.standing.has_group().then(|| ledger.clone());
+    let standing = view.standing;
+    if let Some(ledger) = &mut ledger
+        && standing.fenced > ledger.epoch
+        && ledger.phase == Phase::Settled
+    {
+        // It does not vote, and knows of the switch by its fence only. Who joins now has to know.
+        let members = standing.fenced_with.clone();
+        ledger.phase = Phase::Preparing { members, by: Voter(0), without: Vec::new() };
+    }
+    let (wall, primary) = (view.state.wall(), view.log.primary());
+    let votes = votes_alone(view);
+    let lost_vote = view.lost_vote();
+    Some(Box::new(Knows { charter, ledger, heard, wall, primary, votes, lineage, lost_vote }))
+}
+
+/// Who votes from now on, once most of them have applied all slots that others voted on. Until then somebody
+/// who votes no longer may be needed, with its records, to get one of these slots decided again. Nobody if
+/// this member does not follow the log.
+pub(crate) fn votes_alone(view: View<'_>) -> BTreeSet<Voter> {
+    let slot = view.standing.ledger.slot;
+    let Some(group) = view.log.group().filter(|_| view.log.follows(view.standing)) else {
+        return BTreeSet::new();
+    };
+    let since = group.since(slot);
+    let has_come = |voter: &&Voter| {
+        let heard = view.log.heard(**voter);
+        **voter == group.voter() || heard.is_some_and(|(_, applied)| applied >= since)
+    };
+    let now = group.orders(slot).next().unwrap_or_default();
+    let alone = now.iter().filter(has_come).count() > now.len() / 2;
+    group.orders(slot).flatten().copied().filter(|_| alone).collect()
+}
+
+/// Takes over a peer's epoch, if neither knows of a group: what it has was brought back from a cluster
+/// that has switched.
+pub(crate) fn reach_epoch(cx: &mut Context<'_>, epoch: Epoch) -> bool {
+    let is_eventual = epoch.0.is_multiple_of(2);
+    if cx.standing.charter.is_none() && epoch > cx.state.epoch && is_eventual {
+        cx.state.epoch = epoch;
+        cx.standing.ledger.epoch = epoch;
+        cx.record_standing();
+    }
+    true
+}
+
+/// Takes over a ledger that is further than this member's own, unless the log brings it.
+fn adopt(cx: &mut Context<'_>, theirs: Ledger) {
+    let standing = &*cx.standing;
+    let ours = &standing.ledger;
+    let further = (theirs.epoch, theirs.slot) > (ours.epoch, ours.slot) || ours.seats.is_empty();
+    if !further || standing.voter.is_some() && standing.following {
+        return;
+    }
+    let enters = theirs.epoch > cx.state.epoch;
+    lift_fence(cx, &theirs);
+    cx.state.lamport = cx
+        .state
+        .lamport
+        .max(theirs.opened.as_ref().map_or(cx.state.lamport, |opened| opened.lamport));
+    cx.standing.ledger = theirs;
+    if enters {
+        cx.then(Effect::EnterEpoch);
+    }
+    cx.then(Effect::RecordStanding);
+}
+
+/// Whether others have heard more of this voter than it remembers.
+fn recall(cx: &mut Context<'_>, heard: Option<(Voter, u64)>) {
+    let (Some((voter, heard)), true) = (heard, cx.standing.voter.is_some()) else {
+        return;
+    };
+    let own = cx.log.last_record();
+    if cx.standing.voter == Some(voter) && heard > own {
+        cx.forget_voter(StrongEvent::Forgot);
+    }
+}
