@@ -229,8 +229,8 @@ impl Node {
         self.host().sent.counts()
     }
 
-    /// Tells the peers and stops. Other handles can still read. A node without a data directory leaves the
-    /// cluster by that, unless it votes.
+    /// Tells the peers, stops and unlocks the data directory. Other handles can still read. A node without a
+    /// data directory leaves the cluster by that, unless it votes.
     pub async fn close(&self) {
         self.leave_for_good();
         if !self.host().close() {

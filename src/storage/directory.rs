@@ -62,7 +62,7 @@ struct Inner {
     path: PathBuf,
     id: [u8; 16],
     /// Holds the lock as long as it is open.
-    _lock: File,
+    lock: File,
     journal_open: AtomicBool,
     reserve: Reserve,
 }
@@ -88,7 +88,7 @@ impl Directory {
     pub(super) fn locked(path: &Path, id: [u8; 16], lock: File) -> Self {
         let (path, journal_open) = (path.to_owned(), AtomicBool::new(false));
         let reserve = Reserve::default();
-        Self { inner: Arc::new(Inner { path, id, _lock: lock, journal_open, reserve }) }
+        Self { inner: Arc::new(Inner { path, id, lock, journal_open, reserve }) }
     }
 
     /// Where it is.
@@ -160,6 +160,13 @@ impl Directory {
     /// When the directory cannot be read.
     pub fn has_journal(&self) -> Result<bool, StorageError> {
         has_journal(&self.inner.path)
+    }
+
+    /// Releases the lock while handles still exist. The caller must not write through them afterwards.
+    pub(crate) fn unlock(&self) {
+        if let Err(error) = self.inner.lock.unlock() {
+            log::warn!("cannot unlock {}: {error}", self.path().display());
+        }
     }
 
     /// Claims the journal of this directory for one user of it.

@@ -74,6 +74,8 @@ impl Default for HttpSettings {
 pub struct HttpDoor {
     address: SocketAddr,
     shared: Arc<Shared>,
+    /// The task that owns the listening socket.
+    accepting: task::JoinHandle<()>,
 }
 
 impl HttpDoor {
@@ -123,8 +125,8 @@ impl HttpDoor {
         let listener = TcpListener::bind(address).await?;
         let address = listener.local_addr()?;
         let shared = Arc::new(Shared::new(access, cluster.clone()));
-        task::spawn(connection::accept(node, listener, Arc::clone(&shared)));
-        Ok(Self { address, shared })
+        let accepting = task::spawn(connection::accept(node, listener, Arc::clone(&shared)));
+        Ok(Self { address, shared, accepting })
     }
 
     /// Lets the dashboard run comparisons.
@@ -138,8 +140,9 @@ impl HttpDoor {
     }
 
     /// Closes the door: requests that are being answered are finished, up to a second.
-    pub async fn close(self) {
+    pub async fn close(mut self) {
         self.shared.close();
+        (&mut self.accepting).await;
         self.shared.emptied(CLOSE_TIME_MAX).await;
     }
 }

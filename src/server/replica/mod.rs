@@ -138,7 +138,7 @@ impl Replica {
                  peers that hold them"
             );
         }
-        durable.journal().close();
+        durable.close();
     }
 
     /// Takes in a peer's message for this shard.

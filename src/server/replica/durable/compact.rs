@@ -52,6 +52,16 @@ pub(super) fn live_bytes(shard: &Shard) -> u64 {
 }
 
 impl Durable {
+    /// Closes the journal and unlocks the directory, once no snapshot writes to it. Blocks.
+    pub(in crate::server) fn close(&self) {
+        self.journal.close();
+        // The flag stays set, so no further snapshot begins.
+        while self.snapshotting.swap(true, Ordering::AcqRel) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        self.journal.directory().unlock();
+    }
+
     /// Whether the state should be written anew, now that the files have so many bytes.
     ///
     /// Sooner where nothing is being written: it holds up nobody, and the next start has less to read.
@@ -125,7 +135,7 @@ pub(super) async fn snapshot(weak: &Weak<Replica>) {
                 durable.unkept.keep();
                 *durable.hindered.lock() = None;
             }
-            Ok(None) => log::debug!("no snapshot while this node is resyncing"),
+            Ok(None) => log::debug!("no snapshot while this node is resyncing or closing"),
             Err(error) => {
                 // It is tried again every second.
                 let why = error.to_string();
@@ -168,7 +178,8 @@ impl Replica {
         while let Some(from) = cursor {
             append.reuse();
             let slot = self.inside();
-            if slot.shard.is_filling() || slot.shard.counters().rebuilds != rebuilds {
+            let has_resynced = slot.shard.counters().rebuilds != rebuilds;
+            if slot.shard.is_filling() || has_resynced || self.host.is_closed() {
                 return Ok(None);
             }
             cursor = slot.shard.export_cells(&from, SLICE_BYTES, &mut append);
