@@ -1,39 +1,59 @@
-//! Quorumor, a replicated key-value store for a LAN.
+//! Quorumor, a replicated key-value store for a LAN, as a library.
 //!
-//! Every peer accepts writes; peers gossip anti-entropy digests over QUIC until all hold the same
-//! state. The rooms, from the ground up (each imports only rooms below it):
-//!
-//! - [`protocol`]: the replication protocol as a value, pure and deterministic.
-//! - [`net`]: QUIC links between peers, identity from one cluster secret, link emulation.
-//! - [`storage`]: durable bytes: a directory, a journal, snapshots.
-//! - [`sim`]: whole clusters in virtual time, from a seed, in one thread.
-//! - [`server`]: one real node, which carries out what the protocol asks for.
-//! - [`api`]: the doors: the Redis protocol and HTTP.
-//! - [`lab`]: experiments, statistics and tables.
-//! - [`cli`]: the command line.
-//!
-//! A node embedded in a program of one's own:
+//! **Start with [`Db`].** It runs a full cluster member in your process. [`Builder`] has its settings,
+//! and [`Client`] has its commands on strings, counters, hashes, lists and sets.
 //!
 //! ```
-//! use quorumor::net::NodeIdentity;
-//! use quorumor::server::{Node, NodeConfig};
+//! use std::time::Duration;
 //!
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! async_std::task::block_on(async {
-//!     let node = Node::start(NodeConfig::new("ada", NodeIdentity::fresh()?)).await?;
-//!     node.set("note", "hello").await?;
-//!     assert_eq!(node.get("note").as_deref(), Some(&b"hello"[..]));
-//!     node.close().await;
+//! use quorumor::{Db, Error};
+//!
+//! # fn main() -> Result<(), Error> { futures_lite::future::block_on(run()) }
+//! async fn run() -> Result<(), Error> {
+//!     let a = Db::builder("a").start().await?;
+//!     let b = Db::builder("b").peer(a.peer_address()).start().await?;
+//!
+//!     a.set("greeting", "hello").await?;
+//!     a.wait_replicated(1, Duration::from_secs(30)).await?;
+//!     assert_eq!(b.get("greeting").await?, Some(b"hello".to_vec()));
+//!
+//!     b.close().await;
+//!     a.close().await;
 //!     Ok(())
-//! })
-//! # }
+//! }
 //! ```
+//!
+//! The node runs on its own threads. Its futures are `Send` and work on any executor, including tokio.
+//!
+//! # Consistency
+//!
+//! The same calls work in both [`Mode`]s, and [`Db::switch_mode`] switches a running cluster.
+//!
+//! | | Eventual (default) | Strong |
+//! |---|---|---|
+//! | A write returns | when this node has it | when a majority of the voters has it |
+//! | A read | is local and may be stale | sees every acknowledged write |
+//! | [`Client::compare_and_set`] | fails with [`Error::NeedsStrong`] | works |
+//!
+//! A failed call has changed nothing, unless the error is [`Error::OutcomeUnknown`].
+//!
+//! # Lower layers
+//!
+//! Most programs need only the items at the crate root. The modules are the parts they are built from:
+//!
+//! - [`server`]: a node, with membership, status and backups. Its `get` and `read` may be stale.
+//! - [`api`]: the Redis and HTTP listeners.
+//! - [`protocol`]: the replication protocol, as a deterministic state machine.
+//! - [`net`], [`storage`]: QUIC links; the journal and snapshots.
+//! - [`sim`], [`lab`]: simulated clusters; experiments and statistics.
+//! - [`cli`]: the command line.
 
 // FaceTwit names the public API by the paths that another crate would use.
 extern crate self as quorumor;
 
 pub mod api;
 pub mod cli;
+mod embed;
 mod facetwit;
 pub mod lab;
 mod lock;
@@ -43,3 +63,7 @@ pub mod server;
 pub mod sim;
 pub mod storage;
 mod text;
+
+pub use embed::{Builder, Change, Client, Db, Error, Receipt, Scan, Watch};
+#[doc(inline)]
+pub use protocol::operation::Mode;

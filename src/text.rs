@@ -1,7 +1,8 @@
-//! Text that users supply: bounded file reads, encodings, `~` in paths, and names in output.
+//! Text that users supply: bounded file reads, encodings, `~` in paths, addresses, and names in output.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use bytesize::ByteSize;
@@ -86,4 +87,43 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
         Ok(text) if rest.is_empty() => Ok(text),
         _ => Err("the file is not valid UTF-16".to_owned()),
     }
+}
+
+/// The port, if the text has the form `PORT` or `:PORT`.
+pub(crate) fn port_only(text: &str) -> Result<Option<u16>, String> {
+    let text = text.trim();
+    let digits = text.strip_prefix(':').unwrap_or(text);
+    let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+    is_number.then(|| port(digits)).transpose()
+}
+
+/// Splits `HOST:PORT`, `HOST` or `PORT`. The default host is the loopback address.
+pub(crate) fn host_and_port(text: &str, default: u16) -> Result<(String, u16), String> {
+    let text = text.trim();
+    if let Some(port) = port_only(text)? {
+        return Ok((Ipv4Addr::LOCALHOST.to_string(), port));
+    }
+    if let Ok(address) = text.parse::<SocketAddr>() {
+        return Ok((address.ip().to_string(), address.port()));
+    }
+    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+    if bare.parse::<IpAddr>().is_ok() {
+        return Ok((bare.to_owned(), default));
+    }
+    if let Some((scheme, _)) = text.split_once("://") {
+        return Err(format!("{text:?} is not an address: expected HOST:PORT, without {scheme}://"));
+    }
+    let (host, port) = match text.rsplit_once(':') {
+        Some((host, digits)) => (host, port(digits)?),
+        None => (text, default),
+    };
+    let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+    if host.is_empty() || !host.bytes().all(is_name) {
+        return Err(format!("{text:?} is not an address: expected HOST or HOST:PORT"));
+    }
+    Ok((host.to_owned(), port))
+}
+
+fn port(text: &str) -> Result<u16, String> {
+    text.parse().map_err(|_| format!("{text:?} is not a port: expected 0 to 65535"))
 }

@@ -30,13 +30,14 @@ const ROOMS: &[(&str, u8)] = &[
     ("sim", 1),
     ("server", 2),
     ("api", 3),
+    ("embed", 4),
     ("lab", 4),
-    ("facetwit", 4),
-    ("cli", 5),
+    ("facetwit", 5),
+    ("cli", 6),
 ];
 
 /// The rooms that may name async-std, so that replacing it stays a change of these alone.
-const ASYNC_STD_ROOMS: &[&str] = &["net", "server", "api", "facetwit", "cli"];
+const ASYNC_STD_ROOMS: &[&str] = &["net", "server", "api", "embed", "facetwit", "cli"];
 
 /// What would let a run of the protocol depend on more than its inputs.
 const NOT_IN_PROTOCOL: &[&str] = &[

@@ -6,7 +6,6 @@ use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use bytesize::ByteSize;
 use clap::Args;
@@ -21,6 +20,7 @@ use super::shutdown::Shutdown;
 use crate::api::http::{HttpAccess, HttpDoor, HttpSettings};
 use crate::api::resp::door::Door as RespDoor;
 use crate::api::resp::settings::{CLIENTS_MAX, Password, Settings as RespSettings};
+use crate::embed::{DRAIN_TIME, INITIAL_VOTERS};
 use crate::net::discovery::interfaces;
 use crate::net::{self, Emulation, NodeIdentity, Secret};
 use crate::protocol::cell::VALUE_BYTES_MAX;
@@ -31,12 +31,6 @@ use crate::storage::StorageError;
 
 /// The port of the Redis protocol unless told otherwise.
 pub(super) const RESP_PORT: u16 = 7401;
-
-/// How many members a new strong cluster waits for without `--voters`: the fewest that survive a failure.
-const INITIAL_VOTERS: usize = 3;
-
-/// How long a stopping node hands data over: less than the 30 s that Kubernetes allows by default.
-const DRAIN_TIME: Duration = Duration::from_secs(25);
 
 /// The data directory unless told otherwise.
 pub(super) const DATA_DIRECTORY: &str = "quorumor-data";

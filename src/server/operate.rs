@@ -37,6 +37,8 @@ pub enum WriteError {
 impl Node {
     /// Reads at one instant, so that nobody sees part of a write: past the shard, or within it if writes of several
     /// cells come in between again and again. `read` may be called more than once.
+    ///
+    /// **The read is local and may be stale, even in strong mode.** See [`Node::get`].
     #[inline]
     pub fn read<T>(&self, mut read: impl FnMut(&Reader) -> T) -> T {
         let reader = &self.replica().reader;
@@ -51,7 +53,10 @@ impl Node {
         read(reader)
     }
 
-    /// The string at `key`.
+    /// The string at `key` in this node's memory.
+    ///
+    /// **The result may be stale, even in strong mode**, and keys may be missing while the node loads.
+    /// [`Client::get`](crate::Client::get) follows the cluster's mode.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<Vec<u8>> {
         let (key, now) = (key.as_ref(), self.wall());
         self.read(|reader| reader.string(key, now, |value| value.map(<[u8]>::to_vec)))

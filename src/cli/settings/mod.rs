@@ -17,14 +17,12 @@ use serde::Deserialize;
 
 use self::parse::Listen;
 use super::Exit;
+use crate::embed::PEER_PORT;
 use crate::protocol::clock::Clock;
 use crate::protocol::config::{Durability, Strategy};
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::VOTERS_MAX;
 use crate::text::{self, SMALL_FILE_BYTES_MAX};
-
-/// The port that peers use unless told otherwise.
-pub(super) const PEER_PORT: u16 = 7400;
 
 /// The settings of a node, in a file or on the command line.
 #[derive(Debug, Default, Clone, Args, Deserialize)]

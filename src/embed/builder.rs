@@ -1,0 +1,239 @@
+//! The settings of an embedded node, and its start-up.
+
+use std::fmt;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use super::db::{Db, Listeners};
+use super::error::Error;
+use crate::api::http::{HttpAccess, HttpDoor};
+use crate::api::resp::door::{Door, OpenError};
+use crate::api::resp::settings::{Password, Settings};
+use crate::net::{self, NodeIdentity, Secret};
+use crate::protocol::config::Durability;
+use crate::protocol::operation::Mode;
+use crate::protocol::strong::VOTERS_MAX;
+use crate::server::{Node, NodeConfig, StartOptions, StorageConfig};
+use crate::text;
+
+/// The default UDP port for peers.
+pub(crate) const PEER_PORT: u16 = 7400;
+
+/// How many members a new strong cluster waits for by default: the fewest that survive a failure.
+pub(crate) const INITIAL_VOTERS: usize = 3;
+
+/// The settings of a node. Returned by [`Db::builder`].
+///
+/// By default the node keeps its data in memory, runs in eventual mode, accepts peers on a free loopback
+/// port and serves neither Redis nor HTTP. [`start`](Self::start) checks all settings.
+#[derive(Clone, Debug)]
+#[must_use = "call `start` to run the node"]
+pub struct Builder {
+    name: String,
+    cluster: Option<String>,
+    data_dir: Option<PathBuf>,
+    syncs_every_write: bool,
+    secret_file: Option<PathBuf>,
+    peers: Vec<String>,
+    listen: Option<SocketAddr>,
+    discovery: Option<bool>,
+    consistency: Option<Mode>,
+    voters: Option<usize>,
+    redis: Option<SocketAddr>,
+    http: Option<SocketAddr>,
+    password: Option<Password>,
+}
+
+impl Builder {
+    pub(super) fn new(name: String) -> Self {
+        Self {
+            name,
+            cluster: None,
+            data_dir: None,
+            syncs_every_write: false,
+            secret_file: None,
+            peers: Vec::new(),
+            listen: None,
+            discovery: None,
+            consistency: None,
+            voters: None,
+            redis: None,
+            http: None,
+            password: None,
+        }
+    }
+
+    /// Names the cluster; the default is `quorumor`. Nodes of different clusters do not link.
+    pub fn cluster(self, name: impl Into<String>) -> Self {
+        Self { cluster: Some(name.into()), ..self }
+    }
+
+    /// Stores the data and the node's identity in a directory, which is created if necessary.
+    pub fn data_dir(self, path: impl Into<PathBuf>) -> Self {
+        Self { data_dir: Some(path.into()), ..self }
+    }
+
+    /// Acknowledges an eventual-mode write only after it is on disk. By default the node syncs once a
+    /// second. Strong mode always syncs first. Needs [`data_dir`](Self::data_dir).
+    pub fn sync_every_write(self, enabled: bool) -> Self {
+        Self { syncs_every_write: enabled, ..self }
+    }
+
+    /// Reads the cluster secret from a file that `quorumor keygen` wrote. Peers on other machines need it.
+    ///
+    /// With a secret, the node listens on `0.0.0.0:7400` and discovers peers on the LAN by default.
+    pub fn secret_file(self, path: impl Into<PathBuf>) -> Self {
+        Self { secret_file: Some(path.into()), ..self }
+    }
+
+    /// Adds a member to dial: `HOST`, `HOST:PORT` or a [`SocketAddr`]. The default port is 7400.
+    ///
+    /// One reachable member is enough. The node keeps resolving and dialling, so the peer may start later.
+    pub fn peer(mut self, address: impl fmt::Display) -> Self {
+        self.peers.push(address.to_string());
+        self
+    }
+
+    /// Sets the UDP address for peers. Any but a loopback address needs a secret.
+    pub fn listen(self, address: SocketAddr) -> Self {
+        Self { listen: Some(address), ..self }
+    }
+
+    /// Turns discovery by multicast DNS on or off. It needs a secret and a non-loopback address.
+    pub fn discovery(self, enabled: bool) -> Self {
+        Self { discovery: Some(enabled), ..self }
+    }
+
+    /// Sets the mode of a new cluster. An existing cluster switches once a majority of its members have
+    /// restarted with a changed value.
+    pub fn consistency(self, mode: Mode) -> Self {
+        Self { consistency: Some(mode), ..self }
+    }
+
+    /// Sets how many members vote in strong mode, from 1 to 9. A new strong cluster waits for that many.
+    /// By default it starts with 3 and grows to 5.
+    pub fn voters(self, count: usize) -> Self {
+        Self { voters: Some(count), ..self }
+    }
+
+    /// Serves Redis clients at this address. Clients on other machines need the password.
+    pub fn redis(self, address: SocketAddr) -> Self {
+        Self { redis: Some(address), ..self }
+    }
+
+    /// Serves the dashboard, metrics and the HTTP API at this address.
+    pub fn http(self, address: SocketAddr) -> Self {
+        Self { http: Some(address), ..self }
+    }
+
+    /// Requires a password from all Redis clients, and from other machines for HTTP admin routes.
+    pub fn password(self, password: impl AsRef<[u8]>) -> Self {
+        Self { password: Some(Password::new(password.as_ref())), ..self }
+    }
+
+    /// Recovers the data directory, opens the listeners and begins to dial. It does not wait for peers.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] for a bad setting, and [`Error::Start`] if a file or port cannot be used.
+    /// Nothing is left running or locked.
+    pub async fn start(self) -> Result<Db, Error> {
+        let peers: Result<Vec<_>, _> = self.peers.iter().map(|text| parse_peer(text)).collect();
+        let peers = peers.map_err(Error::Invalid)?;
+        self.check().map_err(Error::Invalid)?;
+        let options = StartOptions {
+            consistency: self.consistency,
+            initial_voters: self.voters.is_none().then_some(INITIAL_VOTERS),
+            ..StartOptions::default()
+        };
+        let node =
+            Box::pin(Node::start_with(self.config()?, options)).await.map_err(Error::start)?;
+        let mut listeners = Listeners::default();
+        if let Err(error) = self.open(&node, &mut listeners).await {
+            listeners.close().await;
+            node.close().await;
+            return Err(error);
+        }
+        for (host, port) in peers {
+            node.dial_host(&host, port);
+        }
+        Ok(Db::run(node, listeners))
+    }
+
+    fn check(&self) -> Result<(), String> {
+        for (what, name) in [("node", Some(&self.name)), ("cluster", self.cluster.as_ref())] {
+            match name.map(String::as_str) {
+                Some("") => Err("it is empty"),
+                name => name.map_or(Ok(()), net::check_name),
+            }
+            .map_err(|problem| format!("the {what} name cannot be used: {problem}"))?;
+        }
+        if let Some(voters) = self.voters.filter(|count| !(1..=VOTERS_MAX).contains(count)) {
+            return Err(format!("{voters} voters: expected 1 to {VOTERS_MAX}"));
+        }
+        let is_loopback = self.listen_address().ip().is_loopback();
+        let problem = if !is_loopback && self.secret_file.is_none() {
+            "other machines can reach the `listen` address: set `secret_file` to a file from \
+             `quorumor keygen`, or listen on 127.0.0.1"
+        } else if is_loopback && self.discovery == Some(true) {
+            "discovery needs `secret_file` and a `listen` address that is not loopback"
+        } else if self.syncs_every_write && self.data_dir.is_none() {
+            "`sync_every_write` needs `data_dir`"
+        } else if self.password.as_ref().is_some_and(|password| password.matches(b"")) {
+            "the password is empty"
+        } else {
+            return Ok(());
+        };
+        Err(problem.to_owned())
+    }
+
+    fn listen_address(&self) -> SocketAddr {
+        self.listen.unwrap_or_else(|| match self.secret_file {
+            Some(_) => (Ipv4Addr::UNSPECIFIED, PEER_PORT).into(),
+            None => (Ipv4Addr::LOCALHOST, 0).into(),
+        })
+    }
+
+    fn config(&self) -> Result<NodeConfig, Error> {
+        let mut config = NodeConfig::new(&self.name, NodeIdentity::fresh().map_err(Error::start)?);
+        if let Some(cluster) = &self.cluster {
+            config.cluster.clone_from(cluster);
+        }
+        let secret = self.secret_file.as_deref().map(Secret::read);
+        config.secret = secret.transpose().map_err(Error::start)?;
+        config.listen = self.listen_address();
+        config.discovery = self.discovery.unwrap_or(!config.listen.ip().is_loopback());
+        config.expects_peers = !self.peers.is_empty();
+        config.voters = self.voters.unwrap_or(config.voters);
+        config.storage = self.data_dir.as_ref().map(StorageConfig::new);
+        if let Some(storage) = config.storage.as_mut().filter(|_| self.syncs_every_write) {
+            storage.durability = Durability::Always;
+        }
+        Ok(config)
+    }
+
+    async fn open(&self, node: &Node, listeners: &mut Listeners) -> Result<(), Error> {
+        let failed = |what: &str, address: SocketAddr, cause: std::io::Error| {
+            let text = format!("cannot listen for {what} on {address}: {cause}");
+            Error::start(std::io::Error::new(cause.kind(), text))
+        };
+        if let Some(address) = self.redis {
+            let settings = Settings { password: self.password.clone(), ..Settings::default() };
+            let door = Door::open(node.clone(), address, settings)
+                .map_err(|OpenError::Listen { source, .. }| failed("Redis", address, source))?;
+            listeners.redis = Some(door);
+        }
+        if let Some(address) = self.http {
+            let access = HttpAccess { password: self.password.clone(), ..HttpAccess::default() };
+            let door = HttpDoor::open_with_access(node.clone(), address, access).await;
+            listeners.http = Some(door.map_err(|cause| failed("HTTP", address, cause))?);
+        }
+        Ok(())
+    }
+}
+
+fn parse_peer(address: &str) -> Result<(String, u16), String> {
+    match (text::port_only(address)?, text::host_and_port(address, PEER_PORT)?) {
+        (None, (host, port @ 1..)) => Ok((host, port)),
+        _ => Err(format!("the peer {address:?} cannot be dialled: expected HOST or HOST:PORT")),
+    }
+}

@@ -1,0 +1,315 @@
+//! Typed commands on strings, counters, hashes, lists and sets.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::error::Error;
+use super::replica::{Replica, Route};
+use super::scan::Scan;
+use crate::protocol::id::NodeId;
+use crate::protocol::operation::{
+    self, Answer, End, Ends, Expiry, Hash, Keys, Lists, Operation, Refused, Sets, Text, Version,
+    When, Word,
+};
+use crate::protocol::stamp::Stamp;
+use crate::server::{Cluster, PeerError, WriteError};
+
+/// How often compare-and-set starts over because the key was written after the comparison.
+const COMPARE_ATTEMPTS_MAX: usize = 32;
+
+/// Reads and writes data at one member. A [`Db`](super::Db) dereferences to its client.
+///
+/// Every method follows the cluster's current mode. In eventual mode it runs on the member's own copy.
+/// In strong mode it is linearizable. Keys and values are bytes, and Redis clients see the same data.
+///
+/// Every method returns an [`Error`] that says whether a write may have happened. A write whose future
+/// is dropped may still happen. Clones are cheap.
+#[derive(Clone, Debug)]
+pub struct Client(pub(super) Arc<Replica>);
+
+/// The acknowledgement of a `set`.
+#[derive(Clone, Copy, Debug)]
+pub struct Receipt(Option<Stamp>);
+
+impl Receipt {
+    /// The write's place in the total order, if it stored anything. The higher stamp wins a conflict.
+    pub fn stamp(self) -> Option<Stamp> {
+        self.0
+    }
+}
+
+impl Client {
+    /// Returns the client of one member of a [`Cluster`], for tests and demonstrations.
+    ///
+    /// A member in another process is reached over the peer link. Requests and replies are then limited
+    /// to 16 MiB, and in eventual mode that member answers even while it loads.
+    pub fn at(cluster: &Cluster, member: NodeId) -> Result<Self, Error> {
+        let nodes = cluster.nodes();
+        let (node, route) = match (nodes.iter().find(|node| node.id() == member), nodes.first()) {
+            (Some(node), _) => (node, Route::Local),
+            (None, Some(node)) if !cluster.is_local() => {
+                (node, Route::Remote(cluster.clone(), member))
+            }
+            _ => return Err(Error::of_peer(PeerError::Unknown(member.to_string()))),
+        };
+        Ok(Self(Arc::new(Replica::new(node.clone(), route))))
+    }
+
+    /// Returns the string at `key`.
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
+        optional(self.execute(&Operation::Text(Text::Get(word(&key)))).await?)
+    }
+
+    /// Replaces whatever `key` holds with a string, and removes its TTL.
+    pub async fn set(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<Receipt, Error> {
+        self.put(word(&key), word(&value), Expiry::None).await
+    }
+
+    /// Sets a string that expires after `ttl`, which must be at least 1 ms.
+    pub async fn set_with_ttl(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<Receipt, Error> {
+        // The expiry time, in ms since 1970, must fit 63 bits too.
+        let Ok(ms @ 1..0x4000_0000_0000_0000) = i64::try_from(ttl.as_millis()) else {
+            return Err(Error::Invalid(format!(
+                "a TTL of {ttl:?} is out of range: give at least 1 ms, or use `set` for no expiry"
+            )));
+        };
+        self.put(word(&key), word(&value), Expiry::Ends(Ends::After(ms))).await
+    }
+
+    /// Deletes a key of any type, and returns whether it existed.
+    pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        self.flag(Operation::Keys(Keys::Delete(vec![word(&key)]))).await
+    }
+
+    /// Sets `key` if it holds `expected`, and returns whether it did. `None` expects no key.
+    ///
+    /// Like [`set`](Self::set), it removes the TTL. In eventual mode it fails with
+    /// [`Error::NeedsStrong`].
+    pub async fn compare_and_set(
+        &self,
+        key: impl AsRef<[u8]>,
+        expected: Option<&[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<bool, Error> {
+        let (key, value) = (word(&key), word(&value));
+        for _ in 0..COMPARE_ATTEMPTS_MAX {
+            let (current, version) = self.versioned(key).await?;
+            if self.0.node.is_direct() {
+                return Err(Error::NeedsStrong);
+            }
+            if current.as_deref() != expected {
+                return Ok(false);
+            }
+            let operations = vec![set(key, value, Expiry::None)];
+            let guarded = Operation::Batch { watched: vec![(key, version)], operations };
+            match self.execute(&guarded).await? {
+                Answer::NilArray => {}
+                answer => return tuple::<1>(answer).map(|_| true),
+            }
+        }
+        Err(Error::Unavailable("other clients keep rewriting the key: try again".to_owned()))
+    }
+
+    /// Adds `amount` to a counter, which starts at 0, and returns the new value.
+    ///
+    /// In eventual mode concurrent increments all count, but two nodes may return the same value.
+    pub async fn increment(&self, key: impl AsRef<[u8]>, amount: i64) -> Result<i64, Error> {
+        integer(self.execute(&Operation::Text(Text::Add { key: word(&key), by: amount })).await?)
+    }
+
+    /// Returns a counter's value, or 0 if there is no such key.
+    pub async fn counter(&self, key: impl AsRef<[u8]>) -> Result<i64, Error> {
+        let Some(text) = self.get(key).await? else { return Ok(0) };
+        operation::integer(&text).ok_or_else(|| refused(Refused::NotInteger))
+    }
+
+    /// Sets a field of a hash, and returns whether the field is new.
+    pub async fn hash_set(
+        &self,
+        key: impl AsRef<[u8]>,
+        field: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<bool, Error> {
+        self.flag(Operation::Hash(Hash::Set(word(&key), vec![(word(&field), word(&value))]))).await
+    }
+
+    /// Returns a field of a hash.
+    pub async fn hash_get(
+        &self,
+        key: impl AsRef<[u8]>,
+        field: impl AsRef<[u8]>,
+    ) -> Result<Option<Vec<u8>>, Error> {
+        optional(self.execute(&Operation::Hash(Hash::Get(word(&key), word(&field)))).await?)
+    }
+
+    /// Removes a field of a hash, and returns whether it existed.
+    pub async fn hash_remove(
+        &self,
+        key: impl AsRef<[u8]>,
+        field: impl AsRef<[u8]>,
+    ) -> Result<bool, Error> {
+        self.flag(Operation::Hash(Hash::Delete(word(&key), vec![word(&field)]))).await
+    }
+
+    /// Returns all fields of a hash with their values.
+    pub async fn hash_entries(
+        &self,
+        key: impl AsRef<[u8]>,
+    ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Error> {
+        let answer = self.execute(&Operation::Hash(Hash::All(word(&key)))).await?;
+        let mut flat = strings(answer)?.into_iter();
+        Ok(std::iter::from_fn(|| flat.next().zip(flat.next())).collect())
+    }
+
+    /// Appends an element to a list, and returns the list's length.
+    pub async fn list_push(
+        &self,
+        key: impl AsRef<[u8]>,
+        element: impl AsRef<[u8]>,
+    ) -> Result<usize, Error> {
+        let (key, elements) = (word(&key), vec![word(&element)]);
+        let push = Operation::Lists(Lists::Push { key, elements, end: End::Right, present: false });
+        usize::try_from(integer(self.execute(&push).await?)?).map_err(|_| Error::malformed())
+    }
+
+    /// Removes and returns the first element of a list. In eventual mode it fails with
+    /// [`Error::NeedsStrong`].
+    pub async fn list_pop(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, Error> {
+        let pop = Lists::Pop { key: word(&key), end: End::Left, count: None };
+        optional(self.execute(&Operation::Lists(pop)).await?)
+    }
+
+    /// Returns the elements from `first` to `last`, inclusive. Negative indexes count from the end, so
+    /// `0, -1` is the whole list.
+    pub async fn list_range(
+        &self,
+        key: impl AsRef<[u8]>,
+        first: i64,
+        last: i64,
+    ) -> Result<Vec<Vec<u8>>, Error> {
+        strings(self.execute(&Operation::Lists(Lists::Range(word(&key), first, last))).await?)
+    }
+
+    /// Adds a member to a set, and returns whether it is new.
+    pub async fn set_add(
+        &self,
+        key: impl AsRef<[u8]>,
+        member: impl AsRef<[u8]>,
+    ) -> Result<bool, Error> {
+        self.flag(Operation::Sets(Sets::Add(word(&key), vec![word(&member)]))).await
+    }
+
+    /// Removes a member from a set, and returns whether it was there.
+    pub async fn set_remove(
+        &self,
+        key: impl AsRef<[u8]>,
+        member: impl AsRef<[u8]>,
+    ) -> Result<bool, Error> {
+        self.flag(Operation::Sets(Sets::Remove(word(&key), vec![word(&member)]))).await
+    }
+
+    /// Returns whether a set has this member.
+    pub async fn set_contains(
+        &self,
+        key: impl AsRef<[u8]>,
+        member: impl AsRef<[u8]>,
+    ) -> Result<bool, Error> {
+        self.flag(Operation::Sets(Sets::Contains(word(&key), word(&member)))).await
+    }
+
+    /// Returns all members of a set.
+    pub async fn set_members(&self, key: impl AsRef<[u8]>) -> Result<BTreeSet<Vec<u8>>, Error> {
+        let answer = self.execute(&Operation::Sets(Sets::Members(word(&key)))).await?;
+        Ok(strings(answer)?.into_iter().collect())
+    }
+
+    /// Lists the keys that begin with `prefix`, page by page. The prefix is literal, not a pattern.
+    pub fn scan(&self, prefix: impl AsRef<[u8]>) -> Scan {
+        Scan::new(self.clone(), prefix.as_ref())
+    }
+
+    /// Executes a command that has no typed method, such as one on a sorted set, or a batch.
+    pub async fn execute(&self, operation: &Operation<'_>) -> Result<Answer, Error> {
+        Ok(self.0.execute(operation).await?.0)
+    }
+
+    async fn put(&self, key: Word<'_>, value: Word<'_>, expiry: Expiry) -> Result<Receipt, Error> {
+        let (_, written) = self.0.execute(&set(key, value, expiry)).await?;
+        Ok(Receipt(written.map(|(stamp, _)| stamp)))
+    }
+
+    async fn flag(&self, operation: Operation<'_>) -> Result<bool, Error> {
+        Ok(integer(self.execute(&operation).await?)? > 0)
+    }
+
+    /// Reads a string and its version at one instant.
+    async fn versioned(&self, key: Word<'_>) -> Result<(Option<Vec<u8>>, Version), Error> {
+        let operations =
+            vec![Operation::Text(Text::Get(key)), Operation::Keys(Keys::Versions(vec![key]))];
+        let both = Operation::Batch { watched: Vec::new(), operations };
+        let [value, versions] = tuple(self.execute(&both).await?)?;
+        let [version] = tuple(versions)?;
+        Ok((optional(value)?, Version(integer(version)?.cast_unsigned())))
+    }
+}
+
+fn word(bytes: &impl AsRef<[u8]>) -> Word<'_> {
+    Word(bytes.as_ref())
+}
+
+fn set<'a>(key: Word<'a>, value: Word<'a>, expiry: Expiry) -> Operation<'a> {
+    Operation::Text(Text::Set { key, value, expiry, when: When::Always, get: false })
+}
+
+fn refused(why: Refused) -> Error {
+    Error::of_node(WriteError::Refused(why))
+}
+
+fn integer(answer: Answer) -> Result<i64, Error> {
+    match answer {
+        Answer::Integer(number) => Ok(number),
+        _ => Err(Error::malformed()),
+    }
+}
+
+pub(super) fn string(answer: Answer) -> Result<Vec<u8>, Error> {
+    optional(answer)?.ok_or_else(Error::malformed)
+}
+
+fn optional(answer: Answer) -> Result<Option<Vec<u8>>, Error> {
+    match answer {
+        Answer::Bulk(bytes) => Ok(Some(bytes)),
+        Answer::Nil => Ok(None),
+        _ => Err(Error::malformed()),
+    }
+}
+
+pub(super) fn strings(answer: Answer) -> Result<Vec<Vec<u8>>, Error> {
+    match answer {
+        Answer::Array(all) | Answer::Map(all) | Answer::Set(all) => {
+            all.into_iter().map(string).collect()
+        }
+        _ => Err(Error::malformed()),
+    }
+}
+
+/// Unpacks an array of `N` answers. A refusal among them is the error.
+pub(super) fn tuple<const N: usize>(answer: Answer) -> Result<[Answer; N], Error> {
+    let Answer::Array(all) = answer else { return Err(Error::malformed()) };
+    for answer in &all {
+        if let Answer::Refused(why) = answer {
+            return Err(refused(*why));
+        }
+    }
+    all.try_into().map_err(|_| Error::malformed())
+}

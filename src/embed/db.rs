@@ -1,0 +1,250 @@
+//! A running embedded node: waiting for peers, switching the mode, and closing.
+//!
+//! A background task owns the listeners and does the shutdown. So a shutdown completes even if the caller
+//! of `close` is cancelled, and every clone can wait for it.
+
+use std::net::SocketAddr;
+use std::ops::Deref;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use async_std::future::timeout;
+use async_std::{channel, task};
+use futures_lite::FutureExt;
+
+use super::builder::Builder;
+use super::client::Client;
+use super::error::Error;
+use super::replica::{Lifetime, POLL_INTERVAL, Replica, Route};
+use super::watch::Watch;
+use crate::api::http::HttpDoor;
+use crate::api::resp::door::Door;
+use crate::protocol::operation::Mode;
+use crate::server::{Node, SwitchOptions};
+
+/// How long a stopping node hands data over: less than the 30 s that Kubernetes allows by default.
+pub(crate) const DRAIN_TIME: Duration = Duration::from_secs(25);
+
+/// How long one query for the peers' digests lasts before it is repeated.
+const AGREEMENT_TIME: Duration = Duration::from_secs(1);
+
+/// A cluster member that runs in this process. Its data commands are those of [`Client`].
+///
+/// Clones are handles to the same node. Dropping the last handle closes the node in the background; call
+/// [`close`](Self::close) before the process exits.
+#[derive(Clone, Debug)]
+pub struct Db {
+    client: Client,
+    lifetime: Lifetime,
+    redis: Option<SocketAddr>,
+    http: Option<SocketAddr>,
+    /// Why the node stopped by itself.
+    stop_reason: Arc<OnceLock<String>>,
+}
+
+#[derive(Default)]
+pub(super) struct Listeners {
+    pub(super) redis: Option<Door>,
+    pub(super) http: Option<HttpDoor>,
+}
+
+impl Listeners {
+    pub(super) async fn close(self) {
+        if let Some(redis) = self.redis {
+            redis.close().await;
+        }
+        if let Some(http) = self.http {
+            http.close().await;
+        }
+    }
+}
+
+impl Db {
+    /// Begins to configure a node. The name appears in status output and need not be unique.
+    pub fn builder(name: impl Into<String>) -> Builder {
+        Builder::new(name.into())
+    }
+
+    /// The address that other nodes pass to [`Builder::peer`].
+    pub fn peer_address(&self) -> SocketAddr {
+        self.node().address()
+    }
+
+    /// The address of the Redis listener, if there is one.
+    pub fn redis_address(&self) -> Option<SocketAddr> {
+        self.redis
+    }
+
+    /// The address of the HTTP listener, if there is one.
+    pub fn http_address(&self) -> Option<SocketAddr> {
+        self.http
+    }
+
+    /// The underlying node, for status, membership and backups. Its own reads may be stale.
+    pub fn node(&self) -> &Node {
+        &self.client.0.node
+    }
+
+    /// Streams the changes to keys that begin with `prefix`, from now on.
+    ///
+    /// To mirror data, call this first and then [`scan`](Client::scan).
+    pub fn watch(&self, prefix: impl AsRef<[u8]>) -> Watch {
+        Watch::start(self.node().clone(), prefix.as_ref().to_vec())
+    }
+
+    /// The cluster's mode, as far as this node knows.
+    pub fn mode(&self) -> Mode {
+        self.node().enter().shard().mode()
+    }
+
+    /// Switches the whole cluster's mode. It succeeds if the cluster is in that mode already.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if the switch did not happen, for example because a member is down.
+    /// [`Error::OutcomeUnknown`] if it may still complete.
+    pub async fn switch_mode(&self, mode: Mode) -> Result<(), Error> {
+        self.client.0.check_running()?;
+        let options = SwitchOptions::default();
+        let report = self.lifetime.run(self.node().switch_mode(mode, &options)).await;
+        let report = report
+            .ok_or_else(|| Error::OutcomeUnknown("the node closed during the switch".to_owned()))?
+            .map_err(|error| Error::Invalid(error.to_string()))?;
+        match report.outcome {
+            "done" | "already" => Ok(()),
+            "unknown" => Err(Error::OutcomeUnknown(report.text)),
+            _ => Err(Error::Unavailable(report.text)),
+        }
+    }
+
+    /// Waits until the node has caught up and, in strong mode, reaches a quorum.
+    ///
+    /// A new node without links first waits to be found: 3 s with a data directory, 8 s without.
+    ///
+    /// # Errors
+    /// [`Error::Timeout`] with the reason why the node is not ready.
+    pub async fn wait_ready(&self, within: Duration) -> Result<(), Error> {
+        let mut reason = "a majority of the voters does not answer".to_owned();
+        let ready = async {
+            while let Some(why) = self.unready().await {
+                reason = why;
+                task::sleep(POLL_INTERVAL).await;
+            }
+        };
+        let outcome = self.within(within, ready).await?;
+        outcome.ok_or_else(|| Error::Timeout(format!("the node is not ready: {reason}")))
+    }
+
+    /// Waits until this node has links to at least `count` peers.
+    pub async fn wait_peers(&self, count: usize, within: Duration) -> Result<(), Error> {
+        let linked = async {
+            while self.node().meet(count, Some(Instant::now() + POLL_INTERVAL)).await < count {}
+        };
+        let outcome = self.within(within, linked).await?;
+        outcome.ok_or_else(|| Error::Timeout(format!("fewer than {count} peers are linked")))
+    }
+
+    /// Waits until `peers` other nodes have every write that this handle and its clones have completed.
+    /// They have it in memory, and not necessarily on disk.
+    pub async fn wait_replicated(&self, peers: usize, within: Duration) -> Result<(), Error> {
+        let replicated = async {
+            for dot in self.client.0.written() {
+                self.node().wait(dot, peers, None).await;
+            }
+        };
+        let outcome = self.within(within, replicated).await?;
+        outcome.ok_or_else(|| Error::Timeout(format!("fewer than {peers} peers have the writes")))
+    }
+
+    /// Waits until there is a linked peer and all linked peers hold the same data as this node. That may
+    /// never happen while clients keep writing.
+    pub async fn wait_converged(&self, within: Duration) -> Result<(), Error> {
+        let converged = async {
+            while !self.node().agreement(Instant::now() + AGREEMENT_TIME).await.is_unanimous() {}
+        };
+        let outcome = self.within(within, converged).await?;
+        outcome.ok_or_else(|| Error::Timeout("the peers differ, or none is linked".to_owned()))
+    }
+
+    /// Stops the node, for all clones. When it returns, the data directory and the ports are free.
+    ///
+    /// It first hands data that only this node has to a linked peer, for at most 25 s. Later calls on any
+    /// handle fail with [`Error::Closed`].
+    pub async fn close(&self) {
+        self.lifetime.stop.close();
+        self.closed().await;
+    }
+
+    /// Waits until the node has closed. Returns the reason if it stopped by itself, for example after
+    /// `quorumor leave`, or because another node has its identity.
+    pub async fn closed(&self) -> Option<String> {
+        // No message is ever sent: this returns when the channel closes.
+        let _ = self.lifetime.stopped.recv().await;
+        self.stop_reason.get().cloned()
+    }
+
+    /// Takes over a started node and its listeners.
+    pub(super) fn run(node: Node, listeners: Listeners) -> Self {
+        let ((stop, stop_requested), (done, stopped)) =
+            (channel::bounded(1), channel::bounded::<()>(1));
+        let lifetime = Lifetime { stop, stopped };
+        let db = Self {
+            client: Client(Arc::new(Replica::new(node.clone(), Route::Owned(lifetime.clone())))),
+            lifetime,
+            redis: listeners.redis.as_ref().map(Door::address),
+            http: listeners.http.as_ref().map(HttpDoor::address),
+            stop_reason: Arc::default(),
+        };
+        let stop_reason = Arc::clone(&db.stop_reason);
+        task::spawn(async move {
+            let requested = async { stop_requested.recv().await.ok().and(None) };
+            let reason = requested.or(async { Some(stops_by_itself(&node).await) }).await;
+            stop_requested.close();
+            listeners.close().await;
+            match reason {
+                None => node.drain(DRAIN_TIME).await,
+                Some(reason) => {
+                    log::warn!("stopping: {reason}");
+                    stop_reason.get_or_init(|| reason);
+                }
+            }
+            node.close().await;
+            drop(done);
+        });
+        db
+    }
+
+    /// Unlike the readiness probe, this does not accept a strong cluster that still waits for members.
+    async fn unready(&self) -> Option<String> {
+        let reason = self.node().unready().await;
+        reason.or_else(|| match self.node().status().strong.missing_to_start {
+            0 => None,
+            missing => Some(format!("strong mode waits for more members ({missing} missing)")),
+        })
+    }
+
+    /// Runs `wait`. Returns `None` if the time runs out.
+    async fn within(
+        &self,
+        time: Duration,
+        wait: impl Future<Output = ()>,
+    ) -> Result<Option<()>, Error> {
+        self.client.0.check_running()?;
+        self.lifetime.run(timeout(time, Box::pin(wait))).await.map(Result::ok).ok_or(Error::Closed)
+    }
+}
+
+impl Deref for Db {
+    type Target = Client;
+
+    fn deref(&self) -> &Client {
+        &self.client
+    }
+}
+
+async fn stops_by_itself(node: &Node) -> String {
+    let left = async {
+        node.left().await;
+        "the node has left the cluster".to_owned()
+    };
+    left.or(async { node.gave_way().await.to_string() }).or(node.halted()).await
+}

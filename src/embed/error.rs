@@ -1,0 +1,90 @@
+//! The error of the embedding API, and how the server's refusals map to it.
+
+use crate::protocol::operation::Refused;
+use crate::protocol::strong::Refusal;
+use crate::server::{PeerError, WriteError};
+
+/// Why a call failed.
+///
+/// A failed call has changed nothing, unless the error is [`Error::OutcomeUnknown`].
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The write or mode switch **may have happened, or may still happen**. Read before you repeat a
+    /// write that is not idempotent, such as an increment.
+    #[error("{0}")]
+    OutcomeUnknown(String),
+    /// The cluster cannot serve the request now, for example without a quorum or with a full disk.
+    /// Nothing was changed, so it is safe to retry.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The node is still catching up and could miss keys. Nothing was changed, so it is safe to retry.
+    #[error("the node is catching up with its peers: try again, or call `wait_ready` first")]
+    Loading,
+    /// The command works only in strong mode. Nothing was changed.
+    #[error(
+        "this command needs strong mode, because two nodes could decide differently: call \
+         `switch_mode(Mode::Strong)`, or start the cluster with `consistency(Mode::Strong)`"
+    )]
+    NeedsStrong,
+    /// The key holds another type of value. Nothing was changed.
+    #[error("the key holds another type of value: delete it, or use that type's methods")]
+    WrongType,
+    /// A setting or an argument is invalid. Nothing was changed, and a retry fails again.
+    #[error("{0}")]
+    Invalid(String),
+    /// A wait ran out of time. The writes that it waited for are not undone.
+    #[error("timed out: {0}")]
+    Timeout(String),
+    /// The node is closed. Nothing was changed.
+    #[error("the node is closed")]
+    Closed,
+    /// The node did not start, for example because its directory or a port is in use.
+    #[error("cannot start the node: {0}")]
+    Start(#[source] Box<dyn std::error::Error + Send + Sync>),
+}
+
+impl Error {
+    pub(super) fn start(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        Self::Start(cause.into())
+    }
+
+    pub(super) fn of_node(error: WriteError) -> Self {
+        let text = error.to_string();
+        match error {
+            WriteError::Refused(Refused::WrongKind) => Self::WrongType,
+            WriteError::Refused(Refused::NeedsOrder(_)) => Self::NeedsStrong,
+            WriteError::Refused(_) | WriteError::Unanswered(Refusal::TooLarge) => {
+                Self::Invalid(text)
+            }
+            WriteError::Unanswered(Refusal::Unknown) => Self::OutcomeUnknown(text),
+            WriteError::Unanswered(_) | WriteError::Unwritable(_) | WriteError::Exhausted => {
+                Self::Unavailable(text)
+            }
+        }
+    }
+
+    /// A remote member sends its refusal as a Redis error, whose first word is a stable code.
+    pub(super) fn of_peer(error: PeerError) -> Self {
+        let text = error.to_string();
+        match error {
+            PeerError::Refused(why) => match why.split(' ').next() {
+                Some("WRONGTYPE") => Self::WrongType,
+                Some("NEEDSSTRONG") => Self::NeedsStrong,
+                Some("ERR") => Self::Invalid(text),
+                Some("UNKNOWN") => Self::OutcomeUnknown(text),
+                _ => Self::Unavailable(text),
+            },
+            PeerError::Unreachable => Self::OutcomeUnknown(text),
+            PeerError::Stopped => Self::Unavailable(text),
+            PeerError::Unknown(_) | PeerError::Invalid(_) => Self::Invalid(text),
+        }
+    }
+
+    /// A reply of the wrong shape, which only a faulty peer sends.
+    pub(super) fn malformed() -> Self {
+        Self::OutcomeUnknown(
+            "the reply is malformed: check that all members run one version".into(),
+        )
+    }
+}

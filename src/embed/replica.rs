@@ -1,0 +1,193 @@
+//! Sends operations to one member, and holds them while that member loads.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use async_std::channel::{Receiver, Sender};
+use async_std::task;
+use futures_lite::future;
+
+use super::error::Error;
+use crate::lock::Mutex;
+use crate::protocol::id::{NodeId, Origin};
+use crate::protocol::lifecycle::startup::Unready;
+use crate::protocol::operation::{self, Answer, Operation, Text, When};
+use crate::protocol::stamp::{Dot, Stamp};
+use crate::protocol::store::availability::Availability;
+use crate::server::{Cluster, Node, PeerError, WriteError};
+
+/// How long a request waits for a loading node before it fails with [`Error::Loading`].
+const HOLD_MAX: Duration = Duration::from_secs(5);
+
+/// How often a wait checks its condition.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The member that a [`Client`](super::Client) talks to.
+#[derive(Debug)]
+pub(super) struct Replica {
+    /// The member, or for a remote one the node whose links reach it.
+    pub(super) node: Node,
+    route: Route,
+    /// Set once start-up has caught up. From then on, admission takes no lock.
+    has_caught_up: AtomicBool,
+    /// The last write through this handle, by origin. A mode switch or a resync adds an origin.
+    written: Mutex<BTreeMap<Origin, u64>>,
+}
+
+#[derive(Debug)]
+pub(super) enum Route {
+    /// The node of a [`Db`](super::Db).
+    Owned(Lifetime),
+    /// A member of a [`Cluster`] in this process.
+    Local,
+    Remote(Cluster, NodeId),
+}
+
+/// The handles' ends of two channels that carry no messages.
+#[derive(Clone, Debug)]
+pub(super) struct Lifetime {
+    /// Closing or dropping it stops the node.
+    pub(super) stop: Sender<()>,
+    /// Closes when the node has released everything.
+    pub(super) stopped: Receiver<()>,
+}
+
+impl Lifetime {
+    /// Runs `work`, unless the node stops first.
+    pub(super) async fn run<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        future::or(async { Some(work.await) }, async { self.stopped.recv().await.ok().and(None) })
+            .await
+    }
+}
+
+/// An answer, and the stamp and last dot of what was written.
+type Executed = (Answer, Option<(Stamp, Dot)>);
+
+impl Replica {
+    pub(super) fn new(node: Node, route: Route) -> Self {
+        Self { node, route, has_caught_up: AtomicBool::new(false), written: Mutex::default() }
+    }
+
+    /// Executes an operation as the cluster's mode demands.
+    pub(super) async fn execute(&self, operation: &Operation<'_>) -> Result<Executed, Error> {
+        let result = match &self.route {
+            Route::Remote(cluster, peer) => match cluster.execute_at(*peer, operation).await {
+                Ok(outcome) => Ok((outcome.answer, outcome.written)),
+                // The size limit may have refused the reply and not the request.
+                Err(PeerError::Invalid(why)) if operation.needs_order().is_some() => {
+                    Err(Error::OutcomeUnknown(why))
+                }
+                Err(error) => Err(Error::of_peer(error)),
+            },
+            Route::Owned(_) | Route::Local => self.execute_here(operation).await,
+        };
+        match result {
+            Err(Error::OutcomeUnknown(_)) if !operation.is_write() => Err(Error::Unavailable(
+                "the member does not respond: it is down or cut off".to_owned(),
+            )),
+            Ok((_, Some((_, dot)))) => {
+                let mut written = self.written.lock();
+                let last = written.entry(dot.origin).or_default();
+                *last = dot.seq.max(*last);
+                result
+            }
+            other => other,
+        }
+    }
+
+    /// The dots that cover all writes through this handle.
+    pub(super) fn written(&self) -> Vec<Dot> {
+        self.written.lock().iter().map(|(&origin, &seq)| Dot { origin, seq }).collect()
+    }
+
+    pub(super) fn check_running(&self) -> Result<(), Error> {
+        match &self.route {
+            _ if self.node.is_closed() => Err(Error::Closed),
+            Route::Owned(lifetime) if lifetime.stop.is_closed() => Err(Error::Closed),
+            Route::Local if self.node.is_offline() => Err(Error::of_peer(PeerError::Stopped)),
+            _ => Ok(()),
+        }
+    }
+
+    async fn execute_here(&self, operation: &Operation<'_>) -> Result<Executed, Error> {
+        let mut held_since = None;
+        loop {
+            self.check_running()?;
+            if self.admits(operation) {
+                let result = self.perform(operation).await;
+                // A resync that began during a read may have hidden keys from it.
+                if operation.is_write() || self.admits(operation) {
+                    return result;
+                }
+            }
+            if held_since.get_or_insert_with(Instant::now).elapsed() >= HOLD_MAX {
+                return Err(Error::Loading);
+            }
+            task::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn perform(&self, operation: &Operation<'_>) -> Result<Executed, Error> {
+        let node = &self.node;
+        if node.availability() == Availability::Halted {
+            return Err(Error::Unavailable(node.halted().await));
+        }
+        if node.is_direct() && !operation.is_write() && operation.needs_order().is_none() {
+            let moment = node.moment();
+            match node.read(|reader| operation::read(reader, operation, moment)) {
+                Some(Answer::Refused(why)) => return Err(Error::of_node(WriteError::Refused(why))),
+                Some(answer) => return Ok((answer, None)),
+                None => {}
+            }
+        }
+        let perform = async {
+            if operation.is_write() {
+                node.uncrowded().await;
+            }
+            node.perform(operation).await.map_err(Error::of_node)
+        };
+        let Route::Owned(lifetime) = &self.route else { return perform.await };
+        lifetime.run(perform).await.unwrap_or_else(|| match operation.is_write() {
+            true => Err(Error::OutcomeUnknown("the node closed before it had the reply".into())),
+            false => Err(Error::Closed),
+        })
+    }
+
+    /// Whether the node's data is complete enough for the operation.
+    fn admits(&self, operation: &Operation<'_>) -> bool {
+        let node = &self.node;
+        let overwrites =
+            matches!(operation, Operation::Text(Text::Set { when: When::Always, get: false, .. }));
+        match node.availability() {
+            // The node does not know the cluster's mode yet.
+            Availability::Starting => false,
+            // In strong mode the voters answer, whatever this node holds.
+            _ if overwrites || !node.is_direct() => true,
+            Availability::Loading => false,
+            // A resync without a donor has nothing to read, but keeps taking writes.
+            _ if node.is_filling() => operation.is_write(),
+            _ => !self.is_catching_up(),
+        }
+    }
+
+    /// Whether start-up still misses data. Unlike [`Availability::Loading`] this counts a small
+    /// backlog too, because a program reads within microseconds of starting its node.
+    fn is_catching_up(&self) -> bool {
+        if self.has_caught_up.load(Ordering::Relaxed) {
+            return false;
+        }
+        let (now, expects_peers) = (self.node.now(), self.node.config().expects_peers);
+        let entered = self.node.enter();
+        match entered.shard().unready(now) {
+            Some(Unready::Behind) => true,
+            Some(Unready::Alone | Unready::Linking) => {
+                expects_peers && entered.shard().store().keys_live() == 0
+            }
+            _ => {
+                self.has_caught_up.store(true, Ordering::Relaxed);
+                false
+            }
+        }
+    }
+}

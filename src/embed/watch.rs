@@ -1,0 +1,127 @@
+//! A bounded stream of the changes to a node's copy.
+//!
+//! The node reports changes under its shard lock, so it never waits for the reader. When the queue is
+//! full it appends one [`Change::Lagged`] and drops changes until there is room.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use async_std::channel::{self, Receiver, Sender};
+use async_std::task;
+use futures_lite::{Stream, StreamExt};
+
+use crate::lock::Mutex;
+use crate::protocol::change::{self, Changes};
+use crate::server::Node;
+
+/// How many changes wait for a slow reader.
+const QUEUED_MAX: usize = 1_024;
+
+/// How often a watch checks for a resync, a closed node and a dropped reader.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// An item of a [`Watch`]. It names the key; read the key to get its value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Change {
+    /// The key was created, or its value or TTL changed.
+    Updated(Vec<u8>),
+    /// The key was deleted, or lost its last element.
+    Deleted(Vec<u8>),
+    /// The key's TTL ran out.
+    Expired(Vec<u8>),
+    /// Changes were missed, because 1,024 were waiting or the node resynced. Read the keys again.
+    /// The stream continues.
+    Lagged,
+}
+
+/// A [`Stream`] of the changes that reach one node. Returned by [`Db::watch`](super::Db::watch).
+///
+/// It covers writes from every member, in the order in which this node applies them. A node that
+/// catches up may see only the last of several writes to a key. The stream ends when the node closes.
+#[derive(Debug)]
+pub struct Watch(Pin<Box<Receiver<Change>>>);
+
+impl Watch {
+    pub(super) fn start(node: Node, prefix: Vec<u8>) -> Self {
+        let (sender, receiver) = channel::bounded(QUEUED_MAX + 1);
+        let queue = Arc::new(Mutex::new(Queue { sender, ends_lagged: false }));
+        let feed = Arc::clone(&queue);
+        let listener = node.listen(drop, move |changes| feed.lock().extend(&prefix, changes));
+        let mut resyncs = resyncs(&node).0;
+        let mut was_resyncing = node.is_filling();
+        // Never turned off again: that could race with another watch that starts.
+        node.hear_changes(&listener, true);
+        task::spawn(async move {
+            while !node.is_closed() && !queue.lock().sender.is_closed() {
+                task::sleep(CHECK_INTERVAL).await;
+                // A resync replaces the data without reporting changes.
+                let (count, is_resyncing) = self::resyncs(&node);
+                if !is_resyncing && (was_resyncing || count != resyncs) {
+                    queue.lock().lag();
+                }
+                (resyncs, was_resyncing) = (count, is_resyncing);
+            }
+            drop(listener);
+        });
+        Self(Box::pin(receiver))
+    }
+
+    /// Waits for the next change. Returns `None` once the node has closed. Dropping the future loses
+    /// no change.
+    pub async fn recv(&mut self) -> Option<Change> {
+        self.0.next().await
+    }
+}
+
+impl Stream for Watch {
+    type Item = Change;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Change>> {
+        self.0.as_mut().poll_next(context)
+    }
+}
+
+/// The sending end. Its channel has one spare slot, for [`Change::Lagged`].
+struct Queue {
+    sender: Sender<Change>,
+    /// Whether the last item sent is [`Change::Lagged`].
+    ends_lagged: bool,
+}
+
+impl Queue {
+    fn extend(&mut self, prefix: &[u8], changes: Changes) {
+        let wanted =
+            changes.iter().filter(|(key, _)| key.starts_with(prefix) && !key.is_reserved());
+        for (key, change) in wanted {
+            if self.sender.len() >= QUEUED_MAX {
+                return self.lag();
+            }
+            self.send(match *change {
+                change::Change::DELETED => Change::Deleted(key.to_vec()),
+                change::Change::EXPIRED => Change::Expired(key.to_vec()),
+                _ => Change::Updated(key.to_vec()),
+            });
+        }
+    }
+
+    fn lag(&mut self) {
+        if !self.ends_lagged || self.sender.is_empty() {
+            self.send(Change::Lagged);
+        }
+    }
+
+    fn send(&mut self, change: Change) {
+        self.ends_lagged = change == Change::Lagged;
+        // This fails only when the reader is gone.
+        let _ = self.sender.try_send(change);
+    }
+}
+
+/// How many resyncs the node has had, and whether one is running.
+fn resyncs(node: &Node) -> (u64, bool) {
+    let entered = node.enter();
+    (entered.shard().counters().rebuilds, entered.shard().is_filling())
+}
