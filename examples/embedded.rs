@@ -1,82 +1,56 @@
-//! A node embedded in a program of one's own: presence of the machines on a LAN.
-//!
-//! Every copy of the program keeps a key with what it is doing, and reads everybody's from its own
-//! memory. No server is needed beside the program.
+//! A presence service: each instance embeds a node, publishes its status and follows the others'.
 
 #![allow(clippy::print_stdout, reason = "an example shows what it does")]
 
-use std::error::Error;
-use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
-use quorumor::net::{NodeIdentity, Secret};
-use quorumor::server::{Node, NodeConfig};
+use quorumor::{Db, Error};
 
-/// What a program would have: a name, and a node that shares what it says.
-struct Presence {
-    node: Node,
+const PREFIX: &str = "presence:";
+
+/// The status of an instance that stops announcing itself expires after this time.
+const TTL: Duration = Duration::from_secs(600);
+
+fn main() -> Result<(), Error> {
+    futures_lite::future::block_on(run())
 }
 
-impl Presence {
-    async fn join(
-        name: &str,
-        secret: &Secret,
-        peer: Option<SocketAddr>,
-    ) -> Result<Self, Box<dyn Error>> {
-        let mut config = NodeConfig::new(name, NodeIdentity::fresh()?);
-        config.cluster = "presence".to_owned();
-        config.secret = Some(secret.clone());
-        config.peers = peer.into_iter().collect();
-        Ok(Self { node: Node::start(config).await? })
-    }
+async fn run() -> Result<(), Error> {
+    // On a LAN, each instance would pass `secret_file` and find the others by itself.
+    let kitchen = Db::builder("kitchen").start().await?;
+    let garden = Db::builder("garden").peer(kitchen.peer_address()).start().await?;
+    let mut changes = kitchen.watch(PREFIX);
+    announce(&kitchen, "kitchen", "baking").await?;
+    announce(&garden, "garden", "watering").await?;
 
-    async fn say(&self, what: &str) -> Result<(), Box<dyn Error>> {
-        self.node.set(format!("presence:{}", self.node.name()), what).await?;
-        Ok(())
+    // Reading everything again is the right response to any change, including `Lagged`.
+    while changes.recv().await.is_some() {
+        let statuses = everybody(&kitchen).await?;
+        if statuses.len() == 2 {
+            statuses.iter().for_each(|(key, status)| println!("{key} is {status}"));
+            break;
+        }
     }
+    garden.close().await;
+    kitchen.close().await;
+    Ok(())
+}
 
-    /// Everybody's last words, from this node's own memory.
-    fn everybody(&self) -> Vec<(String, String)> {
-        let mut keys = Vec::new();
-        let entered = self.node.enter();
-        let mut cursor = 0;
-        loop {
-            cursor = entered.scan(cursor, 100, self.node.wall(), |key, _| keys.push(key.clone()));
-            if cursor == 0 {
-                break;
+async fn announce(db: &Db, name: &str, status: &str) -> Result<(), Error> {
+    db.set_with_ttl(format!("{PREFIX}{name}"), status, TTL).await?;
+    Ok(())
+}
+
+async fn everybody(db: &Db) -> Result<BTreeMap<String, String>, Error> {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let (mut statuses, mut scan) = (BTreeMap::new(), db.scan(PREFIX));
+    while let Some(keys) = scan.next_page().await? {
+        for key in keys {
+            if let Some(status) = db.get(&key).await? {
+                statuses.insert(text(&key), text(&status));
             }
         }
-        drop(entered);
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let mut all: Vec<_> = keys
-            .iter()
-            .filter_map(|key| Some((text(key), text(&self.node.get(&**key)?))))
-            .collect();
-        all.sort();
-        all
     }
-}
-
-fn main() -> Result<(), Box<dyn Error>> {
-    async_std::task::block_on(run())
-}
-
-async fn run() -> Result<(), Box<dyn Error>> {
-    let secret = Secret::ephemeral()?;
-    let kitchen = Presence::join("kitchen", &secret, None).await?;
-    let garden = Presence::join("garden", &secret, Some(kitchen.node.address())).await?;
-    kitchen.say("baking").await?;
-    garden.say("digging").await?;
-    garden.say("watering").await?;
-    let deadline = Instant::now() + Duration::from_secs(5);
-    while kitchen.everybody().len() < 2 && Instant::now() < deadline {
-        async_std::task::sleep(Duration::from_millis(1)).await;
-    }
-    kitchen.node.agreement(deadline).await;
-    for (key, what) in kitchen.everybody() {
-        println!("{key} is {what}");
-    }
-    kitchen.node.close().await;
-    garden.node.close().await;
-    Ok(())
+    Ok(statuses)
 }

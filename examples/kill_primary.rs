@@ -1,107 +1,72 @@
-//! Strong mode: the primary is lost in the middle of writes, and nothing that was acknowledged is.
-//!
-//! It goes without a word: from one packet to the next nothing passes between it and the others. To them
-//! that is as if it had died.
+//! Strong mode: the primary stops without notice during writes, and no acknowledged write is lost.
 
 #![allow(clippy::print_stdout, reason = "an example shows what it does")]
 
-use std::error::Error;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use quorumor::net::{Emulation, NodeIdentity, Secret};
-use quorumor::protocol::boundary::Reply;
-use quorumor::protocol::operation::{Answer, Mode, Operation, Text, Word};
-use quorumor::protocol::profile::Profile;
-use quorumor::server::{Node, NodeConfig};
+use quorumor::server::{Cluster, LocalOptions};
+use quorumor::{Client, Error, Mode};
 
-/// How many writes there are, and after how many the primary is lost.
+/// How many writes there are, and before which of them the primary stops.
 const WRITES: usize = 200;
-const LOST_AFTER: usize = 100;
+const STOPS_AT: usize = 100;
 
-/// Nothing passes between these two places. Each node takes itself to be at the first, and all others to be
-/// elsewhere, until it is told that one is at the second.
-const APART: &str = "
-    description = 'two places'
-    [[partition]]
-    from = 0
-    to = 1
-    start = '0s'
-    for = '1h'
-";
+const TIMEOUT: Duration = Duration::from_secs(40);
 
-fn main() -> Result<(), Box<dyn Error>> {
-    async_std::task::block_on(run())
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    futures_lite::future::block_on(run())
 }
 
-async fn run() -> Result<(), Box<dyn Error>> {
-    let secret = Secret::ephemeral()?;
-    let mut nodes: Vec<Node> = Vec::new();
-    for name in ["ada", "grace", "alan"] {
-        let mut config = NodeConfig::new(name, NodeIdentity::fresh()?);
-        config.secret = Some(secret.clone());
-        config.peers = nodes.first().map(Node::address).into_iter().collect();
-        config.consistency = Mode::Strong;
-        config.voters = 3;
-        config.emulation = Some(Emulation::new(Profile::parse("apart", APART)?, 0, 1));
-        nodes.push(Node::start(config).await?);
-    }
-    // A write at any of them waits until strong mode has begun.
-    set(&nodes[0], "note 0").await;
+async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    // A local `Cluster` runs three nodes that can be stopped and cut off.
+    let mut options = LocalOptions::default();
+    options.consistency = Mode::Strong;
+    let cluster = Cluster::start_local(options).await?;
+    let first = Client::at(&cluster, cluster.nodes()[0].id())?;
+    retry(async || first.set("note", "note 0").await).await?;
     println!("three voters");
 
-    let primary = nodes[0].status().strong.primary;
-    let is_primary = |node: &&Node| Some(node.id().to_string()) == primary;
-    let lost = nodes.iter().find(is_primary).ok_or("there is a primary")?.clone();
-    let left: Vec<&Node> = nodes.iter().filter(|node| node.id() != lost.id()).collect();
-    let mut acknowledged = 0;
+    let primary = cluster.nodes()[0].status().strong.primary.ok_or("there is no primary")?;
+    let others: Vec<_> =
+        cluster.nodes().iter().filter(|it| it.id().to_string() != primary).collect();
+    let writer = Client::at(&cluster, others[0].id())?;
+    let reader = Client::at(&cluster, others[1].id())?;
     for number in 1..=WRITES {
-        if number == LOST_AFTER {
-            left.iter().for_each(|node| cut(node, &lost));
+        if number == STOPS_AT {
+            cluster.stop(primary.parse()?)?;
         }
-        set(left[0], &format!("note {number}")).await;
-        acknowledged += 1;
-        // Whoever is asked next, it is there.
-        let shown = get(left[1]).await;
-        if shown != format!("note {number}") {
-            return Err(format!("note {number} was acknowledged, and {shown} is read").into());
+        let note = format!("note {number}");
+        retry(async || writer.set("note", &note).await).await?;
+        let read = retry(async || reader.get("note").await).await?;
+        if read.as_deref() != Some(note.as_bytes()) {
+            return Err(format!("{note} was acknowledged, and {read:?} was read").into());
         }
     }
-    if left.iter().any(|node| node.status().strong.primary == primary) {
-        return Err("the primary is still the same".into());
-    }
-    if lost.get(b"note").as_deref() == left[0].get(b"note").as_deref() {
-        return Err("the primary has heard of the last write".into());
+    // Writes succeed before the log names a new primary.
+    let started = Instant::now();
+    while others[0].status().strong.primary.is_none_or(|now| now == primary) {
+        if started.elapsed() > TIMEOUT {
+            return Err("no other voter became the primary".into());
+        }
+        retry(async || writer.set("note", "done").await).await?;
     }
     println!("the primary was lost in the middle of {WRITES} writes, and another one took over");
-    println!("{acknowledged} were acknowledged, and each was read at another node at once");
-    for node in &nodes {
-        node.close().await;
-    }
+    println!("{WRITES} were acknowledged, and each was read at another node at once");
+    cluster.close().await;
     Ok(())
 }
 
-/// Cuts the link between two nodes, in both directions.
-fn cut(one: &Node, other: &Node) {
-    for (node, peer) in [(one, other), (other, one)] {
-        if let Some(emulation) = &node.config().emulation {
-            emulation.place(peer.address(), 1);
-        }
-    }
-}
-
-/// Sets the note, again if what became of it is not known.
-async fn set(node: &Node, note: &str) {
-    while node.set("note", note).await.is_err() {
-        async_std::task::sleep(Duration::from_millis(20)).await;
-    }
-}
-
-async fn get(node: &Node) -> String {
+/// Repeats an idempotent call, which is safe even if its outcome is unknown.
+async fn retry<T>(call: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
+    let started = Instant::now();
     loop {
-        let get = Operation::Text(Text::Get(Word(b"note")));
-        if let Reply::Operated { answer: Answer::Bulk(note), .. } = node.execute(&get).await {
-            return String::from_utf8_lossy(&note).into_owned();
+        match call().await {
+            Err(Error::Unavailable(_) | Error::OutcomeUnknown(_) | Error::Loading)
+                if started.elapsed() < TIMEOUT =>
+            {
+                async_io::Timer::after(Duration::from_millis(20)).await;
+            }
+            result => return result,
         }
-        async_std::task::sleep(Duration::from_millis(20)).await;
     }
 }

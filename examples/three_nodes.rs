@@ -2,46 +2,38 @@
 
 #![allow(clippy::print_stdout, reason = "an example shows what it does")]
 
-use std::error::Error;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use quorumor::net::{NodeIdentity, Secret};
-use quorumor::server::{Node, NodeConfig};
+use quorumor::{Db, Error};
 
-fn main() -> Result<(), Box<dyn Error>> {
-    async_std::task::block_on(run())
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+fn main() -> Result<(), Error> {
+    futures_lite::future::block_on(run())
 }
 
-async fn run() -> Result<(), Box<dyn Error>> {
-    // The members of a cluster share a secret; this one lives as long as the example.
-    let secret = Secret::ephemeral()?;
-    let mut nodes: Vec<Node> = Vec::new();
-    for name in ["ada", "grace", "alan"] {
-        let mut config = NodeConfig::new(name, NodeIdentity::fresh()?);
-        config.secret = Some(secret.clone());
-        // One address is enough: peers tell each other about the rest.
-        config.peers = nodes.first().map(Node::address).into_iter().collect();
-        nodes.push(Node::start(config).await?);
-    }
-    let (ada, alan) = (&nodes[0], &nodes[2]);
-    while nodes.iter().any(|node| node.enter().shard().peers().count() < 2) {
-        async_std::task::sleep(Duration::from_millis(1)).await;
+async fn run() -> Result<(), Error> {
+    let ada = Db::builder("ada").start().await?;
+    // One address is enough: peers tell each other about the rest.
+    let grace = Db::builder("grace").peer(ada.peer_address()).start().await?;
+    let alan = Db::builder("alan").peer(ada.peer_address()).start().await?;
+    for db in [&ada, &grace, &alan] {
+        db.wait_peers(2, TIMEOUT).await?;
     }
     println!("three nodes are linked");
 
-    let dot = ada.set("ada:note", "hello, FaceTwit").await?.ok_or("a write has a name")?;
-    let deadline = Instant::now() + Duration::from_secs(5);
-    let covered = ada.wait(dot, 2, Some(deadline)).await;
-    println!("ada wrote; {covered} peers have it");
-    let note = alan.get("ada:note").unwrap_or_default();
+    ada.set("ada:note", "hello, FaceTwit").await?;
+    ada.wait_replicated(2, TIMEOUT).await?;
+    println!("ada wrote; 2 peers have it");
+    let note = alan.get("ada:note").await?.unwrap_or_default();
     println!("alan reads: {}", String::from_utf8_lossy(&note));
 
     alan.delete("ada:note").await?;
-    let agreement = ada.agreement(deadline).await;
-    println!("alan deleted; all nodes agree: {}", agreement.is_unanimous());
-    println!("ada reads: {:?}", ada.get("ada:note"));
-    for node in &nodes {
-        node.close().await;
+    alan.wait_converged(TIMEOUT).await?;
+    println!("alan deleted; all nodes agree");
+    println!("ada reads: {:?}", ada.get("ada:note").await?);
+    for db in [ada, grace, alan] {
+        db.close().await;
     }
     Ok(())
 }

@@ -2,75 +2,56 @@
 
 #![allow(clippy::print_stdout, reason = "an example shows what it does")]
 
-use std::error::Error;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use quorumor::net::{NodeIdentity, Secret};
-use quorumor::protocol::boundary::Reply;
-use quorumor::protocol::operation::{Answer, Expiry, Mode, Operation, Text, When, Word};
-use quorumor::server::{Node, NodeConfig, SwitchOptions};
+use quorumor::{Db, Error, Mode};
 
-const ACCOUNT: &[u8] = b"account:ada";
+const ACCOUNT: &str = "account:ada";
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn main() -> Result<(), Box<dyn Error>> {
-    async_std::task::block_on(run())
+fn main() -> Result<(), Error> {
+    futures_lite::future::block_on(run())
 }
 
-async fn run() -> Result<(), Box<dyn Error>> {
-    let secret = Secret::ephemeral()?;
-    let mut nodes: Vec<Node> = Vec::new();
-    for name in ["bank", "branch", "machine"] {
-        let mut config = NodeConfig::new(name, NodeIdentity::fresh()?);
-        config.secret = Some(secret.clone());
-        config.peers = nodes.first().map(Node::address).into_iter().collect();
-        config.voters = 3;
-        nodes.push(Node::start(config).await?);
+async fn run() -> Result<(), Error> {
+    let bank = Db::builder("bank").start().await?;
+    let branch = Db::builder("branch").peer(bank.peer_address()).start().await?;
+    let machine = Db::builder("machine").peer(bank.peer_address()).start().await?;
+    for db in [&bank, &branch, &machine] {
+        db.wait_peers(2, TIMEOUT).await?;
     }
-    while nodes.iter().any(|node| node.enter().shard().peers().count() < 2) {
-        async_std::task::sleep(Duration::from_millis(1)).await;
-    }
-    let [bank, branch, machine] = &nodes[..] else { return Err("three nodes".into()) };
 
     bank.set(ACCOUNT, "100").await?;
-    bank.agreement(Instant::now() + Duration::from_secs(5)).await;
-    // Both look, both find enough, both take it.
-    let (at_branch, at_machine) = (branch.get(ACCOUNT), machine.get(ACCOUNT));
-    for (node, balance) in [(branch, at_branch), (machine, at_machine)] {
-        let balance: i64 = String::from_utf8(balance.ok_or("a balance")?)?.parse()?;
+    bank.wait_converged(TIMEOUT).await?;
+    // Both read the balance, both find enough, and both withdraw.
+    let balances = [branch.counter(ACCOUNT).await?, machine.counter(ACCOUNT).await?];
+    for (db, balance) in [&branch, &machine].into_iter().zip(balances) {
         if balance >= 80 {
-            node.set(ACCOUNT, (balance - 80).to_string()).await?;
+            db.set(ACCOUNT, (balance - 80).to_string()).await?;
         }
     }
-    bank.agreement(Instant::now() + Duration::from_secs(5)).await;
-    let left = String::from_utf8(bank.get(ACCOUNT).ok_or("a balance")?)?;
+    bank.wait_converged(TIMEOUT).await?;
+    let left = bank.counter(ACCOUNT).await?;
     println!("eventual: 80 were taken twice from 100, and {left} are left");
 
-    let switched = bank.switch_mode(Mode::Strong, &SwitchOptions::default()).await?;
-    println!("switched: {}", switched.text);
+    bank.switch_mode(Mode::Strong).await?;
+    println!("switched to {} mode", bank.mode());
     bank.set(ACCOUNT, "100").await?;
-    // Both look, and both take it unless the account has changed since.
-    let mut looked = Vec::new();
-    for node in [branch, machine] {
-        node.execute(&Operation::Text(Text::Get(Word(ACCOUNT)))).await;
-        looked.push(node.read(|reader| reader.version(ACCOUNT, node.wall())));
-    }
+    // Both read the balance, and both withdraw only if it is still the same.
+    let balances = [branch.counter(ACCOUNT).await?, machine.counter(ACCOUNT).await?];
     let (mut taken, mut refused) = (0, 0);
-    for (node, version) in [branch, machine].into_iter().zip(looked) {
-        let (key, value) = (Word(ACCOUNT), Word(b"20"));
-        let (expiry, when) = (Expiry::None, When::Always);
-        let set = Operation::Text(Text::Set { key, value, expiry, when, get: false });
-        let withdraw = Operation::Batch { watched: vec![(key, version)], operations: vec![set] };
-        match node.execute(&withdraw).await {
-            Reply::Operated { answer: Answer::NilArray, .. } => refused += 1,
-            Reply::Operated { .. } => taken += 1,
-            other => return Err(format!("{other:?}").into()),
+    for (db, balance) in [&branch, &machine].into_iter().zip(balances) {
+        let (before, after) = (balance.to_string(), (balance - 80).to_string());
+        match db.compare_and_set(ACCOUNT, Some(before.as_bytes()), after).await? {
+            true => taken += 1,
+            false => refused += 1,
         }
     }
     println!(
         "strong: {taken} withdrawal was made, {refused} was told that the account had changed"
     );
-    for node in &nodes {
-        node.close().await;
+    for db in [bank, branch, machine] {
+        db.close().await;
     }
     Ok(())
 }

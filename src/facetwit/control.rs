@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use async_std::task;
+use quorumor::Mode;
 use quorumor::protocol::id::NodeId;
-use quorumor::protocol::operation::Mode;
 use quorumor::server::{Cluster, Link, LinkFault, Node, Presence, StrongStatus, SwitchOptions};
 
 use super::Error;

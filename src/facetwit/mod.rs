@@ -57,6 +57,8 @@ pub(crate) enum Error {
     Picture(#[from] picture::PictureError),
     #[error(transparent)]
     Peer(#[from] quorumor::server::PeerError),
+    #[error(transparent)]
+    Store(#[from] quorumor::Error),
     #[error("{0}")]
     Unavailable(String),
 }

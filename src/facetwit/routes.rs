@@ -22,8 +22,8 @@ use hyper::body::{Body as _, Incoming};
 use hyper::header::{self, HeaderValue};
 use hyper::http::uri::Authority;
 use hyper::{Method, Request, StatusCode};
+use quorumor::Mode;
 use quorumor::protocol::id::NodeId;
-use quorumor::protocol::operation::Mode;
 use quorumor::protocol::stamp::Stamp;
 use serde::Deserialize;
 use serde_json::json;
@@ -78,7 +78,9 @@ pub(super) async fn respond(app: Arc<App>, request: Request<Incoming>) -> Respon
         let status = match error {
             Error::Picture(PictureError::TooManyBytes) => StatusCode::PAYLOAD_TOO_LARGE,
             Error::Invalid(_) | Error::Picture(_) => StatusCode::BAD_REQUEST,
-            Error::Peer(_) | Error::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Error::Peer(_) | Error::Store(_) | Error::Unavailable(_) => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
         };
         message(status, &script::explain(&error))
     });

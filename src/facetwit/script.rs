@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_std::task;
-use quorumor::protocol::operation::Mode;
+use quorumor::Mode;
 use quorumor::protocol::stamp::Stamp;
 use quorumor::server::{Cluster, Peer, PeerError, Presence, StrongStatus};
 use serde::Serialize;
@@ -217,7 +217,8 @@ impl Script {
 pub(super) fn explain(error: &Error) -> String {
     match error {
         // The rest of the store's text is advice for operators.
-        Error::Peer(PeerError::Refused(why)) => {
+        Error::Store(error) => {
+            let why = error.to_string();
             format!("{}.", why.split_once(';').map_or(why.as_str(), |(first, _)| first))
         }
         other => other.to_string(),

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use async_std::task;
-use quorumor::protocol::operation::Mode;
+use quorumor::Mode;
 use quorumor::server::{Peer, PeerError, Presence};
 use serde::{Deserialize, Serialize};
 
@@ -208,7 +208,11 @@ async fn strong(script: &Script) -> Result<(), Error> {
     }
     let started = Instant::now();
     let refusal = match script.write(&c, "Anybody there?").await {
-        Err(error @ Error::Peer(PeerError::Refused(_))) => explain(&error),
+        Err(
+            error @ Error::Store(
+                quorumor::Error::Unavailable(_) | quorumor::Error::OutcomeUnknown(_),
+            ),
+        ) => explain(&error),
         Err(error) => return Err(error),
         Ok(_) => return Err(unexpected("The replica behind the cut accepted a comment.")),
     };

@@ -11,8 +11,9 @@
 use std::collections::BTreeMap;
 
 use data_encoding::HEXLOWER;
+use quorumor::Client;
 use quorumor::protocol::id::NodeId;
-use quorumor::protocol::operation::{Answer, Keys, Operation, Text, Word};
+use quorumor::protocol::operation::{Answer, Operation, Text, Word};
 use quorumor::protocol::stamp::Stamp;
 use quorumor::server::Cluster;
 use ring::digest::{SHA256, digest};
@@ -79,8 +80,7 @@ pub(crate) async fn comment(
 pub(crate) async fn reset(cluster: &Cluster, at: NodeId, profile: &str) -> Result<(), Error> {
     let note = "One profile, stored on every replica. Do they all show the same?";
     post(cluster, at, profile, note, include_bytes!("assets/mountains.png")).await?;
-    let key = key("comment", profile)?;
-    cluster.execute_at(at, &Operation::Keys(Keys::Delete(vec![Word(&key)]))).await?;
+    Client::at(cluster, at)?.delete(key("comment", profile)?).await?;
     Ok(())
 }
 
@@ -91,7 +91,7 @@ pub(crate) async fn read(cluster: &Cluster, at: NodeId, profile: &str) -> Result
     let start = |key| Operation::Text(Text::GetRange { key, start: 0, end: POST_LINE_BYTES_MAX });
     let operations = vec![start(Word(&post)), start(Word(&comment))];
     let both = Operation::Batch { watched: Vec::new(), operations };
-    if let Answer::Array(answers) = cluster.execute_at(at, &both).await?.answer
+    if let Answer::Array(answers) = Client::at(cluster, at)?.execute(&both).await?
         && let [Answer::Bulk(post), Answer::Bulk(comment)] = answers.as_slice()
     {
         let post = serde_json::from_slice(split_line(post).0).ok();
@@ -106,9 +106,8 @@ pub(crate) async fn read_picture(
     at: NodeId,
     profile: &str,
 ) -> Result<Option<(Post, Vec<u8>)>, Error> {
-    let key = key("post", profile)?;
-    let outcome = cluster.execute_at(at, &Operation::Text(Text::Get(Word(&key)))).await?;
-    let Answer::Bulk(value) = outcome.answer else { return Ok(None) };
+    let value = Client::at(cluster, at)?.get(key("post", profile)?).await?;
+    let Some(value) = value else { return Ok(None) };
     let (line, picture) = split_line(&value);
     Ok(serde_json::from_slice(line).ok().map(|post| (post, picture.to_vec())))
 }
@@ -133,10 +132,9 @@ pub(crate) fn split_line(bytes: &[u8]) -> (&[u8], &[u8]) {
 }
 
 async fn set(cluster: &Cluster, at: NodeId, key: &[u8], value: &[u8]) -> Result<Stamp, Error> {
-    let set = Operation::Text(Text::SetMany(vec![(Word(key), Word(value))]));
-    let written = cluster.execute_at(at, &set).await?.written;
+    let receipt = Client::at(cluster, at)?.set(key, value).await?;
     let unwritten = || Error::Unavailable("The replica stored nothing. Try again.".into());
-    written.map(|(stamp, _)| stamp).ok_or_else(unwritten)
+    receipt.stamp().ok_or_else(unwritten)
 }
 
 fn key(kind: &str, profile: &str) -> Result<Vec<u8>, Error> {
