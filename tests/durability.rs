@@ -258,13 +258,10 @@ fn a_name_is_synced_as_its_file_is() {
     assert!(segments >= 2, "{segments} segments were made:\n{text}");
 }
 
-/// Between the write of each value and its answer is a sync, or the write is one: through the page cache and past it,
-/// short and long. `power::*` cannot show that for direct writes, as its disk keeps all that it was handed.
+/// Between the write of each value, short or long, and its answer is a sync.
 #[test]
 fn every_answer_follows_a_sync() {
-    let Some(mut traced) =
-        Traced::start(&["--trace=write,pwritev2,fdatasync,sendto", "-s", "9000"])
-    else {
+    let Some(mut traced) = Traced::start(&["--trace=write,fdatasync,sendto", "-s", "9000"]) else {
         return skip("every_answer_follows_a_sync", NO_STRACE);
     };
     let mut client = traced.node.client();
@@ -278,33 +275,12 @@ fn every_answer_follows_a_sync() {
             assert!(is_synced, "answer {answers} came before its sync");
             (answers, is_written, is_synced) = (answers + 1, false, false);
         } else if !is_written && line.contains(&format!("value{answers}.")) {
-            (is_written, is_synced) = (true, line.contains("RWF_DSYNC"));
+            is_written = true;
         } else {
             is_synced |= is_written && line.contains("fdatasync");
         }
     }
     assert_eq!(answers, 200);
-}
-
-/// A direct write that fails is a failed sync, also where the disk calls itself full: it is not tried again.
-#[test]
-fn a_failed_direct_write_is_for_good() {
-    let test = "a_failed_direct_write_is_for_good";
-    let Some(traced) =
-        Traced::start(&["--trace=pwritev2", "--inject=pwritev2:error=ENOSPC:when=9"])
-    else {
-        return skip(test, NO_STRACE);
-    };
-    let mut client = traced.node.client();
-    if (0..200).all(|_| matches!(client.try_ask(&["SET", "key", "value"]), Ok(Reply::Simple(_)))) {
-        assert!(!fs::read_to_string(&traced.trace).expect("a trace").contains("INJECTED"));
-        return skip(test, "no direct IO here: set TMPDIR to a folder on ext4 or XFS");
-    }
-    let refused = traced.node.ask(&["SET", "key", "other"]);
-    assert!(
-        matches!(&refused, Reply::Error(why) if why.contains("restart the node")),
-        "{refused:?}"
-    );
 }
 
 /// A node that ends in order keeps everything; each life writes as another origin.

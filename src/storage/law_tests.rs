@@ -11,10 +11,9 @@ use std::path::{Path, PathBuf};
 use futures_lite::future::block_on;
 use proptest::prelude::*;
 
-use super::direct::{BLOCK_BYTES, Direct};
 use super::directory::file_names;
 use super::frame::{self, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, Kind};
-use super::segment::{DIRECT_AFTER_WRITES, Ending, Scan, Segment, scan, segment_path};
+use super::segment::{Ending, Scan, Segment, scan, segment_path};
 use super::*;
 
 type Records = Vec<Vec<u8>>;
@@ -338,12 +337,12 @@ fn every_combination_of_sectors() {
     let mut segment = Segment::create(&directory, 1, 8192, false).unwrap();
     let records: Records = (0..40).map(|number| vec![number as u8; 60 + number * 3 % 80]).collect();
     let (synced, unsynced) = records.split_at(8);
-    segment.write(&mut pushed(synced), false).unwrap();
+    segment.write(&mut pushed(synced)).unwrap();
     segment.sync().unwrap();
     let before = fs::read(&segment.path).unwrap();
     // Two writes without a sync between, as in the seconds of an interval.
-    segment.write(&mut pushed(&unsynced[..20]), false).unwrap();
-    segment.write(&mut pushed(&unsynced[20..]), false).unwrap();
+    segment.write(&mut pushed(&unsynced[..20])).unwrap();
+    segment.write(&mut pushed(&unsynced[20..])).unwrap();
     let after = fs::read(&segment.path).unwrap();
     let changed: Vec<usize> = (0..8192 / SECTOR)
         .filter(|it| before[it * SECTOR..][..SECTOR] != after[it * SECTOR..][..SECTOR])
@@ -364,7 +363,7 @@ fn every_combination_of_sectors() {
     assert!(torn > 10, "{torn}");
     // Once synced and vouched for, a missing sector is damage.
     segment.sync().unwrap();
-    segment.write(&mut pushed(&[b"later".to_vec()]), false).unwrap();
+    segment.write(&mut pushed(&[b"later".to_vec()])).unwrap();
     let vouched = fs::read(&segment.path).unwrap();
     // The last of them holds the witness itself.
     let (_, changed) = changed.split_last().unwrap();
@@ -384,12 +383,12 @@ fn a_segment_inside_a_record() {
     let directory = Directory::open(folder.path()).unwrap();
     let mut segment = Segment::create(&directory, 1, 8192, false).unwrap();
     for number in 0..4 {
-        segment.write(&mut pushed(&[record(number)]), false).unwrap();
+        segment.write(&mut pushed(&[record(number)])).unwrap();
         segment.sync().unwrap();
     }
     let copy = fs::read(&segment.path).unwrap()[..segment.used()].to_vec();
     let at = segment.used();
-    segment.write(&mut pushed(&[copy]), false).unwrap();
+    segment.write(&mut pushed(&[copy])).unwrap();
     let mut file = fs::read(&segment.path).unwrap();
     file[at + FRAME_HEADER_BYTES] ^= 1;
     let (found, scan) = scanned(&file, &segment);
@@ -428,41 +427,5 @@ proptest! {
         }
         journal.close();
         prop_assert_eq!(&read(&directory, false).0, &records);
-    }
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
-
-    /// Past the page cache a segment gets the very bytes that it gets through it, at every moment.
-    #[test]
-    fn direct_writes_leave_the_same_file(
-        later in prop::collection::vec((prop_oneof![4 => 0..5_000usize, 1 => 250_000..600_000usize], any::<bool>()), 1..20),
-    ) {
-        let folder = tempfile::tempdir().unwrap();
-        let directory = Directory::open(folder.path()).unwrap();
-        let create = || Segment::create(&directory, 1, 256 * BLOCK_BYTES, false).unwrap();
-        let (mut cached, aside) = (create(), folder.path().join("aside"));
-        fs::rename(&cached.path, &aside).unwrap();
-        let mut segment = create();
-        let is_same = || fs::read(&aside).unwrap() == fs::read(segment_path(folder.path(), 1)).unwrap();
-        for (byte, (length, syncs)) in (1..).zip([(150, true); DIRECT_AFTER_WRITES].into_iter().chain(later)) {
-            for (segment, is_awaited) in [(&mut cached, false), (&mut segment, syncs)] {
-                segment.write(&mut pushed(&[vec![byte; length]]), is_awaited).unwrap();
-                if syncs {
-                    segment.sync().unwrap();
-                }
-            }
-            prop_assert!(is_same(), "after write {}", byte);
-        }
-        let can = Direct::open(&segment.path, 0).is_some();
-        if !can {
-            eprintln!("SKIPPED: no direct IO here; set TMPDIR to a folder on ext4 or XFS under Linux");
-        }
-        prop_assert_eq!((cached.is_direct(), segment.is_direct()), (false, can));
-        for segment in [&mut cached, &mut segment] {
-            segment.sync().and_then(|()| segment.end(Kind::Closed)).unwrap();
-        }
-        prop_assert!(is_same());
     }
 }

@@ -34,8 +34,7 @@
 //!
 //! - `directory`: lock, format, blobs; `error`: what can be wrong; `salvage`: opening one that is not
 //!   whole; `examine`: looking at one without changing it.
-//! - `frame`: how a record stands in a file; `segment`: the journal's files; `direct`: writing them past the
-//!   page cache; `window`: reading large ones.
+//! - `frame`: how a record stands in a file; `segment`: the journal's files; `window`: reading large ones.
 //! - `journal`: the handle; `writer`: its thread; `prepare`: the next segment, made ahead; `reserve`: the
 //!   room that is left to a snapshot; `counts`.
 //! - `backup`: a stream of records that proves that it is whole, for people to keep.
@@ -52,7 +51,6 @@
 
 mod backup;
 mod counts;
-mod direct;
 mod directory;
 mod error;
 mod examine;

@@ -16,7 +16,6 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::direct::{BLOCK_BYTES, Direct};
 use super::directory::{Directory, create_private, sync_directory, with_new_suffix};
 use super::error::StorageError;
 use super::frame::{
@@ -33,8 +32,6 @@ const SLOW_SYNC: Duration = Duration::from_millis(10);
 /// Less than this part of a segment is not given back at its end: that has the file system write its own journal first,
 /// for which the next sync would wait.
 const SPARE_PART: usize = 128;
-/// After so many short writes in a row, each with a sync of its own, the rest of a segment is written past the page cache.
-pub(super) const DIRECT_AFTER_WRITES: usize = 32;
 /// Room that is kept in every segment for the frame that ends it.
 const END_BYTES: usize = FRAME_HEADER_BYTES;
 /// What a segment needs beside the frames.
@@ -69,9 +66,6 @@ pub(super) struct Segment {
     used: usize,
     /// Up to where it was synced.
     synced: usize,
-    /// How many writes in a row were *lone*: short, and the only one between two syncs.
-    lone_writes: usize,
-    direct: Option<Direct>,
 }
 
 impl Segment {
@@ -101,27 +95,12 @@ impl Segment {
             return Err(error);
         }
         let used = FILE_HEADER_BYTES;
-        Ok(Self {
-            file,
-            path,
-            number,
-            salt: header.salt(),
-            bytes,
-            used,
-            synced: used,
-            lone_writes: 0,
-            direct: None,
-        })
+        Ok(Self { file, path, number, salt: header.salt(), bytes, used, synced: used })
     }
 
     #[cfg(test)]
     pub(super) fn salt(&self) -> Salt {
         self.salt
-    }
-
-    /// Whether it is written past the page cache.
-    pub(super) fn is_direct(&self) -> bool {
-        self.direct.is_some()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -133,12 +112,8 @@ impl Segment {
     }
 
     /// Writes the frames at the start of `buffer`, as [`frame::push`] left them, as many as fit.
-    /// Returns how many frames and how many bytes that were. They are awaited if [`Segment::sync`] follows at once.
-    pub(super) fn write(
-        &mut self,
-        buffer: &mut [u8],
-        is_awaited: bool,
-    ) -> io::Result<(u64, usize)> {
+    /// Returns how many frames and how many bytes that were.
+    pub(super) fn write(&mut self, buffer: &mut [u8]) -> io::Result<(u64, usize)> {
         let (mut frames, mut bytes) = (0, 0);
         while let Some(rest) = buffer.get_mut(bytes..).filter(|rest| !rest.is_empty()) {
             let length = frame::pushed_bytes(rest);
@@ -149,26 +124,12 @@ impl Segment {
             frames += 1;
             bytes += length;
         }
-        let is_lone = is_awaited && bytes <= BLOCK_BYTES && self.synced == self.used;
-        self.lone_writes = if is_lone { self.lone_writes + 1 } else { 0 };
-        if self.lone_writes == DIRECT_AFTER_WRITES
-            && self.direct.is_none()
-            && self.bytes.is_multiple_of(BLOCK_BYTES)
-        {
-            self.direct = Direct::open(&self.path, self.used);
-        }
-        self.append(buffer.get(..bytes).unwrap_or_default(), is_lone)?;
+        self.append(buffer.get(..bytes).unwrap_or_default())?;
         Ok((frames, bytes))
     }
 
-    fn append(&mut self, bytes: &[u8], is_lone: bool) -> io::Result<()> {
-        match &mut self.direct {
-            Some(direct) => {
-                direct.write(bytes, is_lone)?;
-                self.synced += if is_lone { bytes.len() } else { 0 };
-            }
-            None => self.file.write_all(bytes)?,
-        }
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.file.write_all(bytes)?;
         self.used += bytes.len();
         Ok(())
     }
@@ -187,7 +148,7 @@ impl Segment {
     pub(super) fn end(&mut self, kind: Kind) -> io::Result<usize> {
         assert_eq!(self.synced, self.used, "an end vouches for all before it");
         let end = frame::whole(kind, &[], self.salt, self.used as u64, self.synced as u32);
-        self.append(&end, false)?;
+        self.append(&end)?;
         if self.bytes - self.used > self.bytes / SPARE_PART {
             self.file.set_len(self.used as u64)?;
             self.bytes = self.used;

@@ -87,8 +87,6 @@ struct Writer {
     synced: u64,
     /// Since when something is written and not synced.
     dirty_since: Option<Instant>,
-    /// How long direct writes took that have done the work of the sync which follows.
-    direct_time: Duration,
     /// Until when records gather, or are expected to.
     gather_until: Option<Instant>,
     /// When to look for room again.
@@ -119,7 +117,6 @@ pub(super) fn start(
         written: 0,
         synced: 0,
         dirty_since: None,
-        direct_time: Duration::ZERO,
         gather_until: None,
         retry_at: None,
     };
@@ -236,7 +233,7 @@ impl Writer {
             self.look_for_room();
         }
         if self.segment.is_some() {
-            let written = self.write(&mut work.chunks, work.sync);
+            let written = self.write(&mut work.chunks);
             let done = match written {
                 Ok(()) if work.sync || work.stop => self.sync(),
                 other => other,
@@ -262,18 +259,12 @@ impl Writer {
         }
     }
 
-    fn write(&mut self, chunks: &mut [Vec<u8>], syncs: bool) -> Result<(), Trouble> {
-        let is_awaited = syncs && chunks.len() == 1;
+    fn write(&mut self, chunks: &mut [Vec<u8>]) -> Result<(), Trouble> {
         for chunk in chunks {
             let mut rest = chunk.as_mut_slice();
             while !rest.is_empty() {
                 let Some(segment) = &mut self.segment else { return Ok(()) };
-                let began = Instant::now();
-                let result = segment.write(rest, is_awaited);
-                if is_awaited && segment.is_direct() {
-                    self.direct_time += began.elapsed();
-                }
-                let (frames, bytes) = match result {
+                let (frames, bytes) = match segment.write(rest) {
                     Ok(done) => done,
                     Err(error) => return Err(self.write_failed(&error)),
                 };
@@ -301,7 +292,7 @@ impl Writer {
             return Trouble::Failed(error.to_string());
         };
         let text = format!("cannot write {}: {error}", segment.path.display());
-        if !is_lack_of_room(error.kind()) || segment.is_direct() {
+        if !is_lack_of_room(error.kind()) {
             return Trouble::Failed(text);
         }
         // Part of the batch may stand behind what counts as written; it is not ended, then, and the
@@ -325,7 +316,7 @@ impl Writer {
         segment.sync().map_err(|error| {
             Trouble::Failed(format!("cannot sync {}: {error}", segment.path.display()))
         })?;
-        self.shared.counters.synced(began.elapsed() + std::mem::take(&mut self.direct_time));
+        self.shared.counters.synced(began.elapsed());
         self.publish();
         Ok(())
     }
