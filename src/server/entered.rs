@@ -27,14 +27,11 @@ pub struct Entered<'a> {
     /// Whether anything was asked for; who only looks leaves nothing to be carried out.
     touched: bool,
     comes_back: bool,
-    /// How many writes this node had made before.
-    writes: u64,
 }
 
 impl<'a> Entered<'a> {
     pub(super) fn new(replica: &'a Replica, slot: Inside<'a>, now: Time) -> Self {
-        let writes = slot.shard.counters().writes_local;
-        Self { replica, slot, now, touched: false, comes_back: false, writes }
+        Self { replica, slot, now, touched: false, comes_back: false }
     }
 
     /// Sets a string.
@@ -109,11 +106,6 @@ impl<'a> Entered<'a> {
         self.touched = true;
         let Slot { shard, output } = &mut *self.slot;
         shard.dismiss_orphans(count, output)
-    }
-
-    /// Whether anything was written by this node since it was entered.
-    pub(crate) fn has_written(&self) -> bool {
-        self.slot.shard.counters().writes_local != self.writes
     }
 
     /// Lets pushes wait for others: whoever enters looks after [`Node::speak`](super::Node::speak).

@@ -30,8 +30,6 @@ pub(super) struct Batch<'a> {
     pub(super) node: &'a Node,
     entered: Option<Entered<'a>>,
     waits: Option<Position>,
-    /// Whether anything was written before the shard was last left.
-    pub(super) wrote: bool,
     /// The time of the batch, by which deadlines are judged.
     pub(super) now: WallTime,
     /// How often the shard was used.
@@ -52,7 +50,6 @@ impl<'a> Batch<'a> {
             node,
             entered: None,
             waits: None,
-            wrote: false,
             now,
             uses: 0,
             commands: 0,
@@ -119,7 +116,6 @@ impl<'a> Batch<'a> {
         self.entered_at = None;
         if let Some(entered) = self.entered.take() {
             self.stays += 1;
-            self.wrote |= entered.has_written();
             self.waits = entered.finish().max(self.waits);
         }
     }

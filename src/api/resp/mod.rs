@@ -41,7 +41,6 @@ pub mod door;
 mod info;
 mod keys;
 mod loading;
-mod lookout;
 mod notify;
 mod operate;
 mod ordered;

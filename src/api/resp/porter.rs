@@ -103,8 +103,6 @@ pub(super) struct Porter {
     parked: VecDeque<(Position, Key)>,
     /// Whether most of those that were served last wait for the journal.
     mostly_writes: bool,
-    /// Whether those that were served last have only read, and nobody's replies wait.
-    only_read: bool,
     /// Those whose replies the shard gives later.
     awaited: foldhash::HashMap<Token, Key>,
     timers: BinaryHeap<Reverse<(Instant, usize, u64)>>,
@@ -120,8 +118,6 @@ pub(super) struct Porter {
 /// How the door's thread waits between two turns.
 struct Sleep {
     timeout: Option<Duration>,
-    /// Whether it may keep a processor busy for a moment.
-    may_look: bool,
     /// Whether the disk is so far behind that nobody is served afterwards.
     crowded: bool,
 }
@@ -150,7 +146,6 @@ impl Porter {
             served: Vec::new(),
             parked: VecDeque::new(),
             mostly_writes: false,
-            only_read: false,
             awaited: foldhash::HashMap::default(),
             timers: BinaryHeap::new(),
             outputs: Vec::new(),
@@ -192,7 +187,7 @@ impl Porter {
             let next = next.into_iter().flatten().min();
             next.map(|at| at.saturating_duration_since(Instant::now()))
         };
-        Sleep { timeout, may_look: self.only_read && !crowded, crowded }
+        Sleep { timeout, crowded }
     }
 
     // --- what has happened ----------------------------------------------------------------------
@@ -331,7 +326,6 @@ impl Porter {
             served.push(place);
         }
         if served.is_empty() {
-            self.only_read = false;
             self.served = served;
             return;
         }
@@ -363,7 +357,6 @@ impl Porter {
             batch.breathe();
         }
         batch.leave();
-        self.only_read = !batch.wrote && self.parked.is_empty() && self.awaited.is_empty();
         let published = std::mem::take(&mut batch.published);
         let position = batch.finish();
         for place in failed {

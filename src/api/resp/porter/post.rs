@@ -7,12 +7,12 @@
 //! - Who stands in never waits for the post, executes no request, and does not enter the shard.
 //! - If that leaves anything which the door's thread did not know of when it fell asleep, it is woken.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::task::Wake;
 
 use mio::{Events, Poll};
 
-use super::super::lookout::Lookout;
 use super::{Completions, Porter, Sleep};
 use crate::lock::Mutex;
 
@@ -31,14 +31,16 @@ impl Post {
     }
 
     /// Serves everybody until the door is closed.
-    pub(in crate::api::resp) fn hold(&self, mut porter: Porter, poll: Poll) {
-        let (mut lookout, mut events) = (Lookout::new(poll), Events::with_capacity(EVENTS_MAX));
+    pub(in crate::api::resp) fn hold(&self, mut porter: Porter, mut poll: Poll) {
+        let mut events = Events::with_capacity(EVENTS_MAX);
         loop {
-            let Sleep { timeout, may_look, crowded } = porter.doze();
+            let Sleep { timeout, crowded } = porter.doze();
             *self.porter.lock() = Some(porter);
-            let slept = lookout.wait(&mut events, timeout, may_look);
+            let slept = poll.poll(&mut events, timeout);
             porter = self.porter.lock().take().expect("nobody else takes it away");
-            if let Err(error) = slept {
+            if let Err(error) = slept
+                && error.kind() != ErrorKind::Interrupted
+            {
                 // Nothing that clients do brings this about.
                 return log::error!("the Redis listener is closing: {error}");
             }
