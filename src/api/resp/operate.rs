@@ -5,18 +5,14 @@
 
 use super::command::{Command, needs_strong};
 use super::keys::{Batch, keys, outcome};
-use super::parse::{ALIKE_BYTES_MAX, Arguments};
+use super::parse::Arguments;
 use super::reply::Replies;
-use crate::protocol::boundary::Reply;
 use crate::protocol::command::parse::{Call, Misread};
+use crate::protocol::operation;
 use crate::protocol::operation::{
-    self, Answer, Keys, Lists, Mode, Moment, Operation, SCANNED_MAX, Text, When, Word,
+    Answer, Keys, Mode, Moment, Operation, SCANNED_MAX, Text, When, Word,
 };
 use crate::protocol::stamp::{Dot, Stamp};
-
-/// How many requests are executed with the request before them: as many as share the price of its execution until that
-/// no longer counts.
-const FOLLOWERS_MAX: usize = 63;
 
 /// Executes a command that is an operation; the dot of the write, if there was one.
 pub(super) fn operate(
@@ -33,54 +29,6 @@ pub(super) fn operate(
         }
         operation => perform(batch, &operation, replies),
     }
-}
-
-/// Requests that were executed with the request before them.
-pub(super) struct Followers {
-    pub(super) count: u64,
-    /// How many bytes have arrived behind them.
-    pub(super) left: usize,
-}
-
-/// Pushes an element to a list together with those that the client pushes there right behind it, one by one, and
-/// answers each: what was written last, and who followed. Nothing happens if nobody does, if there is no list yet, or if
-/// the first element is too long: then each is to be executed by itself.
-#[inline]
-pub(super) fn push(
-    batch: &mut Batch<'_>,
-    command: &Command,
-    arguments: Arguments<'_>,
-    replies: &mut Replies,
-) -> Option<(Option<(Stamp, Dot)>, Followers)> {
-    let mut alike = arguments.alike();
-    let any_fits = batch.node.config().value_bytes_max >= ALIKE_BYTES_MAX;
-    if arguments.len() != 3 || !any_fits || alike.clone().next().is_none() {
-        return None;
-    }
-    let asked = Call { command, arguments }.operation(batch.now)?;
-    let Ok(Operation::Lists(Lists::Push { key, mut elements, end, .. })) = asked else {
-        return None;
-    };
-    elements.extend(alike.by_ref().take(FOLLOWERS_MAX).map(Word));
-    let count = elements.len() as u64 - 1;
-    let moment = Moment { wall: batch.now, dice: 0 };
-    let written = match batch.enter().push(key, &elements, end, moment) {
-        Reply::Nothing | Reply::TooLarge => return None,
-        Reply::Operated { written, answer: Answer::Integer(length) } => {
-            (0..=count as i64).rev().for_each(|behind| replies.integer(length - behind));
-            written
-        }
-        // Whatever it is, it holds for all.
-        refused => {
-            for _ in 0..=count {
-                if let Some((_, answer)) = outcome(batch, refused.clone(), replies) {
-                    answer.write(replies);
-                }
-            }
-            None
-        }
-    };
-    Some((written, Followers { count, left: alike.left() }))
 }
 
 /// The operation that a client asks for, unless it is refused and that has been answered.

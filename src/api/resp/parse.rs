@@ -60,9 +60,6 @@ const SPACE_BYTES_MIN: usize = 4 * 1024;
 /// connection waits for the rest, so that ten thousand slow clients do not hold 64 KiB each.
 const PARKED_BYTES_MAX: usize = BUFFER_BYTES / 4;
 
-/// Longer arguments are no part of a run of requests that are [`Alike`].
-pub(super) const ALIKE_BYTES_MAX: usize = 512;
-
 /// What an idle connection may keep of the reused vectors: 512 bytes of ranges, 512 of unquoted text.
 const SPANS_KEPT_MAX: usize = 64;
 const SCRATCH_KEPT_BYTES_MAX: usize = 512;
@@ -133,43 +130,7 @@ pub enum Trust {
     Authenticated,
 }
 
-impl<'a> Arguments<'a> {
-    /// The requests that follow and say the same but for the last argument.
-    pub(super) fn alike(&self) -> Alike<'a> {
-        let last = self.spans.len().checked_sub(2).and_then(|at| self.spans.get(at));
-        let same = last.and_then(|last| self.source.get(..last.end as usize + b"\r\n".len()));
-        Alike { same: same.unwrap_or_default(), rest: self.behind }
-    }
-}
-
-/// Requests that say the same as one before them but for the last argument, of which it is each: so a client pushes
-/// many elements to a list one by one. What is unusual about a request ends them, to be judged by itself.
-#[derive(Clone, Copy)]
-pub(super) struct Alike<'a> {
-    /// What they begin with; never empty, but where there are none.
-    same: &'a [u8],
-    rest: &'a [u8],
-}
-
-impl Alike<'_> {
-    /// How many bytes have arrived behind the last one.
-    pub(super) fn left(&self) -> usize {
-        self.rest.len()
-    }
-}
-
-impl<'a> Iterator for Alike<'a> {
-    type Item = &'a [u8];
-
-    #[inline]
-    fn next(&mut self) -> Option<&'a [u8]> {
-        let last = self.rest.strip_prefix(self.same).filter(|_| !self.same.is_empty())?;
-        let (length, body) = length_line(last, 0).ok()??;
-        let (argument, behind) = last.get(body..)?.split_at_checked(length)?;
-        self.rest = behind.strip_prefix(b"\r\n").filter(|_| length <= ALIKE_BYTES_MAX)?;
-        Some(argument)
-    }
-}
+impl<'a> Arguments<'a> {}
 
 /// The bytes of one connection, and the requests in them.
 #[derive(Debug)]
@@ -282,17 +243,9 @@ impl Requests {
         if !self.complete {
             return Ok(None);
         }
-        let (source, behind) = match self.inline {
-            true => (&self.scratch[..], &[][..]),
-            false => (&self.buffer[self.start..self.at], &self.buffer[self.at..self.end]),
-        };
-        let behind = if self.bulk_bytes_max < ALIKE_BYTES_MAX { &[] } else { behind };
-        Ok(Some(Arguments { source, spans: &self.spans, behind }))
-    }
-
-    /// Passes over the requests behind the last one that were executed with it, up to where so many bytes are left.
-    pub(super) fn pass(&mut self, left: usize) {
-        self.at = self.end.saturating_sub(left).max(self.at);
+        let source =
+            if self.inline { &self.scratch[..] } else { &self.buffer[self.start..self.at] };
+        Ok(Some(Arguments { source, spans: &self.spans }))
     }
 
     /// Has [`Requests::next`] answer the last request once more.

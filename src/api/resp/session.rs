@@ -99,8 +99,6 @@ enum Replying {
 /// What follows one command.
 pub(super) enum Next {
     Go,
-    /// Requests that follow have been executed with it.
-    Past(operate::Followers),
     Wait(Wait),
     Close,
     /// What is under way must be answered first.
@@ -192,11 +190,6 @@ impl Session {
             batch.count(1);
             match self.request(shared, batch, arguments, replies, &mut last) {
                 Next::Go => {}
-                Next::Past(followers) => {
-                    executed += followers.count;
-                    batch.count(followers.count);
-                    requests.pass(followers.left);
-                }
                 Next::Wait(wait) => break Pause::Wait(wait),
                 Next::Close => break Pause::Close,
                 Next::NotYet => {
@@ -351,15 +344,6 @@ impl Session {
             Verb::Get => keys::get(batch, arguments, replies),
             Verb::Set if arguments.len() == 3 => self.wrote(keys::set(batch, arguments, replies)),
             Verb::Mget => keys::mget(batch, arguments, replies),
-            // Who skips replies is counted down request by request.
-            Verb::Push
-                if self.replying == Replying::On
-                    && let Some((written, followers)) =
-                        operate::push(batch, command, arguments, replies) =>
-            {
-                self.wrote(written);
-                return Next::Past(followers);
-            }
             Verb::Operate | Verb::Push | Verb::Set => {
                 self.wrote(operate::operate(batch, command, arguments, replies));
             }

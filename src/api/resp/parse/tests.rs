@@ -13,16 +13,6 @@ fn decode(
     cuts: &[usize],
     trust: Trust,
 ) -> (Vec<Request>, Option<ProtocolError>, Requests) {
-    decode_followers(bytes, cuts, trust, 0)
-}
-
-/// The same, taking up to so many that follow and are alike along with each request.
-fn decode_followers(
-    bytes: &[u8],
-    cuts: &[usize],
-    trust: Trust,
-    followers: usize,
-) -> (Vec<Request>, Option<ProtocolError>, Requests) {
     let pool = Buffers::new();
     let mut requests = Requests::new(BULK_BYTES_MAX);
     let mut found = Vec::new();
@@ -38,19 +28,7 @@ fn decode_followers(
         rest = &rest[count..];
         loop {
             match requests.next(trust) {
-                Ok(Some(arguments)) => {
-                    let request: Request = arguments.iter().map(<[u8]>::to_vec).collect();
-                    let (mut alike, same) = (arguments.alike(), &request[..request.len() - 1]);
-                    let more = alike.by_ref().take(followers);
-                    let more: Vec<_> = more.map(|last| [same, &[last.to_vec()]].concat()).collect();
-                    if !more.is_empty() {
-                        let left = alike.left();
-                        requests.pass(left);
-                        assert_eq!(requests.outstanding(), left);
-                    }
-                    found.push(request);
-                    found.extend(more);
-                }
+                Ok(Some(arguments)) => found.push(arguments.iter().map(<[u8]>::to_vec).collect()),
                 Ok(None) => break,
                 Err(error) => return (found, Some(error), requests),
             }
@@ -130,24 +108,6 @@ proptest! {
         let (found_cut, error_cut, _) = decode(&bytes, &cuts, trust);
         prop_assert_eq!(found, found_cut);
         prop_assert_eq!(error, error_cut);
-    }
-
-    /// Law: who takes requests that are alike at once gets the same, whatever stands between them and behind.
-    #[test]
-    fn taking_followers_along_changes_nothing(
-        requests in vec((0_u8..3, vec(any::<u8>(), 0..4), 0_u8..40), 0..20),
-        rest in soup(),
-        cuts in vec(1_usize..90, 1..6),
-        followers in 1_usize..5,
-    ) {
-        let encoded = requests.into_iter().flat_map(|(name, mut last, length)| {
-            last.resize(if length == 0 { ALIKE_BYTES_MAX + 1 } else { last.len() }, b'x');
-            encode(&[b"PUSH".to_vec(), vec![name], last])
-        });
-        let bytes = [encoded.collect(), rest].concat();
-        let (found, error, _) = decode(&bytes, &[], Trust::Authenticated);
-        let together = decode_followers(&bytes, &cuts, Trust::Authenticated, followers);
-        prop_assert_eq!((found, error), (together.0, together.1));
     }
 
     /// Law: any bytes are requests, an error, or wait for more; memory follows what arrived.
@@ -347,20 +307,4 @@ fn people_type_lines() {
     assert_eq!(words(b"x \"\\xzz\" 'it\\'s' ''\n"), [&b"x"[..], b"xzz", b"it's", b""]);
     assert_eq!(words(b"x fo\"o\"\n"), [&b"x"[..], b"foo"]);
     assert_eq!(words(b"\xff\xfe k\n"), [&b"\xff\xfe"[..], b"k"]);
-}
-
-/// Story: of a pipeline all that is alike follows the first request, up to what is not.
-#[test]
-fn what_follows_and_is_alike_is_found() {
-    let push = |element: &str| encode(&["RPUSH", "l", element].map(|word| word.into()));
-    let bytes = [push("a"), push("b"), push(""), encode(&[b"PING".to_vec()]), push("c")].concat();
-    let found = |bulk_bytes_max| {
-        let (pool, mut requests) = (Buffers::new(), Requests::new(bulk_bytes_max));
-        requests.space(&pool).unwrap()[..bytes.len()].copy_from_slice(&bytes);
-        requests.filled(bytes.len());
-        let arguments = requests.next(Trust::Authenticated).unwrap().unwrap();
-        arguments.alike().map(<[u8]>::to_vec).collect::<Vec<_>>()
-    };
-    assert_eq!(found(BULK_BYTES_MAX), [b"b".to_vec(), Vec::new()]);
-    assert!(found(ALIKE_BYTES_MAX - 1).is_empty(), "each is to be judged by its length");
 }

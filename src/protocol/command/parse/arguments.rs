@@ -12,8 +12,6 @@ pub(crate) struct Span {
 pub struct Arguments<'a> {
     pub(crate) source: &'a [u8],
     pub(crate) spans: &'a [Span],
-    /// What has arrived behind the request.
-    pub(crate) behind: &'a [u8],
 }
 
 impl<'a> Arguments<'a> {
@@ -77,7 +75,7 @@ impl Kept {
 
     /// What the client sent.
     pub(crate) fn arguments(&self) -> Arguments<'_> {
-        Arguments { source: &self.source, spans: &self.spans, behind: &[] }
+        Arguments { source: &self.source, spans: &self.spans }
     }
 }
 

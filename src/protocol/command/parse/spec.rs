@@ -81,7 +81,7 @@ pub enum Verb {
     Ping,
     Psubscribe,
     Publish,
-    /// Adds elements to a list, in one go with those that follow in a pipeline.
+    /// Adds elements to a list; executed like [`Verb::Operate`].
     Push,
     Pubsub,
     PubsubChannels,
