@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::Replicated;
-use crate::protocol::gossip::delta::Captured;
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::version::{Intervals, ORIGINS_MAX, VersionVector};
+use crate::protocol::wire::chunk::Captured;
 use crate::protocol::wire::event::Misdeed;
 
 impl Replicated {
