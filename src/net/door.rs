@@ -86,6 +86,8 @@ struct Greeted {
     stream: RecvStream,
     reader: FrameReader,
     hello: Hello,
+    /// The agreed wire level.
+    level: u8,
 }
 
 impl Net {
@@ -208,7 +210,7 @@ impl Net {
                 let words = "a node with our own identity answered";
                 return Err(Farewell::new(FarewellCode::Clone, words).into());
             }
-            let link = self.introduce(connection, peer, &greeted.hello)?;
+            let link = self.introduce(connection, peer, &greeted)?;
             self.part_twins(&link).await?;
             self.admit(&link)?;
             return Ok(self.start(link, to_peer, greeted));
@@ -217,7 +219,7 @@ impl Net {
         if peer == self.node_id() {
             return Err(self.myself_or_twin(&greeted.hello, connection).into());
         }
-        let link = self.introduce(connection, peer, &greeted.hello)?;
+        let link = self.introduce(connection, peer, &greeted)?;
         self.part_twins(&link).await?;
         if !self.admit_unless_linked(&link, greeted.hello.linked)? {
             connection.close(FarewellCode::Duplicate.number(), b"there is a link already");
@@ -228,7 +230,7 @@ impl Net {
     }
 
     fn start(&self, link: Arc<Link>, to_peer: SendStream, greeted: Greeted) -> Met {
-        let Greeted { stream, reader, hello } = greeted;
+        let Greeted { stream, reader, hello, .. } = greeted;
         link.start(self, hello.extra.into(), to_peer, (stream, reader));
         self.links_changed();
         Met::Linked(link.peer)
@@ -238,10 +240,11 @@ impl Net {
         &self,
         connection: &Connection,
         peer: NodeId,
-        hello: &Hello,
+        greeted: &Greeted,
     ) -> Result<Arc<Link>, Farewell> {
+        let (hello, level) = (&greeted.hello, greeted.level);
         let Standing { age, run } = hello.standing();
-        let introduction = Introduction { peer, name: hello.name.clone(), run, age };
+        let introduction = Introduction { peer, name: hello.name.clone(), run, age, level };
         let closing = || Farewell::new(FarewellCode::ShuttingDown, "shutting down");
         let handler = self.handler().ok_or_else(closing)?;
         Ok(Link::new(self, handler, connection.clone(), introduction))
@@ -259,10 +262,10 @@ impl Net {
                 NoHello::Ended,
             ));
         }
-        let hello = loop {
+        let (hello, level) = loop {
             let frame = reader.next().map_err(|error| malformed(&error.to_string()))?;
             if let Some(frame) = frame {
-                break Hello::from_bytes(&frame.bytes, self.version())?;
+                break Hello::from_bytes(&frame.bytes, self.levels())?;
             }
             match stream.read_chunk(HELLO_BYTES_MAX, true).await {
                 Ok(Some(chunk)) => reader.feed(chunk.bytes),
@@ -274,7 +277,7 @@ impl Net {
             }
         };
         hello.check_cluster(self.cluster())?;
-        Ok(Greeted { stream, reader, hello })
+        Ok(Greeted { stream, reader, hello, level })
     }
 
     fn hello(&self, linked: bool) -> Bytes {
@@ -285,8 +288,9 @@ impl Net {
             linked,
             extra: self.extra().to_vec(),
             age_ms: u64::try_from(self.standing().age.as_millis()).unwrap_or(u64::MAX),
+            level_max: Some(self.levels().max),
         }
-        .to_bytes(self.version())
+        .to_bytes(self.levels().min)
     }
 
     /// Makes what a QUIC error says about an attempt known.
@@ -475,6 +479,7 @@ mod tests {
                 linked: false,
                 extra: Vec::new(),
                 age_ms: 0,
+                level_max: None,
             };
             let mut stream = Link::open_push(&self.connection, hello.to_bytes(1)).await.unwrap();
             stream.write_all(then).await.unwrap();
@@ -646,6 +651,6 @@ mod tests {
         });
         let (reason, why) = node.wait_refused();
         assert_eq!(reason, RefusedReason::Version);
-        assert_eq!(why, "wire version is 1.1 here, peer speaks 1.99");
+        assert_eq!(why, Farewell::level_too_low(99, 1).reason);
     }
 }

@@ -1,10 +1,11 @@
 //! The first words on a link: who speaks, of which cluster, in which version; and why a link ends.
 //!
-//! The certificate has said which node it is; the hello says the rest: the wire version, the
+//! The certificate has said which node it is; the hello says the rest: the wire levels, the
 //! cluster's name, the node's name, which run of the node it is, whether it already has a link to
 //! us, and some bytes that the rooms above want to tell each other. It is the first frame of the
-//! push stream, after four bytes of magic and two of version that will never change, so that any
-//! two versions can at least say that they differ.
+//! push stream, after four bytes of magic, the version of the hello and the lowest wire level that the
+//! speaker accepts. Those six bytes never move, so any two releases can say why they do not link. A
+//! later release may append values after the hello, which older ones ignore.
 //!
 //! **One link per pair.** Of two nodes, the one with the larger id speaks first; the other looks
 //! whether it already has a link to it and answers only on the connection that it keeps, so there
@@ -25,9 +26,18 @@ use quinn::{ConnectionError, TransportErrorCode, VarInt};
 use serde::{Deserialize, Serialize};
 
 use super::twins::Standing;
+use crate::protocol::wire::level::Levels;
 
 /// The version of hellos and links spoken by this program; what is said over the links has its own.
 const VERSION: u8 = 1;
+/// The wire level of 0.1.0, which links only with its own.
+const LEVEL_0_1_0: u8 = 20;
+/// What to do when a peer runs 0.1.0.
+const RESTART_ALL: &str =
+    "Quorumor 0.1.0 cannot link with later releases: stop all nodes, upgrade, start them again";
+/// What to do when two later releases have no level in common.
+const UPGRADE_OLDER: &str =
+    "upgrade the older node, one release at a time, or start it without --wire-level";
 /// What a hello begins with.
 const MAGIC: [u8; 4] = *b"qrmr";
 /// A whole hello: names, numbers, and what the rooms above add.
@@ -57,6 +67,9 @@ pub(super) struct Hello {
     pub(super) extra: Vec<u8>,
     /// For how long the speaker has been running.
     pub(super) age_ms: u64,
+    /// The highest wire level that the speaker supports; 0.1.0 sends none.
+    #[serde(default)]
+    pub(super) level_max: Option<u8>,
 }
 
 /// Why a peer was refused, or refused us: the kinds that are counted.
@@ -100,7 +113,7 @@ pub(super) enum FarewellCode {
     Myself = 3,
     /// Another node has our identity.
     Clone = 4,
-    /// Another wire version.
+    /// No common wire level.
     Version = 5,
     /// Another cluster's name.
     Cluster = 6,
@@ -169,24 +182,36 @@ impl Farewell {
     pub(super) fn new(code: FarewellCode, reason: impl Into<String>) -> Self {
         Self { code, reason: reason.into() }
     }
+
+    /// Refuses a link that reaches only level `reached` where `needed` is in use.
+    pub(super) fn level_too_low(needed: u8, reached: u8) -> Self {
+        let advice = if reached == LEVEL_0_1_0 { RESTART_ALL } else { UPGRADE_OLDER };
+        let facts = format!("wire level {needed} is in use, but one end speaks at most {reached}");
+        Self::new(FarewellCode::Version, format!("{facts}; {advice}"))
+    }
+
+    /// Whether 0.1.0 sent this to refuse our level. It gives no advice itself.
+    fn is_from_0_1_0(&self) -> bool {
+        self.code == FarewellCode::Version && self.reason.starts_with("wire version is 1.20 here")
+    }
 }
 
 impl Hello {
-    /// The hello as a frame, with the version of what will be said over the link.
-    pub(super) fn to_bytes(&self, words: u8) -> Bytes {
+    /// The hello as a frame, with the lowest wire level that the speaker accepts.
+    pub(super) fn to_bytes(&self, level_min: u8) -> Bytes {
         let mut bytes = BytesMut::with_capacity(HELLO_BYTES_MAX).writer();
         bytes.get_mut().put_slice(&MAGIC);
-        bytes.get_mut().put_slice(&[VERSION, words]);
+        bytes.get_mut().put_slice(&[VERSION, level_min]);
         rmp_serde::encode::write(&mut bytes, self)
             .expect("writing numbers and texts to memory cannot fail");
         bytes.into_inner().freeze()
     }
 
-    /// Reads a hello as it came from a peer.
+    /// Reads a hello as it came from a peer, and agrees on the highest common wire level.
     ///
     /// # Errors
-    /// A farewell to send: another version, or bytes that are no hello.
-    pub(super) fn from_bytes(bytes: &[u8], words: u8) -> Result<Self, Farewell> {
+    /// A farewell to send: no common level, or bytes that are no hello.
+    pub(super) fn from_bytes(bytes: &[u8], ours: Levels) -> Result<(Self, u8), Farewell> {
         let malformed =
             |what: &str| Farewell::new(FarewellCode::Malformed, format!("invalid hello: {what}"));
         let (magic, rest) = bytes.split_first_chunk().ok_or_else(|| malformed("too short"))?;
@@ -194,12 +219,14 @@ impl Hello {
             return Err(malformed("unrecognized header"));
         }
         let (version, rest) = rest.split_first_chunk().ok_or_else(|| malformed("too short"))?;
-        let [links, theirs] = *version;
-        if (links, theirs) != (VERSION, words) {
-            return Err(Farewell::new(
-                FarewellCode::Version,
-                format!("wire version is {VERSION}.{words} here, peer speaks {links}.{theirs}"),
-            ));
+        let [links, min] = *version;
+        if links != VERSION {
+            let reason = format!("handshake version is {VERSION} here, peer speaks {links}");
+            return Err(Farewell::new(FarewellCode::Version, format!("{reason}: {UPGRADE_OLDER}")));
+        }
+        // The rest of a much newer hello may be unreadable.
+        if min > ours.max {
+            return Err(Farewell::level_too_low(min, ours.max));
         }
         let mut reader = rmp_serde::Deserializer::from_read_ref(rest);
         reader.set_max_depth(DEPTH_MAX);
@@ -212,7 +239,11 @@ impl Hello {
         if hello.extra.len() > HELLO_EXTRA_BYTES_MAX {
             return Err(malformed("its extra data is too long"));
         }
-        Ok(hello)
+        let max = hello.level_max.unwrap_or(min);
+        match ours.agree(Levels { min, max }) {
+            Some(level) => Ok((hello, level)),
+            None => Err(Farewell::level_too_low(ours.min.max(min), ours.max.min(max))),
+        }
     }
 
     /// For how long its speaker has been running, and in which run.
@@ -337,6 +368,9 @@ impl fmt::Display for Ending {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Ours => f.write_str("closed by this node"),
+            Self::Theirs(farewell) if farewell.is_from_0_1_0() => {
+                write!(f, "the peer said: {}; {RESTART_ALL}", farewell.reason)
+            }
             Self::Theirs(farewell) => write!(f, "the peer said: {}", farewell.reason),
             Self::Refused(_, words) => f.write_str(words),
             Self::Lost(words) => f.write_str(words),
@@ -366,6 +400,8 @@ mod tests {
 
     use super::*;
 
+    const SEVEN: Levels = Levels { min: 7, max: 7 };
+
     fn hello() -> Hello {
         Hello {
             cluster: "blue".into(),
@@ -374,30 +410,53 @@ mod tests {
             linked: false,
             extra: vec![1, 2, 3],
             age_ms: 70_000,
+            level_max: Some(7),
         }
     }
 
     #[test]
     fn a_hello_comes_back_as_it_went() {
-        assert_eq!(Hello::from_bytes(&hello().to_bytes(7), 7).unwrap(), hello());
+        assert_eq!(Hello::from_bytes(&hello().to_bytes(7), SEVEN).unwrap(), (hello(), 7));
     }
 
     #[test]
     fn another_version_and_another_cluster_are_told_in_words() {
         let mut bytes = hello().to_bytes(7).to_vec();
         bytes[5] = 9;
-        let farewell = Hello::from_bytes(&bytes, 7).unwrap_err();
+        let farewell = Hello::from_bytes(&bytes, SEVEN).unwrap_err();
         assert_eq!(farewell.code, FarewellCode::Version);
-        assert_eq!(farewell.reason, "wire version is 1.7 here, peer speaks 1.9");
+        assert_eq!(farewell, Farewell::level_too_low(9, 7));
         let farewell = hello().check_cluster("red").unwrap_err();
         assert_eq!(farewell.reason, "cluster is 'red' here, peer says 'blue'");
+    }
+
+    #[test]
+    fn the_highest_common_level_is_agreed() {
+        let bytes = Hello { level_max: Some(23), ..hello() }.to_bytes(22);
+        let agreed = |min, max| Hello::from_bytes(&bytes, Levels { min, max }).map(|it| it.1);
+        assert_eq!((agreed(21, 22), agreed(23, 24), agreed(21, 25)), (Ok(22), Ok(23), Ok(23)));
+        assert_eq!(agreed(21, 21), Err(Farewell::level_too_low(22, 21)));
+        assert_eq!(agreed(24, 25), Err(Farewell::level_too_low(24, 23)));
+    }
+
+    /// The advice is logged whichever end speaks first.
+    #[test]
+    fn a_peer_of_0_1_0_calls_for_a_restart_of_all_nodes() {
+        let theirs = b"qrmr\x01\x14\x96\xa4blue\xa5alpha\x07\xc2\xc4\x00\x00";
+        assert_eq!(Hello::from_bytes(theirs, Levels { min: 20, max: 21 }).unwrap().1, 20);
+        let ours = Hello::from_bytes(theirs, Levels::BUILD).unwrap_err();
+        let theirs = "wire version is 1.20 here, peer speaks 1.21";
+        let theirs = Ending::Theirs(Farewell::new(FarewellCode::Version, theirs));
+        for text in [ours.reason, theirs.to_string()] {
+            assert!(text.ends_with("stop all nodes, upgrade, start them again"), "{text}");
+        }
     }
 
     #[test]
     fn names_that_would_garble_a_terminal_are_refused() {
         for name in ["\u{1b}[2J", "", &"x".repeat(NAME_BYTES_MAX + 1)] {
             let bytes = Hello { name: name.to_owned(), ..hello() }.to_bytes(7);
-            assert_eq!(Hello::from_bytes(&bytes, 7).unwrap_err().code, FarewellCode::Malformed);
+            assert_eq!(Hello::from_bytes(&bytes, SEVEN).unwrap_err().code, FarewellCode::Malformed);
         }
     }
 
@@ -415,14 +474,14 @@ mod tests {
             let mut bytes = hello().to_bytes(7).to_vec();
             let at = at % bytes.len();
             bytes[at] = byte;
-            if let Err(farewell) = Hello::from_bytes(&bytes, 7) {
+            if let Err(farewell) = Hello::from_bytes(&bytes, SEVEN) {
                 prop_assert!(farewell.code.refused().is_some());
             }
         }
 
         #[test]
         fn noise_is_refused(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            prop_assert!(Hello::from_bytes(&bytes, 7).is_err());
+            prop_assert!(Hello::from_bytes(&bytes, SEVEN).is_err());
         }
     }
 }

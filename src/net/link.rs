@@ -68,6 +68,8 @@ pub(super) struct Link {
     pub(super) name: String,
     /// Which run of the peer this is a link to.
     pub(super) run: u64,
+    /// The wire level agreed in the handshake.
+    pub(super) level: u8,
     pub(super) since: Instant,
     /// For how long the peer had been running when it greeted us.
     age: Duration,
@@ -115,6 +117,7 @@ pub(super) struct Introduction {
     pub(super) name: String,
     pub(super) run: u64,
     pub(super) age: Duration,
+    pub(super) level: u8,
 }
 
 /// Frames that wait to be written to one stream, and who writes them.
@@ -203,6 +206,7 @@ impl Link {
             peer: introduction.peer,
             name: introduction.name,
             run: introduction.run,
+            level: introduction.level,
             since: net.now(),
             age: introduction.age,
             address: super::emulation::canonical(connection.remote_address()),

@@ -6,6 +6,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use quinn::Connection;
 
@@ -31,6 +32,7 @@ impl Net {
     /// Takes a link that the peer has decided to keep, in place of any other to the same peer.
     pub(super) fn admit(&self, link: &Arc<Link>) -> Result<(), Farewell> {
         let mut links = self.inner.links.write();
+        self.check_level(link)?;
         self.check_room(&links, link.peer)?;
         let replaced = links.insert(link.peer, Arc::clone(link));
         drop(links);
@@ -53,11 +55,40 @@ impl Net {
                 return Ok(false);
             }
         }
+        self.check_level(link)?;
         self.check_room(&links, link.peer)?;
         let replaced = links.insert(link.peer, Arc::clone(link));
         drop(links);
         self.replaced(replaced);
         Ok(true)
+    }
+
+    /// The wire level of the link to `peer`.
+    pub(crate) fn level(&self, peer: NodeId) -> Option<u8> {
+        self.inner.links.read().get(&peer).map(|link| link.level)
+    }
+
+    /// Refuses peers below `level` from now on, and closes the links to such peers.
+    #[inline]
+    pub(crate) fn require_level(&self, level: u8) {
+        if level <= self.levels().min {
+            return;
+        }
+        self.inner.level_min.fetch_max(level, Ordering::SeqCst);
+        for link in self.links() {
+            if let Err(farewell) = self.check_level(&link) {
+                link.close(&farewell);
+            }
+        }
+    }
+
+    /// Checked again on admission, since the level may rise during a handshake.
+    fn check_level(&self, link: &Link) -> Result<(), Farewell> {
+        let needed = self.levels().min;
+        if link.level < needed {
+            return Err(Farewell::level_too_low(needed, link.level));
+        }
+        Ok(())
     }
 
     fn check_room(&self, links: &HashMap<NodeId, Arc<Link>>, peer: NodeId) -> Result<(), Farewell> {

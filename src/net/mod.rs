@@ -39,7 +39,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -50,6 +50,7 @@ use parking_lot::RwLock;
 
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
+use crate::protocol::wire::level::Levels;
 
 mod boundary;
 mod candidates;
@@ -115,7 +116,9 @@ struct Inner {
     node_id: NodeId,
     cluster: String,
     name: String,
-    version: u8,
+    /// The lowest wire level that a link may have. It only rises.
+    level_min: AtomicU8,
+    level_max: u8,
     extra: Vec<u8>,
     /// Drawn at every start; tells this run from the last.
     run: u64,
@@ -182,12 +185,15 @@ impl Net {
         second_secret: Option<&Secret>,
         handler: Handler,
     ) -> Result<Self, NetError> {
-        Self::open(config, second_secret, false, handler)
+        let level = config.version;
+        Self::open(config, level, second_secret, false, handler)
     }
 
-    /// Like [`Net::bind_with`]; with `allow_faults`, link faults can be set later.
+    /// Like [`Net::bind_with`], for the wire levels from `level_min` to `config.version`. With
+    /// `allow_faults`, link faults can be set later.
     pub(crate) fn open(
         config: NetConfig,
+        level_min: u8,
         second_secret: Option<&Secret>,
         allow_faults: bool,
         handler: Handler,
@@ -225,7 +231,8 @@ impl Net {
             node_id: config.identity.node_id(),
             cluster: config.cluster,
             name: config.name,
-            version: config.version,
+            level_min: AtomicU8::new(level_min),
+            level_max: config.version,
             extra: config.hello,
             run: u64::from_be_bytes(run),
             since: Instant::now(),
@@ -436,8 +443,8 @@ impl Net {
         &self.inner.name
     }
 
-    fn version(&self) -> u8 {
-        self.inner.version
+    fn levels(&self) -> Levels {
+        Levels { min: self.inner.level_min.load(Ordering::SeqCst), max: self.inner.level_max }
     }
 
     fn extra(&self) -> &[u8] {

@@ -21,6 +21,7 @@
 //! - `latency`: histograms of command latency.
 //! - `progress`: how far it is when it is filled by another.
 //! - `mode`: the consistency mode, and switching it.
+//! - `levels`: wire levels, for rolling upgrades.
 //! - `orphans`: the writes that it keeps and that do not count.
 //! - `members`: who belongs to the cluster, and leaving it.
 //! - `rpc`: requests and responses between servers.
@@ -39,6 +40,7 @@ mod faults;
 mod host;
 mod identity;
 mod latency;
+mod levels;
 mod members;
 mod mode;
 mod node;
@@ -72,6 +74,7 @@ pub use faults::FaultError;
 pub use host::detect::Liveness;
 pub use identity::examine;
 pub(crate) use latency::{CommandClass, CommandLatency};
+pub use levels::{MemberLevel, WireStatus};
 pub use members::{LeaveError, MemberError, MemberState, MemberStatus};
 pub use mode::{StrongStatus, SwitchOptions, SwitchReport, VoterStatus};
 pub use node::{Node, StartError};

@@ -10,10 +10,10 @@ use super::config::NodeConfig;
 use super::entered::Entered;
 use super::host::{Host, addresses, detect};
 use super::options::StartOptions;
-use super::probe;
 use super::replica::durable::{self, Risen};
 use super::replica::{Replica, Slot};
 use super::status::MessageCount;
+use super::{levels, probe};
 use crate::net::{self, IdentityError, Net, NetError, NetEvent, NodeIdentity};
 use crate::protocol::boundary::Output;
 use crate::protocol::id::{NodeId, ShardId};
@@ -115,6 +115,7 @@ impl Node {
         if config.secret.is_none() && !config.listen.ip().is_loopback() {
             return Err(StartError::NeedsSecret { listen: config.listen });
         }
+        let levels = levels::supported(&options)?;
         let (config, mut shard, durable) = match config.storage.clone() {
             None => {
                 let shard = Shard::new(shard_config(&config, &config.identity)?);
@@ -133,8 +134,10 @@ impl Node {
             }
         };
         shard.use_clock(options.clock);
+        levels::apply(&mut shard, levels)?;
+        let level = shard.wire_level();
         let launch = setup::launch(&config, &options)?;
-        let host = Arc::new(Host::new(config, epoch).map_err(StartError::Random)?);
+        let host = Arc::new(Host::new(config, levels, epoch).map_err(StartError::Random)?);
         let mut output = Output::default();
         shard.launch(host.now(), launch, &mut output);
         let slot = Slot { shard, output };
@@ -142,21 +145,22 @@ impl Node {
         let node = Self(Arc::new(Parts { host, replica }));
         // Before a peer can delete the marker of an interrupted session.
         probe::resume(&node);
-        node.open_links(options)?;
+        node.open_links(level, options)?;
         node.replica().start();
         Ok(node)
     }
 
-    /// Binds the socket, starts to look for peers and starts the host's tasks.
-    fn open_links(&self, options: StartOptions) -> Result<(), NetError> {
+    /// Binds the socket, starts to look for peers that speak `level` and starts the host's tasks.
+    fn open_links(&self, level: u8, options: StartOptions) -> Result<(), NetError> {
         let (host, config, weak) = (self.host(), self.config(), self.downgrade());
         let handler = move |net: &Net, event: NetEvent| {
             if let Some(node) = weak.upgrade() {
                 node.link_event(net, event);
             }
         };
-        let (links, second_secret) = (net_config(config), options.second_secret.as_ref());
-        let net = Net::open(links, second_secret, options.allow_faults, Arc::new(handler))?;
+        let (links, second_secret) =
+            (net_config(config, host.levels.max), options.second_secret.as_ref());
+        let net = Net::open(links, level, second_secret, options.allow_faults, Arc::new(handler))?;
         for peer in &config.peers {
             net.dial(*peer);
         }

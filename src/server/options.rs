@@ -27,4 +27,9 @@ pub struct StartOptions {
     pub second_secret: Option<Secret>,
     /// Whether [link faults](super::LinkFault) may be set at this node while it runs.
     pub allow_faults: bool,
+    /// Holds the cluster at or below this wire level, so that an upgrade can still be rolled back.
+    pub wire_level: Option<u8>,
+    /// For upgrade tests: the lowest and highest wire level to claim in place of this build's.
+    #[doc(hidden)]
+    pub simulated_wire_levels: Option<(u8, u8)>,
 }

@@ -104,7 +104,7 @@ impl Node {
         let frames: Vec<_> = frames.into_iter().map(wrap).collect();
         drop(entered);
         for frame in frames {
-            self.host().send(&peers, Lane::Talk, &frame);
+            self.host().send(&peers, Lane::Talk, frame);
         }
         for listener in self.host().listeners.all() {
             if except.is_none_or(|except| !Arc::ptr_eq(except, &listener)) {

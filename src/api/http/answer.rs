@@ -17,7 +17,8 @@ use super::{bulk, dashboard, faults, metrics};
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::VOTERS_MAX;
 use crate::server::{
-    Agreement, LeaveError, MemberError, MemberState, MemberStatus, Node, SwitchOptions,
+    Agreement, LeaveError, MemberError, MemberState, MemberStatus, Node, Status, SwitchOptions,
+    WireStatus,
 };
 
 /// The header that a POST needs, with any value.
@@ -155,7 +156,9 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
             None => text(StatusCode::OK, ready(node)),
             Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
         },
-        "/status" => json(StatusCode::OK, &node.status()),
+        "/status" => {
+            json(StatusCode::OK, &FullStatus { status: node.status(), wire: node.wire_status() })
+        }
         "/members" => json(StatusCode::OK, &node.members()),
         "/orphans" => bulk::orphans(node, caller),
         "/recover" => super::recover::answer(node, query).await,
@@ -181,6 +184,14 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
         "/leave" => leave(node).await,
         _ => text(StatusCode::NOT_FOUND, format!("no such page; available pages:\n\n{INDEX}")),
     }
+}
+
+/// The body of `/status`. [`Status`] is exhaustive, so later additions stand beside it.
+#[derive(serde::Serialize)]
+struct FullStatus {
+    #[serde(flatten)]
+    status: Status,
+    wire: WireStatus,
 }
 
 /// Who waits for others to begin with is ready: some start the next machine only then.

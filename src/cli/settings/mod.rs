@@ -149,6 +149,12 @@ pub struct Settings {
     #[serde(deserialize_with = "file::value")]
     pub(super) clock: Option<Clock>,
 
+    /// Hold the cluster at this wire level, so that an upgrade can be rolled back [default: the highest
+    /// that all members speak].
+    #[arg(long, env = "QUORUMOR_WIRE_LEVEL", value_name = "LEVEL")]
+    #[serde(deserialize_with = "file::value")]
+    pub(super) wire_level: Option<u8>,
+
     /// Anti-entropy strategy: push, pull or push-pull [default: push-pull].
     #[arg(long, env = "QUORUMOR_STRATEGY")]
     #[serde(deserialize_with = "file::value")]
@@ -397,6 +403,7 @@ impl Settings {
             consistency: self.consistency.or(file.consistency),
             voters: self.voters.or(file.voters),
             clock: self.clock.or(file.clock),
+            wire_level: self.wire_level.or(file.wire_level),
             strategy: self.strategy.or(file.strategy),
             interval: self.interval.or(file.interval),
             fanout: self.fanout.or(file.fanout),

@@ -34,6 +34,7 @@ mod gate;
 mod replacement;
 
 pub(crate) use crate::protocol::wire::declaration::{Declaration, Site};
+use crate::protocol::wire::level::DeclaredLevels;
 
 /// The key of the roster.
 const ROSTER_KEY: &[u8] = cell::RESERVED_PREFIX;
@@ -63,6 +64,9 @@ struct Life {
 pub(crate) struct Roster {
     members: BTreeMap<NodeId, (Stamp, Member)>,
     declarations: BTreeMap<NodeId, Declaration>,
+    levels: BTreeMap<NodeId, DeclaredLevels>,
+    /// The highest level that any entry has declared in use.
+    level_in_use: u8,
     lives: BTreeMap<NodeId, Life>,
     /// Members whose entries have changed since they were last looked at, and the first for whose there was no
     /// room.
@@ -83,7 +87,7 @@ impl Roster {
     pub(crate) fn note(&mut self, field: &Field, stamp: Stamp, content: &Content) {
         let id = <[u8; 16]>::try_from(field.as_bytes()).map(NodeId::from_bytes);
         let (Ok(node), Some(value)) = (id, content.value()) else { return };
-        let Some((member, declaration)) = declaration::decode(value) else { return };
+        let Some((member, declaration, levels)) = declaration::decode(value) else { return };
         let room = self.members.len() < MEMBERS_MAX || self.members.contains_key(&node);
         let fits = member.name.len() <= NAME_BYTES_MAX && member.former.len() <= FORMER_MAX;
         if !fits || member.incarnation > INCARNATION_MAX {
@@ -102,6 +106,8 @@ impl Roster {
         let life = self.lives.entry(node).or_default();
         life.over = life.over.max(over);
         self.members.insert(node, (stamp, member));
+        self.levels.insert(node, levels);
+        self.level_in_use = self.level_in_use.max(levels.in_use);
         match declaration {
             Some(declaration) => self.declarations.insert(node, declaration),
             None => self.declarations.remove(&node),
@@ -193,7 +199,7 @@ pub(crate) fn entry_cell(
     state: &Replicated,
     node: NodeId,
     member: &Member,
-    declaration: Option<&Declaration>,
+    declaration: Option<(&Declaration, DeclaredLevels)>,
 ) -> CellWrite {
     let field = Field::new(&node.to_bytes());
     let (key, seen) = state.store.prepare(ROSTER_KEY, &field, state.config.origin);
@@ -226,6 +232,14 @@ impl Roster {
 
     pub(crate) fn declarations(&self) -> impl Iterator<Item = &Declaration> {
         self.declarations.values()
+    }
+
+    pub(crate) fn levels(&self, node: NodeId) -> DeclaredLevels {
+        self.levels.get(&node).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn level_in_use(&self) -> u8 {
+        self.level_in_use
     }
 
     pub(crate) fn is_full(&self) -> bool {

@@ -13,6 +13,7 @@ use crate::protocol::strong::Posture;
 use crate::protocol::wire::boundary::{Lane, Output, Reply};
 use crate::protocol::wire::declaration::Declaration;
 use crate::protocol::wire::event::{Distrust, Event, Misdeed};
+use crate::protocol::wire::level::{ClusterLevel, Levels};
 use crate::protocol::wire::member::{Greet, Member, Standing, State};
 use crate::protocol::wire::message::Message;
 use crate::protocol::wire::notice::Notice;
@@ -71,7 +72,8 @@ impl Shard {
         let is_own = node == self.state.config.node;
         let declaration =
             if is_own { self.declaration() } else { self.roster.declaration(node).cloned() };
-        let cell = entry_cell(&self.state, node, &member, declaration.as_ref());
+        let levels = if is_own { self.level.declared() } else { self.roster.levels(node) };
+        let cell = entry_cell(&self.state, node, &member, declaration.as_ref().zip(Some(levels)));
         let Some((stamp, dot)) = self.write_own(now, [cell], output) else {
             return Reply::Exhausted;
         };
@@ -376,6 +378,48 @@ impl Shard {
             )));
         }
         true
+    }
+
+    /// Sets the wire levels that this node speaks, before its first input.
+    pub(crate) fn support_levels(&mut self, levels: Levels) {
+        self.level = ClusterLevel::new(levels);
+        self.level.raise(self.roster.level_in_use());
+    }
+
+    /// The cluster's wire level. Use a message or log operation of level N only if this is at least N.
+    #[inline]
+    pub(crate) fn wire_level(&self) -> u8 {
+        self.level.get()
+    }
+
+    /// The highest wire level of each other active member, whether it is up or down.
+    pub(crate) fn member_levels(&self) -> impl Iterator<Item = (NodeId, u8)> {
+        let others = self.roster.actives().filter(|(node, _)| *node != self.state.config.node);
+        others.map(|(node, _)| (node, self.roster.levels(node).max))
+    }
+
+    /// Follows a level that another member has raised, or raises it once all members speak a higher one.
+    pub(super) fn settle_level(&mut self, now: Time, output: &mut Output) {
+        let mut has_risen = self.level.raise(self.roster.level_in_use());
+        if let Some(next) = self.level.next(self.member_levels().map(|(_, max)| max))
+            && self.knows_all_members(now)
+        {
+            has_risen |= self.level.raise(next);
+            self.enroll_self(now, output);
+        }
+        if has_risen {
+            let level = self.wire_level();
+            self.state.notify(Notice::Info(format!("the cluster now uses wire level {level}")));
+        }
+    }
+
+    /// Whether the roster is complete: this node has caught up with its cluster, or expects none.
+    fn knows_all_members(&self, now: Time) -> bool {
+        let expects_none = self.launched().is_some() && self.state.config.alone_after.is_some();
+        let has_joined = self.startup.as_ref().is_some_and(Startup::has_joined);
+        (has_joined || expects_none && self.unready(now).is_none())
+            && !self.state.is_resyncing
+            && !self.roster.is_leaving()
     }
 
     /// What this node's roster entry declares.

@@ -42,7 +42,8 @@ use crate::protocol::strong::Strong;
 use crate::protocol::wire::boundary::{Counters, Input, Output, Reply};
 use crate::protocol::wire::chunk::Progress;
 use crate::protocol::wire::event::{Conflict, Distrust};
-use crate::protocol::wire::message::{Envelope, Message, Scope, WIRE_VERSION};
+use crate::protocol::wire::level::{ClusterLevel, Levels};
+use crate::protocol::wire::message::{Envelope, Message, Scope};
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::record::Append;
 
@@ -67,6 +68,7 @@ pub struct Shard {
     pub(super) resync: Resync,
     pub(super) strong: Strong,
     startup: Option<Startup>,
+    level: ClusterLevel,
     /// Whether something is to be seen to by [`Shard::settle`].
     pub(super) is_unsettled: bool,
 }
@@ -87,6 +89,7 @@ impl Shard {
             resync: Resync::resumed(attic),
             strong,
             startup: None,
+            level: ClusterLevel::new(Levels::BUILD),
             is_unsettled: false,
         };
         shard.settle_ready();
@@ -196,6 +199,7 @@ impl Shard {
                 self.rebuild(now, Distrust::Amnesia, output);
             }
             self.settle_roster(now, output);
+            self.settle_level(now, output);
             self.collection.schedule(&self.state, now);
             self.expiry.schedule(&self.state, now);
         }
@@ -256,9 +260,10 @@ impl Shard {
     }
 
     fn receive(&mut self, now: Time, peer: NodeId, envelope: Envelope, output: &mut Output) {
-        let ours = (WIRE_VERSION, self.state.config.shard, Scope::default());
-        let theirs = (envelope.version, envelope.shard, envelope.scope);
-        if ours != theirs || self.gossip.is_quarantined(peer) {
+        let ours = (self.state.config.shard, Scope::default());
+        let theirs = (envelope.shard, envelope.scope);
+        let is_spoken = self.level.supported().contains(envelope.version);
+        if ours != theirs || !is_spoken || self.gossip.is_quarantined(peer) {
             self.state.counters.messages_refused += 1;
             return;
         }

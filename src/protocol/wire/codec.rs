@@ -13,7 +13,8 @@ use std::io::{Result as Written, Write};
 
 use twox_hash::XxHash3_64;
 
-use super::message::{Envelope, WIRE_VERSION};
+use super::level::Levels;
+use super::message::Envelope;
 use crate::protocol::model::packed::DEPTH_MAX;
 
 /// The bytes of the checksum before the message.
@@ -35,7 +36,7 @@ pub enum DecodeError {
     #[error("a message is followed by bytes that do not belong to it")]
     Surplus,
     /// The sender speaks another version.
-    #[error("a message has format version {theirs}, this node speaks {WIRE_VERSION}")]
+    #[error("a message has format version {theirs}, which this node does not speak")]
     Version {
         /// The sender's version.
         theirs: u8,
@@ -87,6 +88,11 @@ pub fn encoded_bytes(envelope: &Envelope) -> usize {
 /// # Errors
 /// The sender's fault, or damage; the frame is to be dropped and counted.
 pub fn decode(frame: &[u8]) -> Result<Envelope, DecodeError> {
+    decode_within(frame, Levels::BUILD)
+}
+
+/// Like [`decode`], for a node that speaks `levels`.
+pub(crate) fn decode_within(frame: &[u8], levels: Levels) -> Result<Envelope, DecodeError> {
     let Some((theirs, bytes)) = frame.split_first_chunk::<CHECKSUM_BYTES>() else {
         return Err(DecodeError::Damaged { bytes: frame.len() });
     };
@@ -95,7 +101,7 @@ pub fn decode(frame: &[u8]) -> Result<Envelope, DecodeError> {
     }
     // An array of five whose first element is the version, whatever the rest has become.
     if let [_, version @ 0..=0x7f, ..] = bytes
-        && *version != WIRE_VERSION
+        && !levels.contains(*version)
     {
         return Err(DecodeError::Version { theirs: *version });
     }

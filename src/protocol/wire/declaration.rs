@@ -1,12 +1,13 @@
 //! What a member declares about how it was started.
 //!
 //! A declaration follows the [`Member`] in the member's roster cell, so it replicates and persists with
-//! it. Cells written by 0.1.0 have none.
+//! it. The member's wire levels follow it. Cells written by 0.1.0 have neither.
 
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use super::level::DeclaredLevels;
 use super::member::Member;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::packed::DEPTH_MAX;
@@ -35,20 +36,25 @@ pub(crate) struct Declaration {
 }
 
 /// Encodes the value of a roster cell.
-pub(crate) fn encode(member: &Member, declaration: Option<&Declaration>) -> Vec<u8> {
+pub(crate) fn encode(
+    member: &Member,
+    declaration: Option<(&Declaration, DeclaredLevels)>,
+) -> Vec<u8> {
     let mut value = rmp_serde::to_vec(member).expect("an entry in memory can be encoded");
-    if let Some(declaration) = declaration {
+    if let Some((declaration, levels)) = declaration {
         rmp_serde::encode::write_named(&mut value, declaration).expect("a Vec takes all bytes");
+        rmp_serde::encode::write_named(&mut value, &levels).expect("a Vec takes all bytes");
     }
     value
 }
 
 /// Decodes the value of a roster cell.
-pub(crate) fn decode(value: &[u8]) -> Option<(Member, Option<Declaration>)> {
+pub(crate) fn decode(value: &[u8]) -> Option<(Member, Option<Declaration>, DeclaredLevels)> {
     let mut reader = rmp_serde::Deserializer::from_read_ref(value);
     reader.set_max_depth(DEPTH_MAX);
     let member = Member::deserialize(&mut reader).ok()?;
-    Some((member, Declaration::deserialize(&mut reader).ok()))
+    let declaration = Declaration::deserialize(&mut reader).ok();
+    Some((member, declaration, DeclaredLevels::deserialize(&mut reader).unwrap_or_default()))
 }
 
 /// A member's vote for a switch.

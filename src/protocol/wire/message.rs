@@ -17,8 +17,8 @@ use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::store::Fingerprint;
 
-/// The number of the message format, and of what voters make of the same entry of the log: whoever has another one
-/// is refused.
+/// The highest wire level of this build. A level covers the message format and what voters make of a
+/// log entry; `docs/formats.md` says when it changes.
 pub const WIRE_VERSION: u8 = 21;
 
 /// Names one round, or one question; drawn at random by whoever opens it.
@@ -39,7 +39,7 @@ pub struct Scope(pub u16);
 /// A message and whom it concerns.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Envelope {
-    /// [`WIRE_VERSION`].
+    /// The wire level of the link, at most [`WIRE_VERSION`].
     pub version: u8,
     /// The shard that the message is for.
     pub shard: ShardId,

@@ -8,6 +8,7 @@ pub mod codec;
 pub(crate) mod declaration;
 pub mod event;
 pub(crate) mod ledger;
+pub(crate) mod level;
 pub(crate) mod lineage;
 pub(crate) mod member;
 pub mod message;

@@ -143,5 +143,5 @@ fn send(node: &Host, to: Vec<NodeId>, mut members: Vec<Member>) {
         return;
     }
     members.truncate(MEMBERS_MAX);
-    node.send(&to, Lane::Push, &wrap(Message::Members { members }));
+    node.send(&to, Lane::Push, wrap(Message::Members { members }));
 }

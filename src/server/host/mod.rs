@@ -25,6 +25,7 @@ use crate::net::Net;
 use crate::protocol::event::Event;
 use crate::protocol::id::NodeId;
 use crate::protocol::time::Time;
+use crate::protocol::wire::level::Levels;
 use addresses::Addresses;
 use aside::Aside;
 use detect::Detector;
@@ -33,6 +34,8 @@ use detect::Detector;
 pub(super) struct Host {
     pub(super) config: NodeConfig,
     pub(super) id: NodeId,
+    /// The wire levels that this node speaks.
+    pub(super) levels: Levels,
     /// The instant that the clock counts from.
     pub(super) epoch: Instant,
     /// Set once the socket is bound. Earlier messages are dropped; gossip rounds repair that.
@@ -54,11 +57,16 @@ pub(super) struct Host {
 
 impl Host {
     /// A host without links yet, whose clock counts from `epoch`.
-    pub(super) fn new(config: NodeConfig, epoch: Instant) -> Result<Self, getrandom::Error> {
+    pub(super) fn new(
+        config: NodeConfig,
+        levels: Levels,
+        epoch: Instant,
+    ) -> Result<Self, getrandom::Error> {
         let id = config.identity.node_id();
         Ok(Self {
             config,
             id,
+            levels,
             epoch,
             net: OnceLock::new(),
             detector: Detector::new(id, since(epoch))?,

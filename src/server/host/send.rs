@@ -22,14 +22,28 @@ impl Host {
             Lane::Vote => Link::Exchange { id: URGENT_EXCHANGE, last: false },
             Lane::Exchange { round, last } => Link::Exchange { id: round.0, last },
         };
-        self.send(&send.to, link, &send.envelope);
+        self.send(&send.to, link, send.envelope);
     }
 
-    pub(in crate::server) fn send(&self, to: &[NodeId], link: Link, envelope: &Envelope) {
+    /// Stops talking to peers that do not speak the cluster's wire level.
+    #[inline]
+    pub(in crate::server) fn require_level(&self, level: u8) {
+        if let Some(net) = self.net.get() {
+            net.require_level(level);
+        }
+    }
+
+    /// Sends a message to each peer at the level of its link.
+    pub(in crate::server) fn send(&self, to: &[NodeId], link: Link, mut envelope: Envelope) {
         let Some(net) = self.net.get() else { return };
-        let frame = frame(envelope);
-        let kind = envelope.message.kind();
+        let only_level = Some(self.levels.max).filter(|max| *max == self.levels.min);
+        let (kind, mut encoded) = (envelope.message.kind(), None);
         for peer in to {
+            let Some(level) = only_level.or_else(|| net.level(*peer)) else { continue };
+            if level != envelope.version {
+                (envelope.version, encoded) = (level, None);
+            }
+            let frame = encoded.get_or_insert_with(|| frame(&envelope));
             match net.send(*peer, link, frame.clone()) {
                 Queued::Queued => self.sent.count(kind, frame.len()),
                 // A push that finds no room is made good by a round.

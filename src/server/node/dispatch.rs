@@ -43,7 +43,7 @@ impl Node {
 
     fn receive(&self, net: &Net, peer: NodeId, frame: &[u8]) {
         let host = self.host();
-        match codec::decode(frame) {
+        match codec::decode_within(frame, host.levels) {
             Ok(Envelope { message: Message::Members { members }, .. }) => {
                 host.addresses.receive(host, net, peer, &members);
             }

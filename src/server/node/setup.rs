@@ -12,7 +12,6 @@ use crate::net::{Limits, NetConfig, NodeIdentity, Secret};
 use crate::protocol::config::{Config, HESITATION};
 use crate::protocol::id::Origin;
 use crate::protocol::lifecycle::startup::Launch;
-use crate::protocol::message::WIRE_VERSION;
 use crate::protocol::operation::Mode;
 use crate::protocol::roster::Site;
 
@@ -90,14 +89,14 @@ pub(super) fn shard_config(
     Ok(shard)
 }
 
-pub(super) fn net_config(config: &NodeConfig) -> NetConfig {
+pub(super) fn net_config(config: &NodeConfig, level_max: u8) -> NetConfig {
     NetConfig {
         listen: config.listen,
         identity: config.identity.clone(),
         secret: config.secret.clone().unwrap_or_else(Secret::public),
         cluster: config.cluster.clone(),
         name: config.name.clone(),
-        version: WIRE_VERSION,
+        version: level_max,
         hello: Vec::new(),
         emulation: config.emulation.clone(),
         limits: Limits::default(),

@@ -215,6 +215,7 @@ impl Replica {
         self.posture.store(shard.posture() as u8, Ordering::Release);
         let durable = self.durable.as_ref();
         let waits = durable.and_then(|durable| durable.append(&mut output.append));
+        self.host.require_level(shard.wire_level());
         output.send.drain(..).for_each(|send| self.host.send_aside(send));
         self.advance_samples(shard, &output.reply);
         self.answer(waits, &mut output.reply);

@@ -1,0 +1,112 @@
+//! Wire levels, which let two releases run in one cluster.
+//!
+//! A level names the messages and log operations that a release understands. A build speaks a range of
+//! levels, and each link uses the highest that both ends speak. The cluster's level rises to the lowest
+//! maximum among its active members and never falls. `docs/formats.md` has the rules for adding a level.
+
+use serde::{Deserialize, Serialize};
+
+use super::message::WIRE_VERSION;
+
+/// The first negotiated level. A member that has declared nothing is taken to speak only this.
+const LEVEL_FIRST: u8 = 21;
+
+/// An inclusive range of levels.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Levels {
+    pub(crate) min: u8,
+    pub(crate) max: u8,
+}
+
+impl Levels {
+    /// What this build speaks.
+    pub(crate) const BUILD: Self = Self { min: LEVEL_FIRST, max: WIRE_VERSION };
+
+    pub(crate) fn contains(self, level: u8) -> bool {
+        (self.min..=self.max).contains(&level)
+    }
+
+    /// The highest level in both ranges.
+    pub(crate) fn agree(self, other: Self) -> Option<u8> {
+        Some(self.max.min(other.max)).filter(|level| *level >= self.min.max(other.min))
+    }
+}
+
+/// What a member's roster entry says about levels. Fields are encoded by name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct DeclaredLevels {
+    /// The highest level that the member speaks.
+    pub(crate) max: u8,
+    /// The cluster's level as the member knew it. The highest in any entry holds for all.
+    pub(crate) in_use: u8,
+}
+
+impl Default for DeclaredLevels {
+    fn default() -> Self {
+        Self { max: LEVEL_FIRST, in_use: LEVEL_FIRST }
+    }
+}
+
+/// The cluster's level as one node knows it.
+#[derive(Debug)]
+pub(crate) struct ClusterLevel {
+    supported: Levels,
+    in_use: u8,
+}
+
+impl ClusterLevel {
+    pub(crate) fn new(supported: Levels) -> Self {
+        Self { supported, in_use: LEVEL_FIRST }
+    }
+
+    pub(crate) fn supported(&self) -> Levels {
+        self.supported
+    }
+
+    /// The level whose messages and log operations may be used.
+    pub(crate) fn get(&self) -> u8 {
+        self.in_use.max(self.supported.min)
+    }
+
+    /// What this node's entry declares.
+    pub(crate) fn declared(&self) -> DeclaredLevels {
+        DeclaredLevels { max: self.supported.max, in_use: self.in_use }
+    }
+
+    /// Rises to `level`. Returns whether that is higher than before.
+    pub(crate) fn raise(&mut self, level: u8) -> bool {
+        let is_higher = level > self.in_use;
+        self.in_use = self.in_use.max(level);
+        is_higher
+    }
+
+    /// A higher level that this node and all `others` speak, given the maximum of each.
+    pub(crate) fn next(&self, mut others: impl Iterator<Item = u8>) -> Option<u8> {
+        let higher = |level: u8| Some(level).filter(|level| *level > self.in_use);
+        others.try_fold(higher(self.supported.max)?, |least, max| higher(least.min(max)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_agree_on_their_highest_common_level() {
+        let ranges = || (20..25).flat_map(|min| (20..25).map(move |max| Levels { min, max }));
+        for (a, b) in ranges().flat_map(|a| ranges().map(move |b| (a, b))) {
+            let common = (20..25).rfind(|level| a.contains(*level) && b.contains(*level));
+            assert_eq!(a.agree(b), common, "{a:?} {b:?}");
+        }
+    }
+
+    #[test]
+    fn the_level_rises_to_the_slowest_member_and_never_falls() {
+        let mut level = ClusterLevel::new(Levels { min: 21, max: 23 });
+        assert_eq!(level.next([23, 21].into_iter()), None);
+        assert_eq!(level.next([22, 24].into_iter()), Some(22));
+        assert_eq!(level.next([].into_iter()), Some(23));
+        assert!(level.raise(22) && !level.raise(21));
+        assert_eq!((level.get(), level.next([22].into_iter())), (22, None));
+    }
+}
