@@ -9,7 +9,7 @@ use smallvec::smallvec;
 
 use super::Shard;
 use crate::protocol::command::operation::{
-    Answer, End, Executed, Mode, Moment, Operation, Word, execute, push_elements,
+    Answer, End, Executed, Keys, Mode, Moment, Operation, Refused, Word, execute, push_elements,
 };
 use crate::protocol::lifecycle::restore::{
     BackedUp, RestoreRefused, Restored, missing, next_write,
@@ -21,9 +21,12 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::why::{Why, Writer};
 use crate::protocol::store::Cursor;
-use crate::protocol::strong::Posture;
+use crate::protocol::strong::requests::{Asker, Intake, RequestContext, Requests, Shape};
+use crate::protocol::strong::{Batch, Posture, Strong};
 use crate::protocol::wire::boundary::{Output, Reply, Request, Token};
 use crate::protocol::wire::event::Distrust;
+use crate::protocol::wire::ledger::Call;
+use crate::protocol::wire::outcome::{Outcome, Refusal};
 
 impl Shard {
     /// Answers a request, or takes it in to be answered later; says whether it did the latter.
@@ -371,5 +374,168 @@ impl Shard {
     /// Why `key`, or `name` in it (a field of a hash, a member), shows what it shows.
     pub fn why(&self, now: Time, wall: WallTime, key: &[u8], name: Option<&[u8]>) -> Why {
         self.state.why(now, wall, key, name, |origin| self.writer(origin))
+    }
+}
+
+// Requests that are not answered at once.
+impl Shard {
+    /// Lends the requests what they are served with.
+    pub(super) fn with_requests<T>(
+        &mut self,
+        run: impl FnOnce(&mut Requests, &mut RequestContext<'_>) -> T,
+    ) -> T {
+        let Strong { requests, standing, log, .. } = &mut self.strong;
+        run(
+            requests,
+            &mut RequestContext {
+                state: &mut self.state,
+                peers: self.gossip.peers(),
+                standing,
+                log,
+            },
+        )
+    }
+
+    /// Proposes an entry that does nothing but bring the log to this time.
+    pub(crate) fn propose_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
+        if self.posture() == Posture::Log {
+            let operation = Operation::Keys(Keys::Delete(Vec::new())).encode();
+            let call = Call { operation, moment: Moment { wall, dice: 0 }, in_order: false };
+            self.dispatch(now, Asker::Nobody, call, output);
+        }
+    }
+
+    pub(super) fn propose_all(&mut self, now: Time, output: &mut Output) {
+        // What was decided at once has made room for what an entry had left over.
+        let mut left = usize::MAX;
+        while self.strong.requests.writes_gathered() < left {
+            left = self.strong.requests.writes_gathered();
+            self.propose_gathered(now, output);
+            self.advance_log(now, output);
+        }
+        self.with_requests(|requests, cx| requests.send_forwarded(cx, output));
+        self.schedule_look(now);
+    }
+
+    /// Takes in a client's request if it is not to be answered at once; says whether it did.
+    pub(crate) fn defer(
+        &mut self,
+        now: Time,
+        token: Token,
+        request: &Request<'_>,
+        output: &mut Output,
+    ) -> bool {
+        if self.posture() == Posture::Direct {
+            return false;
+        }
+        match self.strong.requests.intake(&self.state, token, request, output) {
+            Intake::Local => return false,
+            Intake::Answered => {}
+            Intake::Call(asker, call) => self.dispatch(now, asker, call, output),
+        }
+        true
+    }
+
+    /// Sends a request on its way, by what holds now.
+    pub(crate) fn dispatch(&mut self, now: Time, asker: Asker, call: Call, output: &mut Output) {
+        let Some(call) = self.strong.requests.admit(now, asker, call, output) else { return };
+        let posture = self.posture();
+        if let Some(call) = self
+            .with_requests(|requests, cx| requests.enqueue(cx, now, posture, (asker, call), output))
+        {
+            self.execute_here(now, asker, &call, output);
+        }
+        self.strong.log.poll_later(now);
+    }
+
+    /// Sends requests on their way that were in an entry and not done, before those that came after them.
+    pub(crate) fn go_on_anew(
+        &mut self,
+        now: Time,
+        undone: impl Iterator<Item = (Asker, Call)>,
+        output: &mut Output,
+    ) {
+        let later = self.strong.requests.take_writes();
+        undone.for_each(|(asker, call)| self.dispatch(now, asker, call, output));
+        self.strong.requests.put_back_writes(later);
+    }
+
+    /// Whether what clients ask can be done, as far as links tell: who does not vote needs one voter only.
+    pub fn reaches_voters(&self) -> bool {
+        match self.posture() {
+            _ if self.is_superseded() || self.is_recovering() => false,
+            Posture::Direct => true,
+            Posture::Forward => self
+                .strong
+                .requests
+                .voter_for_requests(
+                    &self.state,
+                    self.gossip.peers(),
+                    &self.strong.standing,
+                    &self.strong.log,
+                )
+                .is_some(),
+            Posture::Held | Posture::Log => {
+                self.strong.ledger().seats.is_empty() || self.has_quorum()
+            }
+        }
+    }
+
+    /// Executes a request as eventual mode does.
+    fn execute_here(&mut self, now: Time, asker: Asker, call: &Call, output: &mut Output) {
+        let Ok(operation) = Operation::decode(&call.operation) else {
+            let answer = Answer::Refused(Refused::Syntax);
+            return self.strong.requests.answer(
+                asker,
+                Outcome::Executed { answer, written: None },
+                output,
+            );
+        };
+        self.state.tick(now);
+        let outcome = match self.operate(now, &operation, call.moment, output) {
+            Reply::Operated { answer, written } => Outcome::Executed { answer, written },
+            Reply::OutOfMemory => Outcome::Refused(Refusal::OutOfMemory),
+            _ => Outcome::Refused(Refusal::TooLarge),
+        };
+        self.strong.requests.answer(asker, outcome, output);
+    }
+
+    /// Lets go on what was held, in its order, once it may.
+    pub(crate) fn settle_posture(&mut self, now: Time, output: &mut Output) {
+        if !self.strong.requests.holds_any() || self.posture() == Posture::Held {
+            return;
+        }
+        for (_, asker, call) in self.strong.requests.release_held(now) {
+            self.dispatch(now, asker, call, output);
+        }
+        self.propose_gathered(now, output);
+    }
+
+    /// Proposes what has gathered.
+    pub(crate) fn propose_gathered(&mut self, now: Time, output: &mut Output) {
+        self.with_requests(|requests, cx| requests.propose(cx, now, output));
+        let posture = self.posture();
+        for (asker, call) in
+            self.with_requests(|requests, cx| requests.pass_on(cx, now, posture, output))
+        {
+            self.dispatch(now, asker, call, output);
+        }
+    }
+
+    /// Answers those who have waited too long.
+    pub(crate) fn give_up_requests(&mut self, now: Time, output: &mut Output) {
+        let is_awaited = self.awaits_strong() && !self.is_switching();
+        self.with_requests(|requests, cx| requests.give_up(cx, now, is_awaited, output));
+    }
+
+    /// Submits a batch to the log. The reply to `token` is read with [`Batch::outcome`].
+    pub(crate) fn propose_restore(
+        &mut self,
+        now: Time,
+        token: Token,
+        (batch, moment): (&Batch, Moment),
+        output: &mut Output,
+    ) {
+        self.dispatch(now, Asker::Client(token, Shape::Operated), batch.call(moment), output);
     }
 }

@@ -51,6 +51,7 @@ use crate::protocol::wire::record::Append;
 pub(crate) use crate::protocol::state::Careless;
 
 mod clients;
+mod log;
 mod members;
 pub mod recovery;
 mod replication;
@@ -92,7 +93,7 @@ impl Shard {
             level: ClusterLevel::new(Levels::BUILD),
             is_unsettled: false,
         };
-        shard.settle_ready();
+        shard.strong.log.settle_ready(&shard.state, &shard.strong.standing);
         shard.publish_availability();
         shard
     }
@@ -223,14 +224,14 @@ impl Shard {
 
     pub(super) fn next_wake(&self) -> Option<Time> {
         if self.halted().is_some() {
-            return self.halted_deadline();
+            return self.strong.log.next_poll();
         }
         let deadlines = [
             self.gossip.deadline(self.state.now()),
             self.resync.left_alone(&self.state, &self.gossip, &self.roster),
             self.collection.deadline(),
             self.expiry.deadline(),
-            self.strong_deadline(),
+            self.strong.deadline(&self.state),
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -241,7 +242,7 @@ impl Shard {
 
     fn peer_up(&mut self, now: Time, peer: NodeId, round_trip: Duration, output: &mut Output) {
         let Some(is_new) = self.gossip.link_up(&self.state, now, peer, round_trip) else { return };
-        self.retime_log();
+        self.strong.log.retime(self.gossip.peers(), &self.strong.standing);
         if !is_new {
             return;
         }
@@ -256,7 +257,7 @@ impl Shard {
     fn peer_down(&mut self, now: Time, peer: NodeId, output: &mut Output) {
         self.roster.unlinked(peer, now);
         self.gossip.link_down(&mut self.state, now, peer, output);
-        self.lost_voter(peer, output);
+        self.strong.requests.lost_voter(peer, output);
     }
 
     fn receive(&mut self, now: Time, peer: NodeId, envelope: Envelope, output: &mut Output) {

@@ -12,6 +12,7 @@ use crate::protocol::state::Careless;
 use crate::protocol::state::Merge;
 use crate::protocol::store::claim::is_claim;
 use crate::protocol::store::{Cell, Merged};
+use crate::protocol::strong::log::Log;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::Chunk;
 use crate::protocol::wire::event::{Event, Misdeed};
@@ -150,7 +151,7 @@ impl Shard {
         if !self.state.config.eager || !self.is_primary() {
             return;
         }
-        let to = self.learners();
+        let to = Log::learners(self.gossip.peers(), &self.strong.standing);
         if !to.is_empty() {
             self.gossip.push_to(&mut self.state, &to, write, output);
         }
@@ -165,7 +166,7 @@ impl Shard {
         relay: Option<Span>,
         output: &mut Output,
     ) {
-        self.sift(&mut writes);
+        Log::sift(&self.strong.standing, &mut writes);
         self.gossip.drop_crowding(&mut self.state, &mut writes);
         // The span shrinks with every step, so nothing goes in circles, even where it reaches back to
         // the writer.
@@ -184,7 +185,7 @@ impl Shard {
         output: &mut Output,
     ) {
         let mut writes = std::mem::take(&mut chunk.writes);
-        self.sift(&mut writes);
+        Log::sift(&self.strong.standing, &mut writes);
         let load = load_of(&writes);
         self.gossip.compare(&mut self.state, peer, round, &writes, output);
         self.resync.look_beneath(&writes, self.state.config.hash_seed);
@@ -210,7 +211,7 @@ impl Shard {
             output,
         );
         let Some((mut captured, delta)) = complete else { return };
-        self.sift_captured(&mut captured);
+        self.strong.log.sift_captured(&self.state, &self.strong.standing, &mut captured);
         if !self.gossip.trusts(&mut self.state, peer, &captured, output) {
             return;
         }
@@ -252,7 +253,12 @@ impl Shard {
             return;
         }
         let voters = self.gossip.differing().filter(|peer| self.votes(*peer));
-        if self.are_against(voters.count()) {
+        if self.strong.log.are_against(
+            &self.state,
+            self.gossip.peers(),
+            &self.strong.standing,
+            voters.count(),
+        ) {
             self.begin_as_the_others(now, Some(peer), output);
         }
     }

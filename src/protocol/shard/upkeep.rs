@@ -12,6 +12,7 @@ use crate::protocol::state::clock::Clock;
 use crate::protocol::store::claim::{Claim, GRACE};
 use crate::protocol::store::deadlines::bound_before;
 use crate::protocol::strong::STEP_MILLISECONDS_MIN;
+use crate::protocol::strong::orphans::Orphans;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::Captured;
 use crate::protocol::wire::event::{Distrust, Event};
@@ -23,7 +24,7 @@ impl Shard {
         self.state.set_wall(now, wall);
         if is_set_back {
             self.expiry.rewind(now, wall);
-            self.report_clock();
+            self.strong.log.report_clock();
         }
     }
 
@@ -50,7 +51,8 @@ impl Shard {
         let own = self.state.wall();
         // A reading that came over a slow link is behind by up to the link's latency.
         let delay = self.gossip.peers().slack.times(1, now).as_millis() as u64 / 2;
-        let others = self.roster.actives().filter_map(|(node, _)| self.clock_of(now, node));
+        let others =
+            self.roster.actives().filter_map(|(node, _)| self.strong.log.clock_of(now, node));
         let others =
             others.map(|read| own.clamp(read, WallTime(read.0.saturating_add(delay)))).collect();
         self.state.update_hybrid(now, others);
@@ -150,8 +152,12 @@ impl Shard {
             .filter(|node| *node != self.state.config.node);
         LogView {
             other_voters: self.has_log().then(|| others.filter(|node| self.votes(*node)).collect()),
-            wall: self.log_wall(),
-            rewinds: self.clocks_behind_log(now).is_some(),
+            wall: self.strong.log.wall(&self.strong.standing),
+            rewinds: self
+                .strong
+                .log
+                .clocks_behind_log(&self.state, &self.strong.standing, now)
+                .is_some(),
             is_fenced: self.is_fenced(),
         }
     }
@@ -172,7 +178,7 @@ impl Shard {
         let behind = |log: WallTime| {
             self.state.store.first_deadline().is_some_and(|deadline| bound_before(log) < deadline)
         };
-        if self.log_wall().is_some_and(behind) {
+        if self.strong.log.wall(&self.strong.standing).is_some_and(behind) {
             self.propose_time(now, wall, output);
         }
     }
@@ -193,7 +199,7 @@ impl Shard {
             return;
         }
         let doubted = std::mem::take(&mut self.state.doubted);
-        self.stop_following(output);
+        self.strong.log.stop_following(&self.state, &mut self.strong.standing, output);
         let keeps_origin = self.resync.begin(&mut self.state, now, why, doubted);
         self.roster.forget_own_entry();
         if !keeps_origin {
@@ -250,12 +256,13 @@ impl Shard {
         }
         let is_last = self.is_surely_bereft();
         self.gossip.close_all(&mut self.state, output);
-        let mut merge =
-            fill.merge_plan(&self.state, &self.roster, |stamp, dot| self.fate(stamp, dot, is_last));
+        let mut merge = fill.merge_plan(&self.state, &self.roster, |stamp, dot| {
+            Orphans::fate(&self.state, &self.strong.standing, stamp, dot, is_last)
+        });
         for write in std::mem::take(&mut merge.stay) {
             self.merge(write, output);
         }
-        self.keep_orphans(std::mem::take(&mut merge.orphans), output);
+        self.strong.orphans.keep_all(&mut self.state, std::mem::take(&mut merge.orphans), output);
         let (mut kept, mut exhausted) = (0, false);
         let mut rewrites = fill.rewrites(&self.state, merge.again);
         while let Some((of, writes)) =

@@ -124,10 +124,6 @@ impl Shard {
         self.strong.generations.backup_source(self.view(), self.posture())
     }
 
-    pub(in crate::protocol) fn has_group(&self) -> bool {
-        self.strong.standing.has_group()
-    }
-
     pub(in crate::protocol) fn is_bereft(&self) -> bool {
         self.view().is_bereft()
     }

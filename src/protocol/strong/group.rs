@@ -24,7 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quepaxa::{Action, Config, Error, Input, NodeId, PersistId, Replica, Slot, Timestamp};
 
-use super::recording::parts;
+use super::log::parts;
 use crate::protocol::model::time::Time;
 use crate::protocol::store::headroom::Headroom;
 use crate::protocol::wire::ledger::{Charter, ENTRY_BYTES_MAX, Voter};

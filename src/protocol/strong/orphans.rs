@@ -24,17 +24,20 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::time::Duration;
 
-use super::{Posture, StrongEvent, Word};
+use super::log::Log;
+use super::{StrongEvent, Word};
 use crate::protocol::command::operation::Mode;
+use crate::protocol::gossip::Peers;
 use crate::protocol::lifecycle::rebuild::Fate;
 use crate::protocol::model::cell::{CellWrite, Key};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::Time;
-use crate::protocol::shard::Shard;
+use crate::protocol::state::Replicated;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::orphan::Orphan;
 use crate::protocol::wire::record::Append;
+use crate::protocol::wire::standing::Standing;
 
 /// About what it takes in memory beyond that, with what finds those that belong together.
 const ORPHAN_MEMORY_EXTRA: usize = 340;
@@ -164,82 +167,70 @@ impl Orphans {
             self.verdicts.remove(&oldest);
         }
     }
-}
 
-impl Shard {
     /// The orphans that this member keeps, in the order of their dots.
-    pub fn orphans(&self) -> impl Iterator<Item = &Orphan> {
-        self.strong.orphans.kept.values()
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Orphan> {
+        self.kept.values()
     }
 
     /// The same from one dot on.
-    pub fn orphans_from(&self, from: Dot) -> impl Iterator<Item = &Orphan> {
-        self.strong.orphans.kept.range(from..).map(|(_, orphan)| orphan)
+    pub(crate) fn iter_from(&self, from: Dot) -> impl Iterator<Item = &Orphan> {
+        self.kept.range(from..).map(|(_, orphan)| orphan)
     }
 
     /// About how many bytes the orphans take in a snapshot.
-    pub fn orphan_bytes(&self) -> usize {
-        self.strong.orphans.bytes
-    }
-
-    /// About how much memory the cells and the orphans take.
-    pub fn memory_bytes(&self) -> usize {
-        self.state.memory_bytes()
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Keeps writes that do not count, and tells of all of them at once.
-    pub(crate) fn keep_orphans(
+    pub(crate) fn keep_all(
         &mut self,
+        state: &mut Replicated,
         left_out: Vec<(Stamp, Dot, CellWrite)>,
         output: &mut Output,
     ) {
-        let before = self.strong.orphans.count();
+        let before = self.count();
         for (stamp, dot, cell) in left_out {
             // A start in the middle of this finds some of them kept already.
-            if !self.strong.orphans.kept.contains_key(&dot) {
+            if !self.kept.contains_key(&dot) {
                 let orphan = Orphan { stamp, dot, cell, adopted: false };
-                self.record_orphan(&orphan, output);
-                self.strong.orphans.keep(orphan);
-                self.state.orphan_bytes = self.strong.orphans.memory_bytes();
+                record_orphan(state, &orphan, output);
+                self.keep(orphan);
+                state.orphan_bytes = self.memory_bytes();
             }
         }
-        let count = self.strong.orphans.count() - before;
-        self.state.counters.orphans += count as u64;
+        let count = self.count() - before;
+        state.counters.orphans += count as u64;
         if count > 0 {
-            self.tell_strong(StrongEvent::Orphaned { count }, output);
+            output.tell_strong(StrongEvent::Orphaned { count });
         }
     }
 
-    /// Forgets the orphans, as somebody has looked after so many; says whether it did, as more may have come since. Of
-    /// those that were offered the log may still make some.
-    pub fn dismiss_orphans(&mut self, count: usize, output: &mut Output) -> bool {
-        let are_all = self.strong.orphans.count() == count;
+    /// Forgets the orphans if there are exactly `count`, and returns whether there were.
+    pub(crate) fn dismiss_all(
+        &mut self,
+        state: &mut Replicated,
+        count: usize,
+        output: &mut Output,
+    ) -> bool {
+        let are_all = self.count() == count;
         if are_all && count > 0 {
-            self.strong.orphans.dismiss();
-            self.state.orphan_bytes = 0;
-            if self.state.keeps_records() {
+            self.dismiss();
+            state.orphan_bytes = 0;
+            if state.keeps_records() {
                 output.append.dismissed();
             }
         }
-        output.wake = self.next_wake();
         are_all
-    }
-
-    /// Records an orphan. There may be very many at once, which need not be durable together.
-    fn record_orphan(&self, orphan: &Orphan, output: &mut Output) {
-        if self.state.keeps_records() {
-            output.append.go_on();
-            output.append.orphan(orphan);
-            output.append.settle();
-        }
     }
 
     /// Records orphans for a snapshot, about `bytes_max` bytes of them, from one on; answers where to go on,
     /// or `None` at the end. What is kept or decided between two calls is in the records that the shard
     /// appends, and those are to be applied after these.
-    pub fn export_orphans(&self, from: Dot, bytes_max: usize, append: &mut Append) -> Option<Dot> {
+    pub(crate) fn export(&self, from: Dot, bytes_max: usize, append: &mut Append) -> Option<Dot> {
         let mut bytes = 0;
-        for orphan in self.orphans_from(from) {
+        for orphan in self.iter_from(from) {
             if bytes >= bytes_max {
                 return Some(orphan.dot);
             }
@@ -251,8 +242,14 @@ impl Shard {
     }
 
     /// What becomes of a write that this node has put away; `is_last`: it was the only voter for certain.
-    pub(crate) fn fate(&self, stamp: Stamp, dot: Dot, is_last: bool) -> Fate {
-        let ledger = self.strong.ledger();
+    pub(crate) fn fate(
+        state: &Replicated,
+        standing: &Standing,
+        stamp: Stamp,
+        dot: Dot,
+        is_last: bool,
+    ) -> Fate {
+        let ledger = &standing.ledger;
         match &ledger.opened {
             None => Fate::Anew,
             Some(_) if !ledger.admits(stamp, dot) => Fate::Orphan,
@@ -264,117 +261,137 @@ impl Shard {
             Some(_) if is_last && ledger.mode() == Mode::Strong => Fate::Stays,
             Some(_) if is_last => Fate::Anew,
             // The only voter may have lost it.
-            Some(_) if ledger.seats.len() == 1 && !self.state.vector.contains(dot) => Fate::Orphan,
+            Some(_) if ledger.seats.len() == 1 && !state.vector.contains(dot) => Fate::Orphan,
             // The log has it, or had it and has replaced it.
             Some(_) => Fate::Dropped,
         }
     }
 
-    /// Offers orphans to the log, or to a voter.
-    pub(crate) fn look_at_orphans(&mut self, now: Time, output: &mut Output) {
-        let posture = self.posture();
-        let orphans = &mut self.strong.orphans;
-        let due = orphans.offered.is_none_or(|at| now.since(at) >= OFFER_INTERVAL);
-        if !orphans.waits() || !due || !matches!(posture, Posture::Log | Posture::Forward) {
-            return;
-        }
-        orphans.offered = Some(now);
-        if posture == Posture::Log {
-            if self.has_quorum() {
-                for orphan in self.orphans_to_offer() {
-                    self.strong.log.propose_entry(now, &orphan.into_entry());
-                }
-            }
-            return;
-        }
-        if let Some(voter) = self.voter_for_requests() {
-            let orphans = self.orphans_to_offer();
-            if !orphans.is_empty() {
-                self.say(voter, Word::Offer { orphans }, output);
-            }
-        }
-    }
-
     /// Some orphans that the log may make. What shows nothing here does not do so anywhere, if nothing is missing
     /// of what the epoch began with; and what comes later their writers have not seen.
-    fn orphans_to_offer(&mut self) -> Vec<Orphan> {
-        let opened = self.strong.standing.ledger.opened.as_ref();
-        let has_base = opened.is_some_and(|opened| self.state.vector.covers(&opened.base.0));
-        let reader = self.state.store.reader();
-        self.strong.orphans.next(|key| has_base && !reader.remains(key))
+    fn next_to_offer(&mut self, state: &Replicated, standing: &Standing) -> Vec<Orphan> {
+        let opened = standing.ledger.opened.as_ref();
+        let has_base = opened.is_some_and(|opened| state.vector.covers(&opened.base.0));
+        let reader = state.store.reader();
+        self.next(|key| has_base && !reader.remains(key))
     }
 
-    /// A member that does not vote offers orphans.
+    /// Proposes the orphans that a member offers, and answers for those that are decided.
     pub(crate) fn receive_offer(
         &mut self,
+        state: &mut Replicated,
+        log: &mut Log,
         now: Time,
         peer: NodeId,
         orphans: Vec<Orphan>,
         output: &mut Output,
     ) {
-        if self.posture() != Posture::Log || self.roster.active(peer).is_none() {
-            return;
-        }
         let mut decided = Vec::new();
         for orphan in orphans.into_iter().take(OFFERED_MAX) {
             let dot = orphan.dot;
-            let known = &mut self.strong.orphans;
-            if let Some(adopted) = known.verdicts.get(&dot) {
+            if let Some(adopted) = self.verdicts.get(&dot) {
                 decided.push((dot, *adopted));
                 continue;
             }
-            if known.offers.len() >= VERDICTS_MAX {
-                known.offers.pop_front();
+            if self.offers.len() >= VERDICTS_MAX {
+                self.offers.pop_front();
             }
-            known.offers.push_back((dot, peer));
-            self.strong.log.propose_entry(now, &orphan.into_entry());
+            self.offers.push_back((dot, peer));
+            log.propose_entry(now, &orphan.into_entry());
         }
         if !decided.is_empty() {
-            self.say(peer, Word::Decided { orphans: decided }, output);
+            log.say(state, peer, Word::Decided { orphans: decided }, output);
         }
     }
 
     /// A voter says what the log has decided of orphans.
     pub(crate) fn receive_decided(
         &mut self,
+        state: &Replicated,
+        standing: &Standing,
         peer: NodeId,
         decided: Vec<(Dot, bool)>,
         output: &mut Output,
     ) {
-        if self.strong.ledger().seat_of(peer).is_some() {
+        if standing.ledger.seat_of(peer).is_some() {
             for (dot, adopted) in decided {
-                self.close_orphan(dot, adopted, output);
+                self.close(state, dot, adopted, output);
             }
         }
     }
 
     /// The log has decided of an orphan, which may be another member's.
-    pub(crate) fn orphan_decided(&mut self, dot: Dot, adopted: bool, output: &mut Output) {
-        let orphans = &mut self.strong.orphans;
-        orphans.decide(dot, adopted);
+    pub(crate) fn note_decided(
+        &mut self,
+        state: &mut Replicated,
+        log: &mut Log,
+        dot: Dot,
+        adopted: bool,
+        output: &mut Output,
+    ) {
+        self.decide(dot, adopted);
         // What it decided first holds.
-        let adopted = orphans.verdicts.get(&dot).copied().unwrap_or(adopted);
-        let (of_it, others) = orphans.offers.drain(..).partition(|(offered, _)| *offered == dot);
-        orphans.offers = others;
+        let adopted = self.verdicts.get(&dot).copied().unwrap_or(adopted);
+        let (of_it, others) = self.offers.drain(..).partition(|(offered, _)| *offered == dot);
+        self.offers = others;
         let askers: BTreeSet<NodeId> =
             VecDeque::into_iter(of_it).map(|(_, peer): (Dot, NodeId)| peer).collect();
         for peer in askers {
-            self.say(peer, Word::Decided { orphans: vec![(dot, adopted)] }, output);
+            log.say(state, peer, Word::Decided { orphans: vec![(dot, adopted)] }, output);
         }
-        self.close_orphan(dot, adopted, output);
+        self.close(state, dot, adopted, output);
     }
 
     /// The log has decided of an orphan that this member may keep.
-    fn close_orphan(&mut self, dot: Dot, adopted: bool, output: &mut Output) {
-        let orphans = &mut self.strong.orphans;
-        orphans.open.remove(&dot);
-        let orphan = orphans.kept.get_mut(&dot);
+    fn close(&mut self, state: &Replicated, dot: Dot, adopted: bool, output: &mut Output) {
+        self.open.remove(&dot);
+        let orphan = self.kept.get_mut(&dot);
         if let Some(orphan) = orphan.filter(|orphan| adopted && !orphan.adopted) {
             orphan.adopted = true;
             let orphan = orphan.clone();
-            orphans.of_write.remove(&orphan.stamp);
-            orphans.of_key.remove(&orphan.cell.key);
-            self.record_orphan(&orphan, output);
+            self.of_write.remove(&orphan.stamp);
+            self.of_key.remove(&orphan.cell.key);
+            record_orphan(state, &orphan, output);
+        }
+    }
+
+    /// Whether it is time to offer some. If so, the interval starts anew.
+    pub(crate) fn begin_offer(&mut self, now: Time) -> bool {
+        let is_due = self.waits() && self.offered.is_none_or(|at| now.since(at) >= OFFER_INTERVAL);
+        if is_due {
+            self.offered = Some(now);
+        }
+        is_due
+    }
+
+    /// Offers some to the log.
+    pub(crate) fn propose(
+        &mut self,
+        state: &Replicated,
+        peers: &Peers,
+        standing: &Standing,
+        log: &mut Log,
+        now: Time,
+    ) {
+        if log.has_quorum(state, peers, standing) {
+            for orphan in self.next_to_offer(state, standing) {
+                log.propose_entry(now, &orphan.into_entry());
+            }
+        }
+    }
+
+    /// Offers some to a voter.
+    pub(crate) fn offer(
+        &mut self,
+        state: &mut Replicated,
+        standing: &Standing,
+        log: &mut Log,
+        voter: NodeId,
+        output: &mut Output,
+    ) {
+        let orphans = self.next_to_offer(state, standing);
+        if !orphans.is_empty() {
+            log.say(state, voter, Word::Offer { orphans }, output);
         }
     }
 }
@@ -383,5 +400,14 @@ impl Orphans {
     /// About how much memory the kept orphans take.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes + ORPHAN_MEMORY_EXTRA * self.kept.len()
+    }
+}
+
+/// Records an orphan. There may be very many at once, which need not be durable together.
+fn record_orphan(state: &Replicated, orphan: &Orphan, output: &mut Output) {
+    if state.keeps_records() {
+        output.append.go_on();
+        output.append.orphan(orphan);
+        output.append.settle();
     }
 }

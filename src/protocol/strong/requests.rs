@@ -14,27 +14,32 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::reads::Question;
+use super::log::Log;
+use super::restoring::Batch;
 use super::{LOOK_INTERVAL, Posture, group};
 #[cfg(test)]
 use crate::protocol::command::operation;
 use crate::protocol::command::operation::{
     Answer, Expiry, Keys, Moment, Operation, Refused as Declined, Text, When, Word,
 };
+use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::{NodeId, Origin};
 #[cfg(test)]
-use crate::protocol::model::stamp::Dot;
+use crate::protocol::model::stamp::{Dot, Stamp};
+use crate::protocol::model::time::{Time, WallTime};
 #[cfg(test)]
-use crate::protocol::model::stamp::Stamp;
-use crate::protocol::model::time::Time;
-#[cfg(test)]
-use crate::protocol::shard::Careless;
-use crate::protocol::shard::Shard;
+use crate::protocol::state::Careless;
+use crate::protocol::state::Replicated;
 use crate::protocol::wire::boundary::{Output, Reply, Request, Token};
 use crate::protocol::wire::ledger::{CALL_BYTES_MAX, Call, CallRef, Entry, Phase};
 use crate::protocol::wire::outcome::{Outcome, Refusal};
+use crate::protocol::wire::standing::Standing;
+use reads::Question;
 
 mod passing;
+mod reads;
+#[cfg(test)]
+mod tests;
 
 /// How long a request waits until the client is told that its outcome is not known, or that there is
 /// no quorum: longer than any failure of a minority takes.
@@ -86,6 +91,22 @@ pub(crate) enum Shape {
     Written,
 }
 
+/// What a client's request comes to.
+pub(crate) enum Intake {
+    /// It is not about keys, and the shard handles it in every mode.
+    Local,
+    Answered,
+    Call(Asker, Call),
+}
+
+/// The lower parts that requests are served with.
+pub(crate) struct RequestContext<'a> {
+    pub(crate) state: &'a mut Replicated,
+    pub(crate) peers: &'a Peers,
+    pub(crate) standing: &'a Standing,
+    pub(crate) log: &'a mut Log,
+}
+
 /// Requests that wait for the same thing.
 pub(crate) type Waiting = Vec<(Asker, Call)>;
 
@@ -110,14 +131,14 @@ pub(crate) struct Requests {
     writes: Waiting,
     /// Whether they are what an entry had no room for.
     writes_left: bool,
-    pub(crate) reads: Waiting,
+    reads: Waiting,
     passing: Waiting,
     /// Whether they are what a word to a voter had no room for.
     passing_left: bool,
     held: VecDeque<(Time, Asker, Call)>,
     /// Entries of this voter that are not decided.
     proposed: BTreeMap<u64, Proposed>,
-    pub(crate) question: Option<Question>,
+    question: Option<Question>,
     /// What was passed to voters.
     passed: BTreeMap<u64, Passed>,
     /// What was given back, and who has done so since the last of it went out.
@@ -212,7 +233,7 @@ impl Requests {
     }
 
     /// Whether a request of a member's life was not taken before.
-    fn takes(&mut self, peer: NodeId, life: Origin, number: u64) -> bool {
+    pub(crate) fn takes(&mut self, peer: NodeId, life: Origin, number: u64) -> bool {
         let (of, taken) = self.taken.entry(peer).or_insert((life, Taken::default()));
         if *of != life {
             (*of, *taken) = (life, Taken::default());
@@ -243,20 +264,15 @@ impl Requests {
     pub(crate) fn decided(&mut self, number: u64) -> Option<Vec<Asker>> {
         self.proposed.remove(&number).map(|entry| entry.askers)
     }
-}
 
-impl Shard {
-    /// Takes in a client's request if it is not to be answered at once; says whether it did.
-    pub(crate) fn defer(
+    /// Turns a client's request into a call.
+    pub(crate) fn intake(
         &mut self,
-        now: Time,
+        state: &Replicated,
         token: Token,
         request: &Request<'_>,
         output: &mut Output,
-    ) -> bool {
-        if self.posture() == Posture::Direct {
-            return false;
-        }
+    ) -> Intake {
         let text = |text| (Operation::Text(text), Moment::default(), Shape::Written);
         let made;
         let in_order = matches!(request, Request::OperateInOrder { .. });
@@ -267,7 +283,7 @@ impl Shard {
             }
             Request::Push { .. } => {
                 output.reply.push((token, Reply::Refused(Refusal::Later)));
-                return true;
+                return Intake::Answered;
             }
             Request::Set { key, value } => {
                 let (key, value) = (Word(key), Word(value));
@@ -285,134 +301,103 @@ impl Shard {
                 made = (Operation::Keys(Keys::Delete(keys)), Moment::default(), Shape::Written);
                 (&made.0, made.1, made.2)
             }
-            _ => return false,
+            _ => return Intake::Local,
         };
         let asker = Asker::Client(token, shape);
-        if self.state.is_full() && operation.may_grow() {
+        if state.is_full() && operation.may_grow() {
             self.answer(asker, Outcome::Refused(Refusal::OutOfMemory), output);
-            return true;
+            return Intake::Answered;
         }
         let call = Call { operation: operation.encode(), moment, in_order };
-        self.dispatch(now, asker, call, output);
-        true
+        Intake::Call(asker, call)
     }
 
-    /// Sends a request on its way, by what holds now.
-    pub(crate) fn dispatch(&mut self, now: Time, asker: Asker, call: Call, output: &mut Output) {
-        let requests = &mut self.strong.requests;
+    /// Counts a call as waiting and returns it, unless it is refused or given back.
+    pub(crate) fn admit(
+        &mut self,
+        now: Time,
+        asker: Asker,
+        call: Call,
+        output: &mut Output,
+    ) -> Option<Call> {
         if let Asker::Peer(peer, _) = asker
-            && requests.returns(peer)
+            && self.returns(peer)
         {
-            return self.send_elsewhere(asker, call, output);
+            self.send_elsewhere(asker, call, output);
+            return None;
         }
         let (most, most_bytes) = (WAITING_MAX, WAITING_BYTES_MAX);
         if call.operation.len() > CALL_BYTES_MAX {
-            return self.answer(asker, Outcome::Refused(Refusal::TooLarge), output);
+            self.answer(asker, Outcome::Refused(Refusal::TooLarge), output);
+            return None;
         }
-        if requests.waiting >= most || requests.waiting_bytes >= most_bytes {
+        if self.waiting >= most || self.waiting_bytes >= most_bytes {
             // Not for each that is refused: there may be very many of both.
-            if requests.counted.is_none_or(|at| now.since(at) >= LOOK_INTERVAL) {
+            if self.counted.is_none_or(|at| now.since(at) >= LOOK_INTERVAL) {
                 self.count_waiting(now);
             }
-            let requests = &self.strong.requests;
-            if requests.waiting >= most || requests.waiting_bytes >= most_bytes {
-                return self.answer(asker, Outcome::Refused(Refusal::Busy), output);
+            if self.waiting >= most || self.waiting_bytes >= most_bytes {
+                self.answer(asker, Outcome::Refused(Refusal::Busy), output);
+                return None;
             }
         }
-        self.strong.requests.waiting += 1;
-        self.strong.requests.waiting_bytes += call.operation.len();
-        match self.posture() {
-            Posture::Direct => self.execute_here(now, asker, &call, output),
-            Posture::Held if self.is_superseded() => {
+        self.waiting += 1;
+        self.waiting_bytes += call.operation.len();
+        Some(call)
+    }
+
+    /// Queues a call by the posture. Returns it if it is to be executed here at once.
+    pub(crate) fn enqueue(
+        &mut self,
+        cx: &mut RequestContext<'_>,
+        now: Time,
+        posture: Posture,
+        (asker, call): (Asker, Call),
+        output: &mut Output,
+    ) -> Option<Call> {
+        match posture {
+            Posture::Direct => return Some(call),
+            Posture::Held if cx.standing.is_superseded() => {
                 self.answer(asker, Outcome::Refused(Refusal::NoQuorum), output);
             }
             Posture::Held => {
-                self.strong.requests.held.push_back((now + HELD_PATIENCE, asker, call));
+                self.held.push_back((now + HELD_PATIENCE, asker, call));
             }
             Posture::Forward => self.send_elsewhere(asker, call, output),
-            Posture::Log if !self.has_quorum() => {
+            Posture::Log if !cx.log.has_quorum(cx.state, cx.peers, cx.standing) => {
                 self.answer(asker, Outcome::Refused(Refusal::NoQuorum), output);
             }
-            Posture::Log if self.goes_through_the_log(&call) => {
-                self.strong.requests.writes.push((asker, call));
+            Posture::Log if goes_through_the_log(cx.state, &call) => {
+                self.writes.push((asker, call));
             }
-            Posture::Log => self.strong.requests.reads.push((asker, call)),
+            Posture::Log => self.reads.push((asker, call)),
         }
-        if self.strong.log.next.is_none() {
-            self.strong.log.next = Some(now + LOOK_INTERVAL);
-        }
-    }
-
-    /// Sends requests on their way that were in an entry and not done, before those that came after them.
-    pub(crate) fn go_on_anew(
-        &mut self,
-        now: Time,
-        undone: impl Iterator<Item = (Asker, Call)>,
-        output: &mut Output,
-    ) {
-        let later = std::mem::take(&mut self.strong.requests.writes);
-        undone.for_each(|(asker, call)| self.dispatch(now, asker, call, output));
-        self.strong.requests.writes.extend(later);
+        None
     }
 
     /// Counts anew what waits, as answers are not counted one by one.
     fn count_waiting(&mut self, now: Time) {
-        let requests = &mut self.strong.requests;
-        requests.counted = Some(now);
+        self.counted = Some(now);
         #[cfg(test)]
         {
-            requests.counts += 1;
+            self.counts += 1;
         }
-        let proposed: usize = requests.proposed.values().map(|entry| entry.askers.len()).sum();
-        let asked = requests.question.as_ref().map_or(&[][..], |question| &question.reads);
-        let gathered = requests.writes.len() + requests.reads.len() + requests.passing.len();
-        let gathered = gathered + requests.returned.len();
-        requests.waiting =
-            proposed + asked.len() + gathered + requests.held.len() + requests.passed.len();
+        let proposed: usize = self.proposed.values().map(|entry| entry.askers.len()).sum();
+        let asked = self.question.as_ref().map_or(&[][..], |question| &question.reads);
+        let gathered = self.writes.len() + self.reads.len() + self.passing.len();
+        let gathered = gathered + self.returned.len();
+        self.waiting = proposed + asked.len() + gathered + self.held.len() + self.passed.len();
         let bytes = |calls: &[(Asker, Call)]| -> usize {
             calls.iter().map(|(_, call)| call.operation.len()).sum()
         };
-        let held: usize = requests.held.iter().map(|(.., call)| call.operation.len()).sum();
-        let returned: usize =
-            requests.returned.values().map(|(_, call)| call.operation.len()).sum();
-        requests.waiting_bytes = bytes(&requests.writes)
-            + bytes(&requests.reads)
-            + bytes(&requests.passing)
+        let held: usize = self.held.iter().map(|(.., call)| call.operation.len()).sum();
+        let returned: usize = self.returned.values().map(|(_, call)| call.operation.len()).sum();
+        self.waiting_bytes = bytes(&self.writes)
+            + bytes(&self.reads)
+            + bytes(&self.passing)
             + bytes(asked)
             + returned
             + held;
-    }
-
-    /// Whether a majority of the voters can be reached, as far as links tell.
-    pub(crate) fn has_quorum(&self) -> bool {
-        self.strong.log.has_quorum(&self.state, self.gossip.peers(), &self.strong.standing)
-    }
-
-    /// Whether what clients ask can be done, as far as links tell: who does not vote needs one voter only.
-    pub fn reaches_voters(&self) -> bool {
-        match self.posture() {
-            _ if self.is_superseded() || self.is_recovering() => false,
-            Posture::Direct => true,
-            Posture::Forward => self.voter_for_requests().is_some(),
-            Posture::Held | Posture::Log => {
-                self.strong.ledger().seats.is_empty() || self.has_quorum()
-            }
-        }
-    }
-
-    /// Executes a request as eventual mode does.
-    fn execute_here(&mut self, now: Time, asker: Asker, call: &Call, output: &mut Output) {
-        let Ok(operation) = Operation::decode(&call.operation) else {
-            let answer = Answer::Refused(Declined::Syntax);
-            return self.answer(asker, Outcome::Executed { answer, written: None }, output);
-        };
-        self.state.tick(now);
-        let outcome = match self.operate(now, &operation, call.moment, output) {
-            Reply::Operated { answer, written } => Outcome::Executed { answer, written },
-            Reply::OutOfMemory => Outcome::Refused(Refusal::OutOfMemory),
-            _ => Outcome::Refused(Refusal::TooLarge),
-        };
-        self.answer(asker, outcome, output);
     }
 
     /// Answers whoever waits.
@@ -421,7 +406,7 @@ impl Shard {
             Asker::Client(token, shape) => (token, shape),
             Asker::Nobody => return,
             Asker::Peer(peer, number) => {
-                self.strong.requests.outcomes.entry(peer).or_default().push((number, outcome));
+                self.outcomes.entry(peer).or_default().push((number, outcome));
                 return;
             }
         };
@@ -447,93 +432,69 @@ impl Shard {
         output.reply.push((token, reply));
     }
 
-    /// Lets go on what was held, in its order, once it may.
-    pub(crate) fn settle_posture(&mut self, now: Time, output: &mut Output) {
-        if self.strong.requests.held.is_empty() || self.posture() == Posture::Held {
-            return;
-        }
-        let held = std::mem::take(&mut self.strong.requests.held);
-        // They are counted once more as they go on.
-        self.count_waiting(now);
-        for (_, asker, call) in held {
-            self.dispatch(now, asker, call, output);
-        }
-        self.propose_gathered(now, output);
-    }
-
-    /// Proposes what has gathered.
-    pub(crate) fn propose_gathered(&mut self, now: Time, output: &mut Output) {
-        let depth = self.pipeline_depth();
+    /// Proposes the writes that have gathered, and asks on behalf of the reads.
+    pub(crate) fn propose(&mut self, cx: &mut RequestContext<'_>, now: Time, output: &mut Output) {
+        let depth = cx.log.pipeline_depth(cx.peers, cx.standing);
         // What comes while entries are under way gathers: the fewer they are, the less each costs. Two of
         // them may be decided in any order, so what one leaves over waits until it is decided: a client
         // that sends many writes at once sees them done in their order.
-        let requests = &mut self.strong.requests;
-        if !requests.writes.is_empty() && requests.proposed.len() < requests.in_flight_max(depth) {
-            let count = fitting(sizes(&requests.writes));
-            let rest = requests.writes.split_off(count);
-            requests.writes_left = !rest.is_empty();
-            let writes = std::mem::replace(&mut requests.writes, rest);
+        if !self.writes.is_empty() && self.proposed.len() < self.in_flight_max(depth) {
+            let count = fitting(sizes(&self.writes));
+            let rest = self.writes.split_off(count);
+            self.writes_left = !rest.is_empty();
+            let writes = std::mem::replace(&mut self.writes, rest);
             let (askers, calls) = writes.into_iter().unzip();
-            self.propose_calls(now, askers, calls, output);
+            self.propose_calls(cx, now, askers, calls, output);
         }
         #[cfg(test)]
-        if self.state.is_careless(Careless::ReadsAlone) {
-            let reads = std::mem::take(&mut self.strong.requests.reads);
-            self.answer_reads(reads, output);
+        if cx.state.is_careless(Careless::ReadsAlone) {
+            let reads = std::mem::take(&mut self.reads);
+            self.answer_reads(cx, reads, output);
         }
-        self.ask_marks(now, output);
-        self.pass_on(now, output);
+        self.ask_marks(cx, now, output);
     }
 
     pub(crate) fn propose_calls(
         &mut self,
+        cx: &mut RequestContext<'_>,
         now: Time,
         askers: Vec<Asker>,
         calls: Vec<Call>,
         output: &mut Output,
     ) {
         #[cfg(test)]
-        let askers = match self.state.is_careless(Careless::AnswersEarly) {
-            true => self.answer_early(askers, &calls, output),
+        let askers = match cx.state.is_careless(Careless::AnswersEarly) {
+            true => self.answer_early(cx.state, askers, &calls, output),
             false => askers,
         };
-        let requests = &mut self.strong.requests;
-        let number = requests.next_entry;
-        requests.next_entry += 1;
-        let calls = self.timed(now, calls);
-        let (by, epoch) = (self.strong.log.life, self.strong.standing.ledger.epoch);
+        let number = self.next_entry;
+        self.next_entry += 1;
+        let calls = cx.log.timed(cx.state, cx.standing, now, calls);
+        let (by, epoch) = (cx.log.life(), cx.standing.ledger.epoch);
         let entry = Entry::Calls {
             by,
             number,
             epoch,
             calls: calls.iter().map(CallRef::from).collect(),
-            rewinds: self.strong.ledger().rewinds,
+            rewinds: cx.standing.ledger.rewinds,
         };
         let entry = entry.encode();
         let bytes = entry.len();
-        let proposed = match &mut self.strong.log.group {
-            Some(group) => group.propose(now, entry.into()),
-            None => Err(group::Refused::Stopped),
-        };
-        let refusal = match proposed {
+        let refusal = match cx.log.propose(now, entry) {
             Ok(()) => {
-                self.strong
-                    .requests
-                    .proposed
-                    .insert(number, Proposed { deadline: now + PATIENCE, bytes, askers });
+                self.proposed.insert(number, Proposed { deadline: now + PATIENCE, bytes, askers });
                 return;
             }
             // It votes no longer.
             Err(group::Refused::Stopped) => {
                 let calls = askers.into_iter().zip(calls);
-                let requests = &mut self.strong.requests;
-                if requests.proposed.is_empty() {
+                if self.proposed.is_empty() {
                     return calls
                         .for_each(|(asker, call)| self.send_elsewhere(asker, call, output));
                 }
                 // What went before may still be decided.
-                requests.writes.splice(..0, calls);
-                requests.writes_left = true;
+                self.writes.splice(..0, calls);
+                self.writes_left = true;
                 return;
             }
             Err(group::Refused::TooLarge) => Refusal::TooLarge,
@@ -548,16 +509,17 @@ impl Shard {
     #[cfg(test)]
     fn answer_early(
         &mut self,
+        state: &Replicated,
         askers: Vec<Asker>,
         calls: &[Call],
         output: &mut Output,
     ) -> Vec<Asker> {
         for (asker, call) in askers.into_iter().zip(calls) {
             let operation = Operation::decode(&call.operation).expect("it was encoded here");
-            let origin = self.state.config.origin;
-            let (store, mode) = (&self.state.store, operation::Mode::Strong);
+            let origin = state.config.origin;
+            let (store, mode) = (&state.store, operation::Mode::Strong);
             let executed = operation::execute(store, &operation, call.moment, mode, origin.into());
-            let (epoch, lamport) = (self.state.epoch, self.state.lamport);
+            let (epoch, lamport) = (state.epoch, state.lamport);
             let written = (Stamp { epoch, lamport, origin }, Dot { origin, seq: 1 });
             let written = (!executed.cells.is_empty()).then_some(written);
             let answer = executed.answer;
@@ -566,24 +528,26 @@ impl Shard {
         Vec::new()
     }
 
-    pub(crate) fn refuse_all(&mut self, calls: Waiting, refusal: Refusal, output: &mut Output) {
+    fn refuse_all(&mut self, calls: Waiting, refusal: Refusal, output: &mut Output) {
         for (asker, _) in calls {
             self.answer(asker, Outcome::Refused(refusal), output);
         }
     }
 
-    // What takes too long.
-
-    /// Answers those who have waited too long.
-    pub(crate) fn give_up_requests(&mut self, now: Time, output: &mut Output) {
-        let has_quorum = self.has_quorum();
-        let is_awaited = self.awaits_strong() && !self.is_switching();
-        let is_switching = self.strong.ledger().phase != Phase::Settled;
-        let slack = self.gossip.peers().slack.times(ROUND_TRIPS_MAX, now);
-        let requests = &mut self.strong.requests;
+    /// Answers those who have waited too long. `is_awaited`: strong mode is to begin, and no switch has.
+    pub(crate) fn give_up(
+        &mut self,
+        cx: &mut RequestContext<'_>,
+        now: Time,
+        is_awaited: bool,
+        output: &mut Output,
+    ) {
+        let has_quorum = cx.log.has_quorum(cx.state, cx.peers, cx.standing);
+        let is_switching = cx.standing.ledger.phase != Phase::Settled;
+        let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, now);
         let mut refused: Vec<(Asker, Refusal)> = Vec::new();
         if !has_quorum {
-            let gathered = requests.writes.drain(..).chain(requests.reads.drain(..));
+            let gathered = self.writes.drain(..).chain(self.reads.drain(..));
             refused.extend(gathered.map(|(asker, _)| (asker, Refusal::NoQuorum)));
         }
         // A switch ends by itself; a member that is missing has perhaps not been started.
@@ -592,25 +556,25 @@ impl Shard {
             (false, false) => (HELD_PATIENCE - PATIENCE, Refusal::NoQuorum),
             (true, _) => (HELD_PATIENCE - PATIENCE, Refusal::NotBegun),
         };
-        let late = requests.held.partition_point(|(deadline, ..)| *deadline + slack <= now + early);
-        let held = requests.held.drain(..late);
+        let late = self.held.partition_point(|(deadline, ..)| *deadline + slack <= now + early);
+        let held = self.held.drain(..late);
         refused.extend(held.map(|(_, asker, _)| (asker, refusal)));
-        let late: Vec<u64> = requests
+        let late: Vec<u64> = self
             .proposed
             .iter()
             .filter(|(_, entry)| entry.deadline + slack <= now)
             .map(|(number, _)| *number)
             .collect();
-        if requests.writes_left && !late.is_empty() {
-            let behind = requests.writes.drain(..);
+        if self.writes_left && !late.is_empty() {
+            let behind = self.writes.drain(..);
             refused.extend(behind.map(|(asker, _)| (asker, Refusal::Busy)));
-            requests.writes_left = false;
+            self.writes_left = false;
         }
         for number in late {
-            let askers = requests.decided(number).unwrap_or_default();
+            let askers = self.decided(number).unwrap_or_default();
             refused.extend(askers.into_iter().map(|asker| (asker, Refusal::Unknown)));
         }
-        let question = requests.question.take_if(|question| question.deadline + slack <= now);
+        let question = self.question.take_if(|question| question.deadline + slack <= now);
         let reads = question.into_iter().flat_map(|question| question.reads);
         refused.extend(reads.map(|(asker, _)| (asker, Refusal::NoQuorum)));
         for (asker, refusal) in refused {
@@ -618,4 +582,42 @@ impl Shard {
         }
         self.give_up_passed(|passed| passed.deadline + slack <= now, output);
     }
+
+    /// Takes the gathered writes, so that earlier ones can be queued before them.
+    pub(crate) fn take_writes(&mut self) -> Waiting {
+        std::mem::take(&mut self.writes)
+    }
+
+    pub(crate) fn put_back_writes(&mut self, writes: Waiting) {
+        self.writes.extend(writes);
+    }
+
+    /// Whether any request waits for the end of a switch.
+    pub(crate) fn holds_any(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    /// Takes the held requests, in their order.
+    pub(crate) fn release_held(&mut self, now: Time) -> VecDeque<(Time, Asker, Call)> {
+        let held = std::mem::take(&mut self.held);
+        // They are counted once more as they go on.
+        self.count_waiting(now);
+        held
+    }
+}
+
+/// Whether a request has to be an entry of the log: it writes, or comes behind writes, or it reads what may have
+/// ended, and the log decides the time.
+fn goes_through_the_log(state: &Replicated, call: &Call) -> bool {
+    // In the log an undecodable call would halt every voter. The read path refuses it.
+    let Ok(operation) = Operation::decode(&call.operation) else {
+        return Batch::decode(&call.operation).is_some();
+    };
+    let ends = |key: &Word<'_>| {
+        state.store.reader().look(key, WallTime(0), |shown| shown.deadline().is_some())
+    };
+    call.in_order
+        || operation.is_write()
+        || operation.needs_store() && state.store.first_deadline().is_some()
+        || operation.keys().iter().any(ends)
 }

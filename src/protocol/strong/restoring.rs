@@ -10,17 +10,13 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::requests::{Asker, Shape};
 use crate::protocol::command::operation::{Answer, Moment};
 use crate::protocol::lifecycle::anew;
 use crate::protocol::lifecycle::restore::{BackedUp, RestoreRefused, Restored};
 use crate::protocol::model::cell::{CellWrite, Content, Field, Key, Seen};
 use crate::protocol::model::stamp::Dot;
-use crate::protocol::model::time::Time;
-use crate::protocol::shard::Shard;
-use crate::protocol::wire::boundary::{Output, Token};
-use crate::protocol::wire::ledger::Call;
-use crate::protocol::wire::outcome::Outcome;
+use crate::protocol::store::Store;
+use crate::protocol::wire::ledger::{Call, Ledger};
 
 /// Starts an encoded batch: MessagePack's nil, which starts no operation.
 const TAG: u8 = 0xc0;
@@ -93,6 +89,52 @@ impl Batch {
         self.cells.first().map_or_else(|| "".into(), |(_, cell)| cell.key.clone())
     }
 
+    /// The call that submits it to the log.
+    pub(crate) fn call(&self, moment: Moment) -> Call {
+        let mut operation = vec![TAG];
+        rmp_serde::encode::write(&mut operation, self).expect("a batch in memory can be encoded");
+        Call { operation, moment, in_order: true }
+    }
+
+    /// Its cells, grouped by key.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &[(Dot, CellWrite)]> {
+        self.cells.chunk_by(|(_, a), (_, b)| a.key == b.key)
+    }
+
+    /// What to write for one of its keys, if anything. The cells are counted in `counts`.
+    pub(crate) fn restore(
+        &self,
+        cells: &[(Dot, CellWrite)],
+        store: &Store,
+        ledger: &Ledger,
+        counts: &mut Restored,
+    ) -> Option<Vec<CellWrite>> {
+        let opened = ledger.opened.as_ref()?;
+        let is_known = |dot: Dot| dot.origin == opened.origin || opened.base.0.contains(dot);
+        let missing = cells.iter().filter(|(dot, _)| !is_known(*dot));
+        let missing: Vec<_> = missing.map(|(_, cell)| cell.clone()).collect();
+        counts.known += (cells.len() - missing.len()) as u64;
+        let first = missing.first()?;
+        if store.reader().contains(&first.key, ledger.wall) != self.continues {
+            counts.older += missing.len() as u64;
+            return None;
+        }
+        counts.restored += missing.len() as u64;
+        // Covers what is left of an expired key, which only some voters may still store.
+        let reset = (!self.continues && !first.field.is_whole_key()).then(|| CellWrite {
+            key: first.key.clone(),
+            field: Field::whole_key(),
+            content: Content::Tombstone,
+            seen: Seen::default(),
+        });
+        Some(reset.into_iter().chain(missing).collect())
+    }
+
+    /// The answer that [`Self::outcome`] reads.
+    pub(crate) fn answer(counts: &Restored) -> Answer {
+        Answer::Bulk(rmp_serde::to_vec(counts).expect("numbers can be encoded"))
+    }
+
     /// What became of a batch; `None` if strong mode ended before it was applied.
     pub(crate) fn outcome(answer: &Answer) -> Option<Restored> {
         let Answer::Bulk(bytes) = answer else { return None };
@@ -105,50 +147,5 @@ impl Batch {
         let is_valid = cells.clone().all(|cell| cell.fits() && !cell.key.is_reserved())
             && cells.map(|cell| (&cell.key, &cell.field)).is_sorted_by(|a, b| a < b);
         is_valid.then_some(batch)
-    }
-}
-
-impl Shard {
-    /// Submits a batch to the log. The reply to `token` is read with [`Batch::outcome`].
-    pub(crate) fn propose_restore(
-        &mut self,
-        now: Time,
-        token: Token,
-        (batch, moment): (&Batch, Moment),
-        output: &mut Output,
-    ) {
-        let mut operation = vec![TAG];
-        rmp_serde::encode::write(&mut operation, batch).expect("a batch in memory can be encoded");
-        let call = Call { operation, moment, in_order: true };
-        self.dispatch(now, Asker::Client(token, Shape::Operated), call, output);
-    }
-
-    /// Applies a decided batch; `None` if no strong epoch is open.
-    pub(crate) fn apply_restore(&mut self, batch: &Batch, output: &mut Output) -> Option<Outcome> {
-        let (mut counts, mut written) = (Restored::default(), None);
-        for cells in batch.cells.chunk_by(|(_, a), (_, b)| a.key == b.key) {
-            let ledger = self.strong.ledger();
-            let opened = ledger.opened.as_ref()?;
-            let is_known = |dot: Dot| dot.origin == opened.origin || opened.base.0.contains(dot);
-            let missing = cells.iter().filter(|(dot, _)| !is_known(*dot));
-            let missing: Vec<_> = missing.map(|(_, cell)| cell.clone()).collect();
-            counts.known += (cells.len() - missing.len()) as u64;
-            let Some(first) = missing.first() else { continue };
-            if self.state.store.reader().contains(&first.key, ledger.wall) != batch.continues {
-                counts.older += missing.len() as u64;
-                continue;
-            }
-            counts.restored += missing.len() as u64;
-            // Covers what is left of an expired key, which only some voters may still store.
-            let reset = (!batch.continues && !first.field.is_whole_key()).then(|| CellWrite {
-                key: first.key.clone(),
-                field: Field::whole_key(),
-                content: Content::Tombstone,
-                seen: Seen::default(),
-            });
-            written = self.write_log(reset.into_iter().chain(missing), output);
-        }
-        let answer = Answer::Bulk(rmp_serde::to_vec(&counts).expect("numbers can be encoded"));
-        Some(Outcome::Executed { answer, written })
     }
 }

@@ -25,10 +25,12 @@ mod votes_tests;
 use std::time::Duration;
 
 use super::*;
+use crate::protocol::command::operation::Mode;
 use crate::protocol::command::operation::{
     Answer, Ends, Expiry, Keys, Moment, Only, Operation, Sets, Text, When, Word as Argument,
 };
 use crate::protocol::model::config::Config;
+use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Lamport;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;

@@ -18,18 +18,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
-
+use super::Word;
 use super::group::Purpose;
-use super::{Voter, Word};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
-use crate::protocol::shard::Shard;
-use crate::protocol::wire::boundary::Output;
 
 /// How long a message is held back at the most: longer than a slot takes on a LAN, and a fraction of the time after
 /// which a backup takes over.
-pub(crate) const HELD_MAX: Duration = Duration::from_millis(5);
+pub(super) const HELD_MAX: Duration = Duration::from_millis(5);
 
 /// How many bytes of decisions are held back for one backup: with more, a packet of their own costs little beside them.
 const HELD_BYTES_MAX: usize = 16 << 10;
@@ -40,17 +36,17 @@ const PAUSE_MAX: Duration = Duration::from_millis(1);
 
 /// So many slots in a row make a primary busy: writes that come at random hardly ever do, unless they are thousands a
 /// second.
-pub(crate) const BUSY_SLOTS: u32 = 16;
+pub(super) const BUSY_SLOTS: u32 = 16;
 
 /// For one in so many slots all are asked: another backup may have become the faster one.
-pub(crate) const PROBE_SLOTS: u64 = 128;
+pub(super) const PROBE_SLOTS: u64 = 128;
 
 /// For how long a backup is taken to have clients that wait, after it has asked for anything on their behalf.
 const AWAITED_TIME: Duration = Duration::from_millis(100);
 
 /// What a primary holds back, and what it judges that by.
 #[derive(Debug, Default)]
-pub(crate) struct Thrift {
+pub(super) struct Thrift {
     /// The slot that is under way, and when it began.
     slot: Option<(u64, Time)>,
     /// When the one before was decided.
@@ -98,7 +94,7 @@ impl Backup {
 
 impl Thrift {
     /// Takes note of a message of the log that has come.
-    pub(crate) fn hear(&mut self, now: Time, from: NodeId, purpose: Purpose) {
+    pub(super) fn hear(&mut self, now: Time, from: NodeId, purpose: Purpose) {
         match purpose {
             Purpose::Reply(slot) if self.is_under_way(slot) => {
                 self.backups.entry(from).and_modify(|backup| backup.replied = Some(slot));
@@ -109,12 +105,19 @@ impl Thrift {
     }
 
     /// Somebody waits for a backup to apply what is decided.
-    pub(crate) fn attend(&mut self, now: Time, backup: NodeId) {
+    pub(super) fn attend(&mut self, now: Time, backup: NodeId) {
         self.backups.entry(backup).and_modify(|backup| backup.awaited_until = now + AWAITED_TIME);
     }
 
+    /// Somebody waits for all backups.
+    pub(super) fn attend_all(&mut self, now: Time) {
+        for backup in self.backups.values_mut() {
+            backup.awaited_until = now + AWAITED_TIME;
+        }
+    }
+
     /// A slot is decided: nobody has to be asked for it any more.
-    pub(crate) fn decide(&mut self, now: Time, slot: u64) {
+    pub(super) fn decide(&mut self, now: Time, slot: u64) {
         if let Some((_, began)) = self.slot.take_if(|(under_way, _)| *under_way <= slot) {
             (self.decided, self.was_slow) = (Some(now), now.since(began) >= HELD_MAX);
             self.backups.values_mut().for_each(|backup| backup.request = None);
@@ -122,21 +125,27 @@ impl Thrift {
     }
 
     /// Takes the decisions that were held back for a member.
-    pub(crate) fn take_decisions(&mut self, to: NodeId) -> impl Iterator<Item = Word> + use<> {
+    pub(super) fn take_decisions(&mut self, to: NodeId) -> impl Iterator<Item = Word> + use<> {
         let held = self.backups.get_mut(&to).map(|backup| std::mem::take(&mut backup.decisions));
         held.into_iter().flatten().map(|(_, word)| word)
     }
 
     /// When something has been held back for long enough.
-    pub(crate) fn deadline(&self) -> Option<Time> {
+    pub(super) fn deadline(&self) -> Option<Time> {
         self.backups.values().filter_map(Backup::deadline).min()
     }
 
-    /// Takes a request, and hands back what is to be said now; [`Shard::say`] sends older decisions before it.
+    /// Takes a request, and hands back what is to be said now; `Log::say` sends older decisions before it.
     ///
     /// It overtakes the decision right before it, which the backup then applies while its disk syncs. No more than
     /// that one: the library would take the backup to be behind, and fetch what is already on its way.
-    fn request(&mut self, now: Time, to: NodeId, slot: u64, word: Word) -> [Option<Word>; 2] {
+    pub(super) fn request(
+        &mut self,
+        now: Time,
+        to: NodeId,
+        slot: u64,
+        word: Word,
+    ) -> [Option<Word>; 2] {
         if !self.is_under_way(slot) {
             self.begin(now, slot);
         }
@@ -150,7 +159,13 @@ impl Thrift {
     }
 
     /// Takes a decision, and hands it back if it is to be sent now.
-    fn decision(&mut self, now: Time, to: NodeId, slot: u64, word: Word) -> Option<Word> {
+    pub(super) fn decision(
+        &mut self,
+        now: Time,
+        to: NodeId,
+        slot: u64,
+        word: Word,
+    ) -> Option<Word> {
         let may_hold = self.is_thrifty(now, slot);
         let Some(backup) = self.backups.get_mut(&to) else { return Some(word) };
         if !may_hold || backup.misses_decisions(now) || !backup.has_room(&word) {
@@ -170,7 +185,7 @@ impl Thrift {
     }
 
     /// Takes the requests that are due, and all decisions for whom anything is due or somebody waits.
-    fn release(&mut self, now: Time) -> Vec<(NodeId, Word)> {
+    pub(super) fn release(&mut self, now: Time) -> Vec<(NodeId, Word)> {
         let mut released = Vec::new();
         for (to, backup) in &mut self.backups {
             if backup.deadline().is_some_and(|due| due <= now || backup.misses_decisions(now)) {
@@ -190,42 +205,5 @@ impl Thrift {
     fn is_thrifty(&self, now: Time, slot: u64) -> bool {
         let is_quick = |(under_way, began)| under_way == slot && now.since(began) < HELD_MAX;
         self.streak >= BUSY_SLOTS && !self.was_slow && self.slot.is_some_and(is_quick)
-    }
-}
-
-impl Shard {
-    /// Tells all backups what is decided, and goes on doing so at once for a while: somebody asks who holds a write, the
-    /// ledger has changed, or this node is about to end.
-    pub(crate) fn tell_decisions(&mut self, now: Time, output: &mut Output) {
-        for backup in self.strong.log.thrift.backups.values_mut() {
-            backup.awaited_until = now + AWAITED_TIME;
-        }
-        self.settle_thrift(now, output);
-    }
-
-    /// Sends a message of the log to a voter: now, or later if that can wait.
-    pub(crate) fn say_of_log(&mut self, now: Time, to: Voter, bytes: Bytes, output: &mut Output) {
-        let (Some(group), Some(node)) = (&self.strong.log.group, self.node_of(to)) else { return };
-        let from = (group.voter(), group.durable());
-        if self.gossip.peers().live(node).is_some() {
-            self.see_message(now, bytes.len());
-        }
-        let purpose = Purpose::of(&bytes);
-        let word = Word::Core { to, from, applied: self.slots_applied(), bytes };
-        let words = match purpose {
-            Purpose::Request(slot) => self.strong.log.thrift.request(now, node, slot, word),
-            Purpose::Decision(slot) => {
-                [self.strong.log.thrift.decision(now, node, slot, word), None]
-            }
-            _ => [Some(word), None],
-        };
-        words.into_iter().flatten().for_each(|word| self.say(node, word, output));
-    }
-
-    /// Sends what is not to be held back any longer.
-    pub(crate) fn settle_thrift(&mut self, now: Time, output: &mut Output) {
-        for (to, word) in self.strong.log.thrift.release(now) {
-            self.say(to, word, output);
-        }
     }
 }

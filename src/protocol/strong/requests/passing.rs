@@ -3,28 +3,32 @@
 use std::time::Duration;
 
 use super::{
-    Asker, Outcome, PATIENCE, Passed, Posture, ROUND_TRIPS_MAX, Refusal, Waiting, fitting, sizes,
+    Asker, Outcome, PATIENCE, Passed, Posture, ROUND_TRIPS_MAX, Refusal, RequestContext, Requests,
+    Waiting, fitting, sizes,
 };
 use crate::protocol::command::operation::Operation;
+use crate::protocol::gossip::Peers;
 use crate::protocol::model::config::Durability;
-use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
-use crate::protocol::shard::Shard;
-use crate::protocol::strong::Word as Said;
+use crate::protocol::state::Replicated;
+use crate::protocol::strong::log::Log;
 use crate::protocol::wire::boundary::Output;
-use crate::protocol::wire::ledger::Call;
+use crate::protocol::wire::ledger::{Call, Voter};
+use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::word::Word;
 
 /// For how long others are asked rather than a voter that has refused.
 const REFUSING_TIME: Duration = Duration::from_secs(1);
 
-impl Shard {
+impl Requests {
     /// Has a voter do what this member does not: a client's request is passed on, and what was passed on is given
     /// back, with all that the member sends until it has heard of that.
-    pub(crate) fn send_elsewhere(&mut self, asker: Asker, call: Call, output: &mut Output) {
+    pub(super) fn send_elsewhere(&mut self, asker: Asker, call: Call, output: &mut Output) {
         match asker {
-            Asker::Client(..) => self.strong.requests.passing.push((asker, call)),
+            Asker::Client(..) => self.passing.push((asker, call)),
             Asker::Peer(peer, _) => {
-                if let Some((_, taken)) = self.strong.requests.taken.get_mut(&peer) {
+                if let Some((_, taken)) = self.taken.get_mut(&peer) {
                     taken.returns = true;
                 }
                 self.answer(asker, Outcome::Returned(call), output);
@@ -34,21 +38,23 @@ impl Shard {
     }
 
     /// The voter to which requests are passed: the nearest way to the primary, else any.
-    pub(crate) fn voter_for_requests(&self) -> Option<NodeId> {
-        let strong = &self.strong;
-        let refuses = |node| {
-            strong.requests.refusing.get(node).is_some_and(|until| self.state.now() < *until)
-        };
+    pub(crate) fn voter_for_requests(
+        &self,
+        state: &Replicated,
+        peers: &Peers,
+        standing: &Standing,
+        log: &Log,
+    ) -> Option<NodeId> {
+        let refuses = |node| self.refusing.get(node).is_some_and(|until| state.now() < *until);
         // Whoever has just got its seat does not follow the log yet.
-        let follows = |voter| strong.log.heard.contains_key(voter);
-        let seats =
-            strong.ledger().seats.iter().filter(|(_, node)| **node != self.state.config.node);
+        let follows = |voter: &Voter| log.heard(*voter).is_some();
+        let seats = standing.ledger.seats.iter().filter(|(_, node)| **node != state.config.node);
         let linked = seats
-            .filter(|(_, node)| self.gossip.peers().live(**node).is_some_and(|peer| !peer.filling))
+            .filter(|(_, node)| peers.live(**node).is_some_and(|peer| !peer.filling))
             .map(|(voter, node)| ((refuses(node), !follows(voter)), *node));
         let linked: Vec<_> = linked.collect();
         // What is under way to one voter could be overtaken on the way to another.
-        let under_way = strong.requests.passed.values().next_back().map(|passed| passed.to);
+        let under_way = self.passed.values().next_back().map(|passed| passed.to);
         let is_under_way =
             |((refuses, _), node): &&(_, NodeId)| !refuses && Some(*node) == under_way;
         if let Some((_, voter)) = linked.iter().find(is_under_way) {
@@ -58,15 +64,15 @@ impl Shard {
         let willing = linked.into_iter().filter(|(reluctance, _)| *reluctance == least);
         let willing: Vec<NodeId> = willing.map(|(_, node)| node).collect();
         // Members spread over the voters, each keeping to one.
-        willing.get((self.state.config.node.0 % willing.len() as u128) as usize).copied()
+        willing.get((state.config.node.0 % willing.len() as u128) as usize).copied()
     }
 
     /// A number that this member has not used for a request before, in no life: it begins at random, far
     /// above what an earlier life can have come to, or far below.
-    fn next_passed(&mut self) -> u64 {
-        let next = &mut self.strong.requests.next_passed;
+    fn next_passed(&mut self, state: &mut Replicated) -> u64 {
+        let next = &mut self.next_passed;
         if *next == 0 {
-            *next = self.state.rng.u64(1..1 << 62);
+            *next = state.rng.u64(1..1 << 62);
         }
         *next += 1;
         *next
@@ -74,140 +80,118 @@ impl Shard {
 
     /// Puts what was given back before what has come since, and says whether that can be passed on. First all must
     /// have come back that was sent behind it, and somebody be there who may take it.
-    fn take_back(&mut self) -> bool {
-        let requests = &mut self.strong.requests;
-        if requests.returned.is_empty() {
-            if requests.passed.is_empty() {
-                requests.returned_since = None;
+    fn take_back(&mut self, cx: &mut RequestContext<'_>) -> bool {
+        if self.returned.is_empty() {
+            if self.passed.is_empty() {
+                self.returned_since = None;
             }
             return true;
         }
-        let requests = &self.strong.requests;
-        let refuses =
-            |to| requests.refusing.get(&to).is_some_and(|until| self.state.now() < *until);
-        if !requests.passed.is_empty() || self.voter_for_requests().is_some_and(refuses) {
+        let refuses = |to| self.refusing.get(&to).is_some_and(|until| cx.state.now() < *until);
+        if !self.passed.is_empty()
+            || self.voter_for_requests(cx.state, cx.peers, cx.standing, cx.log).is_some_and(refuses)
+        {
             return false;
         }
-        let requests = &mut self.strong.requests;
-        let returned = std::mem::take(&mut requests.returned).into_values();
-        let later = std::mem::take(&mut requests.passing);
-        requests.passing = returned.chain(later).collect();
+        let returned = std::mem::take(&mut self.returned).into_values();
+        let later = std::mem::take(&mut self.passing);
+        self.passing = returned.chain(later).collect();
         true
     }
 
     /// Passes on what has gathered. Two words may come in any order, so what one leaves over waits until
-    /// it is answered.
-    pub(crate) fn pass_on(&mut self, now: Time, output: &mut Output) {
-        if !self.take_back() {
-            return;
+    /// it is answered. Returns the requests that have to be dispatched anew.
+    pub(crate) fn pass_on(
+        &mut self,
+        cx: &mut RequestContext<'_>,
+        now: Time,
+        posture: Posture,
+        output: &mut Output,
+    ) -> Waiting {
+        if !self.take_back(cx) {
+            return Vec::new();
         }
-        let requests = &mut self.strong.requests;
-        if requests.passing.is_empty() || requests.passing_left && !requests.passed.is_empty() {
-            return;
+        if self.passing.is_empty() || self.passing_left && !self.passed.is_empty() {
+            return Vec::new();
         }
-        if requests.passed.is_empty() && self.posture() != Posture::Forward {
-            let requests = &mut self.strong.requests;
+        if self.passed.is_empty() && posture != Posture::Forward {
             // It votes by now, or nobody does.
-            requests.passing_left = false;
-            let passing = std::mem::take(&mut requests.passing).into_iter();
-            return passing.for_each(|(asker, call)| self.dispatch(now, asker, call, output));
+            self.passing_left = false;
+            return std::mem::take(&mut self.passing);
         }
-        let Some(to) = self.voter_for_requests() else {
-            let passing = std::mem::take(&mut self.strong.requests.passing);
-            return self.refuse_all(passing, Refusal::NoQuorum, output);
+        let Some(to) = self.voter_for_requests(cx.state, cx.peers, cx.standing, cx.log) else {
+            let passing = std::mem::take(&mut self.passing);
+            self.refuse_all(passing, Refusal::NoQuorum, output);
+            return Vec::new();
         };
-        let requests = &mut self.strong.requests;
-        let rest = requests.passing.split_off(fitting(sizes(&requests.passing)));
-        requests.passing_left = !rest.is_empty();
-        let passing = std::mem::replace(&mut requests.passing, rest);
+        let rest = self.passing.split_off(fitting(sizes(&self.passing)));
+        self.passing_left = !rest.is_empty();
+        let passing = std::mem::replace(&mut self.passing, rest);
         let mut calls = Vec::with_capacity(passing.len());
         for (asker, call) in passing {
-            let number = self.next_passed();
+            let number = self.next_passed(cx.state);
             let writes = Operation::decode(&call.operation).map_or(true, |it| it.is_write());
             let passed = Passed { to, deadline: now + PATIENCE, asker, writes };
-            self.strong.requests.passed.insert(number, passed);
+            self.passed.insert(number, passed);
             calls.push((number, call));
         }
-        let anew = self.strong.requests.returned_by.remove(&to);
-        self.say(to, Said::Forward { calls, anew }, output);
+        let anew = self.returned_by.remove(&to);
+        cx.log.say(cx.state, to, Word::Forward { calls, anew }, output);
+        Vec::new()
     }
 
-    pub(crate) fn receive_forward(
+    /// Takes the outcome of a request that was passed on. Returns true if it is the first that `peer` gives back.
+    pub(crate) fn receive_outcome(
         &mut self,
-        now: Time,
-        (peer, origin): (NodeId, Origin),
-        (calls, anew): (Vec<(u64, Call)>, bool),
-        output: &mut Output,
-    ) {
-        if !self.roster.is_life(peer, origin) {
-            return;
-        }
-        if let Some((_, taken)) = self.strong.requests.taken.get_mut(&peer) {
-            taken.returns &= !anew;
-        }
-        for (number, call) in calls {
-            if self.strong.requests.takes(peer, origin, number) {
-                self.dispatch(now, Asker::Peer(peer, number), call, output);
-            }
-        }
-    }
-
-    pub(crate) fn receive_forwarded(
-        &mut self,
+        cx: &mut RequestContext<'_>,
         now: Time,
         peer: NodeId,
-        outcomes: Vec<(u64, Outcome)>,
+        (number, outcome): (u64, Outcome),
         output: &mut Output,
-    ) {
-        for (number, outcome) in outcomes {
-            let passed = &mut self.strong.requests.passed;
-            if passed.get(&number).is_some_and(|passed| passed.to == peer)
-                && let Some(passed) = passed.remove(&number)
-            {
-                if let Outcome::Executed { written: Some((stamp, _)), .. } = &outcome
-                    && !self.state.is_runaway(stamp.lamport)
-                {
-                    // What the client asks for next may be done here, and comes after it.
-                    self.state.reach(stamp.lamport);
-                }
-                let is_returned = matches!(outcome, Outcome::Returned(_));
-                let until = now + REFUSING_TIME + self.gossip.peers().slack.times(1, now);
-                let requests = &mut self.strong.requests;
-                if is_returned || outcome == Outcome::Refused(Refusal::Busy) {
-                    requests.refusing.insert(peer, until);
-                }
-                if !is_returned {
-                    requests.returned_since = None;
-                } else if requests.returned_by.insert(peer) {
-                    // It knows better who votes.
-                    self.ask_greeting(now, peer, output);
-                }
-                let patience = PATIENCE + self.gossip.peers().slack.times(ROUND_TRIPS_MAX, now);
-                let requests = &mut self.strong.requests;
-                match outcome {
-                    Outcome::Returned(call)
-                        if now.since(*requests.returned_since.get_or_insert(now)) < patience =>
-                    {
-                        requests.returned.insert(number, (passed.asker, call));
-                    }
-                    outcome => self.answer(passed.asker, outcome, output),
-                }
-            }
+    ) -> bool {
+        let is_asked = self.passed.get(&number).is_some_and(|passed| passed.to == peer);
+        let Some(passed) = is_asked.then(|| self.passed.remove(&number)).flatten() else {
+            return false;
+        };
+        if let Outcome::Executed { written: Some((stamp, _)), .. } = &outcome
+            && !cx.state.is_runaway(stamp.lamport)
+        {
+            // What the client asks for next may be done here, and comes after it.
+            cx.state.reach(stamp.lamport);
         }
+        let is_returned = matches!(outcome, Outcome::Returned(_));
+        let until = now + REFUSING_TIME + cx.peers.slack.times(1, now);
+        if is_returned || outcome == Outcome::Refused(Refusal::Busy) {
+            self.refusing.insert(peer, until);
+        }
+        if !is_returned {
+            self.returned_since = None;
+        }
+        let is_first = is_returned && self.returned_by.insert(peer);
+        let patience = PATIENCE + cx.peers.slack.times(ROUND_TRIPS_MAX, now);
+        match outcome {
+            Outcome::Returned(call)
+                if now.since(*self.returned_since.get_or_insert(now)) < patience =>
+            {
+                self.returned.insert(number, (passed.asker, call));
+            }
+            outcome => self.answer(passed.asker, outcome, output),
+        }
+        is_first
     }
 
     /// Tells members what became of what they have passed on.
-    pub(crate) fn send_forwarded(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn send_forwarded(&mut self, cx: &mut RequestContext<'_>, output: &mut Output) {
         // What the log decided is durable at a majority; what was done past it is so here, later.
-        let waits = output.append.awaited && self.state.config.durability == Durability::Always;
-        for (peer, mut outcomes) in std::mem::take(&mut self.strong.requests.outcomes) {
+        let waits = output.append.awaited && cx.state.config.durability == Durability::Always;
+        for (peer, mut outcomes) in std::mem::take(&mut self.outcomes) {
             while !outcomes.is_empty() {
                 let sizes = outcomes.iter().map(|(_, outcome)| outcome.bytes());
                 let rest = outcomes.split_off(fitting(sizes));
-                let word = Said::Forwarded { outcomes: std::mem::replace(&mut outcomes, rest) };
+                let word = Word::Forwarded { outcomes: std::mem::replace(&mut outcomes, rest) };
                 match waits {
-                    true => self.say_durably(now, peer, word, output),
-                    false => self.say(peer, word, output),
+                    true => cx.log.say_durably(cx.state, peer, word, output),
+                    false => cx.log.say(cx.state, peer, word, output),
                 }
             }
         }
@@ -215,8 +199,8 @@ impl Shard {
 
     /// The link to a member is down: what it was asked for has no known outcome.
     pub(crate) fn lost_voter(&mut self, peer: NodeId, output: &mut Output) {
-        self.strong.requests.outcomes.remove(&peer);
-        self.strong.requests.refusing.remove(&peer);
+        self.outcomes.remove(&peer);
+        self.refusing.remove(&peer);
         self.give_up_passed(|passed| passed.to == peer, output);
     }
 
@@ -225,22 +209,27 @@ impl Shard {
         hopeless: impl Fn(&Passed) -> bool,
         output: &mut Output,
     ) {
-        let requests = &mut self.strong.requests;
-        let passed = &mut requests.passed;
+        let passed = &mut self.passed;
         let gone = passed.iter().filter(|(_, passed)| hopeless(passed));
         let gone: Vec<u64> = gone.map(|(number, _)| *number).collect();
         let gone: Vec<_> = gone.iter().filter_map(|number| passed.remove(number)).collect();
         if gone.iter().any(|passed| passed.writes) {
-            let mut behind: Waiting =
-                std::mem::take(&mut requests.returned).into_values().collect();
-            if std::mem::take(&mut requests.passing_left) {
-                behind.append(&mut requests.passing);
+            let mut behind: Waiting = std::mem::take(&mut self.returned).into_values().collect();
+            if std::mem::take(&mut self.passing_left) {
+                behind.append(&mut self.passing);
             }
             self.refuse_all(behind, Refusal::Busy, output);
         }
         for Passed { asker, writes, .. } in gone {
             let refusal = if writes { Refusal::Unknown } else { Refusal::NoQuorum };
             self.answer(asker, Outcome::Refused(refusal), output);
+        }
+    }
+
+    /// A member has heard that its requests were given back, so new ones are taken.
+    pub(crate) fn stop_returning(&mut self, peer: NodeId) {
+        if let Some((_, taken)) = self.taken.get_mut(&peer) {
+            taken.returns = false;
         }
     }
 }

@@ -3,16 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use crate::protocol::command::operation::Mode;
 use crate::protocol::command::operation::{Answer, Moment, Operation, Text, Word as Argument};
 use crate::protocol::lifecycle::startup::Launch;
 use crate::protocol::model::config::{Config, Durability};
+use crate::protocol::model::id::NodeId;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::time::WallTime;
+use crate::protocol::shard::Shard;
 use crate::protocol::shard::recovery::Recovery;
 use crate::protocol::strong::*;
+use crate::protocol::wire::boundary::Lane;
+use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::boundary::{Input, Reply, Request, Token};
 use crate::protocol::wire::codec;
+use crate::protocol::wire::event::Event;
 use crate::protocol::wire::message::Envelope;
+use crate::protocol::wire::message::Message;
 
 /// What becomes of a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -31,7 +31,12 @@ fn one_damaged_voter_is_outvoted() {
         let voters: Vec<usize> = (0..4).filter(|at| votes(&cluster, *at)).collect();
         let [damaged, lagging] = [voters[damaged], voters[(damaged + 1) % 3]];
         spoil(&mut cluster, damaged);
-        cluster.shards[lagging].as_mut().unwrap().stop_following(&mut Output::default());
+        let shard = cluster.shards[lagging].as_mut().unwrap();
+        shard.strong.log.stop_following(
+            &shard.state,
+            &mut shard.strong.standing,
+            &mut Output::default(),
+        );
         let mut showed_rotten = [false; 4];
         for _ in 0..600 {
             cluster.pass(Duration::from_millis(100));

@@ -303,8 +303,7 @@ fn the_log_is_cut_over_the_switch() {
     cluster.stop(2);
     cluster.let_go();
     assert_eq!(cluster.switched(wish), Switched::Done { epoch: Epoch(3) });
-    let records =
-        |cluster: &Cluster| cluster.shard(0).strong.log.group.as_ref().unwrap().records_bytes();
+    let records = |cluster: &Cluster| cluster.shard(0).strong.log.group().unwrap().records_bytes();
     let value = "v".repeat(500_000);
     let (mut most, mut was_cut) = (0, false);
     for number in 0..80 {

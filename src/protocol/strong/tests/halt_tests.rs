@@ -23,7 +23,7 @@ fn an_undecodable_entry_or_operation_halts_the_voters() {
         cluster.converge();
         let strong = &mut cluster.shards[0].as_mut().unwrap().strong;
         let slot = strong.ledger().slot;
-        strong.log.group.as_mut().unwrap().propose(cluster.now, entry.into()).unwrap();
+        strong.log.propose(cluster.now, entry).unwrap();
         for _ in 0..2 {
             cluster.pass(Duration::from_secs(10));
             let halted: Vec<_> =
@@ -50,12 +50,14 @@ fn refused_records_are_kept() {
     cluster.stop(1);
     cluster.start(1);
     let strong = &mut cluster.shards[1].as_mut().unwrap().strong;
-    strong.log.recovered.1.push(Bytes::from_static(b"a record of a newer version"));
-    let (voter, records) = (strong.standing.voter, strong.log.recovered.clone());
+    let mut records = strong.log.records();
+    records.1.push(Bytes::from_static(b"a record of a newer version"));
+    strong.log = log::Log::of(records);
+    let (voter, records) = (strong.standing.voter, strong.log.records());
     cluster.pass(Duration::from_secs(3));
     let shard = cluster.shards[1].as_ref().unwrap();
     assert!(shard.halted().unwrap().contains("consensus records"));
-    assert_eq!(shard.strong.log.recovered, records);
+    assert_eq!(shard.strong.log.records(), records);
     let token = cluster.set(1, "k", "2");
     assert_eq!(cluster.answer(token), Reply::Refused(Refusal::NoQuorum));
     cluster.stop(1);

@@ -187,7 +187,7 @@ fn what_does_not_count_is_found_without_looking_at_everything() {
     }
     let roster = 4;
     for at in 0..3 {
-        let looked_at = cluster.shard(at).beyond_base().count();
+        let looked_at = beyond_base(cluster.shard(at)).count();
         assert!(looked_at <= roster, "{looked_at} cells at {at}");
         assert!(all(cluster.shard(at)).is_empty());
     }
@@ -195,10 +195,14 @@ fn what_does_not_count_is_found_without_looking_at_everything() {
     let ledger = cluster.shard(0).strong.ledger().clone();
     let shard = cluster.shards[3].as_mut().unwrap();
     shard.strong.standing.ledger = ledger;
-    let looked_at: BTreeSet<_> = shard.beyond_base().collect();
+    let looked_at: BTreeSet<_> = beyond_base(shard).collect();
     let out = all(shard);
     assert_eq!(out.len(), 100);
     assert!(out.is_subset(&looked_at) && looked_at.len() <= 100 + roster, "{}", looked_at.len());
+}
+
+fn beyond_base(shard: &Shard) -> impl Iterator<Item = Dot> {
+    log::Log::beyond_base(&shard.state, &shard.strong.standing)
 }
 
 /// Has a member keep orphans of so many bytes each, under these numbers.
@@ -212,7 +216,7 @@ fn keep(shard: &mut Shard, numbers: RangeInclusive<u64>, bytes: usize, output: &
         let cell = CellWrite { key, field, content, seen: Seen::default() };
         (stamp, Dot { origin, seq }, cell)
     });
-    shard.keep_orphans(orphans.collect(), output);
+    shard.strong.orphans.keep_all(&mut shard.state, orphans.collect(), output);
 }
 
 /// Very many orphans at once, and what the log has decided of them, are recorded in pieces that the journal
@@ -225,7 +229,13 @@ fn very_many_orphans_are_recorded_in_short_pieces() {
     let mut output = Output::default();
     keep(shard, 1..=80, 1 << 20, &mut output);
     let dots = (1..=80).map(|seq| (Dot { origin: Origin(9), seq }, true)).collect();
-    shard.receive_decided(Cluster::id(1), dots, &mut output);
+    shard.strong.orphans.receive_decided(
+        &shard.state,
+        &shard.strong.standing,
+        Cluster::id(1),
+        dots,
+        &mut output,
+    );
     let longest = output.append.pieces().map(<[u8]>::len).max().unwrap();
     assert!(longest < 3 << 20, "{longest} bytes");
     let mut recovery = Recovery::new(1);
@@ -296,13 +306,25 @@ fn dismissed_orphans_are_gone() {
     let before = (shard.memory_bytes(), shard.orphan_bytes());
     keep(shard, 1..=10, 100, &mut output);
     let later = Dot { origin: Origin(9), seq: 20 };
-    shard.orphan_decided(later, true, &mut output);
+    shard.strong.orphans.note_decided(
+        &mut shard.state,
+        &mut shard.strong.log,
+        later,
+        true,
+        &mut output,
+    );
     assert!(!shard.dismiss_orphans(9, &mut output), "one has come since");
     assert!(shard.dismiss_orphans(10, &mut output));
     assert_eq!((shard.memory_bytes(), shard.orphan_bytes()), before);
     assert!(!shard.strong.orphans.waits(), "none is offered any more");
     keep(shard, 20..=20, 100, &mut output);
-    shard.orphan_decided(later, false, &mut output);
+    shard.strong.orphans.note_decided(
+        &mut shard.state,
+        &mut shard.strong.log,
+        later,
+        false,
+        &mut output,
+    );
     assert!(shard.orphans().all(|orphan| orphan.adopted), "it was made before");
     let mut recovery = Recovery::new(1);
     output.append.pieces().for_each(|piece| recovery.apply(piece).unwrap());

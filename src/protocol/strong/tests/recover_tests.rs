@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::protocol::command::operation::Mode;
+use crate::protocol::strong::StrongStatus;
 use crate::protocol::strong::generation::{RecoveryPlan, RecoveryRefused};
-use crate::protocol::strong::status::StrongStatus;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::outcome::Refusal;

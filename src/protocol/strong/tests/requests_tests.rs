@@ -407,7 +407,7 @@ fn the_log_forgets_what_is_done() {
     let mut cluster = Cluster::new(3, strong);
     let remembered = |cluster: &Cluster| {
         let of = |shard: &Option<Shard>| {
-            shard.as_ref().unwrap().strong.log.group.as_ref().unwrap().core().len()
+            shard.as_ref().unwrap().strong.log.group().unwrap().core().len()
         };
         cluster.shards.iter().map(of).max().unwrap()
     };

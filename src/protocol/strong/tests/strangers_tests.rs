@@ -149,7 +149,7 @@ fn a_message_of_the_log_counts_from_its_sender_only() {
     let Message::Strong(word) = &mut message else { panic!("no word") };
     let Word::Core { from, .. } = &mut **word else { panic!("not of the log") };
     *from = (cluster.shard(forger).strong.standing.voter.unwrap(), 0);
-    let mark = |cluster: &Cluster| cluster.shard(at).strong.log.group.as_ref().unwrap().mark();
+    let mark = |cluster: &Cluster| cluster.shard(at).strong.log.group().unwrap().mark();
     let (before, forged) = (mark(&cluster), cluster.shard(forger).wrap(message));
     cluster.handle(at, Input::Message(Cluster::id(forger), forged));
     assert_eq!(mark(&cluster), before);

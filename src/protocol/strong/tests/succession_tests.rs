@@ -318,7 +318,7 @@ fn grown() -> (Cluster, usize, usize) {
         let votes_of_three = |at: &usize| {
             let shard = cluster.shard(*at);
             let slot = shard.strong.ledger().slot;
-            let group = shard.strong.log.group.as_ref().filter(|_| shard.follows());
+            let group = shard.strong.log.group().filter(|_| shard.follows());
             group.is_some_and(|group| group.orders(slot).all(|voters| voters.len() == 3))
         };
         [2, 3].iter().all(votes_of_three)

@@ -10,7 +10,7 @@ use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::shard::recovery::Recovery;
 use crate::protocol::strong::group::Purpose;
-use crate::protocol::strong::{CUT_BYTES, RECORDS_BYTES_MAX};
+use crate::protocol::strong::log::{CUT_BYTES, RECORDS_BYTES_MAX};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::message::Message;
@@ -116,15 +116,14 @@ fn who_votes_no_longer_is_needed_until_the_others_have_come_past_its_slots() {
     cluster.until("three to vote", |cluster| votes(cluster) == 3);
     let shard = cluster.shards[0].as_mut().unwrap();
     let strong = &mut shard.strong;
-    let group = strong.log.group.as_ref().unwrap();
+    let group = strong.log.group().unwrap();
     let (own, since) = (group.voter(), group.since(strong.standing.ledger.slot));
     assert!(since > 0);
     let others: Vec<Voter> =
         strong.standing.ledger.seats.keys().copied().filter(|voter| *voter != own).collect();
     for (applied, wanted) in [([since - 1; 2], 0), ([since - 1, since], 3), ([since; 2], 3)] {
         for (voter, applied) in others.iter().zip(applied) {
-            cluster.shards[0].as_mut().unwrap().strong.log.heard.get_mut(voter).unwrap().1 =
-                applied;
+            cluster.shards[0].as_mut().unwrap().strong.log.set_applied(*voter, applied);
         }
         assert_eq!(votes(&cluster), wanted, "{applied:?}");
     }
@@ -141,7 +140,7 @@ fn the_seat_of_who_stays_away_goes_to_another() {
         cluster.start(new);
         cluster.until("somebody else to vote", |cluster| {
             let shard = cluster.shard(new);
-            shard.follows() && shard.hears_what_it_puts()
+            shard.follows() && shard.strong.log.hears_what_it_puts(&shard.strong.standing)
         });
         cluster.write(new, "k", &new.to_string());
     }
@@ -291,13 +290,14 @@ fn the_records_of_a_voter_that_does_not_follow_are_bounded() {
         _ => Passing::Arrives,
     });
     let mut output = Output::default();
-    cluster.shards[2].as_mut().unwrap().stop_following(&mut output);
+    let shard = cluster.shards[2].as_mut().unwrap();
+    shard.strong.log.stop_following(&shard.state, &mut shard.strong.standing, &mut output);
     cluster.disks[2].push(output.append.records);
     let value = "v".repeat(500_000);
     let mut most = 0;
     for number in 0..120 {
         cluster.write(number % 2, &format!("k{}", number % 7), &value);
-        let group = cluster.shard(2).strong.log.group.as_ref().unwrap();
+        let group = cluster.shard(2).strong.log.group().unwrap();
         most = most.max(group.records_bytes());
     }
     assert!(most > CUT_BYTES && most < RECORDS_BYTES_MAX + (4 << 20), "{most} bytes");
@@ -317,7 +317,7 @@ fn the_records_of_the_log_are_exported_in_pieces() {
         cluster.write(0, &format!("k{number}"), &"v".repeat(200_000));
     }
     let shard = cluster.shard(1);
-    let (number, records) = shard.strong.log.group.as_ref().unwrap().records();
+    let (number, records) = shard.strong.log.group().unwrap().records();
     let mut append = Append::default();
     shard.export_life(&mut append);
     shard.export_head(&mut append);
@@ -332,7 +332,7 @@ fn the_records_of_the_log_are_exported_in_pieces() {
         let journal = journal.iter().map(Vec::as_slice);
         pieces.iter().copied().chain(journal).for_each(|piece| recovery.apply(piece).unwrap());
         let (risen, _) = recovery.into_shard(config, 9);
-        let (risen_number, risen_records) = &risen.strong.log.recovered;
+        let (risen_number, risen_records) = &risen.strong.log.records();
         assert_eq!((*risen_number, &risen_records[..]), (number, records));
     }
 }
@@ -367,7 +367,7 @@ fn a_checkpoint_of_very_many_bytes_replaces_what_was_before_as_a_whole_or_not_at
     let recovered = |pieces| {
         let mut recovery = Recovery::new(1);
         cluster.disks[at][..pieces].iter().for_each(|piece| recovery.apply(piece).unwrap());
-        recovery.into_shard(cluster.shard(at).config().clone(), 9).0.strong.log.recovered
+        recovery.into_shard(cluster.shard(at).config().clone(), 9).0.strong.log.records()
     };
     let (before, after) = (recovered(unit.start), recovered(unit.end));
     assert!(after.0 > before.0 && !after.1.starts_with(&before.1));

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
+use super::Log;
 use crate::protocol::model::time::Time;
-use crate::protocol::shard::Shard;
 
 /// From how many bytes on a message is large: smaller ones take a fraction of the shortest time that the log waits.
 const LARGE_BYTES: usize = 256 << 10;
@@ -24,34 +24,34 @@ const BETWEEN: Duration = Duration::from_millis(500);
 
 /// Until when the log's timers stand still.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Still {
+pub(super) struct Still {
     /// Since when nothing has been decided.
     since: Time,
     until: Time,
 }
 
-impl Shard {
+impl Log {
     /// A message of the log is sent or has come.
-    pub(crate) fn see_message(&mut self, now: Time, bytes: usize) {
+    pub(super) fn see_message(&mut self, now: Time, bytes: usize) {
         if bytes <= LARGE_BYTES {
             return;
         }
-        self.strong.log.still.take_if(|still| still.until + BETWEEN <= now);
-        let still = self.strong.log.still.get_or_insert(Still { since: now, until: now });
+        self.still.take_if(|still| still.until + BETWEEN <= now);
+        let still = self.still.get_or_insert(Still { since: now, until: now });
         let until = now + TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
         still.until = still.until.max(until.min(still.since + STILL_MAX));
     }
 
     /// The log has decided something.
-    pub(crate) fn see_decision(&mut self, now: Time) {
-        if let Some(still) = &mut self.strong.log.still {
+    pub(super) fn see_decision(&mut self, now: Time) {
+        if let Some(still) = &mut self.still {
             still.since = now;
         }
     }
 
     /// When the clock matters next to the log.
-    pub(crate) fn log_deadline(&self) -> Option<Time> {
-        let deadline = self.strong.log.group.as_ref()?.deadline()?;
-        Some(self.strong.log.still.map_or(deadline, |still| deadline.max(still.until)))
+    pub(super) fn consensus_deadline(&self) -> Option<Time> {
+        let deadline = self.group()?.deadline()?;
+        Some(self.still.map_or(deadline, |still| deadline.max(still.until)))
     }
 }

@@ -1,12 +1,17 @@
 //! What a member can say about the log and the mode.
 
-use super::{Group, Posture, RECORDS_BYTES_MAX, Voter};
+use super::Log;
+use super::driving::RECORDS_BYTES_MAX;
 use crate::protocol::command::operation::Mode;
+use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::WallTime;
-use crate::protocol::shard::Shard;
+use crate::protocol::state::Replicated;
 use crate::protocol::store::Fingerprint;
+use crate::protocol::strong::group::Group;
+use crate::protocol::strong::{Posture, Voter};
+use crate::protocol::wire::standing::Standing;
 
 /// One voter, as seen from a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -60,94 +65,92 @@ pub struct StrongStatus {
     pub orphans: usize,
 }
 
-impl Shard {
+impl Log {
     /// How far this voter has applied the log of a strong epoch, and the fingerprint of clients' cells
     /// then, but for keys that are over by the log's time: it is the same at every voter.
-    pub fn log_point(&self) -> Option<(Epoch, u64, Fingerprint)> {
-        let ledger = self.strong.ledger();
-        let counts = self.follows() && ledger.mode() == Mode::Strong;
-        let fingerprint = || self.state.store.clients_fingerprint_at(ledger.wall);
+    pub(crate) fn point(
+        &self,
+        state: &Replicated,
+        standing: &Standing,
+    ) -> Option<(Epoch, u64, Fingerprint)> {
+        let ledger = &standing.ledger;
+        let counts = self.follows(standing) && ledger.mode() == Mode::Strong;
+        let fingerprint = || state.store.clients_fingerprint_at(ledger.wall);
         counts.then(|| (ledger.epoch, ledger.slot, fingerprint()))
     }
 
-    /// Whether a log writes for clients in this epoch.
-    pub(crate) fn has_log(&self) -> bool {
-        self.strong.standing.has_log()
-    }
-
     /// The time that the log has come to, if it writes in this epoch and this voter applies it.
-    pub(crate) fn log_wall(&self) -> Option<WallTime> {
-        (self.has_log() && self.follows()).then(|| self.strong.ledger().wall)
-    }
-
-    /// Whether a member votes.
-    pub(crate) fn votes(&self, node: NodeId) -> bool {
-        self.strong.ledger().seat_of(node).is_some()
+    pub(crate) fn wall(&self, standing: &Standing) -> Option<WallTime> {
+        (standing.has_log() && self.follows(standing)).then(|| standing.ledger.wall)
     }
 
     /// Whether so many voters with other cells show that it is this member that is damaged: more than half of them, or
     /// all others if it waits for the state of one. If it cannot wait any longer, as it can keep no more of the log,
     /// those will do that can be reached.
-    pub(crate) fn are_against(&self, count: usize) -> bool {
-        let seats = &self.strong.ledger().seats;
+    pub(crate) fn are_against(
+        &self,
+        state: &Replicated,
+        peers: &Peers,
+        standing: &Standing,
+        count: usize,
+    ) -> bool {
+        let seats = &standing.ledger.seats;
         if count * 2 > seats.len() {
             return true;
         }
         let is_full = |group: &Group| group.records_bytes() > RECORDS_BYTES_MAX;
-        let is_full = self.strong.log.group.as_ref().is_some_and(is_full);
-        let counts = |node: &&NodeId| !is_full || self.gossip.peers().live(**node).is_some();
-        let others = seats.values().filter(|node| **node != self.state.config.node).filter(counts);
-        self.votes(self.state.config.node) && !self.follows() && count >= others.count()
+        let is_full = self.group().is_some_and(is_full);
+        let counts = |node: &&NodeId| !is_full || peers.live(**node).is_some();
+        let others = seats.values().filter(|node| **node != state.config.node).filter(counts);
+        standing.ledger.seat_of(state.config.node).is_some()
+            && !self.follows(standing)
+            && count >= others.count()
     }
 
-    /// Whether this member has promised to write nothing more in the present epoch.
-    pub(crate) fn is_fenced(&self) -> bool {
-        self.strong.standing.fenced > self.state.epoch
-    }
-
-    /// How the log and the mode stand here.
-    pub fn strong_status(&self) -> StrongStatus {
-        let standing = &self.strong.standing;
+    /// The voters as this member sees them.
+    pub(crate) fn voter_statuses(
+        &self,
+        state: &Replicated,
+        peers: &Peers,
+        standing: &Standing,
+    ) -> Vec<VoterStatus> {
         let ledger = &standing.ledger;
-        let group = self.strong.log.group.as_ref();
         let votes = |group: &Group, voter| {
             group.orders(ledger.slot).next().is_some_and(|voters| voters.contains(voter))
         };
         let voters = ledger.seats.iter().map(|(voter, node)| VoterStatus {
             voter: *voter,
             node: *node,
-            up: *node == self.state.config.node || self.gossip.peers().live(*node).is_some(),
-            joins: group.is_some_and(|group| !votes(group, voter)),
+            up: *node == state.config.node || peers.live(*node).is_some(),
+            joins: self.group().is_some_and(|group| !votes(group, voter)),
             applied: match Some(*voter) == standing.voter {
                 true => Some(ledger.slot),
-                false => self.strong.log.heard.get(voter).map(|(_, applied)| *applied),
+                false => self.heard(*voter).map(|(_, applied)| applied),
             },
         });
-        let only = || ledger.seats.keys().next().copied().filter(|_| ledger.seats.len() == 1);
-        let primary =
-            group.and_then(super::Group::primary).or(self.strong.log.primary).or_else(only);
-        let heard = self.strong.log.heard.values().map(|(_, applied)| *applied).max().unwrap_or(0);
-        let opened = ledger.opened.as_ref();
-        let of_log = opened.and_then(|opened| self.state.vector.origin(opened.origin));
-        StrongStatus {
-            mode: self.mode(),
-            epoch: ledger.epoch.0,
-            posture: self.posture(),
-            switching: self.is_switching(),
-            waiting_for: self.waits_for(),
-            is_awaited: self.is_awaited(),
-            missing_to_start: self.missing_to_start(),
-            primary: primary.and_then(|primary| self.node_of(primary)),
-            voters: voters.collect(),
-            voter: standing.voter,
-            following: standing.following,
-            applied: self.follows().then_some(ledger.slot),
-            committed: group.map_or(heard.max(ledger.slot), super::Group::committed),
-            // Who does not vote hears of the writes before it hears how many there are.
-            written: opened
-                .map_or(0, |opened| opened.count.max(of_log.map_or(0, |cells| cells.last()))),
-            held: of_log.map_or(0, |cells| cells.dense()),
-            orphans: self.strong.orphans.count(),
-        }
+        voters.collect()
+    }
+
+    /// The node of the primary, as far as this member knows.
+    pub(crate) fn primary_node(&self, standing: &Standing) -> Option<NodeId> {
+        let seats = &standing.ledger.seats;
+        let only = || seats.keys().next().copied().filter(|_| seats.len() == 1);
+        standing
+            .node_of(self.group().and_then(Group::primary).or(self.progress.primary).or_else(only)?)
+    }
+
+    /// How many slots this member knows to be decided.
+    pub(crate) fn committed(&self, standing: &Standing) -> u64 {
+        let heard = self.progress.heard.values().map(|(_, applied)| *applied).max().unwrap_or(0);
+        self.group().map_or(heard.max(standing.ledger.slot), Group::committed)
+    }
+
+    /// How many cells the log has written, and how many of them are held here without a gap.
+    pub(crate) fn cell_counts(state: &Replicated, standing: &Standing) -> (u64, u64) {
+        let Some(opened) = &standing.ledger.opened else { return (0, 0) };
+        let cells = state.vector.origin(opened.origin);
+        let (last, held) = cells.map_or((0, 0), |cells| (cells.last(), cells.dense()));
+        // Who does not vote hears of the writes before it hears how many there are.
+        (opened.count.max(last), held)
     }
 }

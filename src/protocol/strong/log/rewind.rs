@@ -12,18 +12,20 @@
 
 use std::time::Duration;
 
-use super::Posture;
+use super::Log;
 use super::clock::{STEP_MILLISECONDS_MIN, extrapolate};
 use crate::protocol::command::operation::Mode;
+use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::model::cell::{CellWrite, Content, Field, Seen};
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::Lamport;
 use crate::protocol::model::time::{Time, WallTime};
-use crate::protocol::shard::Shard;
+use crate::protocol::state::Replicated;
 use crate::protocol::store::index::Slot;
-use crate::protocol::wire::boundary::Output;
+use crate::protocol::strong::Posture;
 use crate::protocol::wire::ledger::{Entry, Rewind};
 use crate::protocol::wire::notice::Notice;
+use crate::protocol::wire::standing::Standing;
 
 /// How long the log must be ahead before a rewind, so that a delayed message cannot cause one.
 const CONFIRMATION: Duration = Duration::from_secs(2);
@@ -34,7 +36,7 @@ const CONFIRMATION_MAX: Duration = Duration::from_secs(600);
 
 /// What one voter has seen of the log's time.
 #[derive(Debug, Default)]
-pub(crate) struct LogTime {
+pub(super) struct LogTime {
     /// A recent time of the log, and when it was seen.
     anchor: Option<(WallTime, Time)>,
     /// The log's counter when its time last jumped forward, or was first seen.
@@ -47,19 +49,19 @@ pub(crate) struct LogTime {
 
 impl LogTime {
     /// The log's time if it had kept running.
-    pub(crate) fn running(&self, now: Time) -> Option<WallTime> {
+    pub(super) fn running(&self, now: Time) -> Option<WallTime> {
         self.anchor.map(|anchor| extrapolate(anchor, now))
     }
 
-    pub(crate) fn is_ahead(&self) -> bool {
+    pub(super) fn is_ahead(&self) -> bool {
         self.ahead_since.is_some()
     }
 }
 
-impl Shard {
+impl Log {
     /// Moves the log's time forward to `wall`, if that is later.
-    pub(crate) fn advance_log_time(&mut self, now: Time, wall: WallTime) {
-        let (ledger, time) = (&mut self.strong.standing.ledger, &mut self.strong.log.log_time);
+    pub(super) fn advance_log_time(&mut self, standing: &mut Standing, now: Time, wall: WallTime) {
+        let (ledger, time) = (&mut standing.ledger, &mut self.log_time);
         if wall <= ledger.wall && time.anchor.is_some() {
             return;
         }
@@ -77,51 +79,65 @@ impl Shard {
         }
     }
 
-    /// Proposes a rewind if the log has stayed ahead of the clocks.
-    pub(crate) fn look_at_log_time(&mut self, now: Time, output: &mut Output) {
-        let Some(to) = self.clocks_behind_log(now).filter(|_| self.posture() == Posture::Log)
+    /// Proposes a rewind if the log has stayed ahead of the clocks. When it first is, returns the time for an
+    /// entry that does nothing.
+    pub(crate) fn poll_time(
+        &mut self,
+        state: &Replicated,
+        roster: &Roster,
+        standing: &mut Standing,
+        now: Time,
+        posture: Posture,
+    ) -> Option<WallTime> {
+        let Some(to) =
+            self.clocks_behind_log(state, standing, now).filter(|_| posture == Posture::Log)
         else {
-            self.strong.log.log_time.ahead_since = None;
-            return;
+            self.log_time.ahead_since = None;
+            return None;
         };
-        self.advance_log_time(now, to);
-        let time = &self.strong.log.log_time;
+        self.advance_log_time(standing, now, to);
+        let time = &self.log_time;
         let (Some(ahead_since), Some(from)) = (time.ahead_since, time.running(now)) else {
-            self.strong.log.log_time.ahead_since = Some(now);
+            self.log_time.ahead_since = Some(now);
             // The voters report their clocks again when they have applied it.
-            return self.propose_time(now, to, output);
+            return Some(to);
         };
         let steady_for = time.steady_at.map_or(Duration::ZERO, |at| ahead_since.since(at));
         let confirmation = steady_for.clamp(CONFIRMATION, CONFIRMATION_MAX);
-        if now.since(ahead_since) >= confirmation && self.roster.purgeable_until(&self.state) <= to
-        {
-            let ledger = self.strong.ledger();
+        if now.since(ahead_since) >= confirmation && roster.purgeable_until(state) <= to {
+            let ledger = &standing.ledger;
             let (epoch, rewinds, since) = (ledger.epoch, ledger.rewinds, time.steady_since);
-            self.strong.log.log_time.ahead_since = Some(now);
-            self.strong.log.log_time.steady_at = None;
-            self.strong
-                .log
-                .propose_entry(now, &Entry::Rewind(Rewind { epoch, rewinds, from, to, since }));
+            self.log_time.ahead_since = Some(now);
+            self.log_time.steady_at = None;
+            self.propose_entry(now, &Entry::Rewind(Rewind { epoch, rewinds, from, to, since }));
         }
+        None
     }
 
-    pub(crate) fn apply_rewind(&mut self, now: Time, rewind: Rewind, output: &mut Output) {
-        let ledger = &mut self.strong.standing.ledger;
+    /// Sets the log's time back. Returns the cells to write, and a notice for the operator.
+    pub(crate) fn rewind(
+        &mut self,
+        state: &Replicated,
+        standing: &mut Standing,
+        now: Time,
+        rewind: Rewind,
+    ) -> Option<(Vec<CellWrite>, Notice)> {
+        let ledger = &mut standing.ledger;
         if (ledger.mode(), ledger.epoch, ledger.rewinds)
             != (Mode::Strong, rewind.epoch, rewind.rewinds)
         {
-            return;
+            return None;
         }
         let step = rewind.from.0.saturating_sub(rewind.to.0);
         let old = ledger.wall.max(rewind.from);
         let new = WallTime(old.0 - step);
         (ledger.wall, ledger.rewinds) = (new, ledger.rewinds.wrapping_add(1));
-        self.strong.log.changed = true;
-        self.strong.log.log_time = LogTime::default();
-        self.strong.log.clocks.cap(now, new);
+        self.applier.changed = true;
+        self.log_time = LogTime::default();
+        self.clocks.cap(now, new);
         let adjust = |(deadline, slot): (u64, Slot)| {
-            let key = self.state.store.key_at(slot)?;
-            let stamp = self.state.store.deadline_stamp(&key)?;
+            let key = state.store.key_at(slot)?;
+            let stamp = state.store.deadline_stamp(&key)?;
             let (field, content) = if deadline <= old.0 {
                 (Field::whole_key(), Content::Tombstone)
             } else if (stamp.epoch, stamp.lamport) > (rewind.epoch, rewind.since) {
@@ -131,18 +147,15 @@ impl Shard {
             };
             Some(CellWrite { key, field, content, seen: Seen::default() })
         };
-        let later =
-            self.state.store.ended_from((new.0.saturating_add(1), Slot(0)), WallTime(u64::MAX));
+        let later = state.store.ended_from((new.0.saturating_add(1), Slot(0)), WallTime(u64::MAX));
         let mut cells: Vec<_> = later.filter_map(adjust).collect();
         // The store's order differs between voters.
         cells.sort_unstable_by(|one, other| one.key.cmp(&other.key));
-        for cell in cells {
-            self.write_log([cell], output);
-        }
-        self.state.notify(Notice::Warning(format!(
+        let notice = Notice::Warning(format!(
             "the clocks of most voters were set back by {:.1} s: the replicated log follows them, \
              and keys that had expired stay deleted",
             Duration::from_millis(step).as_secs_f64()
-        )));
+        ));
+        Some((cells, notice))
     }
 }

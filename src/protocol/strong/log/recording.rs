@@ -6,57 +6,15 @@
 
 use bytes::Bytes;
 
-use super::group::Group;
-use crate::protocol::shard::Shard;
+use super::Log;
+use crate::protocol::state::Replicated;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::record::Append;
+use crate::protocol::wire::standing::Standing;
 
 /// About how many bytes of the log's records are put into one record here: one of the log's may be much
 /// longer, with three entries in it.
 const PART_BYTES: usize = 1 << 20;
-
-impl Shard {
-    /// Records the standing.
-    pub(crate) fn record_standing(&self, output: &mut Output) {
-        self.state.record_standing(&self.strong.standing, output);
-    }
-
-    /// Records how far the ledger has come.
-    pub(crate) fn record_applied(&self, output: &mut Output) {
-        if self.state.keeps_records() {
-            output.append.applied(self.strong.standing.applied());
-        }
-    }
-
-    /// Records what the log wants durable, as one unit: a checkpoint has what all slots under way hold, and
-    /// may be more than the journal takes in one piece, but half of one must not replace what was before.
-    pub(crate) fn record_group(
-        &self,
-        number: u64,
-        replace: bool,
-        records: &[Bytes],
-        output: &mut Output,
-    ) {
-        let parts = parts(records);
-        let before = number - parts.len() as u64;
-        output.append.hold();
-        for (at, part) in (1..).zip(parts) {
-            output.append.go_on();
-            output.append.group(before + at, replace && at == 1, part);
-        }
-        output.append.release();
-    }
-
-    /// Records what is known of the log and the mode, for a snapshot, but for the orphans; answers the log's
-    /// own records of this moment, to be added to it later.
-    pub fn export_strong(&self, append: &mut Append) -> LogRecords {
-        append.standing(&self.strong.standing);
-        let group = self.strong.log.group.as_ref().map(Group::records);
-        let (number, records): (u64, &[Bytes]) =
-            group.unwrap_or((self.strong.log.recovered.0, &self.strong.log.recovered.1));
-        LogRecords { number, records: records.to_vec() }
-    }
-}
 
 /// The log's own records, shared with the shard: there may be very many bytes of them.
 #[derive(Debug)]
@@ -99,4 +57,34 @@ pub(crate) fn parts(records: &[Bytes]) -> Vec<&[Bytes]> {
     }
     parts.push(&records[first..]);
     parts
+}
+
+impl Log {
+    /// Records how far the ledger has come.
+    pub(super) fn record_applied(state: &Replicated, standing: &Standing, output: &mut Output) {
+        if state.keeps_records() {
+            output.append.applied(standing.applied());
+        }
+    }
+
+    /// Records what the log wants durable, as one unit: a checkpoint has what all slots under way hold, and
+    /// may be more than the journal takes in one piece, but half of one must not replace what was before.
+    pub(super) fn record_group(number: u64, replace: bool, records: &[Bytes], output: &mut Output) {
+        let parts = parts(records);
+        let before = number - parts.len() as u64;
+        output.append.hold();
+        for (at, part) in (1..).zip(parts) {
+            output.append.go_on();
+            output.append.group(before + at, replace && at == 1, part);
+        }
+        output.append.release();
+    }
+
+    /// Records what is known of the log and the mode, for a snapshot, but for the orphans; answers the log's
+    /// own records of this moment, to be added to it later.
+    pub(crate) fn export(&self, standing: &Standing, append: &mut Append) -> LogRecords {
+        append.standing(standing);
+        let (number, records) = self.role.records();
+        LogRecords { number, records: records.to_vec() }
+    }
 }

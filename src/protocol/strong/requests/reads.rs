@@ -17,12 +17,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::requests::{PATIENCE, Waiting};
+use super::{PATIENCE, RequestContext, Requests, Waiting};
 use crate::protocol::command::operation;
 use crate::protocol::command::operation::{Answer, Moment, Operation, Refused as Declined};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
-use crate::protocol::shard::Shard;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::outcome::Outcome;
@@ -33,7 +32,7 @@ const ASK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A question that is under way, and the reads that wait for it.
 #[derive(Debug)]
-pub(crate) struct Question {
+pub(super) struct Question {
     number: u64,
     /// The highest mark that was answered.
     mark: u64,
@@ -41,49 +40,61 @@ pub(crate) struct Question {
     /// When it was asked last.
     asked: Time,
     /// When the reads are refused.
-    pub(crate) deadline: Time,
-    pub(crate) reads: Waiting,
+    pub(super) deadline: Time,
+    pub(super) reads: Waiting,
 }
 
-impl Shard {
+impl Requests {
     /// Asks on behalf of the reads that have gathered; what comes until all of them are answered gathers for the
     /// next question.
-    pub(crate) fn ask_marks(&mut self, now: Time, output: &mut Output) {
-        let requests = &mut self.strong.requests;
-        if requests.question.is_some() || requests.reads.is_empty() {
+    pub(super) fn ask_marks(
+        &mut self,
+        cx: &mut RequestContext<'_>,
+        now: Time,
+        output: &mut Output,
+    ) {
+        if self.question.is_some() || self.reads.is_empty() {
             return;
         }
-        let reads = std::mem::take(&mut requests.reads);
-        let Some(group) = &self.strong.log.group else {
+        let reads = std::mem::take(&mut self.reads);
+        let Some(group) = cx.log.group() else {
             // It votes no longer.
             return reads
                 .into_iter()
                 .for_each(|(asker, call)| self.send_elsewhere(asker, call, output));
         };
         let (mark, answered) = (group.mark(), BTreeSet::from([group.voter()]));
-        let number = self.state.rng.u64(..);
+        let number = cx.state.rng.u64(..);
         let deadline = now + PATIENCE;
         let question = Question { number, mark, answered, asked: now, deadline, reads };
-        self.strong.requests.question = Some(question);
-        self.ask_voters(now, output);
-        self.settle_question(output);
+        self.question = Some(question);
+        self.ask_voters(cx, now, output);
+        self.settle_question(cx, output);
     }
 
     /// Asks those that have not answered for some time.
-    pub(crate) fn ask_marks_again(&mut self, now: Time, output: &mut Output) {
-        let question = &self.strong.requests.question;
-        let interval = ASK_INTERVAL + self.gossip.peers().slack.times(1, now) / 2;
+    pub(crate) fn ask_marks_again(
+        &mut self,
+        cx: &mut RequestContext<'_>,
+        now: Time,
+        output: &mut Output,
+    ) {
+        let question = &self.question;
+        let interval = ASK_INTERVAL + cx.peers.slack.times(1, now) / 2;
         if question.as_ref().is_some_and(|it| now.since(it.asked) >= interval) {
-            self.ask_voters(now, output);
+            self.ask_voters(cx, now, output);
         }
     }
 
     /// Asks all voters that have not answered.
-    pub(crate) fn ask_voters(&mut self, now: Time, output: &mut Output) {
-        let applied = self.strong.ledger().slot;
-        let (Some(question), Some(group)) =
-            (&mut self.strong.requests.question, &self.strong.log.group)
-        else {
+    pub(crate) fn ask_voters(
+        &mut self,
+        cx: &mut RequestContext<'_>,
+        now: Time,
+        output: &mut Output,
+    ) {
+        let applied = cx.standing.ledger.slot;
+        let (Some(question), Some(group)) = (&mut self.question, cx.log.group()) else {
             return;
         };
         question.asked = now;
@@ -91,60 +102,43 @@ impl Shard {
         let voters: BTreeSet<Voter> = group.orders(applied).flatten().copied().collect();
         let silent: Vec<Voter> = voters.difference(&question.answered).copied().collect();
         for voter in silent {
-            if let Some(node) = self.node_of(voter) {
-                self.say(node, Word::Ask { to: voter, number }, output);
+            if let Some(node) = cx.standing.node_of(voter) {
+                cx.log.say(cx.state, node, Word::Ask { to: voter, number }, output);
             }
-        }
-    }
-
-    /// Answers a question.
-    pub(crate) fn tell_mark(
-        &mut self,
-        now: Time,
-        peer: NodeId,
-        to: Voter,
-        number: u64,
-        output: &mut Output,
-    ) {
-        if let Some(group) = self.strong.log.group.as_ref().filter(|group| group.voter() == to) {
-            let mark = group.mark();
-            self.strong.log.thrift.attend(now, peer);
-            self.say(peer, Word::Mark { from: to, number, mark }, output);
         }
     }
 
     pub(crate) fn receive_mark(
         &mut self,
+        cx: &mut RequestContext<'_>,
         peer: NodeId,
         from: Voter,
         (number, mark): (u64, u64),
         output: &mut Output,
     ) {
-        if self.node_of(from) != Some(peer) {
-            self.state.counters.messages_refused += 1;
+        if cx.standing.node_of(from) != Some(peer) {
+            cx.state.counters.messages_refused += 1;
             return;
         }
-        let question = self.strong.requests.question.as_mut();
+        let question = self.question.as_mut();
         if let Some(question) = question.filter(|question| question.number == number) {
             question.answered.insert(from);
             question.mark = question.mark.max(mark);
             // Whoever drives what is below may have failed.
-            self.hear_of_slots(mark);
-            self.settle_question(output);
+            cx.log.hear_of_slots(cx.standing, mark);
+            self.settle_question(cx, output);
         }
     }
 
     /// Answers the reads that wait for the question, once a majority has answered it and enough is applied.
-    pub(crate) fn settle_question(&mut self, output: &mut Output) {
-        let applied = self.strong.ledger().slot;
-        let (Some(question), Some(group)) =
-            (&self.strong.requests.question, &self.strong.log.group)
-        else {
+    pub(crate) fn settle_question(&mut self, cx: &mut RequestContext<'_>, output: &mut Output) {
+        let applied = cx.standing.ledger.slot;
+        let (Some(question), Some(group)) = (&self.question, cx.log.group()) else {
             return;
         };
         // Only then do the orders that the log tells hold for what is applied.
         let is_whole = group.decided() == applied;
-        if !is_whole || question.mark > applied || !self.follows() {
+        if !is_whole || question.mark > applied || !cx.log.follows(cx.standing) {
             return;
         }
         let is_majority = |voters: &[Voter]| {
@@ -154,18 +148,23 @@ impl Shard {
         if !group.orders(applied).all(is_majority) {
             return;
         }
-        if let Some(question) = self.strong.requests.question.take() {
-            self.answer_reads(question.reads, output);
+        if let Some(question) = self.question.take() {
+            self.answer_reads(cx, question.reads, output);
         }
     }
 
     /// Answers by what is here.
-    pub(crate) fn answer_reads(&mut self, reads: Waiting, output: &mut Output) {
-        let wall = self.strong.ledger().wall;
+    pub(super) fn answer_reads(
+        &mut self,
+        cx: &mut RequestContext<'_>,
+        reads: Waiting,
+        output: &mut Output,
+    ) {
+        let wall = cx.standing.ledger.wall;
         for (asker, call) in reads {
             let moment = Moment { wall, ..call.moment };
             let answer = match Operation::decode(&call.operation) {
-                Ok(operation) => operation::look(&self.state.store, &operation, moment),
+                Ok(operation) => operation::look(&cx.state.store, &operation, moment),
                 Err(_) => Answer::Refused(Declined::Syntax),
             };
             self.answer(asker, Outcome::Executed { answer, written: None }, output);

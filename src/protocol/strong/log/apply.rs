@@ -1,0 +1,366 @@
+//! Applying the log: every voter does the same, in the same order, to the same state.
+//!
+//! What an entry does depends on the entry, those before it in its slot, the ledger and the cells, and on
+//! nothing else. A voter that cannot decode all of a slot applies none of it and halts. The cells of a slot and
+//! the note that it was applied are recorded as one piece.
+
+use std::collections::VecDeque;
+use std::iter::Peekable;
+
+use bytes::Bytes;
+
+use super::Log;
+use super::rewind::LogTime;
+use crate::protocol::command::operation::{
+    Answer, Executed, Mode, Moment, Operation, Refused, execute,
+};
+use crate::protocol::lifecycle::roster::Roster;
+use crate::protocol::model::cell::{CellWrite, Cells, KEY_BYTES_MAX, VALUE_BYTES_MAX, Write};
+use crate::protocol::model::digest::Digest;
+use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
+use crate::protocol::model::time::Time;
+use crate::protocol::state::Replicated;
+use crate::protocol::store::Fingerprint;
+use crate::protocol::strong::restoring::Batch;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::{CallRef, Entry, Opened, Phase, log_origin};
+use crate::protocol::wire::standing::Standing;
+
+/// How many decided slots a voter that does not follow keeps until it can go on with them.
+const PENDING_SLOTS_MAX: usize = 4_096;
+
+/// And how many bytes of them.
+const PENDING_BYTES_MAX: usize = 64 << 20;
+
+/// How many bytes the operations of one slot may write before the rest waits for another one: a few dozen bytes
+/// can ask for a value of the longest kind, so an entry could ask for more than any memory. And what takes longer
+/// to write than clients wait has to be answered in parts.
+const SLOT_WRITES_BYTES_MAX: usize = 64 << 20;
+
+/// Whether a slot is being applied.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum Stage {
+    #[default]
+    Idle,
+    Applying,
+    /// The slot has changed the ledger, so all peers are greeted at its end.
+    Announcing,
+}
+
+/// What a voter holds of the base when a strong epoch opens.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Base {
+    Held,
+    Missing,
+    /// The same dots as the other voters, but other cells.
+    Differs,
+}
+
+/// What a call asks for.
+pub(crate) enum Action<'a> {
+    Operate(Operation<'a>),
+    Restore(Batch),
+}
+
+/// The slots that are being applied, or wait to be.
+#[derive(Debug, Default)]
+pub(super) struct Applier {
+    /// Slots that wait until this voter follows again.
+    pub(super) pending: VecDeque<(u64, Vec<Bytes>)>,
+    pub(super) pending_bytes: usize,
+    /// How many bytes the slot that is being applied has written so far.
+    pub(super) slot_bytes: usize,
+    pub(super) stage: Stage,
+    /// Whether the standing has changed and is to be recorded.
+    pub(super) changed: bool,
+}
+
+impl Log {
+    /// Takes a decided slot. Returns its entries if it is to be applied now.
+    pub(crate) fn commit(
+        &mut self,
+        standing: &Standing,
+        now: Time,
+        slot: u64,
+        entries: Vec<Bytes>,
+    ) -> Option<Vec<Bytes>> {
+        self.thrift.decide(now, slot);
+        let next = standing.ledger.slot;
+        if slot < next && self.applier.pending.is_empty() {
+            // A start hands out again what was applied before it.
+            return None;
+        }
+        if !self.follows(standing) || slot != next {
+            let bytes: usize = entries.iter().map(Bytes::len).sum();
+            if self.applier.pending.is_empty() {
+                self.applier.pending_bytes = 0;
+            }
+            if self.applier.pending.len() >= PENDING_SLOTS_MAX
+                || self.applier.pending_bytes > PENDING_BYTES_MAX
+            {
+                // It goes on from a later state of another voter.
+                self.applier.pending.clear();
+                self.applier.pending_bytes = 0;
+            }
+            self.applier.pending_bytes += bytes;
+            self.applier.pending.push_back((slot, entries));
+            return None;
+        }
+        Some(entries)
+    }
+
+    /// Takes the queued slot that is to be applied next. A gap ends following.
+    pub(crate) fn next_pending(
+        &mut self,
+        state: &Replicated,
+        standing: &mut Standing,
+        output: &mut Output,
+    ) -> Option<(u64, Vec<Bytes>)> {
+        while self.follows(standing) {
+            let next = standing.ledger.slot;
+            match self.applier.pending.pop_front() {
+                None => break,
+                Some((slot, _)) if slot < next => {}
+                Some((slot, entries)) if slot == next => return Some((slot, entries)),
+                Some(gap) => {
+                    self.applier.pending.push_front(gap);
+                    self.stop_following(state, standing, output);
+                }
+            }
+        }
+        None
+    }
+
+    /// Runs an operation, and returns its answer and the cells that it writes.
+    pub(crate) fn execute(
+        state: &Replicated,
+        operation: &Operation<'_>,
+        origin: Origin,
+        moment: Moment,
+    ) -> (Answer, Cells) {
+        let executed = execute(&state.store, operation, moment, Mode::Strong, origin.into());
+        let Executed { cells, answer, .. } = executed;
+        if let Some(cell) = cells.iter().find(|it| it.bytes() > VALUE_BYTES_MAX || !it.fits()) {
+            let is_named_too_long = cell.key.len() > KEY_BYTES_MAX;
+            let refused = if is_named_too_long { Refused::KeyTooLong } else { Refused::TooLong };
+            return (Answer::Refused(refused), Cells::new());
+        }
+        (answer, cells)
+    }
+
+    /// Stamps as many of the cells as fit into one write.
+    pub(crate) fn next_write(
+        &mut self,
+        state: &mut Replicated,
+        standing: &mut Standing,
+        cells: &mut Peekable<impl Iterator<Item = CellWrite>>,
+    ) -> Option<Write> {
+        let epoch = standing.ledger.epoch;
+        cells.peek()?;
+        let (mut some, mut bytes) = (Cells::new(), 0);
+        while let Some(cell) =
+            cells.next_if(|cell| bytes == 0 || bytes + cell.bytes() <= VALUE_BYTES_MAX)
+        {
+            bytes += cell.bytes();
+            some.push(cell);
+        }
+        self.applier.slot_bytes += bytes;
+        let opened = standing.ledger.opened.as_mut()?;
+        let seq = opened.count + 1;
+        opened.count += some.len() as u64;
+        let lamport = Lamport(opened.lamport.0.saturating_add(opened.count));
+        let stamp = Stamp { epoch, lamport, origin: opened.origin };
+        let write = Write::new(stamp, seq, some);
+        debug_assert!(write.is_well_formed(), "a write of the log is not well formed");
+        state.lamport = state.lamport.max(lamport);
+        state.counters.writes_log += 1;
+        Some(write)
+    }
+
+    /// Applies [`Entry::Prepare`]. Returns whether a switch has begun.
+    pub(crate) fn prepare(&mut self, standing: &mut Standing, epoch: Epoch, phase: Phase) -> bool {
+        let ledger = &mut standing.ledger;
+        let follows = ledger.epoch.0.checked_add(1) == Some(epoch.0);
+        if ledger.mode() != Mode::Eventual || !follows || ledger.phase != Phase::Settled {
+            return false;
+        }
+        ledger.phase = phase;
+        self.applier.changed = true;
+        true
+    }
+
+    /// Applies [`Entry::Open`]. If the epoch opens, returns what this voter holds and who is left out.
+    pub(crate) fn open(
+        &mut self,
+        state: &mut Replicated,
+        roster: &Roster,
+        standing: &mut Standing,
+        epoch: Epoch,
+        (base, lamport): (Digest, Lamport),
+        fingerprint: Fingerprint,
+    ) -> Option<(Base, Vec<(NodeId, u64)>)> {
+        let ledger = &standing.ledger;
+        let follows = ledger.epoch.0.checked_add(1) == Some(epoch.0);
+        let (Phase::Preparing { without, .. }, true) = (&ledger.phase, follows) else {
+            return None;
+        };
+        let without = without.clone();
+        let Some(charter) = &standing.charter else { return None };
+        let origin = log_origin(&charter.id, epoch);
+        let holds = state.vector.covers(&base.0) && !state.is_resyncing;
+        let opened = Opened { epoch, base, lamport, origin, count: 0 };
+        let held = match holds {
+            false => Base::Missing,
+            true if state.store.clients_fingerprint() != fingerprint => Base::Differs,
+            true => Base::Held,
+        };
+        state.lamport = state.lamport.max(lamport);
+        let ledger = &mut standing.ledger;
+        (ledger.epoch, ledger.phase) = (epoch, Phase::Settled);
+        ledger.opened = Some(opened);
+        // What was forgotten by then is over for the log as well. The time of the last strong epoch
+        // does not carry over: the clocks may have been set back since.
+        standing.ledger.wall = roster.purgeable_until(state);
+        self.log_time = LogTime::default();
+        Some((held, without))
+    }
+
+    /// The eventual epoch that begins if the switch to `epoch` is under way and is given up.
+    pub(crate) fn epoch_after_abort(standing: &Standing, epoch: Epoch) -> Option<Epoch> {
+        let ledger = &standing.ledger;
+        let follows = ledger.epoch.0.checked_add(1) == Some(epoch.0);
+        if !matches!(ledger.phase, Phase::Preparing { .. }) || !follows {
+            return None;
+        }
+        epoch.0.checked_add(1).map(Epoch)
+    }
+
+    /// Applies [`Entry::Relax`]. Returns whether an eventual epoch has begun.
+    pub(crate) fn relax(standing: &mut Standing, epoch: Epoch) -> bool {
+        let ledger = &mut standing.ledger;
+        if ledger.mode() != Mode::Strong || ledger.epoch.0.checked_add(1) != Some(epoch.0) {
+            return false;
+        }
+        ledger.epoch = epoch;
+        true
+    }
+
+    /// Whether an orphan is adopted; `None` outside a strong epoch.
+    pub(crate) fn adopts(
+        state: &Replicated,
+        standing: &Standing,
+        (stamp, dot): (Stamp, Dot),
+        cell: &CellWrite,
+    ) -> Option<bool> {
+        let ledger = &standing.ledger;
+        let (Mode::Strong, Some(opened)) = (ledger.mode(), &ledger.opened) else { return None };
+        let is_whole = cell.field.is_whole_key() && !cell.key.is_reserved();
+        let is_orphan = is_whole && !ledger.admits(stamp, dot) && stamp.epoch < opened.epoch;
+        let live = state.store.live_dots(&cell.key);
+        let knew = |there: &Dot| {
+            there.origin == dot.origin && there.seq < dot.seq || cell.seen.contains(*there)
+        };
+        // What has expired may have been forgotten by one voter and not by another.
+        let shows = state.store.reader().contains(&cell.key, ledger.wall);
+        Some(is_orphan && shows && live.iter().all(knew))
+    }
+
+    /// Decodes a slot and begins to apply it. Halts if any of it is unreadable.
+    pub(crate) fn begin_slot<'a>(
+        &mut self,
+        state: &mut Replicated,
+        standing: &mut Standing,
+        now: Time,
+        slot: u64,
+        entries: &'a [Bytes],
+        output: &mut Output,
+    ) -> Option<Vec<(Entry<'a>, Vec<Action<'a>>)>> {
+        let entries: Vec<_> = match entries.iter().map(|bytes| decode(bytes)).collect() {
+            Ok(entries) => entries,
+            Err(what) => {
+                self.halt(state, &format!("slot {slot} of the replicated log has {what}"));
+                return None;
+            }
+        };
+        output.append.hold();
+        self.applier.slot_bytes = 0;
+        self.applier.stage = Stage::Applying;
+        standing.ledger.slot = slot + 1;
+        self.see_decision(now);
+        Some(entries)
+    }
+
+    /// Records the end of a slot. Returns whether the ledger is to be announced to all peers.
+    pub(crate) fn end_slot(
+        &mut self,
+        state: &Replicated,
+        standing: &mut Standing,
+        slot: u64,
+        output: &mut Output,
+    ) -> bool {
+        if !self.follows(standing) {
+            // It could not be applied here: this voter goes on from another's state.
+            standing.ledger.slot = slot;
+        }
+        match std::mem::take(&mut self.applier.changed) {
+            true => state.record_standing(standing, output),
+            false => Self::record_applied(state, standing, output),
+        }
+        output.append.release();
+        std::mem::take(&mut self.applier.stage) == Stage::Announcing
+    }
+
+    /// Puts an announcement of the ledger off until the end of the slot. Returns false between slots.
+    pub(crate) fn defer_announcement(&mut self) -> bool {
+        let is_applying = self.applier.stage != Stage::Idle;
+        if is_applying {
+            self.applier.stage = Stage::Announcing;
+        }
+        is_applying
+    }
+
+    /// Whether the slot that is being applied may write more.
+    pub(crate) fn has_room_in_slot(&self) -> bool {
+        self.applier.slot_bytes <= SLOT_WRITES_BYTES_MAX
+    }
+
+    /// Names this process as a proposer.
+    pub(crate) fn life(&self) -> u64 {
+        self.life
+    }
+
+    /// Gives calls the log's time if they were timed before a rewind.
+    pub(crate) fn follow_rewinds(standing: &Standing, rewinds: u32, calls: &mut [CallRef<'_>]) {
+        let ledger = &standing.ledger;
+        if rewinds != ledger.rewinds {
+            calls.iter_mut().for_each(|call| call.moment.wall = ledger.wall);
+        }
+    }
+
+    /// Advances the log's time for a call. Returns the origin and the moment with which it runs, if an epoch is open.
+    pub(crate) fn begin_call(
+        &mut self,
+        state: &Replicated,
+        standing: &mut Standing,
+        moment: Moment,
+    ) -> Option<(Origin, Moment)> {
+        let origin = Self::origin(standing)?;
+        self.advance_log_time(standing, state.now(), moment.wall);
+        Some((origin, Moment { wall: standing.ledger.wall, ..moment }))
+    }
+}
+
+/// Decodes an entry and the operations of its calls, or says what is unreadable.
+fn decode(bytes: &[u8]) -> Result<(Entry<'_>, Vec<Action<'_>>), String> {
+    let entry = Entry::decode(bytes).ok_or("an entry that this version cannot decode")?;
+    let calls = if let Entry::Calls { calls, .. } = &entry { &calls[..] } else { &[] };
+    let actions = calls.iter().map(|call| match Batch::decode(call.operation) {
+        Some(batch) => Ok(Action::Restore(batch)),
+        None => Operation::decode(call.operation).map(Action::Operate),
+    });
+    match actions.collect() {
+        Ok(operations) => Ok((entry, operations)),
+        Err(error) => Err(format!("an operation that this version cannot decode ({error})")),
+    }
+}

@@ -1,0 +1,393 @@
+//! How a voter that lacks part of the log goes on from another voter's state.
+//!
+//! Such a voter does not *follow*: it takes the log's writes from anybody, as members do that do not
+//! vote. Once it lacks little, another voter sends it the rest in one piece, with the ledger and the
+//! state of the log of the same instant. From then on it holds exactly what that voter held there, and
+//! follows again.
+//!
+//! Where no voter follows any more nobody can send that, as when all of them have begun anew at once. Who
+//! then holds exactly what the log had written by the slot to which its ledger has come, and waits in vain,
+//! goes on from there by itself, and helps the others.
+//!
+//! What must stay true:
+//! - while it does not follow it applies nothing and answers nothing;
+//! - what it holds of the log must not be more than what it is sent: it would be ahead of the slot from
+//!   which it goes on. So nobody who has less answers;
+//! - a voter that follows drops the log's writes that others send, and does not take their word for
+//!   holding any.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::Log;
+use crate::protocol::gossip::delta::{Captured, Chunk, Outgoing};
+use crate::protocol::gossip::{Gossip, Peers};
+use crate::protocol::model::cell::Write;
+use crate::protocol::model::digest::{Digest, DigestHash};
+use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::stamp::{Dot, Epoch};
+use crate::protocol::model::time::Time;
+use crate::protocol::model::version::VersionVector;
+use crate::protocol::state::Replicated;
+use crate::protocol::store::Fingerprint;
+use crate::protocol::strong::{LOOK_INTERVAL, StrongEvent, Word};
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::Ledger;
+use crate::protocol::wire::message::{ExchangeId, RoundId};
+use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::word::Install;
+
+/// The most bytes of cells that are sent along with a voter's state: what is more goes ahead of it by
+/// rounds.
+const REST_BYTES_MAX: usize = 4 << 20;
+
+/// How long a voter waits for another's state before it looks whether its own will do.
+const STATE_PATIENCE: Duration = Duration::from_secs(2);
+
+/// What became of another voter's state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Installed {
+    Follows,
+    /// The two voters hold different cells under the same dots.
+    Differs,
+    Refused,
+}
+
+/// How this member gets and checks the state that the log goes on from.
+#[derive(Debug, Default)]
+pub(super) struct CatchUp {
+    /// When this voter last asked for another's state.
+    pub(super) asked_state: Option<Time>,
+    /// Since when this voter needs another's state.
+    pub(super) lags_since: Option<Time>,
+    /// Whether all that happened before the present epoch is here.
+    pub(super) ready: bool,
+    /// The strong epoch of which was looked whether all counts that is here.
+    pub(super) judged: Option<Epoch>,
+}
+
+impl Log {
+    /// The origin of the present epoch's log, if there is one or was one last.
+    pub(super) fn origin(standing: &Standing) -> Option<Origin> {
+        standing.ledger.opened.as_ref().map(|opened| opened.origin)
+    }
+
+    /// This voter cannot apply what comes next: it has to go on from another's state.
+    pub(crate) fn stop_following(
+        &mut self,
+        state: &Replicated,
+        standing: &mut Standing,
+        output: &mut Output,
+    ) {
+        if !std::mem::take(&mut standing.following) {
+            return;
+        }
+        self.applier.changed = true;
+        state.record_standing(standing, output);
+        output.tell_strong(StrongEvent::Lagging);
+    }
+
+    /// Takes out of what a peer sends what does not count in this epoch, and what a voter takes from the
+    /// log only.
+    pub(crate) fn sift(standing: &Standing, writes: &mut Vec<Write>) {
+        let ledger = &standing.ledger;
+        if ledger.opened.is_none() {
+            return;
+        }
+        let log = Self::origin(standing).filter(|_| Self::is_bound(standing));
+        let counts = |write: &Write| {
+            let is_own = || write.cells.iter().all(|cell| cell.key.is_reserved());
+            ledger.admits(write.stamp, write.dot()) || is_own()
+        };
+        writes.retain(|write| Some(write.stamp.origin) != log && counts(write));
+    }
+
+    /// Takes out of a peer's vector what a voter knows from the log only.
+    pub(crate) fn sift_captured(
+        &mut self,
+        state: &Replicated,
+        standing: &Standing,
+        captured: &mut Captured,
+    ) {
+        if Self::is_bound(standing)
+            && let Some(log) = Self::origin(standing)
+        {
+            let held = |vector: &VersionVector| vector.origin(log).map_or(0, |it| it.last());
+            if held(&captured.vector) > held(&state.vector) {
+                self.hear_of_slots(standing, standing.ledger.slot + 1);
+            }
+            captured.vector.forget(log);
+        }
+    }
+
+    /// Asks for another voter's state, if this one needs it. Returns true if it follows again with its own.
+    pub(crate) fn poll_state(
+        &mut self,
+        state: &mut Replicated,
+        gossip: &mut Gossip,
+        standing: &mut Standing,
+        now: Time,
+        output: &mut Output,
+    ) -> bool {
+        let holds_more = standing.left_out || state.is_resyncing;
+        // Without a seat the log would tell it nothing more, and it would take itself for up to date.
+        let sits = standing.sits(&standing.ledger);
+        if self.group().is_none() || standing.following || holds_more || !sits {
+            self.catch_up.lags_since = None;
+            return false;
+        }
+        if standing.ledger.opened.is_none()
+            && standing.ledger.slot == 0
+            && is_alone_in_group(state, standing)
+        {
+            return false;
+        }
+        let since = *self.catch_up.lags_since.get_or_insert(now);
+        let patience = STATE_PATIENCE + gossip.peers().slack.times(2, now);
+        if now.since(since) >= patience && self.holds_its_slot(state, standing) {
+            self.catch_up.lags_since = None;
+            self.follow_again(state, standing, output);
+            return true;
+        }
+        let others = standing.ledger.seats.values().copied();
+        let others: Vec<_> = others
+            .filter(|node| *node != state.config.node)
+            .filter(|node| gossip.peers().live(*node).is_some_and(|it| it.takes && !it.filling))
+            .collect();
+        let Some(donor) = state.rng.choice(others) else { return false };
+        let waits = gossip.is_receiving_from(donor);
+        let asked = self.catch_up.asked_state.is_some_and(|at| now.since(at) < LOOK_INTERVAL);
+        if asked {
+            return false;
+        }
+        self.catch_up.asked_state = Some(now);
+        if !waits {
+            gossip.open_round(state, now, donor, output);
+        }
+        let held = Digest(state.vector.to_send());
+        self.say(state, donor, Word::Catch { held }, output);
+        false
+    }
+
+    /// Whether the cells are what the log and its base had made of them by the slot that the ledger names, and
+    /// the slots after it are at hand or still to come.
+    fn holds_its_slot(&self, state: &Replicated, standing: &Standing) -> bool {
+        let Ledger { opened, slot, .. } = &standing.ledger;
+        let is_exact = opened.as_ref().is_none_or(|opened| {
+            let log = state.vector.origin(opened.origin);
+            let held = log.map_or((0, 0), |log| (log.dense(), log.last()));
+            // A ledger that names no slot is one whose slots were forgotten.
+            let is_known = *slot > 0;
+            is_known && held == (opened.count, opened.count) && state.vector.covers(&opened.base.0)
+        });
+        is_exact && self.can_go_on_at(*slot)
+    }
+
+    /// Whether the log brings `slot` next, or has brought it.
+    fn can_go_on_at(&self, slot: u64) -> bool {
+        let decided = self.group().map(|group| group.decided());
+        let next = self.applier.pending.iter().map(|(slot, _)| *slot).find(|it| *it >= slot);
+        decided.is_some_and(|decided| decided <= slot) || next == Some(slot)
+    }
+
+    /// Follows from now on, from the slot that the ledger names.
+    fn follow_again(&mut self, state: &Replicated, standing: &mut Standing, output: &mut Output) {
+        standing.following = true;
+        standing.see_own_seat();
+        self.catch_up.ready = false;
+        state.record_standing(standing, output);
+        let slot = standing.ledger.slot;
+        output.tell_strong(StrongEvent::CaughtUp { slot });
+    }
+
+    pub(crate) fn receive_catch(
+        &mut self,
+        state: &mut Replicated,
+        peers: &Peers,
+        standing: &Standing,
+        (peer, epoch): (NodeId, Epoch),
+        held: &VersionVector,
+        output: &mut Output,
+    ) {
+        let gives = peers.live(peer).is_some_and(|link| link.gives);
+        let ledger = &standing.ledger;
+        if !self.follows(standing)
+            || !gives
+            || epoch != ledger.epoch
+            || !self.applier.pending.is_empty()
+        {
+            return;
+        }
+        let Some(group) = self.group() else { return };
+        if group.decided() != ledger.slot {
+            return;
+        }
+        let count_of = |vector: &VersionVector| {
+            let log = Self::origin(standing);
+            log.and_then(|log| vector.origin(log)).map_or(0, |log| log.last())
+        };
+        if count_of(held) > count_of(&state.vector) {
+            return;
+        }
+        let captured =
+            Captured { vector: state.vector.to_send(), lamport: state.lamport, horizon: None };
+        let id = ExchangeId(0);
+        let exchange = Outgoing::new(RoundId(0), id, captured.clone(), held, Time::START);
+        let chunk = match exchange {
+            Some(mut exchange) => exchange.next_chunk(&state.store, REST_BYTES_MAX),
+            None => Some(Chunk {
+                exchange: id,
+                against: DigestHash::of(held),
+                number: 0,
+                writes: Vec::new(),
+                load: None,
+                captured: Some(captured),
+            }),
+        };
+        // More than one part: rounds bring it nearer first.
+        let Some(chunk) = chunk.filter(|chunk| chunk.captured.is_some()) else { return };
+        let fingerprint = self.point(state, standing).map(|(_, _, fingerprint)| fingerprint);
+        let install = Install { ledger: ledger.clone(), core: group.core(), chunk, fingerprint };
+        state.gave = true;
+        self.say(state, peer, Word::Install(Box::new(install)), output);
+    }
+
+    /// Looks whether all that happened before the present epoch is here by now.
+    pub(crate) fn settle_ready(&mut self, state: &Replicated, standing: &Standing) {
+        if !self.catch_up.ready {
+            self.catch_up.ready = standing.ledger.is_ready(&state.vector);
+        }
+    }
+
+    /// The cells that are here beyond what the last strong epoch began with and what its log has written.
+    /// Nearly all that a member holds is in the base, and is not looked at: it may be very much.
+    pub(crate) fn beyond_base(
+        state: &Replicated,
+        standing: &Standing,
+    ) -> impl Iterator<Item = Dot> {
+        let opened = standing.ledger.opened.as_ref();
+        let beyond = opened.map(|opened| {
+            let beyond = state.vector.minus(&opened.base.0);
+            beyond.into_iter().filter(|(origin, _)| *origin != opened.origin)
+        });
+        let ranges = beyond.into_iter().flatten().flat_map(|(origin, ranges)| {
+            ranges.into_iter().map(move |(first, last)| (origin, first, last))
+        });
+        let store = &state.store;
+        ranges.flat_map(move |(origin, first, last)| {
+            let next = move |from| {
+                let seq = store.next_seq(origin, from)?;
+                (seq <= last).then_some(seq)
+            };
+            let seqs = std::iter::successors(next(first), move |seq| next(seq.checked_add(1)?));
+            seqs.map(move |seq| Dot { origin, seq })
+        })
+    }
+
+    /// Whether this voter can go on from the state that `ledger` describes.
+    pub(crate) fn accepts_install(
+        &self,
+        state: &Replicated,
+        standing: &Standing,
+        epoch: Epoch,
+        ledger: &Ledger,
+    ) -> bool {
+        if self.group().is_none()
+            || standing.following
+            || standing.left_out
+            || state.is_resyncing
+            || epoch != standing.ledger.epoch
+            || ledger.epoch != epoch
+            || ledger.slot < standing.ledger.slot
+            || !standing.sits(ledger)
+        {
+            return false;
+        }
+        let ahead = ledger.opened.as_ref().is_some_and(|log| {
+            state.vector.origin(log.origin).is_some_and(|held| held.last() > log.count)
+        });
+        !ahead && self.can_go_on_at(ledger.slot)
+    }
+
+    /// Takes over another voter's ledger and consensus state, once its cells have been merged.
+    pub(crate) fn install(
+        &mut self,
+        state: &Replicated,
+        standing: &mut Standing,
+        now: Time,
+        (ledger, core): (Ledger, Bytes),
+        fingerprint: Option<Fingerprint>,
+        output: &mut Output,
+    ) -> Installed {
+        let holds = state.store.clients_fingerprint_at(ledger.wall);
+        if fingerprint.is_some_and(|theirs| theirs != holds) {
+            // One of the two has had other cells under the same dots all along. This one has not waited in vain, and
+            // does not go on with what it has.
+            self.catch_up.lags_since = None;
+            return Installed::Differs;
+        }
+        let whole = ledger.opened.as_ref().is_none_or(|log| {
+            state.vector.origin(log.origin).map_or(0, |held| held.dense()) == log.count
+        });
+        let group = self.role.group_mut().filter(|_| whole);
+        if group.is_none_or(|group| group.install(now, ledger.slot, core).is_err()) {
+            return Installed::Refused;
+        }
+        standing.ledger = ledger;
+        self.follow_again(state, standing, output);
+        Installed::Follows
+    }
+
+    /// Enters the epoch that the ledger names.
+    pub(crate) fn enter(
+        &mut self,
+        state: &mut Replicated,
+        standing: &Standing,
+        output: &mut Output,
+    ) {
+        let (epoch, mode) = (standing.ledger.epoch, standing.ledger.mode());
+        self.applier.changed = true;
+        state.epoch = epoch;
+        self.catch_up.ready = false;
+        self.settle_ready(state, standing);
+        output.tell_strong(StrongEvent::Entered { epoch, mode });
+    }
+
+    /// Checks that all cells count in the new epoch, and stops following if not. During a resync it returns
+    /// whether this node's own writes have to be put away instead.
+    pub(crate) fn judge_cells(
+        &mut self,
+        state: &Replicated,
+        standing: &mut Standing,
+        output: &mut Output,
+    ) -> bool {
+        if state.is_resyncing {
+            standing.left_out = false;
+            return holds_what_does_not_count(state, standing);
+        }
+        let opened = standing.ledger.opened.as_ref().map(|opened| opened.epoch);
+        if std::mem::replace(&mut self.catch_up.judged, opened) != opened {
+            standing.left_out = holds_what_does_not_count(state, standing);
+        }
+        if standing.left_out {
+            self.stop_following(state, standing, output);
+        }
+        false
+    }
+}
+
+fn is_alone_in_group(state: &Replicated, standing: &Standing) -> bool {
+    standing.ledger.seats.values().all(|node| *node == state.config.node)
+}
+
+fn holds_what_does_not_count(state: &Replicated, standing: &Standing) -> bool {
+    Log::beyond_base(state, standing).any(|dot| !counts(state, standing, dot))
+}
+
+/// Whether a cell that is here counts in this epoch.
+fn counts(state: &Replicated, standing: &Standing, dot: Dot) -> bool {
+    let admits = |stamp| standing.ledger.admits(stamp, dot);
+    state.store.stamp(dot).is_none_or(admits)
+        || state.store.cell(dot).is_none_or(|(_, cell)| cell.key.is_reserved())
+}

@@ -1,0 +1,119 @@
+//! The time of the log, by which keys end in strong mode.
+//!
+//! An entry carries its time, and the log's time is the latest that an entry had, but see `rewind`. The
+//! clock of one node must not decide it, as one that is years ahead would end all that has a deadline. So
+//! voters tell each other the time, and whoever proposes an entry gives it the time that the clocks of a
+//! majority of the voters show by then, or have passed: one wrong clock among three does nothing. Between
+//! two words of a voter its clock is reckoned to go on as this node's does.
+
+use std::collections::BTreeMap;
+
+use super::Log;
+use super::progress::HEARD_MAX;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::{Time, WallTime};
+use crate::protocol::state::Replicated;
+use crate::protocol::wire::ledger::Call;
+use crate::protocol::wire::standing::Standing;
+
+/// The smallest difference that counts as a clock being set, rather than as delay.
+pub(crate) const STEP_MILLISECONDS_MIN: u64 = 1_000;
+
+/// What a clock shows at `now`, given an earlier reading.
+pub(super) fn extrapolate((wall, at): (WallTime, Time), now: Time) -> WallTime {
+    let since = u64::try_from(now.since(at).as_millis()).unwrap_or(u64::MAX);
+    WallTime(wall.0.saturating_add(since))
+}
+
+/// What the clocks of other members showed, and when they said so.
+#[derive(Debug, Default)]
+pub(super) struct Clocks(BTreeMap<NodeId, (WallTime, Time)>);
+
+impl Clocks {
+    /// Takes note of what a member's clock shows; zero says that it does not know.
+    pub(super) fn hear(&mut self, now: Time, node: NodeId, wall: WallTime) {
+        if wall > WallTime(0) && (self.0.len() < HEARD_MAX || self.0.contains_key(&node)) {
+            self.0.insert(node, (wall, now));
+        }
+    }
+
+    /// What a member's clock shows by now.
+    fn show(&self, now: Time, node: NodeId) -> Option<WallTime> {
+        self.0.get(&node).map(|reading| extrapolate(*reading, now))
+    }
+
+    /// Lowers readings that are ahead of `wall`: they may be from before the clocks were set back.
+    pub(super) fn cap(&mut self, now: Time, wall: WallTime) {
+        for reading in self.0.values_mut() {
+            *reading = (extrapolate(*reading, now).min(wall), now);
+        }
+    }
+}
+
+impl Log {
+    /// A member reports its wall clock.
+    pub(crate) fn hear_clock(&mut self, now: Time, peer: NodeId, wall: WallTime) {
+        self.clocks.hear(now, peer, wall);
+    }
+
+    /// What another member's clock shows, if it has said.
+    pub(crate) fn clock_of(&self, now: Time, node: NodeId) -> Option<WallTime> {
+        self.clocks.show(now, node)
+    }
+
+    /// The known clocks of the voters, latest first.
+    fn voters_clocks(&self, state: &Replicated, standing: &Standing, now: Time) -> Vec<WallTime> {
+        let ledger = &standing.ledger;
+        let clock = |node: &NodeId| match *node == state.config.node {
+            true => Some(state.wall()).filter(|wall| *wall > WallTime(0)),
+            false => self.clocks.show(now, *node),
+        };
+        let mut clocks: Vec<WallTime> = ledger.seats.values().filter_map(clock).collect();
+        clocks.sort_unstable_by(|one, other| other.cmp(one));
+        clocks
+    }
+
+    /// The time that the clocks of a majority of the voters have come to, as far as is known.
+    fn voters_time(&self, state: &Replicated, standing: &Standing, now: Time) -> Option<WallTime> {
+        self.voters_clocks(state, standing, now).get(standing.ledger.majority() - 1).copied()
+    }
+
+    /// The time by the clocks, if this node's and those of a majority are well behind the log.
+    pub(crate) fn clocks_behind_log(
+        &self,
+        state: &Replicated,
+        standing: &Standing,
+        now: Time,
+    ) -> Option<WallTime> {
+        let limit = WallTime(self.wall(standing)?.0.saturating_sub(STEP_MILLISECONDS_MIN));
+        let own = Some(state.wall()).filter(|own| WallTime(0) < *own && *own < limit)?;
+        let most = self
+            .voters_clocks(state, standing, now)
+            .into_iter()
+            .nth_back(standing.ledger.majority() - 1)?;
+        (most < limit).then_some(most.max(own))
+    }
+
+    /// Reports this node's clock to the voters soon, even if the log is idle.
+    pub(crate) fn report_clock(&mut self) {
+        self.progress.told = (u64::MAX, None);
+    }
+
+    /// Calls with the time that is right for an entry that is proposed now; their own, that of the nodes
+    /// where they were asked for, if too little is known.
+    pub(crate) fn timed(
+        &self,
+        state: &Replicated,
+        standing: &Standing,
+        now: Time,
+        mut calls: Vec<Call>,
+    ) -> Vec<Call> {
+        let most = self.voters_time(state, standing, now);
+        let limit = standing.ledger.wall.0.saturating_sub(STEP_MILLISECONDS_MIN);
+        let running = most.filter(|most| most.0 < limit).and_then(|_| self.log_time.running(now));
+        if let Some(wall) = running.or(most) {
+            calls.iter_mut().for_each(|call| call.moment.wall = wall);
+        }
+        calls
+    }
+}

@@ -1,0 +1,174 @@
+//! Driving the log: what it wants sent, recorded and applied is done, and it is cut when it has become long.
+//!
+//! Source: the guide of the crate `quepaxa` on driving a replica.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::Log;
+use crate::protocol::gossip::Peers;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+#[cfg(test)]
+use crate::protocol::state::Careless;
+use crate::protocol::state::Replicated;
+use crate::protocol::strong::group::{Done, Group, Timing};
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::Voter;
+use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::word::Word;
+
+/// How many slots may pass until the log is cut: as many as a voter can be away without having to be
+/// filled from another's state.
+const CUT_SLOTS: u64 = 4_096;
+
+/// How many bytes of records may come until the log is cut.
+pub(crate) const CUT_BYTES: usize = 16 << 20;
+
+/// The same while a voter that can be reached has yet to apply most of them.
+const KEPT_BYTES_MAX: usize = 4 * CUT_BYTES;
+
+/// How many bytes of records a voter may have that does not follow, and so cannot cut its log. With more it
+/// takes no part until it follows again: twice what a voter that follows comes to have.
+pub(crate) const RECORDS_BYTES_MAX: usize = 2 * KEPT_BYTES_MAX;
+
+/// What waits for the disk.
+#[derive(Debug, Default)]
+pub(super) struct Syncs {
+    /// Tokens of records that are being made durable, with the record's number.
+    pub(super) persisting: VecDeque<(u64, u64)>,
+    /// Whether no sync has been asked for the last of them yet.
+    pub(super) unhurried: bool,
+    /// What is said to members once what was recorded is durable.
+    pub(super) gated: VecDeque<(u64, NodeId, Word)>,
+}
+
+impl Log {
+    /// The timing that suits the links to the other voters now.
+    pub(super) fn link_timing(peers: &Peers, standing: &Standing) -> Timing {
+        let links = standing.ledger.seats.values().filter_map(|node| peers.live(*node));
+        Timing::of(links.map(|link| link.round_trip).collect())
+    }
+
+    /// Adapts the log's timers to the links to the other voters.
+    pub(crate) fn retime(&mut self, peers: &Peers, standing: &Standing) {
+        let timing = Self::link_timing(peers, standing);
+        if let Some(group) = self.role.group_mut() {
+            group.retime(timing);
+        }
+    }
+
+    /// How many small entries this voter may have in flight, if its log is pipelined. If only a slow handshake
+    /// made the links look long, that is one, so that writes are still batched.
+    pub(crate) fn pipeline_depth(&self, peers: &Peers, standing: &Standing) -> Option<usize> {
+        let is_pipelined = self.group()?.timing.slots_in_flight() > 1;
+        is_pipelined.then(|| Self::link_timing(peers, standing).slots_in_flight() as usize)
+    }
+
+    /// Has a sync made for records that waited for the next one.
+    pub(crate) fn hurry(&mut self, state: &mut Replicated, output: &mut Output) {
+        if std::mem::take(&mut self.syncs.unhurried) {
+            output.append.urgent = true;
+            // Nobody looks at an output without records, unless it is to tell something.
+            state.be_told(output);
+        }
+    }
+
+    /// Drops what the log need not keep any more; says whether it did.
+    pub(crate) fn cut(&mut self, peers: &Peers, standing: &Standing, now: Time) -> bool {
+        let follows = self.follows(standing) && self.applier.pending.is_empty();
+        let slot = standing.ledger.slot;
+        let Some(group) = self.role.group_mut() else { return false };
+        let kept = group.slots_kept();
+        let is_far = |(voter, node): (&Voter, &NodeId)| {
+            let applied = self.progress.heard.get(voter).map(|(_, applied)| *applied);
+            peers.live(*node).is_some()
+                && applied.is_some_and(|it| it.saturating_add(kept / 2) < slot)
+        };
+        // Who lacks most of it would have to be filled from another's state, and large entries come faster than that.
+        let bytes = match standing.ledger.seats.iter().any(is_far) {
+            true => KEPT_BYTES_MAX,
+            false => CUT_BYTES,
+        };
+        let due = group.is_long(CUT_SLOTS, bytes);
+        if !follows || !due || group.decided() != slot {
+            return false;
+        }
+        group.cut(now);
+        true
+    }
+
+    /// Runs the consensus timers that are due.
+    pub(crate) fn wake(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
+        if self.consensus_deadline().is_some_and(|at| at <= now)
+            && let Some(group) = self.role.group_mut()
+        {
+            group.wake(now);
+            // This voter may be about to take over, and what it says then waits for all that was recorded.
+            self.hurry(state, output);
+        }
+    }
+
+    /// Takes what the replica wants done.
+    pub(crate) fn take_work(&mut self) -> Vec<Done> {
+        let mut done = Vec::new();
+        if let Some(group) = self.role.group_mut() {
+            group.take(&mut done);
+        }
+        done
+    }
+
+    /// Appends consensus records. Without a journal they count as durable at once, and what follows is returned.
+    pub(crate) fn persist(
+        &mut self,
+        state: &mut Replicated,
+        now: Time,
+        (number, replace, awaited): (u64, bool, bool),
+        records: &[Bytes],
+        output: &mut Output,
+    ) -> Vec<Done> {
+        if !state.keeps_records() {
+            return self.persisted(now, number);
+        }
+        Self::record_group(number, replace, records, output);
+        #[cfg(test)]
+        if state.is_careless(Careless::SyncsLate) {
+            return self.persisted(now, number);
+        }
+        // The next sync has it as well, and without one `look` asks for it.
+        output.append.urgent |= awaited;
+        self.syncs.unhurried = !output.append.urgent;
+        let token = state.be_told(output);
+        self.syncs.persisting.push_back((token, number));
+        Vec::new()
+    }
+
+    fn persisted(&mut self, now: Time, number: u64) -> Vec<Done> {
+        self.role.group_mut().map(|group| group.persisted(now, number)).unwrap_or_default()
+    }
+
+    /// Takes the next message that waited for the sync with this token.
+    pub(crate) fn take_gated(&mut self, token: u64) -> Option<(NodeId, Word)> {
+        let (waits, ..) = self.syncs.gated.front()?;
+        if *waits > token {
+            return None;
+        }
+        self.syncs.gated.pop_front().map(|(_, to, word)| (to, word))
+    }
+
+    /// Records up to those with this token are durable. Returns what follows from that.
+    pub(crate) fn note_durable(&mut self, now: Time, token: u64) -> Vec<Done> {
+        let mut last = None;
+        while self.syncs.persisting.front().is_some_and(|(waits, _)| *waits <= token) {
+            last = self.syncs.persisting.pop_front().map(|(_, number)| number);
+        }
+        last.map(|number| self.persisted(now, number)).unwrap_or_default()
+    }
+
+    /// Whether this voter is the primary, and a change of the voters waits for slots to pass.
+    pub(crate) fn awaits_seating(&self, standing: &Standing) -> bool {
+        let waits = |group: &Group| group.orders(standing.ledger.slot).nth(1).is_some();
+        self.group().is_some_and(waits) && self.follows(standing) && self.is_primary(standing)
+    }
+}

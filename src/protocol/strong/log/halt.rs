@@ -1,0 +1,34 @@
+//! Stopping when this version cannot read the replicated log.
+//!
+//! Journal records and messages have checksums, so bytes that are intact and still unreadable most
+//! likely come from another version. Skipping an entry would let replicas diverge, and discarding
+//! records would lose votes. A halted shard keeps both, ignores its peers and refuses requests.
+
+use super::Log;
+use super::role::Role;
+use crate::protocol::state::Replicated;
+use crate::protocol::wire::notice::Notice;
+
+impl Log {
+    /// Why this shard has stopped and what to do, if it has.
+    pub(crate) fn halted(&self) -> Option<&str> {
+        match &self.role {
+            Role::Halted(_, reason) => Some(reason),
+            _ => None,
+        }
+    }
+
+    /// Stops until the next start.
+    pub(super) fn halt(&mut self, state: &mut Replicated, cause: &str) {
+        // A snapshot that is taken from now on must still contain them.
+        let (number, records) = self.role.records();
+        let records = (number, records.to_vec());
+        let reason = format!(
+            "this node has stopped: {cause}. Another version of Quorumor may have written that. The \
+             data directory is kept: start the node with that version or a newer one. If the other \
+             nodes are healthy, you can instead move the directory away and start with an empty one"
+        );
+        state.notify(Notice::Error(reason.clone()));
+        self.role = Role::Halted(records, reason);
+    }
+}

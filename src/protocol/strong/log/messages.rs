@@ -1,0 +1,163 @@
+//! Messages of the log: sending them, now or after a sync, and checking those that arrive.
+
+use bytes::Bytes;
+
+use super::Log;
+use super::driving::RECORDS_BYTES_MAX;
+use crate::protocol::gossip::Peers;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+use crate::protocol::state::Replicated;
+use crate::protocol::strong::group::{Head, Purpose};
+use crate::protocol::wire::boundary::{Lane, Output, PUSH_BYTES_MAX};
+use crate::protocol::wire::ledger::Voter;
+use crate::protocol::wire::message::{Message, RoundId};
+use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::word::Word;
+
+/// How many words may wait for the disk: what is dropped is asked for again.
+const GATED_MAX: usize = 1_024;
+
+impl Log {
+    /// Sends a word to a member, behind the decisions that were held back for it.
+    pub(crate) fn say(
+        &mut self,
+        state: &mut Replicated,
+        to: NodeId,
+        word: Word,
+        output: &mut Output,
+    ) {
+        for word in self.thrift.take_decisions(to).chain([word]) {
+            let message = Message::Strong(Box::new(word));
+            let lane = match message.bytes() > PUSH_BYTES_MAX {
+                true => Lane::Exchange { round: RoundId(state.rng.u64(..)), last: true },
+                false => Lane::Vote,
+            };
+            state.sender().send(to, lane, message, output);
+        }
+    }
+
+    /// Sends a word once everything recorded so far is durable.
+    pub(crate) fn say_durably(
+        &mut self,
+        state: &mut Replicated,
+        to: NodeId,
+        word: Word,
+        output: &mut Output,
+    ) {
+        if !state.keeps_records() {
+            return self.say(state, to, word, output);
+        }
+        if self.syncs.gated.len() >= GATED_MAX {
+            return;
+        }
+        output.append.urgent = true;
+        let token = state.be_told(output);
+        self.syncs.gated.push_back((token, to, word));
+    }
+
+    /// Notes the progress of a consensus message's sender. Returns false if it is not who it claims to be.
+    pub(crate) fn hear_sender(
+        &mut self,
+        state: &mut Replicated,
+        standing: &Standing,
+        peer: NodeId,
+        (from, records): (Voter, u64),
+        applied: u64,
+        bytes: &[u8],
+    ) -> bool {
+        let node = standing.node_of(from);
+        if Head::of(bytes).is_some_and(|it| it.from != from)
+            || node.is_some_and(|node| node != peer)
+        {
+            state.counters.messages_refused += 1;
+            return false;
+        }
+        // Of one that has been seated since, the log tells.
+        if node.is_some() {
+            self.hear_of(standing, (from, records), applied);
+        }
+        true
+    }
+
+    /// Passes a consensus message to the replica.
+    pub(crate) fn receive(
+        &mut self,
+        standing: &Standing,
+        now: Time,
+        peer: NodeId,
+        to: Voter,
+        bytes: Bytes,
+    ) {
+        self.see_message(now, bytes.len());
+        self.thrift.hear(now, peer, Purpose::of(&bytes));
+        let follows = self.follows(standing);
+        match self.role.group_mut() {
+            // The message is as good as lost: the log waits for this voter, or goes on without it.
+            Some(group) if !follows && group.records_bytes() > RECORDS_BYTES_MAX => {}
+            Some(group) if group.voter() == to => group.receive(now, bytes),
+            _ => {}
+        }
+    }
+
+    /// Tells all backups what is decided, and goes on doing so at once for a while: somebody asks who holds a write, the
+    /// ledger has changed, or this node is about to end.
+    pub(crate) fn tell_decisions(
+        &mut self,
+        state: &mut Replicated,
+        now: Time,
+        output: &mut Output,
+    ) {
+        self.thrift.attend_all(now);
+        self.settle_thrift(state, now, output);
+    }
+
+    /// Sends a message of the log to a voter: now, or later if that can wait.
+    pub(crate) fn send(
+        &mut self,
+        state: &mut Replicated,
+        peers: &Peers,
+        standing: &Standing,
+        now: Time,
+        (to, bytes): (Voter, Bytes),
+        output: &mut Output,
+    ) {
+        let (Some(group), Some(node)) = (self.group(), standing.node_of(to)) else { return };
+        let from = (group.voter(), group.durable());
+        if peers.live(node).is_some() {
+            self.see_message(now, bytes.len());
+        }
+        let purpose = Purpose::of(&bytes);
+        let word = Word::Core { to, from, applied: self.slots_applied(standing), bytes };
+        let words = match purpose {
+            Purpose::Request(slot) => self.thrift.request(now, node, slot, word),
+            Purpose::Decision(slot) => [self.thrift.decision(now, node, slot, word), None],
+            _ => [Some(word), None],
+        };
+        words.into_iter().flatten().for_each(|word| self.say(state, node, word, output));
+    }
+
+    /// Sends what is not to be held back any longer.
+    pub(crate) fn settle_thrift(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
+        for (to, word) in self.thrift.release(now) {
+            self.say(state, to, word, output);
+        }
+    }
+
+    /// Answers a question.
+    pub(crate) fn tell_mark(
+        &mut self,
+        state: &mut Replicated,
+        now: Time,
+        peer: NodeId,
+        to: Voter,
+        number: u64,
+        output: &mut Output,
+    ) {
+        if let Some(group) = self.group().filter(|group| group.voter() == to) {
+            let mark = group.mark();
+            self.thrift.attend(now, peer);
+            self.say(state, peer, Word::Mark { from: to, number, mark }, output);
+        }
+    }
+}

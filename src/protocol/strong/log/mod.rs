@@ -1,0 +1,349 @@
+//! The replicated log at one member.
+//!
+//! [`Log`] owns the consensus replica and decides what each entry does. The shard merges the resulting writes
+//! and tells the components above.
+//!
+//! - `role`, `halt`: whether this member votes.
+//! - `driving`, `recording`: timers, syncs and compaction.
+//! - `messages`, `large`, `progress`: what voters tell each other.
+//! - `apply`, `catching_up`: applying slots, or going on from another voter's state.
+//! - `clock`, `rewind`: the time by which keys expire.
+
+mod apply;
+mod catching_up;
+mod clock;
+mod driving;
+mod halt;
+mod large;
+mod messages;
+mod progress;
+mod recording;
+mod rewind;
+mod role;
+mod status;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use apply::{Action, Base};
+pub(crate) use catching_up::Installed;
+pub(crate) use clock::STEP_MILLISECONDS_MIN;
+#[cfg(test)]
+pub(super) use driving::{CUT_BYTES, RECORDS_BYTES_MAX};
+pub use recording::LogRecords;
+pub(super) use recording::parts;
+pub use status::{StrongStatus, VoterStatus};
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::group::{Group, Refused};
+use super::thrift::Thrift;
+use super::{LOOK_INTERVAL, Posture};
+use crate::protocol::command::operation::Mode;
+use crate::protocol::gossip::Peers;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+use crate::protocol::state::Replicated;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::{Entry, Phase, Voter};
+use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::word::StrongEvent;
+use apply::Applier;
+use catching_up::CatchUp;
+use clock::Clocks;
+use driving::Syncs;
+use large::Still;
+use progress::Progress;
+use rewind::LogTime;
+use role::Role;
+
+/// One member's part in the replicated log.
+#[derive(Debug, Default)]
+pub(crate) struct Log {
+    role: Role,
+    /// Names this life as a proposer.
+    life: u64,
+    /// Voters that have greeted since the start: they would have said if this one had forgotten
+    /// anything.
+    greeted: BTreeSet<NodeId>,
+    /// When to look next.
+    next: Option<Time>,
+    progress: Progress,
+    syncs: Syncs,
+    applier: Applier,
+    catch_up: CatchUp,
+    clocks: Clocks,
+    log_time: LogTime,
+    thrift: Thrift,
+    /// While a large message of the log is on its way.
+    still: Option<Still>,
+}
+
+impl Log {
+    /// With the consensus records that a start has found.
+    pub(crate) fn of(recovered: (u64, Vec<Bytes>)) -> Self {
+        Self { role: Role::Idle(recovered), ..Self::default() }
+    }
+
+    /// The consensus replica, if this member votes now.
+    pub(crate) fn group(&self) -> Option<&Group> {
+        match &self.role {
+            Role::Voting(group) => Some(group),
+            Role::Idle(_) | Role::Halted(..) => None,
+        }
+    }
+
+    /// The number of the last consensus record.
+    pub(crate) fn last_record(&self) -> u64 {
+        self.role.records().0
+    }
+
+    /// The consensus records, and the number of the last one.
+    #[cfg(test)]
+    pub(crate) fn records(&self) -> (u64, Vec<Bytes>) {
+        let (number, records) = self.role.records();
+        (number, records.to_vec())
+    }
+
+    /// Whether this voter applies what the log decides.
+    pub(crate) fn follows(&self, standing: &Standing) -> bool {
+        self.group().is_some() && standing.following
+    }
+
+    /// Whether this voter hears what becomes of all that it puts to the log now: not if it is about to vote no
+    /// longer, and not yet if slots are to come that the log does not tell it.
+    pub(crate) fn hears_what_it_puts(&self, standing: &Standing) -> bool {
+        let votes = |group: &Group| group.votes_on(standing.ledger.slot);
+        self.group().is_some_and(votes) && standing.sits(&standing.ledger)
+    }
+
+    /// Whether a majority of the voters can be reached, as far as links tell.
+    pub(crate) fn has_quorum(
+        &self,
+        state: &Replicated,
+        peers: &Peers,
+        standing: &Standing,
+    ) -> bool {
+        let ledger = &standing.ledger;
+        let here = |node: NodeId| node == state.config.node || peers.live(node).is_some();
+        let up = ledger.seats.values().filter(|node| here(**node)).count();
+        // Who has a seat may not be taken in by the log yet, and who has lost its own may still vote.
+        let may_vote = |voter: &&Voter| standing.node_of(**voter).is_none_or(here);
+        let decides = |voters: &[Voter]| 2 * voters.iter().filter(may_vote).count() > voters.len();
+        let mut orders = self.group().into_iter().flat_map(|group| group.orders(ledger.slot));
+        up >= ledger.majority()
+            && orders.all(decides)
+            && !standing.is_bereft(state.config.node)
+            && !standing.is_superseded()
+    }
+
+    /// A voter of this group has completed a handshake.
+    pub(crate) fn note_greeted(&mut self, peer: NodeId) {
+        self.greeted.insert(peer);
+    }
+
+    /// The standing has changed, and is recorded whole at the end of the slot.
+    pub(crate) fn note_changed(&mut self) {
+        self.applier.changed = true;
+    }
+
+    /// Has everything that waits polled without delay.
+    pub(crate) fn poll_now(&mut self, now: Time) {
+        self.next = Some(now);
+    }
+
+    /// Proposes an entry that nobody waits for by itself; says whether it was taken.
+    pub(crate) fn propose_entry(&mut self, now: Time, entry: &Entry<'_>) -> bool {
+        self.propose(now, entry.encode()).is_ok()
+    }
+
+    /// Proposes an encoded entry.
+    pub(crate) fn propose(&mut self, now: Time, entry: Vec<u8>) -> Result<(), Refused> {
+        self.role.group_mut().ok_or(Refused::Stopped)?.propose(now, entry.into())
+    }
+
+    /// Asks for these voters. It is ignored while another change is under way.
+    pub(crate) fn seat(&mut self, now: Time, voters: &[Voter]) {
+        if let Some(group) = self.role.group_mut() {
+            let _ = group.seat(now, voters);
+        }
+    }
+
+    /// Never speaks under its number again, and tells why.
+    pub(crate) fn forget_voter(
+        &mut self,
+        state: &Replicated,
+        standing: &mut Standing,
+        why: StrongEvent,
+        output: &mut Output,
+    ) {
+        standing.forget_voter();
+        let number = self.last_record();
+        self.role.stop((number + 1, Vec::new()));
+        self.applier.pending.clear();
+        self.syncs.persisting.clear();
+        if state.keeps_records() {
+            output.append.group(number + 1, true, &[]);
+        }
+        state.record_standing(standing, output);
+        output.tell_strong(why);
+    }
+
+    /// Forgets the other voters and all messages for them, as a recovery replaces the group.
+    pub(crate) fn reset(&mut self) {
+        (self.progress.primary, self.progress.ahead, self.progress.stuck) = (None, 0, None);
+        self.progress.heard.clear();
+        self.greeted.clear();
+        self.syncs.gated.clear();
+        self.thrift = Default::default();
+    }
+
+    /// How requests are answered here now.
+    pub(crate) fn posture(
+        &self,
+        state: &Replicated,
+        standing: &Standing,
+        awaits_strong: impl FnOnce() -> bool,
+    ) -> Posture {
+        let ledger = &standing.ledger;
+        if self.halted().is_some() || standing.fenced > ledger.epoch || standing.is_superseded() {
+            return Posture::Held;
+        }
+        match ledger.mode() {
+            Mode::Strong if standing.following && self.hears_what_it_puts(standing) => Posture::Log,
+            // The log is about to take it in, and nobody else can be asked.
+            Mode::Strong if standing.sits(ledger) && ledger.seats.len() == 1 => Posture::Held,
+            // It votes again as soon as enough others have greeted.
+            Mode::Strong if self.group().is_none() && standing.seated && standing.following => {
+                Posture::Held
+            }
+            Mode::Strong => Posture::Forward,
+            // Eventual mode is about to end, and a write of a member without a fence would not count.
+            Mode::Eventual if ledger.phase != Phase::Settled => Posture::Held,
+            Mode::Eventual if !self.catch_up.ready => Posture::Held,
+            // Which mode holds it may have forgotten.
+            Mode::Eventual
+                if state.doubted && standing.charter.is_some() && !self.follows(standing) =>
+            {
+                Posture::Held
+            }
+            Mode::Eventual if awaits_strong() => Posture::Held,
+            // What it wrote now would not count if the others are in strong mode.
+            Mode::Eventual if state.config.hesitates.is_some() => Posture::Held,
+            Mode::Eventual => Posture::Direct,
+        }
+    }
+
+    /// Whether this voter takes the log's writes from the log only: also while it waits to vote again.
+    fn is_bound(standing: &Standing) -> bool {
+        standing.voter.is_some() && standing.following
+    }
+
+    /// A voter that reaches no other one takes all seats for its own, which is wrong.
+    #[cfg(test)]
+    pub(crate) fn go_on_alone(
+        &mut self,
+        state: &Replicated,
+        peers: &Peers,
+        standing: &mut Standing,
+        now: Time,
+    ) {
+        let ledger = &mut standing.ledger;
+        let others = ledger.seats.values().filter(|node| **node != state.config.node);
+        let is_alone =
+            others.clone().count() > 0 && others.clone().all(|node| peers.live(*node).is_none());
+        let (Some(voter), Some(charter), true) = (standing.voter, &mut standing.charter, is_alone)
+        else {
+            return;
+        };
+        charter.voters = [(voter, state.config.node)].into();
+        ledger.seats.clone_from(&charter.voters);
+        ledger.slot = 0;
+        let charter = charter.clone();
+        let nothing = (0, Vec::new());
+        let group =
+            Group::new(&charter, voter, [7; 32], nothing, now, Self::link_timing(peers, standing));
+        self.role = Role::Voting(Box::new(group.expect("it has no records")));
+    }
+
+    /// Makes the log of what was recorded, if this member votes and has not begun to.
+    pub(crate) fn begin_voting(
+        &mut self,
+        state: &mut Replicated,
+        peers: &Peers,
+        standing: &Standing,
+        now: Time,
+        entropy: [u8; 32],
+    ) {
+        let (Role::Idle(records), Some(charter), Some(voter)) =
+            (&self.role, &standing.charter, standing.voter)
+        else {
+            return;
+        };
+        // Who has spoken before waits until enough others have told what they have heard of it.
+        let speaks_again = records.0 > 0;
+        if speaks_again && self.greeted.len() + 1 < standing.ledger.majority() {
+            return;
+        }
+        let mut seed = [0; 32];
+        state.rng.fill(&mut seed);
+        // The library's priorities must be unpredictable, and the shard's generator is not.
+        seed.iter_mut().zip(entropy).for_each(|(byte, secret)| *byte ^= secret);
+        match Group::new(
+            charter,
+            voter,
+            seed,
+            records.clone(),
+            now,
+            Self::link_timing(peers, standing),
+        ) {
+            Ok(group) => {
+                self.role = Role::Voting(Box::new(group));
+                self.life = state.rng.u64(..);
+            }
+            Err(error) => {
+                self.halt(state, &format!("it cannot read its consensus records ({error})"))
+            }
+        }
+    }
+
+    /// The peers that get the log's writes by push: members that do not vote.
+    pub(crate) fn learners(peers: &Peers, standing: &Standing) -> Arc<[NodeId]> {
+        let seats = &standing.ledger.seats;
+        let votes = |peer: &NodeId| seats.values().any(|node| node == peer);
+        peers.receivers().filter(|peer| !votes(peer)).collect()
+    }
+
+    /// Whether anything in the log needs polling.
+    pub(crate) fn waits(&self, state: &Replicated, standing: &Standing) -> bool {
+        standing.votes() && (!standing.following || standing.ledger.phase != Phase::Settled)
+            || !self.catch_up.ready
+            || standing.ledger.seat_of(state.config.node) != standing.voter
+            || standing.left_out
+            || self.is_behind(standing)
+            || self.log_time.is_ahead()
+            || self.syncs.unhurried
+            || self.group().is_some() && self.progress.told.0 != standing.ledger.slot
+    }
+
+    /// When the next poll is due.
+    pub(crate) fn next_poll(&self) -> Option<Time> {
+        self.next
+    }
+
+    /// Schedules a poll, unless one is scheduled.
+    pub(crate) fn poll_later(&mut self, now: Time) {
+        self.next.get_or_insert(now + LOOK_INTERVAL);
+    }
+
+    pub(crate) fn cancel_poll(&mut self) {
+        self.next = None;
+    }
+
+    /// When a consensus timer, a held-back message or a poll is due.
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        [self.consensus_deadline(), self.thrift.deadline(), self.next].into_iter().flatten().min()
+    }
+}

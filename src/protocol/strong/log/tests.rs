@@ -1,0 +1,83 @@
+//! The log of a single voter, without a shard.
+
+use super::*;
+use crate::protocol::model::config::Config;
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::version::VersionVector;
+use crate::protocol::state::Recording;
+use crate::protocol::store::Store;
+use crate::protocol::strong::group::Done;
+use crate::protocol::wire::ledger::Charter;
+
+const NOW: Time = Time::START;
+
+fn only_voter(records: (u64, Vec<Bytes>)) -> (Log, Replicated, Standing) {
+    let (config, store) = (Config::new(NodeId(1), Origin(1), 1), Store::new(1));
+    let mut state = Replicated::new(config, store, VersionVector::default(), Recording::default());
+    let mut standing = Standing { voter: Some(Voter(9)), following: true, ..Standing::default() };
+    standing.ledger.seats.insert(Voter(9), NodeId(1));
+    let voters = standing.ledger.seats.clone();
+    standing.charter = Some(Charter { id: [1; 16], voters, wanted: 1, succeeds: Vec::new() });
+    let mut log = Log::of(records);
+    log.begin_voting(&mut state, &Peers::default(), &standing, NOW, [0; 32]);
+    (log, state, standing)
+}
+
+#[test]
+fn a_proposed_entry_is_committed() {
+    let (mut log, mut state, standing) = only_voter((0, Vec::new()));
+    log.propose(NOW, b"entry".to_vec()).unwrap();
+    let (mut work, mut committed) = (log.take_work(), None);
+    while let Some(done) = work.pop() {
+        match done {
+            Done::Persist { number, replace, awaited, records } => {
+                let head = (number, replace, awaited);
+                work.extend(log.persist(&mut state, NOW, head, &records, &mut Output::default()));
+            }
+            Done::Commit { slot, entries } => committed = log.commit(&standing, NOW, slot, entries),
+            _ => {}
+        }
+        work.extend(log.take_work());
+    }
+    assert_eq!(committed, Some(vec![Bytes::from("entry")]));
+}
+
+#[test]
+fn slots_wait_for_a_lagging_voter_and_a_gap_ends_following() {
+    let (mut log, state, mut standing) = only_voter((0, Vec::new()));
+    let mut output = Output::default();
+    standing.following = false;
+    for slot in [0, 2] {
+        assert_eq!(log.commit(&standing, NOW, slot, Vec::new()), None);
+    }
+    assert_eq!(log.next_pending(&state, &mut standing, &mut output), None);
+    standing.following = true;
+    assert_eq!(log.next_pending(&state, &mut standing, &mut output), Some((0, Vec::new())));
+    standing.ledger.slot = 1;
+    assert_eq!(log.next_pending(&state, &mut standing, &mut output), None);
+    assert!(!standing.following);
+}
+
+#[test]
+fn an_announcement_waits_for_the_end_of_its_slot() {
+    let (mut log, mut state, mut standing) = only_voter((0, Vec::new()));
+    let mut output = Output::default();
+    assert!(!log.defer_announcement());
+    for (slot, announces) in [(0, true), (1, false)] {
+        log.begin_slot(&mut state, &mut standing, NOW, slot, &[], &mut output).unwrap();
+        assert!(!announces || log.defer_announcement());
+        assert_eq!(log.end_slot(&state, &mut standing, slot, &mut output), announces);
+    }
+    assert_eq!(standing.ledger.slot, 2);
+}
+
+#[test]
+fn unreadable_records_halt_the_log_for_good() {
+    let records = (1, vec![Bytes::from("unreadable")]);
+    let (mut log, state, mut standing) = only_voter(records.clone());
+    assert_eq!(log.records(), records);
+    assert_eq!(log.propose(NOW, Vec::new()), Err(Refused::Stopped));
+    log.forget_voter(&state, &mut standing, StrongEvent::Unseated, &mut Output::default());
+    assert!(log.halted().is_some());
+    assert_eq!(log.posture(&state, &standing, || false), Posture::Held);
+}

@@ -1,0 +1,41 @@
+//! Waiting requests, without a shard.
+
+use super::*;
+use crate::protocol::model::config::Config;
+use crate::protocol::model::version::VersionVector;
+use crate::protocol::state::Recording;
+use crate::protocol::store::Store;
+
+fn call(bytes: usize) -> Call {
+    Call { operation: vec![0; bytes], moment: Moment::default(), in_order: false }
+}
+
+#[test]
+fn held_requests_time_out_in_order() {
+    let (config, store) = (Config::new(NodeId(1), Origin(1), 1), Store::new(1));
+    let state = &mut Replicated::new(config, store, VersionVector::default(), Recording::default());
+    let (peers, standing, log) = (&Peers::default(), &Standing::default(), &mut Log::default());
+    let cx = &mut RequestContext { state, peers, standing, log };
+    let (mut requests, mut output) = (Requests::default(), Output::default());
+    let askers = [0, 1].map(|token| Asker::Client(Token(token), Shape::Operated));
+    let late = Time::START + PATIENCE;
+    for (asker, at) in askers.into_iter().zip([Time::START, late]) {
+        assert!(requests.enqueue(cx, at, Posture::Held, (asker, call(1)), &mut output).is_none());
+    }
+    requests.give_up(cx, late, true, &mut output);
+    assert_eq!(output.reply, [(Token(0), Reply::Refused(Refusal::NotBegun))]);
+    assert!(requests.release_held(late).iter().map(|(_, asker, _)| asker).eq(&askers[1..]));
+    assert!(!requests.waits());
+}
+
+#[test]
+fn a_peers_requests_are_given_back_until_it_has_heard_of_that() {
+    let (mut requests, mut output, peer) = (Requests::default(), Output::default(), NodeId(2));
+    assert!(requests.takes(peer, Origin(1), 1));
+    assert!(!requests.takes(peer, Origin(1), 1), "a duplicate");
+    requests.send_elsewhere(Asker::Peer(peer, 1), call(1), &mut output);
+    assert!(requests.admit(Time::START, Asker::Peer(peer, 2), call(1), &mut output).is_none());
+    assert_eq!(requests.outcomes[&peer], [1, 2].map(|number| (number, Outcome::Returned(call(1)))));
+    requests.stop_returning(peer);
+    assert!(requests.admit(Time::START, Asker::Peer(peer, 3), call(1), &mut output).is_some());
+}
