@@ -1,6 +1,8 @@
 //! The dashboard's routes and `quorumor link`, on separate processes that see each other only over
 //! their links. `tests/browser` drives the page itself.
 
+#![allow(clippy::unwrap_used, reason = "the helpers of a test fail it")]
+
 mod common;
 
 use std::io::{BufRead, BufReader, Read, Write};

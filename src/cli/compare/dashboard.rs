@@ -41,8 +41,8 @@ pub(in crate::cli) fn compare(node: Node, progress: Progress) -> Boxed<Result<St
             strategies: None,
             report: &report,
         };
-        let mut measured = Measurements::default();
-        measured.command = Some(super::attach::command_line(&"HTTP_ADDR", &attached));
+        let command = Some(super::attach::command_line(&"HTTP_ADDR", &attached));
+        let mut measured = Measurements { command, ..Measurements::default() };
         let result = Box::pin(attached.measure(&node, future::pending(), &mut measured)).await;
         result.map_err(|error| format!("The comparison failed: {error}."))?;
         config.interval = node.config().interval;

@@ -119,7 +119,7 @@ impl Gossip {
             return ours.1 != fingerprint;
         }
         match digest {
-            Some(digest) => self.receive_digest(state, now, peer, round, digest, wish, output),
+            Some(digest) => self.receive_digest(state, now, (peer, round), digest, wish, output),
             None => {
                 // The opener's wishes, seen from here.
                 let asks = state.is_resyncing || self.exchanges.may_ask(peer, now);
@@ -169,8 +169,7 @@ impl Gossip {
         &mut self,
         state: &mut Replicated,
         now: Time,
-        peer: NodeId,
-        round: RoundId,
+        (peer, round): (NodeId, RoundId),
         Digest(theirs): Digest,
         wish: Wish,
         output: &mut Output,
@@ -186,7 +185,7 @@ impl Gossip {
         let lacks = state.is_resyncing
             || !state.vector.covers(&theirs) && self.exchanges.may_ask(peer, now);
         let tells = wish.give && lacks;
-        if wish.take && self.send_delta(state, now, peer, round, &theirs, tells, output) {
+        if wish.take && self.send_delta(state, now, (peer, round), &theirs, tells, output) {
             return;
         }
         if tells {
@@ -200,8 +199,7 @@ impl Gossip {
         &mut self,
         state: &mut Replicated,
         now: Time,
-        peer: NodeId,
-        round: RoundId,
+        (peer, round): (NodeId, RoundId),
         theirs: &VersionVector,
         tells: bool,
         output: &mut Output,

@@ -301,11 +301,7 @@ impl Expiry {
     }
 
     /// What all members claim to be agreed.
-    fn agreed_by_all(
-        &self,
-        state: &Replicated,
-        claims: Option<&[(NodeId, Stamp, Claim)]>,
-    ) -> Option<Ripe> {
+    fn agreed_by_all(&self, state: &Replicated, claims: Option<&Claims>) -> Option<Ripe> {
         #[cfg(test)]
         if state.is_careless(Careless::ForgetsEarly) {
             return Some(Ripe { until: self.well_passed(state), dots: state.vector.clone() });
@@ -317,12 +313,7 @@ impl Expiry {
     }
 
     /// What this node can tell to be ripe, by what the members claim.
-    fn ripens(
-        &self,
-        state: &Replicated,
-        claims: Option<&[(NodeId, Stamp, Claim)]>,
-        log: &LogView,
-    ) -> Option<Ripe> {
+    fn ripens(&self, state: &Replicated, claims: Option<&Claims>, log: &LogView) -> Option<Ripe> {
         let claims = claims?;
         if log.rewinds || claims.iter().any(|(_, stamp, _)| stamp.epoch != state.epoch) {
             return None;
@@ -342,13 +333,11 @@ impl Expiry {
         state: &mut Replicated,
         gossip: &Gossip,
         roster: &Roster,
-        now: Time,
-        stable: VersionVector,
-        claims: Option<&[(NodeId, Stamp, Claim)]>,
+        (stable, claims): (VersionVector, Option<&Claims>),
         log: &LogView,
         output: &mut Output,
     ) -> Option<Claim> {
-        let pause = self.claimed.is_some_and(|at| now.since(at) < CLAIM_PAUSE)
+        let pause = self.claimed.is_some_and(|at| state.now().since(at) < CLAIM_PAUSE)
             && !self.is_hurried(state)
             && !self.claim_is_ahead(state);
         let others = roster.actives().filter(|(node, _)| *node != state.config.node);
@@ -527,7 +516,6 @@ impl Expiry {
         state: &mut Replicated,
         gossip: &Gossip,
         roster: &Roster,
-        now: Time,
         (stable, ended): (VersionVector, bool),
         log: &LogView,
         output: &mut Output,
@@ -536,7 +524,7 @@ impl Expiry {
         if ended && let Some(agreed) = self.agreed_by_all(state, claims.as_deref()) {
             self.take_out(state, gossip, Slice { agreed, from: (0, Slot(0)) }, output);
         }
-        self.claim(state, gossip, roster, now, stable, claims.as_deref(), log, output)
+        self.claim(state, gossip, roster, (stable, claims.as_deref()), log, output)
     }
 
     /// This node's claim was written with `stamp`.
@@ -552,6 +540,9 @@ impl Expiry {
     }
 }
 
+/// Each member's claim, with its stamp.
+type Claims = [(NodeId, Stamp, Claim)];
+
 /// What expiry needs to know of the replicated log.
 #[derive(Debug, Default)]
 pub(crate) struct LogView {
@@ -566,11 +557,7 @@ pub(crate) struct LogView {
 }
 
 /// Up to where deadlines have passed for all that the log may still write, as far as is known here.
-fn passed_in_the_log(
-    claims: &[(NodeId, Stamp, Claim)],
-    wall: Option<WallTime>,
-    voters: &[NodeId],
-) -> WallTime {
+fn passed_in_the_log(claims: &Claims, wall: Option<WallTime>, voters: &[NodeId]) -> WallTime {
     let voters = claims.iter().filter(|(node, ..)| voters.contains(node));
     wall.map_or_else(
         || voters.map(|(.., claim)| claim.ripe.until).max().unwrap_or_default(),

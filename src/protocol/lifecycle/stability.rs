@@ -223,10 +223,8 @@ impl Collection {
         state: &mut Replicated,
         gossip: &mut Gossip,
         roster: &Roster,
-        peer: NodeId,
-        origin: Origin,
-        vector: Option<Digest>,
-        wants: Option<DigestHash>,
+        (peer, origin): (NodeId, Origin),
+        (vector, wants): (Option<Digest>, Option<DigestHash>),
         output: &mut Output,
     ) {
         if roster.active(peer) != Some(origin) {

@@ -186,7 +186,7 @@ impl Startup {
         };
         self.stage = match self.stage {
             // A new node that lost its donor has only part of the data, and waits for a member.
-            Stage::Linking { .. } if !view.has_peer && !(self.is_new && view.has_members) => {
+            Stage::Linking { .. } if !(view.has_peer || self.is_new && view.has_members) => {
                 Stage::Alone { since: now }
             }
             Stage::Linking { since } if has_linked(since) => Stage::Joined { since: now },

@@ -9,11 +9,17 @@
 //! wait), `reply`, `events`, `wake`. Many inputs may share one output: pushes then travel together,
 //! and one sync serves them all.
 //!
+//! # Components
+//! The shard owns the replicated state and one value of each component, and routes between them: a component
+//! decides, and the shard does what involves several. `clients` takes requests, `replication` merges writes,
+//! `members` runs handshakes, `upkeep` runs collection, expiry and resync, and `log`, `voters` and `switch` serve
+//! strong mode.
+//!
 //! # Eventual mode
 //! A request is applied at once, stamped above everything seen, and pushed to the peers (`gossip`).
 //! A push is an optimisation that may be dropped anywhere. The periodic round is the promise: with
 //! one partner at a time, the hash of the version vector, and where it differs, digests and deltas
-//! (`delta`) in the direction that the strategy asks for.
+//! in the direction that the strategy asks for.
 //!
 //! Sources: Demers et al. 1987 for rounds; van Renesse et al. 2008, "Efficient Reconciliation and
 //! Flow Control for Anti-Entropy Protocols", for budgets; Lamport 1978 for stamps.
@@ -97,9 +103,7 @@ impl Shard {
         shard.publish_availability();
         shard
     }
-}
 
-impl Shard {
     /// An empty shard.
     pub fn new(config: Config) -> Self {
         Self::risen(Replicated::empty(config), None, Strong::default())
@@ -236,10 +240,6 @@ impl Shard {
         deadlines.into_iter().flatten().min()
     }
 
-    // Applying.
-
-    // Peers.
-
     fn peer_up(&mut self, now: Time, peer: NodeId, round_trip: Duration, output: &mut Output) {
         let Some(is_new) = self.gossip.link_up(&self.state, now, peer, round_trip) else { return };
         self.strong.log.retime(self.gossip.peers(), &self.strong.standing);
@@ -293,10 +293,8 @@ impl Shard {
                     &mut self.state,
                     &mut self.gossip,
                     &self.roster,
-                    peer,
-                    origin,
-                    vector,
-                    wants,
+                    (peer, origin),
+                    (vector, wants),
                     output,
                 );
             }
@@ -316,7 +314,14 @@ impl Shard {
                 }
             }
             Message::Digest { round, digest, wish } => {
-                self.gossip.receive_digest(&mut self.state, now, peer, round, digest, wish, output);
+                self.gossip.receive_digest(
+                    &mut self.state,
+                    now,
+                    (peer, round),
+                    digest,
+                    wish,
+                    output,
+                );
             }
             Message::Delta { round, chunk, digest } => {
                 self.receive_delta(now, (peer, round), chunk, digest, output);
@@ -342,8 +347,6 @@ impl Shard {
             }
         }
     }
-
-    // Time.
 
     fn wake(&mut self, now: Time, output: &mut Output) {
         self.gossip.flush_relays(&self.state, now, output);
@@ -386,20 +389,7 @@ impl Shard {
         }
         self.gossip.give_up_stalled(&mut self.state, now, output);
     }
-}
 
-impl fmt::Debug for Shard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shard")
-            .field("node", &self.state.config.node)
-            .field("shard", &self.state.config.shard)
-            .field("lamport", &self.state.lamport)
-            .field("store", &self.state.store)
-            .finish_non_exhaustive()
-    }
-}
-
-impl Shard {
     /// What was there when this number was given out is durable now.
     pub(crate) fn made_durable(&mut self, now: Time, token: u64, output: &mut Output) {
         self.state.note_durable(token);
@@ -495,6 +485,17 @@ impl Shard {
     /// was; `None` if it has not yet.
     pub fn lag(&self, peer: NodeId) -> Option<(u64, Time)> {
         self.gossip.lag(peer)
+    }
+}
+
+impl fmt::Debug for Shard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Shard")
+            .field("node", &self.state.config.node)
+            .field("shard", &self.state.config.shard)
+            .field("lamport", &self.state.lamport)
+            .field("store", &self.state.store)
+            .finish_non_exhaustive()
     }
 }
 

@@ -195,8 +195,7 @@ impl Shard {
             self.gossip.receive_digest(
                 &mut self.state,
                 now,
-                peer,
-                round,
+                (peer, round),
                 digest,
                 Wish { take: true, give: false },
                 output,

@@ -135,7 +135,6 @@ impl Shard {
             &mut self.state,
             &self.gossip,
             &self.roster,
-            now,
             (stable, ended),
             &log,
             output,

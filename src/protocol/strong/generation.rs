@@ -309,7 +309,7 @@ pub(crate) fn compare(view: View<'_>, peer: NodeId, greet: &Greet) -> (Relation,
     let ours = Side {
         node: view.state.config.node,
         lineage: &view.standing.lineage,
-        ledger: view.standing.has_group().then(|| &view.standing.ledger),
+        ledger: view.standing.has_group().then_some(&view.standing.ledger),
         held: &view.state.vector,
     };
     (relate(&ours, &theirs), ours.superseded_by(&theirs))
