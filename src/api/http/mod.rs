@@ -78,6 +78,11 @@ pub struct HttpDoor {
     accepting: task::JoinHandle<()>,
 }
 
+// Part of the released API. The handle only reads its address and asks the listener to close, so a
+// caller's panic cannot leave it half changed.
+impl std::panic::UnwindSafe for HttpDoor {}
+impl std::panic::RefUnwindSafe for HttpDoor {}
+
 impl HttpDoor {
     /// Opens the door at `address`, with the default settings.
     ///
