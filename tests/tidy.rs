@@ -437,10 +437,17 @@ fn protocol_files() -> Vec<String> {
 
 #[test]
 fn protocol_parts_import_downward_only() {
-    // `strong` still implements methods of the shard.
-    let mut files = protocol_files();
-    files.retain(|file| !file.contains("/strong/"));
-    none(judge(&files, parts_import_downward));
+    none(judge(&protocol_files(), parts_import_downward));
+}
+
+#[test]
+fn the_shard_is_implemented_in_few_files() {
+    let implements = |file: &str, text: &str| {
+        let found = without_tests(&code(text)).contains("impl Shard ");
+        found.then(|| file.to_owned()).into_iter().collect()
+    };
+    let files = judge(&protocol_files(), implements);
+    assert!((1..=8).contains(&files.len()), "{files:?}");
 }
 
 #[test]

@@ -14,7 +14,7 @@
 //! Two that were started within [`CLOSE_CALL`] of each other are told apart by the number of their
 //! run instead, since every peer measures ages a little differently, and all must come to the same
 //! verdict. Left out: two that never have a peer in common. Each writes as an origin of its own
-//! (`protocol/recovery.rs`), so nothing is lost or mixed up until they meet.
+//! (`protocol/shard/recovery.rs`), so nothing is lost or mixed up until they meet.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -130,8 +130,6 @@ pub enum Trust {
     Authenticated,
 }
 
-impl<'a> Arguments<'a> {}
-
 /// The bytes of one connection, and the requests in them.
 #[derive(Debug)]
 pub struct Requests {

@@ -90,7 +90,7 @@ pub enum RestoreRefused {
         key: Key,
     },
     /// The cluster is in strong mode, or about to be, where a restore would go past the log. Only
-    /// [`Shard::restore`] returns this; a node restores through the log.
+    /// `Shard::restore` returns this; a node restores through the log.
     #[error(
         "the cluster is in strong mode: switch it with `quorumor mode eventual`, restore, and switch back"
     )]

@@ -253,7 +253,7 @@ impl Shard {
         (cells.into_iter().map(BackedUp).collect(), next)
     }
 
-    /// Restores the first cells of a backup, which stand in the order of [`cells`], key by key until
+    /// Restores the first cells of a backup, which stand in the order of [`cells`](crate::protocol::restore::cells), key by key until
     /// about `bytes_max` bytes are done, takes them out, and counts what became of them.
     ///
     /// # Errors

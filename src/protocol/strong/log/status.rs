@@ -81,7 +81,7 @@ impl Log {
 
     /// The time that the log has come to, if it writes in this epoch and this voter applies it.
     pub(crate) fn wall(&self, standing: &Standing) -> Option<WallTime> {
-        (standing.has_log() && self.follows(standing)).then(|| standing.ledger.wall)
+        (standing.has_log() && self.follows(standing)).then_some(standing.ledger.wall)
     }
 
     /// Whether so many voters with other cells show that it is this member that is damaged: more than half of them, or
