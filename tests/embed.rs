@@ -6,7 +6,7 @@ mod common;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
@@ -274,6 +274,33 @@ fn a_watch_reports_remote_changes_and_lag_and_ends_at_close() {
 }
 
 #[test]
+fn a_delete_that_loses_to_a_concurrent_write_is_an_update() {
+    run(async {
+        let here = Db::builder("here").start().await.unwrap();
+        let there = Db::builder("there").start().await.unwrap();
+        for number in 0..100 {
+            here.hash_set("h", "kept", number.to_string()).await.unwrap();
+        }
+        let mut watch = here.watch("h");
+        there.hash_set("h", "gone", "v").await.unwrap();
+        there.delete("h").await.unwrap();
+        here.node().dial(there.peer_address());
+        assert_eq!(next(&mut watch).await, Some(Change::Updated(bytes("h"))));
+        assert_eq!(here.hash_get("h", "kept").await.unwrap(), Some(bytes("99")));
+    });
+}
+
+#[test]
+fn a_write_does_not_let_a_node_that_has_met_no_peer_answer_reads() {
+    let silent = UdpSocket::bind(any_port()).unwrap();
+    run(async {
+        let db = Db::builder("new").peer(silent.local_addr().unwrap()).start().await.unwrap();
+        db.set("presence:new", "here").await.unwrap();
+        assert!(future::poll_once(db.get("presence:other")).await.is_none());
+    });
+}
+
+#[test]
 fn close_frees_the_directory_and_ports_while_clones_live() {
     let folder = tempfile::tempdir().unwrap();
     run(async {
@@ -331,7 +358,13 @@ fn a_failed_start_says_why_and_leaves_nothing_locked() {
         assert!(matches!(missing.start().await, Err(Error::Start(_))));
         let taken = TcpListener::bind(any_port()).unwrap();
         let (address, builder) = (taken.local_addr().unwrap(), good().data_dir(folder.path()));
-        for failing in [builder.clone().redis(address), builder.clone().http(address)] {
+        let socket = UdpSocket::bind(any_port()).unwrap();
+        let peer_address = socket.local_addr().unwrap();
+        for (failing, address) in [
+            (builder.clone().listen(peer_address), peer_address),
+            (builder.clone().redis(address), address),
+            (builder.clone().http(address), address),
+        ] {
             let error = failing.start().await.unwrap_err().to_string();
             assert!(error.contains(&address.to_string()), "{error}");
         }

@@ -167,8 +167,8 @@ impl Db {
 
     /// Stops the node, for all clones. When it returns, the data directory and the ports are free.
     ///
-    /// It first hands data that only this node has to a linked peer, for at most 25 s. Later calls on any
-    /// handle fail with [`Error::Closed`].
+    /// An in-memory node first hands data that only it has to a linked peer, for at most 25 s. A node with a data
+    /// directory keeps such data there. Later calls on any handle fail with [`Error::Closed`].
     pub async fn close(&self) {
         self.lifetime.stop.close();
         self.closed().await;

@@ -31,6 +31,8 @@ pub(super) struct Replica {
     route: Route,
     /// Set once start-up has caught up. From then on, admission takes no lock.
     has_caught_up: AtomicBool,
+    /// If so, its own writes do not make it fit to answer reads before it has met a peer.
+    began_empty: bool,
     /// The last write through this handle, by origin. A mode switch or a resync adds an origin.
     written: Mutex<BTreeMap<Origin, u64>>,
 }
@@ -66,7 +68,14 @@ type Executed = (Answer, Option<(Stamp, Dot)>);
 
 impl Replica {
     pub(super) fn new(node: Node, route: Route) -> Self {
-        Self { node, route, has_caught_up: AtomicBool::new(false), written: Mutex::default() }
+        let began_empty = node.enter().shard().store().keys_live() == 0;
+        Self {
+            node,
+            route,
+            began_empty,
+            has_caught_up: AtomicBool::new(false),
+            written: Mutex::default(),
+        }
     }
 
     /// Executes an operation as the cluster's mode demands.
@@ -181,6 +190,7 @@ impl Replica {
         let entered = self.node.enter();
         match entered.shard().unready(now) {
             Some(Unready::Behind) => true,
+            Some(Unready::Alone) if self.began_empty => expects_peers,
             Some(Unready::Alone | Unready::Linking) => {
                 expects_peers && entered.shard().store().keys_live() == 0
             }

@@ -14,6 +14,7 @@ use futures_lite::{Stream, StreamExt};
 
 use crate::lock::Mutex;
 use crate::protocol::change::{self, Changes};
+use crate::protocol::store::Reader;
 use crate::server::Node;
 
 /// How many changes wait for a slow reader.
@@ -49,7 +50,9 @@ impl Watch {
         let (sender, receiver) = channel::bounded(QUEUED_MAX + 1);
         let queue = Arc::new(Mutex::new(Queue { sender, ends_lagged: false }));
         let feed = Arc::clone(&queue);
-        let listener = node.listen(drop, move |changes| feed.lock().extend(&prefix, changes));
+        let reader = node.read(Reader::clone);
+        let listener =
+            node.listen(drop, move |changes| feed.lock().extend(&prefix, &reader, changes));
         let mut resyncs = resyncs(&node).0;
         let mut was_resyncing = node.is_filling();
         // Never turned off again: that could race with another watch that starts.
@@ -92,7 +95,7 @@ struct Queue {
 }
 
 impl Queue {
-    fn extend(&mut self, prefix: &[u8], changes: Changes) {
+    fn extend(&mut self, prefix: &[u8], reader: &Reader, changes: Changes) {
         let wanted =
             changes.iter().filter(|(key, _)| key.starts_with(prefix) && !key.is_reserved());
         for (key, change) in wanted {
@@ -100,7 +103,8 @@ impl Queue {
                 return self.lag();
             }
             self.send(match *change {
-                change::Change::DELETED => Change::Deleted(key.to_vec()),
+                // A delete leaves concurrent writes with higher stamps.
+                change::Change::DELETED if !reader.remains(key) => Change::Deleted(key.to_vec()),
                 change::Change::EXPIRED => Change::Expired(key.to_vec()),
                 _ => Change::Updated(key.to_vec()),
             });

@@ -145,7 +145,12 @@ impl Node {
         let node = Self(Arc::new(Parts { host, replica }));
         // Before a peer can delete the marker of an interrupted session.
         probe::resume(&node);
-        node.open_links(level, options)?;
+        if let Err(error) = node.open_links(level, options) {
+            // Unlock the directory now, so that the caller can retry.
+            let replica = Arc::clone(&node.0.replica);
+            async_std::task::spawn_blocking(move || replica.abandon()).await;
+            return Err(error.into());
+        }
         node.replica().start();
         Ok(node)
     }

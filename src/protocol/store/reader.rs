@@ -92,7 +92,7 @@ impl Reader {
     }
 
     /// Whether `key` has any value, be it past its deadline.
-    pub(in crate::protocol) fn remains(&self, key: &[u8]) -> bool {
+    pub(crate) fn remains(&self, key: &[u8]) -> bool {
         self.map.get(key).is_some_and(|entry| entry.is_live())
     }
 

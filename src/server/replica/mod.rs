@@ -141,6 +141,13 @@ impl Replica {
         durable.close();
     }
 
+    /// Unlocks the data directory after a failed start.
+    pub(super) fn abandon(&self) {
+        if let Some(durable) = &self.durable {
+            durable.close();
+        }
+    }
+
     /// Takes in a peer's message for this shard.
     pub(super) fn receive(&self, peer: NodeId, envelope: Envelope) {
         // Writes would queue up behind a slow disk; a gossip round brings them later.
