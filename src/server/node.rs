@@ -147,6 +147,7 @@ impl Node {
         probe::resume(&node);
         if let Err(error) = node.open_links(level, options) {
             // Unlock the directory now, so that the caller can retry.
+            node.host().close();
             let replica = Arc::clone(&node.0.replica);
             async_std::task::spawn_blocking(move || replica.abandon()).await;
             return Err(error.into());
