@@ -301,6 +301,18 @@ fn a_write_does_not_let_a_node_that_has_met_no_peer_answer_reads() {
 }
 
 #[test]
+fn a_watch_hears_of_a_ttl_that_was_set_before_it() {
+    run(async {
+        let db = Db::builder("a").start().await.unwrap();
+        db.wait_ready(PATIENCE).await.unwrap();
+        db.set_with_ttl("k", "v", Duration::from_secs(2)).await.unwrap();
+        let (mut watch, started) = (db.watch(""), Instant::now());
+        assert_eq!(next(&mut watch).await, Some(Change::Expired(bytes("k"))));
+        assert!(started.elapsed() < PATIENCE / 2, "it waited for the periodic expiry check");
+    });
+}
+
+#[test]
 fn close_frees_the_directory_and_ports_while_clones_live() {
     let folder = tempfile::tempdir().unwrap();
     run(async {

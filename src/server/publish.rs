@@ -14,7 +14,9 @@ use parking_lot::RwLock;
 
 use super::host::Host;
 use super::node::Node;
+use super::operate::wall;
 use crate::net::Lane;
+use crate::protocol::boundary::Input;
 use crate::protocol::change::Changes;
 use crate::protocol::message::{Message, PUBLISHED_BYTES_MAX, Published};
 
@@ -74,6 +76,10 @@ impl Node {
         let listeners = self.host().listeners.all();
         let anybody = listeners.iter().any(|it| it.hears_changes.load(Ordering::Acquire));
         self.enter().slot.shard.tell_changes(anybody);
+        if hears && !self.is_closed() {
+            // Existing TTLs now need a timer, and an idle shard would not set one.
+            self.replica().handle(Input::Wake(wall()));
+        }
     }
 
     /// Publishes messages to all peers, and to all who listen here except for `except`.
