@@ -122,14 +122,8 @@ async fn serve(args: &FaceTwitArgs, cluster: &Cluster, shutdown: Shutdown) -> Re
         url(page),
     ));
 
-    let ended = async {
-        let served = facetwit::serve(cluster.clone(), listener, dashboard);
-        future::or(future::or(shutdown.requested(), node.left()), served).await;
-        Exit::Ok
-    };
-    let gave_way = async { Exit::Refused.because(node.gave_way().await) };
-    let halted = async { Exit::Refused.because(node.halted().await) };
-    let exit = future::or(ended, future::or(gave_way, halted)).await;
+    let served = facetwit::serve(cluster.clone(), listener, dashboard);
+    let exit = node::wait_for_end(node, future::or(shutdown.requested(), served)).await;
     http.close().await;
     Ok(exit)
 }

@@ -112,13 +112,7 @@ pub async fn run(args: NodeArgs) -> Exit {
     {
         return Exit::Failed.because(format!("cannot write {}: {error}", path.display()));
     }
-    let ended = async {
-        future::or(shutdown.requested(), opened.node.left()).await;
-        Exit::Ok
-    };
-    let gave_way = async { Exit::Refused.because(opened.node.gave_way().await) };
-    let halted = async { Exit::Refused.because(opened.node.halted().await) };
-    let exit = future::or(ended, future::or(gave_way, halted)).await;
+    let exit = wait_for_end(&opened.node, shutdown.requested()).await;
     if let Some(path) = &settings.ready_file {
         // Not ready any more; a file that somebody else removed is as good.
         let _ = fs::remove_file(path);
@@ -130,6 +124,17 @@ pub async fn run(args: NodeArgs) -> Exit {
     }
     opened.node.close().await;
     exit
+}
+
+/// Waits until `stop` completes, or the node leaves the cluster or stops by itself.
+pub(super) async fn wait_for_end(node: &Node, stop: impl Future<Output = ()>) -> Exit {
+    let ended = async {
+        future::or(stop, node.left()).await;
+        Exit::Ok
+    };
+    let gave_way = async { Exit::Refused.because(node.gave_way().await) };
+    let halted = async { Exit::Refused.because(node.halted().await) };
+    future::or(ended, future::or(gave_way, halted)).await
 }
 
 /// Starts the node and dials its peers, without client listeners.
