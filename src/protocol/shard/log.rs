@@ -60,7 +60,7 @@ impl Shard {
 
     /// Whether a majority of the voters can be reached, as far as links tell.
     pub(crate) fn has_quorum(&self) -> bool {
-        self.strong.log.has_quorum(&self.state, self.gossip.peers(), &self.strong.standing)
+        self.view().has_quorum()
     }
 
     /// Whether a log writes for clients in this epoch.
@@ -70,12 +70,12 @@ impl Shard {
 
     /// Whether a member votes.
     pub(crate) fn votes(&self, node: NodeId) -> bool {
-        self.strong.ledger().seat_of(node).is_some()
+        self.view().votes(node)
     }
 
     /// Whether this member has promised to write nothing more in the present epoch.
     pub(crate) fn is_fenced(&self) -> bool {
-        self.strong.standing.fenced > self.state.epoch
+        self.view().is_fenced()
     }
 
     /// Why this shard has stopped and what to do, if it has.
