@@ -103,7 +103,7 @@ impl Node {
     }
 
     /// This node's monotonic clock, in a form that can be sent.
-    pub(super) fn uptime(&self) -> Duration {
+    pub(crate) fn uptime(&self) -> Duration {
         self.now().since(Time::START)
     }
 

@@ -13,7 +13,6 @@ use super::keys::SpreadView;
 use crate::api::http::action::millis;
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::Mode;
-use crate::protocol::time::Time;
 use crate::protocol::version::VersionVector;
 use crate::server::cluster::Snapshot;
 use crate::server::{Link, LinkFault, Node, Peer, Presence};
@@ -134,7 +133,7 @@ impl View {
         // A minority may not know the current mode or primary.
         let best = live().max_by_key(|it| (it.epoch, it.has_quorum, it.vector.dots()));
         let best = best.unwrap_or(&unknown);
-        let uptime = node.now().since(Time::START);
+        let uptime = node.uptime();
         let diverged = divergence.update(&all, uptime);
         Self {
             cluster: node.config().cluster.clone(),
