@@ -23,13 +23,15 @@ const WEBP: &[u8] = include_bytes!("browser/facetwit/lossy.webp");
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Three linked peers in eventual mode.
+/// Three linked, ready peers in eventual mode.
 async fn start() -> (Cluster, Vec<NodeId>) {
     let cluster = Cluster::start_local(LocalOptions::default()).await.expect("a local cluster");
     let started = Instant::now();
-    while cluster.nodes().iter().any(|node| node.status().peers.len() < 2) {
-        assert!(started.elapsed() < DEADLINE, "the peers did not link");
-        task::sleep(Duration::from_millis(20)).await;
+    for node in cluster.nodes() {
+        while node.status().peers.len() < 2 || node.unready().await.is_some() {
+            assert!(started.elapsed() < DEADLINE, "the peers did not link and become ready");
+            task::sleep(Duration::from_millis(20)).await;
+        }
     }
     let ids = cluster.peers().iter().map(|peer| peer.id).collect();
     (cluster, ids)
