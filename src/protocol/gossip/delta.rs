@@ -76,6 +76,10 @@ pub const PATIENCE: Duration = Duration::from_secs(10);
 /// credit takes to return on any link worth using, much shorter than [`PATIENCE`].
 pub const STALL: Duration = Duration::from_millis(500);
 
+/// How long a delta of several parts may be silent until another is begun with the same peer. That one
+/// shares the link, so on a slow link it only delays the first: a chunk takes 2 s at 1 Mbit/s.
+const RESTART_AFTER: Duration = Duration::from_secs(3);
+
 /// How many rounds are remembered in which a peer was told what this node holds: as many as come
 /// within the patience for an exchange, unless they come more than a hundred a second.
 const TOLD_MAX: usize = 1_024;
@@ -192,7 +196,8 @@ impl Exchanges {
             return Followed::No;
         };
         self.told.remove(told);
-        if !chunk.is_only() && (self.is_served(now) || self.incoming.len() >= EXCHANGES_MAX) {
+        let is_busy = self.is_served(now) || self.is_served_by(peer, now);
+        if !chunk.is_only() && (is_busy || self.incoming.len() >= EXCHANGES_MAX) {
             self.postponed.insert(peer);
             return Followed::Declined;
         }
@@ -206,9 +211,15 @@ impl Exchanges {
         self.incoming.iter().any(|(_, one)| comes(one))
     }
 
+    /// Whether `peer` is sending this node much, however slowly.
+    fn is_served_by(&self, peer: NodeId, now: Time) -> bool {
+        let comes = |one: &Incoming| one.expected.is_some() && now < one.heard + RESTART_AFTER;
+        self.incoming.iter().any(|(from, one)| *from == peer && comes(one))
+    }
+
     /// Whether `peer` may be asked now; if not, it is asked later.
     pub(crate) fn may_ask(&mut self, peer: NodeId, now: Time) -> bool {
-        let may = !self.is_served(now);
+        let may = !self.is_served(now) && !self.is_served_by(peer, now);
         if !may {
             self.postponed.insert(peer);
         }
@@ -249,9 +260,11 @@ impl Exchanges {
         self.told.retain(|(told, ..)| *told != peer);
     }
 
-    /// Whether one more delta of several parts may be sent.
-    pub(crate) fn has_room(&self) -> bool {
+    /// Whether one more delta of several parts may be sent to `peer`.
+    pub(crate) fn has_room(&self, peer: NodeId, now: Time) -> bool {
+        let is_active = |one: &Outgoing| now + PATIENCE < one.deadline + RESTART_AFTER;
         self.outgoing.len() < EXCHANGES_MAX
+            && !self.outgoing.iter().any(|(to, one)| *to == peer && is_active(one))
     }
 
     /// Whether somebody who fills itself is being sent anything.

@@ -220,7 +220,7 @@ impl Gossip {
             return false;
         };
         let last = chunk.captured.is_some();
-        if !last && !self.exchanges.has_room() {
+        if !last && !self.exchanges.has_room(peer, now) {
             return false;
         }
         state.gave = true;
