@@ -169,19 +169,22 @@ fn a_pending_switch_is_reported() {
     says("runs with `--consistency strong`, but the cluster is in eventual mode");
 }
 
-/// SIGTERM on the only full copy waits until the transfer to an empty node is complete.
+/// SIGTERM on the only full copy waits until the transfer to an empty node is complete, although each
+/// chunk takes seconds and the last ones arrive long after the sender has queued them.
 #[test]
 fn the_last_copy_is_handed_over() {
     let folder = tempfile::tempdir().unwrap();
     let slow = folder.path().join("slow.toml");
-    fs::write(&slow, "description = \"slow\"\n[default]\nbandwidth = \"4 Mbit/s\"\n").unwrap();
+    // The queue holds the whole transfer, so that its duration does not depend on packet loss.
+    let link = "bandwidth = \"1 Mbit/s\"\nqueue = \"10s\"";
+    fs::write(&slow, format!("description = \"slow\"\n[default]\n{link}\n")).unwrap();
     let flags = ["--durability=none", "--profile", slow.to_str().unwrap()];
     let mut full = NodeProcess::start_with("full", &[], &flags);
-    load(&full, 0..20_000);
+    load(&full, 0..6_000);
     let empty = NodeProcess::start_with("empty", &[full.listen], &flags[..1]);
     eventually("a link", || full.status()["peers"].get(0).map(drop));
     full.end();
-    assert_eq!(empty.ask(&["DBSIZE"]), Reply::Integer(20_000));
+    assert_eq!(empty.ask(&["DBSIZE"]), Reply::Integer(6_000));
 }
 
 /// No node is ready when two of three voters were salvaged, although all links are up.

@@ -1,5 +1,6 @@
 //! The two ends of a safe restart: handing data over before a stop, and readiness after a start.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use async_std::future::timeout;
@@ -7,6 +8,7 @@ use async_std::future::timeout;
 use super::node::Node;
 use crate::net::RefusedReason;
 use crate::protocol::boundary::Reply;
+use crate::protocol::id::NodeId;
 use crate::protocol::operation::{Keys, Operation};
 use crate::protocol::stamp::Dot;
 use crate::protocol::version::VersionVector;
@@ -16,6 +18,9 @@ const PROBE_TIME: Duration = Duration::from_secs(2);
 
 /// How long a stopping node waits for a transfer to begin: three rounds at the default interval.
 const IDLE_TIME: Duration = Duration::from_secs(3);
+
+/// So many bytes to one peer within [`IDLE_TIME`] are a transfer, and not just heartbeats.
+const TRANSFER_BYTES_MIN: u64 = 32 << 10;
 
 /// How long peers get to confirm before a stopping node checks its links again.
 const CONFIRM_TIME: Duration = Duration::from_millis(250);
@@ -51,10 +56,15 @@ impl Node {
         let is_volatile = self.replica().durable.is_none();
         let vector = self.enter().shard().vector().clone();
         let mut idle_until = Instant::now() + if is_volatile { IDLE_TIME } else { Duration::ZERO };
-        let mut has_waited = false;
+        let (mut has_waited, mut sent) = (false, self.bytes_sent());
         while self.enter().shard().peers().next().is_some() {
-            if self.enter().shard().exchanges().0 > 0 {
-                idle_until = Instant::now() + IDLE_TIME;
+            // An exchange ends when its last chunk is queued, which on a slow link is long before it arrives.
+            let sent_now = self.bytes_sent();
+            let is_transferring = sent_now.iter().any(|(peer, bytes)| {
+                bytes.saturating_sub(sent.get(peer).copied().unwrap_or(0)) >= TRANSFER_BYTES_MIN
+            });
+            if is_transferring || self.enter().shard().exchanges().0 > 0 {
+                (idle_until, sent) = (Instant::now() + IDLE_TIME, sent_now);
             }
             if Instant::now() >= idle_until.min(deadline) {
                 if has_waited {
@@ -77,6 +87,11 @@ impl Node {
                 log::warn!("stopping without passing the vote on: {error}");
             }
         }
+    }
+
+    /// The UDP bytes sent on each link.
+    fn bytes_sent(&self) -> BTreeMap<NodeId, u64> {
+        self.net().peers().into_iter().map(|peer| (peer.id, peer.sent.bytes)).collect()
     }
 
     /// Whether some peer confirms each origin's writes in `vector` by the deadline.
