@@ -91,6 +91,7 @@ const PARTS: &[&str] = &[
     "lifecycle",
     "strong",
     "shard",
+    "cluster",
 ];
 
 /// Everything that may stand at the top level of the repository.

@@ -1,10 +1,11 @@
 //! The replication protocol as a deterministic state machine: see [`shard::Shard`].
 //!
-//! Its parts, lowest first, are `model`, `store`, `command`, `wire`, `state`, `gossip`, `lifecycle`, `strong` and
-//! `shard`. A part imports only parts before it. The modules that programs use are re-exported here.
+//! Its parts, lowest first, are `model`, `store`, `command`, `wire`, `state`, `gossip`, `lifecycle`, `strong`,
+//! `shard` and `cluster`. A part imports only parts before it. The modules that programs use are re-exported here.
 
 #![deny(clippy::disallowed_macros, clippy::disallowed_methods, clippy::disallowed_types)]
 
+pub(crate) mod cluster;
 pub(crate) mod command;
 mod gossip;
 pub(crate) mod lifecycle;

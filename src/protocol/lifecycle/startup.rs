@@ -29,6 +29,8 @@ pub(crate) struct Launch {
     pub(crate) flag: Option<Mode>,
     /// How many members a new strong cluster waits for, if fewer than `Config::voters`.
     pub(crate) initial_voters: Option<usize>,
+    /// Whether a placement table decides who the members are, so that this node replaces none by itself.
+    pub(crate) is_placed: bool,
     /// Random bytes from the system, which seed the consensus library.
     pub(crate) entropy: [u8; 32],
 }
@@ -205,7 +207,7 @@ mod tests {
         let site = Site { address: ([127, 0, 0, 1], 7400).into(), directory: None };
         Startup::new(
             Time::START,
-            Launch { site, flag: None, initial_voters: None, entropy: [0; 32] },
+            Launch { site, flag: None, initial_voters: None, is_placed: false, entropy: [0; 32] },
             is_new,
         )
     }

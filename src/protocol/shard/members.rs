@@ -454,7 +454,7 @@ impl Shard {
         let Some(startup) = self.startup.as_ref().filter(|_| self.is_starting()) else { return };
         // The flag and the greetings below must still see the old stage.
         let (mut next, view) = (startup.clone(), self.startup_view());
-        if next.advance(now, self.peers(), &view) {
+        if next.advance(now, self.peers(), &view) && !next.launch().is_placed {
             let replaces = self.succeed_predecessors(&next, output);
             next.replace(replaces);
         }

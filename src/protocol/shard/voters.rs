@@ -6,6 +6,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::{Epoch, Lamport};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
+use crate::protocol::strong::Posture;
 use crate::protocol::strong::Strong;
 use crate::protocol::strong::context::{Context, Effect, View};
 use crate::protocol::strong::generation::{
@@ -180,6 +181,14 @@ impl Shard {
 
     pub(in crate::protocol) fn receive_unfound(&mut self, id: [u8; 16], output: &mut Output) {
         self.with_voters(self.state.now(), output, |voters, cx| voters.receive_unfound(cx, id));
+    }
+
+    /// Asks to become the primary of strong mode, unless this node is that. Returns whether it asked.
+    pub(in crate::protocol) fn claim_primary(&mut self, now: Time, output: &mut Output) -> bool {
+        self.state.set_now(now);
+        self.posture() == Posture::Log
+            && !self.is_primary()
+            && self.with_context(now, output, voters::claim_primary)
     }
 
     pub(in crate::protocol) fn owes_vote(&self) -> bool {

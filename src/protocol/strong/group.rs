@@ -311,10 +311,10 @@ impl Group {
         self.drain();
     }
 
-    /// Proposes that these vote from now on.
+    /// Proposes that these vote from now on, with the first as primary.
     pub(crate) fn seat(&mut self, now: Time, voters: &[Voter]) -> Result<(), Refused> {
-        let voters = voters.iter().map(|voter| NodeId(voter.0)).collect();
-        let result = self.replica.propose_reconfiguration(at(now), voters, Vec::new());
+        let voters: Vec<_> = voters.iter().map(|voter| NodeId(voter.0)).collect();
+        let result = self.replica.propose_reconfiguration(at(now), voters.clone(), voters);
         self.drain();
         result.map(drop).map_err(refused)
     }

@@ -21,7 +21,9 @@ use crate::protocol::wire::ledger::Voter;
 use founding::Founding;
 use succession::Succession;
 
-pub(crate) use seats::{has_two_voters, has_vote, links_most_voters, voters_missed, votes_of_gone};
+pub(crate) use seats::{
+    claim_primary, has_two_voters, has_vote, links_most_voters, voters_missed, votes_of_gone,
+};
 pub(crate) use succession::{begin_recovered_log, is_surely_bereft, receive_succeed};
 #[cfg(test)]
 pub(crate) use telling::votes_alone;

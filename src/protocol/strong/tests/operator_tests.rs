@@ -54,8 +54,13 @@ impl Fleet {
     pub(super) fn start(&mut self, machine: usize) {
         let address = ([127, 0, 0, 1], 7400 + machine as u16).into();
         let site = Site { address, directory: (!self.in_memory).then_some(1) };
-        let launch =
-            Launch { site, flag: self.flags[machine], initial_voters: Some(3), entropy: [0; 32] };
+        let launch = Launch {
+            site,
+            flag: self.flags[machine],
+            initial_voters: Some(3),
+            is_placed: false,
+            entropy: [0; 32],
+        };
         self.cluster.launches.insert(self.nodes[machine], launch);
         self.cluster.start(self.nodes[machine]);
     }

@@ -319,6 +319,24 @@ fn sees_to_seats(view: View<'_>, members: &[Voter]) -> bool {
     first.map(|(_, node)| *node) == Some(view.state.config.node)
 }
 
+/// Asks the log to make this voter its primary, if the voters are settled and it is up to date. Returns
+/// whether it asked.
+pub(crate) fn claim_primary(cx: &mut Context<'_>) -> bool {
+    let Some(mut members) = cx.log.group().map(Group::members) else { return false };
+    let Some(own) = cx.standing.voter.filter(|own| members.contains(own)) else { return false };
+    members.sort_unstable();
+    let ledger = &cx.standing.ledger;
+    let is_settled = ledger.phase == Phase::Settled && members.iter().eq(ledger.seats.keys());
+    let is_fit = cx.log.hears_what_it_puts(cx.standing) && !cx.log.is_behind(cx.standing);
+    if !is_settled || !is_fit || !cx.view().has_quorum() {
+        return false;
+    }
+    members.sort_by_key(|voter| *voter != own);
+    cx.log.seat(cx.now, &members);
+    cx.log.poll_now(cx.now);
+    true
+}
+
 /// Whether the log still counts on this member's vote.
 pub(crate) fn has_vote(view: View<'_>) -> bool {
     view.standing.ledger.seat_of(view.state.config.node).is_some()

@@ -1,0 +1,203 @@
+//! One node's edits of the placement table.
+//!
+//! A *pass* reads the table ([`NodeAgent::observe`]), creates the replicas that are [`NodeAgent::missing`],
+//! lets every replica edit a [`Draft`], and ends with [`NodeAgent::propose`]. A proposal that loses is not
+//! repeated as such: the next pass derives it again from the newer table.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::layout::Layout;
+use super::planner;
+use super::table::{Placement, Proposal, Role, Stored, Table};
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::id::{NodeId, ShardId};
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::member::State;
+
+/// The time between passes while something is under way, and otherwise.
+const BUSY_INTERVAL: Duration = Duration::from_millis(20);
+const IDLE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long the set of nodes must be unchanged before moves begin, so that nodes started together are
+/// planned together.
+const SETTLE_TIME: Duration = Duration::from_millis(500);
+
+/// How long a committed proposal proves that the table is current.
+const CURRENT_TIME: Duration = Duration::from_secs(1);
+
+/// The longest random pause after a proposal has lost.
+const BACKOFF_MILLISECONDS_MAX: u64 = 60;
+
+/// The table as the replicas edit it during one pass.
+#[derive(Debug)]
+pub(crate) struct Draft {
+    pub(super) table: Table,
+    is_current: bool,
+    wants_proof: bool,
+}
+
+/// See the module's documentation.
+#[derive(Debug)]
+pub(crate) struct NodeAgent {
+    me: NodeId,
+    layout: Layout,
+    flag: Option<Mode>,
+    /// Where this node's Redis listener is bound.
+    pub(crate) redis: Option<SocketAddr>,
+    stored: Arc<Stored>,
+    /// This node and its peers; and the members that have left or were retired.
+    up: BTreeSet<NodeId>,
+    gone: BTreeSet<NodeId>,
+    nodes_changed_at: Time,
+    is_proposing: bool,
+    propose_at: Time,
+    /// The last version that this node committed, and when it proposed it.
+    committed: Option<(u64, Time)>,
+    rng: fastrand::Rng,
+}
+
+impl Draft {
+    /// The placement of `shard`, which the table must have.
+    pub(super) fn placement(&mut self, shard: &Shard) -> &mut Placement {
+        &mut self.table.shards[usize::from(shard.config().shard.0)]
+    }
+
+    /// Whether the table was just proved to be the latest; if not, the pass asks for that proof. Needed
+    /// before acting on a shard in a way that a later table would not want.
+    pub(super) fn is_current(&mut self) -> bool {
+        self.wants_proof |= !self.is_current;
+        self.is_current
+    }
+}
+
+impl NodeAgent {
+    /// `flag` is the node's `--consistency`; `seed` is random.
+    pub(crate) fn new(me: NodeId, layout: Layout, flag: Option<Mode>, seed: u64) -> Self {
+        Self {
+            me,
+            layout,
+            flag,
+            redis: None,
+            stored: Arc::default(),
+            up: BTreeSet::new(),
+            gone: BTreeSet::new(),
+            nodes_changed_at: Time::START,
+            is_proposing: false,
+            propose_at: Time::START,
+            committed: None,
+            rng: fastrand::Rng::with_seed(seed),
+        }
+    }
+
+    /// The last table that was observed.
+    pub(crate) fn stored(&self) -> &Arc<Stored> {
+        &self.stored
+    }
+
+    /// Reads the table and the members from the control shard. Returns whether the table has changed.
+    pub(crate) fn observe(&mut self, now: Time, control: &Shard) -> bool {
+        self.up = control.peers().chain([self.me]).collect();
+        let gone = control.members().filter(|(_, member)| member.state != State::Active);
+        self.gone = gone.map(|(node, _)| node).collect();
+        if self.stored.is_in(control) {
+            return false;
+        }
+        let Some(stored) = Stored::read(control) else { return false };
+        if !stored.table.nodes.keys().eq(self.stored.table.nodes.keys()) {
+            self.nodes_changed_at = now;
+        }
+        self.stored = Arc::new(stored);
+        true
+    }
+
+    /// The replicas to create, empty, given those that the node holds.
+    pub(crate) fn missing(&self, held: &BTreeSet<ShardId>) -> Vec<ShardId> {
+        let wanted =
+            self.stored.table.placements().filter(|(_, placement)| match placement.role(self.me) {
+                Some(Role::Joining { .. }) => true,
+                Some(Role::Serving) => !placement.is_open,
+                Some(Role::Leaving) | None => false,
+            });
+        wanted.map(|(shard, _)| shard).filter(|shard| !held.contains(shard)).collect()
+    }
+
+    pub(crate) fn draft(&self, now: Time) -> Draft {
+        let table = self.stored.table.clone();
+        let is_current = self
+            .committed
+            .is_some_and(|(version, at)| version == table.version && now.since(at) < CURRENT_TIME);
+        Draft { table, is_current, wants_proof: false }
+    }
+
+    /// Adds this node's own edits. Report the outcome of the proposal with [`Self::proposed`].
+    pub(crate) fn propose(
+        &mut self,
+        now: Time,
+        draft: Draft,
+        held: &BTreeSet<ShardId>,
+    ) -> Option<Proposal> {
+        let Draft { mut table, wants_proof, .. } = draft;
+        let awaits_own = self
+            .committed
+            .is_some_and(|(version, at)| version > table.version && now.since(at) < CURRENT_TIME);
+        if self.is_proposing || awaits_own || now < self.propose_at || self.gone.contains(&self.me)
+        {
+            return None;
+        }
+        self.report(&mut table, held);
+        if self.is_planner(&table) {
+            planner::forget(&mut table, &self.gone);
+            planner::follow_flags(&mut table);
+            let is_settled = table.nodes.keys().eq(self.stored.table.nodes.keys())
+                && now.since(self.nodes_changed_at) >= SETTLE_TIME;
+            if is_settled {
+                planner::plan(&mut table, self.layout, &self.up);
+            }
+        }
+        self.is_proposing = wants_proof || table != self.stored.table;
+        self.propose_at = now;
+        self.is_proposing.then(|| self.stored.replace(table))
+    }
+
+    pub(crate) fn proposed(&mut self, now: Time, proposal: &Proposal, is_committed: bool) {
+        self.is_proposing = false;
+        match is_committed {
+            true => self.committed = Some((proposal.version, self.propose_at)),
+            false => {
+                self.propose_at =
+                    now + Duration::from_millis(self.rng.u64(..=BACKOFF_MILLISECONDS_MAX))
+            }
+        }
+    }
+
+    /// How long until the next pass.
+    pub(crate) fn interval(&self) -> Duration {
+        if self.stored.table.is_at_rest() { IDLE_INTERVAL } else { BUSY_INTERVAL }
+    }
+
+    /// Registers this node, and corrects what the table says of replicas that it does not hold.
+    fn report(&self, table: &mut Table, held: &BTreeSet<ShardId>) {
+        let entry = table.nodes.entry(self.me).or_default();
+        (entry.redis, entry.flag) = (self.redis, self.flag);
+        for (shard, placement) in (0..).map(ShardId).zip(&mut table.shards) {
+            match placement.role(self.me).filter(|_| !held.contains(&shard)) {
+                Some(Role::Leaving) => placement.remove(self.me),
+                // Its records are lost. An empty replica must catch up before it serves.
+                Some(Role::Serving) if placement.is_open => {
+                    placement.set_role(self.me, Role::Joining { replaces: None });
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// The reachable node with the lowest id plans. If two believe that, the log takes one proposal at a time.
+    fn is_planner(&self, table: &Table) -> bool {
+        let is_able = |node: &&NodeId| self.up.contains(node) && !self.gone.contains(node);
+        table.nodes.keys().find(is_able) == Some(&self.me)
+    }
+}

@@ -1,0 +1,156 @@
+//! The fixed shape of a partitioned cluster, and the mapping from keys to slots to shards.
+//!
+//! Slots and hash tags are those of the Redis Cluster specification.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+
+use crc::{CRC_16_XMODEM, Crc};
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::model::id::ShardId;
+
+/// The number of hash slots.
+pub(crate) const SLOTS: u32 = 16_384;
+
+/// The shard that stores the placement table.
+pub(crate) const CONTROL: ShardId = ShardId(u16::MAX);
+
+static CRC16: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
+
+/// How many shards a cluster has, and how many copies of each. Fixed when the cluster is created.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(try_from = "Unchecked")]
+pub struct Layout {
+    shards: u16,
+    replicas: u16,
+}
+
+#[derive(Deserialize)]
+struct Unchecked {
+    shards: usize,
+    replicas: usize,
+}
+
+/// A number of shards or replicas that is out of range.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum LayoutError {
+    /// See [`Layout::SHARDS_MAX`].
+    #[error("{0} shards are not possible: choose 1 to {max}", max = Layout::SHARDS_MAX)]
+    Shards(usize),
+    /// See [`Layout::REPLICAS_MAX`].
+    #[error("{0} replicas are not possible: choose 1 to {max}", max = Layout::REPLICAS_MAX)]
+    Replicas(usize),
+}
+
+impl Layout {
+    /// The most shards: one for each node of the largest mesh.
+    pub const SHARDS_MAX: usize = 256;
+
+    /// The most copies of a shard: a write is pushed straight to all of them.
+    pub const REPLICAS_MAX: usize = 16;
+
+    /// The number of copies unless another is chosen: the fewest whose majority survives a failure.
+    pub const REPLICAS_DEFAULT: usize = 3;
+
+    /// `shards` shards with `replicas` copies each.
+    ///
+    /// # Errors
+    /// When either is zero or above its limit.
+    pub fn new(shards: usize, replicas: usize) -> Result<Self, LayoutError> {
+        let within = |count, max| u16::try_from(count).ok().filter(|_| (1..=max).contains(&count));
+        Ok(Self {
+            shards: within(shards, Self::SHARDS_MAX).ok_or(LayoutError::Shards(shards))?,
+            replicas: within(replicas, Self::REPLICAS_MAX)
+                .ok_or(LayoutError::Replicas(replicas))?,
+        })
+    }
+
+    /// The number of shards.
+    pub fn shards(self) -> usize {
+        self.shards.into()
+    }
+
+    /// The number of copies of each shard.
+    pub fn replicas(self) -> usize {
+        self.replicas.into()
+    }
+
+    /// The shard that `key` belongs to. Only the part between `{` and `}` counts, if there is one.
+    #[inline]
+    pub fn shard_of(self, key: &[u8]) -> ShardId {
+        ShardId((u32::from(slot_of(key)) * u32::from(self.shards) / SLOTS) as u16)
+    }
+
+    /// All shards.
+    pub(crate) fn ids(self) -> impl Iterator<Item = ShardId> {
+        (0..self.shards).map(ShardId)
+    }
+
+    /// The slots of a shard.
+    pub(crate) fn slots(self, shard: ShardId) -> RangeInclusive<u16> {
+        let first = |shard: u32| (shard * SLOTS).div_ceil(self.shards.into()) as u16;
+        first(shard.0.into())..=first(u32::from(shard.0) + 1) - 1
+    }
+}
+
+impl TryFrom<Unchecked> for Layout {
+    type Error = LayoutError;
+
+    fn try_from(Unchecked { shards, replicas }: Unchecked) -> Result<Self, LayoutError> {
+        Self::new(shards, replicas)
+    }
+}
+
+/// The flags that ask for this layout.
+impl fmt::Display for Layout {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "--shards {} --replicas {}", self.shards, self.replicas)
+    }
+}
+
+/// The hash slot of a key.
+#[inline]
+pub(crate) fn slot_of(key: &[u8]) -> u16 {
+    let tag = memchr::memchr(b'{', key).and_then(|open| {
+        let rest = &key[open + 1..];
+        memchr::memchr(b'}', rest).filter(|length| *length > 0).map(|length| &rest[..length])
+    });
+    CRC16.checksum(tag.unwrap_or(key)) % SLOTS as u16
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slots_and_tags_are_those_of_redis_cluster() {
+        assert_eq!((slot_of(b"123456789"), slot_of(b"foo"), slot_of(b"")), (0x31c3, 12_182, 0));
+        for (key, hashed) in [("{a}.b", "a"), ("x{{a}}", "{a"), ("x{a}{b}", "a")] {
+            assert_eq!(slot_of(key.as_bytes()), CRC16.checksum(hashed.as_bytes()) % 16_384);
+        }
+        for key in ["x{}{a}", "x{a", "}a{"] {
+            assert_eq!(slot_of(key.as_bytes()), CRC16.checksum(key.as_bytes()) % 16_384);
+        }
+    }
+
+    #[test]
+    fn the_ranges_of_the_shards_tile_the_slots_and_agree_with_the_keys() {
+        for shards in 1..=Layout::SHARDS_MAX {
+            let layout = Layout::new(shards, 1).unwrap();
+            assert!(layout.ids().flat_map(|shard| layout.slots(shard)).eq(0..16_384));
+            for key in (0..500u32).map(u32::to_be_bytes) {
+                assert!(layout.slots(layout.shard_of(&key)).contains(&slot_of(&key)));
+            }
+        }
+    }
+
+    #[test]
+    fn numbers_out_of_range_are_refused_also_when_decoded() {
+        assert_eq!(Layout::new(0, 1), Err(LayoutError::Shards(0)));
+        assert_eq!(Layout::new(65_537, 1), Err(LayoutError::Shards(65_537)));
+        assert_eq!(Layout::new(1, 17), Err(LayoutError::Replicas(17)));
+        assert!(rmp_serde::from_slice::<Layout>(&rmp_serde::to_vec(&(0, 3)).unwrap()).is_err());
+    }
+}

@@ -1,0 +1,147 @@
+//! What nodes of a partitioned cluster say to each other beside replication.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::model::id::{NodeId, ShardId};
+use crate::protocol::model::packed::DEPTH_MAX;
+use crate::protocol::model::stamp::{Dot, Epoch};
+use crate::protocol::model::version::VersionVector;
+use crate::protocol::wire::outcome::{Outcome, Refusal};
+
+/// Begins a frame. A replication message has four bytes of checksum and then MessagePack, which never
+/// uses the fifth byte.
+const FRAME_MARK: [u8; 5] = [0, 0, 0, 0, 0xc1];
+
+/// A message about one shard. It is never repeated by the link, and may be lost with it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Message {
+    /// Requests for a replica. If no answer comes, the sender reports their outcome as unknown.
+    Batch(Batch),
+    /// Answers to some calls of a batch, each with its index.
+    Replies { batch: u64, replies: Vec<(u32, Outcome)> },
+    /// Nothing of the batch was or will be executed here.
+    Declined { batch: u64, why: Decline },
+    /// Asks whether the receiver holds these writes. Repeated until it is confirmed.
+    Check { id: u64, epoch: Epoch, vector: VersionVector },
+    /// The sender holds them durably.
+    Confirmed { id: u64 },
+}
+
+/// Calls that a replica executes in order, or declines together.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Batch {
+    pub(crate) id: u64,
+    /// Recent writes that the sender made at other replicas, which must be visible first.
+    pub(crate) after: Vec<Dot>,
+    pub(crate) calls: Arc<Vec<Call>>,
+}
+
+/// One operation of a batch.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Call {
+    #[serde(with = "serde_bytes")]
+    pub(crate) operation: Vec<u8>,
+    pub(crate) kind: CallKind,
+}
+
+/// How a call is ordered in strong mode.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum CallKind {
+    Write,
+    Read,
+    /// A read among writes of the same client, which keeps its place through the log.
+    OrderedRead,
+    /// A read that accepts the replica's own data.
+    StaleRead,
+}
+
+/// Why a replica did not take a batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Decline {
+    /// It does not serve the shard, yet or any more.
+    Moved,
+    /// It is catching up.
+    Loading,
+    /// It lacks the writes in [`Batch::after`].
+    Behind,
+}
+
+/// A message that a replica wants sent, possibly to its own node.
+#[derive(Debug)]
+pub(crate) struct Outgoing {
+    pub(crate) to: NodeId,
+    pub(crate) message: Message,
+}
+
+impl Message {
+    pub(crate) fn encode(&self, shard: ShardId) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.bytes());
+        bytes.extend(FRAME_MARK);
+        rmp_serde::encode::write(&mut bytes, &(shard, self))
+            .expect("writing to memory cannot fail");
+        bytes
+    }
+
+    /// `None` if the frame is of another kind.
+    pub(crate) fn decode(
+        frame: &[u8],
+    ) -> Option<Result<(ShardId, Self), rmp_serde::decode::Error>> {
+        let mut reader = rmp_serde::Deserializer::from_read_ref(frame.strip_prefix(&FRAME_MARK)?);
+        reader.set_max_depth(DEPTH_MAX);
+        Some(Deserialize::deserialize(&mut reader))
+    }
+
+    /// About how many bytes it takes.
+    pub(crate) fn bytes(&self) -> usize {
+        64 + match self {
+            Self::Batch(batch) => batch.calls.iter().map(Call::bytes).sum(),
+            Self::Replies { replies, .. } => replies.iter().map(|(_, it)| it.bytes()).sum(),
+            _ => 0,
+        }
+    }
+
+    /// Whether it may be sent only once all that the replica holds is durable. Other messages wait
+    /// as long as the replies of the same output do.
+    pub(crate) fn needs_sync(&self) -> bool {
+        matches!(self, Self::Confirmed { .. })
+    }
+
+    /// What to send instead if the journal failed while this message waited for it.
+    pub(crate) fn unsynced(self) -> Option<Self> {
+        match self {
+            Self::Replies { batch, mut replies } => {
+                replies.iter_mut().for_each(|(_, it)| *it = Outcome::Refused(Refusal::Unknown));
+                Some(Self::Replies { batch, replies })
+            }
+            Self::Confirmed { .. } => None,
+            other => Some(other),
+        }
+    }
+}
+
+impl Call {
+    pub(crate) fn bytes(&self) -> usize {
+        self.operation.len() + 16
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::model::id::Origin;
+    use crate::protocol::wire::boundary::Sender;
+    use crate::protocol::wire::codec;
+    use crate::protocol::wire::message::{Message as Replication, RoundId};
+
+    #[test]
+    fn no_replication_message_is_taken_for_one_of_these_whatever_its_checksum() {
+        let sender = Sender { shard: ShardId(1), epoch: Epoch(0), origin: Origin(1) };
+        let mut frame = codec::encode(&sender.envelope(Replication::Credit { round: RoundId(1) }));
+        frame[..4].copy_from_slice(&FRAME_MARK[..4]);
+        assert!(Message::decode(&frame).is_none());
+        let own = Message::decode(&Message::Confirmed { id: 7 }.encode(ShardId(3)));
+        assert!(matches!(own, Some(Ok((ShardId(3), Message::Confirmed { id: 7 })))));
+    }
+}

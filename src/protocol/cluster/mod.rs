@@ -1,0 +1,31 @@
+//! Partitioning: which nodes hold a shard, how replicas move, and how a request reaches one.
+//!
+//! A key belongs to one shard for the life of the cluster. Replicas move; keys never do. So a move is an
+//! ordinary join, catch-up and leave within one shard, and its stamps, tombstones and counters stay valid.
+//!
+//! The placement table is one key of the *control shard*, which every node holds and which is always in
+//! strong mode. Each change is a compare-and-set on the whole table, so a node with an old copy changes
+//! nothing. The table states intent. A shard's own roster and log decide what is safe.
+//!
+//! - `layout`: slots and shards. `table`: the placement. `planner`: which moves to begin.
+//! - `agent`: one node's edits of the table. `replica`: one replica's links and inputs.
+//! - `mover`: the steps of a move and of a mode switch. `confirm`: proof that peers hold writes durably.
+//! - `split`: commands on several shards. `route`: sending requests. `service`: executing them.
+//! - `message`: what nodes say to each other about all this.
+//!
+//! # What must stay true
+//! - A replica is deleted only after every serving replica has confirmed a durable copy of its writes.
+//! - A replica serves only after it has caught up, or if its shard never had data.
+//! - A request is sent again only if it was declined, or if it cannot change anything.
+
+pub(crate) mod agent;
+mod confirm;
+pub(crate) mod layout;
+pub(crate) mod message;
+mod mover;
+pub(crate) mod planner;
+pub(crate) mod replica;
+pub(crate) mod route;
+mod service;
+pub(crate) mod split;
+pub(crate) mod table;

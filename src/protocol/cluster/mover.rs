@@ -1,0 +1,172 @@
+//! One replica's part in moves and mode switches.
+//!
+//! The first serving replica that can be reached is the shard's *driver*. It opens a new shard, promotes a
+//! joining replica, retires former members from the roster and switches the mode. A leaving replica drives
+//! its own hand-over. Nothing here is stored: after a crash the table tells where to go on.
+
+use std::time::Duration;
+
+use super::agent::Draft;
+use super::confirm::Confirmation;
+use super::message::Outgoing;
+use super::replica::Step;
+use super::table::{Placement, Role};
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+use crate::protocol::store::availability::Availability;
+use crate::protocol::wire::boundary::Request;
+use crate::protocol::wire::member::State;
+use crate::protocol::wire::switch::SwitchOrder;
+
+/// How long a replica that has left the roster waits for confirmations before it rejoins and starts over.
+/// Peers take no more writes from it, so one that they have lost meanwhile would never arrive.
+const LEFT_TIME: Duration = Duration::from_secs(10);
+
+/// The pause between attempts to switch: each may hold the shard's clients.
+const SWITCH_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The pause between claims to be primary. The log demotes a slow primary, which must not return at once.
+const CLAIM_INTERVAL: Duration = Duration::from_secs(30);
+
+/// How far a replica's hand-over is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    /// It is a member of the roster.
+    Member,
+    /// Its writes are safe, and it has written that it leaves.
+    Left {
+        since: Time,
+    },
+    /// The others know that, and take over its vote.
+    Voting,
+    Done,
+}
+
+#[derive(Debug)]
+pub(super) struct Mover {
+    stage: Stage,
+    pub(super) confirmation: Confirmation,
+    switch_at: Time,
+    claim_at: Time,
+}
+
+impl Mover {
+    pub(super) fn new(seed: u64) -> Self {
+        let confirmation = Confirmation::new(seed);
+        Self { stage: Stage::Member, confirmation, switch_at: Time::START, claim_at: Time::START }
+    }
+
+    /// Whether the replica has handed everything over.
+    pub(super) fn is_done(&self) -> bool {
+        self.stage == Stage::Done
+    }
+
+    /// Takes back a hand-over.
+    pub(super) fn stay(&mut self, step: &mut Step<'_>) {
+        if std::mem::replace(&mut self.stage, Stage::Member) != Stage::Member {
+            step.request(Request::Stay);
+            self.confirmation.reset();
+        }
+    }
+
+    /// Takes the next step of a hand-over. The replica must have no request under way.
+    pub(super) fn leave(
+        &mut self,
+        step: &mut Step<'_>,
+        placement: &Placement,
+        outbox: &mut Vec<Outgoing>,
+    ) {
+        let mut is_copied = |step: &Step<'_>| {
+            !step.shard.is_filling()
+                && self.confirmation.poll(step, placement.changed_in, placement.serving(), outbox)
+        };
+        self.stage = match self.stage {
+            // A handshake comes first, as it may start a resync that changes what this replica holds.
+            Stage::Member
+                if placement.serving().all(|node| step.shard.is_open_to(node))
+                    && is_copied(step) =>
+            {
+                step.request(Request::Leave);
+                self.confirmation.reset();
+                Stage::Left { since: step.now }
+            }
+            Stage::Left { .. } if is_copied(step) => Stage::Voting,
+            Stage::Left { since } if step.now.since(since) >= LEFT_TIME => return self.stay(step),
+            Stage::Voting if !step.shard.has_vote() => Stage::Done,
+            stage => stage,
+        };
+    }
+
+    /// Does the driver's work.
+    pub(super) fn drive(
+        &mut self,
+        step: &mut Step<'_>,
+        draft: &mut Draft,
+        outbox: &mut Vec<Outgoing>,
+    ) {
+        let is_current = step.shard.store().reader().availability().load() == Availability::Serving
+            && !step.shard.is_filling()
+            && step.shard.state.epoch >= draft.placement(step.shard).epoch;
+        if !is_current {
+            return;
+        }
+        retire_former_members(step, draft);
+        self.follow_mode(step, draft);
+        let placement = draft.placement(step.shard);
+        let version = placement.changed_in;
+        let has_met = |node| step.shard.is_open_to(node);
+        let joining = placement.joining().find(|(node, _)| has_met(*node));
+        if !placement.is_open {
+            placement.is_open = placement.is_settled
+                && placement.nodes().all(has_met)
+                && self.confirmation.poll(step, version, placement.nodes(), outbox);
+        } else if let Some((node, replaces)) = joining {
+            if self.confirmation.poll(step, version, [node], outbox) {
+                placement.set_role(node, Role::Serving);
+                if let Some(old) =
+                    replaces.filter(|old| placement.role(*old) == Some(Role::Serving))
+                {
+                    placement.set_role(old, Role::Leaving);
+                }
+            }
+        } else if placement.is_at_rest()
+            && placement.serving().next() == Some(step.shard.config().node)
+            && self.claim_at <= step.now
+            && step.shard.claim_primary(step.now, step.output)
+        {
+            self.claim_at = step.now + CLAIM_INTERVAL;
+        }
+    }
+
+    fn follow_mode(&mut self, step: &mut Step<'_>, draft: &mut Draft) {
+        let (mode, is_switching) = (draft.table.mode, step.shard.is_switching());
+        let placement = draft.placement(step.shard);
+        if step.shard.mode() == mode {
+            if !placement.is_settled && !is_switching {
+                (placement.is_settled, placement.epoch) = (true, step.shard.state.epoch);
+            }
+            return;
+        }
+        // Strong mode begins only with all members, and a move changes who they are.
+        let is_possible = mode == Mode::Eventual
+            || !placement.is_moving() && placement.nodes().all(|node| step.shard.is_open_to(node));
+        if is_possible && !is_switching && self.switch_at <= step.now && draft.is_current() {
+            self.switch_at = step.now + SWITCH_INTERVAL;
+            step.request(Request::Switch(&SwitchOrder::to(mode)));
+        }
+    }
+}
+
+/// Retires replicas that were dropped without a hand-over, which would block collection and keep their vote.
+fn retire_former_members(step: &mut Step<'_>, draft: &mut Draft) {
+    let placement = draft.placement(step.shard);
+    let active = step.shard.members().filter(|(_, member)| member.state == State::Active);
+    let former: Vec<NodeId> =
+        active.map(|(node, _)| node).filter(|node| placement.role(*node).is_none()).collect();
+    if !former.is_empty() && draft.is_current() {
+        for node in former {
+            step.request(Request::Retire { node });
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Decides which moves begin: first missing copies, then draining nodes, then balance.
+//!
+//! A balancing move goes from a fullest node to an emptiest one that holds at least two replicas fewer.
+//! So no node both gives and takes, and a join moves no more replicas than it must. A node that is merely
+//! down keeps its replicas.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use twox_hash::XxHash3_64;
+
+use super::layout::Layout;
+use super::table::{Placement, Role, Table};
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::id::NodeId;
+
+/// How many replicas a node catches up at once, so that its clients are still served.
+const JOINS_PER_NODE_MAX: usize = 2;
+
+/// Removes nodes that have left or were retired. A shard's last serving replicas stay, as they may return.
+pub(crate) fn forget(table: &mut Table, gone: &BTreeSet<NodeId>) {
+    table.nodes.retain(|node, _| !gone.contains(node));
+    for placement in &mut table.shards {
+        let is_lost = placement.is_open && placement.serving().all(|node| gone.contains(&node));
+        placement
+            .members
+            .retain(|(node, role)| !gone.contains(node) || is_lost && *role == Role::Serving);
+    }
+}
+
+/// Follows `--consistency` once a majority of the nodes run with a flag other than the last one followed.
+/// Before the cluster has formed, one node's `strong` is enough.
+pub(crate) fn follow_flags(table: &mut Table) {
+    for mode in [Mode::Eventual, Mode::Strong] {
+        let count = table.nodes.values().filter(|entry| entry.flag == Some(mode)).count();
+        let is_asked = if table.shards.is_empty() {
+            count > 0 && table.flag != Some(Mode::Strong)
+        } else {
+            2 * count > table.nodes.len() && table.flag != Some(mode)
+        };
+        if is_asked && table.switch_to(mode) {
+            table.flag = Some(mode);
+        }
+    }
+}
+
+/// Begins the moves that are due, using only the nodes that are `up`.
+pub(crate) fn plan(table: &mut Table, layout: Layout, up: &BTreeSet<NodeId>) {
+    let mut planner = Planner::new(table, layout, up);
+    if table.shards.is_empty() && planner.loads.len() >= layout.replicas() {
+        table.shards.resize(layout.shards(), Placement::default());
+    }
+    let mut has_backlog = false;
+    for (at, placement) in table.shards.iter_mut().enumerate() {
+        if placement.members.is_empty() && !placement.is_open {
+            planner.assign(at, placement);
+        } else if placement.is_at_rest() {
+            has_backlog |= !planner.repair(at, placement);
+        }
+    }
+    while !has_backlog && planner.balance(&mut table.shards) {}
+    if table.shards.iter().all(|placement| !placement.is_moving()) {
+        while spread_primaries(&mut table.shards) {}
+    }
+}
+
+struct Planner<'a> {
+    replicas: usize,
+    up: &'a BTreeSet<NodeId>,
+    draining: BTreeSet<NodeId>,
+    /// The nodes that may take replicas.
+    loads: BTreeMap<NodeId, Load>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Load {
+    /// The replicas that the node will hold when the running moves have ended.
+    replicas: usize,
+    joins: usize,
+}
+
+impl<'a> Planner<'a> {
+    fn new(table: &Table, layout: Layout, up: &'a BTreeSet<NodeId>) -> Self {
+        let (draining, staying): (BTreeSet<_>, BTreeSet<_>) =
+            table.nodes.keys().copied().partition(|node| table.nodes[node].is_draining);
+        let loads = staying.intersection(up).map(|node| (*node, Load::default())).collect();
+        let mut planner = Self { replicas: layout.replicas(), up, draining, loads };
+        for placement in &table.shards {
+            placement.serving().for_each(|node| planner.count(Some(node), None));
+            for (node, replaces) in placement.joining() {
+                planner.count_join(node, replaces);
+            }
+        }
+        planner
+    }
+
+    fn count(&mut self, gains: Option<NodeId>, loses: Option<NodeId>) {
+        if let Some(load) = gains.and_then(|node| self.loads.get_mut(&node)) {
+            load.replicas += 1;
+        }
+        if let Some(load) = loses.and_then(|node| self.loads.get_mut(&node)) {
+            load.replicas = load.replicas.saturating_sub(1);
+        }
+    }
+
+    fn count_join(&mut self, node: NodeId, replaces: Option<NodeId>) {
+        self.count(Some(node), replaces);
+        self.loads.entry(node).and_modify(|load| load.joins += 1);
+    }
+
+    fn join(&mut self, placement: &mut Placement, node: NodeId, replaces: Option<NodeId>) {
+        placement.set_role(node, Role::Joining { replaces });
+        self.count_join(node, replaces);
+    }
+
+    /// The emptiest node without a replica of the shard. Ties are scattered, so that the replicas of a lost
+    /// node are copied from many others.
+    fn emptiest(&self, shard: usize, placement: &Placement) -> Option<(NodeId, Load)> {
+        let scatter = |node: NodeId| XxHash3_64::oneshot_with_seed(shard as u64, &node.to_bytes());
+        let others = self.loads.iter().filter(|(node, _)| placement.role(**node).is_none());
+        others.map(|(node, load)| (*node, *load)).min_by_key(|(node, load)| (*load, scatter(*node)))
+    }
+
+    /// Chooses the replicas of a new shard.
+    fn assign(&mut self, shard: usize, placement: &mut Placement) {
+        while placement.members.len() < self.replicas
+            && let Some((node, _)) = self.emptiest(shard, placement)
+        {
+            placement.set_role(node, Role::Serving);
+            self.count(Some(node), None);
+        }
+    }
+
+    /// Restores the number of copies, or relieves a draining node. Returns false if that has to wait its turn.
+    fn repair(&mut self, shard: usize, placement: &mut Placement) -> bool {
+        let draining = placement.serving().find(|node| self.draining.contains(node));
+        let copies = placement.members.len();
+        if copies > self.replicas {
+            let load = |node: &NodeId| self.loads.get(node).copied();
+            if let Some(node) = draining.or_else(|| placement.serving().max_by_key(load))
+                && self.are_up(placement)
+            {
+                placement.set_role(node, Role::Leaving);
+                self.count(None, Some(node));
+            }
+            return true;
+        }
+        let replaces = match draining {
+            _ if copies < self.replicas && placement.serving().any(|it| self.up.contains(&it)) => {
+                None
+            }
+            Some(node) if self.are_up(placement) => Some(node),
+            _ => return true,
+        };
+        match self.emptiest(shard, placement) {
+            Some((_, load)) if load.joins >= JOINS_PER_NODE_MAX => return false,
+            Some((node, _)) => self.join(placement, node, replaces),
+            None => {}
+        }
+        true
+    }
+
+    /// Begins one balancing move. Returns whether there was one.
+    fn balance(&mut self, shards: &mut [Placement]) -> bool {
+        let counts = || self.loads.values().map(|load| load.replicas);
+        let (Some(least), Some(most)) = (counts().min(), counts().max()) else { return false };
+        if most < least + 2 {
+            return false;
+        }
+        let is_fullest = |node: &NodeId| self.loads.get(node).is_some_and(|it| it.replicas == most);
+        let found = shards.iter_mut().enumerate().find_map(|(at, placement)| {
+            let can_move = placement.is_at_rest() && self.are_up(placement);
+            let from = placement.serving().filter(is_fullest).last().filter(|_| can_move)?;
+            let (to, load) = self.emptiest(at, placement)?;
+            (load.replicas == least && load.joins < JOINS_PER_NODE_MAX)
+                .then_some((placement, to, from))
+        });
+        found.map(|(placement, to, from)| self.join(placement, to, Some(from))).is_some()
+    }
+
+    fn are_up(&self, placement: &Placement) -> bool {
+        placement.nodes().all(|node| self.up.contains(&node))
+    }
+}
+
+/// Shifts one primary from a node to one that has at least two fewer, along a chain of shards that they share.
+/// Returns whether there was such a chain.
+fn spread_primaries(shards: &mut [Placement]) -> bool {
+    let mut led: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+    for (at, placement) in shards.iter().enumerate() {
+        placement.nodes().take(1).for_each(|primary| led.entry(primary).or_default().push(at));
+    }
+    let of = |node: NodeId| led.get(&node).map_or(&[][..], Vec::as_slice);
+    for start in led.keys().copied().filter(|node| of(*node).len() > 1) {
+        let (mut queue, mut reached_by) = (VecDeque::from([start]), BTreeMap::new());
+        while let Some(mut node) = queue.pop_front() {
+            if of(node).len() + 2 <= of(start).len() {
+                while let Some(&(at, from)) = reached_by.get(&node) {
+                    let placement: &mut Placement = &mut shards[at];
+                    placement.members.sort_by_key(|(member, _)| *member != node);
+                    node = from;
+                }
+                return true;
+            }
+            for &at in of(node) {
+                for next in shards[at].nodes().filter(|next| *next != start) {
+                    reached_by.entry(next).or_insert_with(|| {
+                        queue.push_back(next);
+                        (at, node)
+                    });
+                }
+            }
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests;

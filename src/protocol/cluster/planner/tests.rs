@@ -1,0 +1,131 @@
+//! Laws of the planner, with moves that complete at once.
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::protocol::cluster::table::NodeEntry;
+
+fn register(table: &mut Table, nodes: std::ops::Range<usize>) {
+    table.nodes.extend(nodes.map(|node| (NodeId(node as u128), NodeEntry::default())));
+}
+
+/// Plans until nothing changes; returns how many replicas were copied.
+fn settle(table: &mut Table, layout: Layout) -> usize {
+    let (up, mut copied) = (table.nodes.keys().copied().collect(), 0);
+    for _ in 0..10_000 {
+        let before = table.clone();
+        plan(table, layout, &up);
+        for placement in &mut table.shards {
+            let joining: Vec<_> = placement.joining().collect();
+            assert!(joining.len() <= 1, "one move at a time");
+            for (node, replaces) in joining {
+                placement.set_role(node, Role::Serving);
+                replaces.into_iter().for_each(|old| placement.remove(old));
+                copied += 1;
+            }
+            placement.members.retain(|(_, role)| *role != Role::Leaving);
+            (placement.is_open, placement.is_settled) = (true, true);
+        }
+        if *table == before {
+            return copied;
+        }
+    }
+    panic!("the planner does not come to rest");
+}
+
+fn loads(table: &Table) -> Vec<usize> {
+    let load = |node: &NodeId| table.shards.iter().filter(|it| it.role(*node).is_some()).count();
+    table.nodes.keys().map(load).collect()
+}
+
+fn formed(layout: Layout, nodes: usize) -> Table {
+    let mut table = Table::default();
+    register(&mut table, 0..nodes);
+    assert_eq!(settle(&mut table, layout), 0);
+    table
+}
+
+fn assert_even(table: &Table, layout: Layout) {
+    let loads = loads(table);
+    assert!(loads.iter().max().unwrap() - loads.iter().min().unwrap() <= 1, "{loads:?}");
+    assert!(table.shards.iter().all(|it| it.members.len() == layout.replicas()));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_join_evens_the_load_and_copies_only_to_the_new_nodes(
+        shards in 1..40usize, replicas in 1..5usize, spare in 0..6usize, joins in 1..4usize,
+    ) {
+        let (layout, nodes) = (Layout::new(shards, replicas).unwrap(), replicas + spare);
+        let mut table = formed(layout, nodes);
+        assert_even(&table, layout);
+        register(&mut table, nodes..nodes + joins);
+        let copied = settle(&mut table, layout);
+        assert_even(&table, layout);
+        prop_assert_eq!(copied, loads(&table)[nodes..].iter().sum::<usize>());
+    }
+
+    #[test]
+    fn a_draining_or_retired_node_ends_up_empty(
+        shards in 1..40usize, replicas in 2..5usize, spare in 1..6usize, is_retired: bool,
+    ) {
+        let layout = Layout::new(shards, replicas).unwrap();
+        let mut table = formed(layout, replicas + spare);
+        match is_retired {
+            true => forget(&mut table, &[NodeId(0)].into()),
+            false => table.nodes.get_mut(&NodeId(0)).unwrap().is_draining = true,
+        }
+        settle(&mut table, layout);
+        prop_assert!(table.shards.iter().all(|it| it.role(NodeId(0)).is_none()));
+        table.nodes.remove(&NodeId(0));
+        assert_even(&table, layout);
+    }
+}
+
+#[test]
+fn primaries_spread_evenly_after_growth() {
+    let layout = Layout::new(12, 3).unwrap();
+    let mut table = formed(layout, 3);
+    register(&mut table, 3..6);
+    settle(&mut table, layout);
+    for node in table.nodes.keys() {
+        assert_eq!(table.shards.iter().filter(|it| it.members[0].0 == *node).count(), 2);
+    }
+}
+
+#[test]
+fn nothing_forms_without_enough_nodes_and_a_node_that_is_down_moves_nothing() {
+    let layout = Layout::new(8, 3).unwrap();
+    assert!(formed(layout, 2).shards.is_empty());
+    let mut table = formed(layout, 4);
+    let before = table.clone();
+    plan(&mut table, layout, &(1..4).map(NodeId).collect());
+    assert_eq!(table, before);
+}
+
+#[test]
+fn the_last_copy_of_a_shard_is_never_forgotten() {
+    let layout = Layout::new(4, 1).unwrap();
+    let mut table = formed(layout, 2);
+    let before = table.shards.clone();
+    forget(&mut table, &[NodeId(0)].into());
+    settle(&mut table, layout);
+    assert_eq!(table.shards, before);
+}
+
+#[test]
+fn a_changed_flag_switches_once_and_only_with_a_majority() {
+    let layout = Layout::new(2, 3).unwrap();
+    let mut table = formed(layout, 3);
+    for (node, expected) in [(0, Mode::Eventual), (1, Mode::Strong)] {
+        table.nodes.get_mut(&NodeId(node)).unwrap().flag = Some(Mode::Strong);
+        follow_flags(&mut table);
+        assert_eq!(table.mode, expected);
+    }
+    assert!(table.switch_to(Mode::Eventual));
+    settle(&mut table, layout);
+    follow_flags(&mut table);
+    assert_eq!(table.mode, Mode::Eventual, "a later command wins over the flag");
+}

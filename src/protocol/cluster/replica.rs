@@ -1,0 +1,174 @@
+//! What surrounds one replica's shard in a partitioned cluster: its links, its requests and its moves.
+//!
+//! The caller keeps a [`ReplicaAgent`] beside the shard. It passes links and messages to the agent, calls
+//! [`ReplicaAgent::tend`] regularly, and ends each output with [`ReplicaAgent::finish`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::agent::Draft;
+use super::confirm;
+use super::layout::{CONTROL, Layout};
+use super::message::{Message, Outgoing};
+use super::mover::Mover;
+use super::service::Service;
+use super::table::Role;
+use crate::protocol::model::config::{Config, HESITATION};
+use crate::protocol::model::id::{NodeId, ShardId};
+use crate::protocol::model::time::{Time, WallTime};
+use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::{Input, Output, Reply, Request, Token};
+
+/// A shard with what one input to it needs.
+pub(crate) struct Step<'a> {
+    pub(crate) shard: &'a mut Shard,
+    pub(crate) output: &'a mut Output,
+    pub(crate) now: Time,
+    pub(crate) wall: WallTime,
+    /// Why the node cannot store writes now.
+    pub(crate) unwritable: Option<&'a str>,
+}
+
+/// What reaches a replica from outside.
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// The node has a link to another, with this round trip.
+    LinkUp(NodeId, Duration),
+    LinkDown(NodeId),
+    Message(NodeId, Message),
+}
+
+/// What becomes of a replica.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Fate {
+    Keep,
+    /// It has handed everything over.
+    Delete,
+}
+
+/// See the module's documentation.
+#[derive(Debug)]
+pub(crate) struct ReplicaAgent {
+    /// All links of the node. The shard is told only of those to its other `members`.
+    links: BTreeMap<NodeId, Duration>,
+    members: BTreeSet<NodeId>,
+    service: Service,
+    mover: Mover,
+    outbox: Vec<Outgoing>,
+}
+
+/// Adapts a node's configuration to one shard of a partitioned cluster.
+pub(crate) fn configure(config: &mut Config, layout: Layout, shard: ShardId) {
+    config.shard = shard;
+    // The driver switches a data shard. An empty replica must never begin a log by itself.
+    config.starts_strong = shard == CONTROL;
+    if shard != CONTROL {
+        config.voters = config.voters.min(layout.replicas());
+        config.alone_after = None;
+        config.hesitates = (layout.replicas() > 1).then_some(HESITATION);
+        config.seed = config.seed.wrapping_add(u64::from(shard.0) + 1);
+    }
+}
+
+impl Step<'_> {
+    /// Makes a request whose reply matters only if it comes at once.
+    pub(super) fn request(&mut self, request: Request<'_>) -> Option<Reply> {
+        self.shard.handle(self.now, Input::Request(Token::default(), request), self.output);
+        self.output.reply.pop_if(|(token, _)| *token == Token::default()).map(|(_, reply)| reply)
+    }
+
+    fn input(&mut self, input: Input<'_>) {
+        self.shard.handle(self.now, input, self.output);
+    }
+}
+
+impl ReplicaAgent {
+    /// An agent for a node with these `links`. `seed` is random.
+    pub(crate) fn new(layout: Layout, links: BTreeMap<NodeId, Duration>, seed: u64) -> Self {
+        let (service, mover) = (Service::new(layout, seed), Mover::new(seed));
+        Self { links, members: BTreeSet::new(), service, mover, outbox: Vec::new() }
+    }
+
+    pub(crate) fn handle(&mut self, step: &mut Step<'_>, event: Event) {
+        match event {
+            Event::LinkUp(peer, round_trip) => {
+                self.links.insert(peer, round_trip);
+                if self.members.contains(&peer) {
+                    step.input(Input::PeerUp(peer, round_trip));
+                }
+            }
+            Event::LinkDown(peer) => {
+                if self.links.remove(&peer).is_some() && self.members.contains(&peer) {
+                    step.input(Input::PeerDown(peer));
+                }
+            }
+            Event::Message(from, Message::Batch(batch)) => {
+                self.service.receive(step, from, batch, &mut self.outbox)
+            }
+            Event::Message(to, Message::Check { id, epoch, vector }) => {
+                if confirm::passes(step.shard, epoch, &vector) {
+                    self.outbox.push(Outgoing { to, message: Message::Confirmed { id } });
+                }
+            }
+            Event::Message(from, Message::Confirmed { id }) => {
+                self.mover.confirmation.confirmed(from, id)
+            }
+            Event::Message(_, Message::Replies { .. } | Message::Declined { .. }) => {}
+        }
+    }
+
+    /// Follows the table, and notes in `draft` what this replica has achieved.
+    pub(crate) fn tend(&mut self, step: &mut Step<'_>, draft: &mut Draft) -> Fate {
+        let me = step.shard.config().node;
+        let Some(placement) = draft.table.placement(step.shard.config().shard) else {
+            return Fate::Keep;
+        };
+        let role = placement.role(me);
+        self.service.is_serving = placement.is_open && role == Some(Role::Serving);
+        self.link(step, placement.nodes().filter(|node| role.is_some() && *node != me).collect());
+        let driver = placement.serving().find(|node| *node == me || self.links.contains_key(node));
+        match role {
+            None | Some(Role::Leaving) if self.mover.is_done() => {
+                // Orphans exist nowhere else: the replica stays, unlinked, until they are dismissed.
+                if step.shard.orphans().next().is_none() {
+                    return Fate::Delete;
+                }
+                draft.placement(step.shard).remove(me);
+            }
+            // Its node was retired and has returned. It may hold writes that no other replica has.
+            None if placement.is_open => draft.placement(step.shard).set_role(me, Role::Leaving),
+            Some(Role::Leaving) if self.service.is_idle() => {
+                self.mover.leave(step, placement, &mut self.outbox)
+            }
+            None | Some(Role::Leaving) => {}
+            Some(Role::Serving | Role::Joining { .. }) => {
+                self.mover.stay(step);
+                if driver == Some(me) {
+                    self.mover.drive(step, draft, &mut self.outbox);
+                }
+            }
+        }
+        Fate::Keep
+    }
+
+    /// Completes the shard's output, in place of [`Shard::finish`], and returns the messages to send.
+    pub(crate) fn finish(&mut self, step: &mut Step<'_>) -> Vec<Outgoing> {
+        self.service.resume(step, &mut self.outbox);
+        step.shard.finish(step.now, step.output);
+        self.service.collect(step.shard, step.output, &mut self.outbox);
+        std::mem::take(&mut self.outbox)
+    }
+
+    fn link(&mut self, step: &mut Step<'_>, members: BTreeSet<NodeId>) {
+        for peer in members.symmetric_difference(&self.members) {
+            match self.links.get(peer) {
+                Some(round_trip) if members.contains(peer) => {
+                    step.input(Input::PeerUp(*peer, *round_trip))
+                }
+                Some(_) => step.input(Input::PeerDown(*peer)),
+                None => {}
+            }
+        }
+        self.members = members;
+    }
+}

@@ -1,0 +1,351 @@
+//! Sends one shard's requests to a replica, and to another if that one declines or is lost.
+//!
+//! All clients of a node use the same replica of a shard: the node's own, or else the first serving one that
+//! has a link. When that changes, the next batch names the node's recent writes, and the new replica waits
+//! for them. So clients read their own writes through a move.
+//!
+//! Order is kept within a batch. A caller that needs it between batches waits for the first.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::message::{Batch, Call, CallKind, Decline, Message, Outgoing};
+use super::split::error;
+use super::table::Placement;
+use crate::protocol::model::id::{NodeId, ShardId};
+use crate::protocol::model::stamp::Dot;
+use crate::protocol::model::time::Time;
+use crate::protocol::wire::boundary::Reply;
+use crate::protocol::wire::outcome::{Outcome, Refusal};
+
+/// How long a batch looks for a replica that takes it.
+const SEARCH_TIME: Duration = Duration::from_secs(5);
+
+/// How long requests wait after a shard's last link was lost. Later ones fail at once.
+const OUTAGE_TIME: Duration = Duration::from_secs(2);
+
+/// How long a replica may take to answer: longer than a shard holds requests during a switch.
+const REPLY_TIME: Duration = Duration::from_secs(30);
+
+/// How long a replica that declined is not asked.
+const DECLINE_PAUSE: Duration = Duration::from_millis(20);
+
+/// How long and how many writes are remembered. Several gossip rounds have spread an older one.
+const RECENT_TIME: Duration = Duration::from_secs(10);
+const RECENT_MAX: usize = 8;
+
+/// The most bytes of requests under way.
+const PENDING_BYTES_MAX: usize = 256 << 20;
+
+/// A batch takes no further client beyond this many bytes, so that it fits a frame.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// Calls for one shard, each with whoever waits for its reply.
+#[derive(Debug)]
+pub(crate) struct Calls<T> {
+    calls: Vec<Call>,
+    askers: Vec<Option<T>>,
+    bytes: usize,
+    /// The last client, where its calls begin, and whether one of them writes.
+    client: Option<(u64, usize, bool)>,
+}
+
+/// What a [`Route`] wants done.
+#[derive(Debug)]
+pub(crate) struct Routed<T> {
+    pub(crate) send: Vec<Outgoing>,
+    pub(crate) replies: Vec<(T, Reply)>,
+}
+
+/// One node's way to one shard.
+#[derive(Debug)]
+pub(crate) struct Route<T> {
+    me: NodeId,
+    shard: ShardId,
+    is_open: bool,
+    /// The serving replicas that can be reached, the preferred one first, and since when.
+    replicas: Vec<NodeId>,
+    replicas_since: Time,
+    paused: BTreeMap<NodeId, Time>,
+    /// The replica to stay with because the preferred one lacks recent writes.
+    pinned: Option<NodeId>,
+    recent: Vec<RecentWrite>,
+    pending: BTreeMap<u64, Pending<T>>,
+    pending_bytes: usize,
+    next_id: u64,
+}
+
+/// The last write of one origin through this node, and a replica that holds it.
+#[derive(Debug)]
+struct RecentWrite {
+    dot: Dot,
+    holder: NodeId,
+    at: Time,
+}
+
+#[derive(Debug)]
+struct Pending<T> {
+    calls: Arc<Vec<Call>>,
+    askers: Vec<Option<T>>,
+    unanswered: usize,
+    bytes: usize,
+    /// When the batch began to look for a replica, or was sent to `target`.
+    began: Time,
+    target: Option<(NodeId, Time)>,
+    after: Vec<Dot>,
+}
+
+impl<T> Default for Calls<T> {
+    fn default() -> Self {
+        Self { calls: Vec::new(), askers: Vec::new(), bytes: 0, client: None }
+    }
+}
+
+impl<T> Default for Routed<T> {
+    fn default() -> Self {
+        Self { send: Vec::new(), replies: Vec::new() }
+    }
+}
+
+impl<T> Calls<T> {
+    /// Whether the calls of `client` belong in another batch.
+    pub(crate) fn is_full_for(&self, client: u64) -> bool {
+        self.bytes >= BATCH_BYTES && self.client.is_some_and(|(last, ..)| last != client)
+    }
+
+    /// Adds a call. Those of one client must be added without others in between.
+    #[inline]
+    pub(crate) fn push(&mut self, client: u64, mut call: Call, asker: T) {
+        let current = self.client.filter(|(last, ..)| *last == client);
+        let (_, first, had_write) = current.unwrap_or((client, self.calls.len(), false));
+        let is_write = call.kind == CallKind::Write;
+        if is_write && !had_write {
+            self.calls[first..].iter_mut().for_each(|read| read.kind = CallKind::OrderedRead);
+        } else if had_write && !is_write {
+            call.kind = CallKind::OrderedRead;
+        }
+        self.client = Some((client, first, had_write || is_write));
+        self.bytes += call.bytes();
+        self.calls.push(call);
+        self.askers.push(Some(asker));
+    }
+}
+
+impl<T> Route<T> {
+    /// `first_id` is random, so that a late answer to an earlier run of this node matches no batch.
+    pub(crate) fn new(me: NodeId, shard: ShardId, first_id: u32) -> Self {
+        Self {
+            me,
+            shard,
+            is_open: false,
+            replicas: Vec::new(),
+            replicas_since: Time::START,
+            paused: BTreeMap::new(),
+            pinned: None,
+            recent: Vec::new(),
+            pending: BTreeMap::new(),
+            pending_bytes: 0,
+            next_id: u64::from(first_id) << 31,
+        }
+    }
+
+    /// The replica that requests go to now.
+    pub(crate) fn target(&self, now: Time) -> Option<NodeId> {
+        let is_usable = |node: &NodeId| self.paused.get(node).is_none_or(|until| *until <= now);
+        self.pinned.iter().chain(&self.replicas).copied().find(is_usable)
+    }
+
+    /// Whether a batch is waiting for a replica, so that [`Self::tick`] should come soon.
+    pub(crate) fn is_searching(&self) -> bool {
+        self.pending.values().any(|pending| pending.target.is_none())
+    }
+
+    /// Follows a change of the placement or of the links.
+    pub(crate) fn update(
+        &mut self,
+        now: Time,
+        placement: Option<&Placement>,
+        is_linked: impl Fn(NodeId) -> bool,
+        out: &mut Routed<T>,
+    ) {
+        let (me, placement) = (self.me, placement.filter(|placement| placement.is_open));
+        let serving = placement.into_iter().flat_map(Placement::serving);
+        let mut replicas: Vec<_> = serving.filter(|node| *node == me || is_linked(*node)).collect();
+        replicas.sort_by_key(|node| *node != me);
+        if replicas != self.replicas || placement.is_some() != self.is_open {
+            (self.replicas, self.replicas_since, self.is_open) =
+                (replicas, now, placement.is_some());
+            self.pinned = None;
+            self.paused.clear();
+        }
+        self.tick(now, out);
+    }
+
+    /// Takes new calls.
+    pub(crate) fn submit(&mut self, now: Time, calls: Calls<T>, out: &mut Routed<T>) {
+        let Calls { calls, askers, bytes, .. } = calls;
+        if self.pending_bytes > PENDING_BYTES_MAX {
+            let refused =
+                askers.into_iter().flatten().map(|it| (it, Reply::Refused(Refusal::Busy)));
+            return out.replies.extend(refused);
+        }
+        self.pending_bytes += bytes;
+        let (unanswered, calls, after) = (calls.len(), Arc::new(calls), Vec::new());
+        let pending = Pending { calls, askers, unanswered, bytes, began: now, target: None, after };
+        self.send(now, pending, out);
+    }
+
+    /// Takes a replica's answers to a batch.
+    pub(crate) fn replied(
+        &mut self,
+        now: Time,
+        (from, batch): (NodeId, u64),
+        replies: Vec<(u32, Outcome)>,
+        out: &mut Routed<T>,
+    ) {
+        let Some(mut pending) = self.take(from, batch) else { return };
+        for write in self.recent.iter_mut().filter(|write| pending.after.contains(&write.dot)) {
+            write.holder = from;
+        }
+        for (index, outcome) in replies {
+            let Some(asker) = pending.askers.get_mut(index as usize).and_then(Option::take) else {
+                continue;
+            };
+            pending.unanswered -= 1;
+            let reply = match outcome {
+                Outcome::Executed { answer, written } => {
+                    written.into_iter().for_each(|(_, dot)| self.remember(now, from, dot));
+                    Reply::Operated { answer, written }
+                }
+                Outcome::Refused(why) => Reply::Refused(why),
+                Outcome::Returned(_) => Reply::Refused(Refusal::Unknown),
+            };
+            out.replies.push((asker, reply));
+        }
+        match pending.unanswered {
+            0 => self.pending_bytes -= pending.bytes,
+            _ => drop(self.pending.insert(batch, pending)),
+        }
+    }
+
+    /// Tries another replica for a batch that was not executed.
+    pub(crate) fn declined(
+        &mut self,
+        now: Time,
+        (from, batch): (NodeId, u64),
+        why: Decline,
+        out: &mut Routed<T>,
+    ) {
+        let Some(pending) = self.take(from, batch) else { return };
+        if why == Decline::Behind {
+            let mut holders = self.recent.iter().rev().map(|write| write.holder);
+            self.pinned = holders.find(|node| *node != from && self.replicas.contains(node));
+        }
+        self.paused.insert(from, now + DECLINE_PAUSE);
+        self.send(now, pending, out);
+    }
+
+    /// Gives up the batches at a replica whose link has ended. Call [`Self::update`] first.
+    pub(crate) fn unlinked(&mut self, now: Time, peer: NodeId, out: &mut Routed<T>) {
+        // What it had not passed on may never come.
+        self.recent.retain(|write| write.holder != peer);
+        let is_there = |_: &u64, it: &mut Pending<T>| it.target.is_some_and(|(to, _)| to == peer);
+        let lost: Vec<_> = self.pending.extract_if(.., is_there).collect();
+        for (_, pending) in lost {
+            self.pending_bytes -= pending.bytes;
+            let mut reads = Calls::default();
+            for (call, asker) in pending.calls.iter().zip(pending.askers) {
+                match (call.kind, asker) {
+                    (CallKind::Read | CallKind::StaleRead, Some(asker)) => {
+                        reads.push(0, call.clone(), asker)
+                    }
+                    (_, asker) => {
+                        out.replies.extend(asker.map(|it| (it, Reply::Refused(Refusal::Unknown))))
+                    }
+                }
+            }
+            if !reads.calls.is_empty() {
+                self.submit(now, reads, out);
+            }
+        }
+    }
+
+    /// Retries and times out what waits.
+    pub(crate) fn tick(&mut self, now: Time, out: &mut Routed<T>) {
+        self.recent.retain(|write| now.since(write.at) < RECENT_TIME);
+        self.pinned.take_if(|_| self.recent.is_empty());
+        let is_due = |_: &u64, it: &mut Pending<T>| {
+            it.target.is_none_or(|(_, at)| now.since(at) >= REPLY_TIME)
+        };
+        let due: Vec<_> = self.pending.extract_if(.., is_due).collect();
+        for (_, pending) in due {
+            match pending.target {
+                Some(_) => self.fail(pending, &Reply::Refused(Refusal::Unknown), out),
+                None => self.send(now, pending, out),
+            }
+        }
+    }
+
+    fn take(&mut self, from: NodeId, batch: u64) -> Option<Pending<T>> {
+        self.pending.get(&batch)?.target.filter(|(to, _)| *to == from)?;
+        self.pending.remove(&batch)
+    }
+
+    fn send(&mut self, now: Time, mut pending: Pending<T>, out: &mut Routed<T>) {
+        if let Some(text) = self.hopeless(now, pending.began) {
+            return self.fail(pending, &error(text), out);
+        }
+        self.next_id += 1;
+        pending.target = self.target(now).map(|to| (to, now));
+        if let Some((to, _)) = pending.target {
+            let elsewhere = self.recent.iter().filter(|write| write.holder != to);
+            pending.after = elsewhere.map(|write| write.dot).collect();
+            let (id, after, calls) =
+                (self.next_id, pending.after.clone(), Arc::clone(&pending.calls));
+            out.send.push(Outgoing { to, message: Message::Batch(Batch { id, after, calls }) });
+        }
+        self.pending.insert(self.next_id, pending);
+    }
+
+    /// The error for a batch that has looked for a replica long enough.
+    fn hopeless(&self, now: Time, began: Time) -> Option<String> {
+        let shard = self.shard;
+        if self.is_open && self.replicas.is_empty() && now.since(self.replicas_since) >= OUTAGE_TIME
+        {
+            return Some(format!(
+                "CLUSTERDOWN shard {shard} has no live replica; nothing was changed. `quorumor shards` \
+                 names the nodes to start"
+            ));
+        }
+        (now.since(began) >= SEARCH_TIME).then(|| match self.is_open {
+            true => format!(
+                "TRYAGAIN the replicas of shard {shard} are catching up or moving; nothing was changed. \
+                 See `quorumor shards`"
+            ),
+            false => "CLUSTERDOWN the cluster has not formed yet; nothing was changed. `quorumor shards` \
+                      says what it waits for"
+                .to_owned(),
+        })
+    }
+
+    fn fail(&mut self, pending: Pending<T>, reply: &Reply, out: &mut Routed<T>) {
+        self.pending_bytes -= pending.bytes;
+        out.replies
+            .extend(pending.askers.into_iter().flatten().map(|asker| (asker, reply.clone())));
+    }
+
+    fn remember(&mut self, now: Time, holder: NodeId, dot: Dot) {
+        match self.recent.iter_mut().find(|write| write.dot.origin == dot.origin) {
+            Some(write) if write.dot.seq > dot.seq => {}
+            Some(write) => *write = RecentWrite { dot, holder, at: now },
+            None => {
+                self.recent.drain(..self.recent.len().saturating_sub(RECENT_MAX - 1));
+                self.recent.push(RecentWrite { dot, holder, at: now });
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,104 @@
+//! Stories of one route, whose askers are numbers.
+
+use super::*;
+use crate::protocol::cluster::table::Role;
+use crate::protocol::command::operation::Answer;
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
+
+const NOW: Time = Time::START;
+const A: NodeId = NodeId(1);
+const B: NodeId = NodeId(2);
+
+struct Story(Route<usize>, Routed<usize>);
+
+impl Story {
+    fn new() -> Self {
+        let mut story = Self(Route::new(NodeId(0), ShardId(3), 7), Routed::default());
+        story.place(&[A, B], &[A, B]);
+        story
+    }
+
+    fn place(&mut self, serving: &[NodeId], linked: &[NodeId]) {
+        let members = serving.iter().map(|node| (*node, Role::Serving)).collect();
+        let placement = Placement { members, is_open: true, ..Placement::default() };
+        self.0.update(NOW, Some(&placement), |node| linked.contains(&node), &mut self.1);
+    }
+
+    fn submit(&mut self, calls: &[(u64, CallKind)]) {
+        let mut all = Calls::default();
+        for (at, (client, kind)) in calls.iter().enumerate() {
+            all.push(*client, Call { operation: Vec::new(), kind: *kind }, at);
+        }
+        self.0.submit(NOW, all, &mut self.1);
+    }
+
+    fn sent(&mut self) -> (NodeId, Batch) {
+        match self.1.send.pop() {
+            Some(Outgoing { to, message: Message::Batch(batch) }) if self.1.send.is_empty() => {
+                (to, batch)
+            }
+            other => panic!("expected one batch, got {other:?}"),
+        }
+    }
+}
+
+#[test]
+fn a_declined_batch_goes_to_the_next_replica_and_the_old_id_is_dead() {
+    let mut story = Story::new();
+    story.submit(&[(1, CallKind::Write)]);
+    let (to, first) = story.sent();
+    story.0.declined(NOW, (to, first.id), Decline::Moved, &mut story.1);
+    assert_eq!((to, story.sent().0), (A, B));
+    story.0.declined(NOW, (to, first.id), Decline::Moved, &mut story.1);
+    assert!(story.1.send.is_empty() && story.1.replies.is_empty());
+}
+
+#[test]
+fn after_a_lost_link_only_independent_reads_are_repeated() {
+    let mut story = Story::new();
+    story.submit(&[(1, CallKind::Read), (1, CallKind::Write), (2, CallKind::Read)]);
+    story.sent();
+    story.place(&[A, B], &[B]);
+    story.0.unlinked(NOW, A, &mut story.1);
+    let unknown = Reply::Refused(Refusal::Unknown);
+    assert_eq!(story.1.replies, [(0, unknown.clone()), (1, unknown)]);
+    let (to, batch) = story.sent();
+    assert_eq!((to, batch.calls.len()), (B, 1));
+}
+
+#[test]
+fn a_new_replica_waits_for_recent_writes_or_the_old_one_is_kept() {
+    let mut story = Story::new();
+    let dot = Dot { origin: Origin(9), seq: 4 };
+    let written = Some((Stamp { epoch: Epoch(0), lamport: Lamport(4), origin: dot.origin }, dot));
+    story.submit(&[(1, CallKind::Write)]);
+    let id = story.sent().1.id;
+    story.0.replied(
+        NOW,
+        (A, id),
+        vec![(0, Outcome::Executed { answer: Answer::Ok, written })],
+        &mut story.1,
+    );
+    story.place(&[B, A], &[A, B]);
+    story.submit(&[(1, CallKind::Read)]);
+    let (to, batch) = story.sent();
+    assert_eq!((to, &batch.after[..]), (B, &[dot][..]));
+    story.0.declined(NOW, (B, batch.id), Decline::Behind, &mut story.1);
+    assert!(story.sent().1.after.is_empty());
+    assert_eq!(story.0.target(NOW + DECLINE_PAUSE), Some(A));
+}
+
+#[test]
+fn a_shard_without_a_live_replica_is_an_error() {
+    let mut story = Story::new();
+    story.place(&[A, B], &[]);
+    story.submit(&[(1, CallKind::Read)]);
+    assert!(story.0.is_searching() && story.1.replies.is_empty());
+    story.0.tick(NOW + OUTAGE_TIME, &mut story.1);
+    let [(0, Reply::Operated { answer: Answer::Misread(text), .. })] = &story.1.replies[..] else {
+        panic!("{:?}", story.1.replies);
+    };
+    assert!(text.starts_with(b"CLUSTERDOWN shard 3 has no live replica"));
+    assert_eq!(story.0.pending_bytes, 0);
+}

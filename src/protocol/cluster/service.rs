@@ -1,0 +1,300 @@
+//! Executes batches of requests at a replica and returns their replies.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use super::layout::Layout;
+use super::message::{Batch, Call, CallKind, Decline, Message, Outgoing};
+use super::replica::Step;
+use super::split::CURSOR_SHARD_BITS;
+use crate::protocol::command::operation::{
+    self, Answer, Keys, Moment, Operation, Refused, SCANNED_MAX, Word,
+};
+use crate::protocol::model::cell::VALUE_BYTES_MAX;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+use crate::protocol::shard::Shard;
+use crate::protocol::store::availability::Availability;
+use crate::protocol::strong::Posture;
+use crate::protocol::wire::boundary::{Input, Output, Reply, Request, Token};
+use crate::protocol::wire::outcome::{Outcome, Refusal};
+
+/// Marks this service's tokens among those of the shard's other callers.
+const TOKEN_MARK: u64 = 1 << 63;
+
+/// How long and how many batches wait for their sender's earlier writes.
+const WAIT_TIME: Duration = Duration::from_millis(500);
+const WAITING_MAX: usize = 1_024;
+
+/// Replies are sent in messages of about this many bytes.
+const MESSAGE_BYTES: usize = 256 << 10;
+
+/// The longest reply to another node: it has to fit a frame.
+const FORWARDED_REPLY_BYTES_MAX: usize = VALUE_BYTES_MAX + 1_024;
+
+/// The bits of a `SCAN` cursor, above the shard, that name the replica. Replicas order keys differently, so
+/// one that gets another's cursor starts the shard again.
+const CURSOR_REPLICA_BITS: u32 = 16;
+
+/// The requests at one replica.
+#[derive(Debug)]
+pub(super) struct Service {
+    layout: Layout,
+    pub(super) is_serving: bool,
+    waiting: VecDeque<(Time, NodeId, Batch)>,
+    /// Calls that the shard answers later.
+    open: BTreeMap<Token, Caller>,
+    tokens: u64,
+    /// The bytes of replies in the last message of the outbox.
+    message_bytes: usize,
+    rng: fastrand::Rng,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Caller {
+    node: NodeId,
+    batch: u64,
+    index: u32,
+    is_scan: bool,
+}
+
+impl Service {
+    pub(super) fn new(layout: Layout, seed: u64) -> Self {
+        let (waiting, open, rng) =
+            (VecDeque::new(), BTreeMap::new(), fastrand::Rng::with_seed(seed));
+        Self { layout, is_serving: false, waiting, open, tokens: 0, message_bytes: 0, rng }
+    }
+
+    /// Whether every accepted call has been answered.
+    pub(super) fn is_idle(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// Executes a batch, or lets it wait, or declines it.
+    pub(super) fn receive(
+        &mut self,
+        step: &mut Step<'_>,
+        from: NodeId,
+        batch: Batch,
+        outbox: &mut Vec<Outgoing>,
+    ) {
+        self.admit(step, (step.now, from, batch), outbox);
+    }
+
+    /// Looks again at the batches that wait.
+    pub(super) fn resume(&mut self, step: &mut Step<'_>, outbox: &mut Vec<Outgoing>) {
+        for waiting in std::mem::take(&mut self.waiting) {
+            self.admit(step, waiting, outbox);
+        }
+    }
+
+    /// Takes this service's replies out of the shard's output.
+    pub(super) fn collect(
+        &mut self,
+        shard: &Shard,
+        output: &mut Output,
+        outbox: &mut Vec<Outgoing>,
+    ) {
+        for (token, reply) in output.reply.extract_if(.., |(token, _)| token.0 & TOKEN_MARK != 0) {
+            if let Some(caller) = self.open.remove(&token) {
+                self.reply(shard, caller, reply, outbox);
+            }
+        }
+    }
+
+    fn admit(
+        &mut self,
+        step: &mut Step<'_>,
+        (since, node, batch): (Time, NodeId, Batch),
+        outbox: &mut Vec<Outgoing>,
+    ) {
+        match self.obstacle(step.shard, &batch) {
+            None => {
+                for (index, call) in (0..).zip(batch.calls.iter()) {
+                    self.execute(
+                        step,
+                        Caller { node, batch: batch.id, index, is_scan: false },
+                        call,
+                        outbox,
+                    );
+                }
+            }
+            Some(Decline::Behind)
+                if step.now.since(since) < WAIT_TIME && self.waiting.len() < WAITING_MAX =>
+            {
+                self.waiting.push_back((since, node, batch));
+            }
+            Some(why) => outbox
+                .push(Outgoing { to: node, message: Message::Declined { batch: batch.id, why } }),
+        }
+    }
+
+    fn obstacle(&self, shard: &Shard, batch: &Batch) -> Option<Decline> {
+        let is_direct = shard.posture() == Posture::Direct;
+        // In strong mode the voters answer, whatever this replica holds.
+        let is_local =
+            || is_direct || batch.calls.iter().any(|call| call.kind == CallKind::StaleRead);
+        match shard.store().reader().availability().load() {
+            _ if !self.is_serving => Some(Decline::Moved),
+            Availability::Starting | Availability::Halted => Some(Decline::Loading),
+            state if (state == Availability::Loading || shard.is_filling()) && is_local() => {
+                Some(Decline::Loading)
+            }
+            _ if is_direct && !batch.after.iter().all(|dot| shard.holds(*dot)) => {
+                Some(Decline::Behind)
+            }
+            _ => None,
+        }
+    }
+
+    fn execute(
+        &mut self,
+        step: &mut Step<'_>,
+        mut caller: Caller,
+        call: &Call,
+        outbox: &mut Vec<Outgoing>,
+    ) {
+        let reply = match Operation::decode(&call.operation) {
+            Ok(mut operation) => {
+                if let Operation::Keys(Keys::Scan { cursor, .. }) = &mut operation {
+                    (*cursor, caller.is_scan) = (own_cursor(step.shard, *cursor), true);
+                }
+                self.perform(step, caller, &operation, call.kind)
+            }
+            Err(_) => Some(Reply::Operated { answer: Refused::Syntax.into(), written: None }),
+        };
+        if let Some(reply) = reply {
+            self.reply(step.shard, caller, reply, outbox);
+        }
+    }
+
+    /// Returns the reply, unless it comes later.
+    fn perform(
+        &mut self,
+        step: &mut Step<'_>,
+        caller: Caller,
+        operation: &Operation<'_>,
+        kind: CallKind,
+    ) -> Option<Reply> {
+        let moment = Moment { wall: step.wall, dice: self.rng.u64(..) };
+        let is_direct = step.shard.posture() == Posture::Direct;
+        if operation.is_write() {
+            if let Some(why) = step.unwritable {
+                return Some(super::split::error(format!(
+                    "MISCONF writes are refused, reads continue: {why}"
+                )));
+            } else if is_direct && matches!(operation, Operation::Keys(Keys::Flush)) {
+                return Some(flush(step));
+            }
+        } else if (is_direct || kind == CallKind::StaleRead) && operation.needs_order().is_none() {
+            let answer = operation::look(step.shard.store(), operation, moment);
+            return Some(Reply::Operated { answer, written: None });
+        }
+        self.tokens += 1;
+        let token = Token(TOKEN_MARK | self.tokens);
+        let request = match kind {
+            CallKind::OrderedRead => Request::OperateInOrder { operation, moment },
+            _ => Request::Operate { operation, moment },
+        };
+        step.shard.handle(step.now, Input::Request(token, request), step.output);
+        let reply = step.output.reply.pop_if(|(of, _)| *of == token);
+        if reply.is_none() {
+            self.open.insert(token, caller);
+        }
+        reply.map(|(_, reply)| reply)
+    }
+
+    fn reply(&mut self, shard: &Shard, caller: Caller, reply: Reply, outbox: &mut Vec<Outgoing>) {
+        let mut outcome = outcome_of(reply);
+        let bytes = outcome.bytes();
+        if let Outcome::Executed { answer, .. } = &mut outcome {
+            if bytes > FORWARDED_REPLY_BYTES_MAX && caller.node != shard.config().node {
+                let text = "ERR the command was executed, but its reply exceeds the 64 MiB that nodes \
+                            forward: ask for less, or connect to a node that holds the shard";
+                *answer = Answer::Misread(text.into());
+            } else if caller.is_scan {
+                self.publish_cursor(shard, answer);
+            }
+        }
+        match outbox.last_mut() {
+            Some(Outgoing { to, message: Message::Replies { batch, replies } })
+                if (*to, *batch) == (caller.node, caller.batch)
+                    && self.message_bytes + bytes <= MESSAGE_BYTES =>
+            {
+                self.message_bytes += bytes;
+                replies.push((caller.index, outcome));
+            }
+            _ => {
+                self.message_bytes = bytes;
+                let message = Message::Replies {
+                    batch: caller.batch,
+                    replies: vec![(caller.index, outcome)],
+                };
+                outbox.push(Outgoing { to: caller.node, message });
+            }
+        }
+    }
+
+    /// Turns the store's cursor in a `SCAN` answer into one for the whole cluster.
+    fn publish_cursor(&self, shard: &Shard, answer: &mut Answer) {
+        let Answer::Array(parts) = answer else { return };
+        let Some(Answer::Bulk(text)) = parts.first_mut() else { return };
+        let id = u64::from(shard.config().shard.0);
+        let cursor = match operation::integer(text).and_then(|it| u64::try_from(it).ok()) {
+            None | Some(0) => (id + 1) % self.layout.shards() as u64,
+            Some(own) => (own << CURSOR_REPLICA_BITS | cursor_tag(shard)) << CURSOR_SHARD_BITS | id,
+        };
+        *text = cursor.to_string().into_bytes();
+    }
+}
+
+/// A restart or a resync changes the order of the keys, and also the origin.
+fn cursor_tag(shard: &Shard) -> u64 {
+    shard.config().origin.0 % (1 << CURSOR_REPLICA_BITS)
+}
+
+/// The store's cursor in one for the whole cluster.
+fn own_cursor(shard: &Shard, cursor: u64) -> u64 {
+    let tagged = cursor >> CURSOR_SHARD_BITS;
+    if tagged % (1 << CURSOR_REPLICA_BITS) == cursor_tag(shard) {
+        tagged >> CURSOR_REPLICA_BITS
+    } else {
+        0
+    }
+}
+
+/// `FLUSHALL` in eventual mode, in several writes because one has a size limit.
+fn flush(step: &mut Step<'_>) -> Reply {
+    let (mut cursor, mut last) = (0, None);
+    loop {
+        let mut keys = Vec::new();
+        cursor = step
+            .shard
+            .store()
+            .scan(cursor, SCANNED_MAX, step.wall, |key, _| keys.push(key.clone()));
+        let operation = &Operation::Keys(Keys::Delete(keys.iter().map(|key| Word(key)).collect()));
+        match step
+            .request(Request::Operate { operation, moment: Moment { wall: step.wall, dice: 0 } })
+        {
+            Some(Reply::Operated { written, .. }) => last = written.or(last),
+            other => return other.unwrap_or(Reply::Refused(Refusal::Unknown)),
+        }
+        if cursor == 0 {
+            return Reply::Operated { answer: Answer::Ok, written: last };
+        }
+    }
+}
+
+fn outcome_of(reply: Reply) -> Outcome {
+    let answer = match reply {
+        Reply::Operated { answer, written } => return Outcome::Executed { answer, written },
+        Reply::Refused(why) => return Outcome::Refused(why),
+        Reply::OutOfMemory => return Outcome::Refused(Refusal::OutOfMemory),
+        Reply::Reserved => Refused::Reserved.into(),
+        Reply::TooLarge => Refused::TooLong.into(),
+        _ => Answer::Misread(
+            "ERR the replica has used up its sequence numbers and refuses writes".into(),
+        ),
+    };
+    Outcome::Executed { answer, written: None }
+}

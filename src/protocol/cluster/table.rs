@@ -1,0 +1,202 @@
+//! The placement table, and how it is read from and written to the control shard.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::command::operation::{Answer, Expiry, Mode, Operation, Text, When, Word};
+use crate::protocol::model::id::{NodeId, ShardId};
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::time::WallTime;
+use crate::protocol::shard::Shard;
+use crate::protocol::store::Version;
+use crate::protocol::wire::boundary::Reply;
+
+/// The table's key in the control shard.
+const KEY: &[u8] = b"placement";
+
+/// Where every shard should be, and in which mode. Fields are encoded by name.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Table {
+    /// Counts the changes.
+    pub(crate) version: u64,
+    /// The mode that all shards are in or are switching to.
+    pub(crate) mode: Mode,
+    /// The `--consistency` flag that the cluster followed last.
+    pub(crate) flag: Option<Mode>,
+    pub(crate) nodes: BTreeMap<NodeId, NodeEntry>,
+    /// By shard id; empty until enough nodes have registered.
+    pub(crate) shards: Vec<Placement>,
+}
+
+/// What a node has registered about itself.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct NodeEntry {
+    /// Where its Redis listener is bound.
+    pub(crate) redis: Option<SocketAddr>,
+    /// Its `--consistency` flag.
+    pub(crate) flag: Option<Mode>,
+    /// Whether it gives up its replicas, to leave the cluster.
+    pub(crate) is_draining: bool,
+}
+
+/// The replicas of one shard.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Placement {
+    /// The first serving one is the preferred primary.
+    pub(crate) members: Vec<(NodeId, Role)>,
+    /// False while a new shard's replicas meet. Until then it has no data and takes no requests.
+    pub(crate) is_open: bool,
+    /// Whether the shard has reached the table's mode, and the epoch in which it last did.
+    pub(crate) is_settled: bool,
+    pub(crate) epoch: Epoch,
+    /// The version of the table that last changed this placement.
+    pub(crate) changed_in: u64,
+}
+
+/// What a replica is doing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Role {
+    /// It answers requests.
+    Serving,
+    /// It catches up, and then takes the place of another replica or adds a copy.
+    Joining { replaces: Option<NodeId> },
+    /// It hands over its writes and its vote, and is then deleted.
+    Leaving,
+}
+
+impl Table {
+    pub(crate) fn placement(&self, shard: ShardId) -> Option<&Placement> {
+        self.shards.get(usize::from(shard.0))
+    }
+
+    pub(crate) fn placements(&self) -> impl Iterator<Item = (ShardId, &Placement)> {
+        (0..).map(ShardId).zip(&self.shards)
+    }
+
+    /// The mode of all shards; `None` while they are being switched.
+    pub(crate) fn settled_mode(&self) -> Option<Mode> {
+        self.shards.iter().all(|it| it.is_settled || !it.is_open).then_some(self.mode)
+    }
+
+    /// Whether all shards are open, in the table's mode, and not moving.
+    pub(crate) fn is_at_rest(&self) -> bool {
+        !self.shards.is_empty() && self.shards.iter().all(Placement::is_at_rest)
+    }
+
+    /// Asks all shards to switch. Returns false, and changes nothing, if a switch to eventual mode has to
+    /// finish first: a shard's report from before it could pass for the new switch.
+    pub(crate) fn switch_to(&mut self, mode: Mode) -> bool {
+        if mode != self.mode {
+            if mode == Mode::Strong && self.settled_mode().is_none() {
+                return false;
+            }
+            self.mode = mode;
+            self.shards.iter_mut().for_each(|placement| placement.is_settled = false);
+        }
+        true
+    }
+}
+
+impl Placement {
+    pub(crate) fn role(&self, node: NodeId) -> Option<Role> {
+        self.members.iter().find(|(member, _)| *member == node).map(|(_, role)| *role)
+    }
+
+    /// Gives a member another role, or adds it as the last.
+    pub(crate) fn set_role(&mut self, node: NodeId, role: Role) {
+        match self.members.iter_mut().find(|(member, _)| *member == node) {
+            Some((_, own)) => *own = role,
+            None => self.members.push((node, role)),
+        }
+    }
+
+    pub(crate) fn remove(&mut self, node: NodeId) {
+        self.members.retain(|(member, _)| *member != node);
+    }
+
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.members.iter().map(|(node, _)| *node)
+    }
+
+    /// The serving replicas, the preferred primary first.
+    pub(crate) fn serving(&self) -> impl Iterator<Item = NodeId> {
+        self.members.iter().filter(|(_, role)| *role == Role::Serving).map(|(node, _)| *node)
+    }
+
+    /// The joining replicas, each with the one that it replaces.
+    pub(crate) fn joining(&self) -> impl Iterator<Item = (NodeId, Option<NodeId>)> {
+        self.members.iter().filter_map(|(node, role)| match role {
+            Role::Joining { replaces } => Some((*node, *replaces)),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn is_moving(&self) -> bool {
+        self.members.iter().any(|(_, role)| *role != Role::Serving)
+    }
+
+    pub(crate) fn is_at_rest(&self) -> bool {
+        self.is_open && self.is_settled && !self.is_moving()
+    }
+}
+
+/// The table as one node's copy of the control shard has it, which may be out of date.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Stored {
+    pub(crate) table: Table,
+    cells: Version,
+}
+
+/// A new table, to be written only if the old one is still current.
+#[derive(Debug)]
+pub(crate) struct Proposal {
+    pub(crate) version: u64,
+    replaces: Version,
+    bytes: Vec<u8>,
+}
+
+impl Stored {
+    /// `None` while the control shard resyncs, or if the table cannot be decoded.
+    pub(crate) fn read(control: &Shard) -> Option<Self> {
+        let reader = control.store().reader();
+        let decode = |bytes: Option<&[u8]>| match bytes {
+            Some(bytes) => rmp_serde::from_slice(bytes).ok(),
+            None => Some(Table::default()),
+        };
+        let table = reader.string(KEY, WallTime(0), decode).filter(|_| !control.is_filling())?;
+        Some(Self { table, cells: reader.version(KEY, WallTime(0)) })
+    }
+
+    /// Whether the control shard still has this table.
+    pub(crate) fn is_in(&self, control: &Shard) -> bool {
+        control.store().reader().version(KEY, WallTime(0)) == self.cells
+    }
+
+    /// Proposes `draft` as the next version.
+    pub(crate) fn replace(&self, mut draft: Table) -> Proposal {
+        draft.version = self.table.version + 1;
+        for (at, placement) in draft.shards.iter_mut().enumerate() {
+            if self.table.shards.get(at) != Some(placement) {
+                placement.changed_in = draft.version;
+            }
+        }
+        let bytes = rmp_serde::to_vec_named(&draft).expect("a table in memory can be encoded");
+        Proposal { version: draft.version, replaces: self.cells, bytes }
+    }
+}
+
+impl Proposal {
+    /// The compare-and-set to execute in the control shard.
+    pub(crate) fn operation(&self) -> Operation<'_> {
+        let (key, value, expiry) = (Word(KEY), Word(&self.bytes), Expiry::None);
+        let set = Operation::Text(Text::Set { key, value, expiry, when: When::Always, get: false });
+        Operation::Batch { watched: vec![(key, self.replaces)], operations: vec![set] }
+    }
+
+    /// Whether `reply` says that the table was written.
+    pub(crate) fn is_committed(reply: &Reply) -> bool {
+        matches!(reply, Reply::Operated { answer: Answer::Array(_), written: Some(_) })
+    }
+}
