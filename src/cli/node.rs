@@ -26,7 +26,7 @@ use crate::net::{self, Emulation, NodeIdentity, Secret};
 use crate::protocol::cell::VALUE_BYTES_MAX;
 use crate::protocol::config::{Durability, FANOUT_DEFAULT, INTERVAL_DEFAULT, VOTERS_DEFAULT};
 use crate::protocol::profile::Profile;
-use crate::server::{Node, NodeConfig, StartError, StartOptions, StorageConfig};
+use crate::server::{Layout, Node, NodeConfig, StartError, StartOptions, StorageConfig};
 use crate::storage::StorageError;
 
 /// The port of the Redis protocol unless told otherwise.
@@ -264,6 +264,7 @@ pub(super) fn problems(settings: &Settings) -> impl Iterator<Item = (&'static st
         ("secret", second_secret(settings).err()),
         ("settings", advertised(settings).err()),
         ("settings", storage_config(settings).err()),
+        ("settings", layout(settings).err()),
         ("settings", value_limit(settings).err()),
         ("settings", name_problem("--name", settings.name.as_deref())),
         ("settings", name_problem("--cluster", settings.cluster.as_deref())),
@@ -297,8 +298,13 @@ fn start_options(settings: &Settings) -> Result<StartOptions, Exit> {
         second_secret: second_secret(settings)?,
         allow_faults: settings.allow_faults,
         wire_level: settings.wire_level,
+        layout: layout(settings)?,
         ..StartOptions::default()
     })
+}
+
+fn layout(settings: &Settings) -> Result<Option<Layout>, Invalid> {
+    parse::layout(settings.shards, settings.replicas).map_err(Invalid::usage)
 }
 
 fn advertised(settings: &Settings) -> Result<Option<(String, u16)>, Invalid> {

@@ -277,6 +277,7 @@ impl Net {
             }
         };
         hello.check_cluster(self.cluster())?;
+        hello.check_layout(self.name(), self.inner.layout)?;
         Ok(Greeted { stream, reader, hello, level })
     }
 
@@ -289,6 +290,7 @@ impl Net {
             extra: self.extra().to_vec(),
             age_ms: u64::try_from(self.standing().age.as_millis()).unwrap_or(u64::MAX),
             level_max: Some(self.levels().max),
+            layout: self.inner.layout,
         }
         .to_bytes(self.levels().min)
     }
@@ -478,6 +480,7 @@ mod tests {
                 run: 1,
                 linked: false,
                 extra: Vec::new(),
+                layout: None,
                 age_ms: 0,
                 level_max: None,
             };

@@ -26,6 +26,7 @@ use quinn::{ConnectionError, TransportErrorCode, VarInt};
 use serde::{Deserialize, Serialize};
 
 use super::twins::Standing;
+use crate::protocol::cluster::layout::Layout;
 use crate::protocol::wire::level::Levels;
 
 /// The version of hellos and links spoken by this program; what is said over the links has its own.
@@ -70,6 +71,9 @@ pub(super) struct Hello {
     /// The highest wire level that the speaker supports; 0.1.0 sends none.
     #[serde(default)]
     pub(super) level_max: Option<u8>,
+    /// How the speaker's cluster is partitioned, if it is.
+    #[serde(default)]
+    pub(super) layout: Option<Layout>,
 }
 
 /// Why a peer was refused, or refused us: the kinds that are counted.
@@ -251,6 +255,22 @@ impl Hello {
         Standing { age: Duration::from_millis(self.age_ms), run: self.run }
     }
 
+    /// Refuses a peer with other numbers of shards or replicas, and names both nodes.
+    pub(super) fn check_layout(&self, name: &str, ours: Option<Layout>) -> Result<(), Farewell> {
+        if self.layout == ours {
+            return Ok(());
+        }
+        let flags =
+            |layout: Option<Layout>| layout.map_or("no --shards".to_owned(), |it| it.to_string());
+        let reason = format!(
+            "node '{name}' has {}, but node '{}' has {}: start all nodes of a cluster with the same numbers",
+            flags(ours),
+            self.name,
+            flags(self.layout)
+        );
+        Err(Farewell::new(FarewellCode::Cluster, reason))
+    }
+
     /// Refuses a peer of another cluster, in words that make sense on both sides.
     pub(super) fn check_cluster(&self, ours: &str) -> Result<(), Farewell> {
         if self.cluster == ours {
@@ -409,6 +429,7 @@ mod tests {
             run: 7,
             linked: false,
             extra: vec![1, 2, 3],
+            layout: None,
             age_ms: 70_000,
             level_max: Some(7),
         }

@@ -49,6 +49,7 @@ use futures_lite::future;
 use parking_lot::RwLock;
 
 use crate::lock::Mutex;
+use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::NodeId;
 use crate::protocol::wire::level::Levels;
 
@@ -119,6 +120,8 @@ struct Inner {
     /// The lowest wire level that a link may have. It only rises.
     level_min: AtomicU8,
     level_max: u8,
+    /// What a peer must have in common with this node, beside the cluster's name.
+    layout: Option<Layout>,
     extra: Vec<u8>,
     /// Drawn at every start; tells this run from the last.
     run: u64,
@@ -186,14 +189,14 @@ impl Net {
         handler: Handler,
     ) -> Result<Self, NetError> {
         let level = config.version;
-        Self::open(config, level, second_secret, false, handler)
+        Self::open(config, (level, None), second_secret, false, handler)
     }
 
-    /// Like [`Net::bind_with`], for the wire levels from `level_min` to `config.version`. With
-    /// `allow_faults`, link faults can be set later.
+    /// Like [`Net::bind_with`], for the wire levels from `level_min` to `config.version` and
+    /// peers with this `layout`. With `allow_faults`, link faults can be set later.
     pub(crate) fn open(
         config: NetConfig,
-        level_min: u8,
+        (level_min, layout): (u8, Option<Layout>),
         second_secret: Option<&Secret>,
         allow_faults: bool,
         handler: Handler,
@@ -233,6 +236,7 @@ impl Net {
             name: config.name,
             level_min: AtomicU8::new(level_min),
             level_max: config.version,
+            layout,
             extra: config.hello,
             run: u64::from_be_bytes(run),
             since: Instant::now(),

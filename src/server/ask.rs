@@ -257,6 +257,16 @@ impl Node {
         }
     }
 
+    /// Waits for the reply to a request that `submit` makes with the token, unless it returns one.
+    pub(super) async fn await_reply(&self, submit: impl FnOnce(Token) -> Option<Reply>) -> Reply {
+        let question = self.replica().asked.question();
+        if let Some(reply) = submit(question.token) {
+            return reply;
+        }
+        let reply = question.answer(Instant::now() + INQUIRY_PATIENCE).await;
+        reply.unwrap_or(Reply::Refused(Refusal::Unknown))
+    }
+
     /// Waits until `count` peers hold `dot` and all before it of its origin, or until `deadline`
     /// (`None`: for ever); answers how many do, as far as they have said so by then.
     pub async fn wait(&self, dot: Dot, count: usize, deadline: Option<Instant>) -> usize {

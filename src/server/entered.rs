@@ -70,7 +70,7 @@ impl<'a> Entered<'a> {
     /// A request that does not depend on whether clients' writes are taken.
     fn say(&mut self, request: Request<'_>) -> Reply {
         self.touched = true;
-        let Slot { shard, output } = &mut *self.slot;
+        let Slot { shard, output, .. } = &mut *self.slot;
         shard.handle(self.now, Input::Request(Token::default(), request), output);
         output.reply.pop().map_or(Reply::Nothing, |(_, reply)| reply)
     }
@@ -104,7 +104,7 @@ impl<'a> Entered<'a> {
     /// Forgets the writes that do not count, if there are so many; says whether it did.
     pub(super) fn dismiss_orphans(&mut self, count: usize) -> bool {
         self.touched = true;
-        let Slot { shard, output } = &mut *self.slot;
+        let Slot { shard, output, .. } = &mut *self.slot;
         shard.dismiss_orphans(count, output)
     }
 
@@ -137,7 +137,7 @@ impl<'a> Entered<'a> {
         if !looks && !self.replica.takes_writes() {
             return Reply::Unwritable;
         }
-        let Slot { shard, output } = &mut *self.slot;
+        let Slot { shard, output, .. } = &mut *self.slot;
         if shard.posture() != Posture::Direct {
             return Reply::Refused(Refusal::Later);
         }
@@ -152,7 +152,7 @@ impl<'a> Entered<'a> {
     /// at once.
     pub(super) fn begin(&mut self, token: Token, request: Request<'_>) -> Option<Reply> {
         self.touched = true;
-        let Slot { shard, output } = &mut *self.slot;
+        let Slot { shard, output, .. } = &mut *self.slot;
         let before = output.reply.len();
         let writes = matches!(request, Request::Operate { operation, .. } if operation.is_write());
         shard.handle(self.now, Input::Request(token, request), output);
@@ -188,7 +188,7 @@ impl<'a> Entered<'a> {
             return Err(RestoreRefused::Unwritable);
         }
         self.touched = true;
-        let Slot { shard, output } = &mut *self.slot;
+        let Slot { shard, output, .. } = &mut *self.slot;
         shard.restore(self.now, cells, bytes_max, counts, output)
     }
 
@@ -199,7 +199,7 @@ impl<'a> Entered<'a> {
         batch: &Batch,
         moment: Moment,
     ) -> Option<Reply> {
-        let Slot { shard, output } = &mut *self.slot;
+        let Slot { shard, output, .. } = &mut *self.slot;
         if !self.replica.takes_writes() {
             return Some(Reply::Unwritable);
         } else if shard.is_full() {
@@ -213,14 +213,14 @@ impl<'a> Entered<'a> {
     /// Starts a recovery; see [`Shard::recover`].
     pub(super) fn recover(&mut self, to: Option<Mode>) -> Result<RecoveryPlan, RecoveryRefused> {
         self.touched = true;
-        let Slot { shard, output } = &mut *self.slot;
+        let Slot { shard, output, .. } = &mut *self.slot;
         shard.recover(self.now, to, output)
     }
 
     /// Asks a peer; the answer comes to whoever waits for the token.
     pub(super) fn ask(&mut self, token: Token, request: Request<'_>) {
         self.touched = true;
-        let Slot { shard, output } = &mut *self.slot;
+        let Slot { shard, output, .. } = &mut *self.slot;
         shard.handle(self.now, Input::Request(token, request), output);
     }
 }

@@ -11,6 +11,7 @@
 //! - `node`: starts and stops both, and routes frames by their shard.
 //! - `host`: what exists once per node: links, failure detection, addresses, counters.
 //! - `replica`: what exists per shard: its lock, journal, timer and convergence samples.
+//! - `partition`: the data replicas of a partitioned node, and the routes to all shards.
 //! - `wakeup`: interrupts a sleeping timer task.
 //! - `config`: what it is told.
 //! - `faults`: link faults set at run time.
@@ -47,6 +48,7 @@ mod node;
 mod operate;
 mod options;
 mod orphans;
+pub(crate) mod partition;
 pub(crate) mod probe;
 mod progress;
 mod publish;
@@ -59,6 +61,7 @@ mod twin;
 mod wakeup;
 
 pub use crate::net::LinkFault;
+pub use crate::protocol::cluster::layout::{Layout, LayoutError};
 pub use crate::protocol::restore::Restored;
 pub use crate::storage::{Position, Stopped};
 pub use ask::{Agreement, Answers, Holder, Opinion};

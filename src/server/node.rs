@@ -1,4 +1,7 @@
-//! A node: a host and its replica, started and stopped together.
+//! A node: a host and its replicas, started and stopped together.
+//!
+//! Every node has a *home* replica: its only shard, or the control shard of a partitioned cluster. A handle
+//! from [`Node::at_shard`] addresses another replica, so what works on one shard works on each.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -10,19 +13,22 @@ use super::config::NodeConfig;
 use super::entered::Entered;
 use super::host::{Host, addresses, detect};
 use super::options::StartOptions;
+use super::partition::Partition;
 use super::replica::durable::{self, Risen};
 use super::replica::{Replica, Slot};
 use super::status::MessageCount;
 use super::{levels, probe};
-use crate::net::{self, IdentityError, Net, NetError, NetEvent, NodeIdentity};
+use crate::net::{self, IdentityError, Net, NetError, NetEvent};
 use crate::protocol::boundary::Output;
+use crate::protocol::cluster::layout::{CONTROL, Layout};
 use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::operation::Mode;
 use crate::protocol::shard::Shard;
 use crate::protocol::time::Time;
 use crate::storage::{Stopped, StorageError};
 
 mod dispatch;
-mod setup;
+pub(super) mod setup;
 
 use setup::{net_config, random, shard_config};
 
@@ -69,11 +75,16 @@ pub enum StartError {
 ///
 /// It stops when it is closed or the last handle is dropped.
 #[derive(Clone)]
-pub struct Node(Arc<Parts>);
+pub struct Node {
+    parts: Arc<Parts>,
+    /// The one replica that this handle addresses; `None`: the whole node.
+    shard: Option<Arc<Replica>>,
+}
 
 struct Parts {
     host: Arc<Host>,
-    replica: Arc<Replica>,
+    home: Arc<Replica>,
+    partition: Option<Arc<Partition>>,
 }
 
 /// A handle that does not keep its node running.
@@ -81,7 +92,7 @@ pub(super) struct WeakNode(Weak<Parts>);
 
 impl WeakNode {
     pub(super) fn upgrade(&self) -> Option<Node> {
-        self.0.upgrade().map(Node)
+        self.0.upgrade().map(|parts| Node { parts, shard: None })
     }
 }
 
@@ -116,43 +127,56 @@ impl Node {
             return Err(StartError::NeedsSecret { listen: config.listen });
         }
         let levels = levels::supported(&options)?;
-        let (config, mut shard, durable) = match config.storage.clone() {
+        let wanted = options.layout;
+        let (config, layout, mut shard, others, durable) = match config.storage.clone() {
             None => {
-                let shard = Shard::new(shard_config(&config, &config.identity)?);
-                (config, shard, None)
+                let part = wanted.map(|layout| (layout, CONTROL));
+                let shard = Shard::new(shard_config(&config, config.identity.node_id(), part)?);
+                (config, wanted, shard, Vec::new(), None)
             }
             Some(storage) => {
                 let risen = async_std::task::spawn_blocking(move || {
                     let dice = random()? as u32;
-                    let shard_config = |identity: &NodeIdentity| shard_config(&config, identity);
-                    let risen = durable::rise(&storage, &config.identity, shard_config, dice)?;
+                    let shard_config = |id, part| shard_config(&config, id, part);
+                    let risen =
+                        durable::rise(&storage, (&config.identity, wanted), shard_config, dice)?;
                     Ok::<_, StartError>((config, risen))
                 });
-                let (mut config, Risen { durable, identity, shard }) = risen.await?;
+                let (mut config, Risen { durable, identity, layout, home, others }) = risen.await?;
                 config.identity = identity;
-                (config, shard, Some(durable))
+                (config, layout, home, others, Some(Arc::new(durable)))
             }
         };
         shard.use_clock(options.clock);
         levels::apply(&mut shard, levels)?;
         let level = shard.wire_level();
-        let launch = setup::launch(&config, &options)?;
-        let host = Arc::new(Host::new(config, levels, epoch).map_err(StartError::Random)?);
+        let launch = setup::launch(&config, &options, layout)?;
+        let flag = options.consistency.or(Some(consistency).filter(|mode| *mode == Mode::Strong));
+        let host = Arc::new(Host::new(config, layout, levels, epoch).map_err(StartError::Random)?);
         let mut output = Output::default();
         shard.launch(host.now(), launch, &mut output);
-        let slot = Slot { shard, output };
-        let replica = Replica::new(Arc::clone(&host), slot, durable, !options.skips_sampling);
-        let node = Self(Arc::new(Parts { host, replica }));
+        let is_sampling = !options.skips_sampling && layout.is_none();
+        let home = Replica::new(Arc::clone(&host), Slot::new(shard, output), durable, is_sampling);
+        home.start_journal();
+        let partition =
+            layout.map(|layout| Partition::new(&host, &home, layout, (launch, flag), &options));
+        let node = Self { parts: Arc::new(Parts { host, home, partition }), shard: None };
+        if let Some(partition) = node.partition() {
+            partition.adopt(others)?;
+        }
         // Before a peer can delete the marker of an interrupted session.
         probe::resume(&node);
         if let Err(error) = node.open_links(level, options) {
             // Unlock the directory now, so that the caller can retry.
             node.host().close();
-            let replica = Arc::clone(&node.0.replica);
+            let replica = Arc::clone(&node.parts.home);
             async_std::task::spawn_blocking(move || replica.abandon()).await;
             return Err(error.into());
         }
         node.replica().start();
+        if let Some(partition) = node.partition() {
+            partition.start(node.downgrade());
+        }
         Ok(node)
     }
 
@@ -166,7 +190,13 @@ impl Node {
         };
         let (links, second_secret) =
             (net_config(config, host.levels.max), options.second_secret.as_ref());
-        let net = Net::open(links, level, second_secret, options.allow_faults, Arc::new(handler))?;
+        let net = Net::open(
+            links,
+            (level, host.layout),
+            second_secret,
+            options.allow_faults,
+            Arc::new(handler),
+        )?;
         for peer in &config.peers {
             net.dial(*peer);
         }
@@ -195,6 +225,12 @@ impl Node {
     /// What it was told.
     pub fn config(&self) -> &NodeConfig {
         &self.host().config
+    }
+
+    /// How its cluster is partitioned; `None` if every node holds everything.
+    #[inline]
+    pub fn layout(&self) -> Option<Layout> {
+        self.host().layout
     }
 
     /// Where peers reach it.
@@ -229,6 +265,8 @@ impl Node {
     }
 
     /// Enters the shard for a batch of requests.
+    ///
+    /// A partitioned node enters its control shard, which has no user keys: use [`Node::execute`] there.
     pub fn enter(&self) -> Entered<'_> {
         let slot = self.replica().inside();
         Entered::new(self.replica(), slot, self.host().now())
@@ -246,10 +284,15 @@ impl Node {
         if !self.host().close() {
             return;
         }
-        self.replica().stop();
+        let data = || self.partition().map(|it| it.replicas()).unwrap_or_default();
+        data().iter().chain([&self.parts.home]).for_each(|replica| replica.stop());
         self.net().close().await;
-        let replica = Arc::clone(&self.0.replica);
-        async_std::task::spawn_blocking(move || replica.end()).await;
+        let (home, data) = (Arc::clone(&self.parts.home), data());
+        async_std::task::spawn_blocking(move || {
+            data.iter().for_each(|replica| replica.record_end());
+            home.end();
+        })
+        .await;
     }
 
     /// Whether it has been closed. It can still be read then, but says nothing to anybody.
@@ -259,22 +302,49 @@ impl Node {
 
     #[inline]
     pub(super) fn host(&self) -> &Arc<Host> {
-        &self.0.host
+        &self.parts.host
     }
 
-    /// The only replica: a cluster has one shard.
+    /// The replica that this handle addresses; for the whole node, its home replica.
     #[inline]
     pub(super) fn replica(&self) -> &Replica {
-        &self.0.replica
+        self.shard.as_ref().unwrap_or(&self.parts.home)
     }
 
-    /// The replica of `shard`, if this node holds one.
-    pub(super) fn replica_of(&self, shard: ShardId) -> Option<&Replica> {
-        Some(self.replica()).filter(|replica| replica.id == shard)
+    /// The data shards, if the cluster is partitioned and this handle addresses the whole node.
+    #[inline]
+    pub(super) fn partition(&self) -> Option<&Arc<Partition>> {
+        self.parts.partition.as_ref().filter(|_| self.shard.is_none())
+    }
+
+    /// A handle on this node's replica of `shard`, if it holds one. Its methods route nothing.
+    pub(crate) fn at_shard(&self, shard: ShardId) -> Option<Self> {
+        let home = Some(&self.parts.home).filter(|home| home.id == shard).cloned();
+        let replica = home.or_else(|| self.parts.partition.as_ref()?.replica(shard))?;
+        Some(self.at_replica(replica))
+    }
+
+    /// A handle on the home replica alone.
+    pub(crate) fn home(&self) -> Self {
+        self.at_replica(Arc::clone(&self.parts.home))
+    }
+
+    /// Handles on the replicas that hold user keys, by shard id.
+    pub(crate) fn data_replicas(&self) -> Vec<Self> {
+        match self.partition() {
+            Some(partition) => {
+                partition.replicas().into_iter().map(|it| self.at_replica(it)).collect()
+            }
+            None => vec![self.clone()],
+        }
+    }
+
+    fn at_replica(&self, replica: Arc<Replica>) -> Self {
+        Self { parts: Arc::clone(&self.parts), shard: Some(replica) }
     }
 
     pub(super) fn downgrade(&self) -> WeakNode {
-        WeakNode(Arc::downgrade(&self.0))
+        WeakNode(Arc::downgrade(&self.parts))
     }
 
     /// Whether it has its links. Only a [`WeakNode`] gives a handle before that.
@@ -317,7 +387,7 @@ mod tests {
                 Some(StorageConfig { durability, ..StorageConfig::new(folder.path()) });
             let node = Node::start(config).await.unwrap();
             let (sender, receiver) = mpsc::channel();
-            let weak = Arc::downgrade(&node.0.replica);
+            let weak = Arc::downgrade(&node.parts.home);
             let take = move |token, reply| {
                 let durable =
                     weak.upgrade().and_then(|it| Some(it.durable.as_ref()?.journal().durable()));

@@ -1,10 +1,12 @@
 //! Operations of clients, and the moment at which they are executed: all that a shard does not own.
 
+use std::sync::Arc;
 use std::thread;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::entered::Entered;
 use super::node::Node;
+use super::partition::{Sender, Writes};
 use crate::protocol::boundary::{Reply, Request, Token};
 use crate::protocol::operation::{
     self, Answer, End, Expiry, Keys, Mode, Moment, Operation, Refused, Text, When, Word,
@@ -56,10 +58,17 @@ impl Node {
     /// The string at `key` in this node's memory.
     ///
     /// **The result may be stale, even in strong mode**, and keys may be missing while the node loads.
+    /// A partitioned node finds only the keys of its own replicas.
     /// [`Client::get`](crate::Client::get) follows the cluster's mode.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<Vec<u8>> {
         let (key, now) = (key.as_ref(), self.wall());
-        self.read(|reader| reader.string(key, now, |value| value.map(<[u8]>::to_vec)))
+        let read = |node: &Self| {
+            node.read(|reader| reader.string(key, now, |value| value.map(<[u8]>::to_vec)))
+        };
+        match self.partition().and(self.layout()) {
+            Some(layout) => read(&self.at_shard(layout.shard_of(key))?),
+            None => read(self),
+        }
     }
 
     /// Sets the string at `key`, in either mode, as [`Node::execute`] does; answers the name of the write, for
@@ -126,7 +135,13 @@ impl Node {
     }
 
     /// How writes are ordered.
+    ///
+    /// A partitioned cluster counts as strong from the start of a switch to strong mode until all shards
+    /// have left it again.
     pub fn mode(&self) -> Mode {
+        if let Some(partition) = self.partition() {
+            return partition.mode();
+        }
         match self.is_direct() {
             true => Mode::Eventual,
             false => Mode::Strong,
@@ -144,7 +159,28 @@ impl Node {
     /// In strong mode the answer is that of the replicated log: what it wrote is durable at a majority
     /// of the voters, and what it read is not older than anything acknowledged before. A
     /// [`Reply::Refused`] says whether it may have happened.
+    ///
+    /// A partitioned node sends it to the shards of its keys. If that fails, the answer is an
+    /// [`Answer::Misread`] with the error that Redis clients get.
     pub async fn execute(&self, operation: &Operation<'_>) -> Reply {
+        self.execute_for(None, operation).await
+    }
+
+    /// Like [`Node::execute`]. A partitioned node notes what was written in `writes`.
+    pub(crate) async fn execute_for(
+        &self,
+        writes: Option<&Arc<Writes>>,
+        operation: &Operation<'_>,
+    ) -> Reply {
+        if let Some(mut requests) = self.requests() {
+            let sender = Sender { id: 0, writes, accepts_stale: false };
+            let submit = move |token| {
+                let reply = requests.add(sender, token, operation);
+                requests.submit();
+                reply
+            };
+            return self.await_reply(submit).await;
+        }
         let moment = self.moment();
         self.inquire(|entered, token| entered.operate_later(token, operation, moment)).await
     }

@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use crate::net::Secret;
 use crate::protocol::clock::Clock;
+use crate::protocol::cluster::layout::Layout;
 use crate::protocol::operation::Mode;
 
 /// Options for [`Node::start_with`](super::Node::start_with). Begin with the default and set fields.
@@ -29,6 +30,8 @@ pub struct StartOptions {
     pub allow_faults: bool,
     /// Holds the cluster at or below this wire level, so that an upgrade can still be rolled back.
     pub wire_level: Option<u8>,
+    /// Partitions the keys. `None`: as the data directory was created, or one shard on every node.
+    pub layout: Option<Layout>,
     /// For upgrade tests: the lowest and highest wire level to claim in place of this build's.
     #[doc(hidden)]
     pub simulated_wire_levels: Option<(u8, u8)>,

@@ -39,6 +39,11 @@ impl Listeners {
         self.0.read().iter().filter_map(Weak::upgrade).collect()
     }
 
+    /// Whether any listener wants to be told of changes.
+    pub(super) fn hear_changes(&self) -> bool {
+        self.all().iter().any(|it| it.hears_changes.load(Ordering::Acquire))
+    }
+
     fn add(&self, listener: &Arc<Listener>) {
         let mut all = self.0.write();
         all.retain(|listener| listener.strong_count() > 0);
@@ -73,12 +78,12 @@ impl Node {
     /// Whether a listener is told of changes from now on.
     pub fn hear_changes(&self, listener: &Listener, hears: bool) {
         listener.hears_changes.store(hears, Ordering::Release);
-        let listeners = self.host().listeners.all();
-        let anybody = listeners.iter().any(|it| it.hears_changes.load(Ordering::Acquire));
-        self.enter().slot.shard.tell_changes(anybody);
-        if hears && !self.is_closed() {
-            // Existing TTLs now need a timer, and an idle shard would not set one.
-            self.replica().handle(Input::Wake(wall()));
+        for replica in self.data_replicas() {
+            replica.enter().slot.shard.tell_changes(self.host().listeners.hear_changes());
+            if hears && !self.is_closed() {
+                // Existing TTLs now need a timer, and an idle shard would not set one.
+                replica.replica().handle(Input::Wake(wall()));
+            }
         }
     }
 

@@ -37,6 +37,8 @@ pub(crate) enum Request {
     /// A step of the measurement session with this id.
     Probe(u64, probe::Command),
     Cluster(cluster::Command),
+    /// The same for the callee's replica of a shard.
+    Shard(ShardId, cluster::Command),
 }
 
 /// The answer to the [`Request`] of the same name.
@@ -85,7 +87,7 @@ impl Request {
     pub(crate) fn time_limit(&self) -> Duration {
         match self {
             Self::Probe(_, command) => command.time_limit(),
-            Self::Cluster(command) => command.time_limit(),
+            Self::Cluster(command) | Self::Shard(_, command) => command.time_limit(),
         }
     }
 }
@@ -100,6 +102,19 @@ impl Node {
             each.push(call.await);
         }
         Responses { each, now: self.uptime() }
+    }
+
+    /// Has `peer`, which may be this node, carry out a command at its replica of `shard`.
+    pub(crate) async fn call_shard(
+        &self,
+        peer: NodeId,
+        shard: ShardId,
+        command: cluster::Command,
+    ) -> cluster::CommandResult {
+        match self.call_all(vec![(peer, Request::Shard(shard, command))]).await.each.pop() {
+            Some(Some((Response::Cluster(result), _))) => result,
+            _ => Err(cluster::PeerError::Unreachable),
+        }
     }
 
     /// This node's monotonic clock, in a form that can be sent.
@@ -132,6 +147,12 @@ impl Node {
         match request {
             Request::Probe(id, command) => Response::Probe(probe::serve(&self, id, command).await),
             Request::Cluster(command) => Response::Cluster(cluster::serve(&self, command).await),
+            Request::Shard(shard, command) => Response::Cluster(match self.at_shard(shard) {
+                Some(replica) => cluster::serve(&replica, command).await,
+                None => {
+                    Err(cluster::PeerError::Invalid(format!("shard {shard} has moved: try again")))
+                }
+            }),
         }
     }
 
@@ -160,8 +181,8 @@ impl Node {
                 }
             }
             Ok(Frame::Sampling(shard, message)) => {
-                if let Some(replica) = self.replica_of(shard) {
-                    replica.receive_sampling(peer, message);
+                if let Some(node) = self.at_shard(shard) {
+                    node.replica().receive_sampling(peer, message);
                 }
             }
             Err(error) => log::debug!("dropped an RPC frame from {peer:?}: {error}"),

@@ -23,9 +23,9 @@ use crate::protocol::stability::Reason;
 use crate::protocol::time::Time;
 
 /// The kinds of messages that are counted; see [`crate::protocol::message::Message::kind`].
-const KINDS: [&str; 13] = [
+const KINDS: [&str; 14] = [
     "push", "open", "digest", "delta", "credit", "decline", "ask", "answer", "members", "greet",
-    "report", "publish", "strong",
+    "report", "publish", "strong", "route",
 ];
 
 /// How many messages and bytes of one kind were sent.
@@ -430,7 +430,7 @@ impl Node {
             let known = liveness.iter().find(|(node, _)| *node == peer);
             known.map_or((PeerState::Up, 0.0), |(_, it)| (it.state, it.state_seconds))
         };
-        let storage = self.replica().durable.as_ref().map(StorageStatus::of);
+        let storage = self.replica().durable.as_deref().map(StorageStatus::of);
         let writes_refused = self.refuses_writes();
         let status = Status { storage, writes_refused, ..status };
         let peers = net.peers().into_iter();

@@ -243,6 +243,7 @@ impl Door {
         let failed = |source| OpenError::Listen { address, source };
         let listener = TcpListener::bind(address).map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
+        node.register_redis(address);
         let poll = Poll::new().map_err(failed)?;
         let completions = Completions::new(poll.registry(), COMPLETIONS).map_err(failed)?;
         let completions = Arc::new(completions);

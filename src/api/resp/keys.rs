@@ -17,6 +17,7 @@ use crate::protocol::operation::{ANSWER_BYTES_MAX, Answer, Mode, Refused, SCANNE
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::store::Text;
 use crate::protocol::time::WallTime;
+use crate::server::partition::Requests;
 use crate::server::{Entered, Node, Position};
 
 /// After this many commands a batch leaves the shard for a moment: some tenths of a millisecond.
@@ -41,6 +42,8 @@ pub(super) struct Batch<'a> {
     entered_at: Option<Instant>,
     /// What the clients of this batch publish.
     pub(super) published: Vec<Published>,
+    /// What they ask of the shards of a partitioned cluster; it is sent when the batch ends.
+    pub(super) routed: Option<Requests<'a>>,
 }
 
 impl<'a> Batch<'a> {
@@ -56,6 +59,7 @@ impl<'a> Batch<'a> {
             stays: 0,
             entered_at: None,
             published: Vec::new(),
+            routed: node.requests(),
         }
     }
 
@@ -123,6 +127,7 @@ impl<'a> Batch<'a> {
     /// Ends the batch; its answers must not be given before the journal is durable up to there.
     pub(super) fn finish(mut self) -> Option<Position> {
         self.leave();
+        self.routed.into_iter().for_each(Requests::submit);
         self.waits
     }
 

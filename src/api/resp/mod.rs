@@ -12,6 +12,7 @@
 //! - `own` has the commands that Redis does not have.
 //! - `operate` has the other commands on keys parsed (`protocol::command::parse`), executed and answered,
 //!   and `transaction` makes one of what stands between MULTI and EXEC.
+//! - `routed` sends commands on keys to their shards, in a partitioned cluster.
 //! - [`reply`] writes replies in either version of the protocol.
 //! - [`clients`] knows who is connected, [`settings`] what the operator decided, `config` what clients see
 //!   and change of it, `tools` what else those ask who look after a server. [`buffers`] lends memory for
@@ -53,6 +54,7 @@ mod pubsub;
 #[cfg(test)]
 mod redis_tests;
 pub mod reply;
+mod routed;
 pub mod session;
 pub mod settings;
 #[cfg(test)]

@@ -98,9 +98,11 @@ impl Session {
         let is_behind_writes = self.gathered == Gathered::Writes;
         self.gathered_in = stay;
         if kind == Gathered::Transaction {
-            self.transaction.order(shared, batch, replies);
+            self.transaction
+                .order(shared, batch, replies, |batch, it| hand(shared, batch, it, false));
         } else if command.verb == Verb::Watch {
-            self.transaction.order_watch(shared, batch, arguments, is_behind_writes, replies);
+            self.transaction
+                .order_watch(arguments, replies, |it| hand(shared, batch, it, is_behind_writes));
         } else {
             let operation = operate::ask(batch, command, arguments, replies);
             match operation.map(|it| hand(shared, batch, &it, is_behind_writes)) {
@@ -120,7 +122,7 @@ impl Session {
 
 /// Hands an operation to the shard: the token by which its reply comes, or the reply if it is there at once. One that
 /// only reads may have to stand behind the writes of this stay; `GETEX` writes or reads, as its options say.
-pub(super) fn hand(
+fn hand(
     shared: &Shared,
     batch: &mut Batch<'_>,
     operation: &Operation<'_>,

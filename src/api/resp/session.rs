@@ -25,6 +25,7 @@ use super::reply::{Protocol, Replies};
 use super::transaction::Transaction;
 use super::{describe, info, operate, own, pubsub, timing, tools};
 use crate::protocol::stamp::{Dot, Stamp};
+use crate::server::partition::Writes;
 use crate::server::{CommandClass, Holder};
 
 /// After this many bytes of replies they are sent before more is executed, so that a pipeline of
@@ -108,11 +109,13 @@ pub(super) enum Next {
 /// One client's state.
 #[derive(Debug)]
 pub struct Session {
-    card: Arc<Card>,
+    pub(super) card: Arc<Card>,
     authenticated: bool,
     protocol: Protocol,
     replying: Replying,
     last_write: Option<(Stamp, Dot)>,
+    /// Its writes in a partitioned cluster.
+    pub(super) writes: Arc<Writes>,
     /// What was handed to the replicated log in this turn.
     pub(super) gathered: Gathered,
     /// And in which stay in the shard; see [`Batch::stay`].
@@ -137,6 +140,7 @@ impl Session {
             protocol: Protocol::default(),
             replying: Replying::On,
             last_write: None,
+            writes: Arc::default(),
             gathered: Gathered::Nothing,
             gathered_in: 0,
             ahead: Ahead::default(),
@@ -241,7 +245,8 @@ impl Session {
         let is_done = self.authenticated && !self.transaction.is_open();
         let tells = is_done && found.as_ref().is_ok_and(|command| command.verb.subscribes());
         let admission = match found {
-            Ok(command) if self.authenticated => {
+            // Each replica of a partitioned cluster judges for itself whether it is loading.
+            Ok(command) if self.authenticated && batch.routed.is_none() => {
                 self.loading.admit(shared.node(), &self.card, command, arguments.len())
             }
             _ => Admission::Execute,
@@ -320,6 +325,10 @@ impl Session {
         if self.transaction.is_open() && !command.verb.ends_queueing() {
             self.transaction.queue(batch, command, arguments, replies);
             return Next::Go;
+        }
+        let is_routed = command.is_operation() || matches!(command.verb, Verb::Exec | Verb::Watch);
+        if is_routed && batch.routed.is_some() {
+            return self.route(shared, batch, command, arguments, replies);
         }
         // Under the lock where it is needed anyway: a switch may begin at any moment.
         let enters = command.flags.has(Flags::WRITE) || command.verb == Verb::Exec;

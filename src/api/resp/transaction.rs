@@ -24,7 +24,7 @@ use super::parse::{Arguments, Kept, integer};
 use super::reply::Replies;
 use super::{ordered, pubsub};
 use crate::lock::Mutex;
-use crate::protocol::boundary::Reply;
+use crate::protocol::boundary::{Reply, Token};
 use crate::protocol::cell::WRITE_BYTES_MAX;
 use crate::protocol::command::parse::Misread;
 use crate::protocol::message::Published;
@@ -130,11 +130,9 @@ impl Transaction {
     /// have heard yet of what its client knows.
     pub(super) fn order_watch(
         &mut self,
-        shared: &Shared,
-        batch: &mut Batch<'_>,
         arguments: Arguments<'_>,
-        is_behind_writes: bool,
         replies: &mut Replies,
+        hand: impl FnOnce(&Operation<'_>) -> (Token, Option<Reply>),
     ) {
         if self.is_open() {
             return replies.error(NESTED_WATCH);
@@ -144,7 +142,7 @@ impl Transaction {
             return replies.error("ERR too many keys are watched");
         }
         let operation = Operation::Keys(Keys::Versions(keys.iter().map(|key| Word(key)).collect()));
-        let (token, reply) = ordered::hand(shared, batch, &operation, is_behind_writes);
+        let (token, reply) = hand(&operation);
         let watched = Arc::clone(&self.watched);
         let note = move |reply: Reply, replies: &mut Replies| match reply {
             Reply::Operated { answer: Answer::Array(versions), .. } => {
@@ -212,11 +210,17 @@ impl Transaction {
         }
     }
 
-    /// `EXEC`, in the order of the replicated log.
-    pub(super) fn order(&mut self, shared: &Shared, batch: &mut Batch<'_>, replies: &mut Replies) {
+    /// `EXEC` with a reply that may come later; `hand` passes the operation on.
+    pub(super) fn order<'a>(
+        &mut self,
+        shared: &Shared,
+        batch: &mut Batch<'a>,
+        replies: &mut Replies,
+        hand: impl FnOnce(&mut Batch<'a>, &Operation<'_>) -> (Token, Option<Reply>),
+    ) {
         let Some((requests, watched, asides)) = self.take(shared, replies) else { return };
         let Some(operation) = together(batch, &requests, &watched, replies) else { return };
-        match ordered::hand(shared, batch, &operation, false) {
+        match hand(batch, &operation) {
             (token, None) if asides.is_empty() => replies.later(token, ordered::write),
             (token, None) => {
                 let node = shared.node().clone();

@@ -136,6 +136,17 @@ pub struct Settings {
     #[serde(deserialize_with = "file::value")]
     pub(super) consistency: Option<Mode>,
 
+    /// Partition the keys into this many shards, up to 256; fixed when the cluster is created [default:
+    /// every node holds everything].
+    #[arg(long, env = "QUORUMOR_SHARDS", value_name = "N")]
+    #[serde(deserialize_with = "file::value")]
+    pub(super) shards: Option<usize>,
+
+    /// With --shards: how many nodes hold each shard [default: 3].
+    #[arg(long, env = "QUORUMOR_REPLICAS", value_name = "R")]
+    #[serde(deserialize_with = "file::value")]
+    pub(super) replicas: Option<usize>,
+
     /// Number of voters in strong mode, up to 9; an even number is rounded down. A majority must be
     /// up. Applies when strong mode first starts; change it later with `quorumor mode strong
     /// --voters` [default: begin with 3, grow to 5].
@@ -401,6 +412,8 @@ impl Settings {
             max_value: self.max_value.or(file.max_value),
             max_clients: self.max_clients.or(file.max_clients),
             consistency: self.consistency.or(file.consistency),
+            shards: self.shards.or(file.shards),
+            replicas: self.replicas.or(file.replicas),
             voters: self.voters.or(file.voters),
             clock: self.clock.or(file.clock),
             wire_level: self.wire_level.or(file.wire_level),

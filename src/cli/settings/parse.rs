@@ -15,6 +15,8 @@ use crate::cli::node::RESP_PORT;
 use crate::text::expand_home;
 pub(in crate::cli) use crate::text::{host_and_port, port_only};
 
+use crate::server::Layout;
+
 /// The value of `--listen`, whose default host depends on whether there is a secret.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::cli) enum Listen {
@@ -75,4 +77,21 @@ pub(in crate::cli) fn bind_address(text: &str, default: u16) -> Result<SocketAdd
     found
         .min_by_key(SocketAddr::is_ipv6)
         .ok_or_else(|| format!("cannot resolve {host:?}: use an IP address of this machine"))
+}
+
+/// What `--shards` and `--replicas` ask for; `None`: one shard on every node.
+pub(in crate::cli) fn layout(
+    shards: Option<usize>,
+    replicas: Option<usize>,
+) -> Result<Option<Layout>, String> {
+    match (shards, replicas) {
+        (None | Some(1), None) => Ok(None),
+        (None, Some(_)) => {
+            Err("--replicas needs --shards N; without it every node holds everything".to_owned())
+        }
+        (Some(shards), replicas) => {
+            let layout = Layout::new(shards, replicas.unwrap_or(Layout::REPLICAS_DEFAULT));
+            layout.map(Some).map_err(|error| error.to_string())
+        }
+    }
 }

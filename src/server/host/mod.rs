@@ -22,6 +22,7 @@ use super::status::{Damaged, Sent};
 use super::twin::Twin;
 use super::wakeup::NEVER;
 use crate::net::Net;
+use crate::protocol::cluster::layout::Layout;
 use crate::protocol::event::Event;
 use crate::protocol::id::NodeId;
 use crate::protocol::time::Time;
@@ -34,6 +35,8 @@ use detect::Detector;
 pub(super) struct Host {
     pub(super) config: NodeConfig,
     pub(super) id: NodeId,
+    /// How the cluster is partitioned, if it is.
+    pub(super) layout: Option<Layout>,
     /// The wire levels that this node speaks.
     pub(super) levels: Levels,
     /// The instant that the clock counts from.
@@ -59,6 +62,7 @@ impl Host {
     /// A host without links yet, whose clock counts from `epoch`.
     pub(super) fn new(
         config: NodeConfig,
+        layout: Option<Layout>,
         levels: Levels,
         epoch: Instant,
     ) -> Result<Self, getrandom::Error> {
@@ -66,6 +70,7 @@ impl Host {
         Ok(Self {
             config,
             id,
+            layout,
             levels,
             epoch,
             net: OnceLock::new(),

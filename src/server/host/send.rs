@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::Host;
 use crate::net::{Lane as Link, Sent as Queued, URGENT_EXCHANGE};
 use crate::protocol::boundary::{Lane, Send};
+use crate::protocol::cluster::message::Message as Routed;
 use crate::protocol::codec;
 use crate::protocol::id::{NodeId, Origin, ShardId};
 use crate::protocol::message::{Envelope, Message, Scope, WIRE_VERSION};
@@ -14,6 +15,9 @@ use crate::protocol::stamp::Epoch;
 
 /// Longer messages are not copied out of the buffer that they were encoded in.
 const SCRATCH_BYTES_MAX: usize = 64 << 10;
+
+/// A longer routed message gets a stream of its own, so that votes do not wait behind it.
+const URGENT_BYTES_MAX: usize = 1 << 20;
 
 impl Host {
     pub(super) fn send_one(&self, send: Send) {
@@ -51,6 +55,27 @@ impl Host {
                 Queued::NotConnected => {}
             }
         }
+    }
+
+    /// Sends a message about placement or routing. A short one goes ahead of bulk transfers.
+    pub(in crate::server) fn send_routed(
+        &self,
+        to: NodeId,
+        shard: ShardId,
+        message: &Routed,
+    ) -> Queued {
+        let Some(net) = self.net.get() else { return Queued::NotConnected };
+        let frame = Bytes::from(message.encode(shard));
+        let bytes = frame.len();
+        let lane = match bytes <= URGENT_BYTES_MAX {
+            true => Link::Exchange { id: URGENT_EXCHANGE, last: false },
+            false => Link::Exchange { id: fastrand::u64(..1 << 63), last: true },
+        };
+        let queued = net.send(to, lane, frame);
+        if queued == Queued::Queued {
+            self.sent.count("route", bytes);
+        }
+        queued
     }
 }
 

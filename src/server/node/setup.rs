@@ -8,9 +8,11 @@ use super::super::config::NodeConfig;
 use super::super::options::StartOptions;
 use super::StartError;
 use crate::net::discovery::interfaces;
-use crate::net::{Limits, NetConfig, NodeIdentity, Secret};
+use crate::net::{Limits, NetConfig, Secret};
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::cluster::replica::configure;
 use crate::protocol::config::{Config, HESITATION};
-use crate::protocol::id::Origin;
+use crate::protocol::id::{NodeId, Origin, ShardId};
 use crate::protocol::lifecycle::startup::Launch;
 use crate::protocol::operation::Mode;
 use crate::protocol::roster::Site;
@@ -24,7 +26,11 @@ const DISCOVERY_TIME: Duration = Duration::from_secs(3);
 const DISCOVERY_HESITATION: Duration = Duration::from_secs(2);
 
 /// Describes where and with which flags the node runs.
-pub(super) fn launch(config: &NodeConfig, options: &StartOptions) -> Result<Launch, StartError> {
+pub(super) fn launch(
+    config: &NodeConfig,
+    options: &StartOptions,
+    layout: Option<Layout>,
+) -> Result<Launch, StartError> {
     let mut address = config.listen;
     if address.ip().is_unspecified() {
         let mut own = interfaces().into_iter().flatten().flat_map(|card| card.addresses);
@@ -39,22 +45,25 @@ pub(super) fn launch(config: &NodeConfig, options: &StartOptions) -> Result<Laun
     Ok(Launch {
         entropy,
         site: Site { address, directory },
-        flag: options.consistency,
-        initial_voters: options.initial_voters,
+        // The control shard stays strong, and begins as soon as the data shards can.
+        flag: options.consistency.filter(|_| layout.is_none()),
+        initial_voters: layout.map(Layout::replicas).or(options.initial_voters),
+        is_placed: false,
     })
 }
 
-pub(super) fn random() -> Result<u64, StartError> {
+pub(in crate::server) fn random() -> Result<u64, StartError> {
     let mut bytes = [0; 8];
     getrandom::fill(&mut bytes).map_err(StartError::Random)?;
     Ok(u64::from_le_bytes(bytes))
 }
 
-pub(super) fn shard_config(
+/// The configuration of node `id`'s only shard, or of one shard of a partitioned cluster.
+pub(in crate::server) fn shard_config(
     config: &NodeConfig,
-    identity: &NodeIdentity,
+    id: NodeId,
+    part: Option<(Layout, ShardId)>,
 ) -> Result<Config, StartError> {
-    let id = identity.node_id();
     // Where nothing outlives the process, each start is an incarnation that never was before.
     // Far below the greatest number that is believed.
     let incarnation = random()? >> 16;
@@ -86,6 +95,12 @@ pub(super) fn shard_config(
     shard.value_bytes_max = config.value_bytes_max;
     shard.memory_bytes_max = config.memory_bytes_max;
     shard.hash_seed = random()?;
+    if let Some(storage) = &config.storage {
+        shard.durability = storage.durability;
+    }
+    if let Some((layout, id)) = part {
+        configure(&mut shard, layout, id);
+    }
     Ok(shard)
 }
 

@@ -19,10 +19,12 @@ use serde::{Deserialize, Serialize};
 use super::Replica;
 use crate::lock::Mutex;
 use crate::protocol::boundary::{Reply, Token};
+use crate::protocol::cluster::message::{Message as Routed, Outgoing};
 use crate::protocol::id::NodeId;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Dot;
 use crate::protocol::time::Time;
+use crate::protocol::wire::outcome::Outcome;
 use crate::server::node::Node;
 pub(crate) use samples::ConvergenceMetrics;
 use samples::Samples;
@@ -117,6 +119,25 @@ impl Replica {
     pub(in crate::server) fn sample_reply(&self, shard: &Shard, now: Time, reply: &Reply) {
         if self.is_sample_due(now)
             && let Some(dot) = written(reply)
+        {
+            self.convergence.charge(now, shard.peers().count());
+            self.start_sample(shard, now, dot);
+        }
+    }
+
+    /// Samples a write among a data shard's replies, if a sample is due. It counts from the reply.
+    pub(super) fn sample_routed(&self, shard: &Shard, routed: &[Outgoing]) {
+        let now = self.host.now();
+        let replies = routed.iter().flat_map(|outgoing| match &outgoing.message {
+            Routed::Replies { replies, .. } => &replies[..],
+            _ => &[],
+        });
+        let mut dots = replies.filter_map(|(_, outcome)| match outcome {
+            Outcome::Executed { written, .. } => written.map(|(_, dot)| dot),
+            _ => None,
+        });
+        if self.is_sample_due(now)
+            && let Some(dot) = dots.next()
         {
             self.convergence.charge(now, shard.peers().count());
             self.start_sample(shard, now, dot);

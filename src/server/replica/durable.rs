@@ -25,50 +25,42 @@
 //! what the records say, doubts them, fills itself anew and votes as a new voter. The identity is written
 //! once a snapshot has all that: a crash before leaves a directory that is refused as before.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_io::Timer;
 use event_listener::Event;
 use futures_lite::future;
+use parking_lot::RwLock;
 
-use self::compact::{SNAPSHOT_INTERVAL, live_bytes, snapshot};
-use self::lag::Lag;
+use self::compact::{SNAPSHOT_INTERVAL, snapshot};
 use super::Replica;
 use crate::lock::Mutex;
-use crate::net::NodeIdentity;
-use crate::protocol::boundary::{Input, Reply, Token};
-use crate::protocol::config::{Config, Durability};
-use crate::protocol::record::{Append, PIECE_BYTES_MAX};
-use crate::protocol::recovery::Recovery;
-use crate::protocol::roster::State as MemberState;
-use crate::protocol::shard::Shard;
-use crate::protocol::strong::Refusal;
-use crate::server::identity::{Identified, Unkept, identify};
-use crate::server::node::{Node, StartError};
-use crate::storage::{
-    Directory, Journal, JournalOptions, PAYLOAD_BYTES_MAX, Position, RecoveredFrame, Rejected,
-    State, Stopped, Sync,
-};
+use crate::protocol::config::Durability;
+use crate::protocol::id::ShardId;
+use crate::protocol::record::PIECE_BYTES_MAX;
+use crate::server::identity::Unkept;
+use crate::server::node::Node;
+use crate::storage::{Journal, PAYLOAD_BYTES_MAX, Position, State, Stopped};
 
 pub(in crate::server) mod compact;
 mod lag;
+mod open;
+mod tag;
+mod unsynced;
+
+pub(in crate::server) use open::{Risen, rise};
+pub(in crate::server) use unsynced::Unsynced;
 
 const _: () = assert!(PIECE_BYTES_MAX <= PAYLOAD_BYTES_MAX, "the journal takes every piece");
 
 /// The small file with the key that gives a node its id.
 pub(in crate::server) const IDENTITY_BLOB: &str = "identity";
-
-/// Records of an output that are longer than this are handed to the journal instead of copied there.
-const LARGE_RECORDS_BYTES: usize = 1 << 20;
-
-/// How often the progress of a long recovery is told.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Where and how a node keeps what it holds.
 #[derive(Clone, Debug)]
@@ -95,20 +87,17 @@ impl StorageConfig {
     }
 }
 
-/// The durable side of a node.
+/// The durable side of a node: one journal for all its replicas, so that one sync serves them all.
 pub(in crate::server) struct Durable {
     journal: Journal,
     durability: Durability,
     sync_interval: Duration,
-    tells: Mutex<Tells>,
-    /// Answers that the shard has given, and that wait for the disk, in the order of their places.
-    answers: Mutex<VecDeque<(Position, Token, Reply)>>,
     /// Who waits for which place in the journal; one entry per batch of a client's requests.
     waiting: Mutex<BTreeMap<Position, Vec<Waker>>>,
     /// Told by the syncing thread after every sync.
     synced: Event,
-    /// The node, once it runs; told by the syncing thread.
-    weak: Arc<OnceLock<Weak<Replica>>>,
+    /// The replicas that write to it; told by the syncing thread.
+    replicas: Arc<Replicas>,
     recovered: Recovered,
     snapshotting: AtomicBool,
     /// Why the last snapshot was given up, if it was.
@@ -117,6 +106,13 @@ pub(in crate::server) struct Durable {
     unkept: Unkept,
     /// Who is told after every sync, and when the state changes.
     told: Mutex<Vec<Weak<Journaled>>>,
+}
+
+type Replicas = RwLock<BTreeMap<ShardId, Weak<Replica>>>;
+
+/// The replicas that still exist.
+fn alive(replicas: &Replicas) -> Vec<Arc<Replica>> {
+    replicas.read().values().filter_map(Weak::upgrade).collect()
 }
 
 /// Told after every sync, and when the journal stops or goes on, for as long as it is kept.
@@ -135,175 +131,16 @@ pub(in crate::server) struct Recovered {
     pub(in crate::server) took: Duration,
 }
 
-/// What the shard wants to be told of.
-#[derive(Debug, Default)]
-struct Tells {
-    /// The last that was appended.
-    last: Position,
-    waiting: VecDeque<(Position, u64)>,
-    lag: Lag,
-}
-
-/// A node's shard and identity as its directory has them.
-pub(in crate::server) struct Risen {
-    pub(in crate::server) durable: Durable,
-    pub(in crate::server) identity: NodeIdentity,
-    pub(in crate::server) shard: Shard,
-}
-
-/// Opens a data directory and makes a shard of it. Blocks.
-///
-/// `identity` is for a directory that has none; `config` makes a shard's configuration of an id.
-pub(in crate::server) fn rise(
-    storage: &StorageConfig,
-    identity: &NodeIdentity,
-    config: impl FnOnce(&NodeIdentity) -> Result<Config, StartError>,
-    dice: u32,
-) -> Result<Risen, StartError> {
-    let started = Instant::now();
-    let (directory, lost) = match storage.salvage {
-        true => Directory::salvage(&storage.directory)?,
-        false => (Directory::open(&storage.directory)?, Vec::new()),
-    };
-    let had_journal = directory.has_journal()?;
-    let Identified { identity, is_substitute } = identify(&directory, identity, storage.salvage)?;
-    let mut config = config(&identity)?;
-    config.durability = storage.durability;
-    let mut recovery = Recovery::new(config.hash_seed);
-    let mut visit = |frame: RecoveredFrame<'_>| {
-        recovery.apply(frame.bytes).map_err(|error| Rejected(error.to_string()))
-    };
-    let mut told = Instant::now();
-    let mut progress = |progress: crate::storage::Progress| {
-        if told.elapsed() >= PROGRESS_INTERVAL {
-            told = Instant::now();
-            let percent = progress.bytes_read * 100 / progress.bytes_total.max(1);
-            log::info!("reading {}: {percent} %", storage.directory.display());
-        }
-    };
-    let slot = Arc::new(OnceLock::<Weak<Replica>>::new());
-    let released = Arc::clone(&slot);
-    let options = JournalOptions {
-        salvage: storage.salvage,
-        on_durable: Box::new(move |position| {
-            if let Some(replica) = released.get().and_then(Weak::upgrade) {
-                replica.released(position);
-            }
-        }),
-        ..JournalOptions::new(Sync::Interval(storage.sync_interval))
-    };
-    let (journal, found) = Journal::open(&directory, options, &mut visit, &mut progress)?;
-    let cells = recovery.cells();
-    if let Some(cut) = &found.cut {
-        log::warn!(
-            "{}: truncated {} bytes at byte {}: a crash left an incomplete write",
-            cut.path.display(),
-            cut.bytes,
-            cut.offset
-        );
-    }
-    for skipped in lost.iter().chain(&found.skipped) {
-        log::warn!("{} at byte {}: {}", skipped.path.display(), skipped.offset, skipped.what);
-    }
-    if let Some(folder) = &found.set_aside {
-        log::warn!(
-            "damaged snapshots were moved to {}: the older state was intact",
-            folder.display()
-        );
-    }
-    if storage.salvage && had_journal && found.frames == 0 {
-        log::warn!(
-            "no record could be read in {}: this node starts empty and syncs from its peers",
-            storage.directory.display()
-        );
-    }
-    if !found.skipped.is_empty() || is_substitute {
-        recovery.doubt();
-    }
-    let (shard, append) = recovery.into_shard(config, dice);
-    // Before anything is written: the disk may be as full as a crash has left it.
-    directory.reserve(live_bytes(&shard));
-    let mut members = shard.members();
-    if members.any(|(node, member)| node == identity.node_id() && member.state == MemberState::Left)
-    {
-        // To start it again is a wish as clear as the one to leave, and the later one. To refuse would
-        // leave no way back from a `leave` that was a mistake but to give up the directory.
-        log::warn!(
-            "this node was restarted after leaving its cluster and rejoins when it connects to a \
-             member; to keep it out, stop it and remove {}",
-            storage.directory.display()
-        );
-    }
-    drop(members);
-    let mut position = Position::default();
-    for piece in append.pieces() {
-        position = journal.append(piece);
-    }
-    journal.sync_now();
-    if journal.state() == State::Open {
-        future::block_on(journal.synced(position))?;
-    }
-    let took = started.elapsed();
-    let durable = Durable {
-        journal,
-        durability: storage.durability,
-        sync_interval: storage.sync_interval,
-        tells: Mutex::default(),
-        answers: Mutex::default(),
-        waiting: Mutex::default(),
-        synced: Event::new(),
-        weak: slot,
-        recovered: Recovered { cells, took },
-        snapshotting: AtomicBool::new(false),
-        hindered: Mutex::new(None),
-        unkept: Unkept::new(&directory, &identity, is_substitute),
-        told: Mutex::default(),
-    };
-    Ok(Risen { durable, identity, shard })
-}
-
 impl Durable {
-    /// Tells the syncing thread whose journal it is.
-    pub(in crate::server) fn attach(&self, weak: Weak<Replica>) {
-        // Once, at the start.
-        let _ = self.weak.set(weak);
+    /// Adds a replica to those that write to this journal.
+    pub(in crate::server) fn attach(&self, shard: ShardId, replica: Weak<Replica>) {
+        self.replicas.write().insert(shard, replica);
     }
 
-    /// Appends an output's records; the place in the journal that the answers to clients wait for, if
-    /// they do.
-    pub(in crate::server) fn append(&self, append: &mut Append) -> Option<Position> {
-        let mut waits = None;
-        if !append.records.is_empty() || append.tell.is_some() {
-            // Locked until all is appended, so that places are in the order of the shard's outputs.
-            let mut tells = self.tells.lock();
-            let waited_for = self.durability == Durability::Always && append.awaited;
-            let at_once = waited_for || append.urgent;
-            if let Some(records) = append.take_large(LARGE_RECORDS_BYTES) {
-                tells.last = self.journal.append_owned(records, at_once);
-            } else if !append.records.is_empty() {
-                tells.last = self.journal.append_all(append.pieces(), at_once);
-            } else if at_once {
-                self.journal.sync_now();
-            }
-            let last = tells.last;
-            if let Some(token) = append.tell {
-                tells.waiting.push_back((last, token));
-                let weak = self.weak.get().and_then(Weak::upgrade);
-                if let Some(replica) = weak.filter(|_| last <= self.journal.durable()) {
-                    // No sync will come for it; and the shard is locked here.
-                    async_std::task::spawn(async move { replica.released(last) });
-                }
-            }
-            let lags = self.durability == Durability::Interval
-                && append.awaited
-                && tells.lag.is_long(self.journal.durable(), last, Instant::now());
-            if lags {
-                self.journal.sync_now();
-            }
-            waits = (waited_for || lags).then_some(last);
-        }
-        append.reuse();
-        waits
+    /// Records that a data shard's replica is deleted. The next snapshot frees its space.
+    pub(in crate::server) fn detach(&self, shard: ShardId) {
+        self.replicas.write().remove(&shard);
+        self.journal.append(&tag::deletion(shard));
     }
 
     /// Waits until the journal is durable up to a place.
@@ -383,6 +220,32 @@ impl Durable {
     fn changed(&self) {
         self.wake();
         self.tell();
+        alive(&self.replicas).iter().for_each(|replica| replica.answer_durable());
+    }
+
+    /// The journal has been synced; called by its syncing thread.
+    fn released(&self) {
+        self.tell();
+        // Looked at after the place was made known: who comes later sees it.
+        if !self.waiting.lock().is_empty() {
+            self.synced.notify(1);
+        }
+    }
+
+    /// Why clients' writes are refused now.
+    pub(in crate::server) fn refusal(&self) -> Option<String> {
+        match self.state() {
+            State::Open => None,
+            State::Full { reason } => Some(format!("no space in the data directory: {reason}")),
+            State::CatchingUp => Some(match &*self.hindered.lock() {
+                None => "the data directory is being brought up to date, try again soon".to_owned(),
+                Some(why) => format!("the data directory cannot be brought up to date: {why}"),
+            }),
+            State::Failed { reason } => {
+                Some(format!("the data directory failed, restart the node: {reason}"))
+            }
+            State::Closed => Some("the node has been closed".to_owned()),
+        }
     }
 
     /// Tells those who want to be told that the journal has changed.
@@ -398,63 +261,15 @@ impl Durable {
 }
 
 impl Replica {
-    /// Hands on the answers that the shard has given, to whoever waits for them: now, or when the
-    /// journal is durable up to `waits`.
-    pub(in crate::server) fn answer(
-        &self,
-        waits: Option<Position>,
-        replies: &mut Vec<(Token, Reply)>,
-    ) {
-        let replies = replies.drain(..);
-        let (Some(durable), Some(position)) = (&self.durable, waits) else {
-            replies.for_each(|(token, reply)| self.asked.answer(token, reply));
-            return;
-        };
-        if replies.len() > 0 {
-            let replies = replies.map(|(token, reply)| (position, token, reply));
-            durable.answers.lock().extend(replies);
-            // It may have come so far meanwhile.
-            self.answer_durable();
+    /// Why clients' writes are refused now.
+    pub(in crate::server) fn refuses_writes(&self) -> Option<String> {
+        if self.host.leaving.has_begun() {
+            return Some("the node is leaving the cluster".to_owned());
         }
-    }
-
-    /// Hands on the answers that need not wait any more.
-    fn answer_durable(&self) {
-        let Some(durable) = &self.durable else { return };
-        loop {
-            let mut answers = durable.answers.lock();
-            let first = answers.front().map(|(position, ..)| *position);
-            let Some(result) = first.and_then(|first| durable.journal.is_synced(first)) else {
-                return;
-            };
-            let front = answers.pop_front();
-            drop(answers);
-            if let Some((_, token, reply)) = front {
-                // What is not durable is in memory all the same, and peers may have it.
-                let unknown = Reply::Refused(Refusal::Unknown);
-                self.asked.answer(token, result.map_or(unknown, |()| reply));
-            }
+        if let Some(why) = self.host.twin.met() {
+            return Some(format!("the node is stopping: {why}"));
         }
-    }
-
-    /// The journal has come so far; called by its syncing thread.
-    fn released(&self, position: Position) {
-        let Some(durable) = &self.durable else { return };
-        durable.tell();
-        self.answer_durable();
-        // Looked at after the place was made known: who comes later sees it.
-        if !durable.waiting.lock().is_empty() {
-            durable.synced.notify(1);
-        }
-        let last = {
-            let mut tells = durable.tells.lock();
-            let ready = tells.waiting.partition_point(|tell| tell.0 <= position);
-            tells.waiting.drain(..ready).next_back()
-        };
-        // It stands for those before it as well.
-        if let Some((_, token)) = last {
-            self.handle(Input::Durable(token));
-        }
+        self.durable.as_ref()?.refusal()
     }
 }
 
@@ -522,25 +337,7 @@ impl Node {
 
     /// Why clients' writes are refused now, in words; `None` while they are taken.
     pub fn refuses_writes(&self) -> Option<String> {
-        if self.host().leaving.has_begun() {
-            return Some("the node is leaving the cluster".to_owned());
-        }
-        if let Some(why) = self.host().twin.met() {
-            return Some(format!("the node is stopping: {why}"));
-        }
-        let durable = self.replica().durable.as_ref()?;
-        match durable.state() {
-            State::Open => None,
-            State::Full { reason } => Some(format!("no space in the data directory: {reason}")),
-            State::CatchingUp => Some(match &*durable.hindered.lock() {
-                None => "the data directory is being brought up to date, try again soon".to_owned(),
-                Some(why) => format!("the data directory cannot be brought up to date: {why}"),
-            }),
-            State::Failed { reason } => {
-                Some(format!("the data directory failed, restart the node: {reason}"))
-            }
-            State::Closed => Some("the node has been closed".to_owned()),
-        }
+        self.replica().refuses_writes()
     }
 }
 
@@ -569,7 +366,6 @@ pub(in crate::server) async fn keep_state(weak: Weak<Replica>, journal: Journal)
         if let Some(durable) = &replica.durable {
             durable.changed();
         }
-        replica.answer_durable();
         drop(replica);
         match &seen {
             State::Open => {}

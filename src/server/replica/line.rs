@@ -18,6 +18,7 @@ use super::{Replica, Slot};
 use crate::lock::Mutex;
 use crate::net::Cork;
 use crate::protocol::boundary::Input;
+use crate::protocol::cluster::replica::Event;
 use crate::server::operate::wall;
 
 /// So many bytes of messages may stand in the line: a few of the largest. Who brings more waits.
@@ -26,10 +27,16 @@ const BYTES_MAX: usize = 256 << 20;
 /// How long somebody who comes out of the shard takes in what others bring, before a thread of its own does that.
 const ERRAND_MAX: Duration = Duration::from_millis(1);
 
+/// An input of the shard, or of its agent in a partitioned cluster.
+enum Work {
+    Shard(Input<'static>),
+    Agent(Event),
+}
+
 /// What waits to be taken in.
 #[derive(Default)]
 pub(super) struct Line {
-    inputs: Mutex<VecDeque<(usize, Input<'static>)>>,
+    inputs: Mutex<VecDeque<(usize, Work)>>,
     count: AtomicUsize,
     bytes: AtomicUsize,
 }
@@ -39,14 +46,14 @@ impl Line {
         self.count.load(Ordering::SeqCst) == 0
     }
 
-    fn push(&self, bytes: usize, input: Input<'static>) {
+    fn push(&self, bytes: usize, input: Work) {
         let mut inputs = self.inputs.lock();
         inputs.push_back((bytes, input));
         self.bytes.fetch_add(bytes, Ordering::SeqCst);
         self.count.fetch_add(1, Ordering::SeqCst);
     }
 
-    fn pop(&self) -> Option<Input<'static>> {
+    fn pop(&self) -> Option<Work> {
         let mut inputs = self.inputs.lock();
         let (bytes, input) = inputs.pop_front()?;
         self.bytes.fetch_sub(bytes, Ordering::SeqCst);
@@ -105,19 +112,41 @@ impl Replica {
         Some(Inside { slot: self.shard.try_lock()?, _cork: Cork::new(), _errand: Errand(self) })
     }
 
+    /// The same, unless a long command keeps the shard.
+    pub(in crate::server) fn inside_briefly(&self) -> Option<Inside<'_>> {
+        let began = Instant::now();
+        loop {
+            match self.inside_if_free() {
+                None if began.elapsed() < ERRAND_MAX => std::thread::yield_now(),
+                inside => return inside,
+            }
+        }
+    }
+
     /// Takes one input into the shard and carries out what comes of it: at once, or when whoever is in the shard comes
     /// out.
     pub(in crate::server) fn handle(&self, input: Input<'static>) {
+        self.enqueue(Work::Shard(input));
+    }
+
+    /// The same for an input of a data shard's agent.
+    pub(in crate::server) fn handle_event(&self, event: Event) {
+        self.enqueue(Work::Agent(event));
+    }
+
+    fn enqueue(&self, input: Work) {
         if self.line.is_empty()
             && let Some(mut inside) = self.inside_if_free()
         {
             return self.take_in(&mut inside, input);
         }
         let bytes = match &input {
-            Input::Message(_, envelope) => envelope.message.bytes(),
+            Work::Shard(Input::Message(_, envelope)) => envelope.message.bytes(),
+            // A batch of this node's own is bounded by its route, and may come from within the shard.
+            Work::Agent(Event::Message(from, message)) if *from != self.host.id => message.bytes(),
             _ => 0,
         };
-        if self.line.bytes.load(Ordering::SeqCst) + bytes > BYTES_MAX {
+        if bytes > 0 && self.line.bytes.load(Ordering::SeqCst) + bytes > BYTES_MAX {
             return self.take_in(&mut self.inside_after_all(), input);
         }
         self.line.push(bytes, input);
@@ -154,12 +183,16 @@ impl Replica {
         }
     }
 
-    fn take_in(&self, slot: &mut Slot, input: Input<'static>) {
+    fn take_in(&self, slot: &mut Slot, work: Work) {
         let now = self.host.now();
+        let input = match work {
+            Work::Shard(input) => input,
+            Work::Agent(event) => return self.take_event(slot, now, event),
+        };
         let is_message = matches!(input, Input::Message(..));
         // It may have waited.
         let input = if let Input::Wake(_) = input { Input::Wake(wall()) } else { input };
-        let Slot { shard, output } = &mut *slot;
+        let Slot { shard, output, .. } = &mut *slot;
         shard.handle(now, input, output);
         self.carry_out(slot, now);
         if is_message {

@@ -7,6 +7,7 @@
 pub(super) mod convergence;
 pub(super) mod durable;
 pub(super) mod line;
+mod placed;
 mod tell;
 mod timers;
 
@@ -32,8 +33,9 @@ use crate::protocol::strong::Posture;
 use crate::protocol::time::Time;
 use crate::storage::Position;
 use convergence::Convergence;
-use durable::Durable;
+use durable::{Durable, Unsynced};
 use line::Line;
+pub(super) use placed::Placed;
 
 /// When pushes that wait are tried again if somebody is in the shard.
 const SPEAK_PAUSE: Duration = Duration::from_millis(1);
@@ -42,7 +44,8 @@ const SPEAK_PAUSE: Duration = Duration::from_millis(1);
 pub(super) struct Replica {
     pub(super) id: ShardId,
     pub(super) reader: Reader,
-    pub(super) durable: Option<Durable>,
+    pub(super) durable: Option<Arc<Durable>>,
+    unsynced: Unsynced,
     pub(super) asked: Asked,
     /// Notified after each message of a peer, which may have brought writes.
     pub(super) heard: Signal,
@@ -68,21 +71,29 @@ pub(super) struct Replica {
 pub(super) struct Slot {
     pub(super) shard: Shard,
     pub(super) output: Output,
+    /// Present in a data shard of a partitioned cluster.
+    pub(super) placed: Option<Placed>,
+}
+
+impl Slot {
+    pub(super) fn new(shard: Shard, output: Output) -> Self {
+        Self { shard, output, placed: None }
+    }
 }
 
 impl Replica {
-    /// Wraps a launched shard and starts the tasks of its journal. The output in `slot` is carried
-    /// out with the first input.
+    /// Wraps a launched shard. The output in `slot` is carried out with the first input.
     pub(super) fn new(
         host: Arc<Host>,
         slot: Slot,
-        durable: Option<Durable>,
+        durable: Option<Arc<Durable>>,
         is_sampling: bool,
     ) -> Arc<Self> {
         let replica = Arc::new_cyclic(|this| Self {
             id: slot.shard.config().shard,
             reader: slot.shard.reader(),
             durable,
+            unsynced: Unsynced::default(),
             asked: Asked::default(),
             heard: Signal::new(),
             host,
@@ -98,15 +109,21 @@ impl Replica {
             this: this.clone(),
         });
         if let Some(durable) = &replica.durable {
-            let weak = || Arc::downgrade(&replica);
-            durable.attach(weak());
+            durable.attach(replica.id, Arc::downgrade(&replica));
+        }
+        replica
+    }
+
+    /// Starts the tasks of the journal, which end with this replica. For the home replica only.
+    pub(super) fn start_journal(&self) {
+        if let Some(durable) = &self.durable {
+            let weak = || self.this.clone();
             // The replica is dropped with the node's last handle, whatever this task waits for.
             let journal = durable.journal().unguarded();
             async_std::task::spawn(durable::keep_answering(weak()));
             async_std::task::spawn(durable::keep_state(weak(), journal));
             async_std::task::spawn(durable::compact::keep_compact(weak()));
         }
-        replica
     }
 
     /// Starts the timers, once the host has its links.
@@ -123,15 +140,20 @@ impl Replica {
         self.speak();
     }
 
-    /// Records that this node ends in order, and closes its journal. Blocks.
-    pub(super) fn end(&self) {
-        let Some(durable) = &self.durable else { return };
-        {
+    /// Records that this replica ends in order.
+    pub(super) fn record_end(&self) {
+        if self.durable.is_some() {
             let mut slot = self.inside_after_all();
-            let Slot { shard, output } = &mut *slot;
+            let Slot { shard, output, .. } = &mut *slot;
             shard.end(output);
             self.carry_out(&mut slot, self.host.now());
         }
+    }
+
+    /// Records that this node ends in order, and closes its journal. Blocks.
+    pub(super) fn end(&self) {
+        let Some(durable) = &self.durable else { return };
+        self.record_end();
         if !durable.is_open() {
             log::error!(
                 "the data directory lacks some of this node's writes: they are recovered from \
@@ -152,7 +174,7 @@ impl Replica {
     pub(super) fn receive(&self, peer: NodeId, envelope: Envelope) {
         // Writes would queue up behind a slow disk; a gossip round brings them later.
         if envelope.message.brings_writes()
-            && self.durable.as_ref().is_some_and(Durable::is_crowded)
+            && self.durable.as_ref().is_some_and(|it| it.is_crowded())
         {
             return self.host.sent.count_dropped();
         }
@@ -167,7 +189,7 @@ impl Replica {
     /// Whether clients' writes are taken.
     #[inline]
     pub(super) fn takes_writes(&self) -> bool {
-        self.durable.as_ref().is_none_or(Durable::is_open) && self.host.is_serving()
+        self.durable.as_ref().is_none_or(|it| it.is_open()) && self.host.is_serving()
     }
 
     /// Whether it is resyncing, and shows only what has arrived so far.
@@ -202,7 +224,7 @@ impl Replica {
     /// Sends the pushes and decisions that wait for others now.
     pub(super) fn speak(&self) {
         let (mut slot, now) = (self.inside(), self.host.now());
-        let Slot { shard, output } = &mut *slot;
+        let Slot { shard, output, .. } = &mut *slot;
         shard.tell_decisions(now, output);
         self.carry_out(&mut slot, now);
     }
@@ -216,21 +238,27 @@ impl Replica {
     ///
     /// Answers the place in the journal that answers to clients wait for, if they do.
     pub(super) fn carry_out(&self, slot: &mut Slot, now: Time) -> Option<Position> {
-        let Slot { shard, output } = slot;
-        shard.finish(now, output);
+        let routed = self.finish(slot, now);
+        let Slot { shard, output, placed } = slot;
         // Before anything is said to anybody: who has answered a fence answers nothing past the log.
         self.posture.store(shard.posture() as u8, Ordering::Release);
-        let durable = self.durable.as_ref();
-        let waits = durable.and_then(|durable| durable.append(&mut output.append));
-        self.host.require_level(shard.wire_level());
+        let waits = self.append(&mut output.append);
+        if placed.is_none() {
+            self.host.require_level(shard.wire_level());
+        }
         output.send.drain(..).for_each(|send| self.host.send_aside(send));
         self.advance_samples(shard, &output.reply);
         self.answer(waits, &mut output.reply);
+        if let Some(placed) = placed {
+            self.send_routed(placed, shard, waits, routed);
+        }
         self.tell_all(now, output.events.drain(..));
-        shard.take_notices().into_iter().for_each(tell::log_notice);
+        shard.take_notices().into_iter().for_each(|notice| self.log_notice(notice));
         let speaks_at = shard.speaks_at().map_or(NEVER, Time::as_nanos);
         self.speaks_at.store(speaks_at, Ordering::Release);
         let wake_at = output.wake.take().map_or(NEVER, Time::as_nanos);
+        // No listener looks after the batched pushes of a data shard.
+        let wake_at = if placed.is_some() { wake_at.min(speaks_at) } else { wake_at };
         self.wake_at.store(wake_at, Ordering::SeqCst);
         self.wakeup.request(wake_at);
         waits

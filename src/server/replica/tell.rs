@@ -1,9 +1,13 @@
 //! What a node prints of the story of its shard, and whom else it tells.
 
+use std::fmt;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use log::Level;
+
 use super::Replica;
+use crate::protocol::cluster::layout::CONTROL;
 use crate::protocol::event::Event;
 use crate::protocol::roster::MEMBERS_MAX;
 use crate::protocol::strong::StrongEvent;
@@ -14,16 +18,33 @@ use crate::server::advice::{TO_BEGIN, awaited};
 /// How long a peer that misbehaved is kept out.
 const QUARANTINE: Duration = Duration::from_secs(60);
 
-/// Logs a notice at its level.
-pub(super) fn log_notice(notice: Notice) {
-    match notice {
-        Notice::Info(text) => log::info!("{text}"),
-        Notice::Warning(text) => log::warn!("{text}"),
-        Notice::Error(text) => log::error!("{text}"),
-    }
+/// Like the macros of `log`, for a line about one replica.
+macro_rules! say {
+    ($replica:expr, $level:ident, $($text:tt)+) => {
+        $replica.log(Level::$level, format_args!($($text)+))
+    };
 }
 
 impl Replica {
+    /// Logs a notice at its level.
+    pub(super) fn log_notice(&self, notice: Notice) {
+        match notice {
+            Notice::Info(text) => say!(self, Info, "{text}"),
+            Notice::Warning(text) => say!(self, Warn, "{text}"),
+            Notice::Error(text) => say!(self, Error, "{text}"),
+        }
+    }
+
+    /// A partitioned node names the shard, and keeps the routine events of its many shards for debugging.
+    fn log(&self, level: Level, text: fmt::Arguments<'_>) {
+        let quiet = if level == Level::Info { Level::Debug } else { level };
+        match self.host.layout {
+            None => log::log!(level, "{text}"),
+            Some(_) if self.id == CONTROL => log::log!(quiet, "control shard: {text}"),
+            Some(_) => log::log!(quiet, "shard {}: {text}", self.id),
+        }
+    }
+
     /// Tells what happened, and those who listen which keys have changed.
     pub(super) fn tell_all(&self, now: Time, events: impl Iterator<Item = Event>) {
         let mut changes = Vec::new();
@@ -40,7 +61,9 @@ impl Replica {
     fn tell(&self, now: Time, event: &Event) {
         match event {
             Event::Visible { .. } | Event::RoundOpened { .. } | Event::Changed { .. } => {}
-            Event::Conflict(conflict) => log::debug!(
+            Event::Conflict(conflict) => say!(
+                self,
+                Debug,
                 "{}: {} lost to {}, written without knowledge of it",
                 conflict.key,
                 conflict.loser,
@@ -48,122 +71,157 @@ impl Replica {
             ),
             Event::Filling(progress) => {
                 if let Some(words) = self.fill_words.part(now, progress) {
-                    log::info!("{words}");
+                    say!(self, Info, "{words}");
                 }
             }
             Event::Filled { peer, writes, .. } if self.fill_words.is_over() => {
-                log::info!("sync from {peer:?} complete: {writes} writes were missing");
+                say!(self, Info, "sync from {peer:?} complete: {writes} writes were missing");
             }
             Event::Filled { peer, writes, .. } => {
-                log::debug!("{peer:?} brought {writes} writes that were missing");
+                say!(self, Debug, "{peer:?} brought {writes} writes that were missing");
             }
-            Event::GivenUp { peer, .. } => log::debug!("a delta with {peer:?} was given up"),
-            Event::Damage { peer, hash } => log::warn!(
+            Event::GivenUp { peer, .. } => say!(self, Debug, "a delta with {peer:?} was given up"),
+            Event::Damage { peer, hash } => say!(
+                self,
+                Warn,
                 "{peer:?} holds the same writes ({hash}) but different data: one replica is damaged; \
                  starting a full comparison"
             ),
             Event::Repaired { peer, cells } => {
-                log::warn!("full comparison with {peer:?}: repaired {cells} cells");
+                say!(self, Warn, "full comparison with {peer:?}: repaired {cells} cells");
             }
             Event::Enrolled { node, state, .. } => {
-                log::info!("{node:?} is {state:?} in the roster")
+                say!(self, Info, "{node:?} is {state:?} in the roster")
             }
-            Event::Unlisted { node } => log::error!(
+            Event::Unlisted { node } => say!(
+                self,
+                Error,
                 "cannot admit {node:?} or any other new member: the cluster has reached its limit \
                  of {MEMBERS_MAX} past and present members. Create a new cluster with `quorumor \
                  backup` and `quorumor restore --data`"
             ),
-            Event::Collected { count } => log::debug!("{count} tombstones were collected"),
-            Event::Claimed { dot } => log::trace!("{dot} says by when deadlines have passed"),
-            Event::Expired { count } => log::debug!("{count} keys had expired and were forgotten"),
-            Event::Renewed { origin } => log::info!("continuing as origin {origin:?}"),
+            Event::Collected { count } => say!(self, Debug, "{count} tombstones were collected"),
+            Event::Claimed { dot } => say!(self, Trace, "{dot} says by when deadlines have passed"),
+            Event::Expired { count } => {
+                say!(self, Debug, "{count} keys had expired and were forgotten")
+            }
+            Event::Renewed { origin } => say!(self, Info, "continuing as origin {origin:?}"),
             Event::Rebuilding { why } => {
                 self.filling.store(true, Ordering::Release);
-                log::warn!("starting a resync: {why}");
+                say!(self, Warn, "starting a resync: {why}");
             }
-            Event::Refilling => log::info!("resyncing from another peer"),
-            Event::Rewritten { of, stamp, .. } => log::debug!("{of} was made anew as {stamp}"),
-            Event::Redeleted { of, stamp, .. } => log::debug!("{of} was deleted anew by {stamp}"),
+            Event::Refilling => say!(self, Info, "resyncing from another peer"),
+            Event::Rewritten { of, stamp, .. } => {
+                say!(self, Debug, "{of} was made anew as {stamp}")
+            }
+            Event::Redeleted { of, stamp, .. } => {
+                say!(self, Debug, "{of} was deleted anew by {stamp}")
+            }
             Event::Rebuilt { kept } => {
                 self.filling.store(false, Ordering::Release);
                 match kept {
-                    0 => log::info!("resync complete"),
-                    _ => log::warn!(
+                    0 => say!(self, Info, "resync complete"),
+                    _ => say!(
+                        self,
+                        Warn,
                         "resync complete; reapplied {kept} writes that only this node held"
                     ),
                 }
             }
             Event::Strong(event) => self.tell_strong(event),
             Event::Quarantined { peer, why } => {
-                log::warn!("{peer:?} is quarantined for {QUARANTINE:?}: {why}");
+                say!(self, Warn, "{peer:?} is quarantined for {QUARANTINE:?}: {why}");
                 if let Some(net) = self.host.net.get() {
                     net.disconnect(*peer, &why.to_string(), QUARANTINE);
                 }
             }
         }
-        self.host.observe(now, event);
+        if self.id != CONTROL {
+            self.host.observe(now, event);
+        }
     }
 
     /// Prints an event about the replicated log and the mode.
     fn tell_strong(&self, event: &StrongEvent) {
         match event {
-            StrongEvent::StaysEventual { peer } => log::warn!(
+            StrongEvent::StaysEventual { peer } => say!(
+                self,
+                Warn,
                 "{peer:?} reports that an operator chose eventual mode for the cluster: `quorumor \
                  mode strong` switches it"
             ),
-            StrongEvent::Awaits { missing, nodes } => log::info!(
+            StrongEvent::Awaits { missing, nodes } => say!(
+                self,
+                Info,
                 "holding client requests and waiting for {}{TO_BEGIN}",
                 awaited(*missing, nodes.iter().map(|node| format!("{node:?}")))
             ),
-            StrongEvent::Founded => log::info!("accepted the initial voter configuration"),
+            StrongEvent::Founded => say!(self, Info, "accepted the initial voter configuration"),
             StrongEvent::Fenced { epoch } => {
-                log::info!("holding client writes until epoch {} begins", epoch.0);
+                say!(self, Info, "holding client writes until epoch {} begins", epoch.0);
+            }
+            StrongEvent::Entered { epoch, mode } if self.host.layout.is_some() => {
+                say!(self, Debug, "epoch {} has begun here: {mode} mode", epoch.0);
             }
             StrongEvent::Entered { epoch, mode } => {
-                log::warn!("epoch {} has begun here: {mode} mode", epoch.0);
+                say!(self, Warn, "epoch {} has begun here: {mode} mode", epoch.0);
             }
             StrongEvent::Aborted { epoch } => {
-                log::warn!("the switch was aborted; epoch {} begins", epoch.0);
+                say!(self, Warn, "the switch was aborted; epoch {} begins", epoch.0);
             }
             StrongEvent::Lagging => {
-                log::warn!("log entries are missing: resyncing from another voter");
+                say!(self, Warn, "log entries are missing: resyncing from another voter");
             }
             StrongEvent::CaughtUp { slot } => {
-                log::info!("following the log again from slot {slot}")
+                say!(self, Info, "following the log again from slot {slot}")
             }
-            StrongEvent::Forgot => log::warn!(
+            StrongEvent::Forgot => say!(
+                self,
+                Warn,
                 "this node has lost consensus state that its peers have seen, so it stops using \
                  its voter id; it may vote again under a new one"
             ),
-            StrongEvent::Unseated => log::info!("this node is no longer a voter"),
-            StrongEvent::Bereft { nodes } => log::warn!(
+            StrongEvent::Unseated => say!(self, Info, "this node is no longer a voter"),
+            StrongEvent::Bereft { nodes } => say!(
+                self,
+                Warn,
                 "the only voter cannot continue its log: waiting for {nodes:?} to report their \
                  data before starting a new log; remove a lost member with `quorumor retire`"
             ),
-            StrongEvent::Succeeded { epoch } => log::warn!(
+            StrongEvent::Succeeded { epoch } => say!(
+                self,
+                Warn,
                 "voting again in epoch {}, with a new log that starts from the members' data",
                 epoch.0
             ),
-            StrongEvent::Seated { nodes } => log::info!("the voters are {nodes:?}"),
-            StrongEvent::Strangers { peer, ours, theirs } => log::error!(
+            StrongEvent::Seated { nodes } => say!(self, Info, "the voters are {nodes:?}"),
+            StrongEvent::Strangers { peer, ours, theirs } => say!(
+                self,
+                Error,
                 "this cluster (voters {ours:?}) has met the cluster of {peer:?} (voters \
                  {theirs:?}): both have been in strong mode, so they cannot merge and stay \
                  separate"
             ),
-            StrongEvent::Orphaned { count } => log::warn!(
+            StrongEvent::Orphaned { count } => say!(
+                self,
+                Warn,
                 "the cluster began an epoch without this node; writes that only it held are kept \
                  as orphans (cells: {count}): see `quorumor orphans`"
             ),
-            StrongEvent::Differing => log::error!(
+            StrongEvent::Differing => say!(
+                self,
+                Error,
                 "voters with the same writes hold different data: aborting the switch and \
                  starting a full comparison"
             ),
-            StrongEvent::Away { nodes } => log::warn!(
+            StrongEvent::Away { nodes } => say!(
+                self,
+                Warn,
                 "switch aborted: {nodes:?} went down; start them and try again, or leave them out \
                  with --without"
             ),
             StrongEvent::Joined { nodes } => {
-                log::warn!("switch aborted: {nodes:?} joined after it began; try again")
+                say!(self, Warn, "switch aborted: {nodes:?} joined after it began; try again")
             }
         }
     }

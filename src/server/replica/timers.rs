@@ -44,11 +44,12 @@ pub(super) async fn keep_time(replica: Weak<Replica>) {
             continue;
         }
         let deadline = replica.host.instant(wake_at);
-        let is_voter = replica.has_posture(Posture::Log);
+        let may_be_late = replica.has_posture(Posture::Log)
+            || replica.speaks_at.load(Ordering::Acquire) == wake_at;
         drop(replica);
         let woken = async {
             match deadline {
-                Some(deadline) if is_voter => Alarm::new(deadline).await,
+                Some(deadline) if may_be_late => Alarm::new(deadline).await,
                 Some(deadline) => drop(Timer::at(deadline).await),
                 None => future::pending().await,
             }
@@ -78,7 +79,7 @@ impl Replica {
     fn retime(&self, peer: NodeId, round_trip: Duration) -> bool {
         let now = self.host.now();
         let Some(mut slot) = self.inside_if_free() else { return false };
-        let Slot { shard, output } = &mut *slot;
+        let Slot { shard, output, .. } = &mut *slot;
         if shard.peers().any(|live| live == peer) {
             shard.handle(now, Input::PeerUp(peer, round_trip), output);
             self.carry_out(&mut slot, now);

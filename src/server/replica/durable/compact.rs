@@ -10,13 +10,13 @@ use std::time::Duration;
 use async_io::Timer;
 use futures_lite::FutureExt;
 
-use super::{Durable, Replica};
+use super::{Durable, Replica, alive, tag};
 use crate::protocol::id::Origin;
 use crate::protocol::record::Append;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Dot;
 use crate::protocol::store::Cursor;
-use crate::storage::{Position, SEGMENT_BYTES, StorageError};
+use crate::storage::{Position, SEGMENT_BYTES, SnapshotWriter, StorageError};
 
 /// How long the journal may become before the state is written anew, however large the state is:
 /// what a start reads in half a second.
@@ -104,7 +104,8 @@ pub(in crate::server) async fn keep_compact(weak: Weak<Replica>) {
             return;
         };
         let Some(durable) = &replica.durable else { return };
-        let live_bytes = live_bytes(&replica.inside().shard);
+        let replicas = alive(&durable.replicas).into_iter();
+        let live_bytes = replicas.map(|replica| live_bytes(&replica.inside().shard)).sum();
         let position = durable.journal.appended();
         let records = position.0 - std::mem::replace(&mut before, position).0;
         let is_quiet = !has_grown && records <= QUIET_RECORDS_MAX;
@@ -129,7 +130,7 @@ pub(super) async fn snapshot(weak: &Weak<Replica>) {
         if durable.snapshotting.swap(true, Ordering::AcqRel) {
             return;
         }
-        match replica.write_snapshot(durable) {
+        match durable.write_snapshot() {
             Ok(Some(bytes)) => {
                 log::info!("wrote a snapshot of {bytes} bytes");
                 durable.unkept.keep();
@@ -149,15 +150,33 @@ pub(super) async fn snapshot(weak: &Weak<Replica>) {
     written.await;
 }
 
-impl Replica {
-    /// Nothing comes of it while the node fills itself anew: what it has put away for that is in the
-    /// journal only.
-    fn write_snapshot(&self, durable: &Durable) -> Result<Option<u64>, StorageError> {
-        if self.inside().shard.is_filling() {
+impl Durable {
+    /// Nothing comes of it while a replica resyncs: what it has put away for that is in the journal only.
+    fn write_snapshot(&self) -> Result<Option<u64>, StorageError> {
+        if alive(&self.replicas).iter().any(|replica| replica.inside().shard.is_filling()) {
             return Ok(None);
         }
-        let mut writer = durable.journal.begin_snapshot()?;
-        let mut append = Append::default();
+        let mut writer = self.journal.begin_snapshot()?;
+        // Listed only now: a replica that is created later has all its records in the journal that stays.
+        for replica in alive(&self.replicas) {
+            if !replica.export(&mut writer)? {
+                return Ok(None);
+            }
+        }
+        // What the cells show of the log beyond what was recorded at first is in the journal by the end:
+        // it waits for that.
+        Ok(Some(writer.finish()?.bytes))
+    }
+}
+
+impl Replica {
+    /// Writes this replica into a snapshot. Returns false if it resyncs or the node closes.
+    fn export(&self, writer: &mut SnapshotWriter) -> Result<bool, StorageError> {
+        let (mut append, mut scratch) = (Append::default(), Vec::new());
+        let mut write = |piece: &[u8]| match self.is_data_shard() {
+            true => writer.write(tag::records(self.id, piece, &mut scratch)),
+            false => writer.write(piece),
+        };
         let (log, rebuilds) = {
             let slot = self.inside();
             slot.shard.export_life(&mut append);
@@ -167,12 +186,12 @@ impl Replica {
         };
         log.export(&mut append);
         drop(log);
-        append.pieces().try_for_each(|piece| writer.write(piece))?;
+        append.pieces().try_for_each(&mut write)?;
         let mut orphan = Some(Dot { origin: Origin(0), seq: 0 });
         while let Some(from) = orphan {
             append.reuse();
             orphan = self.inside().shard.export_orphans(from, SLICE_BYTES, &mut append);
-            append.pieces().try_for_each(|piece| writer.write(piece))?;
+            append.pieces().try_for_each(&mut write)?;
         }
         let mut cursor = Some(Cursor::default());
         while let Some(from) = cursor {
@@ -180,14 +199,12 @@ impl Replica {
             let slot = self.inside();
             let has_resynced = slot.shard.counters().rebuilds != rebuilds;
             if slot.shard.is_filling() || has_resynced || self.host.is_closed() {
-                return Ok(None);
+                return Ok(false);
             }
             cursor = slot.shard.export_cells(&from, SLICE_BYTES, &mut append);
             drop(slot);
-            append.pieces().try_for_each(|piece| writer.write(piece))?;
+            append.pieces().try_for_each(&mut write)?;
         }
-        // What the cells show of the log beyond what was recorded at first is in the journal by the end:
-        // it waits for that.
-        Ok(Some(writer.finish()?.bytes))
+        Ok(true)
     }
 }

@@ -1,0 +1,250 @@
+//! Follows the placement table: creates and deletes replicas, and writes this node's edits.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use async_io::Timer;
+use async_std::task;
+use futures_lite::future;
+
+use super::Partition;
+use crate::protocol::boundary::{Output, Reply};
+use crate::protocol::cluster::replica::{Fate, ReplicaAgent};
+use crate::protocol::cluster::table::{Proposal, Role, Stored, Table};
+use crate::protocol::id::ShardId;
+use crate::protocol::lifecycle::startup::Launch;
+use crate::protocol::operation::Mode;
+use crate::protocol::recovery::Recovery;
+use crate::protocol::shard::Shard;
+use crate::protocol::strong::Refusal;
+use crate::server::node::setup::{random, shard_config};
+use crate::server::node::{Node, StartError, WeakNode};
+use crate::server::replica::{Placed, Replica, Slot};
+
+/// The shortest time between two passes, and the longest while a request waits for a replica.
+const PASS_INTERVAL_MIN: Duration = Duration::from_millis(5);
+
+/// How long an operator's edit competes with those of the nodes.
+const EDIT_TIME: Duration = Duration::from_secs(10);
+
+/// Why the placement table could not be changed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum TableError {
+    #[error(
+        "the placement cannot be changed, because a majority of the control shard's voters does not answer: \
+         start the nodes that `quorumor shards` shows as down, or run `quorumor recover` if they are lost"
+    )]
+    NoQuorum,
+    #[error(
+        "the placement may or may not have been changed: check `quorumor shards`, then try again"
+    )]
+    Unknown,
+}
+
+impl Partition {
+    /// Takes the replicas that a data directory held. Call it before the links are opened.
+    pub(in crate::server) fn adopt(&self, shards: Vec<Shard>) -> Result<(), StartError> {
+        shards.into_iter().try_for_each(|shard| self.install(shard, Output::default()).map(drop))
+    }
+
+    /// Starts the timers of the adopted replicas, and the passes over the table.
+    pub(in crate::server) fn start(&self, node: WeakNode) {
+        self.replicas().iter().for_each(|replica| replica.start());
+        task::spawn(keep_placed(node));
+    }
+
+    fn create(&self, id: ShardId) -> Result<(), StartError> {
+        let config = shard_config(&self.host.config, self.host.id, Some((self.layout, id)))?;
+        let mut output = Output::default();
+        let shard = match self.control.durable {
+            None => Shard::new(config),
+            Some(_) => {
+                let (shard, append) =
+                    Recovery::new(config.hash_seed).into_shard(config, random()? as u32);
+                output.append = append;
+                shard
+            }
+        };
+        self.install(shard, output)?.start();
+        Ok(())
+    }
+
+    fn install(&self, mut shard: Shard, mut output: Output) -> Result<Arc<Replica>, StartError> {
+        let mut entropy = [0; 32];
+        getrandom::fill(&mut entropy).map_err(StartError::Random)?;
+        shard.use_clock(self.template.clock);
+        shard.support_levels(self.host.levels);
+        shard.launch(self.host.now(), Launch { entropy, ..self.template.launch }, &mut output);
+        let (id, links) = (shard.config().shard, self.links.lock());
+        let placed = Placed::new(
+            ReplicaAgent::new(self.layout, links.clone(), random()?),
+            self.this.clone(),
+        );
+        let slot = Slot { shard, output, placed: Some(placed) };
+        let durable = self.control.durable.clone();
+        let replica =
+            Replica::new(Arc::clone(&self.host), slot, durable, self.template.is_sampling);
+        *self.shards[usize::from(id.0)].replica.write() = Some(Arc::clone(&replica));
+        replica.inside().shard.tell_changes(self.host.listeners.hear_changes());
+        Ok(replica)
+    }
+
+    fn held(&self) -> BTreeSet<ShardId> {
+        self.replicas().iter().map(|replica| replica.id).collect()
+    }
+
+    /// One pass over the table. `memory` has each replica's use as of the last pass.
+    fn pass(&self, memory: &mut BTreeMap<ShardId, usize>) -> Option<Proposal> {
+        let (now, control) = (self.host.now(), self.control.inside());
+        let mut agent = self.agent.lock();
+        let has_changed = agent.observe(now, &control.shard);
+        let budget = control.shard.config().memory_bytes_max;
+        let (stored, missing, mut draft) =
+            (Arc::clone(agent.stored()), agent.missing(&self.held()), agent.draft(now));
+        drop((agent, control));
+        for shard in missing {
+            if let Err(error) = self.create(shard) {
+                log::error!("cannot create a replica of shard {shard}: {error}");
+            }
+        }
+        // Each replica may use all that is free, until the next pass.
+        let used: usize = memory.values().sum();
+        let free =
+            budget.map(|budget| budget.min(isize::MAX as usize).cast_signed() - used.cast_signed());
+        for replica in self.replicas() {
+            match replica.tend(&mut draft, free) {
+                Some((Fate::Keep, bytes)) => drop(memory.insert(replica.id, bytes)),
+                Some((Fate::Delete, _)) => {
+                    log::info!("shard {}: handed over; this node's replica is deleted", replica.id);
+                    memory.remove(&replica.id);
+                    *self.shards[usize::from(replica.id.0)].replica.write() = None;
+                    // Freeing a large store takes a while.
+                    drop(task::spawn_blocking(move || drop(replica)));
+                }
+                None => {}
+            }
+        }
+        // After the replicas, so that a route to a local one is not declined.
+        if has_changed {
+            self.publish(stored);
+        }
+        self.agent.lock().propose(now, draft, &self.held())
+    }
+
+    /// Has the routes follow a new table.
+    fn publish(&self, stored: Arc<Stored>) {
+        let is_eventual =
+            !stored.table.shards.is_empty() && stored.table.settled_mode() == Some(Mode::Eventual);
+        self.is_eventual.store(is_eventual, Ordering::Relaxed);
+        let before = std::mem::replace(&mut *self.stored.write(), Arc::clone(&stored));
+        self.update_routes(&self.links.lock());
+        self.log_change(&before.table, &stored.table);
+    }
+
+    fn log_change(&self, before: &Table, table: &Table) {
+        let (me, wanted) = (self.host.id, self.layout.replicas());
+        if table.shards.is_empty()
+            && table.nodes.len() < wanted
+            && table.nodes.len() != before.nodes.len()
+        {
+            log::info!("forming the cluster: {} of {wanted} nodes are here", table.nodes.len());
+        }
+        for (shard, placement) in table.placements() {
+            let old = before.placement(shard).and_then(|old| old.role(me));
+            match (old, placement.role(me)) {
+                (None, Some(Role::Joining { .. })) => {
+                    log::info!("shard {shard}: copying it to this node")
+                }
+                (Some(Role::Joining { .. }), Some(Role::Serving)) => {
+                    log::info!("shard {shard}: caught up and serving")
+                }
+                _ => {}
+            }
+        }
+        let is_serving =
+            |table: &Table| !table.shards.is_empty() && table.shards.iter().all(|it| it.is_open);
+        let state = |table: &Table| table.settled_mode().filter(|_| is_serving(table));
+        if let Some(mode) = state(table).filter(|_| state(table) != state(before)) {
+            log::info!("all {} shards are open, in {mode} mode", table.shards.len());
+        }
+    }
+
+    /// Retries and times out requests. Returns whether any still looks for a replica.
+    fn tick_routes(&self) -> bool {
+        let mut is_searching = false;
+        for shard in self.layout.ids() {
+            self.with_route(shard, |route, out| {
+                route.tick(self.host.now(), out);
+                is_searching |= route.is_searching();
+            });
+        }
+        is_searching
+    }
+}
+
+/// Makes passes over the table until the node is closed or dropped.
+async fn keep_placed(weak: WeakNode) {
+    let mut memory = BTreeMap::new();
+    while let Some(node) = weak.upgrade().filter(|node| !node.is_closed()) {
+        let Some(partition) = node.partition().cloned() else { return };
+        let hurry = partition.hurry.listen();
+        if let Some(proposal) = partition.pass(&mut memory) {
+            task::spawn(propose(node.home(), Arc::clone(&partition), proposal));
+        }
+        let rest = match partition.tick_routes() {
+            true => Duration::ZERO,
+            false => partition.agent.lock().interval().saturating_sub(PASS_INTERVAL_MIN),
+        };
+        drop((node, partition));
+        Timer::after(PASS_INTERVAL_MIN).await;
+        future::or(hurry, async { _ = Timer::after(rest).await }).await;
+    }
+}
+
+async fn propose(control: Node, partition: Arc<Partition>, proposal: Proposal) {
+    let is_committed = Proposal::is_committed(&control.execute(&proposal.operation()).await);
+    partition.agent.lock().proposed(control.now(), &proposal, is_committed);
+    if is_committed {
+        partition.hurry.notify(1);
+    }
+}
+
+impl Node {
+    /// Tells cluster clients where this node's Redis listener is. Does nothing unless it is partitioned.
+    pub(crate) fn register_redis(&self, address: SocketAddr) {
+        if let Some(partition) = self.partition() {
+            partition.agent.lock().redis = Some(address);
+            partition.hurry.notify(1);
+        }
+    }
+
+    /// Applies `edit` to the latest placement table and commits the result; `edit` may run several times.
+    /// Returns its last result and the table's version then.
+    pub(crate) async fn edit_placement<T>(
+        &self,
+        mut edit: impl FnMut(&mut Table) -> T,
+    ) -> Result<(T, u64), TableError> {
+        let (control, deadline) = (self.home(), Instant::now() + EDIT_TIME);
+        while Instant::now() < deadline {
+            let stored = Stored::read(control.enter().shard());
+            if let Some(stored) = stored {
+                let mut draft = stored.table.clone();
+                let result = edit(&mut draft);
+                let proposal = stored.replace(draft);
+                match control.execute(&proposal.operation()).await {
+                    reply if Proposal::is_committed(&reply) => {
+                        return Ok((result, proposal.version));
+                    }
+                    Reply::Refused(Refusal::Unknown) => return Err(TableError::Unknown),
+                    Reply::Operated { .. } => {}
+                    _ => break,
+                }
+            }
+            Timer::after(PASS_INTERVAL_MIN).await;
+        }
+        Err(TableError::NoQuorum)
+    }
+}

@@ -1,0 +1,258 @@
+//! Opens a data directory and recovers its shards.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
+
+use event_listener::Event;
+use futures_lite::future;
+
+use super::compact::live_bytes;
+use super::tag::{self, Tagged};
+use super::{Durable, Recovered, Replicas, StorageConfig, alive};
+use crate::lock::Mutex;
+use crate::net::{NetError, NodeIdentity};
+use crate::protocol::cluster::layout::{CONTROL, Layout};
+use crate::protocol::config::Config;
+use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::recovery::Recovery;
+use crate::protocol::roster::State as MemberState;
+use crate::protocol::shard::Shard;
+use crate::server::identity::{Identified, Unkept, identify};
+use crate::server::node::StartError;
+use crate::storage::{
+    Directory, Journal, JournalOptions, Position, RecoveredFrame, Rejected, State, Sync,
+};
+
+/// The small file with the numbers of shards and replicas. Only a partitioned node has it.
+const LAYOUT_BLOB: &str = "layout";
+
+/// How often the progress of a long recovery is told.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A node's shards and identity as its directory has them.
+pub(in crate::server) struct Risen {
+    pub(in crate::server) durable: Durable,
+    pub(in crate::server) identity: NodeIdentity,
+    pub(in crate::server) layout: Option<Layout>,
+    pub(in crate::server) home: Shard,
+    /// The data shards of a partitioned node.
+    pub(in crate::server) others: Vec<Shard>,
+}
+
+/// Opens a data directory and recovers its shards. Blocks.
+///
+/// `identity` and `layout` are for a new directory; `config` makes the configuration of a shard.
+pub(in crate::server) fn rise(
+    storage: &StorageConfig,
+    (identity, layout): (&NodeIdentity, Option<Layout>),
+    config: impl Fn(NodeId, Option<(Layout, ShardId)>) -> Result<Config, StartError>,
+    dice: u32,
+) -> Result<Risen, StartError> {
+    let started = Instant::now();
+    let (directory, lost) = match storage.salvage {
+        true => Directory::salvage(&storage.directory)?,
+        false => (Directory::open(&storage.directory)?, Vec::new()),
+    };
+    let had_journal = directory.has_journal()?;
+    let layout = settle_layout(&directory, layout, storage.salvage)?;
+    let Identified { identity, is_substitute } = identify(&directory, identity, storage.salvage)?;
+    let config = |shard| config(identity.node_id(), layout.map(|layout| (layout, shard)));
+    let home_config = config(CONTROL)?;
+    let hash_seed = home_config.hash_seed;
+    let mut recoveries =
+        Recoveries { layout, hash_seed, home: Recovery::new(hash_seed), others: BTreeMap::new() };
+    let mut visit = |frame: RecoveredFrame<'_>| recoveries.apply(frame.bytes);
+    let mut told = Instant::now();
+    let mut progress = |progress: crate::storage::Progress| {
+        if told.elapsed() >= PROGRESS_INTERVAL {
+            told = Instant::now();
+            let percent = progress.bytes_read * 100 / progress.bytes_total.max(1);
+            log::info!("reading {}: {percent} %", storage.directory.display());
+        }
+    };
+    let replicas = Arc::<Replicas>::default();
+    let released = Arc::clone(&replicas);
+    let options = JournalOptions {
+        salvage: storage.salvage,
+        on_durable: Box::new(move |position| {
+            let replicas = alive(&released);
+            replicas
+                .iter()
+                .take(1)
+                .flat_map(|it| &it.durable)
+                .for_each(|durable| durable.released());
+            replicas.iter().for_each(|replica| replica.released(position));
+        }),
+        ..JournalOptions::new(Sync::Interval(storage.sync_interval))
+    };
+    let (journal, found) = Journal::open(&directory, options, &mut visit, &mut progress)?;
+    let cells = recoveries.all().map(|recovery| recovery.cells()).sum();
+    if let Some(layout) = layout.filter(|_| storage.salvage) {
+        // The flags stand in for a lost layout file, but do not partition what was not.
+        if recoveries.others.is_empty()
+            && directory.read_blob(LAYOUT_BLOB).is_ok_and(|it| it.is_none())
+        {
+            settle_layout(&directory, Some(layout), false)?;
+        }
+        keep_layout(&directory, layout)?;
+    }
+    if let Some(cut) = &found.cut {
+        log::warn!(
+            "{}: truncated {} bytes at byte {}: a crash left an incomplete write",
+            cut.path.display(),
+            cut.bytes,
+            cut.offset
+        );
+    }
+    for skipped in lost.iter().chain(&found.skipped) {
+        log::warn!("{} at byte {}: {}", skipped.path.display(), skipped.offset, skipped.what);
+    }
+    if let Some(folder) = &found.set_aside {
+        log::warn!(
+            "damaged snapshots were moved to {}: the older state was intact",
+            folder.display()
+        );
+    }
+    if storage.salvage && had_journal && found.frames == 0 {
+        log::warn!(
+            "no record could be read in {}: this node starts empty and syncs from its peers",
+            storage.directory.display()
+        );
+    }
+    if !found.skipped.is_empty() || is_substitute {
+        recoveries.all().for_each(Recovery::doubt);
+    }
+    let (shard, append) = recoveries.home.into_shard(home_config, dice);
+    let mut others = Vec::new();
+    for (id, recovery) in recoveries.others {
+        others.push(recovery.into_shard(
+            Config { hash_seed, ..config(id)? },
+            dice.wrapping_add(u32::from(id.0) + 1),
+        ));
+    }
+    // Before anything is written: the disk may be as full as a crash has left it.
+    directory.reserve(others.iter().map(|(other, _)| other).chain([&shard]).map(live_bytes).sum());
+    let mut members = shard.members();
+    if members.any(|(node, member)| node == identity.node_id() && member.state == MemberState::Left)
+    {
+        // To start it again is a wish as clear as the one to leave, and the later one. To refuse would
+        // leave no way back from a `leave` that was a mistake but to give up the directory.
+        log::warn!(
+            "this node was restarted after leaving its cluster and rejoins when it connects to a \
+             member; to keep it out, stop it and remove {}",
+            storage.directory.display()
+        );
+    }
+    drop(members);
+    let mut position = Position::default();
+    for piece in append.pieces() {
+        position = journal.append(piece);
+    }
+    for (other, append) in &others {
+        for piece in append.pieces() {
+            position = journal.append(tag::records(other.config().shard, piece, &mut Vec::new()));
+        }
+    }
+    journal.sync_now();
+    if journal.state() == State::Open {
+        future::block_on(journal.synced(position))?;
+    }
+    let took = started.elapsed();
+    let durable = Durable {
+        journal,
+        durability: storage.durability,
+        sync_interval: storage.sync_interval,
+        waiting: Mutex::default(),
+        synced: Event::new(),
+        replicas,
+        recovered: Recovered { cells, took },
+        snapshotting: AtomicBool::new(false),
+        hindered: Mutex::new(None),
+        unkept: Unkept::new(&directory, &identity, is_substitute),
+        told: Mutex::default(),
+    };
+    let others = others.into_iter().map(|(other, _)| other).collect();
+    Ok(Risen { durable, identity, layout, home: shard, others })
+}
+
+/// The directory's layout. A new directory takes the `wanted` one.
+fn settle_layout(
+    directory: &Directory,
+    wanted: Option<Layout>,
+    salvage: bool,
+) -> Result<Option<Layout>, StartError> {
+    let found = match directory.read_blob(LAYOUT_BLOB) {
+        Err(_) if salvage && wanted.is_some() => None,
+        found => found?.and_then(|bytes| rmp_serde::from_slice::<Layout>(&bytes).ok()),
+    };
+    // `StartError` is exhaustive, so these use its variant for a rejected setting.
+    let refuse = |what, layout: Layout, problem| {
+        Err(NetError::Name { what, value: layout.to_string(), problem }.into())
+    };
+    match (found, wanted) {
+        (Some(found), Some(wanted)) if found != wanted => refuse(
+            "data directory created with",
+            found,
+            "the node was given other numbers. Start it with these; to change them, take a `quorumor backup` \
+             and `quorumor restore` it into a new cluster",
+        ),
+        (None, Some(wanted)) if !salvage && directory.has_journal()? => refuse(
+            "flags",
+            wanted,
+            "the data directory was created without them. Start the node as before; to partition its data, \
+             take a `quorumor backup` and `quorumor restore` it into a new cluster",
+        ),
+        (None, Some(wanted)) if !directory.has_journal()? => {
+            keep_layout(directory, wanted)?;
+            Ok(Some(wanted))
+        }
+        _ => Ok(found.or(wanted)),
+    }
+}
+
+fn keep_layout(directory: &Directory, layout: Layout) -> Result<(), StartError> {
+    let bytes = rmp_serde::to_vec(&layout).expect("two numbers can be encoded");
+    Ok(directory.write_blob(LAYOUT_BLOB, &bytes)?)
+}
+
+/// The shards that are being read from a journal.
+struct Recoveries {
+    layout: Option<Layout>,
+    hash_seed: u64,
+    home: Recovery,
+    others: BTreeMap<ShardId, Recovery>,
+}
+
+impl Recoveries {
+    fn apply(&mut self, frame: &[u8]) -> Result<(), Rejected> {
+        let (recovery, records) = match tag::read(frame) {
+            Tagged::Home(records) => (&mut self.home, records),
+            Tagged::Deletion(shard) => {
+                self.others.remove(&shard);
+                return Ok(());
+            }
+            Tagged::Records(shard, records) => match self.others.entry(shard) {
+                Entry::Occupied(known) => (known.into_mut(), records),
+                Entry::Vacant(new)
+                    if self.layout.is_some_and(|it| usize::from(shard.0) < it.shards()) =>
+                {
+                    (new.insert(Recovery::new(self.hash_seed)), records)
+                }
+                Entry::Vacant(_) => {
+                    return Err(Rejected(format!(
+                        "a record of shard {shard}, but {LAYOUT_BLOB}.blob is missing or of another cluster; \
+                         pass the cluster's --shards and --replicas"
+                    )));
+                }
+            },
+        };
+        recovery.apply(records).map_err(|error| Rejected(error.to_string()))
+    }
+
+    fn all(&mut self) -> impl Iterator<Item = &mut Recovery> {
+        self.others.values_mut().chain([&mut self.home])
+    }
+}

@@ -1,0 +1,171 @@
+//! A replica's appends to the shared journal, and what waits until they are durable.
+
+use std::collections::VecDeque;
+use std::time::Instant;
+
+use super::lag::Lag;
+use super::{Durable, tag};
+use crate::lock::Mutex;
+use crate::protocol::boundary::{Input, Reply, Token};
+use crate::protocol::config::Durability;
+use crate::protocol::record::Append;
+use crate::protocol::strong::Refusal;
+use crate::server::replica::Replica;
+use crate::storage::Position;
+
+/// Records of an output that are longer than this are handed to the journal instead of copied there.
+const LARGE_RECORDS_BYTES: usize = 1 << 20;
+
+/// Called with whether the journal has become durable up to a position, or has failed.
+type Continuation = Box<dyn FnOnce(&Replica, bool) + Send>;
+
+/// What of one replica waits for the journal.
+#[derive(Default)]
+pub(in crate::server) struct Unsynced {
+    tells: Mutex<Tells>,
+    /// In the order of their positions.
+    continuations: Mutex<VecDeque<(Position, Continuation)>>,
+}
+
+/// What the shard wants to be told of.
+#[derive(Debug, Default)]
+struct Tells {
+    /// The last that was appended.
+    last: Position,
+    waiting: VecDeque<(Position, u64)>,
+    lag: Lag,
+    /// Where a data shard's frames are built.
+    frame: Vec<u8>,
+}
+
+impl Replica {
+    /// Appends an output's records; the place in the journal that the answers to clients wait for, if
+    /// they do.
+    pub(in crate::server) fn append(&self, append: &mut Append) -> Option<Position> {
+        let durable = self.durable.as_deref()?;
+        let (journal, mut waits) = (&durable.journal, None);
+        if !append.records.is_empty() || append.tell.is_some() {
+            // Locked until all is appended, so that places are in the order of the shard's outputs.
+            let mut tells = self.unsynced.tells.lock();
+            let waited_for = durable.durability == Durability::Always && append.awaited;
+            let at_once = waited_for || append.urgent;
+            if !append.records.is_empty() {
+                tells.last = self.write(durable, append, &mut tells.frame, at_once);
+            } else if at_once {
+                journal.sync_now();
+            }
+            let last = tells.last;
+            if let Some(token) = append.tell {
+                tells.waiting.push_back((last, token));
+                if let Some(replica) = self.this.upgrade().filter(|_| last <= journal.durable()) {
+                    // No sync will come for it; and the shard is locked here.
+                    async_std::task::spawn(async move { replica.released(last) });
+                }
+            }
+            let lags = durable.durability == Durability::Interval
+                && append.awaited
+                && tells.lag.is_long(journal.durable(), last, Instant::now());
+            if lags {
+                journal.sync_now();
+            }
+            waits = (waited_for || lags).then_some(last);
+        }
+        append.reuse();
+        waits
+    }
+
+    fn write(
+        &self,
+        durable: &Durable,
+        append: &mut Append,
+        frame: &mut Vec<u8>,
+        at_once: bool,
+    ) -> Position {
+        let journal = &durable.journal;
+        if !self.is_data_shard() {
+            return match append.take_large(LARGE_RECORDS_BYTES) {
+                Some(records) => journal.append_owned(records, at_once),
+                None => journal.append_all(append.pieces(), at_once),
+            };
+        }
+        let mut last = Position::default();
+        for piece in append.pieces() {
+            tag::records(self.id, piece, frame);
+            last = match frame.len() > LARGE_RECORDS_BYTES {
+                true => journal.append_owned(std::mem::take(frame), at_once),
+                false => journal.append_all(std::iter::once(&frame[..]), at_once),
+            };
+        }
+        last
+    }
+
+    /// Hands on the answers that the shard has given, to whoever waits for them: now, or when the
+    /// journal is durable up to `waits`.
+    pub(in crate::server) fn answer(
+        &self,
+        waits: Option<Position>,
+        replies: &mut Vec<(Token, Reply)>,
+    ) {
+        let Some(position) = waits.filter(|_| !replies.is_empty()) else {
+            return replies.drain(..).for_each(|(token, reply)| self.asked.answer(token, reply));
+        };
+        let replies = std::mem::take(replies);
+        self.once_durable(position, move |replica, is_durable| {
+            for (token, reply) in replies {
+                // What is not durable is in memory all the same, and peers may have it.
+                replica.asked.answer(
+                    token,
+                    if is_durable { reply } else { Reply::Refused(Refusal::Unknown) },
+                );
+            }
+        });
+    }
+
+    /// Starts a sync of all that this replica has appended, and returns its end; `None` without a journal.
+    pub(in crate::server) fn sync(&self) -> Option<Position> {
+        self.durable.as_ref()?.journal.sync_now();
+        Some(self.unsynced.tells.lock().last)
+    }
+
+    /// Calls `then` when the journal is durable up to `position`, or cannot become so.
+    pub(in crate::server) fn once_durable(
+        &self,
+        position: Position,
+        then: impl FnOnce(&Self, bool) + Send + 'static,
+    ) {
+        self.unsynced.continuations.lock().push_back((position, Box::new(then)));
+        // It may have come so far meanwhile.
+        self.answer_durable();
+    }
+
+    /// Hands on the answers that need not wait any more.
+    pub(super) fn answer_durable(&self) {
+        let Some(durable) = &self.durable else { return };
+        loop {
+            let mut continuations = self.unsynced.continuations.lock();
+            let first = continuations.front().map(|(position, _)| *position);
+            let Some(result) = first.and_then(|first| durable.journal.is_synced(first)) else {
+                return;
+            };
+            let front = continuations.pop_front();
+            drop(continuations);
+            if let Some((_, then)) = front {
+                then(self, result.is_ok());
+            }
+        }
+    }
+
+    /// The journal has come so far; called by its syncing thread.
+    pub(super) fn released(&self, position: Position) {
+        self.answer_durable();
+        let last = {
+            let mut tells = self.unsynced.tells.lock();
+            let ready = tells.waiting.partition_point(|tell| tell.0 <= position);
+            tells.waiting.drain(..ready).next_back()
+        };
+        // It stands for those before it as well.
+        if let Some((_, token)) = last {
+            self.handle(Input::Durable(token));
+        }
+    }
+}
