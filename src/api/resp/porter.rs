@@ -166,7 +166,9 @@ impl Porter {
         if !crowded {
             self.serve();
         }
-        !self.is_closed()
+        // The local replicas of a partitioned node have answered by now.
+        let at_once = self.shared.node().layout().is_some() && self.look_at_completions();
+        !at_once && !self.is_closed()
     }
 
     /// Gets ready to sleep, unless something is to be done already.
@@ -196,10 +198,10 @@ impl Porter {
     fn look_at_completions(&mut self) -> bool {
         let mut taken = std::mem::take(&mut self.taken);
         let synced = self.completions.take(&mut taken);
-        let mut at_once = false;
+        let (mut at_once, mut answered) = (false, Vec::new());
         for completion in taken.drain(..) {
             match completion {
-                Completion::Answer(token, reply) => self.answer(token, reply),
+                Completion::Answer(token, reply) => answered.extend(self.fill_in(token, reply)),
                 Completion::Found(key, found) => {
                     let outputs = &mut self.outputs;
                     if let Some(connection) = find(&mut self.connections, key) {
@@ -214,6 +216,10 @@ impl Porter {
             }
         }
         self.taken = taken;
+        // One write to the socket for all answers of a pipeline.
+        answered.sort_unstable();
+        answered.dedup();
+        answered.into_iter().for_each(|place| self.go_on(place));
         if synced {
             self.look_at_journal();
         }
@@ -222,11 +228,16 @@ impl Porter {
 
     /// Hands an answer of the shard to the connection that waits for it.
     fn answer(&mut self, token: Token, reply: Reply) {
-        let key = self.awaited.remove(&token);
-        if let Some((key, connection)) = key.and_then(|key| self.find(key)) {
-            connection.answer(token, reply);
-            self.go_on(key.place);
+        if let Some(place) = self.fill_in(token, reply) {
+            self.go_on(place);
         }
+    }
+
+    /// Puts an answer among its connection's replies without sending it. Returns the connection's place.
+    fn fill_in(&mut self, token: Token, reply: Reply) -> Option<usize> {
+        let key = self.awaited.remove(&token)?;
+        find(&mut self.connections, key)?.answer(token, reply);
+        Some(key.place)
     }
 
     /// Lets those go on whose replies waited for the journal.
