@@ -4,5 +4,7 @@ mod common;
 
 #[path = "shards/fleet.rs"]
 mod fleet;
+#[path = "shards/status.rs"]
+mod status;
 #[path = "shards/storage.rs"]
 mod storage;

@@ -139,9 +139,7 @@ fn text<'a>(value: &'a Value, name: &str) -> &'a str {
 
 fn table(members: &Value) -> String {
     let members = members.as_array().map(Vec::as_slice).unwrap_or_default();
-    let mut rows =
-        vec![["NODE", "NAME", "STATE", "SINCE", "ROUND TRIP", "ADDRESS"].map(String::from)];
-    rows.extend(members.iter().map(|member| {
+    let rows = members.iter().map(|member| {
         let number = |name: &str| member.get(name).and_then(Value::as_f64);
         let node = text(member, "node");
         let this = member.get("this").and_then(Value::as_bool) == Some(true);
@@ -149,15 +147,28 @@ fn table(members: &Value) -> String {
         let since = since.map(|since| humantime::format_duration(since).to_string());
         let round_trip = number("round_trip_ms").map(|ms| format!("{ms:.2} ms"));
         [
-            node.get(..ID_DIGITS).unwrap_or(node).to_owned(),
+            short_id(node).to_owned(),
             format!("{}{}", text(member, "name"), if this { " (this)" } else { "" }),
             text(member, "state").to_owned(),
             since.unwrap_or_else(|| "-".to_owned()),
             round_trip.unwrap_or_else(|| "-".to_owned()),
             member.get("address").and_then(Value::as_str).unwrap_or("-").to_owned(),
         ]
-    }));
-    let mut widths = [0; 6];
+    });
+    columns(["NODE", "NAME", "STATE", "SINCE", "ROUND TRIP", "ADDRESS"], rows)
+}
+
+pub(super) fn short_id(node: &str) -> &str {
+    node.get(..ID_DIGITS).unwrap_or(node)
+}
+
+/// Aligns rows under a heading.
+pub(super) fn columns<const N: usize>(
+    head: [&str; N],
+    rows: impl Iterator<Item = [String; N]>,
+) -> String {
+    let rows: Vec<_> = [head.map(String::from)].into_iter().chain(rows).collect();
+    let mut widths = [0; N];
     for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {
             *width = (*width).max(cell.chars().count());

@@ -22,6 +22,7 @@ mod recover;
 mod report;
 pub mod restore;
 pub mod settings;
+mod shards;
 pub mod shutdown;
 pub mod simulate;
 pub mod status;
@@ -70,6 +71,8 @@ enum Command {
     Status(status::StatusArgs),
     /// Lists the members of the cluster.
     Members(members::MembersArgs),
+    /// Shows where the shards of a partitioned cluster are.
+    Shards(shards::ShardsArgs),
     /// Shows the consistency mode of a running cluster, or switches it.
     Mode(mode::ModeArgs),
     /// Cuts, heals and slows links; stops and starts `dev` peers.
@@ -152,6 +155,7 @@ pub fn main() -> ExitCode {
             Command::Report(args) => report::run(&args),
             Command::Status(args) => status::run(args).await,
             Command::Members(args) => members::list(args).await,
+            Command::Shards(args) => shards::run(args).await,
             Command::Mode(args) => mode::run(args).await,
             Command::Link(args) => link::run(args).await,
             Command::Orphans(args) => orphans::run(args).await,

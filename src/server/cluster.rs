@@ -23,9 +23,8 @@ use super::rpc::{Request, Response};
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::{Answer, Operation};
 use crate::protocol::stamp::{Dot, Stamp};
-use command::Done;
 
-pub(crate) use command::{Command, CommandResult, serve};
+pub(crate) use command::{Command, CommandResult, Done, serve};
 pub use inspect::{Inspection, Version};
 pub use links::Link;
 pub use local::LocalOptions;

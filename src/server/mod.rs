@@ -84,6 +84,9 @@ pub use node::{Node, StartError};
 pub use operate::WriteError;
 pub use options::StartOptions;
 pub use orphans::{Exact, OrphanStatus};
+pub use partition::{
+    NodeShare, NoticeKind, ReplicaRole, ReplicaStatus, ShardNotice, ShardStatus, ShardsStatus,
+};
 pub use progress::FillStatus;
 pub use publish::Listener;
 pub(crate) use recover::RecoverError;

@@ -131,7 +131,7 @@ pub(super) fn called(shard: &Shard, node: NodeId) -> String {
 }
 
 /// A member for people: its name and the beginning of its id.
-fn named(name: &str, node: NodeId) -> String {
+pub(super) fn named(name: &str, node: NodeId) -> String {
     let id = node.to_string();
     format!("{name} ({})", id.get(..12).unwrap_or(&id))
 }

@@ -1,6 +1,10 @@
 //! A partitioned cluster on fixed loopback ports, so that nodes can restart.
 
-use crate::common::{Client, Launch, NodeProcess, Reply, eventually, free_port};
+use serde_json::Value;
+
+use crate::common::{
+    Client, Finished, Launch, NodeProcess, Reply, eventually, finish, free_port, quorumor,
+};
 
 pub(crate) struct Fleet {
     pub(crate) nodes: Vec<NodeProcess>,
@@ -29,6 +33,20 @@ impl Fleet {
         self.nodes.push(node);
     }
 
+    /// Waits until the cluster consists of these nodes, no move is running or due, and all shards serve.
+    pub(crate) fn await_rest(&self) {
+        let asked = format!("{}/shards", self.nodes[0].http);
+        eventually(&format!("{asked} to be at rest"), || {
+            let status = get_json(&self.nodes[0], "/shards?within=1s");
+            let all = |list: &str, field: &str| {
+                status[list].as_array().unwrap().iter().all(|it| it[field] == true)
+            };
+            let is_complete = status["nodes"].as_array().unwrap().len() == self.nodes.len();
+            let is_serving = all("nodes", "up") && all("shards", "available");
+            (status["at_rest"] == true && is_complete && is_serving).then_some(())
+        });
+    }
+
     /// Waits until every node reaches every shard.
     pub(crate) fn await_serving(&self) {
         for node in &self.nodes {
@@ -37,6 +55,22 @@ impl Fleet {
             });
         }
     }
+}
+
+/// Runs a client command against a node.
+pub(crate) fn command(node: &NodeProcess, arguments: &[&str]) -> Finished {
+    finish(quorumor().args(arguments).arg(format!("--http={}", node.http)))
+}
+
+/// The node's `/shards`.
+pub(crate) fn shards(node: &NodeProcess) -> Value {
+    get_json(node, "/shards")
+}
+
+fn get_json(node: &NodeProcess, path: &str) -> Value {
+    let response = node.get(path);
+    let (_, body) = response.split_once("\r\n\r\n").unwrap();
+    serde_json::from_str(body).unwrap_or_else(|error| panic!("{response}: {error}"))
 }
 
 /// Sets `key:N` to `N` for each number, in pipelines.

@@ -62,7 +62,7 @@ impl HttpAccess {
     ) -> Result<(), Denial> {
         let is_admin = match request.uri().path() {
             "/health" | "/ready" | "/metrics" => return Ok(()),
-            "/" | "/status" | "/members" | "/agreement" => false,
+            "/" | "/status" | "/members" | "/shards" | "/agreement" => false,
             path => !dashboard::is_open(path),
         };
         let is_safe_host = match request.headers().get(HOST) {

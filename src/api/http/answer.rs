@@ -37,6 +37,7 @@ const MODE_QUERY: &str =
 const INDEX: &str = "quorumor\n\n/health      ok while the node runs\n\
     /ready       ok if clients should ask this node, 503 and the reason otherwise\n/status      status as JSON\n\
     /members     the cluster's members\n\
+    /shards      where the shards are; ?within=5s waits for moves to end\n\
     /agreement   whether all live peers hold the same data; ?within=5s waits for it\n\
     /orphans     writes that a switch of the mode has left out\n\
     /metrics     Prometheus metrics\n/backup      the node's data, as a stream\n\n\
@@ -160,6 +161,10 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
             json(StatusCode::OK, &FullStatus { status: node.status(), wire: node.wire_status() })
         }
         "/members" => json(StatusCode::OK, &node.members()),
+        "/shards" => match within(query.or(Some("within=0s"))) {
+            Ok(within) => super::shards::answer(node, within).await,
+            Err(error) => text(StatusCode::BAD_REQUEST, error),
+        },
         "/orphans" => bulk::orphans(node, caller),
         "/recover" => super::recover::answer(node, query).await,
         "/probe" => super::probe::answer(node, request.into_body()).await,

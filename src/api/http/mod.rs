@@ -10,6 +10,7 @@
 //! | `/ready` | `ok` if clients should ask this node; 503 and the reason if rather another |
 //! | `/status` | the node's status as JSON |
 //! | `/members` | who belongs to the cluster |
+//! | `/shards?within=5s` | where the shards are, waiting up to the given time for moves to end |
 //! | `/orphans` | writes that a switch of the mode has left out |
 //! | `/agreement?within=5s` | whether all live peers hold the same, waiting up to the given time |
 //! | `/metrics` | Prometheus text or OpenMetrics, by `Accept` |
@@ -40,6 +41,7 @@ mod faults;
 mod metrics;
 mod probe;
 mod recover;
+mod shards;
 
 use std::io;
 use std::net::SocketAddr;

@@ -11,6 +11,7 @@ use super::{Outcome, PeerError};
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::Operation;
 use crate::protocol::stamp::Dot;
+use crate::server::partition::NodeReport;
 use crate::server::{LinkFault, Node};
 
 /// The largest encoded operation and the largest answer. One RPC frame holds either.
@@ -29,6 +30,8 @@ const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Command {
     Snapshot,
+    /// Asks for the member's replicas; the caller waits this long.
+    Replicas(Duration),
     /// An encoded [`Operation`].
     Execute(ByteBuf),
     /// A key, and a field of it.
@@ -46,6 +49,7 @@ pub(crate) enum Command {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Done {
     Snapshot(Box<Snapshot>),
+    Replicas(NodeReport),
     Executed(Outcome),
     Inspected(Inspection),
     Conflicts(Vec<Conflict>),
@@ -64,6 +68,7 @@ impl Command {
     /// How long a caller waits for the result.
     pub(crate) fn time_limit(&self) -> Duration {
         match self {
+            Self::Replicas(within) => *within,
             Self::Execute(_) => EXECUTION_MAX,
             Self::Hold(_, within) => ROUND_TRIP_MAX.saturating_add(*within),
             _ => ROUND_TRIP_MAX,
@@ -83,6 +88,7 @@ pub(crate) async fn serve(node: &Node, command: Command) -> CommandResult {
     };
     Ok(match command {
         Command::Snapshot => Done::Snapshot(Box::new(Snapshot::of(node))),
+        Command::Replicas(_) => Done::Replicas(NodeReport::of(node)),
         Command::Execute(bytes) => Done::Executed(execute(node, &bytes).await?),
         Command::Inspect(key, field) => {
             Done::Inspected(Inspection::of(node, &key, field.as_ref().map(|it| it.as_slice())))

@@ -4,12 +4,18 @@
 //!
 //! - `placement`: follows the table, creates and deletes replicas, and writes the table.
 //! - `requests`: turns operations into batches, and returns their replies.
+//! - `overview`, `report`: what this node knows, and what it asks the others.
+//! - `status`, `notices`: the whole cluster, and what it waits for.
 //!
 //! Each shard has its own two locks, the replica's and the route's. A route's lock is never held while a
 //! replica is entered or a message is sent. The lock of `links` is taken before either.
 
+mod notices;
+mod overview;
 mod placement;
+mod report;
 mod requests;
+mod status;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,8 +43,11 @@ use crate::protocol::lifecycle::startup::Launch;
 use crate::protocol::operation::Mode;
 use requests::Asker;
 
+pub use notices::{NoticeKind, ShardNotice};
 pub(crate) use placement::TableError;
+pub(crate) use report::NodeReport;
 pub(crate) use requests::{Requests, Sender, Writes};
+pub use status::{NodeShare, ReplicaRole, ReplicaStatus, ShardStatus, ShardsStatus};
 
 /// What a partitioned node has beside its host and its control shard.
 pub(super) struct Partition {

@@ -1,0 +1,178 @@
+//! `quorumor shards`: where the shards of a partitioned cluster are, and how far moves have come.
+
+use std::time::{Duration, Instant};
+
+use bytesize::ByteSize;
+use clap::Args;
+use hyper::Method;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::Exit;
+use super::client::{Endpoint, FetchError, HttpAddress, HttpArgs, fetch};
+use super::exit::print;
+use super::members::{columns, short_id};
+use super::mode::counted;
+use super::settings::parse;
+use crate::server::{NodeShare, ReplicaRole, ReplicaStatus, ShardStatus, ShardsStatus};
+use crate::text::printable;
+
+/// How long one request waits for the cluster to settle, and so how often progress is printed.
+const STEP_TIME: Duration = Duration::from_secs(1);
+
+/// How long the node may wait for the other nodes' reports on a slow link.
+const REPORT_TIME: Duration = Duration::from_secs(15);
+
+const NOT_PARTITIONED: &str = "this cluster is not partitioned: every node holds all keys (see `quorumor \
+    members`).\nTo partition the keys, start a new cluster with --shards N --replicas R and restore a backup \
+    into it.\n";
+
+/// Shows where the shards of a partitioned cluster are, and the moves that are under way.
+#[derive(Debug, Args)]
+pub(super) struct ShardsArgs {
+    #[command(flatten)]
+    peer: HttpArgs,
+
+    /// Prints JSON, with full ids.
+    #[arg(long)]
+    json: bool,
+
+    /// Waits up to this long until no move is running or due and every shard is available. Exits with
+    /// code 5 on timeout.
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
+    wait: Option<Duration>,
+
+    /// The node's HTTP address: HOST:PORT, HOST or PORT. Same as --http.
+    #[arg(value_name = "ADDR")]
+    address: Option<HttpAddress>,
+}
+
+pub(super) async fn run(mut args: ShardsArgs) -> Exit {
+    args.peer.select(args.address.take());
+    let (began, wait, mut told) = (Instant::now(), args.wait.unwrap_or_default(), String::new());
+    let (answer, status) = loop {
+        let step = wait.saturating_sub(began.elapsed()).min(STEP_TIME);
+        match ask(&args.peer.http, step).await {
+            Ok((_, Some(status))) if !status.is_settled() && began.elapsed() < wait => {
+                tell_progress(&status, &mut told);
+            }
+            Ok(answer) => break answer,
+            Err(error) => return error.report(&args.peer.http),
+        }
+    };
+    let printed = match &status {
+        _ if args.json => print(&format!("{answer:#}\n")),
+        Some(status) => print(&page(status)),
+        None => print(NOT_PARTITIONED),
+    };
+    match status {
+        Some(status) if printed == Exit::Ok && args.wait.is_some() && !status.is_settled() => {
+            let wait = humantime::format_duration(wait);
+            Exit::NotConverged.because(format!("the shards have not settled after {wait}"))
+        }
+        _ => printed,
+    }
+}
+
+/// Fetches `/shards`, as JSON and, if the cluster is partitioned, decoded.
+pub(super) async fn ask(
+    node: &Endpoint,
+    within: Duration,
+) -> Result<(Value, Option<ShardsStatus>), FetchError> {
+    let path = format!("/shards?within={}ms", within.as_millis());
+    let answer = fetch(node, Method::GET, &path, within + REPORT_TIME).await?;
+    let status = match answer.get("partitioned").and_then(Value::as_bool) {
+        Some(false) => None,
+        _ => Some(ShardsStatus::deserialize(&answer)?),
+    };
+    Ok((answer, status))
+}
+
+/// Prints the moves and notices to standard error, unless they are what was `told` last.
+pub(super) fn tell_progress(status: &ShardsStatus, told: &mut String) {
+    let moves = status.shards.iter().flat_map(|shard| {
+        let moving = shard.replicas.iter().filter(|it| it.role != ReplicaRole::Serving);
+        moving.map(|it| format!("shard {}: {}", shard.shard, replica(it, shard)))
+    });
+    let moves = moves.reduce(|all, next| format!("{all}; {next}"));
+    let notices = status.notices.iter().map(|notice| printable(&notice.text));
+    let lines: Vec<_> = notices.chain(moves).collect();
+    for line in lines.iter().filter(|line| !told.lines().any(|old| old == line.as_str())) {
+        eprintln!("{line}");
+    }
+    *told = lines.join("\n");
+}
+
+fn page(status: &ShardsStatus) -> String {
+    let is_moving =
+        |shard: &&ShardStatus| shard.replicas.iter().any(|it| it.role != ReplicaRole::Serving);
+    let state = match status.shards.iter().filter(is_moving).count() {
+        _ if status.at_rest => "at rest".to_owned(),
+        0 => "not at rest".to_owned(),
+        moving => format!("{} moving", counted(moving as u64, "shard")),
+    };
+    let mut page = format!(
+        "{}, {} each, {} mode, {state}\n",
+        counted(status.layout.shards() as u64, "shard"),
+        counted(status.layout.replicas() as u64, "replica"),
+        status.mode
+    );
+    if !status.shards.is_empty() {
+        let head = ["SHARD", "SLOTS", "KEYS", "MODE", "REPLICAS (* PRIMARY)"];
+        page += &format!("\n{}", columns(head, status.shards.iter().map(shard_row)));
+    }
+    let head = ["NODE", "NAME", "STATE", "REPLICAS", "PRIMARIES", "KEYS", "MEMORY"];
+    page += &format!("\n{}", columns(head, status.nodes.iter().map(node_row)));
+    if !status.notices.is_empty() {
+        page.push('\n');
+        page.extend(status.notices.iter().map(|notice| printable(&notice.text) + "\n"));
+    }
+    page
+}
+
+fn shard_row(shard: &ShardStatus) -> [String; 5] {
+    let replicas: Vec<_> = shard.replicas.iter().map(|it| replica(it, shard)).collect();
+    let outage = if shard.available { "" } else { "  UNAVAILABLE" };
+    [
+        shard.shard.to_string(),
+        format!("{}-{}", shard.slots.0, shard.slots.1),
+        or_dash(shard.keys),
+        shard.mode.clone(),
+        replicas.join(", ") + outage,
+    ]
+}
+
+fn replica(replica: &ReplicaStatus, shard: &ShardStatus) -> String {
+    let primary = if shard.primary.as_ref() == Some(&replica.node) { "*" } else { "" };
+    let state = match (replica.role, replica.percent) {
+        (ReplicaRole::Serving, _) if !replica.up => " (down)".to_owned(),
+        (ReplicaRole::Joining, _) if !replica.up => " (joining, down)".to_owned(),
+        (ReplicaRole::Leaving, _) if !replica.up => " (leaving, down)".to_owned(),
+        (ReplicaRole::Serving, None) => String::new(),
+        (ReplicaRole::Serving, Some(percent)) => format!(" (catching up, {percent} %)"),
+        (ReplicaRole::Joining, percent) => format!(" (joining, {} %)", percent.unwrap_or(0)),
+        (ReplicaRole::Leaving, _) => " (leaving)".to_owned(),
+    };
+    format!("{}{primary}{state}", printable(&replica.name))
+}
+
+fn node_row(node: &NodeShare) -> [String; 7] {
+    let state = match (node.up, node.leaving) {
+        (false, _) => "down",
+        (true, true) => "leaving",
+        (true, false) => "up",
+    };
+    [
+        short_id(&node.node).to_owned(),
+        format!("{}{}", printable(&node.name), if node.this { " (this)" } else { "" }),
+        state.to_owned(),
+        node.replicas.to_string(),
+        node.primaries.to_string(),
+        or_dash(node.keys),
+        or_dash(node.memory_bytes.map(|bytes| ByteSize::b(bytes as u64))),
+    ]
+}
+
+fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}

@@ -1,0 +1,210 @@
+//! What a partitioned cluster waits for or lacks, and what the operator can do about it.
+
+use serde::{Deserialize, Serialize};
+
+use super::overview::Overview;
+use super::report::Reports;
+use crate::protocol::cluster::table::Placement;
+use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::operation::Mode;
+
+/// How many shards a notice names before it only counts the rest.
+const SHARDS_NAMED_MAX: usize = 12;
+
+/// Something that an operator should know about a partitioned cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ShardNotice {
+    /// What it is about.
+    pub kind: NoticeKind,
+    /// The facts and the remedy, as one line of plain text.
+    pub text: String,
+}
+
+/// The subject of a [`ShardNotice`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum NoticeKind {
+    /// The cluster has not formed yet.
+    Forming,
+    /// The placement cannot change, because the control shard has no quorum.
+    PlacementFrozen,
+    /// Shards have no copy on any member.
+    Lost,
+    /// All replicas of some shards are down.
+    Unavailable,
+    /// Shards in strong mode have no quorum.
+    NoQuorum,
+    /// A member is down.
+    NodeDown,
+    /// Shards have fewer copies than they should.
+    UnderReplicated,
+    /// Strong mode runs with two replicas.
+    NoFaultTolerance,
+    /// A node is leaving.
+    Leaving,
+    /// A node keeps a replica only for its orphans.
+    Orphans,
+}
+
+impl ShardNotice {
+    fn new(kind: NoticeKind, text: impl Into<String>) -> Self {
+        Self { kind, text: text.into() }
+    }
+}
+
+/// All notices, the most serious first.
+pub(super) fn notices(overview: &Overview, reports: &Reports) -> Vec<ShardNotice> {
+    let mut all: Vec<_> = forming(overview).into_iter().collect();
+    if !overview.has_quorum && !overview.table().shards.is_empty() {
+        all.push(ShardNotice::new(
+            NoticeKind::PlacementFrozen,
+            "no replica can move and the mode cannot change, because the control shard has no \
+             quorum: start the nodes that are down, or run `quorumor recover` if they are lost",
+        ));
+    }
+    all.extend(outages(overview, reports));
+    all.extend(overview.members().difference(&overview.up).map(|node| down(overview, *node)));
+    all.extend(under_replicated(overview));
+    if overview.layout.replicas() == 2 && overview.table().mode == Mode::Strong {
+        all.push(ShardNotice::new(
+            NoticeKind::NoFaultTolerance,
+            "with --replicas 2, strong mode has no fault tolerance: a shard stops while a replica \
+             that votes is down. A cluster with --replicas 3 survives one failure",
+        ));
+    }
+    let draining = overview.members().into_iter().filter(|node| overview.is_draining(*node));
+    all.extend(draining.map(|node| leaving(overview, node)));
+    all.extend(orphans(overview, reports));
+    all
+}
+
+/// What a new cluster waits for, as in "waiting for …".
+pub(super) fn awaited_to_form(overview: &Overview) -> Option<String> {
+    (overview.missing > 0).then(|| {
+        let (missing, layout) = (counted(overview.missing, "more node"), overview.layout);
+        format!("{missing} to form the cluster; start each with {layout}")
+    })
+}
+
+/// Whether no member has a serving replica of an open shard.
+pub(super) fn is_lost(overview: &Overview, placement: &Placement) -> bool {
+    placement.is_open && placement.serving().all(|node| overview.gone.contains(&node))
+}
+
+/// `shard 3` or `shards 3, 5`.
+pub(super) fn listed(shards: &[ShardId]) -> String {
+    let named: Vec<_> = shards.iter().take(SHARDS_NAMED_MAX).map(|it| it.0.to_string()).collect();
+    match (shards.len(), named.join(", ")) {
+        (1, one) => format!("shard {one}"),
+        (..=SHARDS_NAMED_MAX, all) => format!("shards {all}"),
+        (count, first) => format!("shards {first} and {} more", count - SHARDS_NAMED_MAX),
+    }
+}
+
+fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+fn forming(overview: &Overview) -> Option<ShardNotice> {
+    let text = match awaited_to_form(overview) {
+        Some(awaited) => format!("waiting for {awaited}"),
+        None if overview.is_formed() => return None,
+        None => "the cluster is forming: its shards open in a moment".to_owned(),
+    };
+    Some(ShardNotice::new(NoticeKind::Forming, text))
+}
+
+fn outages(overview: &Overview, reports: &Reports) -> impl Iterator<Item = ShardNotice> {
+    let lost = overview.shards_where(|_, placement| is_lost(overview, placement));
+    let unavailable = overview.shards_where(|_, it| {
+        it.is_open && !is_lost(overview, it) && it.serving().all(|it| !overview.up.contains(&it))
+    });
+    let without_quorum = overview.shards_where(|shard, it| reports.lacks_quorum(shard, it));
+    let all = [
+        (
+            NoticeKind::Lost,
+            lost,
+            "no member has a copy. Start the node that had the last one on its data directory, \
+             or run `quorumor recover` to continue without those keys",
+        ),
+        (
+            NoticeKind::Unavailable,
+            unavailable,
+            "every replica is down, so requests for those keys fail. Start one of their nodes",
+        ),
+        (
+            NoticeKind::NoQuorum,
+            without_quorum,
+            "no quorum, so requests for those keys fail. Start the nodes that are down, or run \
+             `quorumor recover` if they are lost",
+        ),
+    ];
+    let present = all.into_iter().filter(|(_, shards, _)| !shards.is_empty());
+    present
+        .map(|(kind, shards, text)| ShardNotice::new(kind, format!("{}: {text}", listed(&shards))))
+}
+
+fn down(overview: &Overview, node: NodeId) -> ShardNotice {
+    let planned = overview.planned(&overview.members());
+    let own = || planned.shards.iter().filter(|placement| placement.role(node).is_some());
+    let blocks = if own().any(Placement::is_moving) {
+        " and blocks a move"
+    } else if planned.mode == Mode::Strong && own().any(|placement| !placement.is_settled) {
+        " and blocks the switch to strong mode"
+    } else {
+        ""
+    };
+    let text = format!(
+        "{} is down with {}{blocks}: start it, or run `quorumor retire {:.12}` if it will not return",
+        overview.name(node),
+        counted(overview.shards_of(node).len(), "replica"),
+        node.to_string(),
+    );
+    ShardNotice::new(NoticeKind::NodeDown, text)
+}
+
+fn under_replicated(overview: &Overview) -> Option<ShardNotice> {
+    let wanted = overview.layout.replicas();
+    let shards = overview.shards_where(|_, placement| {
+        let copies = placement.serving().filter(|node| !overview.gone.contains(node)).count();
+        (1..wanted).contains(&copies)
+    });
+    let remedy = match wanted.saturating_sub(overview.takers(overview.table()).count()) {
+        0 => "New copies are being made".to_owned(),
+        missing => format!("Start {}", counted(missing, "more node")),
+    };
+    let text = format!("{}: fewer than {wanted} copies. {remedy}", listed(&shards));
+    (!shards.is_empty()).then(|| ShardNotice::new(NoticeKind::UnderReplicated, text))
+}
+
+fn leaving(overview: &Overview, node: NodeId) -> ShardNotice {
+    let takers = overview.takers(overview.table()).count();
+    let waits = match overview.layout.replicas().saturating_sub(takers) {
+        0 => String::new(),
+        missing => format!(", which needs {}", counted(missing, "more node")),
+    };
+    let text = format!(
+        "{} is leaving and has {} to hand over{waits}; `quorumor leave --cancel` at that node keeps it",
+        overview.name(node),
+        counted(overview.shards_of(node).len(), "replica"),
+    );
+    ShardNotice::new(NoticeKind::Leaving, text)
+}
+
+fn orphans(overview: &Overview, reports: &Reports) -> impl Iterator<Item = ShardNotice> {
+    reports.0.keys().filter_map(move |&node| {
+        let shards = overview.shards_where(|shard, placement| {
+            placement.role(node).is_none()
+                && reports.replica(node, shard).is_some_and(|it| it.orphans > 0)
+        });
+        let text = format!(
+            "{} keeps its old copy of {} for orphans that exist nowhere else, and cannot leave \
+             before they are dismissed: run `quorumor orphans` at that node",
+            overview.name(node),
+            listed(&shards),
+        );
+        (!shards.is_empty()).then(|| ShardNotice::new(NoticeKind::Orphans, text))
+    })
+}
