@@ -7,7 +7,10 @@
 use std::ops::ControlFlow;
 
 use quorumor::lab::parallel;
+use quorumor::server::Layout;
+use quorumor::sim::partitioned::{self, Defect};
 use quorumor::sim::scenario::{SCENARIOS, STRONG, SWITCHING, Scenario};
+use quorumor::sim::story::Story;
 use quorumor::sim::trial::{self, Verdict};
 
 /// How many seeds of each scenario are run: all scenarios make well over a thousand runs.
@@ -15,6 +18,9 @@ const SEEDS_DEFAULT: u64 = 80;
 
 /// The same for strong mode, of which there are fewer scenarios.
 const STRONG_SEEDS_DEFAULT: u64 = 150;
+
+/// The same for partitioned clusters, whose runs are longer.
+const PARTITIONED_SEEDS_DEFAULT: u64 = 10;
 
 /// How many switches of the mode these seeds make at the least while nodes die, freeze and are cut off.
 const SWITCHES_MIN: usize = 1_000;
@@ -60,6 +66,65 @@ fn every_scenario_of_strong_mode_holds_over_many_seeds() {
 #[test]
 fn every_scenario_of_a_switch_holds_over_many_seeds() {
     hold(SWITCHING, STRONG_SEEDS_DEFAULT);
+}
+
+/// Placement and routing, through moves, crashes, partitions and switches.
+#[test]
+fn every_partitioned_scenario_holds_over_many_seeds() {
+    let seeds = number_from_environment("QUORUMOR_TEST_SEEDS", PARTITIONED_SEEDS_DEFAULT);
+    let first = number_from_environment("QUORUMOR_TEST_SEED_FIRST", 1);
+    let kinds = partitioned::SCENARIOS.len() as u64;
+    let run = |number: u64| {
+        partitioned::SCENARIOS[(number % kinds) as usize].run(first + number / kinds, None, None)
+    };
+    let (mut failures, mut writes, mut switches) = (Vec::new(), 0, 0);
+    parallel::in_order(seeds * kinds, run, |verdict| {
+        failures.extend(verdict.fault.as_ref().map(|it| format!("{it}\n    {}", verdict.replay())));
+        (writes, switches) = (writes + verdict.writes as u64, switches + verdict.switches);
+        ControlFlow::Continue(())
+    });
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert!(writes > 100 * seeds * kinds && switches > 0, "{writes} writes, {switches} switches");
+}
+
+#[test]
+fn every_partitioned_checker_notices_its_defect() {
+    for (defect, scenario, checker) in [
+        (Defect::AcknowledgesUnsynced, "shards-crash", "kept"),
+        (Defect::ConfirmsUnsynced, "shards-grow", "copies"),
+        (Defect::RepeatsBatches, "shards-grow", "counter"),
+        (Defect::ReversesPipelines, "shards-grow", "order"),
+        (Defect::IgnoresEarlierWrites, "shards-grow", "own-writes"),
+        (Defect::ReadsLocally, "shards-strong", "linearizable"),
+        (Defect::AnswersNilForErrors, "shards-crash", "nil"),
+        (Defect::SkipsDeletes, "shards-crash", "resurrection"),
+        (Defect::DiscardsOrphans, "shards-orphans", "kept"),
+        (Defect::KeepsReplicas, "shards-grow", "rest"),
+    ] {
+        let scenario = partitioned::Scenario::named(scenario).unwrap();
+        let mut faults = (1..=30).filter_map(|seed| scenario.run_with_defect(seed, defect).fault);
+        assert!(faults.any(|fault| fault.checker == checker), "{checker} misses {defect:?}");
+    }
+}
+
+#[test]
+fn a_partitioned_run_is_replayed_from_its_seed_and_size() {
+    let scenario = partitioned::Scenario::named("shards-mixed").unwrap();
+    let (mut first, mut second) = (Story::default(), Story::default());
+    let verdict = scenario.run(3, None, Some(&mut first));
+    scenario.run(3, Some(verdict.nodes), Some(&mut second));
+    assert!(first.text().contains("table ") && first.text() == second.text());
+}
+
+#[test]
+fn a_partitioned_write_is_pushed_to_the_other_replicas_whatever_the_number_of_nodes() {
+    for (nodes, shards, replicas) in [(6, 12, 1), (6, 12, 3), (48, 96, 3), (1_000, 256, 3)] {
+        let layout = Layout::new(shards, replicas).unwrap();
+        let traffic = partitioned::traffic(nodes, layout, 1).unwrap();
+        assert_eq!(traffic.pushes_per_write(), (replicas - 1) as f64, "{nodes} nodes");
+        assert!(traffic.routed > 0 && traffic.routed <= 2 * traffic.writes, "{traffic:?}");
+    }
+    assert!(partitioned::traffic(2, Layout::new(4, 3).unwrap(), 1).is_err());
 }
 
 #[allow(clippy::print_stdout, reason = "the figures are for people")]

@@ -13,6 +13,7 @@ use serde::Serialize;
 use super::Exit;
 use super::compare::runs_bar;
 use crate::lab::parallel;
+use crate::sim::partitioned;
 use crate::sim::scenario::{self, NODES_MAX, Scenario};
 use crate::sim::story::Story;
 use crate::sim::trial::{self, Verdict, VerdictJson};
@@ -52,6 +53,13 @@ pub struct SimulateArgs {
     list: bool,
 }
 
+/// A scenario of either simulated world.
+#[derive(Clone, Copy)]
+enum Chosen {
+    Replicated(Scenario),
+    Partitioned(partitioned::Scenario),
+}
+
 /// What was run, for programs.
 #[derive(Serialize)]
 struct Report {
@@ -71,20 +79,29 @@ pub fn run(args: &SimulateArgs) -> Exit {
 
 fn print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<Exit> {
     if args.list {
-        for scenario in scenario::all() {
-            writeln!(out, "{:<19} {}", scenario.name, scenario.about)?;
+        let partitioned = partitioned::SCENARIOS.iter().map(|it| (it.name, it.about));
+        for (name, about) in scenario::all().map(|it| (it.name, it.about)).chain(partitioned) {
+            writeln!(out, "{name:<19} {about}")?;
         }
         return Ok(Exit::Ok);
     }
-    let scenario = match Scenario::named(&args.scenario.trim().to_ascii_lowercase()) {
-        Ok(scenario) => scenario,
-        Err(error) => return Ok(Exit::Usage.because(error)),
+    let name = args.scenario.trim().to_ascii_lowercase();
+    let scenario = match (partitioned::Scenario::named(&name), Scenario::named(&name)) {
+        (Some(scenario), _) => Chosen::Partitioned(scenario),
+        (None, Ok(scenario)) => Chosen::Replicated(scenario),
+        (None, Err(error)) => {
+            let more: Vec<_> = partitioned::SCENARIOS.iter().map(|it| it.name).collect();
+            return Ok(Exit::Usage.because(format!("{error}, {}", more.join(", "))));
+        }
     };
     let nodes = args.nodes.and_then(|nodes| usize::try_from(nodes).ok());
     let one = |more| {
         let mut story = Story::default();
-        let plan = scenario.plan(args.seed.wrapping_add(more), nodes);
-        let verdict = trial::run(plan, args.trace.then_some(&mut story));
+        let (seed, trace) = (args.seed.wrapping_add(more), args.trace.then_some(&mut story));
+        let verdict = match scenario {
+            Chosen::Replicated(scenario) => trial::run(scenario.plan(seed, nodes), trace),
+            Chosen::Partitioned(scenario) => scenario.run(seed, nodes, trace),
+        };
         (story, verdict)
     };
     let progress = runs_bar(args.seeds);
@@ -106,7 +123,7 @@ fn print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<Exit> {
         serde_json::to_writer_pretty(&mut *out, &Report { ok: sum.failed == 0, runs: verdicts })?;
         writeln!(out)?;
     } else if args.seeds > 1 {
-        writeln!(out, "scenario {}: {sum}", scenario.name)?;
+        writeln!(out, "scenario {name}: {sum}")?;
     }
     Ok(if sum.failed == 0 { Exit::Ok } else { Exit::Failed })
 }

@@ -12,7 +12,7 @@ use super::schedule::{Due, small};
 use super::world::{Node, World};
 
 /// The longest that a node waits before it dials a peer with which it could talk.
-const REDIAL_MAX: Duration = Duration::from_millis(500);
+pub(super) const REDIAL_MAX: Duration = Duration::from_millis(500);
 
 impl World {
     pub(super) fn links_changed(&mut self) {

@@ -20,6 +20,8 @@
 //! Clusters with a replicated log are judged by `judged`: linearizable answers while strong mode lasts,
 //! and nothing lost by switches.
 //!
+//! `partitioned` is a second world on the same network model, whose nodes hold several shards.
+//!
 //! An `experiment` runs a world without checkers, to measure how fast writes spread over links that
 //! deliver as QUIC does, with up to some thousand nodes.
 //!
@@ -53,6 +55,7 @@ mod judged;
 mod kept;
 pub mod linearizable;
 mod network;
+pub mod partitioned;
 pub mod plan;
 mod requests;
 pub mod scenario;

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::plan::{Delivery, Plan, Wires};
-use super::schedule::{Due, Parcel, Resend, Schedule, StreamKey};
+use super::schedule::{Cargo, Due, Parcel, Payload, Resend, Schedule, StreamKey};
 use crate::protocol::boundary::Lane;
 use crate::protocol::message::RoundId;
 use crate::protocol::profile::{DropReason, Fate, Link, LinkState};
@@ -62,9 +62,9 @@ struct Pair {
 }
 
 /// Messages of one stream that wait for the ones before them.
-#[derive(Debug, Default)]
-struct Stream {
-    waiting: VecDeque<(Parcel, Option<Time>)>,
+#[derive(Debug)]
+struct Stream<P> {
+    waiting: VecDeque<(Parcel<P>, Option<Time>)>,
     /// The number of the first that waits.
     first: u64,
     last_arrival: Time,
@@ -72,7 +72,7 @@ struct Stream {
 
 /// All links of a world.
 #[derive(Debug)]
-pub(super) struct Network {
+pub(super) struct Network<P = Payload> {
     nodes: usize,
     wires: Wires,
     delivery: Delivery,
@@ -83,13 +83,13 @@ pub(super) struct Network {
     links: Vec<Option<LinkState>>,
     cut: Vec<bool>,
     pairs: Vec<Pair>,
-    streams: BTreeMap<StreamKey, Stream>,
+    streams: BTreeMap<StreamKey, Stream<P>>,
     /// The number of streams at which those that are done are swept out.
     sweep_at: usize,
     rng: fastrand::Rng,
 }
 
-impl Network {
+impl<P: Cargo> Network<P> {
     pub(super) fn new(plan: &Plan, rng: fastrand::Rng) -> Self {
         let links = plan.nodes * plan.nodes;
         Self {
@@ -254,9 +254,9 @@ impl Network {
     pub(super) fn send(
         &mut self,
         now: Time,
-        parcel: Parcel,
+        parcel: Parcel<P>,
         lane: Lane,
-        schedule: &mut Schedule,
+        schedule: &mut Schedule<Due<P>>,
     ) -> Sending {
         let (from, to) = (parcel.from as usize, parcel.to as usize);
         if !self.is_connected(from, to) {
@@ -281,8 +281,13 @@ impl Network {
         fate
     }
 
-    fn send_once(&mut self, now: Time, parcel: Parcel, schedule: &mut Schedule) -> Sending {
-        let bytes = parcel.payload.bytes;
+    fn send_once(
+        &mut self,
+        now: Time,
+        parcel: Parcel<P>,
+        schedule: &mut Schedule<Due<P>>,
+    ) -> Sending {
+        let bytes = parcel.payload.bytes();
         match self.fate(now, parcel.from as usize, parcel.to as usize, bytes) {
             Fate::Drop(reason) => Sending::Lost(reason),
             Fate::Deliver { after, again } => {
@@ -298,13 +303,13 @@ impl Network {
     fn send_stream(
         &mut self,
         now: Time,
-        parcel: Parcel,
+        parcel: Parcel<P>,
         lane: Lane,
-        schedule: &mut Schedule,
+        schedule: &mut Schedule<Due<P>>,
     ) -> Sending {
         let (from, to) = (parcel.from as usize, parcel.to as usize);
-        let packets = parcel.payload.bytes.div_ceil(PACKET_BYTES).max(1);
-        let bytes = parcel.payload.bytes / packets;
+        let packets = parcel.payload.bytes().div_ceil(PACKET_BYTES).max(1);
+        let bytes = parcel.payload.bytes() / packets;
         let (arrival, lost) = self.send_packets(now, from, to, packets, bytes);
         let link = self.link(now, from, to).link();
         let keeps_order = link.loss == 0.0 && link.reorder == 0.0 && link.bandwidth.is_none();
@@ -357,7 +362,12 @@ impl Network {
     }
 
     /// Sends lost packets again.
-    pub(super) fn resend(&mut self, now: Time, mut again: Box<Resend>, schedule: &mut Schedule) {
+    pub(super) fn resend(
+        &mut self,
+        now: Time,
+        mut again: Box<Resend>,
+        schedule: &mut Schedule<Due<P>>,
+    ) {
         let (from, to) = (again.stream.from as usize, again.stream.to as usize);
         let alive =
             self.is_connected(from, to) && self.connection(from, to) == again.stream.connection;
@@ -404,9 +414,15 @@ impl Network {
     }
 }
 
-impl Stream {
+impl<P> Default for Stream<P> {
+    fn default() -> Self {
+        Self { waiting: VecDeque::new(), first: 0, last_arrival: Time::START }
+    }
+}
+
+impl<P> Stream<P> {
     /// Delivers, in order, what waits for nothing any more.
-    fn release(&mut self, schedule: &mut Schedule) {
+    fn release(&mut self, schedule: &mut Schedule<Due<P>>) {
         while let Some((_, Some(arrival))) = self.waiting.front() {
             self.last_arrival = self.last_arrival.max(*arrival);
             self.first += 1;

@@ -14,13 +14,13 @@ use crate::protocol::time::Time;
 
 /// Something that is due at some time. Nodes are 32-bit numbers here: there are millions of these.
 #[derive(Debug)]
-pub(super) enum Due {
+pub(super) enum Due<P = Payload> {
     /// The times of the plan begin.
     Begin,
     /// An act of the plan, by its number.
     Act(u32),
     /// A message arrives.
-    Deliver(Parcel),
+    Deliver(Parcel<P>),
     /// Lost packets of a message are sent again.
     Resend(Box<Resend>),
     /// A node wants to be woken.
@@ -42,15 +42,39 @@ pub(super) enum Due {
 }
 
 /// A message on its way.
-#[derive(Clone, Debug)]
-pub(super) struct Parcel {
+#[derive(Debug)]
+pub(super) struct Parcel<P = Payload> {
     pub(super) from: u32,
     pub(super) to: u32,
     /// The number of the connection that it was sent on.
     pub(super) connection: u32,
     /// Which life of the receiver it was sent to.
     pub(super) incarnation: u32,
-    pub(super) payload: Arc<Payload>,
+    pub(super) payload: Arc<P>,
+}
+
+impl<P> Clone for Parcel<P> {
+    fn clone(&self) -> Self {
+        Self { payload: Arc::clone(&self.payload), ..*self }
+    }
+}
+
+/// What a link can carry.
+pub(super) trait Cargo {
+    /// Its size on the wire.
+    fn bytes(&self) -> usize;
+}
+
+impl Cargo for Payload {
+    fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+impl Cargo for Vec<u8> {
+    fn bytes(&self) -> usize {
+        self.len()
+    }
 }
 
 /// What is in a message.
@@ -113,26 +137,32 @@ pub(super) struct StreamKey {
 }
 
 /// A queue in the order of time.
-#[derive(Debug, Default)]
-pub(super) struct Schedule {
-    heap: BinaryHeap<Scheduled>,
+#[derive(Debug)]
+pub(super) struct Schedule<D = Due> {
+    heap: BinaryHeap<Scheduled<D>>,
     scheduled: u64,
 }
 
 #[derive(Debug)]
-struct Scheduled {
+struct Scheduled<D> {
     at: Time,
     number: u64,
-    due: Due,
+    due: D,
 }
 
-impl Schedule {
-    pub(super) fn push(&mut self, at: Time, due: Due) {
+impl<D> Default for Schedule<D> {
+    fn default() -> Self {
+        Self { heap: BinaryHeap::new(), scheduled: 0 }
+    }
+}
+
+impl<D> Schedule<D> {
+    pub(super) fn push(&mut self, at: Time, due: D) {
         self.scheduled += 1;
         self.heap.push(Scheduled { at, number: self.scheduled, due });
     }
 
-    pub(super) fn pop(&mut self) -> Option<(Time, Due)> {
+    pub(super) fn pop(&mut self) -> Option<(Time, D)> {
         self.heap.pop().map(|scheduled| (scheduled.at, scheduled.due))
     }
 
@@ -143,25 +173,25 @@ impl Schedule {
 }
 
 /// The greatest is the earliest, as the heap wants it.
-impl Ord for Scheduled {
+impl<D> Ord for Scheduled<D> {
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at, other.number).cmp(&(self.at, self.number))
     }
 }
 
-impl PartialOrd for Scheduled {
+impl<D> PartialOrd for Scheduled<D> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Scheduled {
+impl<D> PartialEq for Scheduled<D> {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for Scheduled {}
+impl<D> Eq for Scheduled<D> {}
 
 /// Numbers of nodes and acts are small.
 pub(super) fn small(number: usize) -> u32 {

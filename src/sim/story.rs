@@ -42,7 +42,7 @@ impl Story {
         &self.text
     }
 
-    fn line(&mut self, now: Time, sentence: &str) {
+    pub(super) fn line(&mut self, now: Time, sentence: &str) {
         // Writing to a string cannot fail.
         let _ = writeln!(self.text, "{:>15}  {sentence}", now.to_string());
     }

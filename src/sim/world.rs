@@ -687,6 +687,6 @@ pub(super) fn id_of(node: usize) -> NodeId {
 }
 
 /// The node of an id.
-fn number_of(id: NodeId) -> usize {
+pub(super) fn number_of(id: NodeId) -> usize {
     usize::try_from((id.0 >> ID_SHIFT) - 1).expect("ids have small numbers here")
 }

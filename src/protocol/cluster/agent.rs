@@ -98,6 +98,11 @@ impl NodeAgent {
         &self.stored
     }
 
+    /// Follows `table` in place of a control shard's, for a simulation whose placement never changes.
+    pub(crate) fn assume(&mut self, stored: Arc<Stored>) {
+        self.stored = stored;
+    }
+
     /// Reads the table and the members from the control shard. Returns whether the table has changed.
     pub(crate) fn observe(&mut self, now: Time, control: &Shard) -> bool {
         self.up = control.peers().chain([self.me]).collect();

@@ -1,0 +1,81 @@
+//! Counts the copies of acknowledged writes when one is deleted or lost.
+
+use super::Violation;
+use crate::protocol::cluster::table::Table;
+use crate::protocol::shard::Shard;
+use crate::protocol::stamp::Dot;
+use crate::sim::partitioned::clients::Record;
+use crate::sim::partitioned::node::Node;
+use crate::sim::partitioned::operator::Operator;
+use crate::sim::partitioned::world::World;
+use crate::sim::world::number_of;
+
+/// Checks the deletion of a replica against the latest table.
+pub(in crate::sim::partitioned) fn deleted(
+    world: &World,
+    (table, operator): (&Table, &Operator),
+    replica: &Shard,
+    records: &[Record],
+) -> Result<(), Violation> {
+    let (id, me) = (replica.config().shard, replica.config().node);
+    let fail = |what: String| Err(("copies", format!("shard {id} was deleted {what}")));
+    if replica.orphans().next().is_some() {
+        return fail("with its orphans".to_owned());
+    }
+    let serving = table.placement(id).into_iter().flat_map(|placement| placement.serving());
+    let serving: Vec<_> = serving.filter(|node| *node != me).map(number_of).collect();
+    let wanted = if operator.has_retired { 1 } else { world.setup.layout.replicas() };
+    if serving.len() < wanted {
+        return fail(format!("while only {} other replicas serve", serving.len()));
+    }
+    for at in serving.into_iter().filter(|at| !world.is_gone(*at)) {
+        let copy = world.durable_copy(at, id);
+        // A resync has put its cells aside, where the vector does not count them.
+        if copy.as_ref().is_some_and(Shard::is_filling) {
+            continue;
+        }
+        let is_missing = |dot| !copy.as_ref().is_some_and(|copy| copy.vector().contains(dot));
+        if let Some(write) =
+            records.iter().find(|it| held(world, replica, it).is_some_and(is_missing))
+        {
+            return fail(format!("while n{} has no durable copy of {write}", at + 1));
+        }
+    }
+    Ok(())
+}
+
+/// Marks the writes of eventual mode whose last copy was at `node`, which has just crashed.
+pub(in crate::sim::partitioned) fn mark_dead(world: &World, node: &Node, records: &mut [Record]) {
+    for (id, replica) in node.data_shards() {
+        let vectors: Vec<_> = (0..world.size())
+            .filter_map(|at| match world.node(at) {
+                Some(other) => other.shard(id).map(|shard| shard.vector().clone()),
+                None => world.durable_copy(at, id).map(|shard| shard.vector().clone()),
+            })
+            .collect();
+        for record in records.iter_mut() {
+            let is_eventual = record.written.is_some_and(|(stamp, _)| stamp.epoch.0 % 2 == 0);
+            let is_last = |dot| !vectors.iter().any(|vector| vector.contains(dot));
+            record.has_died |= is_eventual && held(world, replica, record).is_some_and(is_last);
+        }
+    }
+}
+
+/// Checks that the nodes which a new table drops were dismissed by the operator.
+pub(in crate::sim::partitioned) fn dropped(
+    (before, after): (&Table, &Table),
+    operator: &Operator,
+) -> Result<(), Violation> {
+    let dropped = before.nodes.keys().filter(|node| !after.nodes.contains_key(node));
+    match dropped.map(|node| number_of(*node)).find(|at| !operator.dismissed.contains(at)) {
+        Some(at) => Err(("suspicion", format!("n{} was removed from the table", at + 1))),
+        None => Ok(()),
+    }
+}
+
+/// The dot of a write, if `replica` holds it.
+fn held(world: &World, replica: &Shard, record: &Record) -> Option<Dot> {
+    let (_, dot) = record.written?;
+    let shard = world.setup.layout.shard_of(record.operation.key.as_bytes());
+    (shard == replica.config().shard && replica.vector().contains(dot)).then_some(dot)
+}

@@ -1,0 +1,89 @@
+//! Checks what clients were told while the cluster ran.
+
+use std::collections::BTreeMap;
+
+use super::Violation;
+use crate::sim::linearizable::{Budget, History};
+use crate::sim::partitioned::clients::{Key, Record};
+use crate::sim::partitioned::script::Script;
+
+/// The most search steps for one key. A key that needs more counts as undecided.
+const SEARCH_BUDGET: Budget = Budget { steps: 50_000 };
+
+pub(in crate::sim::partitioned) fn check(
+    script: &Script,
+    records: &[Record],
+) -> Result<(), Violation> {
+    if script.is_fault_free()
+        && let Some(failed) = records.iter().find(|record| record.error.is_some())
+    {
+        return Err(("served", failed.to_string()));
+    }
+    for (key, records) in by_key(records) {
+        match key {
+            Key::Fixed(_) if !script.starts_unformed => never_nil(&records)?,
+            Key::Own(..) => {
+                in_order(&records)?;
+                if script.is_fault_free() {
+                    reads_own_writes(&records)?;
+                }
+            }
+            _ => {}
+        }
+    }
+    let mut history = History::default();
+    for record in records.iter().filter(|_| script.is_always_strong()) {
+        history.push(record.operation.clone());
+    }
+    match history.check(SEARCH_BUDGET) {
+        verdict if verdict.is_violated() => Err(("linearizable", verdict.to_string())),
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn by_key(records: &[Record]) -> BTreeMap<Key, Vec<&Record>> {
+    let mut keys = BTreeMap::<_, Vec<_>>::new();
+    records.iter().for_each(|record| keys.entry(record.key).or_default().push(record));
+    keys
+}
+
+fn never_nil(records: &[&Record]) -> Result<(), Violation> {
+    let stored = records.iter().find_map(|record| record.stores()).flatten();
+    match records.iter().find(|record| record.shown().is_some_and(|shown| shown != stored)) {
+        Some(read) => Err(("nil", format!("{read}, but it holds {stored:?}"))),
+        None => Ok(()),
+    }
+}
+
+/// A read shows the write before it in its pipeline, and none after it. A write with an unknown outcome may
+/// take effect at any later time.
+fn in_order(records: &[&Record]) -> Result<(), Violation> {
+    for (at, read) in records.iter().enumerate() {
+        let Some(shown) = read.shown() else { continue };
+        let (before, after) = records.split_at(at);
+        let is_near = |record: &&&Record| record.pipeline == read.pipeline;
+        let previous = before.iter().rev().take_while(is_near).find(|it| it.stores().is_some());
+        let is_late = before.iter().any(|it| it.is_unknown() && it.stores() == Some(shown));
+        let missed = previous.filter(|it| it.is_acknowledged() && it.stores() != Some(shown));
+        let early = after.iter().find(|it| shown.is_some() && it.stores() == Some(shown));
+        if let Some(write) = missed.filter(|_| !is_late).or(early) {
+            return Err(("order", format!("{read}, in a pipeline with {write}")));
+        }
+    }
+    Ok(())
+}
+
+fn reads_own_writes(records: &[&Record]) -> Result<(), Violation> {
+    let mut last: Option<&Record> = None;
+    // A client whose node leaves gets no reply to its last pipeline.
+    for record in records.iter().copied().take_while(|record| record.is_acknowledged()) {
+        match (record.shown(), last) {
+            (None, _) => last = Some(record),
+            (Some(shown), Some(write)) if write.stores() != Some(shown) => {
+                return Err(("own-writes", format!("{record}, after {write}")));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}

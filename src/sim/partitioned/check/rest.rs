@@ -1,0 +1,71 @@
+//! Whether a cluster has come to rest.
+
+use std::collections::BTreeSet;
+
+use crate::protocol::cluster::table::{Placement, Table};
+use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::operation::Mode;
+use crate::protocol::roster::State;
+use crate::sim::partitioned::world::World;
+use crate::sim::world::{id_of, number_of};
+
+/// Says what keeps the running nodes from being at rest with `table`, the latest.
+pub(in crate::sim::partitioned) fn check(world: &World, table: &Table) -> Result<(), String> {
+    require(table.is_at_rest(), || "the table is not at rest".to_owned())?;
+    let running = world.nodes().map(|(at, _)| id_of(at));
+    require(running.eq(table.nodes.keys().copied()), || "the table lists other nodes".to_owned())?;
+    let mut loads = BTreeSet::new();
+    for (at, node) in world.nodes() {
+        let name = at + 1;
+        let version = node.router.stored.table.version;
+        require(version == table.version, || format!("n{name} has table {version}"))?;
+        let is_placed = |placement: &Placement| placement.role(id_of(at)).is_some();
+        for (id, shard) in node.data_shards() {
+            let is_wanted = table.placement(id).is_some_and(is_placed);
+            let has_orphans = shard.orphans().next().is_some();
+            require(is_wanted || has_orphans, || format!("n{name} still holds shard {id}"))?;
+        }
+        let load = table.shards.iter().filter(|placement| is_placed(placement)).count();
+        match table.nodes[&id_of(at)].is_draining {
+            true => require(load == 0, || format!("n{name} is not drained"))?,
+            false => _ = loads.insert(load),
+        }
+    }
+    let is_balanced = loads.first().zip(loads.last()).is_none_or(|(least, most)| most - least <= 1);
+    require(is_balanced, || format!("nodes hold {loads:?} replicas"))?;
+    table.placements().try_for_each(|(id, placement)| {
+        replicas(world, table.mode, id, placement).map_err(|why| format!("shard {id}: {why}"))
+    })
+}
+
+fn replicas(world: &World, mode: Mode, id: ShardId, placement: &Placement) -> Result<(), String> {
+    let members: BTreeSet<NodeId> = placement.nodes().collect();
+    let copies = world.setup.layout.replicas();
+    require(members.len() == copies, || format!("it has {} replicas", members.len()))?;
+    let mut summaries = Vec::new();
+    for at in members.iter().map(|node| number_of(*node)) {
+        let has = |holds: bool, what: &str| require(holds, || format!("n{} {what}", at + 1));
+        let Some(shard) = world.node(at).and_then(|node| node.shard(id)) else {
+            return has(false, "has no replica");
+        };
+        let status = shard.strong_status();
+        has(status.mode == mode && !status.switching, "is not in the table's mode")?;
+        has(!shard.is_filling(), "resyncs")?;
+        let mut active = shard.members().filter(|(_, member)| member.state == State::Active);
+        has(active.all(|(node, _)| members.contains(&node)), "lists a former member")?;
+        has(shard.store().tombstones() == 0, "has tombstones")?;
+        has(shard.counters().damage + shard.counters().quarantined == 0, "has raised an alarm")?;
+        if mode == Mode::Strong {
+            // Two replicas have one voter, which need not be the preferred one.
+            let is_led = copies == 2 || status.primary == placement.serving().next();
+            has(is_led, "follows another primary than the preferred one")?;
+            has(copies == 2 || status.voters.len() == copies, "has another number of voters")?;
+        }
+        summaries.push(shard.summary());
+    }
+    require(summaries.windows(2).all(|it| it[0] == it[1]), || "its replicas differ".to_owned())
+}
+
+fn require(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(otherwise()) }
+}

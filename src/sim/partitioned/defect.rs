@@ -1,0 +1,27 @@
+//! Deliberate bugs in simulated nodes, which show that the checkers can fail.
+
+/// A bug that every node of a run has; see [`Scenario::run_with_defect`](super::Scenario::run_with_defect).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Defect {
+    /// With `--durability always`, a write is acknowledged before it is synced.
+    AcknowledgesUnsynced,
+    /// A replica confirms a copy before it is synced.
+    ConfirmsUnsynced,
+    /// A batch is executed twice.
+    RepeatsBatches,
+    /// A pipeline is executed backwards.
+    ReversesPipelines,
+    /// A replica does not wait for the writes that a node made at its previous replica.
+    IgnoresEarlierWrites,
+    /// In strong mode a read is answered without asking the voters.
+    ReadsLocally,
+    /// A routing error is reported as nil.
+    AnswersNilForErrors,
+    /// `DEL` counts its keys but does not delete them.
+    SkipsDeletes,
+    /// Orphans are dismissed without an operator.
+    DiscardsOrphans,
+    /// A replica is not deleted after its hand-over.
+    KeepsReplicas,
+}

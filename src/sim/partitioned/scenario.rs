@@ -1,0 +1,255 @@
+//! The fault scenarios of partitioned clusters. The seed decides sizes, settings and times.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use twox_hash::XxHash3_64;
+
+use super::defect::Defect;
+use super::script::{Act, Script};
+use super::trial;
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::config::Durability;
+use crate::protocol::operation::Mode;
+use crate::protocol::profile::Link;
+use crate::sim::story::Story;
+use crate::sim::trial::Verdict;
+
+const MS: Duration = Duration::from_millis(1);
+
+/// A kind of trouble for a partitioned cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Scenario {
+    /// Its name.
+    pub name: &'static str,
+    /// What happens in it, in one sentence.
+    pub about: &'static str,
+    /// The fewest replicas that survive it.
+    replicas_min: usize,
+    draw: fn(&mut Draft),
+}
+
+/// All scenarios of partitioned clusters.
+pub const SCENARIOS: &[Scenario] = &[
+    Scenario {
+        name: "shards-grow",
+        about: "partitioned: nodes join and leave without faults; no request may fail",
+        replicas_min: 1,
+        draw: |draft| _ = draft.any_mode().resize(),
+    },
+    Scenario {
+        name: "shards-crash",
+        about: "partitioned: nodes crash at any step of a move, in eventual mode",
+        replicas_min: 1,
+        draw: |draft| _ = draft.resize().crashes(),
+    },
+    Scenario {
+        name: "shards-split",
+        about: "partitioned: links are cut and nodes freeze during moves, in eventual mode",
+        replicas_min: 1,
+        draw: |draft| _ = draft.resize().cuts(),
+    },
+    Scenario {
+        name: "shards-strong",
+        about: "partitioned: moves, crashes and cuts in strong mode",
+        replicas_min: 1,
+        draw: |draft| _ = draft.strong().resize().crashes().cuts(),
+    },
+    Scenario {
+        name: "shards-switch",
+        about: "partitioned: the mode is switched during moves, without faults",
+        replicas_min: 1,
+        draw: |draft| _ = draft.any_mode().resize().switches(),
+    },
+    Scenario {
+        name: "shards-forming",
+        about: "partitioned: crashes and cuts while the cluster forms",
+        replicas_min: 1,
+        draw: |draft| draft.any_mode().resize().crashes().cuts().script.starts_unformed = true,
+    },
+    Scenario {
+        name: "shards-retire",
+        about: "partitioned: an absent node is retired, and returns",
+        replicas_min: 1,
+        draw: |draft| _ = draft.any_mode().resize().absence(),
+    },
+    Scenario {
+        name: "shards-orphans",
+        about: "partitioned: a retired node takes writes and misses a switch to strong mode",
+        replicas_min: 2,
+        draw: Draft::missed_switch,
+    },
+    Scenario {
+        name: "shards-replace",
+        about: "partitioned: a node is lost with its disk during moves, and is retired",
+        replicas_min: 3,
+        draw: |draft| draft.any_mode().loss(),
+    },
+    Scenario {
+        name: "shards-mixed",
+        about: "partitioned: moves, switches, crashes, cuts and a retirement together",
+        replicas_min: 1,
+        draw: |draft| _ = draft.any_mode().resize().switches().crashes().cuts().absence(),
+    },
+];
+
+impl Scenario {
+    /// The scenario with this name.
+    pub fn named(name: &str) -> Option<Self> {
+        SCENARIOS.iter().find(|scenario| scenario.name == name).copied()
+    }
+
+    /// Runs one seed under all checkers. `nodes` is the size at the start, by default drawn from the seed;
+    /// `story` receives the trace.
+    pub fn run(&self, seed: u64, nodes: Option<usize>, story: Option<&mut Story>) -> Verdict {
+        trial::run(&self.script(seed, nodes), story)
+    }
+
+    /// Runs one seed with nodes that have a bug.
+    pub fn run_with_defect(&self, seed: u64, defect: Defect) -> Verdict {
+        let mut script = self.script(seed, None);
+        script.setup.defect = Some(defect);
+        trial::run(&script, None)
+    }
+
+    fn script(&self, seed: u64, nodes: Option<usize>) -> Script {
+        let mut rng = fastrand::Rng::with_seed(seed ^ XxHash3_64::oneshot(self.name.as_bytes()));
+        let replicas = [1, 2, 3, 3][rng.usize(..4)].max(self.replicas_min);
+        // Drawn even if it is not used, so that a replay with `--nodes` is the same run.
+        let drawn = rng.usize(replicas..=5);
+        let nodes = nodes.unwrap_or(drawn).max(1);
+        let layout = Layout::new(rng.usize(1..=6), replicas.min(nodes)).expect("both are small");
+        let latency = Duration::from_micros(rng.u64(100..10_000));
+        let (jitter, loss) = (latency.mul_f64(rng.f64()), [0.0, 0.0, 0.02][rng.usize(..3)]);
+        let link = Link { latency, jitter, loss, ..Link::default() };
+        let mut script = Script::new(self.name, seed, nodes, layout, link);
+        script.plan.detection = MS * rng.u32(200..3_000);
+        script.plan.faults_end = MS * rng.u32(4_000..10_000);
+        script.setup.sync_time_max = MS * [3, 3, 3, 60][rng.usize(..4)];
+        let settings = &mut script.setup.settings;
+        settings.durability = [Durability::Always, Durability::Interval][rng.usize(..2)];
+        settings.interval = MS * [200, 1_000][rng.usize(..2)];
+        settings.delta_bytes_max = [settings.delta_bytes_max, 200][rng.usize(..2)];
+        settings.eager = rng.f64() < 0.8;
+        let mut draft = Draft { rng, script };
+        (self.draw)(&mut draft);
+        draft.script
+    }
+}
+
+/// A script in the making.
+struct Draft {
+    rng: fastrand::Rng,
+    script: Script,
+}
+
+impl Draft {
+    fn strong(&mut self) -> &mut Self {
+        self.script.setup.flag = Some(Mode::Strong);
+        self
+    }
+
+    fn any_mode(&mut self) -> &mut Self {
+        if self.rng.bool() { self.strong() } else { self }
+    }
+
+    fn joins(&mut self, count: RangeInclusive<usize>) {
+        for _ in 0..self.rng.usize(count) {
+            let at = self.instant() / 2;
+            self.script.acts.push((at, Act::Start(self.script.plan.nodes)));
+            self.script.plan.nodes += 1;
+        }
+    }
+
+    /// Nodes join, and some of the founders leave.
+    fn resize(&mut self) -> &mut Self {
+        self.joins(1..=3);
+        let founders = self.script.setup.founders;
+        let spare = self.script.plan.nodes - self.script.setup.layout.replicas();
+        let first = self.rng.usize(..founders);
+        for node in 0..self.rng.usize(..=spare.min(founders).min(2)) {
+            let at = self.instant();
+            self.script.acts.push((at, Act::Leave((first + node) % founders)));
+        }
+        self
+    }
+
+    fn crashes(&mut self) -> &mut Self {
+        self.script.move_crashes = [0.05, 0.2, 0.5][self.rng.usize(..3)];
+        for _ in 0..self.rng.usize(1..4) {
+            let (at, node) = (self.instant(), self.node());
+            self.outage(at, Act::Crash(node), Act::Start(node));
+        }
+        if self.rng.f64() < 0.2 {
+            let at = self.instant();
+            for node in 0..self.script.plan.nodes {
+                self.outage(at, Act::Crash(node), Act::Start(node));
+            }
+        }
+        self
+    }
+
+    fn cuts(&mut self) -> &mut Self {
+        for _ in 0..self.rng.usize(1..5) {
+            let (at, one, other) = (self.instant(), self.node(), self.node());
+            match self.rng.u8(..3) {
+                0 => self.outage(at, Act::Cut(one, other), Act::Heal),
+                1 => self.outage(at, Act::Isolate(vec![one, other]), Act::Heal),
+                _ => self.script.acts.push((at, Act::Freeze(one, MS * self.rng.u32(..2_000)))),
+            }
+        }
+        self
+    }
+
+    fn switches(&mut self) -> &mut Self {
+        let mut times: Vec<_> = (0..self.rng.usize(1..5)).map(|_| self.instant()).collect();
+        times.sort_unstable();
+        let modes = [Mode::Strong, Mode::Eventual].into_iter().cycle();
+        let modes = modes.skip(usize::from(self.script.setup.flag.is_some()));
+        self.script.acts.extend(times.into_iter().zip(modes.map(Act::Switch)));
+        self
+    }
+
+    /// A founder is down or isolated until the faults end, and is retired meanwhile.
+    fn absence(&mut self) -> &mut Self {
+        let (at, node) = (self.instant() / 3, self.rng.usize(..self.script.setup.founders));
+        let act = if self.rng.bool() { Act::Crash(node) } else { Act::Isolate(vec![node]) };
+        let retired_at = at + self.instant() / 3;
+        self.script.acts.extend([(at, act), (retired_at, Act::Retire(node))]);
+        self
+    }
+
+    fn missed_switch(&mut self) {
+        self.joins(2..=2);
+        let (at, node) = (self.instant() / 3, self.rng.usize(..self.script.setup.founders));
+        self.script.plan.faults_end += 5_000 * MS;
+        self.script.acts.extend([
+            (at, Act::Isolate(vec![node])),
+            (at + 1_000 * MS, Act::Retire(node)),
+            (at + 2_000 * MS, Act::Switch(Mode::Strong)),
+        ]);
+    }
+
+    fn loss(&mut self) {
+        self.joins(1..=3);
+        let (at, node) = (self.instant() / 2, self.rng.usize(..self.script.setup.founders));
+        // With fewer copies the loss needs `quorumor recover`.
+        if self.script.setup.layout.replicas() >= 3 {
+            self.script.acts.push((at, Act::Destroy(node)));
+        }
+    }
+
+    fn outage(&mut self, at: Duration, begin: Act, end: Act) {
+        let until = at + MS * self.rng.u32(..4_000);
+        self.script.acts.extend([(at, begin), (until, end)]);
+    }
+
+    fn node(&mut self) -> usize {
+        self.rng.usize(..self.script.plan.nodes)
+    }
+
+    /// A time before the faults end.
+    fn instant(&mut self) -> Duration {
+        self.script.plan.faults_end.mul_f64(self.rng.f64())
+    }
+}
