@@ -190,3 +190,53 @@ tests:
                 bad holds writes that a mode switch left out.
               remedy: >-
                 List them with `quorumor orphans`, write again those that you need, then dismiss them.
+
+  - interval: 1m
+    input_series:
+      - { series: 'quorumor_shards_unavailable{job="quorumor",instance="bad"}', values: 2x30 }
+      - { series: 'quorumor_shards_unavailable{job="quorumor",instance="good"}', values: 0x19 2 0x10 }
+      - { series: 'quorumor_shards_under_replicated{job="quorumor",instance="bad"}', values: 3x30 }
+      - { series: 'quorumor_shards_under_replicated{job="quorumor",instance="good"}', values: 0x10 3x20 }
+    alert_rule_test:
+      - alertname: QuorumorShardUnavailable
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: quorumor, instance: bad, severity: critical }
+            exp_annotations:
+              summary: >-
+                bad reaches no replica of 2 shard(s), so requests for their keys fail.
+              remedy: >-
+                `quorumor shards` names the nodes that hold them. Start one, or repair the network.
+      - alertname: QuorumorShardUnderReplicated
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: quorumor, instance: bad, severity: warning }
+            exp_annotations:
+              summary: >-
+                bad reaches too few replicas of 3 shard(s).
+              remedy: >-
+                Start the nodes that `quorumor shards` shows as down. If one is lost, `quorumor retire
+                NODE` copies its shards to other nodes.
+
+  # A partitioned node lists no voters, because they differ by shard.
+  - interval: 1m
+    input_series:
+      - { series: 'quorumor_shards_without_quorum{job="quorumor",instance="bad"}', values: 1x30 }
+      - { series: 'quorumor_shards_without_quorum{job="quorumor",instance="good"}', values: 0x30 }
+      - { series: 'quorumor_voters{job="quorumor",instance="good"}', values: 0x30 }
+      - { series: 'quorumor_voters_up{job="quorumor",instance="good"}', values: 0x30 }
+      - { series: 'quorumor_epoch{job="quorumor",instance="good"}', values: 1x30 }
+    alert_rule_test:
+      - alertname: QuorumorNoQuorum
+        eval_time: 20m
+        exp_alerts: []
+      - alertname: QuorumorShardNoQuorum
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: quorumor, instance: bad, severity: critical }
+            exp_annotations:
+              summary: >-
+                bad has no quorum for 1 shard(s).
+              remedy: >-
+                Start the nodes that `quorumor shards` shows as down. If they are lost for good, run
+                `quorumor recover`.

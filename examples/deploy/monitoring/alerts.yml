@@ -27,7 +27,7 @@ groups:
             good, run `quorumor retire NODE`.
 
       - alert: QuorumorNoQuorum
-        expr: quorumor_voters_up * 2 <= quorumor_voters and quorumor_epoch % 2 == 1
+        expr: quorumor_voters_up * 2 <= (quorumor_voters > 0) and quorumor_epoch % 2 == 1
         for: 30s
         labels:
           severity: critical
@@ -125,3 +125,39 @@ groups:
             {{ $labels.instance }} holds writes that a mode switch left out.
           remedy: >-
             List them with `quorumor orphans`, write again those that you need, then dismiss them.
+
+      - alert: QuorumorShardUnavailable
+        expr: quorumor_shards_unavailable > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            {{ $labels.instance }} reaches no replica of {{ $value }} shard(s), so requests for their
+            keys fail.
+          remedy: >-
+            `quorumor shards` names the nodes that hold them. Start one, or repair the network.
+
+      - alert: QuorumorShardNoQuorum
+        expr: quorumor_shards_without_quorum > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            {{ $labels.instance }} has no quorum for {{ $value }} shard(s).
+          remedy: >-
+            Start the nodes that `quorumor shards` shows as down. If they are lost for good, run
+            `quorumor recover`.
+
+      - alert: QuorumorShardUnderReplicated
+        expr: quorumor_shards_under_replicated > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            {{ $labels.instance }} reaches too few replicas of {{ $value }} shard(s).
+          remedy: >-
+            Start the nodes that `quorumor shards` shows as down. If one is lost, `quorumor retire
+            NODE` copies its shards to other nodes.

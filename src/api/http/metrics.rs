@@ -16,6 +16,7 @@ use prometheus_client::registry::Registry;
 
 use super::answer::{Body, respond};
 use crate::protocol::membership::PeerState;
+use crate::server::partition::ShardCounts;
 use crate::server::{CommandLatency, ConvergenceMetrics, Node, Status, StorageStatus};
 use format::Format;
 
@@ -24,6 +25,7 @@ pub(super) fn answer(node: &Node, headers: &HeaderMap) -> Response<Body> {
     let mut registry = Registry::with_prefix("quorumor");
     registry.register_collector(Box::new(Scrape {
         status: node.status(),
+        shards: node.shard_counts(),
         convergence: node.convergence_metrics(),
         commands: node.command_latency().clone(),
     }));
@@ -38,6 +40,7 @@ pub(super) fn answer(node: &Node, headers: &HeaderMap) -> Response<Body> {
 #[derive(Debug)]
 struct Scrape {
     status: Status,
+    shards: ShardCounts,
     convergence: ConvergenceMetrics,
     commands: CommandLatency,
 }
@@ -46,6 +49,7 @@ impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut out = Output(encoder);
         gauges(&self.status, &mut out)?;
+        shards(self.shards, &mut out)?;
         counters(&self.status, &mut out)?;
         if let Some(status) = &self.status.storage {
             storage(status, &mut out)?;
@@ -103,6 +107,30 @@ fn gauges(status: &Status, out: &mut Output<'_>) -> fmt::Result {
         ("uptime_seconds", "Time since the start.", status.uptime_seconds),
     ];
     out.gauges(&gauges)
+}
+
+fn shards(counts: ShardCounts, out: &mut Output<'_>) -> fmt::Result {
+    let gauges = [
+        ("shards", "Shards of the cluster; 1 if it is not partitioned.", counts.total),
+        ("shards_held", "Shards of which this node holds a replica.", counts.held),
+        ("shards_moving", "Shards with a joining or leaving replica.", counts.moving),
+        (
+            "shards_unavailable",
+            "Shards without a serving replica that this node can reach.",
+            counts.unavailable,
+        ),
+        (
+            "shards_under_replicated",
+            "Available shards with fewer reachable replicas than configured.",
+            counts.under_replicated,
+        ),
+        (
+            "shards_without_quorum",
+            "Shards of a partitioned cluster that this node serves without a quorum.",
+            counts.without_quorum,
+        ),
+    ];
+    out.gauges(&gauges.map(|(name, help, count)| (name, help, count as f64)))
 }
 
 fn counters(status: &Status, out: &mut Output<'_>) -> fmt::Result {

@@ -8,8 +8,8 @@ mod aside;
 pub(super) mod detect;
 mod send;
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use super::config::NodeConfig;
@@ -17,10 +17,12 @@ use super::latency::CommandLatency;
 use super::members::Leaving;
 use super::probe::Probes;
 use super::publish::Listeners;
+use super::replica::convergence;
 use super::rpc::Calls;
 use super::status::{Damaged, Sent};
 use super::twin::Twin;
 use super::wakeup::NEVER;
+use crate::lock::Mutex;
 use crate::net::Net;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::event::Event;
@@ -52,6 +54,7 @@ pub(super) struct Host {
     /// Whether another node has our identity and stays in place of this one.
     pub(super) twin: Twin,
     pub(super) command_latency: CommandLatency,
+    pub(super) convergence: Arc<Mutex<convergence::Results>>,
     pub(super) sent: Sent,
     damaged: Damaged,
     aside: Aside,
@@ -82,6 +85,7 @@ impl Host {
             leaving: Leaving::default(),
             twin: Twin::default(),
             command_latency: CommandLatency::default(),
+            convergence: Arc::default(),
             sent: Sent::default(),
             damaged: Damaged::default(),
             aside: Aside::default(),

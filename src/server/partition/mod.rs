@@ -2,6 +2,7 @@
 //!
 //! The decisions are made in `protocol::cluster`. This module carries them out with threads, locks and links.
 //!
+//! - `counts`: how many shards are held, moving or short of replicas, for `/metrics`.
 //! - `placement`: follows the table, creates and deletes replicas, and writes the table.
 //! - `requests`: turns operations into batches, and returns their replies.
 //! - `overview`, `report`: what this node knows, and what it asks the others.
@@ -10,6 +11,7 @@
 //! Each shard has its own two locks, the replica's and the route's. A route's lock is never held while a
 //! replica is entered or a message is sent. The lock of `links` is taken before either.
 
+mod counts;
 mod notices;
 mod overview;
 mod placement;
@@ -43,6 +45,7 @@ use crate::protocol::lifecycle::startup::Launch;
 use crate::protocol::operation::Mode;
 use requests::Asker;
 
+pub(crate) use counts::ShardCounts;
 pub use notices::{NoticeKind, ShardNotice};
 pub(crate) use placement::TableError;
 pub(crate) use report::NodeReport;

@@ -11,6 +11,7 @@
 mod samples;
 mod watches;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -25,8 +26,10 @@ use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Dot;
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Outcome;
+use crate::server::host::Host;
 use crate::server::node::Node;
 pub(crate) use samples::ConvergenceMetrics;
+pub(in crate::server) use samples::Results;
 use samples::Samples;
 use watches::{Watch, Watches};
 
@@ -51,10 +54,12 @@ pub(in crate::server) enum Message {
     Held { id: u64, waited: Duration },
 }
 
-/// A node's own samples, and the watches that it serves for its peers.
+/// A replica's own samples, and the watches that it serves for its peers.
 pub(in crate::server) struct Convergence {
     /// When the next write may be sampled, in nanoseconds of the node's clock.
     due_at: AtomicU64,
+    /// The number of shards. Each gets an equal part of the node's sampling rate.
+    shards: u32,
     /// These two spare the shard's hot path the locks.
     has_proposals: AtomicBool,
     has_watches: AtomicBool,
@@ -64,12 +69,13 @@ pub(in crate::server) struct Convergence {
 
 impl Convergence {
     /// A node that does not sample still serves its peers' watches.
-    pub(in crate::server) fn new(is_sampling: bool) -> Self {
+    pub(in crate::server) fn new(host: &Host, is_sampling: bool) -> Self {
         Self {
             due_at: AtomicU64::new(if is_sampling { 0 } else { u64::MAX }),
+            shards: host.layout.map_or(1, |layout| layout.shards() as u32),
             has_proposals: AtomicBool::new(false),
             has_watches: AtomicBool::new(false),
-            samples: Mutex::new(Samples::new()),
+            samples: Mutex::new(Samples::new(Arc::clone(&host.convergence))),
             watches: Mutex::default(),
         }
     }
@@ -93,7 +99,7 @@ impl Convergence {
 
     /// Uses up one sample of the rate limit, a token bucket. Only called with the shard locked.
     fn charge(&self, now: Time, peers: usize) {
-        let interval = INTERVAL_MIN.max(INTERVAL_PER_PEER * peers as u32);
+        let interval = INTERVAL_MIN.max(INTERVAL_PER_PEER * peers as u32) * self.shards;
         let nanos = |duration: Duration| duration.as_nanos() as u64;
         let earliest = now.as_nanos().saturating_sub(nanos(interval * (BURST - 1)));
         let due_at = self.due_at.load(Ordering::Relaxed).max(earliest) + nanos(interval);
@@ -104,12 +110,12 @@ impl Convergence {
 impl Node {
     /// The convergence times of the samples that finished in the last minute, oldest first; at most 600.
     pub(crate) fn recent_convergence(&self) -> Vec<Duration> {
-        self.replica().convergence.samples.lock().recent(self.now())
+        self.host().convergence.lock().recent(self.now())
     }
 
     /// The results of all samples since the start.
     pub(crate) fn convergence_metrics(&self) -> ConvergenceMetrics {
-        self.replica().convergence.samples.lock().metrics()
+        self.host().convergence.lock().metrics()
     }
 }
 

@@ -89,6 +89,7 @@ impl Replica {
         durable: Option<Arc<Durable>>,
         is_sampling: bool,
     ) -> Arc<Self> {
+        let convergence = Convergence::new(&host, is_sampling);
         let replica = Arc::new_cyclic(|this| Self {
             id: slot.shard.config().shard,
             reader: slot.shard.reader(),
@@ -104,7 +105,7 @@ impl Replica {
             filling: AtomicBool::new(slot.shard.is_filling()),
             posture: AtomicU8::new(slot.shard.posture() as u8),
             fill_words: FillWords::default(),
-            convergence: Convergence::new(is_sampling),
+            convergence,
             shard: Mutex::new(slot),
             this: this.clone(),
         });

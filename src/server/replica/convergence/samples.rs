@@ -1,11 +1,13 @@
-//! A node's convergence samples: those in progress, and their results.
+//! Convergence samples: a replica's samples in progress, and the results of all replicas of a node.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus_client::metrics::histogram::Histogram;
 
 use super::TIMEOUT;
+use crate::lock::Mutex;
 use crate::protocol::boundary::Token;
 use crate::protocol::id::NodeId;
 use crate::protocol::time::Time;
@@ -33,12 +35,17 @@ pub(crate) struct ConvergenceMetrics {
     pub(crate) timed_out: u64,
 }
 
+/// The results of a node's samples. They outlive its replicas, so the counters never decrease.
+pub(in crate::server) struct Results {
+    recent: VecDeque<(Time, Duration)>,
+    metrics: ConvergenceMetrics,
+}
+
 pub(super) struct Samples {
     /// Sampled writes that wait for the log, and when they began.
     proposals: BTreeMap<Token, Time>,
     open: BTreeMap<u64, Sample>,
-    recent: VecDeque<(Time, Duration)>,
-    metrics: ConvergenceMetrics,
+    results: Arc<Mutex<Results>>,
 }
 
 struct Sample {
@@ -51,18 +58,36 @@ struct Sample {
     slowest: Duration,
 }
 
-impl Samples {
-    pub(super) fn new() -> Self {
-        Self {
-            proposals: BTreeMap::new(),
-            open: BTreeMap::new(),
-            recent: VecDeque::new(),
-            metrics: ConvergenceMetrics {
-                seconds: Histogram::new(BUCKETS),
-                peer_lost: 0,
-                timed_out: 0,
-            },
+impl Default for Results {
+    fn default() -> Self {
+        let metrics =
+            ConvergenceMetrics { seconds: Histogram::new(BUCKETS), peer_lost: 0, timed_out: 0 };
+        Self { recent: VecDeque::new(), metrics }
+    }
+}
+
+impl Results {
+    pub(super) fn recent(&self, now: Time) -> Vec<Duration> {
+        let recent = self.recent.iter().filter(|(at, _)| now.since(*at) <= RECENT);
+        recent.map(|(_, result)| *result).collect()
+    }
+
+    pub(super) fn metrics(&self) -> ConvergenceMetrics {
+        self.metrics.clone()
+    }
+
+    fn add(&mut self, now: Time, result: Duration) {
+        self.metrics.seconds.observe(result.as_secs_f64());
+        if self.recent.len() == RECENT_MAX {
+            self.recent.pop_front();
         }
+        self.recent.push_back((now, result));
+    }
+}
+
+impl Samples {
+    pub(super) fn new(results: Arc<Mutex<Results>>) -> Self {
+        Self { proposals: BTreeMap::new(), open: BTreeMap::new(), results }
     }
 
     pub(super) fn propose(&mut self, token: Token, now: Time) {
@@ -96,37 +121,24 @@ impl Samples {
         if sample.awaited.is_empty() {
             let result = sample.sent.since(sample.began) + sample.slowest;
             self.open.remove(&id);
-            self.metrics.seconds.observe(result.as_secs_f64());
-            if self.recent.len() == RECENT_MAX {
-                self.recent.pop_front();
-            }
-            self.recent.push_back((now, result));
+            self.results.lock().add(now, result);
         }
     }
 
     /// Abandons a sample whose watch could not be sent.
     pub(super) fn unsent(&mut self, id: u64) {
-        self.metrics.peer_lost += u64::from(self.open.remove(&id).is_some());
+        self.results.lock().metrics.peer_lost += u64::from(self.open.remove(&id).is_some());
     }
 
     pub(super) fn peer_lost(&mut self, peer: NodeId) {
         let lost = self.open.extract_if(.., |_, sample| sample.awaited.contains(&peer));
-        self.metrics.peer_lost += lost.count() as u64;
+        self.results.lock().metrics.peer_lost += lost.count() as u64;
     }
 
     pub(super) fn expire(&mut self, now: Time) {
         let open = self.open.extract_if(.., |_, sample| now.since(sample.began) > TIMEOUT);
         let proposed = self.proposals.extract_if(.., |_, began| now.since(*began) > TIMEOUT);
-        self.metrics.timed_out += (open.count() + proposed.count()) as u64;
-    }
-
-    pub(super) fn recent(&self, now: Time) -> Vec<Duration> {
-        let recent = self.recent.iter().filter(|(at, _)| now.since(*at) <= RECENT);
-        recent.map(|(_, result)| *result).collect()
-    }
-
-    pub(super) fn metrics(&self) -> ConvergenceMetrics {
-        self.metrics.clone()
+        self.results.lock().metrics.timed_out += (open.count() + proposed.count()) as u64;
     }
 }
 
@@ -147,42 +159,47 @@ mod tests {
         [(); 2].map(|()| NodeIdentity::fresh().unwrap().node_id())
     }
 
+    fn incomplete(samples: &Samples) -> (u64, u64) {
+        let metrics = samples.results.lock().metrics();
+        (metrics.peer_lost, metrics.timed_out)
+    }
+
     /// The slowest peer decides, which need not be the last to respond.
     #[test]
     fn the_return_trip_is_subtracted() {
-        let (mut samples, [near, far]) = (Samples::new(), peers());
+        let (mut samples, [near, far]) = (Samples::new(Arc::default()), peers());
         let id = samples.start(at(0), at(10), [near, far].into());
         // 5 ms each way and 70 ms of waiting: held at 85 ms.
         samples.held(id, near, ms(70), at(90));
         samples.held(id, near, ms(500), at(100));
-        assert!(samples.recent(at(100)).is_empty());
+        assert!(samples.results.lock().recent(at(100)).is_empty());
         // 50 ms each way: held at 60 ms.
         samples.held(id, far, ms(0), at(110));
-        assert_eq!(samples.recent(at(110)), [ms(85)]);
-        assert!(samples.recent(at(111) + RECENT).is_empty());
+        assert_eq!(samples.results.lock().recent(at(110)), [ms(85)]);
+        assert!(samples.results.lock().recent(at(111) + RECENT).is_empty());
     }
 
     /// A peer cannot report a wait that is longer than the exchange.
     #[test]
     fn an_impossible_wait_is_capped() {
-        let (mut samples, [peer, _]) = (Samples::new(), peers());
+        let (mut samples, [peer, _]) = (Samples::new(Arc::default()), peers());
         let id = samples.start(at(0), at(0), [peer].into());
         samples.held(id, peer, Duration::MAX, at(7));
-        assert_eq!(samples.recent(at(7)), [ms(7)]);
+        assert_eq!(samples.results.lock().recent(at(7)), [ms(7)]);
     }
 
     #[test]
     fn unfinished_samples_are_counted_once() {
-        let (mut samples, [lost, silent]) = (Samples::new(), peers());
+        let (mut samples, [lost, silent]) = (Samples::new(Arc::default()), peers());
         samples.start(at(0), at(0), [lost, silent].into());
         let late = samples.start(at(0), at(0), [silent].into());
         samples.propose(Token(1), at(0));
         samples.peer_lost(lost);
         samples.expire(at(0) + TIMEOUT);
-        assert_eq!((samples.metrics.peer_lost, samples.metrics.timed_out), (1, 0));
+        assert_eq!(incomplete(&samples), (1, 0));
         samples.expire(at(1) + TIMEOUT);
         samples.held(late, silent, ms(0), at(2) + TIMEOUT);
-        assert_eq!((samples.metrics.peer_lost, samples.metrics.timed_out), (1, 2));
-        assert!(samples.recent.is_empty());
+        assert_eq!(incomplete(&samples), (1, 2));
+        assert!(samples.results.lock().recent.is_empty());
     }
 }

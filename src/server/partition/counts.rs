@@ -1,0 +1,49 @@
+//! Counts the shards by their state, from what this node knows. It asks no peer.
+
+use crate::protocol::cluster::table::Role;
+use crate::protocol::operation::Mode;
+use crate::server::node::Node;
+
+/// The shards as one node sees them. An unpartitioned cluster has one, which every node holds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ShardCounts {
+    pub(crate) total: usize,
+    pub(crate) held: usize,
+    pub(crate) moving: usize,
+    /// Not open yet, or without a serving replica that this node can reach.
+    pub(crate) unavailable: usize,
+    /// Available, but with fewer reachable serving replicas than the layout asks for.
+    pub(crate) under_replicated: usize,
+    /// Served by this node in strong mode without a quorum. Zero unless the cluster is partitioned.
+    pub(crate) without_quorum: usize,
+}
+
+impl Node {
+    pub(crate) fn shard_counts(&self) -> ShardCounts {
+        let Some(overview) = self.overview() else {
+            return ShardCounts { total: 1, held: 1, ..ShardCounts::default() };
+        };
+        let layout = overview.layout;
+        let mut counts = ShardCounts { total: layout.shards(), ..ShardCounts::default() };
+        for shard in layout.ids() {
+            let replica = self.at_shard(shard);
+            counts.held += usize::from(replica.is_some());
+            let Some(placement) = overview.table().placement(shard).filter(|it| it.is_open) else {
+                counts.unavailable += 1;
+                continue;
+            };
+            let live = placement.serving().filter(|node| overview.up.contains(node)).count();
+            counts.moving += usize::from(placement.is_moving());
+            counts.unavailable += usize::from(live == 0);
+            counts.under_replicated += usize::from((1..layout.replicas()).contains(&live));
+            let served = replica.filter(|_| placement.role(overview.me) == Some(Role::Serving));
+            counts.without_quorum += usize::from(served.as_ref().is_some_and(lacks_quorum));
+        }
+        counts
+    }
+}
+
+fn lacks_quorum(replica: &Node) -> bool {
+    let entered = replica.enter();
+    entered.shard().mode() == Mode::Strong && !entered.shard().reaches_voters()
+}
