@@ -2,12 +2,14 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures_lite::future;
 
 use super::Exit;
 use super::exit::print;
+use super::settings::parse;
 use super::shutdown::Shutdown;
 use crate::api::http::{HttpAccess, HttpDoor};
 use crate::api::resp::door::{Door as RespDoor, OpenError};
@@ -16,7 +18,7 @@ use crate::net;
 use crate::protocol::clock::Clock;
 use crate::protocol::config::Strategy;
 use crate::protocol::operation::Mode;
-use crate::server::{Cluster, LocalOptions, Node};
+use crate::server::{Cluster, Layout, LocalOptions, Node};
 
 /// The Redis port of the first peer; the next ones are ten higher each.
 const RESP_PORT: u16 = 7401;
@@ -26,6 +28,10 @@ const PORT_STEP: u16 = 10;
 
 /// The most peers: as many as the dashboard is laid out for.
 const NODES_MAX: u16 = 50;
+
+/// How often the start looks whether the shards are open, and after how long it says that it waits.
+const FORMING_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const FORMING_NOTICE_TIME: Duration = Duration::from_secs(3);
 
 /// Runs a local in-memory cluster in one process.
 ///
@@ -37,6 +43,14 @@ pub struct DevArgs {
     #[arg(long, value_name = "N", default_value_t = 3,
           value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: u16,
+
+    /// Partition the keys into this many shards, up to 256 [default: every node holds everything].
+    #[arg(long, value_name = "N")]
+    shards: Option<usize>,
+
+    /// With --shards: how many nodes hold each shard [default: 3].
+    #[arg(long, value_name = "R")]
+    replicas: Option<usize>,
 
     /// Network profile to emulate: loopback, lan, wifi, wan, … or a .toml file.
     #[arg(long, value_name = "NAME|FILE", default_value = "loopback")]
@@ -62,7 +76,18 @@ pub struct DevArgs {
 impl DevArgs {
     /// Whether the nodes' start-up would log more lines than a terminal shows.
     pub(super) fn is_large(&self) -> bool {
-        self.nodes > 4
+        self.nodes > 4 || self.shards.is_some()
+    }
+
+    fn layout(&self) -> Result<Option<Layout>, String> {
+        let (layout, nodes) = (parse::layout(self.shards, self.replicas)?, self.nodes);
+        match layout.map(Layout::replicas).filter(|replicas| *replicas > nodes.into()) {
+            Some(replicas) => Err(format!(
+                "{replicas} replicas of each shard need at least {replicas} nodes: pass \
+                 --nodes {replicas} or --replicas {nodes}"
+            )),
+            None => Ok(layout),
+        }
     }
 }
 
@@ -124,13 +149,22 @@ pub async fn run(args: DevArgs) -> Exit {
         Ok(opened) => opened,
         Err(exit) => return exit,
     };
-    // A node does not end because nobody reads its banner.
-    print(&banner(&peers));
     let mut requested = std::pin::pin!(async {
         shutdown.requested().await;
         Wake::Shutdown
     });
-    while !peers.is_empty() {
+    let announce = async {
+        shards_open(&cluster).await;
+        // A node does not end because nobody reads its banner.
+        print(&banner(&peers));
+        true
+    };
+    let interrupted = async {
+        (&mut requested).await;
+        false
+    };
+    let is_announced = future::or(announce, interrupted).await;
+    while is_announced && !peers.is_empty() {
         let listener = cluster.toggled();
         for peer in &mut peers {
             peer.follow_presence().await;
@@ -155,6 +189,22 @@ pub async fn run(args: DevArgs) -> Exit {
     Exit::Ok
 }
 
+/// Waits until every node knows that all shards take requests. Returns at once without shards.
+async fn shards_open(cluster: &Cluster) {
+    let is_open = |node: &Node| {
+        node.placement().is_none_or(|stored| {
+            !stored.table.shards.is_empty() && stored.table.shards.iter().all(|it| it.is_open)
+        })
+    };
+    let mut notice_at = Some(Instant::now() + FORMING_NOTICE_TIME);
+    while !cluster.nodes().iter().all(is_open) {
+        if notice_at.take_if(|at| *at <= Instant::now()).is_some() {
+            print("waiting for the shards to open…\n");
+        }
+        async_std::task::sleep(FORMING_POLL_INTERVAL).await;
+    }
+}
+
 /// Waits until one of the peers was told to leave, and has left.
 async fn one_left(peers: &[Peer]) -> usize {
     let mut leaving: Vec<_> = peers.iter().map(|peer| Box::pin(peer.node.left())).collect();
@@ -175,6 +225,7 @@ async fn open(args: &DevArgs) -> Result<(Cluster, Vec<Peer>), Exit> {
         clock: args.clock,
         strategy: args.strategy,
         interval: args.interval.0,
+        layout: args.layout().map_err(|error| Exit::Usage.because(error))?,
         ..LocalOptions::default()
     };
     let cluster = Cluster::start_local(options).await.map_err(|error| failed(&error))?;
@@ -241,6 +292,26 @@ fn banner(peers: &[Peer]) -> String {
         lines.push(format!("  redis-cli -p {first_port} set note 'hello, peers'"));
         lines.push(format!("  redis-cli -p {last_port} get note"));
         lines.push(format!("  quorumor status {} --wait-converged 5s", last.http.address()));
+        lines.extend(
+            first.node.layout().map(|it| shard_hints(it, peers.len(), first.http.address())),
+        );
     }
     lines.join("\n") + "\n"
+}
+
+/// What to try in a partitioned cluster of `nodes` peers, one of which listens at `http`.
+fn shard_hints(layout: Layout, nodes: usize, http: SocketAddr) -> String {
+    let (shards, replicas, shard) = (layout.shards(), layout.replicas(), layout.shard_of(b"note"));
+    let mut hints = format!(
+        "\nshards: {shards}, each on {replicas} of {nodes} peers; `note` is in shard {shard}. See who holds it:\n  \
+         quorumor shards {http}\n\
+         then stop those peers on the dashboard, one by one, and read it again"
+    );
+    if replicas == nodes {
+        hints += &format!(
+            "\n\nevery peer holds every shard: to spread them, pass --nodes {}",
+            2 * nodes
+        );
+    }
+    hints
 }

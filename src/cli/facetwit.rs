@@ -97,7 +97,15 @@ async fn start(args: &FaceTwitArgs) -> Result<Cluster, Exit> {
         allow_faults: args.allow_faults,
         ..Settings::default()
     };
-    node::start(&settings).await.map(Cluster::of)
+    let node = node::start(&settings).await?;
+    if let Some(layout) = node.layout() {
+        node.close().await;
+        return Err(Exit::Usage.because(format!(
+            "the data directory belongs to a partitioned cluster ({layout}), and FaceTwit needs \
+             every peer to hold every key: pass another --data, or run `quorumor node` with this one"
+        )));
+    }
+    Ok(Cluster::of(node))
 }
 
 async fn serve(args: &FaceTwitArgs, cluster: &Cluster, shutdown: Shutdown) -> Result<Exit, Exit> {

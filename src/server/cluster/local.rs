@@ -16,7 +16,7 @@ use crate::protocol::config::{INTERVAL_DEFAULT, Strategy, VOTERS_DEFAULT};
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::Mode;
 use crate::protocol::profile::Profile;
-use crate::server::{Node, NodeConfig, StartError, StartOptions};
+use crate::server::{Layout, Node, NodeConfig, StartError, StartOptions};
 
 /// Options for [`Cluster::start_local`]. Begin with the default and set fields.
 #[derive(Clone, Debug)]
@@ -36,6 +36,9 @@ pub struct LocalOptions {
     pub strategy: Strategy,
     /// The time between rounds.
     pub interval: Duration,
+    /// Partitions the keys; `None`: every node holds everything. The shards open about a second after
+    /// the start, and only if there are at least as many `names` as replicas.
+    pub layout: Option<Layout>,
 }
 
 impl Default for LocalOptions {
@@ -48,6 +51,7 @@ impl Default for LocalOptions {
             clock: Clock::default(),
             strategy: Strategy::default(),
             interval: INTERVAL_DEFAULT,
+            layout: None,
         }
     }
 }
@@ -63,8 +67,12 @@ impl Cluster {
         let mut nodes: Vec<Node> = Vec::new();
         for name in &options.names {
             let config = node_config(&options, name, &secret, &nodes)?;
-            let start =
-                StartOptions { clock: options.clock, allow_faults: true, ..Default::default() };
+            let start = StartOptions {
+                clock: options.clock,
+                layout: options.layout,
+                allow_faults: true,
+                ..Default::default()
+            };
             let node = Node::start_with(config, start).await?;
             for emulation in nodes.iter().filter_map(|it| it.config().emulation.as_ref()) {
                 emulation.place(node.address(), nodes.len());
