@@ -2,6 +2,8 @@
 
 mod common;
 
+#[path = "shards/dashboard.rs"]
+mod dashboard;
 #[path = "shards/fleet.rs"]
 mod fleet;
 #[path = "shards/status.rs"]

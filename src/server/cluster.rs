@@ -20,7 +20,9 @@ use serde::{Deserialize, Serialize};
 use super::members::MemberState;
 use super::node::Node;
 use super::rpc::{Request, Response};
-use crate::protocol::id::NodeId;
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::cluster::table::Stored;
+use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::{Answer, Operation};
 use crate::protocol::stamp::{Dot, Stamp};
 
@@ -28,7 +30,7 @@ pub(crate) use command::{Command, CommandResult, Done, serve};
 pub use inspect::{Inspection, Version};
 pub use links::Link;
 pub use local::LocalOptions;
-pub(crate) use snapshot::Snapshot;
+pub(crate) use snapshot::{ReplicaSnapshot, Snapshot};
 
 /// The members of a cluster. Clones are handles to the same one.
 #[derive(Clone, Debug)]
@@ -176,8 +178,35 @@ impl Cluster {
     }
 
     /// Whether `peer` holds a write and all earlier ones of its origin, or gets them `within` this time.
-    pub(crate) async fn holds(&self, peer: NodeId, dot: Dot, within: Duration) -> bool {
-        matches!(self.call(peer, Command::Hold(dot, within)).await, Ok(Done::Holds(true)))
+    /// A partitioned cluster needs the write's `shard`.
+    pub(crate) async fn holds(
+        &self,
+        peer: NodeId,
+        shard: Option<ShardId>,
+        dot: Dot,
+        within: Duration,
+    ) -> bool {
+        matches!(self.call_at(peer, shard, Command::Hold(dot, within)).await, Ok(Done::Holds(true)))
+    }
+
+    /// How the cluster is partitioned, if it is.
+    pub(crate) fn layout(&self) -> Option<Layout> {
+        self.nodes().first()?.layout()
+    }
+
+    /// The latest placement table that a node in this process has, if the cluster is partitioned.
+    pub(crate) fn placement(&self) -> Option<Arc<Stored>> {
+        self.nodes().iter().filter_map(Node::placement).max_by_key(|stored| stored.table.version)
+    }
+
+    /// The shard of `key`, if the cluster is partitioned, and the members that serve the key.
+    pub(crate) fn holders(&self, key: &[u8]) -> (Option<ShardId>, Vec<Peer>) {
+        let (shard, mut peers) = (self.layout().map(|layout| layout.shard_of(key)), self.peers());
+        if let Some((shard, stored)) = shard.zip(self.placement()) {
+            let serving = || stored.table.placement(shard).into_iter().flat_map(|it| it.serving());
+            peers.retain(|peer| serving().any(|node| node == peer.id));
+        }
+        (shard, peers)
     }
 
     /// Closes the nodes in this process.
@@ -198,16 +227,32 @@ impl Cluster {
     }
 
     async fn call(&self, peer: NodeId, command: Command) -> CommandResult {
+        self.call_at(peer, None, command).await
+    }
+
+    /// Sends a command to a member's replica of `shard`, or else to the whole member.
+    async fn call_at(
+        &self,
+        peer: NodeId,
+        shard: Option<ShardId>,
+        command: Command,
+    ) -> CommandResult {
         let Some(observer) = self.observer() else {
             let node = self.local_node(peer)?;
             if node.is_offline() && command.needs_running() {
                 return Err(PeerError::Stopped);
             }
-            return serve(node, command).await;
+            return match shard {
+                Some(shard) => node.call_shard(peer, shard, command).await,
+                None => serve(node, command).await,
+            };
         };
         // The link stays up for a while after a cut, and a request would wait for its time limit.
         if observer.link_faults().iter().any(|(other, fault)| *other == peer && fault.cut) {
             return Err(PeerError::Unreachable);
+        }
+        if let Some(shard) = shard {
+            return observer.call_shard(peer, shard, command).await;
         }
         match observer.call_all(vec![(peer, Request::Cluster(command))]).await.each.pop() {
             Some(Some((Response::Cluster(result), _))) => result,
@@ -217,11 +262,21 @@ impl Cluster {
 
     /// Sends a command to all members concurrently.
     async fn call_each(&self, command: Command) -> Vec<(Peer, CommandResult)> {
+        self.call_these(self.peers(), None, command).await
+    }
+
+    /// Like [`Self::call_at`] for several members, concurrently.
+    async fn call_these(
+        &self,
+        peers: Vec<Peer>,
+        shard: Option<ShardId>,
+        command: Command,
+    ) -> Vec<(Peer, CommandResult)> {
         let spawn = |peer: Peer| {
             let (cluster, command, id) = (self.clone(), command.clone(), peer.id);
-            (peer, task::spawn(async move { cluster.call(id, command).await }))
+            (peer, task::spawn(async move { cluster.call_at(id, shard, command).await }))
         };
-        let calls: Vec<_> = self.peers().into_iter().map(spawn).collect();
+        let calls: Vec<_> = peers.into_iter().map(spawn).collect();
         let mut results = Vec::new();
         for (peer, call) in calls {
             results.push((peer, call.await));

@@ -370,3 +370,52 @@ test("colours stay calm under steady writes and never show a false agreement", a
   expect(frames.filter(({ agrees, shown }) => !agrees && new Set(shown).size === 1)).toEqual([]);
   expect(frames.at(-1).shown).toBe("000");
 });
+
+test("a partitioned cluster shows its shard map, and compares the replicas of each shard", async ({ page, quorumor }) => {
+  const dev = await quorumor.start(["dev", "--nodes", "4", "--shards", "4", "--replicas", "2"]);
+  const [, shard] = await dev.printed(/`note` is in shard (\d)/);
+  const dashboard = await Dashboard.open(page, dev.url, "All 4 shards agree");
+  const map = page.getByRole("grid");
+  const cells = (name) => map.getByRole("gridcell", { name });
+  for (const peer of [1, 2, 3, 4]) await expect(cells(new RegExp(`^dev${peer}, .*: serving$`))).toHaveCount(2);
+  await expect(cells(/: \w/)).toHaveText(Array(8).fill("●"));
+  const labels = await cells(`shard ${shard}:`).evaluateAll((all) => all.map((cell) => cell.ariaLabel));
+  const [first, second] = labels.map((label) => label.split(",")[0]);
+  const other = ["dev1", "dev2", "dev3"].find((name) => name !== first && name !== second);
+
+  await dashboard.write(other, "note", "routed");
+  await expect(dashboard.spread).toContainText(`From ${other} to all 2 replicas of shard ${shard}`);
+  await expect(page.locator("#p99")).toHaveText(/\d m?s$/);
+  await expect(page.locator("#verdict-detail")).toHaveText("1 key, 2 replicas per shard");
+  await expect(dashboard.verdict).toHaveText("All 4 shards agree");
+
+  await dashboard.act(dashboard.peer(first), "Cut off");
+  await dashboard.write(first, "note", "left");
+  await dashboard.write(second, "note", "right");
+  await expect(dashboard.verdict).toHaveText("1 of 4 shards differs");
+  await expect(cells(/behind/)).toHaveText(["≠", "≠"]);
+  await expect(dashboard.peer(other)).toHaveText(/^=/);
+  await expect(await dashboard.inspect("note")).toHaveText([new RegExp(`^${first}left`), new RegExp(`^${second}right`)]);
+  await expect(dashboard.panel("Inspect").getByRole("status")).toContainText(`shard ${shard}, held by ${first}, ${second}`);
+
+  await page.getByLabel("Only shards that need attention").check();
+  await expect(map.getByRole("columnheader")).toHaveText(["Shard", shard]);
+  await page.getByLabel("Only shards that need attention").uncheck();
+  for (const key of ["Tab", "End", "ArrowDown", "ArrowLeft"]) await page.keyboard.press(key);
+  await expect(page.locator("#shard-detail")).toContainText("Shard 2: slots 8192–12287");
+
+  await dashboard.button("Heal all links").click();
+  await expect(dashboard.verdict).toHaveText("All 4 shards agree");
+  await expect(dashboard.panel("Conflicts").getByRole("listitem")).toContainText("note");
+
+  await dashboard.act(dashboard.peer(first), "Stop");
+  await expect(dashboard.alerts).toContainText(new RegExp(`Under-replicated.*Start or reconnect ${first}`));
+  await dashboard.act(dashboard.peer(second), "Stop");
+  await expect(dashboard.alerts).toContainText(new RegExp(`No live replica of shards? [\\d, ]*${shard}`));
+  await expect(cells(`shard ${shard}: down`)).toHaveText(["×", "×"]);
+  for (const peer of [first, second]) await dashboard.act(dashboard.peer(peer), "Start");
+  await expect(dashboard.verdict).toHaveText("All 4 shards agree");
+
+  await page.setViewportSize({ width: 360, height: 740 });
+  await dashboard.expectNoOverflow();
+});

@@ -62,14 +62,15 @@ pub(crate) struct Conflict {
 
 impl Cluster {
     /// What each member holds for `key`, or for one `field` or member of it, in the order of
-    /// [`Cluster::peers`].
+    /// [`Cluster::peers`]. A partitioned cluster lists only the members that serve the key's shard.
     pub async fn inspect(
         &self,
         key: &[u8],
         field: Option<&[u8]>,
     ) -> Vec<(NodeId, Result<Inspection, PeerError>)> {
         let command = Command::Inspect(ByteBuf::from(key), field.map(ByteBuf::from));
-        let results = self.call_each(command).await.into_iter();
+        let (shard, holders) = self.holders(key);
+        let results = self.call_these(holders, shard, command).await.into_iter();
         results
             .map(|(peer, result)| match result {
                 Ok(Done::Inspected(inspection)) => (peer.id, Ok(inspection)),
@@ -120,8 +121,18 @@ impl Version {
     }
 }
 
-/// The latest conflicts at `node`.
+/// The latest conflicts in the data replicas of `node`.
 pub(super) fn conflicts(node: &Node) -> Vec<Conflict> {
+    let mut latest = Vec::new();
+    for replica in node.data_replicas() {
+        latest.extend(replica_conflicts(&replica));
+        latest.sort_by_key(|conflict| conflict.age);
+        latest.truncate(CONFLICTS_MAX);
+    }
+    latest
+}
+
+fn replica_conflicts(node: &Node) -> Vec<Conflict> {
     let (now, entered) = (node.now(), node.enter());
     let shard = entered.shard();
     let latest = shard.latest_conflicts().take(CONFLICTS_MAX).map(|(at, conflict)| Conflict {

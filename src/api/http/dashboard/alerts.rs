@@ -15,14 +15,14 @@ use crate::server::cluster::Snapshot;
 /// expired keys at slightly different times.
 const DIVERGENCE_TIME: Duration = Duration::from_secs(3);
 
-/// The most members that an alert names.
+/// The most members or shards that an alert names.
 const NAMES_MAX: usize = 5;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Alert {
-    kind: &'static str,
-    text: String,
-    remedy: String,
+    pub(super) kind: &'static str,
+    pub(super) text: String,
+    pub(super) remedy: String,
 }
 
 /// Tracks members that hold the same writes but different data.
@@ -35,10 +35,10 @@ impl Divergence {
     /// The members that have diverged for [`DIVERGENCE_TIME`].
     pub(super) fn update(&mut self, all: &[Observed], now: Duration) -> BTreeSet<NodeId> {
         let mut by_digest = BTreeMap::<_, Vec<_>>::new();
-        for (id, (digest, fingerprint)) in
-            all.iter().filter_map(|it| Some((it.peer.id, it.live()?.summary)))
-        {
-            by_digest.entry(digest).or_default().push((id, fingerprint));
+        for (id, snapshot) in all.iter().filter_map(|it| Some((it.peer.id, it.live()?))) {
+            for (shard, (digest, fingerprint)) in snapshot.summaries() {
+                by_digest.entry((shard, digest)).or_default().push((id, fingerprint));
+            }
         }
         by_digest.retain(|_, group| group.windows(2).any(|pair| pair[0].1 != pair[1].1));
         self.since = (!by_digest.is_empty()).then(|| self.since.unwrap_or(now));
@@ -52,7 +52,7 @@ pub(super) fn of(all: &[Observed], is_local: bool, diverged: BTreeSet<NodeId>) -
     let live = || all.iter().filter_map(Observed::live);
     let at =
         |is_meant: &dyn Fn(&Snapshot) -> bool| names(all, |it| it.live().is_some_and(is_meant));
-    let start = if is_local { "Start the stopped peers" } else { "Start the peers that are down" };
+    let start = start_peers(is_local);
     let mut alerts = Vec::new();
     let mut add = |kind, text: String, remedy: String| alerts.push(Alert { kind, text, remedy });
 
@@ -107,6 +107,11 @@ pub(super) fn of(all: &[Observed], is_local: bool, diverged: BTreeSet<NodeId>) -
     alerts
 }
 
+/// The remedy for peers that are down.
+pub(super) fn start_peers(is_local: bool) -> &'static str {
+    if is_local { "Start the stopped peers" } else { "Start the peers that are down" }
+}
+
 /// The members that are up but outside the largest group that working links connect.
 fn partitioned(all: &[Observed]) -> Option<String> {
     let mut rest: BTreeMap<_, _> =
@@ -132,9 +137,12 @@ fn partitioned(all: &[Observed]) -> Option<String> {
 }
 
 /// The names of the members that match, if there are any.
-fn names(all: &[Observed], is_meant: impl Fn(&Observed) -> bool) -> Option<String> {
-    let names: Vec<_> =
-        all.iter().filter(|it| is_meant(it)).map(|it| it.peer.name.as_str()).collect();
+pub(super) fn names(all: &[Observed], is_meant: impl Fn(&Observed) -> bool) -> Option<String> {
+    listed(&all.iter().filter(|it| is_meant(it)).map(|it| it.peer.name.clone()).collect::<Vec<_>>())
+}
+
+/// The first names and the number of the others; `None` if there are none.
+pub(super) fn listed(names: &[String]) -> Option<String> {
     match names.split_at_checked(NAMES_MAX) {
         _ if names.is_empty() => None,
         Some((shown, rest)) if !rest.is_empty() => {

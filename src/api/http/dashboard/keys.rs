@@ -14,8 +14,8 @@ use super::Dashboard;
 use crate::api::http::action::{self, ActionResult, Failure, millis};
 use crate::api::http::answer::{Body, json};
 use crate::lock::Mutex;
-use crate::protocol::id::NodeId;
-use crate::protocol::operation::{Expiry, Operation, Text, When};
+use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::operation::{Answer, Expiry, Operation, Text, When};
 use crate::protocol::stamp::Dot;
 use crate::server::{Cluster, Version};
 
@@ -34,6 +34,9 @@ pub(super) struct Spreads(Mutex<Option<Spread>>);
 struct Spread {
     id: u64,
     from: NodeId,
+    shard: Option<ShardId>,
+    /// The members that the write should reach.
+    holders: Vec<NodeId>,
     issued: Instant,
     arrived: BTreeMap<NodeId, Duration>,
 }
@@ -42,6 +45,8 @@ struct Spread {
 pub(super) struct SpreadView {
     id: u64,
     from: String,
+    shard: Option<u16>,
+    holders: Vec<String>,
     elapsed_ms: f64,
     arrived_ms: BTreeMap<String, f64>,
 }
@@ -51,6 +56,8 @@ impl Spreads {
         self.0.lock().as_ref().map(|spread| SpreadView {
             id: spread.id,
             from: spread.from.to_string(),
+            shard: spread.shard.map(|shard| shard.0),
+            holders: spread.holders.iter().map(NodeId::to_string).collect(),
             elapsed_ms: millis(spread.issued.elapsed()),
             arrived_ms: spread
                 .arrived
@@ -61,23 +68,41 @@ impl Spreads {
     }
 
     /// Follows a write that `from` has just acknowledged, in place of the previous one. Returns its id.
-    fn begin(self: &Arc<Self>, cluster: &Cluster, from: NodeId, issued: Instant, dot: Dot) -> u64 {
+    fn begin(
+        self: &Arc<Self>,
+        cluster: &Cluster,
+        from: NodeId,
+        issued: Instant,
+        key: &[u8],
+        dot: Dot,
+    ) -> u64 {
+        let (shard, holders) = cluster.holders(key);
+        let holders: Vec<_> = holders.iter().map(|peer| peer.id).collect();
+        // A partitioned node may have passed the write on to another replica.
+        let known = shard.is_none().then_some(from);
         let id = {
             let mut current = self.0.lock();
             let id = current.as_ref().map_or(1, |previous| previous.id + 1);
-            *current =
-                Some(Spread { id, from, issued, arrived: [(from, issued.elapsed())].into() });
+            let arrived = known.map(|peer| (peer, issued.elapsed())).into_iter().collect();
+            *current = Some(Spread { id, from, shard, holders: holders.clone(), issued, arrived });
             id
         };
-        for peer in cluster.peers().into_iter().filter(|peer| peer.id != from) {
-            task::spawn(Self::follow(Arc::downgrade(self), id, cluster.clone(), peer.id, dot));
+        for peer in holders.into_iter().filter(|peer| Some(*peer) != known) {
+            task::spawn(Self::follow(Arc::downgrade(self), id, cluster.clone(), peer, shard, dot));
         }
         id
     }
 
-    async fn follow(this: Weak<Self>, id: u64, cluster: Cluster, peer: NodeId, dot: Dot) {
+    async fn follow(
+        this: Weak<Self>,
+        id: u64,
+        cluster: Cluster,
+        peer: NodeId,
+        shard: Option<ShardId>,
+        dot: Dot,
+    ) {
         loop {
-            let holds = cluster.holds(peer, dot, HOLD_TIME).await;
+            let holds = cluster.holds(peer, shard, dot, HOLD_TIME).await;
             {
                 let Some(this) = this.upgrade() else { return };
                 let mut current = this.0.lock();
@@ -102,18 +127,27 @@ pub(super) async fn write(dashboard: &Dashboard, body: Incoming) -> ActionResult
         value: String,
     }
     let Write { peer, key, value } = action::read(body).await?;
-    let (cluster, key, value) = (&dashboard.cluster, key.as_str().into(), value.as_str().into());
-    let set = Text::Set { key, value, expiry: Expiry::None, when: When::Always, get: false };
+    let (cluster, value) = (&dashboard.cluster, value.as_str().into());
+    let set = Text::Set {
+        key: key.as_str().into(),
+        value,
+        expiry: Expiry::None,
+        when: When::Always,
+        get: false,
+    };
     let (peer, issued) = (cluster.find(&peer)?.id, Instant::now());
     let outcome = cluster.execute_at(peer, &Operation::Text(set)).await?;
     let acknowledged = millis(issued.elapsed());
+    if let Answer::Misread(error) = &outcome.answer {
+        return Err(Failure::new(StatusCode::SERVICE_UNAVAILABLE, String::from_utf8_lossy(error)));
+    }
     let Some((stamp, dot)) = outcome.written else {
         return Err(Failure::new(
             StatusCode::CONFLICT,
             "the write was applied but cannot be followed",
         ));
     };
-    let spread = dashboard.spreads.begin(cluster, peer, issued, dot);
+    let spread = dashboard.spreads.begin(cluster, peer, issued, key.as_bytes(), dot);
     let body =
         json!({ "spread": spread, "stamp": stamp.to_string(), "acknowledged_ms": acknowledged });
     Ok(json(StatusCode::OK, &body))
@@ -140,7 +174,8 @@ pub(super) async fn inspect(cluster: &Cluster, body: Incoming) -> ActionResult {
             "losers": found.iter().flat_map(|it| &it.losers).map(version).collect::<Value>(),
         })
     });
-    Ok(json(StatusCode::OK, &json!({ "peers": rows.collect::<Value>() })))
+    let shard = cluster.layout().map(|layout| layout.shard_of(key.as_bytes()).0);
+    Ok(json(StatusCode::OK, &json!({ "shard": shard, "peers": rows.collect::<Value>() })))
 }
 
 pub(super) async fn conflicts(cluster: &Cluster) -> Response<Body> {

@@ -1,14 +1,17 @@
 //! The dashboard: a page in `assets/`, a stream of views, and the actions behind its controls.
 //!
 //! `watch` polls the members while somebody is looking, `view` and `alerts` turn their snapshots into
-//! what the page draws, and `events` streams that. A view holds no keys or values, so it is open like
-//! `/status`; `keys` has the routes that do. The JSON here is private to the page of the same build.
+//! what the page draws (`shards` and `shard_alerts` for a partitioned cluster), and `events` streams
+//! that. A view holds no keys or values, so it is open like `/status`; `keys` has the routes that do.
+//! The JSON here is private to the page of the same build.
 
 mod alerts;
 mod assets;
 mod comparison;
 mod events;
 mod keys;
+mod shard_alerts;
+mod shards;
 mod view;
 mod watch;
 

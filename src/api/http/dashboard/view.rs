@@ -10,6 +10,8 @@ use super::Dashboard;
 use super::alerts::{self, Alert, Divergence};
 use super::comparison::ComparisonView;
 use super::keys::SpreadView;
+use super::shard_alerts;
+use super::shards::ShardMap;
 use crate::api::http::action::millis;
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::Mode;
@@ -34,13 +36,15 @@ pub(super) struct View {
     /// `process` if all members are observed directly, `links` if through the observer.
     scope: &'static str,
     at_ms: f64,
-    mode: Mode,
+    /// `eventual`, `strong`, or `mixed` while the shards of a partitioned cluster switch.
+    mode: String,
     epoch: u32,
     switching: bool,
     primary: Option<String>,
     can: Abilities,
     peers: Vec<PeerView>,
     links: Vec<LinkView>,
+    shards: Option<ShardMap>,
     convergence: Option<Percentiles>,
     conflicts: u64,
     alerts: Vec<Alert>,
@@ -135,12 +139,21 @@ impl View {
         let best = best.unwrap_or(&unknown);
         let uptime = node.uptime();
         let diverged = divergence.update(&all, uptime);
-        Self {
+        let shards = cluster.layout().zip(cluster.placement());
+        let shards = shards.map(|(layout, stored)| {
+            let mut map = ShardMap::of(layout, &stored.table, &all, &diverged);
+            // The table learns of `--consistency` only when the cluster forms.
+            if stored.table.shards.is_empty() && node.config().consistency == Mode::Strong {
+                map.mode = Some(Mode::Strong);
+            }
+            map
+        });
+        let view = Self {
             cluster: node.config().cluster.clone(),
             observer: node.id().to_string(),
             scope: if cluster.is_local() { "process" } else { "links" },
             at_ms: millis(uptime),
-            mode: best.mode,
+            mode: best.mode.to_string(),
             epoch: best.epoch,
             switching: live().any(|it| it.switching),
             primary: best.primary.filter(|_| best.mode == Mode::Strong).map(|id| id.to_string()),
@@ -151,12 +164,29 @@ impl View {
             },
             peers: peers(&all, best, &diverged),
             links: links(&all, &faults),
+            shards: None,
             convergence: Percentiles::of(live().flat_map(|it| &it.convergence).copied().collect()),
             conflicts: all.iter().filter_map(|it| it.last.as_ref()).map(|it| it.conflicts).sum(),
             alerts: alerts::of(&all, cluster.is_local(), diverged),
             spread: dashboard.spreads.view(),
             comparison: dashboard.comparison.view(),
+        };
+        match shards {
+            Some(shards) => view.partitioned(shards, &all, cluster.is_local()),
+            None => view,
         }
+    }
+
+    /// Replaces what compares whole peers with what compares the replicas of each shard.
+    fn partitioned(mut self, shards: ShardMap, all: &[Observed], is_local: bool) -> Self {
+        self.mode = shards.mode.map_or("mixed".to_owned(), |mode| mode.to_string());
+        self.switching = shards.mode.is_none();
+        for (view, Observed { peer, last, .. }) in self.peers.iter_mut().zip(all) {
+            view.digest = None;
+            view.lag = last.as_ref().map(|_| shards.lag(peer.id));
+        }
+        self.alerts.splice(..0, shard_alerts::of(&shards, all, is_local));
+        Self { shards: Some(shards), ..self }
     }
 }
 

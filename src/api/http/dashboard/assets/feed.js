@@ -5,7 +5,7 @@
  * @property {string} id
  * @property {string} name
  * @property {"up" | "unreachable" | "stopped"} state
- * @property {string | null} digest The last known digest if the peer is not up.
+ * @property {string | null} digest The last known digest if the peer is not up. Null with shards.
  * @property {number | null} seen_ms_ago
  * @property {number} keys
  * @property {number | null} lag Writes that other peers hold and this one lacks.
@@ -21,21 +21,53 @@
  * @property {number} latency_ms
  * @property {number} loss From 0 to 1.
  *
+ * @typedef {object} Replica
+ * @property {string} peer
+ * @property {"serving" | "joining" | "leaving" | "down"} state
+ * @property {boolean} primary
+ * @property {boolean} differs Whether it lacks what a live replica of its shard holds.
+ * @property {number} lag
+ * @property {number | null} copied_percent
+ *
+ * @typedef {object} Shard
+ * @property {number} id
+ * @property {[number, number]} slots The first and the last.
+ * @property {"forming" | "unavailable" | "no-quorum" | "under-replicated" | "healthy"} health
+ * @property {boolean} moving
+ * @property {boolean} settled Whether it has reached the target mode.
+ * @property {number | null} keys
+ * @property {"eventual" | "strong" | null} mode
+ * @property {Replica[]} replicas
+ *
+ * @typedef {object} Shards
+ * @property {number} copies How many replicas each shard should have.
+ * @property {"eventual" | "strong"} target_mode
+ * @property {Shard[]} list
+ *
+ * @typedef {object} Spread
+ * @property {number} id
+ * @property {string} from
+ * @property {number | null} shard
+ * @property {string[]} holders The peers that held the key when it was written.
+ * @property {number} elapsed_ms
+ * @property {Record<string, number>} arrived_ms
+ *
  * @typedef {object} View
  * @property {string} cluster
  * @property {string} observer
  * @property {"process" | "links"} scope Whether peers are observed directly or over the network.
  * @property {number} at_ms The observer's monotonic clock.
- * @property {"eventual" | "strong"} mode
+ * @property {"eventual" | "strong" | "mixed"} mode
  * @property {boolean} switching
  * @property {string | null} primary
  * @property {{faults: boolean, stop: boolean, compare: boolean}} can
  * @property {Peer[]} peers
  * @property {Link[]} links
+ * @property {Shards | null} shards Null unless the cluster is partitioned.
  * @property {{count: number, p50_ms: number, p90_ms: number, p99_ms: number} | null} convergence
  * @property {number} conflicts
  * @property {{kind: string, text: string, remedy: string}[]} alerts
- * @property {{id: number, from: string, elapsed_ms: number, arrived_ms: Record<string, number>} | null} spread
+ * @property {Spread | null} spread
  * @property {{state: "idle" | "running" | "done" | "failed", text: string, has_report: boolean}} comparison
  */
 

@@ -5,22 +5,24 @@ import { nameOf } from "./feed.js";
 import { age, duration, plural } from "./format.js";
 import { colour, letter } from "./versions.js";
 
+/** @import { Agreement } from "./agreement.js" */
 /** @import { Content } from "./dom.js" */
-/** @import { View } from "./feed.js" */
+/** @import { Peer, Shards, View } from "./feed.js" */
 /** @import { Versions } from "./versions.js" */
 
 /** More versions than this are counted but not listed. */
 const LISTED_VERSIONS_MAX = 4;
 
-/** @param {View} view @param {Versions} versions */
-export function showHeadline(view, versions) {
+/** @param {View} view @param {Versions} versions @param {Agreement} agreement */
+export function showHeadline(view, versions, agreement) {
   const observer = isolated(nameOf(view, view.observer));
   const scope =
     view.scope === "process"
       ? ["all peers, seen even across cuts"]
       : ["as ", observer, " sees it over its links"];
   fill(byId("scope"), "Cluster ", isolated(view.cluster), " · ", ...scope);
-  showVerdict(view, versions);
+  if (view.shards) showShardVerdict(view.peers, view.shards, agreement);
+  else showVerdict(view, versions);
 
   for (const name of /** @type {const} */ (["p50", "p90", "p99"])) {
     fill(byId(name), view.convergence ? duration(view.convergence[`${name}_ms`]) : "–");
@@ -54,11 +56,7 @@ function showVerdict({ peers }, { slots, busy }) {
     }
   }
   const missing = peers.filter((peer) => !slots.has(peer.id));
-  for (const state of ["stopped", "unreachable", "up"]) {
-    const those = missing.filter((peer) => peer.state === state);
-    const who = those.length === 1 ? [isolated(those[0].name), " is "] : [`${those.length} peers are `];
-    if (those.length > 0) detail.push(html("span", "", ...who, state === "up" ? "yet to report" : state));
-  }
+  detail.push(...absences(missing));
   if (busy) detail.push(html("span", "", "writes in flight"));
 
   if (distinct.length > 1) say("differ", `${distinct.length} versions of the data`, detail);
@@ -69,6 +67,38 @@ function showVerdict({ peers }, { slots, busy }) {
     const keys = `${plural(peers[0].keys, "key")}, the same at every peer`;
     say("agree", peers.length === 2 ? "Both agree" : `All ${peers.length} agree`, busy ? detail : [keys]);
   }
+}
+
+/** @param {Peer[]} peers @param {Shards} shards @param {Agreement} agreement */
+function showShardVerdict(peers, { list, copies }, { slots, differing }) {
+  const count = (/** @type {string[]} */ ...healths) => list.filter((it) => healths.includes(it.health)).length;
+  const [forming, unavailable] = [count("forming"), count("unavailable", "no-quorum")];
+  const moving = list.filter((shard) => shard.moving).length;
+  const missing = peers.filter((peer) => !slots.has(peer.id));
+  const total = plural(list.length, "shard");
+
+  const detail = absences(missing);
+  if (forming === 0 && missing.length === 0) {
+    const keys = plural(list.reduce((sum, shard) => sum + (shard.keys ?? 0), 0), "key");
+    detail.push(html("span", "", `${keys}, ${plural(copies, "replica")} per shard`));
+  }
+  if (moving > 0) detail.push(html("span", "", `${plural(moving, "shard")} moving`));
+
+  if (forming > 0) say("partial", `${list.length - forming} of ${total} open`, detail);
+  else if (unavailable > 0) say("differ", `${unavailable} of ${total} down`, detail);
+  else if (differing > 0) say("differ", `${differing} of ${total} ${differing === 1 ? "differs" : "differ"}`, detail);
+  else if (missing.length > 0) say("partial", `${slots.size} of ${peers.length} peers in view`, detail);
+  else if (list.length === 1) say("agree", copies === 1 ? "1 shard, 1 replica" : "All replicas agree", detail);
+  else say("agree", `All ${total} ${copies === 1 ? "are up" : "agree"}`, detail);
+}
+
+/** Says why these peers are not compared. @param {Peer[]} missing */
+function absences(missing) {
+  return ["stopped", "unreachable", "up"].flatMap((state) => {
+    const those = missing.filter((peer) => peer.state === state);
+    const who = those.length === 1 ? [isolated(those[0].name), " is "] : [`${those.length} peers are `];
+    return those.length > 0 ? [html("span", "", ...who, state === "up" ? "yet to report" : state)] : [];
+  });
 }
 
 /** @param {string} state @param {string} verdict @param {Content[]} detail */

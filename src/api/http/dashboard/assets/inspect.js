@@ -37,8 +37,8 @@ export class InspectPanel {
   /** @param {string} key */
   async #inspect(key) {
     const succeeded = await this.#result.run(async () => {
-      /** @type {{peers: Inspection[]}} */
-      const { peers } = await post("/dashboard/inspect", { key });
+      /** @type {{shard: number | null, peers: Inspection[]}} */
+      const { shard, peers } = await post("/dashboard/inspect", { key });
       peers.sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
       /** @type {Map<string, Inspection[]>} */
       const answers = new Map();
@@ -52,7 +52,9 @@ export class InspectPanel {
       const distinct = [...answers.values()].filter(([first]) => !first.error).length;
       const silent = peers.filter((peer) => peer.error).length;
       const rest = silent > 0 ? `, none from ${plural(silent, "peer")}` : "";
-      return [html("code", "", key), ` at ${time}: ${plural(distinct, "distinct answer")}${rest}`];
+      const holders = peers.length > 0 ? names(peers) : ["no peer"];
+      const place = shard === null ? [] : [` (shard ${shard}, held by `, ...holders, ")"];
+      return [html("code", "", key), ...place, ` at ${time}: ${plural(distinct, "distinct answer")}${rest}`];
     });
     if (!succeeded) fill(byId("inspection"));
   }
@@ -71,10 +73,14 @@ export function versionLines(winner, losers) {
 }
 
 /** @param {Inspection[]} peers */
+function names(peers) {
+  return peers.flatMap((peer) => [", ", isolated(peer.name)]).slice(1);
+}
+
+/** @param {Inspection[]} peers */
 function entry(peers) {
   const { error, kind, preview, truncated, winner } = peers[0];
-  const names = peers.flatMap((peer) => [", ", isolated(peer.name)]).slice(1);
-  const item = html("li", "", html("h3", "", ...names));
+  const item = html("li", "", html("h3", "", ...names(peers)));
   if (error) item.append(html("p", "failed", ...sentence(error)));
   else if (kind === "none") item.append(html("p", "hint", "No such key"));
   else {

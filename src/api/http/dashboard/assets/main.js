@@ -1,5 +1,6 @@
 // The dashboard's entry point: passes each view from the node to the ring and the panels.
 
+import { Agreement } from "./agreement.js";
 import { ComparePanel } from "./compare.js";
 import { ConflictsPanel } from "./conflicts.js";
 import { byId } from "./dom.js";
@@ -13,6 +14,7 @@ import { LinkLines } from "./links.js";
 import { Menu } from "./menu.js";
 import { ModePanel } from "./mode.js";
 import { PeerDiscs } from "./peers.js";
+import { ShardMap } from "./shards.js";
 import { Versions } from "./versions.js";
 import { WritePanel } from "./write.js";
 
@@ -25,6 +27,8 @@ const panels = [new ModePanel(), write, faults, new LagPanel(), conflicts, new C
 
 const ring = byId("ring");
 const versions = new Versions();
+const agreement = new Agreement();
+const shardMap = new ShardMap(agreement);
 const discs = new PeerDiscs((a, anchor) => menu.open({ a }, anchor));
 const lines = new LinkLines((a, b, anchor) => menu.open({ a, b }, anchor));
 
@@ -34,7 +38,7 @@ let latest = null;
 function drawRing() {
   if (!latest) return;
   const layout = layOut(latest.peers.length, ring.clientWidth, ring.clientHeight);
-  discs.show(latest, versions.slots, layout);
+  discs.show(latest, (latest.shards ? agreement : versions).slots, layout);
   lines.show(latest, layout);
 }
 
@@ -44,7 +48,10 @@ follow(
     const now = performance.now();
     latest = view;
     versions.update(view, now);
-    showHeadline(view, versions);
+    agreement.update(view, now);
+    document.body.classList.toggle("partitioned", view.shards !== null);
+    showHeadline(view, versions, agreement);
+    shardMap.show(view);
     drawRing();
     for (const panel of panels) panel.show(view, now);
   },

@@ -4,7 +4,7 @@ import { ResultLine, post } from "./api.js";
 import { byId, fill, isolated, setAttributes } from "./dom.js";
 import { plural } from "./format.js";
 
-/** @import { View } from "./feed.js" */
+/** @import { Shards, View } from "./feed.js" */
 
 const MODES = ["eventual", "strong"];
 
@@ -24,8 +24,17 @@ export class ModePanel {
   }
 }
 
+/** @param {View["mode"]} mode @param {Shards} shards */
+function shardDetail(mode, { list, target_mode }) {
+  if (mode === "eventual") return "Every replica accepts writes and gossips them.";
+  if (mode === "strong") return "Each shard has its own primary. A write needs a majority of that shard's voters.";
+  const settled = list.filter((shard) => shard.settled).length;
+  return `Mixed: ${settled} of ${plural(list.length, "shard")} switched to ${target_mode} mode.`;
+}
+
 /** @param {View} view */
 function detail(view) {
+  if (view.shards) return [shardDetail(view.mode, view.shards)];
   if (view.switching) return ["Switching…"];
   if (view.mode === "eventual") return ["Every peer accepts writes and gossips them."];
   const voters = view.peers.filter((peer) => peer.voter).length;

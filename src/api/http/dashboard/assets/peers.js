@@ -1,5 +1,6 @@
 // The peers of the ring. Each is a button with its version's colour and letter.
 
+import { MARKS } from "./agreement.js";
 import { KeyedList, byId, fill, html, rovingFocus, setAttributes } from "./dom.js";
 import { plural } from "./format.js";
 import { colour, letter } from "./versions.js";
@@ -37,7 +38,8 @@ export class PeerDiscs {
     this.#list.sync(view.peers.map((peer) => peer.id)).forEach((row, at) => {
       const peer = view.peers[at];
       const slot = slots.get(peer.id);
-      const version = slot === undefined ? [] : [`version ${letter(slot)}`];
+      const mark = slot === undefined ? null : markOf(view, slot);
+      const version = mark ? [mark.text] : [];
       const role = roleOf(view, peer);
       const notes = peer.state === "up" ? [role, peer.lag ? `${peer.lag.toLocaleString("en")} behind` : ""] : [peer.state];
       const note = notes.filter(Boolean).join(" · ") || plural(peer.keys, "key");
@@ -48,7 +50,7 @@ export class PeerDiscs {
         "data-slot": slot === undefined ? "none" : colour(slot),
         "data-role": role,
       });
-      fill(row.disc, slot !== undefined ? letter(slot) : peer.state === "stopped" ? "■" : "?");
+      fill(row.disc, mark ? mark.symbol : peer.state === "stopped" ? "■" : "?");
       fill(row.name, peer.name);
       fill(row.note, note);
       place(row.element, row.label, layout.places[at], layout);
@@ -61,7 +63,12 @@ export class PeerDiscs {
   }
 }
 
-/** Roles exist in strong mode only. @param {View} view @param {Peer} peer */
+/** @param {View} view @param {number} slot */
+function markOf(view, slot) {
+  return view.shards ? MARKS[slot] : { symbol: letter(slot), text: `version ${letter(slot)}` };
+}
+
+/** Roles exist in strong mode only. With shards, the map shows them. @param {View} view @param {Peer} peer */
 export function roleOf(view, peer) {
   if (view.mode !== "strong") return "";
   return view.primary === peer.id && peer.state === "up" ? "primary" : peer.voter ? "voter" : "";

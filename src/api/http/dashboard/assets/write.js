@@ -3,7 +3,7 @@
 import { ResultLine, post } from "./api.js";
 import { KeyedList, byId, fill, html, isolated, offerPeers } from "./dom.js";
 import { nameOf } from "./feed.js";
-import { duration } from "./format.js";
+import { duration, plural } from "./format.js";
 
 /** @import { View } from "./feed.js" */
 
@@ -37,17 +37,19 @@ export class WritePanel {
 
   /** @param {View} view */
   show(view) {
-    const { peers, spread } = view;
+    const { spread } = view;
     const isFirst = this.#peer.length === 0;
-    offerPeers(this.#peer, peers);
+    offerPeers(this.#peer, view.peers);
     if (isFirst) this.#peer.value = view.observer;
 
+    const peers = view.peers.filter((peer) => !view.shards || spread?.holders.includes(peer.id));
     const rows = this.#rows.sync(spread ? peers.map((peer) => peer.id) : []);
     if (!spread) return fill(byId("spread-summary"));
     const times = peers.flatMap((peer) => spread.arrived_ms[peer.id] ?? []);
     const isComplete = times.length === peers.length;
     const longest = Math.max(...times, isComplete ? 0 : spread.elapsed_ms);
-    const reach = isComplete ? `all ${peers.length} peers in` : `${times.length} of ${peers.length} peers after`;
+    const all = view.shards ? `${plural(peers.length, "replica")} of shard ${spread.shard}` : `${peers.length} peers`;
+    const reach = isComplete ? `${view.shards && peers.length === 1 ? "the" : "all"} ${all} in` : `${times.length} of ${all} after`;
     const caveat = view.scope === "links" ? " Times include the reply's way back." : "";
     const origin = isolated(nameOf(view, spread.from));
     fill(byId("spread-summary"), "From ", origin, ` to ${reach} ${duration(longest)}.${caveat}`);

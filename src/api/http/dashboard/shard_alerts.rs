@@ -1,0 +1,146 @@
+//! The alerts about shards and moves in a partitioned cluster, each with its remedy.
+
+use std::collections::BTreeSet;
+
+use super::alerts::{Alert, listed, names, start_peers};
+use super::shards::{Health, ReplicaState, ReplicaView, ShardMap, ShardView};
+use super::view::Observed;
+
+/// The current alerts, the most serious first.
+pub(super) fn of(map: &ShardMap, all: &[Observed], is_local: bool) -> Vec<Alert> {
+    let (copies, start) = (map.copies, start_peers(is_local));
+    let heal = format!("{start} and heal the links.");
+    let is_down = |replica: &ReplicaView| replica.state == ReplicaState::Down;
+    // The shards that match, and the peers of their replicas that match.
+    let find = |is_meant: &dyn Fn(&ShardView) -> bool, at: &dyn Fn(&ReplicaView) -> bool| {
+        let shards: Vec<_> = map.list.iter().filter(|it| is_meant(it)).collect();
+        let replicas = shards.iter().flat_map(|shard| &shard.replicas);
+        let peers: BTreeSet<_> = replicas.filter(|it| at(it)).map(|it| it.peer).collect();
+        let ids = listed(&shards.iter().map(|it| it.id.to_string()).collect::<Vec<_>>())?;
+        let noun = if shards.len() == 1 { "shard" } else { "shards" };
+        Some((format!("{noun} {ids}"), names(all, |it| peers.contains(&it.peer.id))))
+    };
+    let mut alerts = Vec::new();
+    let mut add = |kind, text: String, remedy: String| alerts.push(Alert { kind, text, remedy });
+
+    if let Some((shards, down)) = find(&|it| it.health == Health::Forming, &is_down) {
+        let remedy = match (copies.saturating_sub(all.len()), down) {
+            (0, None) => "The replicas are meeting, which takes a few seconds.".to_owned(),
+            (0, Some(who)) => {
+                format!("Start {who}, or run `quorumor retire NODE` for a lost member.")
+            }
+            (missing, _) => format!(
+                "It needs {copies} nodes: start {missing} more with the same --shards and --replicas."
+            ),
+        };
+        add(
+            "forming",
+            format!("The cluster is still forming: no requests yet for {shards}."),
+            remedy,
+        );
+    }
+    if let Some((shards, down)) = find(&|it| it.health == Health::Unavailable, &is_down) {
+        let text = format!("No live replica of {shards}: requests for those keys fail.");
+        let remedy = down.map_or(String::new(), |who| format!("Start or reconnect {who}. "));
+        add(
+            "shard-unavailable",
+            text,
+            remedy + "If the data is lost, `quorumor shards` says what to do.",
+        );
+    }
+    let lacks_quorum = |replica: &ReplicaView| replica.lacks_quorum;
+    if let Some((shards, Some(who))) =
+        find(&|it| it.replicas.iter().any(lacks_quorum), &lacks_quorum)
+    {
+        let text = format!("No quorum for {shards} at {who}: reads and writes there are refused.");
+        let remedy = format!("{heal} If most voters are lost for good, run `quorumor recover`.");
+        add("shard-no-quorum", text, remedy);
+    }
+    if let Some((shards, down)) = find(&|it| it.health == Health::UnderReplicated, &is_down) {
+        let remedy = match down {
+            Some(who) => format!(
+                "Start or reconnect {who}, or run `quorumor retire NODE` to copy a lost member's shards to others."
+            ),
+            None if map.staying < copies => {
+                format!("Add a node: {copies} replicas need {copies} nodes.")
+            }
+            None => "New replicas are being copied.".to_owned(),
+        };
+        add(
+            "under-replicated",
+            format!("Under-replicated: fewer than {copies} live replicas of {shards}."),
+            remedy,
+        );
+    }
+    let must_move =
+        |shard: &ShardView| shard.moving || shard.replicas.iter().any(|it| it.is_draining);
+    let is_blocked = |shard: &ShardView| must_move(shard) && shard.replicas.iter().any(is_down);
+    if let Some((shards, Some(who))) = find(&is_blocked, &is_down) {
+        let remedy = format!("{heal} `quorumor retire NODE` removes a lost member.");
+        add("move-blocked", format!("The move of {shards} waits for {who}."), remedy);
+    }
+    let is_draining = |replica: &ReplicaView| replica.is_draining;
+    if let Some((shards, Some(who))) = find(&|it| it.replicas.iter().any(is_draining), &is_draining)
+        && map.staying < copies
+    {
+        let remedy = "Add a node, or run `quorumor leave --cancel` there.".to_owned();
+        add("move-blocked", format!("No node can take over {shards} from {who}."), remedy);
+    }
+    let live = || all.iter().filter_map(Observed::live);
+    let has_formed = map.list.iter().any(|it| it.health != Health::Forming);
+    if has_formed && live().next().is_some() && live().all(|it| !it.has_quorum) {
+        let text =
+            "Moves and mode switches are blocked: too few nodes are up to change the placement.";
+        let remedy = format!("{heal} If most are lost for good, run `quorumor recover`.");
+        add("placement-blocked", text.to_owned(), remedy);
+    }
+    alerts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::shards::tests::{holding, two_shards};
+    use super::*;
+    use crate::protocol::cluster::table::{Role, Table};
+    use crate::protocol::id::NodeId;
+    use crate::server::Presence;
+
+    /// The alerts of `nodes` members, each as its text and remedy.
+    fn alerts(table: &Table, nodes: u128, stopped: &[u128]) -> Vec<String> {
+        let mut all: Vec<_> = (1..=nodes).map(|node| holding(node, &[])).collect();
+        for observed in all.iter_mut().filter(|it| stopped.contains(&it.peer.id.0)) {
+            observed.peer.presence = Presence::Stopped;
+        }
+        let map = ShardMap::of(two_shards().0, table, &all, &BTreeSet::new());
+        of(&map, &all, true).iter().map(|it| format!("{} {}", it.text, it.remedy)).collect()
+    }
+
+    #[test]
+    fn a_forming_cluster_says_how_many_nodes_it_lacks() {
+        let [alert] = &alerts(&Table::default(), 1, &[])[..] else { panic!("not one alert") };
+        assert!(alert.contains("forming") && alert.contains("start 1 more"), "{alert}");
+    }
+
+    #[test]
+    fn each_shard_is_judged_by_its_own_replicas() {
+        let (_, table) = two_shards();
+        assert!(alerts(&table, 3, &[]).is_empty());
+        let found = alerts(&table, 3, &[1, 2]);
+        assert!(found[0].contains("No live replica of shard 0:") && found[0].contains("n1, n2"));
+        assert!(found[1].contains("replicas of shard 1. Start or reconnect n2,"), "{found:?}");
+    }
+
+    #[test]
+    fn a_move_is_blocked_by_a_member_that_is_down_or_by_too_few_nodes() {
+        let (_, mut table) = two_shards();
+        table.shards[0].set_role(NodeId(4), Role::Joining { replaces: Some(NodeId(1)) });
+        assert!(alerts(&table, 4, &[]).is_empty());
+        assert!(alerts(&table, 4, &[4])[0].starts_with("The move of shard 0 waits for n4."));
+
+        let (_, mut table) = two_shards();
+        table.nodes.values_mut().take(2).for_each(|entry| entry.is_draining = true);
+        assert!(
+            alerts(&table, 3, &[])[0].starts_with("No node can take over shards 0, 1 from n1, n2.")
+        );
+    }
+}

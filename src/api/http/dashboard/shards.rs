@@ -1,0 +1,245 @@
+//! The shard map of a partitioned cluster: the placement table joined with the members' snapshots.
+//!
+//! Only the serving replicas of one shard are compared. A joining or leaving one differs by design.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Serialize, Serializer};
+
+use super::view::Observed;
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::cluster::table::{Placement, Role, Table};
+use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::operation::Mode;
+use crate::protocol::version::VersionVector;
+use crate::server::Presence;
+use crate::server::cluster::ReplicaSnapshot;
+
+#[derive(Serialize)]
+pub(super) struct ShardMap {
+    /// How many replicas each shard should have.
+    pub(super) copies: usize,
+    /// The mode of all shards; `None` while they switch.
+    pub(super) mode: Option<Mode>,
+    target_mode: Mode,
+    /// How many nodes can take replicas: those that are not leaving the cluster.
+    #[serde(skip)]
+    pub(super) staying: usize,
+    pub(super) list: Vec<ShardView>,
+}
+
+#[derive(Serialize)]
+pub(super) struct ShardView {
+    pub(super) id: u16,
+    slots: (u16, u16),
+    pub(super) health: Health,
+    pub(super) moving: bool,
+    /// Whether it has reached the target mode.
+    settled: bool,
+    /// As its most advanced serving replica last reported.
+    keys: Option<usize>,
+    mode: Option<Mode>,
+    pub(super) replicas: Vec<ReplicaView>,
+}
+
+/// The worst that can be said of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Health {
+    Forming,
+    Unavailable,
+    NoQuorum,
+    UnderReplicated,
+    Healthy,
+}
+
+#[derive(Serialize)]
+pub(super) struct ReplicaView {
+    #[serde(serialize_with = "as_text")]
+    pub(super) peer: NodeId,
+    pub(super) state: ReplicaState,
+    primary: bool,
+    /// Whether it lacks writes that a live replica holds, or has diverged from one.
+    differs: bool,
+    /// Cell writes that it lacks, counting those of replicas that are down.
+    lag: u64,
+    copied_percent: Option<u8>,
+    #[serde(skip)]
+    pub(super) lacks_quorum: bool,
+    #[serde(skip)]
+    pub(super) is_draining: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum ReplicaState {
+    Serving,
+    Joining,
+    Leaving,
+    Down,
+}
+
+/// What the map is made from.
+struct Sources<'a> {
+    layout: Layout,
+    table: &'a Table,
+    peers: BTreeMap<NodeId, &'a Observed>,
+    diverged: &'a BTreeSet<NodeId>,
+}
+
+impl ShardMap {
+    pub(super) fn of(
+        layout: Layout,
+        table: &Table,
+        all: &[Observed],
+        diverged: &BTreeSet<NodeId>,
+    ) -> Self {
+        let peers = all.iter().map(|it| (it.peer.id, it)).collect();
+        let sources = Sources { layout, table, peers, diverged };
+        Self {
+            copies: layout.replicas(),
+            mode: table.settled_mode(),
+            target_mode: table.mode,
+            staying: table.nodes.values().filter(|entry| !entry.is_draining).count(),
+            list: layout.ids().map(|shard| sources.shard(shard)).collect(),
+        }
+    }
+
+    /// The cell writes that `peer` lacks in the shards that it serves.
+    pub(super) fn lag(&self, peer: NodeId) -> u64 {
+        let replicas = self.list.iter().flat_map(|shard| &shard.replicas);
+        replicas.filter(|it| it.peer == peer).fold(0, |sum, it| sum.saturating_add(it.lag))
+    }
+}
+
+impl Sources<'_> {
+    fn is_up(&self, node: NodeId) -> bool {
+        self.peers.get(&node).is_some_and(|it| it.peer.presence == Presence::Up)
+    }
+
+    /// What `node` last reported of its replica.
+    fn report(&self, node: NodeId, shard: ShardId) -> Option<&ReplicaSnapshot> {
+        self.peers.get(&node)?.last.as_ref()?.replicas.get(&shard)
+    }
+
+    fn shard(&self, id: ShardId) -> ShardView {
+        let unplaced = Placement::default();
+        let placement = self.table.placement(id).unwrap_or(&unplaced);
+        let serving = || placement.serving().filter_map(|it| Some((it, self.report(it, id)?)));
+        // A minority may not know the current mode or primary.
+        let best = serving()
+            .max_by_key(|(node, it)| (self.is_up(*node), it.epoch, it.has_quorum, it.vector.dots()))
+            .map(|(_, report)| report);
+        let primary = best.filter(|it| it.mode == Mode::Strong).and_then(|it| it.primary);
+        let (mut known, mut live) = (VersionVector::default(), Vec::new());
+        for (node, report) in serving() {
+            known.merge(&report.vector);
+            live.extend(self.is_up(node).then_some(report));
+        }
+        let view = |&(peer, role): &(NodeId, Role)| {
+            let report = self.report(peer, id);
+            let served = report.filter(|_| role == Role::Serving);
+            let compared = served.filter(|_| self.is_up(peer));
+            ReplicaView {
+                peer,
+                state: match role {
+                    _ if !self.is_up(peer) => ReplicaState::Down,
+                    Role::Serving => ReplicaState::Serving,
+                    Role::Joining { .. } => ReplicaState::Joining,
+                    Role::Leaving => ReplicaState::Leaving,
+                },
+                primary: primary == Some(peer),
+                differs: compared
+                    .is_some_and(|own| differs(own, &live, self.diverged.contains(&peer))),
+                lag: served.map_or(0, |it| known.without(&it.vector).dots()),
+                copied_percent: report.and_then(|it| it.copied_percent),
+                lacks_quorum: compared.is_some_and(|it| it.mode == Mode::Strong && !it.has_quorum),
+                is_draining: self.table.nodes.get(&peer).is_some_and(|entry| entry.is_draining),
+            }
+        };
+        let replicas: Vec<_> = placement.members.iter().map(view).collect();
+        ShardView {
+            id: id.0,
+            slots: self.layout.slots(id).into_inner(),
+            health: self.health(placement, &replicas),
+            moving: placement.is_moving(),
+            settled: placement.is_settled,
+            keys: best.map(|it| it.keys),
+            mode: best.map(|it| it.mode),
+            replicas,
+        }
+    }
+
+    fn health(&self, placement: &Placement, replicas: &[ReplicaView]) -> Health {
+        let live = || replicas.iter().filter(|it| it.state == ReplicaState::Serving);
+        match live().count() {
+            _ if !placement.is_open => Health::Forming,
+            0 => Health::Unavailable,
+            _ if live().all(|it| it.lacks_quorum) => Health::NoQuorum,
+            count if count < self.layout.replicas() => Health::UnderReplicated,
+            _ => Health::Healthy,
+        }
+    }
+}
+
+/// Fingerprints count only once a divergence has lasted, because keys expire at slightly different times.
+fn differs(own: &ReplicaSnapshot, live: &[&ReplicaSnapshot], has_diverged: bool) -> bool {
+    live.iter().any(|other| {
+        !own.vector.covers(&other.vector)
+            || has_diverged && own.summary.0 == other.summary.0 && own.summary.1 != other.summary.1
+    })
+}
+
+fn as_text<S: Serializer>(node: &NodeId, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(node)
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::super::view::tests::observed;
+    use super::*;
+    use crate::protocol::cluster::table::NodeEntry;
+    use crate::protocol::id::Origin;
+    use crate::server::cluster::Snapshot;
+
+    /// A member that holds this many writes of each of these shards.
+    pub(in crate::api::http::dashboard) fn holding(id: u128, writes: &[(u16, u64)]) -> Observed {
+        let replica = |&(shard, count): &(u16, u64)| {
+            let mut vector = VersionVector::default();
+            vector.insert_all(Origin(1), 1, count);
+            (ShardId(shard), ReplicaSnapshot { vector, ..ReplicaSnapshot::default() })
+        };
+        let replicas = writes.iter().map(replica).collect();
+        observed(id, Snapshot { replicas, has_quorum: true, ..Snapshot::default() })
+    }
+
+    /// Shard 0 on nodes 1 and 2, and shard 1 on nodes 2 and 3.
+    pub(in crate::api::http::dashboard) fn two_shards() -> (Layout, Table) {
+        let placement = |nodes: [u128; 2]| Placement {
+            members: nodes.map(|node| (NodeId(node), Role::Serving)).into(),
+            is_open: true,
+            is_settled: true,
+            ..Placement::default()
+        };
+        let nodes = [1, 2, 3].map(|node| (NodeId(node), NodeEntry::default())).into();
+        let shards = vec![placement([1, 2]), placement([2, 3])];
+        (Layout::new(2, 2).unwrap(), Table { nodes, shards, ..Table::default() })
+    }
+
+    #[test]
+    fn only_serving_replicas_of_the_same_shard_are_compared() {
+        let (layout, mut table) = two_shards();
+        table.shards[0].set_role(NodeId(3), Role::Joining { replaces: None });
+        let mut all =
+            [holding(1, &[(0, 9)]), holding(2, &[(0, 9), (1, 4)]), holding(3, &[(0, 1), (1, 6)])];
+        let judge = |all: &[Observed]| {
+            let map = ShardMap::of(layout, &table, all, &BTreeSet::new());
+            let replicas = map.list.iter().flat_map(|shard| &shard.replicas);
+            let differing: Vec<_> = replicas.filter(|it| it.differs).map(|it| it.peer.0).collect();
+            ([1, 2, 3].map(|node| map.lag(NodeId(node))), differing)
+        };
+        assert_eq!(judge(&all), ([0, 2, 0], vec![2]));
+        all[2].peer.presence = Presence::Stopped;
+        assert_eq!(judge(&all), ([0, 2, 0], vec![]));
+    }
+}
