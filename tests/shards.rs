@@ -6,6 +6,8 @@ mod common;
 mod dashboard;
 #[path = "shards/fleet.rs"]
 mod fleet;
+#[path = "shards/lab.rs"]
+mod lab;
 #[path = "shards/status.rs"]
 mod status;
 #[path = "shards/storage.rs"]

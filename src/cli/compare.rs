@@ -8,6 +8,7 @@
 
 mod attach;
 pub(super) mod dashboard;
+mod layouts;
 mod options;
 
 use std::fs::File;
@@ -24,11 +25,12 @@ use super::Exit;
 use super::exit::{print, with_sources};
 use super::settings::parse;
 use crate::lab::baseline::Baseline;
-use crate::lab::cluster::{self, MeasureError};
+use crate::lab::cluster;
 use crate::lab::config::{
     CompareConfig, Consistency, Links, NODES_ASSUMED, NODES_QUICK, Spreading,
 };
 use crate::lab::html;
+use crate::lab::layouts::{Shape, measure as measure_layout};
 use crate::lab::report::{Outcome, Report};
 use crate::lab::run::Measurements;
 use crate::lab::saved::Comparison;
@@ -37,6 +39,7 @@ use crate::lab::threshold::Threshold;
 use crate::lab::workload::Arrivals;
 use crate::net::{NetError, load_profile};
 use crate::protocol::clock::Clock;
+use crate::server::Layout;
 use crate::sim::experiment;
 
 pub(super) use options::Options;
@@ -369,7 +372,12 @@ pub(super) async fn run_with(mut options: Options) -> Exit {
         options.args.consistency = vec![Consistency::Eventual, Consistency::Strong];
     }
     let args = &options.args;
-    let mut config = match distinct("--clock", &options.clock).and_then(|()| args.config()) {
+    let layout = match options.layouts.layout(args, options.endpoint().is_some()) {
+        Ok(layout) => layout,
+        Err(error) => return Exit::Usage.because(error),
+    };
+    let config = || layout.map_or_else(|| args.config(), |it| layouts::config(args, it));
+    let mut config = match distinct("--clock", &options.clock).and_then(|()| config()) {
         Ok(config) => config,
         Err(error) => return Exit::Usage.because(error),
     };
@@ -400,7 +408,7 @@ pub(super) async fn run_with(mut options: Options) -> Exit {
         let modes = is_mode_explicit.then_some(&args.consistency[..]);
         attach::measure(&endpoint, args, &mut config, modes, &mut measurements).await.err()
     } else {
-        let measured = measure(&config, &options.clock, &mut measurements).await;
+        let measured = measure(&config, &options.clock, layout, &mut measurements).await;
         measured.err().map(|error| (Exit::Failed, error.to_string()))
     };
     if let (Some((exit, error)), true) = (&failed, measurements.runs.is_empty()) {
@@ -445,29 +453,44 @@ pub(super) fn runs_bar(total: u64) -> ProgressBar {
 async fn measure(
     config: &CompareConfig,
     clocks: &[Clock],
+    layout: Option<Layout>,
     results: &mut Measurements,
 ) -> Result<(), RunError> {
     if clocks != [Clock::default()] {
         let names: Vec<_> = clocks.iter().map(Clock::to_string).collect();
         results.command = Some(format!("{} --clock {}", config.command_line(), names.join(",")));
     }
+    if let Some(layout) = layout {
+        let usual = results.command.take().unwrap_or_else(|| config.command_line());
+        results.command = Some(format!("{usual} {layout}"));
+    }
     let mut points = Vec::new();
     for point in config.configurations() {
         // The log orders strong writes, whatever the clock.
         let count = if point.consistency == Consistency::Strong { 1 } else { clocks.len() };
-        points.extend(clocks.iter().take(count).map(|clock| (point.clone(), *clock)));
+        let shapes = match layout {
+            Some(layout) => Shape::compared(layout, point.nodes).into_iter().map(Some).collect(),
+            None => vec![None],
+        };
+        for clock in clocks.iter().take(count) {
+            points.extend(shapes.iter().map(|shape| (point.clone(), *clock, *shape)));
+        }
     }
     let progress = runs_bar((points.len() * config.runs) as u64);
     for run in 0..config.runs {
-        for (point, clock) in &points {
-            let name = point.to_string();
+        for (point, clock, shape) in &points {
+            let name = shape.map_or(point.to_string(), |shape| format!("{point}, {shape}"));
             progress.set_message(name.clone());
-            results.runs.push(if config.simulate {
-                simulated::measure_with(config, point, *clock, run)
+            let measured = if config.simulate {
+                Ok(simulated::measure_with(config, point, *clock, run))
+            } else if let Some(shape) = shape {
+                Box::pin(measure_layout(config, point, (*clock, *shape), run))
+                    .await
+                    .map_err(Box::from)
             } else {
-                let measured = cluster::measure_with(config, point, *clock, run).await;
-                measured.map_err(|source| RunError { name, source })?
-            });
+                cluster::measure_with(config, point, *clock, run).await.map_err(Box::from)
+            };
+            results.runs.push(measured.map_err(|source| RunError { name, source })?);
             progress.inc(1);
         }
     }
@@ -480,7 +503,7 @@ async fn measure(
 #[error("{name}: {source}")]
 struct RunError {
     name: String,
-    source: MeasureError,
+    source: Box<dyn std::error::Error + Send + Sync>,
 }
 
 /// Whether a path stands for standard output.

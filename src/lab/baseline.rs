@@ -12,6 +12,7 @@
 
 use std::path::{Path, PathBuf};
 
+use super::layouts::Shape;
 use super::result::{RunResult, Summarised, grouped, summarised};
 use super::run::{Measurements, Run};
 use super::statistics::{Spread, ratio};
@@ -109,13 +110,18 @@ impl Baseline {
     /// What the baseline measured for each configuration of `runs`, in their order; `None` where
     /// it has none.
     pub fn matches(&self, runs: &[RunResult]) -> Vec<Option<Match>> {
-        self.matches_with(runs, Clock::default())
+        self.matches_with(runs, Clock::default(), None)
     }
 
-    /// Like [`Baseline::matches`], for runs that used `clock`.
-    pub(super) fn matches_with(&self, runs: &[RunResult], clock: Clock) -> Vec<Option<Match>> {
-        let earlier =
-            || self.runs.iter().filter(|old| old.detail.clock == clock).map(|old| &old.result);
+    /// Like [`Baseline::matches`], for runs that used `clock` and the layout `shape`.
+    pub(super) fn matches_with(
+        &self,
+        runs: &[RunResult],
+        clock: Clock,
+        shape: Option<Shape>,
+    ) -> Vec<Option<Match>> {
+        let is_alike = |old: &&Run| old.detail.clock == clock && old.detail.shape() == shape;
+        let earlier = || self.runs.iter().filter(is_alike).map(|old| &old.result);
         let groups = grouped(runs).into_iter().zip(summarised(runs));
         groups
             .map(|(group, now)| {

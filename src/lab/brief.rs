@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use super::finding;
+use super::layouts::panel;
 use super::report::{median, write_wrapped};
 use super::result::Verdict;
 use super::row::{Row, split_by};
@@ -14,6 +15,9 @@ const LEGEND: &str = "Times in ms. Writer waits: from issue to acknowledgement. 
 
 /// The table and its legend. It takes 80 columns, and under 100 when clocks are compared.
 pub(crate) fn table(rows: &[Row]) -> String {
+    if let Some(tables) = panel::tables(rows) {
+        return tables;
+    }
     let width = rows.iter().map(|row| row.variant().len()).max().unwrap_or(0);
     let has_clocks = rows.iter().any(|row| row.names_clock);
     let line = |name: &str, cells: [&str; 7], older: &str| {
@@ -67,7 +71,9 @@ pub(crate) fn conclusion(rows: &[Row], notes: &[String]) -> String {
     for note in notes.iter().chain(&finding::clock_error(rows)) {
         write_wrapped(&mut text, "", &printable(note), "  ");
     }
-    if let Some(headline) = finding::headline(rows) {
+    if let Some(conclusion) = panel::conclusion(rows) {
+        text += &conclusion;
+    } else if let Some(headline) = finding::headline(rows) {
         text.push('\n');
         write_wrapped(&mut text, "", &headline, "");
     }

@@ -34,7 +34,7 @@ use crate::protocol::event::Event;
 use crate::protocol::operation::{Expiry, Mode, Operation, Text, When, Word};
 use crate::protocol::stamp::Stamp;
 use crate::protocol::time::Time;
-use crate::server::{Node, NodeConfig, Observer, StartError, StartOptions};
+use crate::server::{Layout, Node, NodeConfig, Observer, StartError, StartOptions};
 
 /// Handshakes started at once, times the number of links: 2 at 100 nodes, 33 at 25. All nodes share one
 /// network thread, and a burst that delays it makes them suspect each other.
@@ -47,7 +47,7 @@ const SETTLING_TIME_PER_NODE: Duration = Duration::from_millis(40);
 const SETTLING_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// How long linking may go without progress.
-const LINKING_TIME_MAX: Duration = Duration::from_secs(60);
+pub(super) const LINKING_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// How often the cluster is looked at while something is awaited.
 const LOOK_INTERVAL: Duration = Duration::from_millis(2);
@@ -75,15 +75,24 @@ pub enum MeasureError {
 }
 
 /// What is taken down during a run.
-struct Notes {
-    recorder: Recorder,
-    /// The stamps of writes that lost to a concurrent one.
-    losers: Mutex<BTreeSet<Stamp>>,
+pub(super) struct Notes {
+    pub(super) recorder: Recorder,
+    /// The writes that lost to a concurrent one, by key number and stamp: stamps repeat across shards.
+    losers: Mutex<BTreeSet<(Option<usize>, Stamp)>>,
     /// When the load began.
     start: Mutex<Time>,
 }
 
 impl Notes {
+    pub(super) fn new(nodes: usize, plan: &[PlannedWrite]) -> Self {
+        let recorder = Recorder::new(nodes, plan);
+        Self { recorder, losers: Mutex::default(), start: Mutex::default() }
+    }
+
+    pub(super) fn conflicts(&self) -> u64 {
+        self.losers.lock().len() as u64
+    }
+
     fn elapsed(&self, now: Time) -> Duration {
         now.since(*self.start.lock())
     }
@@ -95,7 +104,9 @@ impl Notes {
                     self.recorder.seen(node, key, *stamp, self.elapsed(now));
                 }
             }
-            Event::Conflict(conflict) => drop(self.losers.lock().insert(conflict.loser)),
+            Event::Conflict(conflict) => {
+                self.losers.lock().insert((key_number(&conflict.key), conflict.loser));
+            }
             _ => {}
         }
     }
@@ -122,12 +133,8 @@ pub(crate) async fn measure_with(
 ) -> Result<Run, MeasureError> {
     let workload = config.workload(configuration.nodes, run);
     let plan = workload.plan();
-    let notes = Arc::new(Notes {
-        recorder: Recorder::new(configuration.nodes, &plan),
-        losers: Mutex::default(),
-        start: Mutex::default(),
-    });
-    let nodes = start(config, configuration, clock, run, &notes).await?;
+    let notes = Arc::new(Notes::new(configuration.nodes, &plan));
+    let nodes = start(config, configuration, (clock, None), run, &notes).await?;
     let linked = link(&nodes).await;
     let ready = match (linked, configuration.consistency) {
         (Ok(()), Consistency::Strong) => open(&nodes).await,
@@ -139,20 +146,8 @@ pub(crate) async fn measure_with(
     }
     let load = LoadMeter::start();
     let before = sent(&nodes);
-    let began = nodes.first().map(Node::now).unwrap_or_default();
-    *notes.start.lock() = began;
-    let instant = Instant::now();
-    // In the profile's numbers, the primary is node 0 as the load begins.
-    let mut parts: Vec<usize> = (0..nodes.len()).collect();
     let is_primary = |node: &Node| node.enter().shard().strong_status().primary == Some(node.id());
-    parts.swap(0, nodes.iter().position(is_primary).unwrap_or(0));
-    place(&nodes, &parts);
-    for (node, part) in nodes.iter().zip(&parts) {
-        if let Some(emulation) = &node.config().emulation {
-            emulation.renumber(*part);
-            emulation.begin(instant);
-        }
-    }
+    let instant = begin(&nodes, nodes.iter().position(is_primary), &notes);
     match configuration.consistency {
         Consistency::Eventual => issue(&nodes, &plan, &workload, instant, &notes).await,
         Consistency::Strong => {
@@ -163,7 +158,7 @@ pub(crate) async fn measure_with(
     let seconds = instant.elapsed().as_secs_f64();
     let after = sent(&nodes);
     let busy_percent = load.busy_percent();
-    let ends: Vec<_> = nodes.iter().map(|node| Some(end(node, config.keys))).collect();
+    let ends: Vec<_> = nodes.iter().map(|node| Some(end(node, config.keys, |_| true))).collect();
     let reads = match configuration.consistency {
         Consistency::Eventual => Vec::new(),
         Consistency::Strong => read_probe::real(&nodes, config.run_seed(run)).await,
@@ -173,7 +168,7 @@ pub(crate) async fn measure_with(
     let costs = Costs {
         messages: after.0 - before.0,
         bytes: after.1 - before.1,
-        conflicts: notes.losers.lock().len() as u64,
+        conflicts: notes.conflicts(),
         seconds,
     };
     let observed = Observed { ends, costs, clock, reads, ..Observed::default() };
@@ -182,10 +177,27 @@ pub(crate) async fn measure_with(
     Ok(run)
 }
 
-async fn start(
+/// Starts the run's clock and the profile's timetable. In the profile's numbers, `primary` becomes node 0.
+pub(super) fn begin(nodes: &[Node], primary: Option<usize>, notes: &Notes) -> Instant {
+    *notes.start.lock() = nodes.first().map(Node::now).unwrap_or_default();
+    let instant = Instant::now();
+    let mut parts: Vec<usize> = (0..nodes.len()).collect();
+    parts.swap(0, primary.unwrap_or(0));
+    place(nodes, &parts);
+    for (node, part) in nodes.iter().zip(&parts) {
+        if let Some(emulation) = &node.config().emulation {
+            emulation.renumber(*part);
+            emulation.begin(instant);
+        }
+    }
+    instant
+}
+
+/// Starts the nodes, without links.
+pub(super) async fn start(
     config: &CompareConfig,
     configuration: &Configuration,
-    clock: Clock,
+    (clock, layout): (Clock, Option<Layout>),
     run: usize,
     notes: &Arc<Notes>,
 ) -> Result<Vec<Node>, MeasureError> {
@@ -200,6 +212,8 @@ async fn start(
             node.consistency = Mode::Strong;
             node.voters = configuration.nodes.min(VOTERS_DEFAULT);
         }
+        // Only the first node of a partitioned cluster may bootstrap it alone.
+        node.expects_peers = layout.is_some() && number > 0;
         node.strategy = configuration.spreading.strategy;
         node.eager = configuration.spreading.eager;
         node.interval = config.interval;
@@ -214,6 +228,7 @@ async fn start(
         let options = StartOptions {
             epoch: Some(epoch),
             clock,
+            layout,
             skips_sampling: true,
             ..StartOptions::default()
         };
@@ -234,7 +249,7 @@ fn place(nodes: &[Node], parts: &[usize]) {
 }
 
 /// Tells every node which node is where, and waits until each is linked with all others.
-async fn link(nodes: &[Node]) -> Result<(), MeasureError> {
+pub(super) async fn link(nodes: &[Node]) -> Result<(), MeasureError> {
     place(nodes, &(0..nodes.len()).collect::<Vec<_>>());
     let wanted = nodes.len() * nodes.len().saturating_sub(1);
     let mut dials = (0..nodes.len()).flat_map(|at| (0..at).map(move |peer| (at, peer)));
@@ -282,7 +297,7 @@ async fn open(nodes: &[Node]) -> Result<(), MeasureError> {
 }
 
 /// The same as [`issue`] where answers come later; waits for them, until the deadline.
-async fn issue_and_wait(
+pub(super) async fn issue_and_wait(
     nodes: &[Node],
     plan: &[PlannedWrite],
     workload: &Workload,
@@ -345,7 +360,7 @@ async fn issue(
 }
 
 /// Waits until all nodes hold the same, or until the deadline.
-async fn converge(nodes: &[Node], deadline: Instant) {
+pub(super) async fn converge(nodes: &[Node], deadline: Instant) {
     loop {
         let mut summaries = nodes.iter().map(|node| node.enter().shard().summary());
         let first = summaries.next();
@@ -362,15 +377,16 @@ fn sent(nodes: &[Node]) -> (u64, u64) {
     counts.fold((0, 0), |sum, count| (sum.0 + count.messages, sum.1 + count.bytes))
 }
 
-fn end(node: &Node, keys: usize) -> NodeEnd {
+/// The final state of a replica. Only the keys that it `holds` are looked up.
+pub(super) fn end(node: &Node, keys: usize, holds: impl Fn(usize) -> bool) -> NodeEnd {
     let stamp = |key| node.read(|reader| reader.stamp(&key_name(key)).map(|(stamp, _)| stamp));
-    let stamps = (0..keys).map(stamp).collect();
+    let stamps = (0..keys).map(|key| if holds(key) { stamp(key) } else { None }).collect();
     let (digest_hash, fingerprint) = node.enter().shard().summary();
     NodeEnd { stamps, digest_hash, fingerprint }
 }
 
 /// Stops all nodes side by side: each gives its peers a moment to hear of it.
-async fn stop(nodes: &[Node]) {
+pub(super) async fn stop(nodes: &[Node]) {
     let mut closing: Vec<_> = nodes.iter().map(|node| Box::pin(node.close())).collect();
     poll_fn(|context| {
         closing.retain_mut(|close| close.as_mut().poll(context).is_pending());

@@ -15,7 +15,8 @@
 //! 7. [`threshold`] and [`baseline`]: when a comparison fails, and what changed since the last;
 //! 8. [`report`]: the wide table, JSON and CSV; `brief`: the terminal table; `html`: the charts.
 //!
-//! [`parallel`] runs many simulations at once.
+//! [`parallel`] runs many simulations at once. `layouts` compares replicated and partitioned clusters, with
+//! [`placement`] and [`availability`].
 //!
 //! What must stay true: definitions are written once ([`report::DEFINITIONS`]) and stand under every
 //! table; the load of a run follows from its parameters and seed alone; a write is never dropped
@@ -24,6 +25,7 @@
 //! `attached` measures peers that already run on a LAN, where there is no common clock.
 
 pub(crate) mod attached;
+pub mod availability;
 pub mod baseline;
 pub(crate) mod brief;
 pub mod cluster;
@@ -31,7 +33,9 @@ pub mod config;
 mod finding;
 pub(crate) mod html;
 mod inversions;
+pub(crate) mod layouts;
 pub mod parallel;
+pub mod placement;
 mod plots;
 mod read_probe;
 pub mod record;

@@ -162,8 +162,18 @@ impl Recorder {
 
     /// Judges the run by what each node holds at its end, `None` for one that is not alive.
     pub fn finish(&self, ends: &[Option<NodeEnd>]) -> Measured {
+        self.finish_keys(ends, |_| true)
+    }
+
+    /// Judges the writes to the keys of one shard. Only the shard's replicas have an end.
+    pub(super) fn finish_keys(
+        &self,
+        ends: &[Option<NodeEnd>],
+        is_in_shard: impl Fn(usize) -> bool,
+    ) -> Measured {
         assert_eq!(ends.len(), self.sightings.len(), "every node has an end");
-        let traces: Vec<Trace> = self.writes.iter().map(|trace| *trace.lock()).collect();
+        let traces = self.writes.iter().map(|trace| *trace.lock());
+        let traces: Vec<Trace> = traces.filter(|trace| is_in_shard(trace.planned.key)).collect();
         let live: Vec<usize> = (0..ends.len()).filter(|node| ends[*node].is_some()).collect();
         let mut visible_everywhere = vec![Some(Duration::ZERO); traces.len()];
         for node in &live {
@@ -174,6 +184,29 @@ impl Recorder {
         }
         let ends: Vec<&NodeEnd> = ends.iter().flatten().collect();
         judge(&traces, &visible_everywhere, &ends)
+    }
+
+    /// Adds up what [`Self::finish_keys`] found for each shard.
+    pub(super) fn combine(&self, shards: &[Measured]) -> Measured {
+        let traces: Vec<Trace> = self.writes.iter().map(|trace| *trace.lock()).collect();
+        let (gap, span) = gap_and_span(&traces);
+        let sum = |count: fn(&Measured) -> usize| shards.iter().map(count).sum();
+        let pool = |samples: fn(&Measured) -> &Samples| Samples::pooled(shards.iter().map(samples));
+        Measured {
+            writes: sum(|it| it.writes),
+            acked: sum(|it| it.acked),
+            in_time: sum(|it| it.in_time),
+            gap,
+            span,
+            converged: sum(|it| it.converged),
+            lost: sum(|it| it.lost),
+            diverged: sum(|it| it.diverged),
+            unfinished: sum(|it| it.unfinished),
+            ack: pool(|it| &it.ack),
+            converge: pool(|it| &it.converge),
+            converge_from_issue: pool(|it| &it.converge_from_issue),
+            issue_lag: pool(|it| &it.issue_lag),
+        }
     }
 
     /// Matches writes with sightings at the nodes that are alive at the end.
@@ -317,6 +350,28 @@ pub(super) mod tests {
     fn end(counters: &[Option<u64>]) -> Option<NodeEnd> {
         let stamps = counters.iter().map(|counter| counter.map(stamp)).collect();
         Some(NodeEnd { stamps, digest_hash: numbered(1), fingerprint: numbered(1) })
+    }
+
+    /// Two shards use the same stamp. The write that shard 1 lost is not covered by that of shard 0, and
+    /// node 2, which holds only shard 1, is not awaited for shard 0.
+    #[test]
+    fn each_shard_is_judged_by_its_own_replicas() {
+        let recorder = Recorder::new(3, &plan(&[0, 1]));
+        for write in 0..2 {
+            recorder.issued(write, ms(2));
+            recorder.acked(write, stamp(1), ms(3));
+        }
+        recorder.seen(0, 0, stamp(1), ms(3));
+        recorder.seen(1, 0, stamp(1), ms(9));
+        let (full, empty) = (|| end(&[Some(1), None]), || end(&[None, None]));
+        let shards = [
+            recorder.finish_keys(&[full(), full(), None], |key| key == 0),
+            recorder.finish_keys(&[None, empty(), empty()], |key| key == 1),
+        ];
+        assert_eq!((shards[0].lost, shards[1].lost), (0, 1));
+        let all = recorder.combine(&shards);
+        assert_eq!((all.writes, all.converged, all.lost, all.unfinished), (2, 1, 1, 0));
+        assert_eq!(all.converge_from_issue, Samples::new(vec![ms(7)], 1));
     }
 
     /// Issued at 2 (planned at 0), acknowledged at 3, seen at the other two at 7 and 9: acknowledged

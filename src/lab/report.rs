@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::baseline::{Baseline, Change, Match, RUNS_CLEAR, SAMPLES_MIN};
 use super::brief;
 use super::config::{CompareConfig, Consistency, Spreading};
+use super::layouts::{self, panel};
 use super::result::{RunResult, Summarised, Verdict};
 use super::row::{Row, Totals};
 use super::run::{Detail, Measurements, Run};
@@ -206,7 +207,9 @@ impl Report {
         let configurations = rows.iter().map(|row| row.summary.clone()).collect();
         let matches: Option<Vec<_>> = baseline.map(|baseline| {
             rows.iter()
-                .flat_map(|row| baseline.matches_with(&row.results(), row.totals.clock))
+                .flat_map(|row| {
+                    baseline.matches_with(&row.results(), row.totals.clock, row.shape())
+                })
                 .collect()
         });
         let (crossed, unknown) = check_all(thresholds, &rows, matches.as_deref());
@@ -220,7 +223,7 @@ impl Report {
             seed: config.seed,
             command: command.unwrap_or_else(|| config.command_line()),
             version: env!("CARGO_PKG_VERSION"),
-            definitions: DEFINITIONS.to_vec(),
+            definitions: definitions(&rows),
             config: config.clone(),
             baseline: matches,
             unknown,
@@ -244,9 +247,11 @@ impl Report {
     /// The report for people, ending with a line break; for a terminal with so many `columns`, or for a file.
     pub fn text(&self, columns: Option<usize>) -> String {
         let mut text = format!("{}\n\n", self.measured(columns));
+        text.extend(panel::tables(&self.rows).map(|tables| tables + "\n"));
         self.write_baseline(&mut text, columns);
         self.write_findings(&mut text);
-        for row in &self.rows {
+        // The layout tables have their own notes on saturation.
+        for row in self.rows.iter().filter(|row| row.shape().is_none()) {
             if let Some(saturation) = row.saturation() {
                 write_wrapped(&mut text, "", &format!("note: {}: {saturation}", row.name()), "  ");
             }
@@ -290,10 +295,16 @@ impl Report {
     /// When `to` cannot be written.
     pub fn write_csv(&self, to: impl io::Write) -> io::Result<()> {
         let mut csv = csv::Writer::from_writer(to);
-        csv.write_record(csv_names())?;
+        let nodes_max = self.runs.iter().map(|run| run.nodes).max().unwrap_or(0);
+        let layout = |at: usize| {
+            let footprint = self.details.get(at).and_then(|detail| detail.layout.as_ref());
+            footprint.into_iter().flat_map(move |it| it.csv(nodes_max))
+        };
+        csv.write_record(csv_names().into_iter().chain(layout(0).map(|(name, _)| name)))?;
         for (at, run) in self.runs.iter().enumerate() {
             let details = csv_details(self.details.get(at).unwrap_or(&Detail::default()));
-            csv.write_record(csv_values(run).into_iter().chain(details))?;
+            let values = csv_values(run).into_iter().chain(details);
+            csv.write_record(values.chain(layout(at).map(|(_, value)| value)))?;
         }
         csv.flush()
     }
@@ -315,6 +326,7 @@ impl Report {
         if has_details {
             names.extend(["issue to all p50", "p99", "stale %", "clock", "older won", "saturated"]);
         }
+        names.extend(self.rows.iter().find_map(Row::shape).map(|_| "layout"));
         let mut rows = Vec::new();
         for (at, found) in self.configurations.iter().enumerate() {
             let to_all = &found.converge_ms;
@@ -344,6 +356,7 @@ impl Report {
                 row.extend([from_issue.p50, from_issue.p99].map(median));
                 row.extend([more.stale(), more.totals.clock.to_string(), more.older_won()]);
                 row.push(if more.totals.saturated { "yes" } else { "no" }.to_owned());
+                row.extend(more.shape().map(|shape| shape.to_string()));
             }
             rows.push(row);
         }
@@ -362,7 +375,7 @@ impl Report {
                 printable(&summary.profile),
                 summary.nodes.to_string(),
                 strategy.to_string(),
-                summary.consistency.to_string() + &now.clock_suffix(),
+                summary.consistency.to_string() + &now.clock_suffix() + &now.layout_suffix(),
             ];
             match found {
                 Some(found) => row.extend([
@@ -435,7 +448,7 @@ impl Report {
             config.deadline.as_secs_f64(),
         );
         write_wrapped(text, "", &shared, "");
-        for (word, meaning) in DEFINITIONS {
+        for (word, meaning) in definitions(&self.rows) {
             write_wrapped(text, "  ", &format!("{word}: {meaning}."), "    ");
         }
         if self.configurations.iter().any(|found| found.theory_ms.is_some()) {
@@ -445,6 +458,14 @@ impl Report {
         let _ = writeln!(text, "Seed {}, version {}. Repeat with:", self.seed, self.version);
         let _ = writeln!(text, "  {}", self.command);
     }
+}
+
+/// The definitions that apply to `rows`.
+pub(super) fn definitions<'a>(
+    rows: impl IntoIterator<Item = &'a Row>,
+) -> Vec<(&'static str, &'static str)> {
+    let has_layouts = rows.into_iter().any(|row| row.shape().is_some());
+    [DEFINITIONS, if has_layouts { layouts::DEFINITIONS } else { &[] }].concat()
 }
 
 /// A note for each profile whose first partition comes after the last write.

@@ -393,7 +393,7 @@ pub fn summarised(runs: &[RunResult]) -> Vec<Summarised> {
 }
 
 /// To three places after the point: enough for counts per write and seconds.
-fn rounded(number: f64) -> f64 {
+pub(super) fn rounded(number: f64) -> f64 {
     (number * 1_000.0).round() / 1_000.0
 }
 

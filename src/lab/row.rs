@@ -1,9 +1,10 @@
-//! One row of a report: the runs of one configuration and clock, and their totals.
+//! One row of a report: the runs of one configuration, clock and layout, and their totals.
 
 use serde::Serialize;
 
 use super::config::{Consistency, Spreading};
 use super::inversions::Inversions;
+use super::layouts::{Footprint, Shape};
 use super::report::{number, short};
 use super::result::{RunResult, Summarised};
 use super::run::Run;
@@ -32,6 +33,8 @@ pub(super) struct Totals {
     pub(super) saturated: bool,
     pub(super) stale_reads: Option<StaleReads>,
     pub(super) inversions: Option<Inversions>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) layout: Option<Footprint>,
 }
 
 impl Row {
@@ -41,6 +44,7 @@ impl Row {
         for run in runs {
             let same = |other: &Run| {
                 other.detail.clock == run.detail.clock
+                    && other.detail.shape() == run.detail.shape()
                     && other.result.same_configuration(&run.result)
             };
             match groups.iter_mut().find(|group| same(&group[0])) {
@@ -64,6 +68,9 @@ impl Row {
                 || summary.issue_lag_p99_ms > Some(ISSUE_LAG_MS_MAX),
             stale_reads: details().filter_map(|it| it.stale_reads).reduce(StaleReads::plus),
             inversions: details().filter_map(|it| it.inversions).reduce(Inversions::plus),
+            layout: Footprint::over(
+                &details().filter_map(|it| it.layout.as_ref()).collect::<Vec<_>>(),
+            ),
         };
         let names_clock = has_clocks && summary.consistency == Consistency::Eventual;
         Self { summary, totals, runs, names_clock }
@@ -87,8 +94,18 @@ impl Row {
         format!("{}, {nodes} node{}", printable(profile), if *nodes == 1 { "" } else { "s" })
     }
 
-    /// The mode, strategy and clock: what differs within a setting.
+    /// The layout, if layouts are compared.
+    pub(super) fn shape(&self) -> Option<Shape> {
+        self.runs[0].detail.shape()
+    }
+
+    /// The mode and layout: what differs within a setting.
     pub(super) fn variant(&self) -> String {
+        self.mode() + &self.layout_suffix()
+    }
+
+    /// The mode, with its strategy and clock.
+    pub(super) fn mode(&self) -> String {
         match self.is_strong() {
             true => "strong".to_owned(),
             false => format!("eventual {}{}", self.spreading(), self.clock_suffix()),
@@ -97,7 +114,11 @@ impl Row {
 
     /// The whole configuration, for messages.
     pub(super) fn name(&self) -> String {
-        self.summary.name() + &self.clock_suffix()
+        self.summary.name() + &self.clock_suffix() + &self.layout_suffix()
+    }
+
+    pub(super) fn layout_suffix(&self) -> String {
+        self.shape().map_or(String::new(), |shape| format!(", {shape}"))
     }
 
     pub(super) fn clock_suffix(&self) -> String {

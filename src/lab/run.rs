@@ -1,6 +1,7 @@
 //! A finished run: its [`RunResult`], whose fields are fixed, and everything measured beyond it.
 //!
-//! Real, simulated and attached runs all end in [`Run::new`], so they share every definition.
+//! Real, simulated and attached runs all end in [`Run::new`], so they share every definition. The runs of a
+//! layout comparison end in `Run::of_layout`.
 
 use std::time::Duration;
 
@@ -8,8 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::config::{CompareConfig, Configuration, Consistency};
 use super::inversions::Inversions;
+use super::layouts::{Footprint, Shape};
 use super::plots::Plots;
-use super::record::{NodeEnd, Recorder};
+use super::record::{Measured, NodeEnd, Recorder};
 use super::result::{Costs, RunResult};
 use super::staleness::{Read, StaleReads, Staleness};
 use super::statistics::milliseconds;
@@ -51,6 +53,16 @@ pub(crate) struct Detail {
     pub(super) stale_reads: Option<StaleReads>,
     pub(super) inversions: Option<Inversions>,
     pub(super) plots: Option<Plots>,
+    /// Present only if layouts are compared.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) layout: Option<Footprint>,
+}
+
+impl Detail {
+    /// The layout, if layouts are compared.
+    pub(super) fn shape(&self) -> Option<Shape> {
+        self.layout.as_ref().map(|layout| layout.shape)
+    }
 }
 
 /// What the driver of a run observed outside the [`Recorder`].
@@ -99,6 +111,30 @@ impl Run {
                     _ => plots,
                 }
             }),
+            layout: None,
+        };
+        Self { result, detail }
+    }
+
+    /// Evaluates a run that was judged shard by shard. It has no plots per peer, since a peer may hold only
+    /// some of the writes, and its stale reads come from real reads in both modes.
+    pub(super) fn of_layout(
+        config: &CompareConfig,
+        configuration: &Configuration,
+        run: usize,
+        (recorder, measured): (&Recorder, &Measured),
+        observed: &Observed,
+    ) -> Self {
+        let fanout = config.fanout.unwrap_or(FANOUT_DEFAULT);
+        let result = RunResult::new(config, configuration, run, fanout, measured, observed.costs);
+        let (history, staleness) = (recorder.history(&[]), Staleness::of_reads(&observed.reads));
+        let detail = Detail {
+            clock: observed.clock,
+            stale_reads: Some(staleness.total).filter(|total| total.reads > 0),
+            inversions: Some(Inversions::count(&history.writes, Duration::ZERO)),
+            plots: (run < PLOTTED_RUNS_MAX)
+                .then(|| Plots::new(measured, &history, staleness.curve)),
+            ..Detail::default()
         };
         Self { result, detail }
     }

@@ -118,6 +118,12 @@ impl Samples {
         }
     }
 
+    /// All samples of several parts.
+    pub(super) fn pooled<'a>(parts: impl Iterator<Item = &'a Self> + Clone) -> Self {
+        let finished = parts.clone().flat_map(|part| &part.finished).copied().collect();
+        Self::new(finished, parts.map(|part| part.censored).sum())
+    }
+
     /// Puts the samples of another run among these.
     pub fn merge(&mut self, other: &Samples) {
         self.finished.extend_from_slice(&other.finished);

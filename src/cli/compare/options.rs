@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::CompareArgs;
+use super::layouts::LayoutArgs;
 use crate::cli::client::{Credentials, Endpoint, HttpAddress};
 use crate::cli::settings::parse;
 use crate::protocol::clock::Clock;
@@ -28,6 +29,9 @@ pub(crate) struct Options {
     #[arg(long, value_name = "LIST", value_delimiter = ',', default_value = "lamport")]
     pub(super) clock: Vec<Clock>,
 
+    #[command(flatten)]
+    pub(super) layouts: LayoutArgs,
+
     /// Measure the running cluster of the node with this HTTP address.
     ///
     /// Measures the current mode and strategy. An explicit --consistency or --strategies switches
@@ -50,6 +54,7 @@ impl From<CompareArgs> for Options {
             html: None,
             wide: false,
             clock: vec![Clock::default()],
+            layouts: LayoutArgs::default(),
             attach: None,
             credentials: Credentials::default(),
         }

@@ -7,14 +7,16 @@ mod axis;
 mod chart;
 mod curves;
 mod lanes;
+mod layouts;
 
 use askama::Template;
 
 use self::chart::Pen;
 use super::baseline::Match;
 use super::finding;
+use super::layouts::panel::Panel;
 use super::plots::Plots;
-use super::report::{DEFINITIONS, change, median, range};
+use super::report::{change, definitions, median, range};
 use super::row::{Row, split_by};
 use super::run::PLOTTED_RUNS_MAX;
 use super::saved::Comparison;
@@ -36,7 +38,12 @@ pub(crate) fn render(comparisons: &[Comparison]) -> String {
         }
     }
     let profiles = split_by(&series, |one| printable(&one.row.summary.profile));
+    let layouts =
+        sources.iter().flat_map(|it| layouts::settings(it.tag, &it.comparison.rows, &series));
+    let mut definitions = definitions(comparisons.iter().flat_map(|it| &it.rows));
+    definitions.retain(|(term, _)| !NOT_SHOWN.contains(term));
     let page = Page {
+        layouts: layouts.collect(),
         sources,
         settings: split_by(&series, |one| one.row.setting()),
         ratios: match comparisons {
@@ -44,11 +51,7 @@ pub(crate) fn render(comparisons: &[Comparison]) -> String {
             _ => None,
         },
         sections: profiles.iter().map(|(name, series)| Section::new(name, series)).collect(),
-        definitions: DEFINITIONS
-            .iter()
-            .filter(|(term, _)| !NOT_SHOWN.contains(term))
-            .copied()
-            .collect(),
+        definitions,
         plotted_runs: PLOTTED_RUNS_MAX,
     };
     page.to_string()
@@ -70,6 +73,7 @@ const NOT_SHOWN: [&str; 4] = ["to all", "acked/s", "available, gap", "conflicts"
 #[template(path = "report.html", config = "src/lab/html/askama.toml")]
 struct Page<'a> {
     sources: Vec<Source<'a>>,
+    layouts: Vec<layouts::Setting<'a>>,
     settings: Vec<(String, Vec<&'a Series<'a>>)>,
     ratios: Option<Vec<[String; 5]>>,
     sections: Vec<Section<'a>>,
@@ -111,8 +115,10 @@ struct Figure {
 impl<'a> Source<'a> {
     fn new(comparison: &'a Comparison, tag: &'static str) -> Self {
         let rows = &comparison.rows;
-        let mut findings = Vec::new();
-        for (_, mut rows) in split_by(rows, |row| row.summary.profile.clone()) {
+        let of_layouts = |it: &Panel<'_>| (format!("Result ({}):", it.title), it.sentences());
+        let mut findings: Vec<_> = Panel::all(rows).iter().map(of_layouts).collect();
+        let others = rows.iter().filter(|row| row.shape().is_none());
+        for (_, mut rows) in split_by(others, |row| row.summary.profile.clone()) {
             let largest = rows.iter().map(|row| row.summary.nodes).max();
             rows.retain(|row| Some(row.summary.nodes) == largest);
             findings.extend(finding::trade_off(&rows).map(|it| (it, finding::details(&rows))));
@@ -181,9 +187,9 @@ impl<'a> Section<'a> {
     }
 }
 
-/// The ratios of `now` to `before`, for rows with the same setting, mode, strategy and clock.
+/// The ratios of `now` to `before`, for rows with the same setting, mode, strategy, clock and layout.
 fn ratios(before: &Comparison, now: &Comparison) -> Vec<[String; 5]> {
-    let key = |row: &Row| (row.summary.name(), row.totals.clock);
+    let key = |row: &Row| (row.summary.name(), row.totals.clock, row.shape());
     let cells = |row: &Row| {
         let earlier = before.rows.iter().find(|earlier| key(earlier) == key(row))?;
         let pair = Match { now: row.summary.clone(), before: earlier.summary.clone() };

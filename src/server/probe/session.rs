@@ -22,6 +22,9 @@ use crate::server::node::{Node, WeakNode};
 
 const MARKER: &[u8] = b"__probe:quorumor-session";
 
+const PARTITIONED: &str = "its cluster is partitioned, and only a cluster without --shards can be \
+    measured while it runs. Nothing was changed. To compare layouts, run `quorumor compare --shards N`";
+
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The pause after a failed cleanup. Also the coordinator's head start, which saves duplicate deletions.
@@ -75,6 +78,9 @@ impl Probes {
 
 /// Resumes the lease of a session that was open when the node stopped.
 pub(in crate::server) fn resume(node: &Node) {
+    if node.layout().is_some() {
+        return;
+    }
     let Some((id, mut terms)) = marker(node) else { return };
     // A backup can carry the marker into another cluster, whose mode is not this session's to change.
     let is_ours = node.enter().shard().members().any(|(member, _)| member == terms.coordinator);
@@ -90,6 +96,10 @@ pub(in crate::server) async fn serve(
     id: u64,
     command: Command,
 ) -> Result<Outcome, Refusal> {
+    // The steps below would act on the control shard.
+    if node.layout().is_some() {
+        return Err(Refusal::Failed(PARTITIONED.to_owned()));
+    }
     let probes = &node.host().probes;
     let session =
         || probes.session.lock().clone().filter(|it| it.id == id).ok_or(Refusal::NoSession);
