@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::availability::{Availability, Quorum, after_failures};
 use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::lifecycle::startup::Unready;
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::Posture;
 use crate::server::Node;
@@ -89,8 +90,10 @@ impl Holders {
     fn settled_voters(&self, nodes: &[Node]) -> Option<Vec<usize>> {
         let (mut voters, mut views, mut is_strong) = (Vec::new(), Vec::new(), false);
         for node in &self.replicas {
-            let status = nodes[*node].at_shard(self.id)?.enter().shard().strong_status();
-            if status.switching || status.posture == Posture::Held {
+            let replica = nodes[*node].at_shard(self.id)?;
+            let status = replica.enter().shard().strong_status();
+            let owes_vote = unready(&replica) == Some(Unready::NotVoting);
+            if owes_vote || status.switching || status.posture == Posture::Held {
                 return None;
             }
             is_strong |= status.mode == Mode::Strong;
@@ -105,7 +108,12 @@ impl Holders {
     }
 }
 
-/// The replicas of each shard, once all nodes follow the same balanced table.
+fn unready(replica: &Node) -> Option<Unready> {
+    replica.enter().shard().unready(replica.now())
+}
+
+/// The replicas of each shard, once all nodes follow the same balanced table and the control shard has
+/// all its voters.
 fn settled_replicas(nodes: &[Node]) -> Option<Vec<Vec<usize>>> {
     let stored = nodes.first()?.placement()?;
     let table = &stored.table;
@@ -117,7 +125,7 @@ fn settled_replicas(nodes: &[Node]) -> Option<Vec<Vec<usize>>> {
     };
     let is_settled = table.is_at_rest()
         && table.nodes.len() == nodes.len()
-        && nodes.iter().all(follows)
+        && nodes.iter().all(|node| follows(node) && unready(&node.home()).is_none())
         && loads().max()? < loads().min()? + 2;
     let number = |id: NodeId| nodes.iter().position(|node| node.id() == id);
     is_settled

@@ -10,7 +10,7 @@ use quorumor::protocol::operation::{Expiry, Mode, Operation, Text, When, Word};
 use quorumor::server::{Layout, Node, NodeConfig, StartOptions};
 use serde_json::Value;
 
-use crate::common::{eventually, finish, quorumor, succeed};
+use crate::common::{eventually, finish, quorumor};
 use crate::fleet::Fleet;
 
 const KEYS: usize = 60;
@@ -18,7 +18,12 @@ const KEYS: usize = 60;
 #[test]
 fn three_layouts_are_compared_in_every_format() {
     let folder = tempfile::tempdir().unwrap();
-    let run = |words: &str| succeed(quorumor().args(words.split(' ')).current_dir(folder.path()));
+    // Six clusters in a row can outlast the usual time limit on a loaded machine. Each has its own.
+    let run = |words: &str| {
+        let output = quorumor().args(words.split(' ')).current_dir(folder.path()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
     let read = |name: &str| fs::read_to_string(folder.path().join(name)).unwrap();
     let table =
         run("compare --shards 4 --replicas 3 --nodes 4 --runs 1 --writes 60 --deadline 50s \
@@ -43,6 +48,7 @@ fn three_layouts_are_compared_in_every_format() {
         let first = availability.iter().find(|it| it["worst_percent"] != 100.0).unwrap();
         assert_eq!(first["failures"], fatal, "{layout}");
     }
+    assert_eq!(runs[1]["layout"]["replication_per_write"], 0.0);
     assert_eq!(runs[1]["layout"]["availability"][0]["mean_percent"], 75.0);
 
     let csv = read("a.csv");

@@ -60,14 +60,15 @@ pub(crate) async fn measure(
         }
     };
 
-    let (load, before) = (LoadMeter::start(), Traffic::of(&nodes));
+    let traffic = || Traffic::of(&nodes, configuration.consistency);
+    let (load, before) = (LoadMeter::start(), traffic());
     let began = cluster::begin(&nodes, placement.shards[0].primary(&nodes), &notes);
     cluster::issue_and_wait(&nodes, &plan, &workload, (began, config.deadline), &notes).await;
     let deadline = Instant::now() + config.deadline;
     for shard in &placement.shards {
         cluster::converge(&shard.handles(&nodes), deadline).await;
     }
-    let (seconds, sent) = (began.elapsed().as_secs_f64(), Traffic::of(&nodes).since(before));
+    let (seconds, sent) = (began.elapsed().as_secs_f64(), traffic().since(before));
     let busy_percent = load.busy_percent();
 
     let shard_of = |key| shape.layout().map_or(ShardId(0), |it| it.shard_of(&key_name(key)));
@@ -201,11 +202,13 @@ struct Traffic {
 }
 
 impl Traffic {
-    fn of(nodes: &[Node]) -> Self {
+    fn of(nodes: &[Node], consistency: Consistency) -> Self {
         let mut sum = Self::default();
         for count in nodes.iter().flat_map(Node::sent) {
             sum.bytes += count.bytes;
             match count.kind {
+                // In eventual mode only the control shard has a log.
+                "strong" if consistency == Consistency::Eventual => sum.rounds += count.messages,
                 "push" | "strong" => sum.replication += count.messages,
                 "route" => sum.forwarding += count.messages,
                 _ => sum.rounds += count.messages,

@@ -35,7 +35,8 @@ pub(super) const DEFINITIONS: &[(&str, &str)] = &[
     ),
     (
         "message kinds",
-        "replication: pushes and the messages of the log; forwarding: requests to a node that \
+        "replication: pushes, and in strong mode all messages of the logs, including their periodic \
+         reports; forwarding: requests to a node that \
          holds the shard, and their replies; rounds: anti-entropy and all else, which each replica \
          sends at any write rate",
     ),
