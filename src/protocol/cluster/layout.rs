@@ -14,7 +14,7 @@ use crate::protocol::model::id::ShardId;
 pub(crate) const SLOTS: u32 = 16_384;
 
 /// The shard that stores the placement table.
-pub(crate) const CONTROL: ShardId = ShardId(u16::MAX);
+pub(crate) const CONTROL: ShardId = ShardId::CONTROL;
 
 static CRC16: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 

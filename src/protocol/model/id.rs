@@ -90,6 +90,11 @@ impl fmt::Debug for Origin {
     }
 }
 
+impl ShardId {
+    /// The shard that stores the placement table of a partitioned cluster.
+    pub(crate) const CONTROL: Self = Self(u16::MAX);
+}
+
 impl fmt::Display for ShardId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0)

@@ -15,7 +15,7 @@ use std::time::Duration;
 use super::Switch;
 use super::flag::flag_awaits_strong;
 use crate::protocol::command::operation::Mode;
-use crate::protocol::model::id::NodeId;
+use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::context::{Context, Effect, View};
 use crate::protocol::strong::voters::Voters;
@@ -30,6 +30,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// clients ask of them during each attempt.
 const RETRY_DOUBLINGS_MAX: u32 = 6;
 
+/// How long a control shard waits for further nodes once it has enough. It needs only as many as there are
+/// replicas, so nodes that start together could otherwise form two clusters.
+const GATHER_TIME: Duration = Duration::from_secs(1);
+
 /// What a member remembers of the start of its cluster.
 #[derive(Debug, Default)]
 pub(super) struct Starting {
@@ -39,6 +43,8 @@ pub(super) struct Starting {
     pub(super) advice: String,
     /// Since when this member awaits strong mode.
     since: Option<Time>,
+    /// Since when enough members are linked.
+    enough_since: Option<Time>,
     /// When it last tried to begin, and how often it has.
     tried: Option<(Time, u32)>,
     /// For whom it waits, as it was told last: how many members are missing, and which cannot be reached.
@@ -110,8 +116,14 @@ impl Switch {
         let may_be_alone =
             cx.state.config.alone_after.is_some_and(|pause| cx.now.since(since) >= pause);
         let are_enough = linked >= members && (linked > 1 || may_be_alone);
+        let enough_since = self.starting.enough_since.unwrap_or(cx.now);
+        self.starting.enough_since = are_enough.then_some(enough_since);
+        let gathers = cx.state.config.shard == ShardId::CONTROL
+            && cx.state.config.alone_after.is_none()
+            && cx.now.since(enough_since) < GATHER_TIME;
         if starter == cx.state.config.node
             && are_enough
+            && !gathers
             && self.start_waits_for(cx.view(), voters).is_empty()
         {
             self.try_switch(cx, Mode::Strong);
