@@ -6,7 +6,7 @@ use crate::protocol::lifecycle::roster::{Consequence, INCARNATION_MAX, entry_cel
 use crate::protocol::lifecycle::startup::{Launch, Startup, StartupView, Unready};
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::digest::Digest;
-use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::id::{NodeId, Origin, ShardId};
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::Posture;
@@ -501,7 +501,15 @@ impl Shard {
         let recency =
             |node: &NodeId| (self.roster.active(*node).is_some(), self.roster.stamp(*node));
         let latest = nodes.iter().copied().max_by_key(recency);
-        if nodes.is_empty() && startup.is_new() && self.has_log() && self.links_most_voters() {
+        // A partitioned node that is down may return with data, whatever the control shard's mode is.
+        let keeps_absent =
+            self.state.config.shard == ShardId::CONTROL && self.state.keeps_records();
+        if nodes.is_empty()
+            && !keeps_absent
+            && startup.is_new()
+            && self.has_log()
+            && self.links_most_voters()
+        {
             // Whatever its name, a newcomer takes the place of a voter that is down. In strong mode that
             // voter accepts no writes on its own.
             let mut members = self.roster.actives().map(|(node, _)| node);
