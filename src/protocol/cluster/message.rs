@@ -35,6 +35,8 @@ pub(crate) struct Batch {
     pub(crate) id: u64,
     /// Recent writes that the sender made at other replicas, which must be visible first.
     pub(crate) after: Vec<Dot>,
+    /// The latest epoch of those writes.
+    pub(crate) epoch: Epoch,
     pub(crate) calls: Arc<Vec<Call>>,
 }
 

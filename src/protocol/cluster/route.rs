@@ -14,7 +14,7 @@ use super::message::{Batch, Call, CallKind, Decline, Message, Outgoing};
 use super::split::error;
 use super::table::Placement;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::stamp::Dot;
+use crate::protocol::model::stamp::{Dot, Epoch, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::wire::boundary::Reply;
 use crate::protocol::wire::outcome::{Outcome, Refusal};
@@ -80,6 +80,7 @@ pub(crate) struct Route<T> {
 #[derive(Debug)]
 struct RecentWrite {
     dot: Dot,
+    epoch: Epoch,
     holder: NodeId,
     at: Time,
 }
@@ -215,7 +216,7 @@ impl<T> Route<T> {
             pending.unanswered -= 1;
             let reply = match outcome {
                 Outcome::Executed { answer, written } => {
-                    written.into_iter().for_each(|(_, dot)| self.remember(now, from, dot));
+                    written.into_iter().for_each(|written| self.remember(now, from, written));
                     Reply::Operated { answer, written }
                 }
                 Outcome::Refused(why) => Reply::Refused(why),
@@ -300,10 +301,12 @@ impl<T> Route<T> {
         pending.target = self.target(now).map(|to| (to, now));
         if let Some((to, _)) = pending.target {
             let elsewhere = self.recent.iter().filter(|write| write.holder != to);
+            let epoch = elsewhere.clone().map(|write| write.epoch).max().unwrap_or_default();
             pending.after = elsewhere.map(|write| write.dot).collect();
             let (id, after, calls) =
                 (self.next_id, pending.after.clone(), Arc::clone(&pending.calls));
-            out.send.push(Outgoing { to, message: Message::Batch(Batch { id, after, calls }) });
+            out.send
+                .push(Outgoing { to, message: Message::Batch(Batch { id, after, epoch, calls }) });
         }
         self.pending.insert(self.next_id, pending);
     }
@@ -335,13 +338,14 @@ impl<T> Route<T> {
             .extend(pending.askers.into_iter().flatten().map(|asker| (asker, reply.clone())));
     }
 
-    fn remember(&mut self, now: Time, holder: NodeId, dot: Dot) {
+    fn remember(&mut self, now: Time, holder: NodeId, (stamp, dot): (Stamp, Dot)) {
+        let new = RecentWrite { dot, epoch: stamp.epoch, holder, at: now };
         match self.recent.iter_mut().find(|write| write.dot.origin == dot.origin) {
             Some(write) if write.dot.seq > dot.seq => {}
-            Some(write) => *write = RecentWrite { dot, holder, at: now },
+            Some(write) => *write = new,
             None => {
                 self.recent.drain(..self.recent.len().saturating_sub(RECENT_MAX - 1));
-                self.recent.push(RecentWrite { dot, holder, at: now });
+                self.recent.push(new);
             }
         }
     }

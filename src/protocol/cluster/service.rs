@@ -140,9 +140,7 @@ impl Service {
             state if (state == Availability::Loading || shard.is_filling()) && is_local() => {
                 Some(Decline::Loading)
             }
-            _ if is_direct && !batch.after.iter().all(|dot| shard.holds(*dot)) => {
-                Some(Decline::Behind)
-            }
+            _ if lacks_earlier_writes(shard, batch) => Some(Decline::Behind),
             _ => None,
         }
     }
@@ -246,6 +244,14 @@ impl Service {
         };
         *text = cursor.to_string().into_bytes();
     }
+}
+
+/// Whether a read here, now or after a switch, could miss the sender's earlier writes. A strong epoch covers
+/// its own writes and older ones, but not those of replicas that have already left it.
+fn lacks_earlier_writes(shard: &Shard, batch: &Batch) -> bool {
+    let (epoch, is_direct) = (shard.state.epoch, shard.posture() == Posture::Direct);
+    let is_covered = !is_direct && !epoch.0.is_multiple_of(2) && epoch >= batch.epoch;
+    !is_covered && !batch.after.iter().all(|dot| shard.holds(*dot))
 }
 
 /// A restart or a resync changes the order of the keys, and also the origin.
