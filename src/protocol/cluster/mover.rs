@@ -4,6 +4,7 @@
 //! joining replica, retires former members from the roster and switches the mode. A leaving replica drives
 //! its own hand-over. Nothing here is stored: after a crash the table tells where to go on.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::agent::Draft;
@@ -32,13 +33,13 @@ const CLAIM_INTERVAL: Duration = Duration::from_secs(30);
 /// How far a replica's hand-over is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
-    /// It is a member of the roster.
+    /// It is a member of the roster, and hands over its vote.
     Member,
     /// Its writes are safe, and it has written that it leaves.
     Left {
         since: Time,
     },
-    /// The others know that, and take over its vote.
+    /// The others know that. A vote that it was given meanwhile is taken back.
     Voting,
     Done,
 }
@@ -83,8 +84,10 @@ impl Mover {
         };
         self.stage = match self.stage {
             // A handshake comes first, as it may start a resync that changes what this replica holds.
+            // The vote goes first too: peers take no writes from a former member, so a successor could not catch up.
             Stage::Member
-                if placement.serving().all(|node| step.shard.is_open_to(node))
+                if !step.shard.has_vote()
+                    && placement.serving().all(|node| step.shard.is_open_to(node))
                     && is_copied(step) =>
             {
                 step.request(Request::Leave);
@@ -156,6 +159,15 @@ impl Mover {
             step.request(Request::Switch(&SwitchOrder::to(mode)));
         }
     }
+}
+
+/// The replicas that should not vote: those that leave, and all but the preferred primary if there is only one vote.
+pub(super) fn abstaining(placement: &Placement, voters: usize) -> BTreeSet<NodeId> {
+    let preferred = placement.serving().next();
+    let abstains = |(node, role): &&(NodeId, Role)| {
+        *role == Role::Leaving || voters == 1 && preferred.is_some_and(|it| it != *node)
+    };
+    placement.members.iter().filter(abstains).map(|(node, _)| *node).collect()
 }
 
 /// Retires replicas that were dropped without a hand-over, which would block collection and keep their vote.

@@ -10,7 +10,7 @@ use super::agent::Draft;
 use super::confirm;
 use super::layout::{CONTROL, Layout};
 use super::message::{Message, Outgoing};
-use super::mover::Mover;
+use super::mover::{self, Mover};
 use super::service::Service;
 use super::table::Role;
 use crate::protocol::model::config::{Config, HESITATION};
@@ -63,7 +63,8 @@ pub(crate) fn configure(config: &mut Config, layout: Layout, shard: ShardId) {
     // The driver switches a data shard. An empty replica must never begin a log by itself.
     config.starts_strong = shard == CONTROL;
     if shard != CONTROL {
-        config.voters = config.voters.min(layout.replicas());
+        // Odd, or a move could leave two voters, of which neither may fail.
+        config.voters = config.voters.min((layout.replicas() - 1) | 1);
         config.alone_after = None;
         config.hesitates = (layout.replicas() > 1).then_some(HESITATION);
         config.seed = config.seed.wrapping_add(u64::from(shard.0) + 1);
@@ -126,6 +127,8 @@ impl ReplicaAgent {
         let role = placement.role(me);
         self.service.is_serving = placement.is_open && role == Some(Role::Serving);
         self.link(step, placement.nodes().filter(|node| role.is_some() && *node != me).collect());
+        let abstaining = mover::abstaining(placement, step.shard.config().voters);
+        step.shard.set_abstaining(step.now, abstaining);
         let driver = placement.serving().find(|node| *node == me || self.links.contains_key(node));
         match role {
             None | Some(Role::Leaving) if self.mover.is_done() => {

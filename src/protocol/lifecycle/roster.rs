@@ -78,6 +78,8 @@ pub(crate) struct Roster {
     greetings: u32,
     /// Whether this node was told to leave, and so must not come back by itself.
     leaving: bool,
+    /// The active members that give up their votes, as the placement table says.
+    pub(crate) abstaining: BTreeSet<NodeId>,
     /// Since when members are away.
     away: BTreeMap<NodeId, Time>,
 }

@@ -1,5 +1,7 @@
 //! Routing to the voter set and the generations, and carrying out the effects that they queue.
 
+use std::collections::BTreeSet;
+
 use super::Shard;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
@@ -181,6 +183,14 @@ impl Shard {
 
     pub(in crate::protocol) fn receive_unfound(&mut self, id: [u8; 16], output: &mut Output) {
         self.with_voters(self.state.now(), output, |voters, cx| voters.receive_unfound(cx, id));
+    }
+
+    /// Has these members hand their votes to others while they still take part in gossip.
+    pub(in crate::protocol) fn set_abstaining(&mut self, now: Time, nodes: BTreeSet<NodeId>) {
+        if self.roster.abstaining != nodes {
+            self.roster.abstaining = nodes;
+            self.strong_round(now);
+        }
     }
 
     /// Asks to become the primary of strong mode, unless this node is that. Returns whether it asked.

@@ -83,7 +83,7 @@ impl Voters {
         }
         self.asked_seat = Some(cx.now);
         self.see_to_seats(cx);
-        if cx.roster.is_leaving() {
+        if cx.roster.is_leaving() || cx.roster.abstaining.contains(&cx.state.config.node) {
             return;
         }
         let ledger = &cx.standing.ledger;
@@ -200,7 +200,7 @@ impl Voters {
         let sees_to_seats = sees_to_seats(cx.view(), &members);
         let away = self.seat_of_away(cx.view(), cx.now).filter(|_| sees_to_seats);
         let old = ledger.seat_of(peer).or_else(|| seat_of_gone(cx.view())).or(away);
-        let is_member = cx.roster.active(peer).is_some();
+        let is_member = may_vote(cx.view(), peer);
         let room = has_free_seat(cx.view());
         if !is_member || old.is_none() && !(room && sees_to_seats) {
             return;
@@ -253,15 +253,24 @@ impl Voters {
     }
 }
 
+/// Whether a node is an active member that does not give up its vote.
+fn may_vote(view: View<'_>, node: NodeId) -> bool {
+    view.roster.active(node).is_some() && !view.roster.abstaining.contains(&node)
+}
+
+fn candidates(view: View<'_>) -> impl Iterator<Item = NodeId> {
+    view.roster.actives().map(|(node, _)| node).filter(move |node| may_vote(view, *node))
+}
+
 /// How many voters there should be now.
 fn voters_wanted(view: View<'_>) -> usize {
-    voters_among(view, view.roster.actives().count())
+    voters_among(view, candidates(view).count())
 }
 
 /// Whether the voter set should grow. Only live members count: a dead one would raise the majority
 /// without adding a vote.
 fn has_free_seat(view: View<'_>) -> bool {
-    let live = view.roster.actives().filter(|(node, _)| view.gossip.is_linked(view.state, *node));
+    let live = candidates(view).filter(|node| view.gossip.is_linked(view.state, *node));
     view.standing.ledger.seats.len() < voters_among(view, live.count())
 }
 
@@ -289,8 +298,11 @@ fn seats_of_gone(view: View<'_>) -> impl Iterator<Item = (Voter, NodeId)> {
     seats.filter(move |(_, node)| gone(node))
 }
 
+/// A seat to give away: that of a member that has gone, or else of one that abstains.
 fn seat_of_gone(view: View<'_>) -> Option<Voter> {
-    seats_of_gone(view).next().map(|(voter, _)| voter)
+    let abstaining =
+        || view.roster.abstaining.iter().find_map(|it| view.standing.ledger.seat_of(*it));
+    seats_of_gone(view).next().map(|(voter, _)| voter).or_else(abstaining)
 }
 
 /// The members that have gone for good and whose votes the log counts on all the same, as too few voters are up to
@@ -314,7 +326,7 @@ fn sees_to_seats(view: View<'_>, members: &[Voter]) -> bool {
         |node: NodeId| node == view.state.config.node || view.gossip.peers().live(node).is_some();
     let seats = view.standing.ledger.seats.iter();
     let able = seats.filter(|(voter, node)| members.contains(voter) && is_up(**node));
-    let stays = |(_, node): &(&Voter, &NodeId)| view.roster.active(**node).is_some();
+    let stays = |(_, node): &(&Voter, &NodeId)| may_vote(view, **node);
     let first = able.clone().find(stays).or_else(|| able.clone().next());
     first.map(|(_, node)| *node) == Some(view.state.config.node)
 }
