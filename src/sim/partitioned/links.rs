@@ -109,7 +109,7 @@ impl Links {
         &mut self,
         now: Time,
         due: Due<Vec<u8>>,
-        is_up: impl Fn(usize) -> bool,
+        can_meet: impl Fn(usize, usize) -> bool,
         agenda: &mut Agenda,
     ) {
         match due {
@@ -124,8 +124,7 @@ impl Links {
             }
             Due::Connect(first, second) => {
                 let (one, other) = (first as usize, second as usize);
-                let is_possible =
-                    is_up(one) && is_up(other) && !self.network.is_cut(now, one, other);
+                let is_possible = can_meet(one, other) && !self.network.is_cut(now, one, other);
                 if is_possible && !self.network.is_connected(one, other) {
                     self.network.connect(one, other);
                     agenda.push(now, Due::PeerUp(first, second));

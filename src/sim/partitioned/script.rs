@@ -84,6 +84,12 @@ impl Script {
         Self { plan, setup, acts: Vec::new(), move_crashes: 0.0, starts_unformed: false }
     }
 
+    /// How many nodes all others are given with `--peer`. With faults during the bootstrap, two seeds on
+    /// different sides of a cut could each start a cluster.
+    pub(super) fn seeds(&self) -> usize {
+        if self.starts_unformed { 1 } else { self.setup.founders }
+    }
+
     /// Whether only joins, leaves and switches happen.
     pub(super) fn is_fault_free(&self) -> bool {
         let is_planned = |act: &Act| matches!(act, Act::Start(_) | Act::Leave(_) | Act::Switch(_));

@@ -2,7 +2,7 @@
 
 mod trace;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,8 +18,11 @@ use crate::protocol::boundary::Reply;
 use crate::protocol::cluster::table::Stored;
 use crate::protocol::config::Durability;
 use crate::protocol::event::Event;
+use crate::protocol::id::ShardId;
 use crate::protocol::operation::{Answer, Mode};
+use crate::protocol::roster::State;
 use crate::protocol::time::Time;
+use crate::protocol::version::VersionVector;
 use crate::sim::check::Fault;
 use crate::sim::disk::SYNC_INTERVAL;
 use crate::sim::linearizable::Action;
@@ -54,6 +57,8 @@ struct Trial<'a> {
     /// Whether clients are busy and faults may happen.
     is_loaded: bool,
     exceptions: Exceptions,
+    /// What each replica held when it left its roster.
+    owed: BTreeMap<(usize, ShardId), VersionVector>,
     /// The last mode that all shards reached, and how often it has changed.
     mode: Option<Mode>,
     switches: usize,
@@ -80,6 +85,7 @@ pub(super) fn run<'a>(script: &'a Script, story: Option<&'a mut Story>) -> Verdi
         latest: Arc::default(),
         is_loaded: false,
         exceptions: Exceptions::default(),
+        owed: BTreeMap::new(),
         mode: None,
         switches: 0,
         conflicts: 0,
@@ -212,6 +218,7 @@ impl Trial<'_> {
     }
 
     fn operate(&mut self) {
+        self.world.introduce();
         for at in self.operator.act(&mut self.world, &self.latest.table) {
             self.trace.line(self.world.now, || format!("n{} has left and stops", at + 1));
             self.world.remove(at);
@@ -300,6 +307,11 @@ impl Trial<'_> {
             Report::Event(shard, event) => {
                 self.conflicts += u64::from(matches!(event, Event::Conflict(_)));
                 self.exceptions.note(&event);
+                if let Event::Enrolled { state: State::Left, .. } = event
+                    && let Some(replica) = self.world.node(at).and_then(|node| node.shard(shard))
+                {
+                    self.owed.insert((at, shard), replica.vector().clone());
+                }
                 self.trace.event(now, at, shard, &event);
             }
             Report::Table(stored) if stored.table.version > self.latest.table.version => {
@@ -311,7 +323,9 @@ impl Trial<'_> {
                 self.trace
                     .line(now, || format!("n{} deletes its replica of shard {shard}", at + 1));
                 let intent = (&self.latest.table, &self.operator);
-                copies::deleted(&self.world, intent, &replica, &self.clients.records)?;
+                let owed =
+                    self.owed.remove(&(at, shard)).unwrap_or_else(|| replica.vector().clone());
+                copies::deleted(&self.world, intent, (&replica, &owed), &self.clients.records)?;
             }
         }
         Ok(())

@@ -42,6 +42,9 @@ struct Machine {
     journal: Journal,
     /// Whether it has left or was destroyed, and never starts again.
     is_gone: bool,
+    /// Whether it may be dialled: it is a seed, or has joined the cluster. Two other nodes never meet, as
+    /// enough of them would bootstrap a cluster of their own.
+    is_known: bool,
     frozen_until: Time,
     wake_at: Option<Time>,
 }
@@ -54,7 +57,9 @@ impl World {
             now: Time::START,
             setup: script.setup,
             links: Links::new(&script.plan, rng.fork()),
-            machines: (0..script.plan.nodes).map(|_| Machine::default()).collect(),
+            machines: (0..script.plan.nodes)
+                .map(|at| Machine { is_known: at < script.seeds(), ..Machine::default() })
+                .collect(),
             agenda: Agenda::default(),
             rng,
             reports: Vec::new(),
@@ -106,6 +111,16 @@ impl World {
         }
     }
 
+    /// Lets all nodes dial those that have just joined.
+    pub(super) fn introduce(&mut self) {
+        for at in 0..self.size() {
+            let has_joined = self.node(at).is_some_and(|node| node.router.stored.table.version > 0);
+            if has_joined && !std::mem::replace(&mut self.machines[at].is_known, true) {
+                (0..self.size()).for_each(|peer| self.dial(at, peer));
+            }
+        }
+    }
+
     /// Starts a machine without links. With a `fixed` table it has no control shard.
     pub(super) fn boot(&mut self, at: usize, fixed: Option<Arc<Stored>>) {
         let (journal, rng) = (std::mem::take(&mut self.machines[at].journal), self.rng.fork());
@@ -122,7 +137,8 @@ impl World {
     pub(super) fn crash(&mut self, at: usize) -> Option<Node> {
         let machine = &mut self.machines[at];
         let mut node = machine.node.take()?;
-        *machine = Machine { journal: std::mem::take(&mut node.journal), ..Machine::default() };
+        (machine.frozen_until, machine.wake_at) = (Time::START, None);
+        machine.journal = std::mem::take(&mut node.journal);
         machine.journal.crash(&mut self.rng);
         self.links.crash(self.now, at, &mut self.agenda);
         Some(node)
@@ -193,8 +209,11 @@ impl World {
             | Due::PeerUp(node, _)
             | Due::PeerDown { node, .. } => *node as usize,
             _ => {
-                let is_up = |at: usize| self.machines[at].node.is_some();
-                self.links.handle(self.now, due, is_up, &mut self.agenda);
+                let can_meet = |one: usize, other: usize| {
+                    let pair = [&self.machines[one], &self.machines[other]];
+                    pair.iter().all(|it| it.node.is_some()) && pair.iter().any(|it| it.is_known)
+                };
+                self.links.handle(self.now, due, can_meet, &mut self.agenda);
                 return true;
             }
         };

@@ -4,17 +4,19 @@ use super::Violation;
 use crate::protocol::cluster::table::Table;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Dot;
+use crate::protocol::version::VersionVector;
 use crate::sim::partitioned::clients::Record;
 use crate::sim::partitioned::node::Node;
 use crate::sim::partitioned::operator::Operator;
 use crate::sim::partitioned::world::World;
 use crate::sim::world::number_of;
 
-/// Checks the deletion of a replica against the latest table.
+/// Checks the deletion of a replica against the latest table. `owed` is what it held when it left the
+/// roster: what came later came from replicas that stay.
 pub(in crate::sim::partitioned) fn deleted(
     world: &World,
     (table, operator): (&Table, &Operator),
-    replica: &Shard,
+    (replica, owed): (&Shard, &VersionVector),
     records: &[Record],
 ) -> Result<(), Violation> {
     let (id, me) = (replica.config().shard, replica.config().node);
@@ -34,7 +36,9 @@ pub(in crate::sim::partitioned) fn deleted(
         if copy.as_ref().is_some_and(Shard::is_filling) {
             continue;
         }
-        let is_missing = |dot| !copy.as_ref().is_some_and(|copy| copy.vector().contains(dot));
+        let is_missing = |dot| {
+            owed.contains(dot) && !copy.as_ref().is_some_and(|copy| copy.vector().contains(dot))
+        };
         if let Some(write) =
             records.iter().find(|it| held(world, replica, it).is_some_and(is_missing))
         {

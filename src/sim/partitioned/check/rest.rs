@@ -56,10 +56,9 @@ fn replicas(world: &World, mode: Mode, id: ShardId, placement: &Placement) -> Re
         has(shard.store().tombstones() == 0, "has tombstones")?;
         has(shard.counters().damage + shard.counters().quarantined == 0, "has raised an alarm")?;
         if mode == Mode::Strong {
-            // Two replicas have one voter, which need not be the preferred one.
-            let is_led = copies == 2 || status.primary == placement.serving().next();
+            let is_led = status.primary == placement.serving().next();
             has(is_led, "follows another primary than the preferred one")?;
-            has(copies == 2 || status.voters.len() == copies, "has another number of voters")?;
+            has(status.voters.len() == (copies - 1) | 1, "has another number of voters")?;
         }
         summaries.push(shard.summary());
     }
