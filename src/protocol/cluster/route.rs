@@ -171,6 +171,8 @@ impl<T> Route<T> {
         out: &mut Routed<T>,
     ) {
         let (me, placement) = (self.me, placement.filter(|placement| placement.is_open));
+        // A former replica has handed over its writes, perhaps under other dots after a resync.
+        self.recent.retain(|write| placement.is_some_and(|it| it.role(write.holder).is_some()));
         let serving = placement.into_iter().flat_map(Placement::serving);
         let mut replicas: Vec<_> = serving.filter(|node| *node == me || is_linked(*node)).collect();
         replicas.sort_by_key(|node| *node != me);
