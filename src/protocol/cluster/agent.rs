@@ -156,6 +156,7 @@ impl NodeAgent {
         self.report(&mut table, held);
         if self.is_planner(&table) {
             planner::forget(&mut table, &self.gone);
+            planner::keep_copies(&mut table, self.layout);
             planner::follow_flags(&mut table);
             let is_settled = table.nodes.keys().eq(self.stored.table.nodes.keys())
                 && now.since(self.nodes_changed_at) >= SETTLE_TIME;

@@ -27,6 +27,25 @@ pub(crate) fn forget(table: &mut Table, gone: &BTreeSet<NodeId>) {
     }
 }
 
+/// Takes back the moves that would delete a replica from a shard that has lost another meanwhile.
+pub(crate) fn keep_copies(table: &mut Table, layout: Layout) {
+    let is_staying = |node: NodeId| table.nodes.get(&node).is_some_and(|it| !it.is_draining);
+    for placement in table.shards.iter_mut().filter(|placement| placement.is_moving()) {
+        let is_serving = |node: &NodeId| placement.role(*node) == Some(Role::Serving);
+        let adding = placement.joining().filter(|(_, old)| !old.as_ref().is_some_and(is_serving));
+        let copies = placement.serving().count() + adding.count();
+        let spare = placement.members.iter().filter(|(node, role)| match role {
+            Role::Joining { replaces } => replaces.as_ref().is_some_and(is_serving),
+            Role::Leaving => is_staying(*node),
+            Role::Serving => false,
+        });
+        let missing = layout.replicas().saturating_sub(copies);
+        for node in spare.map(|(node, _)| *node).take(missing).collect::<Vec<_>>() {
+            placement.set_role(node, Role::Joining { replaces: None });
+        }
+    }
+}
+
 /// Follows `--consistency` once a majority of the nodes run with a flag other than the last one followed.
 /// Before the cluster has formed, one node's `strong` is enough.
 pub(crate) fn follow_flags(table: &mut Table) {

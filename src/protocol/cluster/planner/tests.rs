@@ -129,3 +129,23 @@ fn a_changed_flag_switches_once_and_only_with_a_majority() {
     follow_flags(&mut table);
     assert_eq!(table.mode, Mode::Eventual, "a later command wins over the flag");
 }
+
+#[test]
+fn a_move_deletes_no_replica_of_a_shard_that_has_lost_one() {
+    let [a, b, c, lost] = [1, 2, 3, 4].map(NodeId);
+    for (moving, kept) in [
+        ([(b, Role::Leaving), (c, Role::Serving)], b),
+        ([(b, Role::Serving), (c, Role::Joining { replaces: Some(b) })], c),
+    ] {
+        let members = [(a, Role::Serving), (lost, Role::Serving)].into_iter().chain(moving);
+        let shard = Placement { members: members.collect(), is_open: true, ..Placement::default() };
+        let nodes = [a, b, c, lost].map(|node| (node, Default::default())).into();
+        let mut table = Table { nodes, shards: vec![shard.clone()], ..Table::default() };
+        let layout = Layout::new(1, 3).unwrap();
+        keep_copies(&mut table, layout);
+        assert_eq!(table.shards[0], shard);
+        forget(&mut table, &[lost].into());
+        keep_copies(&mut table, layout);
+        assert_eq!(table.shards[0].role(kept), Some(Role::Joining { replaces: None }));
+    }
+}
