@@ -2,8 +2,14 @@
 
 mod common;
 
+#[path = "shards/cluster_clients.rs"]
+mod cluster_clients;
+#[path = "shards/commands.rs"]
+mod commands;
 #[path = "shards/dashboard.rs"]
 mod dashboard;
+#[path = "shards/embedded.rs"]
+mod embedded;
 #[path = "shards/fleet.rs"]
 mod fleet;
 #[path = "shards/lab.rs"]

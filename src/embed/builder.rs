@@ -13,7 +13,7 @@ use crate::net::{self, NodeIdentity, Secret};
 use crate::protocol::config::Durability;
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::VOTERS_MAX;
-use crate::server::{Node, NodeConfig, StartOptions, StorageConfig};
+use crate::server::{Layout, Node, NodeConfig, StartOptions, StorageConfig};
 use crate::text;
 
 /// The default UDP port for peers.
@@ -39,6 +39,8 @@ pub struct Builder {
     discovery: Option<bool>,
     consistency: Option<Mode>,
     voters: Option<usize>,
+    shards: Option<usize>,
+    replicas: Option<usize>,
     redis: Option<SocketAddr>,
     http: Option<SocketAddr>,
     password: Option<Password>,
@@ -57,6 +59,8 @@ impl Builder {
             discovery: None,
             consistency: None,
             voters: None,
+            shards: None,
+            replicas: None,
             redis: None,
             http: None,
             password: None,
@@ -116,6 +120,20 @@ impl Builder {
         Self { voters: Some(count), ..self }
     }
 
+    /// Partitions the keys into this many shards, from 1 to 256. Every node still answers every key.
+    ///
+    /// All members need the same numbers of shards and [replicas](Self::replicas), and a data directory
+    /// keeps those that it was created with. By default every node holds all keys.
+    pub fn shards(self, count: usize) -> Self {
+        Self { shards: Some(count), ..self }
+    }
+
+    /// Sets how many nodes hold each shard, from 1 to 16; the default is 3. A new cluster waits for that
+    /// many nodes. Needs [`shards`](Self::shards).
+    pub fn replicas(self, count: usize) -> Self {
+        Self { replicas: Some(count), ..self }
+    }
+
     /// Serves Redis clients at this address. Clients on other machines need the password.
     pub fn redis(self, address: SocketAddr) -> Self {
         Self { redis: Some(address), ..self }
@@ -143,6 +161,7 @@ impl Builder {
         let options = StartOptions {
             consistency: self.consistency,
             initial_voters: self.voters.is_none().then_some(INITIAL_VOTERS),
+            layout: self.layout().map_err(Error::Invalid)?,
             ..StartOptions::default()
         };
         let node =
@@ -184,6 +203,17 @@ impl Builder {
             return Ok(());
         };
         Err(problem.to_owned())
+    }
+
+    fn layout(&self) -> Result<Option<Layout>, String> {
+        match (self.shards, self.replicas) {
+            (None | Some(1), None) => Ok(None),
+            (None, Some(_)) => Err("`replicas` needs `shards`".to_owned()),
+            (Some(shards), replicas) => {
+                let layout = Layout::new(shards, replicas.unwrap_or(Layout::REPLICAS_DEFAULT));
+                layout.map(Some).map_err(|error| error.to_string())
+            }
+        }
     }
 
     fn listen_address(&self) -> SocketAddr {

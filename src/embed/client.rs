@@ -9,8 +9,8 @@ use super::replica::{Replica, Route};
 use super::scan::Scan;
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::{
-    self, Answer, End, Ends, Expiry, Hash, Keys, Lists, Operation, Refused, Sets, Text, Version,
-    When, Word,
+    self, Answer, End, Ends, Expiry, Hash, Keys, Lists, Mode, Operation, Refused, Sets, Text,
+    Version, When, Word,
 };
 use crate::protocol::stamp::Stamp;
 use crate::server::{Cluster, PeerError, WriteError};
@@ -104,7 +104,7 @@ impl Client {
         let (key, value) = (word(&key), word(&value));
         for _ in 0..COMPARE_ATTEMPTS_MAX {
             let (current, version) = self.versioned(key).await?;
-            if self.0.node.is_direct() {
+            if self.0.node.mode() == Mode::Eventual {
                 return Err(Error::NeedsStrong);
             }
             if current.as_deref() != expected {

@@ -19,7 +19,7 @@ use super::replica::{Lifetime, POLL_INTERVAL, Replica, Route};
 use super::watch::Watch;
 use crate::api::http::HttpDoor;
 use crate::api::resp::door::Door;
-use crate::protocol::operation::Mode;
+use crate::protocol::operation::{Keys, Mode, Operation};
 use crate::server::{Node, SwitchOptions};
 
 /// How long a stopping node hands data over: less than the 30 s that Kubernetes allows by default.
@@ -88,13 +88,19 @@ impl Db {
     /// Streams the changes to keys that begin with `prefix`, from now on.
     ///
     /// To mirror data, call this first and then [`scan`](Client::scan).
+    ///
+    /// **A partitioned node sees only the changes to its own replicas.** While the prefix may match keys of
+    /// another shard, the stream also yields [`Change::Lagged`](super::Change::Lagged) once a second.
     pub fn watch(&self, prefix: impl AsRef<[u8]>) -> Watch {
         Watch::start(self.node().clone(), prefix.as_ref().to_vec())
     }
 
-    /// The cluster's mode, as far as this node knows.
+    /// The cluster's mode, as far as this node knows. A partitioned cluster counts as strong while it switches.
     pub fn mode(&self) -> Mode {
-        self.node().enter().shard().mode()
+        match self.node().layout() {
+            Some(_) => self.node().common_mode().unwrap_or(Mode::Strong),
+            None => self.node().enter().shard().mode(),
+        }
     }
 
     /// Switches the whole cluster's mode. It succeeds if the cluster is in that mode already.
@@ -116,7 +122,8 @@ impl Db {
         }
     }
 
-    /// Waits until the node has caught up and, in strong mode, reaches a quorum.
+    /// Waits until the node has caught up and, in strong mode, reaches a quorum. In a partitioned cluster
+    /// every shard must answer.
     ///
     /// A new node without links first waits to be found: 3 s with a data directory, 8 s without.
     ///
@@ -145,8 +152,15 @@ impl Db {
 
     /// Waits until `peers` other nodes have every write that this handle and its clones have completed.
     /// They have it in memory, and not necessarily on disk.
+    ///
+    /// In a partitioned cluster, `peers` counts the replicas beside the one that took the write, so it can be
+    /// at most [`replicas`](Builder::replicas) minus 1.
     pub async fn wait_replicated(&self, peers: usize, within: Duration) -> Result<(), Error> {
         let replicated = async {
+            let by_shard = self.client.0.writes.dots();
+            if !by_shard.is_empty() {
+                self.node().wait_copies(&by_shard, peers, None).await;
+            }
             for dot in self.client.0.written() {
                 self.node().wait(dot, peers, None).await;
             }
@@ -215,7 +229,18 @@ impl Db {
 
     /// Unlike the readiness probe, this does not accept a strong cluster that still waits for members.
     async fn unready(&self) -> Option<String> {
+        if let Some(layout) = self.node().layout().filter(|_| !self.node().has_open_shards()) {
+            return Some(format!(
+                "the cluster has not formed; it needs {} nodes",
+                layout.replicas()
+            ));
+        }
         let reason = self.node().unready().await;
+        if reason.is_none() && self.node().layout().is_some() {
+            // This goes to every shard.
+            let size = self.node().perform(&Operation::Keys(Keys::Size)).await;
+            return size.err().map(|error| error.to_string());
+        }
         reason.or_else(|| match self.node().status().strong.missing_to_start {
             0 => None,
             missing => Some(format!("strong mode waits for more members ({missing} missing)")),

@@ -2,7 +2,7 @@
 
 use crate::protocol::operation::Refused;
 use crate::protocol::strong::Refusal;
-use crate::server::{PeerError, WriteError};
+use crate::server::{PeerError, PerformError, WriteError};
 
 /// Why a call failed.
 ///
@@ -64,17 +64,29 @@ impl Error {
         }
     }
 
-    /// A remote member sends its refusal as a Redis error, whose first word is a stable code.
+    pub(super) fn of_operation(error: PerformError) -> Self {
+        match error {
+            PerformError::Refused(error) => Self::of_node(error),
+            PerformError::Routing(text) => Self::of_text(text),
+        }
+    }
+
+    /// Classifies a Redis error by its first word, which is a stable code.
+    fn of_text(text: String) -> Self {
+        match text.split(' ').next() {
+            Some("WRONGTYPE") => Self::WrongType,
+            Some("NEEDSSTRONG") => Self::NeedsStrong,
+            Some("ERR" | "CROSSSLOT") => Self::Invalid(text),
+            Some("UNKNOWN") => Self::OutcomeUnknown(text),
+            _ => Self::Unavailable(text),
+        }
+    }
+
+    /// A remote member sends its refusal as a Redis error.
     pub(super) fn of_peer(error: PeerError) -> Self {
         let text = error.to_string();
         match error {
-            PeerError::Refused(why) => match why.split(' ').next() {
-                Some("WRONGTYPE") => Self::WrongType,
-                Some("NEEDSSTRONG") => Self::NeedsStrong,
-                Some("ERR") => Self::Invalid(text),
-                Some("UNKNOWN") => Self::OutcomeUnknown(text),
-                _ => Self::Unavailable(text),
-            },
+            PeerError::Refused(_) => Self::of_text(text),
             PeerError::Unreachable => Self::OutcomeUnknown(text),
             PeerError::Stopped => Self::Unavailable(text),
             PeerError::Unknown(_) | PeerError::Invalid(_) => Self::Invalid(text),

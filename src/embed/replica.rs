@@ -1,6 +1,7 @@
 //! Sends operations to one member, and holds them while that member loads.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -15,6 +16,7 @@ use crate::protocol::lifecycle::startup::Unready;
 use crate::protocol::operation::{self, Answer, Operation, Text, When};
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::store::availability::Availability;
+use crate::server::partition::Writes;
 use crate::server::{Cluster, Node, PeerError, WriteError};
 
 /// How long a request waits for a loading node before it fails with [`Error::Loading`].
@@ -35,6 +37,8 @@ pub(super) struct Replica {
     began_empty: bool,
     /// The last write through this handle, by origin. A mode switch or a resync adds an origin.
     written: Mutex<BTreeMap<Origin, u64>>,
+    /// The same by shard, in a partitioned cluster.
+    pub(super) writes: Arc<Writes>,
 }
 
 #[derive(Debug)]
@@ -75,6 +79,7 @@ impl Replica {
             began_empty,
             has_caught_up: AtomicBool::new(false),
             written: Mutex::default(),
+            writes: Arc::default(),
         }
     }
 
@@ -95,7 +100,7 @@ impl Replica {
             Err(Error::OutcomeUnknown(_)) if !operation.is_write() => Err(Error::Unavailable(
                 "the member does not respond: it is down or cut off".to_owned(),
             )),
-            Ok((_, Some((_, dot)))) => {
+            Ok((_, Some((_, dot)))) if self.node.layout().is_none() => {
                 let mut written = self.written.lock();
                 let last = written.entry(dot.origin).or_default();
                 *last = dot.seq.max(*last);
@@ -154,7 +159,7 @@ impl Replica {
             if operation.is_write() {
                 node.uncrowded().await;
             }
-            node.perform(operation).await.map_err(Error::of_node)
+            node.perform_for(Some(&self.writes), operation).await.map_err(Error::of_operation)
         };
         let Route::Owned(lifetime) = &self.route else { return perform.await };
         lifetime.run(perform).await.unwrap_or_else(|| match operation.is_write() {
@@ -169,6 +174,8 @@ impl Replica {
         let overwrites =
             matches!(operation, Operation::Text(Text::Set { when: When::Always, get: false, .. }));
         match node.availability() {
+            // Each replica of a partitioned cluster judges that for itself.
+            _ if node.layout().is_some() => true,
             // The node does not know the cluster's mode yet.
             Availability::Starting => false,
             // In strong mode the voters answer, whatever this node holds.

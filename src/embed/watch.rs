@@ -2,11 +2,14 @@
 //!
 //! The node reports changes under its shard lock, so it never waits for the reader. When the queue is
 //! full it appends one [`Change::Lagged`] and drops changes until there is room.
+//!
+//! A partitioned node does not see the shards of other nodes. It says so with regular [`Change::Lagged`] items,
+//! so a reader that mirrors data stays correct.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_std::channel::{self, Receiver, Sender};
 use async_std::task;
@@ -14,7 +17,7 @@ use futures_lite::{Stream, StreamExt};
 
 use crate::lock::Mutex;
 use crate::protocol::change::{self, Changes};
-use crate::protocol::store::Reader;
+use crate::protocol::cluster::layout::hash_tag;
 use crate::server::Node;
 
 /// How many changes wait for a slow reader.
@@ -22,6 +25,9 @@ const QUEUED_MAX: usize = 1_024;
 
 /// How often a watch checks for a resync, a closed node and a dropped reader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How often a watch reports that it cannot see all shards.
+const PARTIAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An item of a [`Watch`]. It names the key; read the key to get its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,8 +39,8 @@ pub enum Change {
     Deleted(Vec<u8>),
     /// The key's TTL ran out.
     Expired(Vec<u8>),
-    /// Changes were missed, because 1,024 were waiting or the node resynced. Read the keys again.
-    /// The stream continues.
+    /// Changes were missed, because 1,024 were waiting or the node resynced, or may have been missed
+    /// because they were in a shard that the node does not hold. Read the keys again. The stream continues.
     Lagged,
 }
 
@@ -50,11 +56,11 @@ impl Watch {
         let (sender, receiver) = channel::bounded(QUEUED_MAX + 1);
         let queue = Arc::new(Mutex::new(Queue { sender, ends_lagged: false }));
         let feed = Arc::clone(&queue);
-        let reader = node.read(Reader::clone);
+        let (source, wanted) = (node.clone(), prefix.clone());
         let listener =
-            node.listen(drop, move |changes| feed.lock().extend(&prefix, &reader, changes));
-        let mut resyncs = resyncs(&node).0;
-        let mut was_resyncing = node.is_filling();
+            node.listen(drop, move |changes| feed.lock().extend(&wanted, &source, changes));
+        let mut partial_since = is_partial(&node, &prefix).then(Instant::now);
+        let (mut resyncs, mut was_resyncing) = resyncs(&node);
         // Never turned off again: that could race with another watch that starts.
         node.hear_changes(&listener, true);
         task::spawn(async move {
@@ -66,6 +72,10 @@ impl Watch {
                     queue.lock().lag();
                 }
                 (resyncs, was_resyncing) = (count, is_resyncing);
+                if partial_since.take_if(|since| since.elapsed() >= PARTIAL_INTERVAL).is_some() {
+                    queue.lock().lag();
+                }
+                partial_since = partial_since.or(is_partial(&node, &prefix).then(Instant::now));
             }
             drop(listener);
         });
@@ -95,7 +105,7 @@ struct Queue {
 }
 
 impl Queue {
-    fn extend(&mut self, prefix: &[u8], reader: &Reader, changes: Changes) {
+    fn extend(&mut self, prefix: &[u8], node: &Node, changes: Changes) {
         let wanted =
             changes.iter().filter(|(key, _)| key.starts_with(prefix) && !key.is_reserved());
         for (key, change) in wanted {
@@ -104,7 +114,11 @@ impl Queue {
             }
             self.send(match *change {
                 // A delete leaves concurrent writes with higher stamps.
-                change::Change::DELETED if !reader.remains(key) => Change::Deleted(key.to_vec()),
+                change::Change::DELETED
+                    if !node.reader_of(key).is_some_and(|it| it.remains(key)) =>
+                {
+                    Change::Deleted(key.to_vec())
+                }
                 change::Change::EXPIRED => Change::Expired(key.to_vec()),
                 _ => Change::Updated(key.to_vec()),
             });
@@ -126,6 +140,17 @@ impl Queue {
 
 /// How many resyncs the node has had, and whether one is running.
 fn resyncs(node: &Node) -> (u64, bool) {
-    let entered = node.enter();
-    (entered.shard().counters().rebuilds, entered.shard().is_filling())
+    node.data_replicas().iter().fold((0, false), |(count, is_running), replica| {
+        let entered = replica.enter();
+        (count + entered.shard().counters().rebuilds, is_running || entered.shard().is_filling())
+    })
+}
+
+/// Whether keys with this prefix can be in a shard that the node does not serve.
+fn is_partial(node: &Node, prefix: &[u8]) -> bool {
+    let Some(layout) = node.layout() else { return false };
+    // A whole hash tag in the prefix decides the shard.
+    let only = hash_tag(prefix).map(|_| layout.shard_of(prefix));
+    let mut shards = layout.ids().filter(|shard| only.is_none_or(|only| only == *shard));
+    shards.any(|shard| node.serving_replica(shard).is_none())
 }

@@ -17,7 +17,7 @@ use async_std::channel::{self, Receiver, Sender};
 use async_std::future::timeout;
 use async_std::task;
 use parking_lot::RwLock;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::entered::Entered;
 use super::node::Node;
@@ -99,7 +99,7 @@ pub struct Opinion {
 }
 
 /// What became of a write at one member.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
     /// The member.
     pub node: NodeId,
@@ -269,6 +269,9 @@ impl Node {
 
     /// Waits until `count` peers hold `dot` and all before it of its origin, or until `deadline`
     /// (`None`: for ever); answers how many do, as far as they have said so by then.
+    ///
+    /// A dot does not name its shard, so this, [`Node::hold`] and [`Node::holders`] cannot find a write in a
+    /// partitioned cluster. Use [`Db::wait_replicated`](crate::Db::wait_replicated) there.
     pub async fn wait(&self, dot: Dot, count: usize, deadline: Option<Instant>) -> usize {
         let question = self.replica().asked.question();
         let mut covered = BTreeSet::new();
@@ -332,16 +335,26 @@ impl Node {
     /// Asks every live peer once whether it holds `dot` and all before it of its origin; answers for
     /// all active members, as far as they have answered by `deadline`.
     pub async fn holders(&self, dot: Dot, deadline: Option<Instant>) -> Vec<Holder> {
+        let within = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        self.survey(dot, usize::MAX, within.unwrap_or_default()).await
+    }
+
+    /// Like [`Node::holders`], but returns as soon as `enough` members hold the write. This node is first.
+    pub(super) async fn survey(&self, dot: Dot, enough: usize, within: Duration) -> Vec<Holder> {
         let question = self.replica().asked.question();
         let asked = Instant::now();
-        let until = deadline.unwrap_or(asked);
+        let until = asked + within;
         let peers: BTreeSet<NodeId> = self.peers().collect();
-        self.ask(&question, peers.iter().copied().collect(), Some(dot));
+        let mut copies = usize::from(self.enter().shard().holds(dot));
+        if copies < enough {
+            self.ask(&question, peers.iter().copied().collect(), Some(dot));
+        }
         let mut answered = BTreeMap::new();
-        while answered.len() < peers.len() {
+        while answered.len() < peers.len() && copies < enough {
             let Some(reply) = question.answer(until).await else { break };
             if let Reply::Answer { peer, covers, .. } = reply {
                 answered.entry(peer).or_insert((covers, asked.elapsed()));
+                copies += usize::from(covers);
             }
         }
         let entered = self.enter();

@@ -17,6 +17,8 @@
 //! - `faults`: link faults set at run time.
 //! - `identity`: who its data directory says that it is.
 //! - `ask`: questions to peers: who covers this write, does everybody agree.
+//! - `copies`: which replicas of a partitioned cluster hold a write.
+//! - `topology`: where clients find each shard.
 //! - `publish`: what clients tell each other, at this node and at peers.
 //! - `status`: what it says about itself.
 //! - `latency`: histograms of command latency.
@@ -36,6 +38,7 @@ mod ask;
 mod backup;
 pub(crate) mod cluster;
 mod config;
+mod copies;
 mod entered;
 mod faults;
 mod host;
@@ -57,6 +60,7 @@ mod replica;
 mod restart;
 pub(crate) mod rpc;
 mod status;
+pub(crate) mod topology;
 mod twin;
 mod wakeup;
 
@@ -81,6 +85,7 @@ pub use levels::{MemberLevel, WireStatus};
 pub use members::{LeaveError, MemberError, MemberState, MemberStatus};
 pub use mode::{StrongStatus, SwitchOptions, SwitchReport, VoterStatus};
 pub use node::{Node, StartError};
+pub(crate) use operate::PerformError;
 pub use operate::WriteError;
 pub use options::StartOptions;
 pub use orphans::{Exact, OrphanStatus};

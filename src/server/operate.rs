@@ -28,12 +28,22 @@ pub enum WriteError {
     /// The cluster does not do it now, or it is not known whether it did.
     #[error(transparent)]
     Unanswered(#[from] Refusal),
-    /// The node cannot make anything durable now; the text says why.
+    /// The node cannot make anything durable now, or reaches no replica of the key's shard; the text says why.
     #[error("writes are refused, reads continue: {0}")]
     Unwritable(String),
     /// The node has used up its sequence numbers, and writes no more.
     #[error("this node has used up its sequence numbers and refuses writes")]
     Exhausted,
+}
+
+/// Why [`Node::perform`] failed. Its text is the error that Redis clients get.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PerformError {
+    #[error(transparent)]
+    Refused(WriteError),
+    /// An error of a partitioned cluster, such as `CLUSTERDOWN` or `CROSSSLOT`.
+    #[error("{0}")]
+    Routing(String),
 }
 
 impl Node {
@@ -97,15 +107,33 @@ impl Node {
     }
 
     async fn write(&self, operation: &Operation<'_>) -> Result<Option<Dot>, WriteError> {
-        self.perform(operation).await.map(|(_, written)| written.map(|(_, dot)| dot))
+        match self.perform(operation).await {
+            Ok((_, written)) => Ok(written.map(|(_, dot)| dot)),
+            Err(PerformError::Refused(error)) => Err(error),
+            Err(PerformError::Routing(text)) => Err(WriteError::Unwritable(text)),
+        }
     }
 
     /// Like [`Node::execute`], with every refusal as an error. Returns the answer and what was written.
     pub(crate) async fn perform(
         &self,
         operation: &Operation<'_>,
-    ) -> Result<(Answer, Option<(Stamp, Dot)>), WriteError> {
-        match self.execute(operation).await {
+    ) -> Result<(Answer, Option<(Stamp, Dot)>), PerformError> {
+        self.perform_for(None, operation).await
+    }
+
+    /// Like [`Node::perform`]. A partitioned node notes what was written in `writes`.
+    pub(crate) async fn perform_for(
+        &self,
+        writes: Option<&Arc<Writes>>,
+        operation: &Operation<'_>,
+    ) -> Result<(Answer, Option<(Stamp, Dot)>), PerformError> {
+        let result = match self.execute_for(writes, operation).await {
+            Reply::Operated { answer: Answer::Misread(text), written: None } => {
+                return Err(PerformError::Routing(String::from_utf8_lossy(&text).into_owned()));
+            }
+            // It wrote, but its reply was too long to forward.
+            Reply::Operated { answer: Answer::Misread(_), .. } => Err(Refusal::Unknown.into()),
             Reply::Operated { answer: Answer::Refused(why), .. } => Err(why.into()),
             Reply::Operated { answer, written, .. } => Ok((answer, written)),
             Reply::Refused(why) => Err(why.into()),
@@ -116,7 +144,8 @@ impl Node {
                 Err(WriteError::Unwritable(self.refuses_writes().unwrap_or_default()))
             }
             _ => Err(WriteError::Exhausted),
-        }
+        };
+        result.map_err(PerformError::Refused)
     }
 
     /// The time as people count it, by which deadlines are judged.

@@ -13,6 +13,7 @@ use async_std::future::timeout;
 use async_std::task;
 use serde::{Deserialize, Serialize};
 
+use super::copies::Surveys;
 use super::host::Host;
 use super::node::Node;
 use super::replica::convergence;
@@ -80,6 +81,7 @@ type Waiter = Sender<(Response, Timing)>;
 pub(super) struct Calls {
     waiting: Mutex<HashMap<(NodeId, u64), Waiter>>,
     serving: AtomicUsize,
+    pub(super) surveys: Surveys,
 }
 
 impl Request {

@@ -48,7 +48,8 @@ fn other_numbers_are_refused_by_name() {
         [("eve", &["--shards=8"][..], "--shards 8 --replicas 3"), ("plain", &[], "no --shards")];
     let [_, mut plain] = others.map(|(name, flags, said)| {
         let other = NodeProcess::start_with(name, &peers, flags);
-        for node in [&other, &fleet.nodes[0]] {
+        // A node logs only the first refusal from one IP address.
+        for node in [&other].into_iter().chain((name == "eve").then_some(&fleet.nodes[0])) {
             let says = |text: &str| node.output().contains(text);
             let is_named = || {
                 says(&format!("'{name}' has {said}")) && says("'n0' has --shards 4 --replicas 1")

@@ -62,6 +62,11 @@ impl Card {
         self.id
     }
 
+    /// The address that the client has connected to.
+    pub(super) fn local_address(&self) -> SocketAddr {
+        self.local
+    }
+
     /// The socket.
     pub(super) fn stream(&self) -> &TcpStream {
         &self.stream

@@ -28,13 +28,14 @@ const OUTPUT_LIMITS: &str = "normal 0 0 0 slave 0 0 0 pubsub 33554432 8388608 60
 fn all(shared: &Shared) -> Vec<(&'static str, String)> {
     let settings = shared.settings();
     let protected = if settings.protected { "yes" } else { "no" };
+    let partitioned = if shared.node().layout().is_some() { "yes" } else { "no" };
     let memory_max = shared.node().enter().shard().config().memory_bytes_max;
     let mut all = vec![
         ("appendfsync", "no".to_owned()),
         ("appendonly", "no".to_owned()),
         ("bind", shared.address().ip().to_string()),
         ("client-output-buffer-limit", OUTPUT_LIMITS.to_owned()),
-        ("cluster-enabled", "no".to_owned()),
+        ("cluster-enabled", partitioned.to_owned()),
         ("databases", "1".to_owned()),
         ("hz", "10".to_owned()),
         ("latency-monitor-threshold", "0".to_owned()),

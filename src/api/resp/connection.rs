@@ -22,6 +22,8 @@ use super::reply::{Protocol, Replies};
 use super::session::{Found, Pause, REPLIES_BYTES_MAX, Session, Wait};
 use super::timing::Stopwatch;
 use crate::protocol::boundary::{Reply, Token};
+use crate::protocol::id::ShardId;
+use crate::protocol::stamp::Dot;
 use crate::server::Position;
 
 /// For how many bytes a connection that is closed after an error is read from, so that the error
@@ -212,6 +214,11 @@ impl Connection {
             Err(error) => return Err(error),
         }
         Ok(())
+    }
+
+    /// Takes the writes that its [`Wait`] is about, in a partitioned cluster.
+    pub(super) fn take_awaited(&mut self) -> Vec<(ShardId, Dot)> {
+        std::mem::take(&mut self.session.awaited)
     }
 
     /// The shard has answered a request.

@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use super::clients::Card;
 use super::door::Shared;
+use super::own;
 use super::parse::Arguments;
 use super::process::{Memory, Processors};
 use crate::server::Status;
@@ -43,6 +44,7 @@ pub(super) fn text(shared: &Shared, card: &Card, wanted: Arguments<'_>) -> Strin
         everything || wanted.iter().any(|name| section.as_bytes().eq_ignore_ascii_case(name))
     };
     let node = shared.node().status();
+    let is_partitioned = shared.node().layout().is_some();
     let mut lines = Lines::default();
     for section in SECTIONS.into_iter().filter(|section| asked(section)) {
         lines.section(section);
@@ -55,13 +57,20 @@ pub(super) fn text(shared: &Shared, card: &Card, wanted: Arguments<'_>) -> Strin
             "replication" => replication(&mut lines, &node),
             "cpu" => cpu(&mut lines),
             // Of Redis' kind, for clients that ask before they speak to one.
-            "cluster" => lines.line("cluster_enabled", 0),
+            "cluster" => lines.line("cluster_enabled", u8::from(is_partitioned)),
             "keyspace" => keyspace(&mut lines, &node),
             "gossip" => gossip(&mut lines, &node),
+            // Each shard has a log of its own; `quorumor shards` shows them.
+            _ if is_partitioned => mode(&mut lines, card, own::mode(shared.node())),
             _ => log(&mut lines, card, &node),
         }
     }
     lines.text
+}
+
+/// Whether clients may treat this node as part of a Redis Cluster.
+pub(super) fn redis_mode(shared: &Shared) -> &'static str {
+    if shared.node().layout().is_some() { "cluster" } else { "standalone" }
 }
 
 /// Percent-encodes the separators at which clients split a value into fields.
@@ -108,7 +117,7 @@ fn server(lines: &mut Lines, shared: &Shared, node: &Status) {
     lines.line("redis_version", REDIS_VERSION);
     lines.line("server_name", "quorumor");
     lines.line("quorumor_version", env!("CARGO_PKG_VERSION"));
-    lines.line("redis_mode", "standalone");
+    lines.line("redis_mode", redis_mode(shared));
     lines.line("os", format_args!("{} {}", std::env::consts::OS, std::env::consts::ARCH));
     lines.line("arch_bits", usize::BITS);
     lines.line("process_id", std::process::id());
@@ -140,7 +149,9 @@ fn memory(lines: &mut Lines, node: &Status) {
 }
 
 fn persistence(lines: &mut Lines, shared: &Shared) {
-    lines.line("loading", u8::from(shared.node().is_loading()));
+    // A partitioned node forwards requests while its own replicas load.
+    let is_loading = shared.node().layout().is_none() && shared.node().is_loading();
+    lines.line("loading", u8::from(is_loading));
     lines.line("aof_enabled", 0);
 }
 
@@ -177,13 +188,17 @@ fn keyspace(lines: &mut Lines, node: &Status) {
     }
 }
 
+fn mode(lines: &mut Lines, card: &Card, mode: &str) {
+    lines.line("mode", mode);
+    // Those of this connection. What is here may be older than what others have been told.
+    let is_local = card.reads_locally() || mode != "strong";
+    lines.line("reads", if is_local { "local" } else { "linearizable" });
+}
+
 /// The replicated log and the mode.
 fn log(lines: &mut Lines, card: &Card, node: &Status) {
     let strong = &node.strong;
-    lines.line("mode", &strong.mode);
-    // Those of this connection. What is here may be older than what others have been told.
-    let is_local = card.reads_locally() || strong.mode == "eventual";
-    lines.line("reads", if is_local { "local" } else { "linearizable" });
+    mode(lines, card, &strong.mode);
     lines.line("epoch", strong.epoch);
     lines.line("posture", strong.posture);
     lines.line("switching", u8::from(strong.switching));

@@ -9,10 +9,11 @@
 //! - [`session`] is one client's state and executes its requests, judged by [`command`]'s lists, which
 //!   [`describe`] also tells to clients. `keys` has those that must be fast, `info` what `INFO` tells.
 //! - `pubsub` knows who has subscribed to what, `notify` what changes of keys are published.
-//! - `own` has the commands that Redis does not have.
+//! - `own` has the commands that Redis does not have, and `mark` the text by which they name a write.
 //! - `operate` has the other commands on keys parsed (`protocol::command::parse`), executed and answered,
 //!   and `transaction` makes one of what stands between MULTI and EXEC.
-//! - `routed` sends commands on keys to their shards, in a partitioned cluster.
+//! - `routed` sends commands on keys to their shards, in a partitioned cluster, and `cluster` tells
+//!   cluster clients where those are.
 //! - [`reply`] writes replies in either version of the protocol.
 //! - [`clients`] knows who is connected, [`settings`] what the operator decided, `config` what clients see
 //!   and change of it, `tools` what else those ask who look after a server. [`buffers`] lends memory for
@@ -33,6 +34,7 @@
 
 pub mod buffers;
 pub mod clients;
+mod cluster;
 pub mod command;
 mod completions;
 mod config;
@@ -42,6 +44,7 @@ pub mod door;
 mod info;
 mod keys;
 mod loading;
+mod mark;
 mod notify;
 mod operate;
 mod ordered;

@@ -56,10 +56,7 @@ pub(super) fn read<'a>(
     replies: &mut Replies,
 ) -> Option<Result<Operation<'a>, Misread>> {
     let Some(parsed) = (Call { command, arguments }).operation(batch.now) else {
-        let name = spelled(command);
-        replies.error(format!(
-            "ERR '{name}' cannot be part of a transaction here: only commands on keys can"
-        ));
+        replies.error(not_in_transaction(&spelled(command)));
         return None;
     };
     let operation = match parsed {
@@ -73,6 +70,11 @@ pub(super) fn read<'a>(
         }
         _ => Some(Ok(operation)),
     }
+}
+
+/// The error for a command that `MULTI` does not queue.
+pub(super) fn not_in_transaction(name: &str) -> String {
+    format!("ERR '{name}' cannot be part of a transaction here: only commands on keys can")
 }
 
 /// What of a command needs an order, in its own words.

@@ -1,97 +1,95 @@
 //! The commands that Redis does not have: what a write is called, where it is, why a key shows what it
 //! shows, and what this peer holds.
 //!
-//! A *mark* names a write, `0.17@5f3a…#12`: its stamp, and the number of its last cell at the origin.
-//! `QUORUMOR.STAMP` gives that of this connection's last write; at another peer, `QUORUMOR.WAITFOR`
+//! `QUORUMOR.STAMP` gives the [`mark`] of this connection's last write. At another peer, `QUORUMOR.WAITFOR`
 //! waits until the write is there, so that a client which goes from peer to peer reads its own writes.
-//! The stamp says where the write stands in the order; to find it, what follows the `@` is enough.
 
 use std::time::{Duration, Instant};
 
+use super::clients::Card;
 use super::door::Shared;
 use super::keys::Batch;
+use super::mark;
 use super::parse::{Arguments, integer};
 use super::reply::Replies;
-use super::session::{Found, Until, Wait};
-use crate::protocol::id::Origin;
+use super::session::{Found, Next, Session, Until, Wait};
+use crate::protocol::id::ShardId;
 use crate::protocol::operation::Mode;
+use crate::protocol::shard::Shard;
 use crate::protocol::stamp::{Dot, Stamp};
-use crate::protocol::why::{Loser, Standing, Writer};
+use crate::protocol::why::{Loser, Standing, Why, Writer};
 use crate::server::{Holder, Node};
 
 /// How long `QUORUMOR.TRACE` waits for the answers of peers: many round trips on any link.
 const TRACE_PATIENCE: Duration = Duration::from_secs(1);
 
-const NOT_A_MARK: &str = "ERR invalid stamp (see QUORUMOR.STAMP): expected \
-    <epoch>.<counter>@<origin>#<number>";
-
-/// What is written for one write.
-fn mark((stamp, dot): (Stamp, Dot)) -> String {
-    format!("{stamp}#{}", dot.seq)
-}
-
-/// The dot in what [`mark`] wrote, or in a dot alone.
-fn parse_mark(text: &[u8]) -> Option<Dot> {
-    let text = std::str::from_utf8(text).ok()?;
-    let dot = match text.split_once('@') {
-        Some((stamp, dot)) => {
-            let (epoch, counter) = stamp.split_once('.')?;
-            let _: (u32, u64) = (epoch.parse().ok()?, counter.parse().ok()?);
-            dot
+impl Session {
+    /// `QUORUMOR.STAMP`: the mark of this connection's last write.
+    pub(super) fn stamp(&self, batch: &mut Batch<'_>, replies: &mut Replies) {
+        if batch.routed.is_none() {
+            batch.enter().speak();
         }
-        None => text,
-    };
-    let (origin, seq) = dot.split_once('#')?;
-    let is_hex = origin.len() == 16 && origin.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let origin = is_hex.then(|| u64::from_str_radix(origin, 16).ok()).flatten()?;
-    let seq = seq.parse().ok().filter(|seq| *seq > 0)?;
-    Some(Dot { origin: Origin(origin), seq })
-}
-
-/// `QUORUMOR.STAMP`: the mark of this connection's last write.
-pub(super) fn stamp(last: Option<(Stamp, Dot)>, replies: &mut Replies) {
-    match last {
-        Some(write) => replies.bulk(mark(write)),
-        None => replies.null(),
+        match self.latest_write(batch.node) {
+            Some((shard, stamp, dot)) => replies.bulk(mark::format(shard, stamp, dot)),
+            None => replies.null(),
+        }
     }
-}
 
-/// `QUORUMOR.WAITFOR stamp milliseconds`: answers 1 once this peer holds that write and all before it
-/// of its origin, 0 if that takes longer.
-pub(super) fn wait_for(arguments: Arguments<'_>, replies: &mut Replies) -> Option<Wait> {
-    let Some(dot) = parse_mark(arguments.at(1)) else {
-        replies.error(NOT_A_MARK);
-        return None;
-    };
-    let timeout = timeout(arguments.at(2), replies)?;
-    Some(Wait { until: Until::Here(dot), timeout })
-}
-
-/// `QUORUMOR.TRACE [stamp]`: who holds a write, by asking everybody.
-pub(super) fn trace(
-    arguments: Arguments<'_>,
-    last: Option<(Stamp, Dot)>,
-    replies: &mut Replies,
-) -> Option<Wait> {
-    let dot = match arguments.len() {
-        1 => last.map(|(_, dot)| dot),
-        2 => match parse_mark(arguments.at(1)) {
-            Some(dot) => Some(dot),
-            None => {
-                replies.error(NOT_A_MARK);
-                return None;
+    /// `QUORUMOR.WAITFOR stamp milliseconds`: answers 1 once this peer holds that write and all before it
+    /// of its origin, 0 if that takes longer.
+    pub(super) fn wait_for(
+        &mut self,
+        node: &Node,
+        arguments: Arguments<'_>,
+        replies: &mut Replies,
+    ) -> Next {
+        match mark::parse(arguments.at(1), node.layout()) {
+            Ok((shard, dot)) => {
+                let Some(timeout) = timeout(arguments.at(2), replies) else { return Next::Go };
+                self.awaited = shard.map(|shard| (shard, dot)).into_iter().collect();
+                Next::Wait(Wait { until: Until::Here(dot), timeout })
             }
-        },
-        _ => {
-            replies.error("ERR wrong number of arguments for 'quorumor.trace' command");
-            return None;
+            Err(error) => {
+                replies.error(error);
+                Next::Go
+            }
         }
-    };
-    let Some(dot) = dot else {
-        replies.error("ERR this connection has written nothing: name a write by its stamp");
-        return None;
-    };
-    Some(Wait { until: Until::Everywhere(dot), timeout: Some(TRACE_PATIENCE) })
+    }
+
+    /// `QUORUMOR.TRACE [stamp]`: who holds a write, by asking everybody.
+    pub(super) fn trace(
+        &mut self,
+        node: &Node,
+        arguments: Arguments<'_>,
+        replies: &mut Replies,
+    ) -> Next {
+        let write = match arguments.len() {
+            1 => self
+                .latest_write(node)
+                .map(|(shard, _, dot)| (shard, dot))
+                .ok_or("ERR this connection has written nothing: name a write by its stamp"),
+            2 => mark::parse(arguments.at(1), node.layout()),
+            _ => Err("ERR wrong number of arguments for 'quorumor.trace' command"),
+        };
+        match write {
+            Ok((shard, dot)) => {
+                self.awaited = shard.map(|shard| (shard, dot)).into_iter().collect();
+                Next::Wait(Wait { until: Until::Everywhere(dot), timeout: Some(TRACE_PATIENCE) })
+            }
+            Err(error) => {
+                replies.error(error);
+                Next::Go
+            }
+        }
+    }
+
+    /// The connection's last write, with its shard if the cluster is partitioned.
+    fn latest_write(&self, node: &Node) -> Option<(Option<ShardId>, Stamp, Dot)> {
+        match node.layout() {
+            Some(_) => self.writes.last().map(|(shard, stamp, dot)| (Some(shard), stamp, dot)),
+            None => self.last_write.map(|(stamp, dot)| (None, stamp, dot)),
+        }
+    }
 }
 
 /// A timeout in milliseconds, as `WAIT` has it: 0 is for ever.
@@ -131,13 +129,38 @@ pub(super) fn reply_holders(holders: &[Holder], replies: &mut Replies) {
 }
 
 /// `QUORUMOR.WHY key [field]`.
-pub(super) fn why(batch: &mut Batch<'_>, arguments: Arguments<'_>, replies: &mut Replies) {
+pub(super) fn why(
+    batch: &mut Batch<'_>,
+    card: &Card,
+    arguments: Arguments<'_>,
+    replies: &mut Replies,
+) {
     if arguments.len() > 3 {
         return replies.error("ERR wrong number of arguments for 'quorumor.why' command");
     }
     let (key, name, wall) = (arguments.at(1), arguments.get(2), batch.now);
     let now = batch.node.now();
-    let why = batch.enter().shard().why(now, wall, key, name);
+    let Some(shard) = batch.node.layout().map(|layout| layout.shard_of(key)) else {
+        return reply_why(key, None, &batch.enter().shard().why(now, wall, key, name), replies);
+    };
+    batch.leave();
+    let Some(replica) = batch.node.serving_replica(shard) else {
+        let topology = batch.node.topology(card.local_address());
+        let holder =
+            topology.and_then(|it| it.shards.get(usize::from(shard.0))?.reachable().next());
+        let advice = match holder.and_then(|holder| holder.address) {
+            Some(address) => format!("ask the node at {address}"),
+            None => "ask a node that `quorumor shards` lists for it".to_owned(),
+        };
+        return replies.error(format!(
+            "ERR the key is in shard {shard}, which this node does not hold: {advice}"
+        ));
+    };
+    let why = replica.enter().shard().why(now, wall, key, name);
+    reply_why(key, Some(shard), &why, replies);
+}
+
+fn reply_why(key: &[u8], shard: Option<ShardId>, why: &Why, replies: &mut Replies) {
     replies.map(4);
     replies.bulk("key");
     replies.bulk(key);
@@ -149,7 +172,7 @@ pub(super) fn why(batch: &mut Batch<'_>, arguments: Arguments<'_>, replies: &mut
         Some(Standing { stamp, dot, writer, bytes, ago }) => {
             replies.map(6);
             replies.bulk("stamp");
-            replies.bulk(mark((*stamp, *dot)));
+            replies.bulk(mark::format(shard, *stamp, *dot));
             reply_writer(writer, replies);
             replies.bulk("bytes");
             match bytes {
@@ -199,12 +222,13 @@ fn reply_writer(writer: &Writer, replies: &mut Replies) {
     }
 }
 
-/// `QUORUMOR.MODE`.
-pub(super) fn mode(shared: &Shared, replies: &mut Replies) {
-    replies.bulk(match shared.node().mode() {
-        Mode::Eventual => "eventual",
-        Mode::Strong => "strong",
-    });
+/// The reply to `QUORUMOR.MODE`.
+pub(super) fn mode(node: &Node) -> &'static str {
+    match node.common_mode() {
+        Some(Mode::Eventual) => "eventual",
+        Some(Mode::Strong) => "strong",
+        None => "mixed",
+    }
 }
 
 /// `ROLE`: every node accepts writes, and Redis' word for that is master; it has no replicas of the
@@ -240,10 +264,28 @@ pub(super) fn members(shared: &Shared, replies: &mut Replies) {
 
 /// `QUORUMOR.DIGEST`: what this peer holds, in short and by origin. Peers with equal digests hold the
 /// same writes, and then their fingerprints, over what they show, are equal as well.
+///
+/// A partitioned node answers with a list, one entry for each of its replicas.
 pub(super) fn digest(batch: &mut Batch<'_>, replies: &mut Replies) {
-    let shard = batch.enter().shard();
+    if batch.routed.is_none() {
+        replies.map(4);
+        return reply_digest(batch.enter().shard(), replies);
+    }
+    batch.leave();
+    let replicas = batch.node.data_replicas();
+    replies.array(replicas.len());
+    for replica in replicas {
+        let entered = replica.enter();
+        replies.map(5);
+        replies.bulk("shard");
+        replies.integer(entered.shard().config().shard.0.into());
+        reply_digest(entered.shard(), replies);
+    }
+}
+
+/// Four pairs of a map: what one replica holds.
+fn reply_digest(shard: &Shard, replies: &mut Replies) {
     let (digest, fingerprint) = shard.summary();
-    replies.map(4);
     replies.bulk("digest");
     replies.bulk(digest.to_string());
     replies.bulk("fingerprint");
@@ -264,55 +306,27 @@ pub(super) fn digest(batch: &mut Batch<'_>, replies: &mut Replies) {
     }
 }
 
-/// Finds out what a client waits for.
-pub(super) async fn find_out(node: &Node, until: Until, deadline: Option<Instant>) -> Found {
-    match until {
-        // Who has written nothing waits for nothing but peers: every one holds that.
-        Until::Peers(None, peers) => Found::Count(node.meet(peers, deadline).await),
-        Until::Peers(Some(dot), peers) => Found::Count(node.wait(dot, peers, deadline).await),
-        Until::Here(dot) => Found::Count(usize::from(node.hold(dot, deadline).await)),
-        Until::Everywhere(dot) => Found::Holders(node.holders(dot, deadline).await),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::protocol::stamp::{Epoch, Lamport};
-
-    /// Law: what is written for a write is read as its dot again, and so is a dot alone.
-    #[test]
-    fn marks_are_read_as_written() {
-        let dot = Dot { origin: Origin(0x5f3a), seq: 12 };
-        let stamp = Stamp { epoch: Epoch(3), lamport: Lamport(17), origin: dot.origin };
-        assert_eq!(mark((stamp, dot)), "3.17@0000000000005f3a#12");
-        assert_eq!(parse_mark(mark((stamp, dot)).as_bytes()), Some(dot));
-        assert_eq!(parse_mark(dot.to_string().as_bytes()), Some(dot));
-    }
-
-    /// Story: what is no mark is refused, however close it comes.
-    #[test]
-    fn what_is_no_mark_is_refused() {
-        for text in [
-            "",
-            "#",
-            "@#",
-            "x",
-            "0000000000005f3a",
-            "0000000000005f3a#",
-            "0000000000005f3a#0",
-            "0000000000005f3a#-1",
-            "0000000000005f3a#99999999999999999999",
-            "5f3a#12",
-            "+000000000005f3a#12",
-            "0.1@5f3a#12",
-            "1@0000000000005f3a#12",
-            "x.1@0000000000005f3a#12",
-            "0.1@0000000000005f3a",
-            "0.1@0.1@0000000000005f3a#12",
-        ] {
-            assert_eq!(parse_mark(text.as_bytes()), None, "{text}");
+/// Finds out what a client waits for. In a partitioned cluster, `writes` replace the dot in `until`.
+pub(super) async fn find_out(
+    node: &Node,
+    until: Until,
+    writes: &[(ShardId, Dot)],
+    deadline: Option<Instant>,
+) -> Found {
+    match (until, writes.first().copied()) {
+        (Until::Peers(_, count), _) if node.layout().is_some() => {
+            Found::Count(node.wait_copies(writes, count, deadline).await)
         }
-        assert_eq!(parse_mark(b"\xff"), None);
+        (Until::Here(_), Some(write)) => {
+            Found::Count(usize::from(node.wait_visible(write, deadline).await))
+        }
+        (Until::Everywhere(_), Some(write)) => {
+            Found::Holders(node.shard_holders(write, deadline).await)
+        }
+        // Who has written nothing waits for nothing but peers: every one holds that.
+        (Until::Peers(None, peers), _) => Found::Count(node.meet(peers, deadline).await),
+        (Until::Peers(Some(dot), peers), _) => Found::Count(node.wait(dot, peers, deadline).await),
+        (Until::Here(dot), None) => Found::Count(usize::from(node.hold(dot, deadline).await)),
+        (Until::Everywhere(dot), None) => Found::Holders(node.holders(dot, deadline).await),
     }
 }

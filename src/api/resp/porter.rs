@@ -493,18 +493,17 @@ impl Porter {
         let deadline = wait.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let (key, completions) = (connection.key(place), Arc::clone(&self.completions));
         let (card, released) = (Arc::clone(&connection.card), connection.card.released());
+        let writes = connection.take_awaited();
         connection.asks(task::spawn(async move {
+            let find_out = |deadline| Box::pin(own::find_out(&node, wait.until, &writes, deadline));
             let unblocked = async {
                 released.await;
                 match card.is_released_by_error() {
                     true => Found::Unblocked,
-                    false => {
-                        own::find_out(&node, wait.until, Instant::now().checked_add(LAST_LOOK))
-                            .await
-                    }
+                    false => find_out(Instant::now().checked_add(LAST_LOOK)).await,
                 }
             };
-            let found = future::or(own::find_out(&node, wait.until, deadline), unblocked).await;
+            let found = future::or(find_out(deadline), unblocked).await;
             completions.push(Completion::Found(key, found));
         }));
         if connection.is_left_asking() {

@@ -23,7 +23,8 @@ use super::parse::{Arguments, Requests, Trust, integer};
 use super::pubsub::{Subscribed, Topic};
 use super::reply::{Protocol, Replies};
 use super::transaction::Transaction;
-use super::{describe, info, operate, own, pubsub, timing, tools};
+use super::{cluster, describe, info, operate, own, pubsub, timing, tools};
+use crate::protocol::id::ShardId;
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::server::partition::Writes;
 use crate::server::{CommandClass, Holder};
@@ -113,9 +114,11 @@ pub struct Session {
     authenticated: bool,
     protocol: Protocol,
     replying: Replying,
-    last_write: Option<(Stamp, Dot)>,
+    pub(super) last_write: Option<(Stamp, Dot)>,
     /// Its writes in a partitioned cluster.
     pub(super) writes: Arc<Writes>,
+    /// The writes that its pending [`Wait`] is about, in a partitioned cluster.
+    pub(super) awaited: Vec<(ShardId, Dot)>,
     /// What was handed to the replicated log in this turn.
     pub(super) gathered: Gathered,
     /// And in which stay in the shard; see [`Batch::stay`].
@@ -141,6 +144,7 @@ impl Session {
             replying: Replying::On,
             last_write: None,
             writes: Arc::default(),
+            awaited: Vec::new(),
             gathered: Gathered::Nothing,
             gathered_in: 0,
             ahead: Ahead::default(),
@@ -263,11 +267,7 @@ impl Session {
                     && self.protocol == Protocol::Resp2
                     && !command.verb.is_for_subscribers() =>
             {
-                replies.error(format!(
-                    "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / \
-                     RESET are allowed in this context",
-                    command.name
-                ));
+                replies.error(not_for_subscribers(command.name));
                 Next::Go
             }
             Ok(command) if self.authenticated || command.flags.has(Flags::NO_AUTH) => {
@@ -277,6 +277,14 @@ impl Session {
                     self.executed = self.executed.max(Some(timing::class_of(command)));
                 }
                 next
+            }
+            // The command table is the same on every node, and only a partitioned one serves these.
+            Err(Refusal::NotYet(name @ ("cluster" | "asking")))
+                if self.authenticated && batch.routed.is_some() =>
+            {
+                *last = Some(name);
+                self.cluster(shared, name, arguments, replies);
+                Next::Go
             }
             Err(Refusal::OtherProtocol) => {
                 shared.count_protocol_error();
@@ -368,13 +376,10 @@ impl Session {
             Verb::Publish => pubsub::publish(shared, batch, arguments, replies),
             Verb::Echo => replies.bulk(arguments.at(1)),
             Verb::Wait => return self.wait(arguments, replies),
-            Verb::OwnStamp => {
-                batch.enter().speak();
-                own::stamp(self.last_write, replies);
-            }
-            Verb::OwnTrace => return pause(own::trace(arguments, self.last_write, replies)),
-            Verb::OwnWaitfor => return pause(own::wait_for(arguments, replies)),
-            Verb::OwnWhy => own::why(batch, arguments, replies),
+            Verb::OwnStamp => self.stamp(batch, replies),
+            Verb::OwnTrace => return self.trace(shared.node(), arguments, replies),
+            Verb::OwnWaitfor => return self.wait_for(shared.node(), arguments, replies),
+            Verb::OwnWhy => own::why(batch, &self.card, arguments, replies),
             Verb::OwnDigest => own::digest(batch, replies),
             Verb::Quit => {
                 replies.ok();
@@ -416,7 +421,7 @@ impl Session {
             Verb::PubsubNumpat => shared.subscriptions().reply_patterns(replies),
             Verb::PubsubNumsub => shared.subscriptions().reply_counts(rest, replies),
             Verb::OwnMembers => own::members(shared, replies),
-            Verb::OwnMode => own::mode(shared, replies),
+            Verb::OwnMode => replies.bulk(own::mode(shared.node())),
             Verb::Command => describe::reply_all(replies),
             Verb::CommandCount => describe::reply_count(replies),
             Verb::CommandDocs => describe::reply_docs(rest, replies),
@@ -456,14 +461,33 @@ impl Session {
         self.last_write = write.or(self.last_write);
     }
 
+    /// `CLUSTER` or `ASKING` in a partitioned cluster.
+    fn cluster(
+        &mut self,
+        shared: &Shared,
+        name: &'static str,
+        arguments: Arguments<'_>,
+        replies: &mut Replies,
+    ) {
+        if self.transaction.is_open() {
+            self.transaction.refuse(Refusal::NotYet(name));
+            replies.error(operate::not_in_transaction(&name.to_ascii_uppercase()));
+        } else if self.subscribed.count() > 0 && self.protocol == Protocol::Resp2 {
+            replies.error(not_for_subscribers(name));
+        } else if let Some(topology) = shared.node().topology(self.card.local_address()) {
+            cluster::answer(&topology, name, arguments, replies);
+        }
+    }
+
     /// `WAIT numreplicas timeout`.
-    fn wait(&self, arguments: Arguments<'_>, replies: &mut Replies) -> Next {
+    fn wait(&mut self, arguments: Arguments<'_>, replies: &mut Replies) -> Next {
         let Some(peers) = integer(arguments.at(1)) else {
             replies.error("ERR value is not an integer or out of range");
             return Next::Go;
         };
         let Some(timeout) = own::timeout(arguments.at(2), replies) else { return Next::Go };
         let dot = self.last_write.map(|(_, dot)| dot);
+        self.awaited = self.writes.dots();
         let until = Until::Peers(dot, usize::try_from(peers).unwrap_or(0));
         Next::Wait(Wait { until, timeout })
     }
@@ -552,10 +576,10 @@ impl Session {
         }
         self.protocol = protocol;
         replies.speak(protocol);
-        self.reply_hello(replies);
+        self.reply_hello(shared, replies);
     }
 
-    fn reply_hello(&self, replies: &mut Replies) {
+    fn reply_hello(&self, shared: &Shared, replies: &mut Replies) {
         replies.map(7);
         replies.bulk("server");
         replies.bulk("quorumor");
@@ -569,7 +593,7 @@ impl Session {
         replies.bulk("id");
         replies.integer(i64::try_from(self.card.id()).unwrap_or(i64::MAX));
         replies.bulk("mode");
-        replies.bulk("standalone");
+        replies.bulk(info::redis_mode(shared));
         replies.bulk("role");
         replies.bulk("master");
         replies.bulk("modules");
@@ -666,9 +690,11 @@ impl Session {
     }
 }
 
-/// What follows a command for which the client waits, unless it was refused.
-fn pause(wait: Option<Wait>) -> Next {
-    wait.map_or(Next::Go, Next::Wait)
+fn not_for_subscribers(name: &str) -> String {
+    format!(
+        "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are \
+         allowed in this context"
+    )
 }
 
 fn reply_bad_name(what: &str, name: &[u8], replies: &mut Replies) {

@@ -113,11 +113,14 @@ impl fmt::Display for Layout {
 /// The hash slot of a key.
 #[inline]
 pub(crate) fn slot_of(key: &[u8]) -> u16 {
-    let tag = memchr::memchr(b'{', key).and_then(|open| {
-        let rest = &key[open + 1..];
-        memchr::memchr(b'}', rest).filter(|length| *length > 0).map(|length| &rest[..length])
-    });
-    CRC16.checksum(tag.unwrap_or(key)) % SLOTS as u16
+    CRC16.checksum(hash_tag(key).unwrap_or(key)) % SLOTS as u16
+}
+
+/// The part of a key between its first `{` and the next `}`, unless that is empty.
+#[inline]
+pub(crate) fn hash_tag(key: &[u8]) -> Option<&[u8]> {
+    let rest = &key[memchr::memchr(b'{', key)? + 1..];
+    memchr::memchr(b'}', rest).filter(|length| *length > 0).map(|length| &rest[..length])
 }
 
 #[cfg(test)]

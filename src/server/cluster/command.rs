@@ -11,8 +11,9 @@ use super::{Outcome, PeerError};
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::Operation;
 use crate::protocol::stamp::Dot;
+use crate::server::copies::SURVEY_TIME;
 use crate::server::partition::NodeReport;
-use crate::server::{LinkFault, Node};
+use crate::server::{Holder, LinkFault, Node};
 
 /// The largest encoded operation and the largest answer. One RPC frame holds either.
 const PAYLOAD_BYTES_MAX: usize = 16 << 20;
@@ -37,6 +38,12 @@ pub(crate) enum Command {
     /// A key, and a field of it.
     Inspect(ByteBuf, Option<ByteBuf>),
     Conflicts,
+    /// Asks a replica's peers about a write, until `enough` replicas hold it.
+    Survey {
+        dot: Dot,
+        enough: usize,
+        within: Duration,
+    },
     /// Waits at most this long for a write.
     Hold(Dot, Duration),
     Faults,
@@ -53,6 +60,7 @@ pub(crate) enum Done {
     Executed(Outcome),
     Inspected(Inspection),
     Conflicts(Vec<Conflict>),
+    Surveyed(Vec<Holder>),
     Holds(bool),
     Faults(Vec<(NodeId, LinkFault)>),
 }
@@ -94,6 +102,9 @@ pub(crate) async fn serve(node: &Node, command: Command) -> CommandResult {
             Done::Inspected(Inspection::of(node, &key, field.as_ref().map(|it| it.as_slice())))
         }
         Command::Conflicts => Done::Conflicts(inspect::conflicts(node)),
+        Command::Survey { dot, enough, within } => {
+            Done::Surveyed(node.survey(dot, enough, within.min(SURVEY_TIME)).await)
+        }
         Command::Hold(dot, within) => Done::Holds(hold(node, dot, within).await),
         Command::Faults => Done::Faults(node.link_faults()),
         Command::SetLink(peer, fault) => {

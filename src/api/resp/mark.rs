@@ -1,0 +1,101 @@
+//! The text that names a write to clients.
+//!
+//! A *mark* is the write's stamp and the number of its last cell at the origin: `0.17@5f3a…#12`. In a
+//! partitioned cluster the shard follows, as in `0.17@5f3a…#12/3`, because each shard numbers its own writes.
+//! The part after the `@` is enough to find the write.
+
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::id::{Origin, ShardId};
+use crate::protocol::stamp::{Dot, Stamp};
+
+const INVALID: &str = "ERR invalid stamp (see QUORUMOR.STAMP): expected \
+    <epoch>.<counter>@<origin>#<number>";
+
+const INVALID_PARTITIONED: &str = "ERR invalid stamp (see QUORUMOR.STAMP): expected \
+    <epoch>.<counter>@<origin>#<number>/<shard>, with a shard of this cluster";
+
+/// The mark of a write. `shard` is `None` unless the cluster is partitioned.
+pub(super) fn format(shard: Option<ShardId>, stamp: Stamp, dot: Dot) -> String {
+    match shard {
+        Some(shard) => format!("{stamp}#{}/{shard}", dot.seq),
+        None => format!("{stamp}#{}", dot.seq),
+    }
+}
+
+/// The shard and dot in a mark, or the error for the client.
+pub(super) fn parse(
+    text: &[u8],
+    layout: Option<Layout>,
+) -> Result<(Option<ShardId>, Dot), &'static str> {
+    let text = std::str::from_utf8(text).unwrap_or_default();
+    let Some(layout) = layout else { return Ok((None, parse_dot(text).ok_or(INVALID)?)) };
+    let parsed = text.rsplit_once('/').and_then(|(dot, shard)| {
+        let shard = shard.parse::<u16>().ok().filter(|it| usize::from(*it) < layout.shards())?;
+        Some((Some(ShardId(shard)), parse_dot(dot)?))
+    });
+    parsed.ok_or(INVALID_PARTITIONED)
+}
+
+fn parse_dot(text: &str) -> Option<Dot> {
+    let dot = match text.split_once('@') {
+        Some((stamp, dot)) => {
+            let (epoch, counter) = stamp.split_once('.')?;
+            let _: (u32, u64) = (epoch.parse().ok()?, counter.parse().ok()?);
+            dot
+        }
+        None => text,
+    };
+    let (origin, seq) = dot.split_once('#')?;
+    let is_hex = origin.len() == 16 && origin.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let origin = is_hex.then(|| u64::from_str_radix(origin, 16).ok()).flatten()?;
+    let seq = seq.parse().ok().filter(|seq| *seq > 0)?;
+    Some(Dot { origin: Origin(origin), seq })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::stamp::{Epoch, Lamport};
+
+    /// Law: what is written for a write is read as its dot again, and so is a dot alone.
+    #[test]
+    fn marks_are_read_as_written() {
+        let dot = Dot { origin: Origin(0x5f3a), seq: 12 };
+        let stamp = Stamp { epoch: Epoch(3), lamport: Lamport(17), origin: dot.origin };
+        let (plain, sharded) = (format(None, stamp, dot), format(Some(ShardId(3)), stamp, dot));
+        assert_eq!(plain, "3.17@0000000000005f3a#12");
+        assert_eq!(parse(plain.as_bytes(), None), Ok((None, dot)));
+        assert_eq!(parse(dot.to_string().as_bytes(), None), Ok((None, dot)));
+        let shards = |count| Layout::new(count, 1).ok();
+        assert_eq!(parse(sharded.as_bytes(), shards(4)), Ok((Some(ShardId(3)), dot)));
+        assert_eq!(parse(sharded.as_bytes(), shards(3)), Err(INVALID_PARTITIONED));
+        assert_eq!(parse(plain.as_bytes(), shards(4)), Err(INVALID_PARTITIONED));
+        assert_eq!(parse(sharded.as_bytes(), None), Err(INVALID));
+    }
+
+    /// Story: what is no mark is refused, however close it comes.
+    #[test]
+    fn what_is_no_mark_is_refused() {
+        for text in [
+            "",
+            "#",
+            "@#",
+            "x",
+            "0000000000005f3a",
+            "0000000000005f3a#",
+            "0000000000005f3a#0",
+            "0000000000005f3a#-1",
+            "0000000000005f3a#99999999999999999999",
+            "5f3a#12",
+            "+000000000005f3a#12",
+            "0.1@5f3a#12",
+            "1@0000000000005f3a#12",
+            "x.1@0000000000005f3a#12",
+            "0.1@0000000000005f3a",
+            "0.1@0.1@0000000000005f3a#12",
+        ] {
+            assert_eq!(parse(text.as_bytes(), None), Err(INVALID), "{text}");
+        }
+        assert_eq!(parse(b"\xff", None), Err(INVALID));
+    }
+}

@@ -1,0 +1,26 @@
+// ioredis' Cluster through a failover. Argument: the port of one node.
+const assert = require("assert");
+const { once } = require("events");
+const { Cluster } = require("ioredis");
+
+const port = Number(process.argv.at(-1));
+const keys = Array.from({ length: 60 }, (_, number) => `io:${number}`);
+
+/** @returns {Promise<void>} */
+async function main() {
+  // Up to 50 s of retries while the cluster notices the failure.
+  const options = { maxRedirections: 500, retryDelayOnFailover: 100, slotsRefreshTimeout: 20_000 };
+  const client = new Cluster([{ host: "127.0.0.1", port }], options);
+  await Promise.all(keys.map((key) => client.set(key, key)));
+  assert.equal(client.nodes("master").length, 3);
+  assert.deepEqual(await client.multi().set("{io}a", 1).incr("{io}b").exec(), [[null, "OK"], [null, 1]]);
+
+  console.log("written");
+  await once(process.stdin, "data");
+
+  assert.deepEqual(await Promise.all(keys.map((key) => client.get(key))), keys);
+  assert.deepEqual(await Promise.all(keys.map((key) => client.del(key))), keys.map(() => 1));
+  client.disconnect();
+}
+
+main().then(() => process.exit(0));
