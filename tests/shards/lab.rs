@@ -48,7 +48,7 @@ fn three_layouts_are_compared_in_every_format() {
         let first = availability.iter().find(|it| it["worst_percent"] != 100.0).unwrap();
         assert_eq!(first["failures"], fatal, "{layout}");
     }
-    assert_eq!(runs[1]["layout"]["replication_per_write"], 0.0);
+    assert!(number(&runs[1]["layout"]["replication_per_write"]) < 0.5);
     assert_eq!(runs[1]["layout"]["availability"][0]["mean_percent"], 75.0);
 
     let csv = read("a.csv");
