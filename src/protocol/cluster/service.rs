@@ -12,6 +12,7 @@ use crate::protocol::command::operation::{
 };
 use crate::protocol::model::cell::VALUE_BYTES_MAX;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
 use crate::protocol::store::availability::Availability;
@@ -25,6 +26,10 @@ const TOKEN_MARK: u64 = 1 << 63;
 /// How long and how many batches wait for their sender's earlier writes.
 const WAIT_TIME: Duration = Duration::from_millis(500);
 const WAITING_MAX: usize = 1_024;
+
+/// How long a write that another replica made for this one is waited for: several gossip rounds, and less
+/// than a route searches.
+const FORWARDED_TIME: Duration = Duration::from_secs(4);
 
 /// Replies are sent in messages of about this many bytes.
 const MESSAGE_BYTES: usize = 256 << 10;
@@ -44,6 +49,9 @@ pub(super) struct Service {
     waiting: VecDeque<(Time, NodeId, Batch)>,
     /// Calls that the shard answers later.
     open: BTreeMap<Token, Caller>,
+    /// For each node, its last write that this replica forwarded to a voter which had already switched to
+    /// eventual mode, and when. The node takes this replica for its holder.
+    forwarded: BTreeMap<NodeId, (Dot, Time)>,
     tokens: u64,
     /// The bytes of replies in the last message of the outbox.
     message_bytes: usize,
@@ -62,7 +70,16 @@ impl Service {
     pub(super) fn new(layout: Layout, seed: u64) -> Self {
         let (waiting, open, rng) =
             (VecDeque::new(), BTreeMap::new(), fastrand::Rng::with_seed(seed));
-        Self { layout, is_serving: false, waiting, open, tokens: 0, message_bytes: 0, rng }
+        Self {
+            layout,
+            is_serving: false,
+            waiting,
+            open,
+            forwarded: BTreeMap::new(),
+            tokens: 0,
+            message_bytes: 0,
+            rng,
+        }
     }
 
     /// Whether every accepted call has been answered.
@@ -83,6 +100,8 @@ impl Service {
 
     /// Looks again at the batches that wait.
     pub(super) fn resume(&mut self, step: &mut Step<'_>, outbox: &mut Vec<Outgoing>) {
+        self.forwarded
+            .retain(|_, (dot, at)| !step.shard.holds(*dot) && step.now.since(*at) < FORWARDED_TIME);
         for waiting in std::mem::take(&mut self.waiting) {
             self.admit(step, waiting, outbox);
         }
@@ -97,6 +116,12 @@ impl Service {
     ) {
         for (token, reply) in output.reply.extract_if(.., |(token, _)| token.0 & TOKEN_MARK != 0) {
             if let Some(caller) = self.open.remove(&token) {
+                if let Reply::Operated { written: Some((stamp, dot)), .. } = reply
+                    && stamp.epoch.0.is_multiple_of(2)
+                    && !shard.holds(dot)
+                {
+                    self.forwarded.insert(caller.node, (dot, shard.state.now()));
+                }
                 self.reply(shard, caller, reply, outbox);
             }
         }
@@ -108,7 +133,7 @@ impl Service {
         (since, node, batch): (Time, NodeId, Batch),
         outbox: &mut Vec<Outgoing>,
     ) {
-        match self.obstacle(step.shard, &batch) {
+        match self.obstacle(step.shard, node, &batch) {
             None => {
                 for (index, call) in (0..).zip(batch.calls.iter()) {
                     self.execute(
@@ -129,7 +154,7 @@ impl Service {
         }
     }
 
-    fn obstacle(&self, shard: &Shard, batch: &Batch) -> Option<Decline> {
+    fn obstacle(&self, shard: &Shard, from: NodeId, batch: &Batch) -> Option<Decline> {
         let is_direct = shard.posture() == Posture::Direct;
         // In strong mode the voters answer, whatever this replica holds.
         let is_local =
@@ -141,6 +166,9 @@ impl Service {
                 Some(Decline::Loading)
             }
             _ if lacks_earlier_writes(shard, batch) => Some(Decline::Behind),
+            _ if self.forwarded.get(&from).is_some_and(|(dot, _)| !shard.holds(*dot)) => {
+                Some(Decline::Behind)
+            }
             _ => None,
         }
     }
