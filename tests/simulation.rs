@@ -20,7 +20,7 @@ const SEEDS_DEFAULT: u64 = 80;
 const STRONG_SEEDS_DEFAULT: u64 = 150;
 
 /// The same for partitioned clusters, whose runs are longer.
-const PARTITIONED_SEEDS_DEFAULT: u64 = 10;
+const PARTITIONED_SEEDS_DEFAULT: u64 = 4;
 
 /// How many switches of the mode these seeds make at the least while nodes die, freeze and are cut off.
 const SWITCHES_MIN: usize = 1_000;

@@ -114,8 +114,11 @@ impl World {
     /// Lets all nodes dial those that have just joined.
     pub(super) fn introduce(&mut self) {
         for at in 0..self.size() {
-            let has_joined = self.node(at).is_some_and(|node| node.router.stored.table.version > 0);
-            if has_joined && !std::mem::replace(&mut self.machines[at].is_known, true) {
+            let has_joined = |control: Shard| control.members().count() > 1;
+            if !self.machines[at].is_known
+                && self.durable_copy(at, ShardId::CONTROL).is_some_and(has_joined)
+            {
+                self.machines[at].is_known = true;
                 (0..self.size()).for_each(|peer| self.dial(at, peer));
             }
         }

@@ -36,12 +36,11 @@ pub(in crate::sim::partitioned) fn deleted(
         if copy.as_ref().is_some_and(Shard::is_filling) {
             continue;
         }
-        let is_missing = |dot| {
-            owed.contains(dot) && !copy.as_ref().is_some_and(|copy| copy.vector().contains(dot))
+        let is_missing = |write: &&Record| {
+            held(world, replica, write).is_some_and(|dot| owed.contains(dot))
+                && !copy.as_ref().is_some_and(|copy| has_or_overwrites(copy, write))
         };
-        if let Some(write) =
-            records.iter().find(|it| held(world, replica, it).is_some_and(is_missing))
-        {
+        if let Some(write) = records.iter().find(is_missing) {
             return fail(format!("while n{} has no durable copy of {write}", at + 1));
         }
     }
@@ -75,6 +74,15 @@ pub(in crate::sim::partitioned) fn dropped(
         Some(at) => Err(("suspicion", format!("n{} was removed from the table", at + 1))),
         None => Ok(()),
     }
+}
+
+/// A journal need not name the dot of a write that a later one has replaced.
+fn has_or_overwrites(copy: &Shard, write: &Record) -> bool {
+    let shown = copy.store().reader().stamp(write.operation.key.as_bytes());
+    write.written.is_some_and(|(stamp, dot)| {
+        let is_register = write.stores().is_some();
+        copy.vector().contains(dot) || is_register && shown.is_some_and(|(later, _)| later > stamp)
+    })
 }
 
 /// The dot of a write, if `replica` holds it.
