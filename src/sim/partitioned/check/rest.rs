@@ -56,7 +56,8 @@ fn replicas(world: &World, mode: Mode, id: ShardId, placement: &Placement) -> Re
         has(shard.store().tombstones() == 0, "has tombstones")?;
         has(shard.counters().damage + shard.counters().quarantined == 0, "has raised an alarm")?;
         if mode == Mode::Strong {
-            let is_led = status.primary == placement.serving().next();
+            // A replica without a vote knows the primary only from its last handshake.
+            let is_led = !shard.has_vote() || status.primary == placement.serving().next();
             has(is_led, "follows another primary than the preferred one")?;
             has(status.voters.len() == (copies - 1) | 1, "has another number of voters")?;
         }
