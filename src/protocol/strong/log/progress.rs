@@ -139,7 +139,9 @@ impl Log {
         let slot = self.slots_applied(standing);
         let Some(group) = self.group() else { return };
         let (told, at) = self.progress.told;
-        if told == slot || at.is_some_and(|at| now.since(at) < TELL_INTERVAL) {
+        // A new voter is taken in only by one that has heard this, and that one may have restarted since.
+        let awaits_vote = standing.sits(&standing.ledger) && !group.votes_on(standing.ledger.slot);
+        if told == slot && !awaits_vote || at.is_some_and(|at| now.since(at) < TELL_INTERVAL) {
             return;
         }
         let from = (group.voter(), group.durable());
