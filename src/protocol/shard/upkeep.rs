@@ -201,7 +201,13 @@ impl Shard {
         self.strong.log.stop_following(&self.state, &mut self.strong.standing, output);
         let keeps_origin = self.resync.begin(&mut self.state, now, why, doubted);
         self.roster.forget_own_entry();
-        if !keeps_origin {
+        // Under its old origin, a new replica would take a slow peer's verdict on its empty state for news.
+        // It would resync again, and restamp other members' writes over their later ones.
+        let is_new_replica = || {
+            self.launched().is_some_and(|launch| launch.is_placed)
+                && self.state.store.all().all(|(_, _, cell)| cell.key.is_reserved())
+        };
+        if !keeps_origin || is_new_replica() {
             self.begin_life(0, output);
         }
         self.resync.empty(&mut self.state, &mut self.gossip, output);
