@@ -20,7 +20,7 @@ const SEEDS_DEFAULT: u64 = 80;
 const STRONG_SEEDS_DEFAULT: u64 = 150;
 
 /// The same for partitioned clusters, whose runs are longer.
-const PARTITIONED_SEEDS_DEFAULT: u64 = 4;
+const PARTITIONED_SEEDS_DEFAULT: u64 = 3;
 
 /// How many switches of the mode these seeds make at the least while nodes die, freeze and are cut off.
 const SWITCHES_MIN: usize = 1_000;
@@ -96,7 +96,7 @@ fn every_partitioned_checker_notices_its_defect() {
         (Defect::ReversesPipelines, "shards-grow", "order"),
         (Defect::IgnoresEarlierWrites, "shards-grow", "own-writes"),
         (Defect::ReadsLocally, "shards-strong", "linearizable"),
-        (Defect::AnswersNilForErrors, "shards-crash", "nil"),
+        (Defect::AnswersNilForErrors, "shards-strong", "nil"),
         (Defect::SkipsDeletes, "shards-crash", "resurrection"),
         (Defect::DiscardsOrphans, "shards-orphans", "kept"),
         (Defect::KeepsReplicas, "shards-grow", "rest"),

@@ -16,7 +16,7 @@ pub enum Defect {
     IgnoresEarlierWrites,
     /// In strong mode a read is answered without asking the voters.
     ReadsLocally,
-    /// A routing error is reported as nil.
+    /// A read that fails is answered with nil.
     AnswersNilForErrors,
     /// `DEL` counts its keys but does not delete them.
     SkipsDeletes,

@@ -79,8 +79,10 @@ impl Node {
     ) -> Self {
         let hash_seed = rng.u64(..);
         let mut recoveries = journal.recover(hash_seed, |_| true);
-        if fixed.is_none() {
-            recoveries.entry(CONTROL).or_insert_with(|| Recovery::new(hash_seed));
+        let placed = fixed.iter().flat_map(|stored| stored.table.placements());
+        let placed = placed.filter(|(_, placement)| placement.role(id).is_some());
+        for shard in placed.map(|(shard, _)| shard).chain(fixed.is_none().then_some(CONTROL)) {
+            recoveries.entry(shard).or_insert_with(|| Recovery::new(hash_seed));
         }
         let mut node = Self {
             now,

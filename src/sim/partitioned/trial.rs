@@ -293,11 +293,13 @@ impl Trial<'_> {
         let now = self.world.now;
         match report {
             Report::Reply(request, mut reply) => {
-                if let Reply::Operated { answer: answer @ Answer::Misread(_), .. } = &mut reply
-                    && self.script.setup.has(Defect::AnswersNilForErrors)
+                if matches!(
+                    reply,
+                    Reply::Refused(_) | Reply::Operated { answer: Answer::Misread(_), .. }
+                ) && self.script.setup.has(Defect::AnswersNilForErrors)
                     && self.clients.records[request].operation.action == Action::Read
                 {
-                    *answer = Answer::Nil;
+                    reply = Reply::Operated { answer: Answer::Nil, written: None };
                 }
                 let done =
                     self.clients.reply(now, request, &reply).map_err(|why| ("reply", why))?;
