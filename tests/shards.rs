@@ -2,6 +2,8 @@
 
 mod common;
 
+#[path = "shards/backup.rs"]
+mod backup;
 #[path = "shards/cluster_clients.rs"]
 mod cluster_clients;
 #[path = "shards/commands.rs"]
@@ -14,6 +16,12 @@ mod embedded;
 mod fleet;
 #[path = "shards/lab.rs"]
 mod lab;
+#[path = "shards/operator.rs"]
+mod operator;
+#[path = "shards/recover.rs"]
+mod recover;
+#[path = "shards/salvage.rs"]
+mod salvage;
 #[path = "shards/status.rs"]
 mod status;
 #[path = "shards/storage.rs"]

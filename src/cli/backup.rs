@@ -20,6 +20,7 @@ use crate::storage::{BackupError, BackupPart, BackupReader, BackupSummary};
 /// Writes a backup of a running node to a file.
 ///
 /// The node keeps serving. The file is verified, created atomically and readable only by its owner.
+/// In a partitioned cluster it has all shards, whichever node is asked.
 #[derive(Debug, Args)]
 pub struct BackupArgs {
     #[command(flatten)]
@@ -33,6 +34,10 @@ pub struct BackupArgs {
     /// Replaces the file if it exists.
     #[arg(long)]
     overwrite: bool,
+
+    /// In a partitioned cluster: copies only the replicas that this node holds, even if they are out of date.
+    #[arg(long)]
+    local: bool,
 
     /// Prints JSON; on standard error, if the backup goes to standard output.
     #[arg(long)]
@@ -58,6 +63,11 @@ enum Failed {
     Fetch(#[from] FetchError),
     #[error("{0}; nothing was kept")]
     Backup(#[from] BackupError),
+    #[error(
+        "the backup broke off after {0} bytes, for example because a node stopped or a shard moved; the \
+         node's log has the reason; nothing was kept"
+    )]
+    BrokenOff(u64),
     #[error("cannot write {}: {source}; nothing was kept", path.display())]
     Write { path: PathBuf, source: io::Error },
     #[error("wrote {}, but a power cut may lose it: cannot sync its directory: {source}", path.display())]
@@ -119,13 +129,14 @@ pub async fn run(mut args: BackupArgs) -> Exit {
 }
 
 async fn fetch(args: &BackupArgs) -> Result<BackupSummary, Failed> {
-    let (_connection, mut body) = begin(&args.peer.http, "/backup").await?;
+    let route = if args.local { "/backup?local" } else { "/backup" };
+    let (_connection, mut body) = begin(&args.peer.http, route).await?;
     let mut target = Target::open(&args.file)?;
     let bar = bytes_bar(None);
     let mut reader = BackupReader::new();
     let mut summary = None;
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(FetchError::Http)?;
+        let frame = frame.map_err(|_| Failed::BrokenOff(reader.bytes()))?;
         let Some(bytes) = frame.data_ref() else { continue };
         reader.push(bytes);
         while let Some(part) = reader.next_part()? {

@@ -12,7 +12,7 @@ use super::exit::print;
 use super::mode::{ModeOrAddress, mode_or_address, select};
 
 /// Longer than the node takes to answer.
-const PATIENCE: Duration = Duration::from_secs(40);
+const PATIENCE: Duration = Duration::from_secs(240);
 
 #[derive(Debug, Args)]
 pub(super) struct RecoverArgs {
@@ -27,6 +27,10 @@ pub(super) struct RecoverArgs {
     /// Shows who would continue and what may be lost, and changes nothing.
     #[arg(long)]
     dry_run: bool,
+
+    /// In a partitioned cluster: continues without the keys of shards that have no complete replica left.
+    #[arg(long)]
+    accept_loss: bool,
 
     /// Prints JSON.
     #[arg(long)]
@@ -43,8 +47,8 @@ pub(super) async fn run(mut args: RecoverArgs) -> Exit {
         Err(exit) => return exit,
     };
     let to = to.map(|to| format!("to={to}"));
-    let query: Vec<_> =
-        to.as_deref().into_iter().chain(args.dry_run.then_some("dry-run")).collect();
+    let flags = [args.dry_run.then_some("dry-run"), args.accept_loss.then_some("accept-loss")];
+    let query: Vec<_> = to.as_deref().into_iter().chain(flags.into_iter().flatten()).collect();
     let path = format!("/recover?{}", query.join("&"));
     match fetch(&args.peer.http, Method::POST, &path, PATIENCE).await {
         Ok(report) => match report.get("text").and_then(Value::as_str) {

@@ -35,13 +35,15 @@ const PORTIONS_MAX: usize = 4;
 /// the backup's deletions are not applied. The original cluster regains what it lost; an empty
 /// cluster gets everything. Restoring into that new cluster again also brings back keys deleted in
 /// between.
+///
+/// In a partitioned cluster each key goes to its shard, whatever the shard count of the backup.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
     #[command(flatten)]
     peer: HttpArgs,
 
     /// Creates this data directory for the first node of a new cluster, instead of contacting a
-    /// node.
+    /// node. Not for backups of partitioned clusters.
     #[arg(long, value_name = "DIR")]
     #[arg(value_parser = parse::path())]
     data: Option<PathBuf>,
@@ -120,6 +122,9 @@ fn make(args: &RestoreArgs, data: &Path) -> Exit {
         )),
         Err(error @ (MakeError::Exists { .. } | MakeError::Unfinished { .. })) => {
             Exit::Refused.because(error)
+        }
+        Err(MakeError::Read(why)) if why.kind() == io::ErrorKind::Unsupported => {
+            Exit::Refused.because(why)
         }
         Err(error) => Exit::Failed.because(format!("{error}; {} was not created", data.display())),
     }

@@ -9,6 +9,14 @@
 //! Into a running node a backup goes by [`Restore`], in batches, by the rules of
 //! [`crate::protocol::restore`]. A new data directory takes the records as they are
 //! ([`make_directory`]), with their stamps and dots, under a new identity.
+//!
+//! In a partitioned cluster the asked node does this for all shards: `collect` reads them, `distribute` writes
+//! them, and `transfer` is a replica's part. Such a backup has only user keys and no version vector, as each
+//! shard has its own roster, epoch and generation. So it cannot become a data directory.
+
+mod collect;
+mod distribute;
+pub(super) mod transfer;
 
 use std::collections::VecDeque;
 use std::fs;
@@ -18,10 +26,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
+use self::collect::Collector;
+use self::transfer::Slice;
 use super::node::Node;
 use super::replica::durable::IDENTITY_BLOB;
 use crate::net::{IdentityError, NodeIdentity};
 use crate::protocol::boundary::Reply;
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::record::{Append, RECORD_VERSION, RecordError};
 use crate::protocol::restore::{self, BackedUp, Extent, RestoreRefused, Restored};
 use crate::protocol::store::Cursor;
@@ -66,6 +78,11 @@ struct Description<'a> {
     #[serde(flatten)]
     about: &'a About,
     source: BackupSource,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    layout: Option<Layout>,
+    /// The shards that are included, if the cluster is partitioned.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shards: Option<Vec<ShardId>>,
 }
 
 /// The part of a [`Description`] that version 0.1.0 did not write.
@@ -73,6 +90,8 @@ struct Description<'a> {
 struct Provenance {
     #[serde(default)]
     source: BackupSource,
+    #[serde(default)]
+    layout: Option<Layout>,
 }
 
 /// A backup that is being taken, piece by piece; see the module's documentation.
@@ -81,6 +100,8 @@ pub struct Backup {
     node: Node,
     writer: Option<BackupWriter>,
     next: Next,
+    /// The shards to read, if the cluster is partitioned.
+    collector: Option<Collector>,
     /// How often the node had begun anew when the backup was begun.
     rebuilds: u64,
 }
@@ -93,6 +114,11 @@ enum Next {
     Cells(Cursor),
     End,
 }
+
+/// Why a backup cannot be completed.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct BackupAborted(String);
 
 /// Why a backup cannot be restored, or not further.
 #[derive(Debug, thiserror::Error)]
@@ -153,6 +179,17 @@ struct Checked {
 /// Records as they stand in a backup, and their cells.
 type Piece = (Vec<u8>, Vec<BackedUp>);
 
+impl Provenance {
+    fn check_unpartitioned(&self) -> Result<(), MakeError> {
+        let Some(layout) = self.layout else { return Ok(()) };
+        let why = format!(
+            "the backup is of a partitioned cluster ({layout}) and cannot become a data directory. Start \
+             an empty cluster, with any --shards or none, and run `quorumor restore` without --data"
+        );
+        Err(MakeError::Read(io::Error::new(io::ErrorKind::Unsupported, why)))
+    }
+}
+
 impl Checked {
     fn push(&mut self, bytes: &[u8]) {
         self.reader.push(bytes);
@@ -210,14 +247,28 @@ pub enum BackupRefused {
 }
 
 impl Node {
-    /// Begins a backup of all that this node holds.
+    /// Begins a backup of all that this node holds; in a partitioned cluster, of all shards.
     ///
     /// # Errors
     /// When this node fills itself anew, or the system gives no random numbers.
     pub fn backup(&self) -> Result<Backup, BackupRefused> {
-        if self.enter().shard().is_filling() {
+        self.begin_backup(self.partition().map(|_| Collector::of_cluster(self)))
+    }
+
+    /// Like [`Node::backup`], but in a partitioned cluster only of this node's replicas.
+    pub(crate) fn local_backup(&self) -> Result<Backup, BackupRefused> {
+        if self.data_replicas().iter().any(|replica| replica.enter().shard().is_filling()) {
             return Err(BackupRefused::Filling);
         }
+        self.begin_backup(self.partition().map(|_| Collector::of_node(self)))
+    }
+
+    fn begin_backup(&self, collector: Option<Collector>) -> Result<Backup, BackupRefused> {
+        let source = match collector {
+            Some(_) => BackupSource::default(),
+            None if self.enter().shard().is_filling() => return Err(BackupRefused::Filling),
+            None => self.enter().shard().backup_source(),
+        };
         let config = self.config();
         let about = About {
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -227,55 +278,89 @@ impl Node {
             name: config.name.clone(),
             taken_unix: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |it| it.as_secs()),
         };
-        let about = Description { about: &about, source: self.enter().shard().backup_source() };
+        let shards = collector.as_ref().map(Collector::shards);
+        let about = Description { about: &about, source, layout: self.layout(), shards };
         let about = serde_json::to_vec(&about).expect("strings and numbers have a JSON");
         let mut id = [0; 16];
         getrandom::fill(&mut id).map_err(|error| BackupRefused::Random(error.into()))?;
         let (writer, beginning) = BackupWriter::begin(id, &about);
         let next = Next::Beginning(beginning);
-        Ok(Backup { node: self.clone(), writer: Some(writer), next, rebuilds: 0 })
+        Ok(Backup { node: self.clone(), writer: Some(writer), next, collector, rebuilds: 0 })
     }
 
     /// Begins to restore a backup into this node, by the rules of [`crate::protocol::restore`].
     pub fn restore(&self) -> Restore {
         Restore { node: self.clone(), reader: Checked::default(), counts: Restored::default() }
     }
+
+    /// The serving replicas of a shard that can be reached, the local one first.
+    fn serving_replicas(&self, shard: ShardId) -> Vec<NodeId> {
+        let stored = self.placement().unwrap_or_default();
+        let placement = stored.table.placement(shard).filter(|placement| placement.is_open);
+        self.reachable(placement.into_iter().flat_map(|placement| placement.serving()))
+    }
+
+    /// Those of `nodes` that are this node, which comes first, or have a link to it.
+    fn reachable(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
+        let up: Vec<_> = self.enter().shard().peers().chain([self.id()]).collect();
+        let mut nodes: Vec<_> = nodes.filter(|node| up.contains(node)).collect();
+        nodes.sort_by_key(|node| *node != self.id());
+        nodes
+    }
 }
 
 impl Backup {
     /// The bytes that come next; `None` after the last.
+    ///
+    /// A backup that cannot be completed logs why and ends without its footer, so that [`check`] and every
+    /// restore reject it. In a partitioned cluster this blocks while other nodes answer: do not call it on
+    /// an executor's thread.
     pub fn next_bytes(&mut self) -> Option<Vec<u8>> {
-        let writer = self.writer.as_mut()?;
-        match std::mem::replace(&mut self.next, Next::Head) {
-            Next::Beginning(bytes) => Some(bytes),
-            Next::Head => {
-                self.next = Next::Cells(Cursor::default());
-                let mut append = Append::default();
-                let entered = self.node.enter();
-                entered.shard().export_head(&mut append);
-                self.rebuilds = entered.shard().counters().rebuilds;
-                drop(entered);
-                Some(writer.piece(&append.records, 0))
+        futures_lite::future::block_on(self.next_piece()).ok().flatten()
+    }
+
+    /// Fails if it is already clear that a shard cannot be read.
+    pub(crate) fn check_shards(&self) -> Result<(), BackupAborted> {
+        self.collector.as_ref().map_or(Ok(()), Collector::check)
+    }
+
+    /// Like [`Self::next_bytes`], without blocking and with the reason for an early end.
+    pub(crate) async fn next_piece(&mut self) -> Result<Option<Vec<u8>>, BackupAborted> {
+        let Some(mut writer) = self.writer.take() else { return Ok(None) };
+        let slice = match (std::mem::replace(&mut self.next, Next::Head), &mut self.collector) {
+            (Next::Beginning(bytes), _) => {
+                self.writer = Some(writer);
+                return Ok(Some(bytes));
             }
-            Next::Cells(from) => {
-                let entered = self.node.enter();
-                if entered.shard().counters().rebuilds != self.rebuilds {
-                    // What the head claims is not here any more. Without an end, nobody takes it for
-                    // whole.
-                    log::warn!("backup aborted: this node started a resync");
-                    self.writer = None;
-                    return None;
-                }
-                let (cells, next) = entered.shard().back_up(&from, SLICE_BYTES);
-                drop(entered);
-                self.next = next.map_or(Next::End, Next::Cells);
-                let count = cells.len() as u64;
-                let mut append = Append::default();
-                restore::record(cells, &mut append);
-                Some(writer.piece(&append.records, count))
-            }
-            Next::End => self.writer.take().map(|writer| writer.end().0),
+            (_, Some(collector)) => collector.next().await,
+            (Next::Head, None) => Ok(Some(self.head())),
+            (Next::Cells(from), None) => self.cells(&from).map(Some),
+            (Next::End, None) => Ok(None),
+        };
+        let Some(slice) = slice.inspect_err(|error| log::warn!("backup aborted: {error}"))? else {
+            return Ok(Some(writer.end().0));
+        };
+        let bytes = writer.piece(&slice.records, slice.cells);
+        (self.writer, self.next) = (Some(writer), slice.next.map_or(Next::End, Next::Cells));
+        Ok(Some(bytes))
+    }
+
+    fn head(&mut self) -> Slice {
+        let (entered, mut append) = (self.node.enter(), Append::default());
+        entered.shard().export_head(&mut append);
+        self.rebuilds = entered.shard().counters().rebuilds;
+        Slice { records: append.records.into(), cells: 0, next: Some(Cursor::default()) }
+    }
+
+    fn cells(&self, from: &Cursor) -> Result<Slice, BackupAborted> {
+        let entered = self.node.enter();
+        if entered.shard().counters().rebuilds != self.rebuilds {
+            // What the head claims is not here any more.
+            return Err(BackupAborted("this node started a resync".to_owned()));
         }
+        let (cells, next) = entered.shard().back_up(from, SLICE_BYTES);
+        drop(entered);
+        Slice::of(cells, next).map_err(BackupAborted)
     }
 }
 
@@ -288,17 +373,33 @@ impl Restore {
     pub async fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
         self.reader.push(bytes);
         while let Some((_, cells)) = self.reader.next_part()? {
-            let mut cells = VecDeque::from(cells);
-            while !cells.is_empty() {
-                self.node.uncrowded().await;
-                let restored = self.node.enter().restore(&mut cells, BATCH_BYTES, &mut self.counts);
-                match restored {
-                    Err(RestoreRefused::Strong) => self.push_through_log(&mut cells).await?,
-                    restored => restored.map_err(|refused| self.refused(refused))?,
+            match self.node.layout() {
+                Some(layout) => {
+                    distribute::distribute(&self.node, layout, cells, &mut self.counts).await?
                 }
-                // Clients of this node have their turn.
-                async_std::task::yield_now().await;
+                None => self.write(&mut cells.into()).await?,
             }
+        }
+        Ok(())
+    }
+
+    /// Restores cells into this handle's replica. Leaves the rest if that stops serving.
+    async fn write(&mut self, cells: &mut VecDeque<BackedUp>) -> Result<(), RestoreError> {
+        while !cells.is_empty() {
+            self.node.uncrowded().await;
+            let restored = {
+                let mut entered = self.node.enter();
+                if !entered.is_serving() {
+                    break;
+                }
+                entered.restore(cells, BATCH_BYTES, &mut self.counts)
+            };
+            match restored {
+                Err(RestoreRefused::Strong) => self.push_through_log(cells).await?,
+                restored => restored.map_err(|refused| self.refused(refused))?,
+            }
+            // Clients of this node have their turn.
+            async_std::task::yield_now().await;
         }
         Ok(())
     }
@@ -431,7 +532,7 @@ pub enum MakeError {
 /// # Errors
 /// When it cannot be read or is no whole backup.
 pub fn check(source: impl Read, progress: impl FnMut(u64)) -> Result<Made, MakeError> {
-    read(source, progress, |_, _| Ok(())).map(|(made, _)| made)
+    read(source, progress, |_, _, _| Ok(())).map(|(made, _)| made)
 }
 
 /// Makes a new data directory of a backup, with an identity of its own. Blocks.
@@ -444,7 +545,8 @@ pub fn check(source: impl Read, progress: impl FnMut(u64)) -> Result<Made, MakeE
 /// into one of its nodes.
 ///
 /// # Errors
-/// When the directory is there and not empty, the backup is not whole, or the disk refuses.
+/// When the directory is there and not empty, the backup is not whole, or the disk refuses. A backup of a
+/// partitioned cluster is a [`MakeError::Read`] of kind [`io::ErrorKind::Unsupported`].
 pub fn make_directory(
     path: &Path,
     source: impl Read,
@@ -490,13 +592,15 @@ fn fill_directory(
     let (journal, _) = Journal::open(&directory, options, &mut |_| Ok(()), &mut |_| {})?;
     let mut writer = journal.begin_snapshot()?;
     let mut extent = Extent::default();
-    let (made, source) = read(source, progress, |records, cells| {
+    let (made, provenance) = read(source, progress, |provenance, records, cells| {
+        provenance.check_unpartitioned()?;
         extent.add(records, cells);
         Ok(writer.write(records)?)
     })?;
+    provenance.check_unpartitioned()?;
     let mut append = Append::default();
     let id = getrandom::u64().map_err(IdentityError::from)?;
-    source.fork(id, extent.epoch, &extent.held, &mut append);
+    provenance.source.fork(id, extent.epoch, &extent.held, &mut append);
     writer.write(&append.records)?;
     writer.finish()?;
     journal.close();
@@ -506,8 +610,8 @@ fn fill_directory(
 fn read(
     mut source: impl Read,
     mut progress: impl FnMut(u64),
-    mut take: impl FnMut(&[u8], &[BackedUp]) -> Result<(), MakeError>,
-) -> Result<(Made, BackupSource), MakeError> {
+    mut take: impl FnMut(&Provenance, &[u8], &[BackedUp]) -> Result<(), MakeError>,
+) -> Result<(Made, Provenance), MakeError> {
     let mut reader = Checked::default();
     let mut portion = vec![0; PORTION_BYTES];
     let (mut live, mut deleted, mut bytes) = (0, 0, 0);
@@ -524,11 +628,11 @@ fn read(
             let deletions = cells.iter().filter(|cell| cell.is_deletion()).count() as u64;
             deleted += deletions;
             live += cells.len() as u64 - deletions;
-            take(&records, &cells)?;
+            take(&reader.provenance, &records, &cells)?;
         }
         progress(bytes);
     }
-    let Provenance { source } = std::mem::take(&mut reader.provenance);
+    let provenance = std::mem::take(&mut reader.provenance);
     let about = reader.finish()?;
-    Ok((Made { about, live, deleted, bytes }, source))
+    Ok((Made { about, live, deleted, bytes }, provenance))
 }

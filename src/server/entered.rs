@@ -11,6 +11,7 @@ use crate::protocol::operation::{Mode, Moment};
 use crate::protocol::restore::{BackedUp, RestoreRefused, Restored};
 use crate::protocol::shard::Shard;
 use crate::protocol::store::Kind;
+use crate::protocol::store::availability::Availability;
 use crate::protocol::strong::{Batch, Posture, RecoveryPlan, RecoveryRefused, Refusal};
 use crate::protocol::time::{Time, WallTime};
 use crate::storage::Position;
@@ -177,6 +178,16 @@ impl<'a> Entered<'a> {
         self.replica.takes_writes()
     }
 
+    /// False for a data shard's replica that is moving or catching up.
+    pub(super) fn is_serving(&self) -> bool {
+        self.slot.placed.as_ref().is_none_or(|placed| {
+            let availability = self.shard().store().reader().availability().load();
+            placed.is_serving()
+                && availability == Availability::Serving
+                && !self.shard().is_filling()
+        })
+    }
+
     /// Restores cells of a backup; see [`Shard::restore`].
     pub(super) fn restore(
         &mut self,
@@ -215,6 +226,15 @@ impl<'a> Entered<'a> {
         self.touched = true;
         let Slot { shard, output, .. } = &mut *self.slot;
         shard.recover(self.now, to, output)
+    }
+
+    /// Starts a recovery even if the shard has a majority.
+    pub(super) fn force_recovery(&mut self, to: Mode) -> Result<RecoveryPlan, RecoveryRefused> {
+        self.touched = true;
+        let Slot { shard, output, .. } = &mut *self.slot;
+        let plan = shard.plan_forced_recovery(to)?;
+        shard.begin_recovery(self.now, &plan, output);
+        Ok(plan)
     }
 
     /// Asks a peer; the answer comes to whoever waits for the token.

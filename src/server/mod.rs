@@ -94,8 +94,9 @@ pub use partition::{
 };
 pub use progress::FillStatus;
 pub use publish::Listener;
-pub(crate) use recover::RecoverError;
+pub(crate) use recover::{RecoverError, RecoverOptions};
 pub(crate) use replica::convergence::ConvergenceMetrics;
+pub(crate) use replica::durable::layout::examine_layout;
 pub use replica::durable::{Journaled, StorageConfig};
 pub use status::{Blocker, Collection, MessageCount, PeerStatus, Security, Status, StorageStatus};
 pub use twin::GaveWay;

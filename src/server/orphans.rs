@@ -81,13 +81,16 @@ impl OrphanStatus {
 
 impl Node {
     /// The writes of earlier epochs that this node keeps and that do not count, one after the other as they are
-    /// asked for.
+    /// asked for. A partitioned node lists those of all its replicas.
     pub fn orphans(&self) -> impl Iterator<Item = OrphanStatus> + Send + use<> {
-        let node = self.clone();
+        self.data_replicas().into_iter().flat_map(Self::replica_orphans)
+    }
+
+    fn replica_orphans(self) -> impl Iterator<Item = OrphanStatus> + Send {
         let mut next = Some(Dot { origin: Origin(0), seq: 0 });
         let slices = iter::from_fn(move || {
             let from = next.take()?;
-            let entered = node.enter();
+            let entered = self.enter();
             let mut orphans = entered.shard().orphans_from(from);
             let slice: Vec<Orphan> = orphans.by_ref().take(SLICE_ORPHANS).cloned().collect();
             next = orphans.next().map(|orphan| orphan.dot);
@@ -99,7 +102,11 @@ impl Node {
     /// Forgets the writes that do not count, as somebody has looked after so many; says whether it did, as more may
     /// have come since.
     pub fn dismiss_orphans(&self, count: usize) -> bool {
-        self.enter().dismiss_orphans(count)
+        let replicas = self.data_replicas();
+        let counts: Vec<_> =
+            replicas.iter().map(|it| it.enter().shard().orphans().count()).collect();
+        counts.iter().sum::<usize>() == count
+            && replicas.iter().zip(counts).all(|(it, own)| it.enter().dismiss_orphans(own))
     }
 }
 

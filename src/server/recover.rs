@@ -1,10 +1,17 @@
 //! `quorumor recover` at a running node: starting the recovery, waiting for it, and reporting.
+//!
+//! - `partitioned`: the steps for a partitioned cluster. `survey`: the other survivors' part in them.
+
+mod partitioned;
+pub(super) mod survey;
 
 use std::time::{Duration, Instant};
 
 use async_std::task::sleep;
 use serde::Serialize;
 
+use self::partitioned::{ClusterRecovery, ShardReport};
+use super::entered::Entered;
 use super::mode::called;
 use super::node::Node;
 use crate::protocol::id::NodeId;
@@ -22,6 +29,16 @@ const MERGE_TIME: Duration = Duration::from_secs(20);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// What the operator asks for.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RecoverOptions {
+    /// The mode to continue in; `None`: the current one.
+    pub(crate) to: Option<Mode>,
+    pub(crate) dry_run: bool,
+    /// Whether shards without a complete replica may continue without their keys.
+    pub(crate) accepts_loss: bool,
+}
+
 /// What a recovery did or would do.
 #[derive(Debug, Serialize)]
 pub(crate) struct RecoveryReport {
@@ -33,6 +50,9 @@ pub(crate) struct RecoveryReport {
     lost: Vec<String>,
     /// How many keys this node holds.
     keys: usize,
+    /// In a partitioned cluster, the shards that are affected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shards: Option<Vec<ShardReport>>,
     /// The same for people, with what may be lost and what to do next.
     text: String,
 }
@@ -49,42 +69,64 @@ pub(crate) enum RecoverError {
          `quorumor status` shows when it has finished"
     )]
     Unfinished,
+    #[error("{0}. Nothing was changed")]
+    Blocked(String),
+    #[error("the recovery has begun but is not complete: {0}. Run `quorumor recover` again")]
+    Interrupted(String),
 }
 
 impl Node {
-    /// Continues as a new generation with the reachable peers, in mode `to` or else the current one.
+    /// Continues as a new generation with the reachable peers.
     pub(crate) async fn recover(
         &self,
-        to: Option<Mode>,
-        dry_run: bool,
+        options: RecoverOptions,
     ) -> Result<RecoveryReport, RecoverError> {
         sleep(UPTIME_MIN.saturating_sub(self.host().epoch.elapsed())).await;
-        let plan = || self.enter().shard().plan_recovery(to);
-        wait_until(DETECTION_TIME, || plan().is_ok()).await;
-        if dry_run {
-            return Ok(self.recovery_report(&plan()?, true));
+        if self.partition().is_some() {
+            return ClusterRecovery { node: self, options }.run().await;
         }
+        let plan = || self.enter().shard().plan_recovery(options.to);
+        wait_until(DETECTION_TIME, || plan().is_ok()).await;
+        let plan = match options.dry_run {
+            true => plan()?,
+            false => self.run_recovery(|entered| entered.recover(options.to)).await?,
+        };
+        Ok(self.recovery_report(&plan, None, options.dry_run))
+    }
+
+    /// Begins a recovery of this handle's replica, and waits until its result is durable.
+    async fn run_recovery(
+        &self,
+        begin: impl FnOnce(&mut Entered<'_>) -> Result<RecoveryPlan, RecoveryRefused>,
+    ) -> Result<RecoveryPlan, RecoverError> {
         if let Some(reason) = self.refuses_writes() {
             return Err(RecoverError::Unwritable(reason));
         }
-        let mut plan = self.enter().recover(to)?;
+        let mut plan = begin(&mut self.enter())?;
         if !wait_until(MERGE_TIME, || !self.enter().shard().is_recovering()).await {
             return Err(RecoverError::Unfinished);
         }
         self.synced().await.map_err(|stopped| RecoverError::Unwritable(stopped.to_string()))?;
         let up: Vec<_> = self.enter().shard().peers().chain([self.id()]).collect();
         plan.lost.extend(plan.survivors.extract_if(.., |node| !up.contains(node)));
-        Ok(self.recovery_report(&plan, false))
+        Ok(plan)
     }
 
-    fn recovery_report(&self, plan: &RecoveryPlan, dry_run: bool) -> RecoveryReport {
+    fn recovery_report(
+        &self,
+        plan: &RecoveryPlan,
+        shards: Option<Vec<ShardReport>>,
+        dry_run: bool,
+    ) -> RecoveryReport {
         let wall = self.wall();
+        let keys: usize = self.data_replicas().iter().map(|it| it.enter().keys_shown(wall)).sum();
+        let lines: String = shards.iter().flatten().map(|shard| shard.line(dry_run)).collect();
         let entered = self.enter();
         let names = |nodes: &[NodeId]| -> Vec<_> {
             nodes.iter().map(|node| called(entered.shard(), *node)).collect()
         };
         let (survivors, lost) = (names(&plan.survivors), names(&plan.lost));
-        let (generation, mode, keys) = (plan.generation, plan.mode, entered.keys_shown(wall));
+        let (generation, mode) = (plan.generation, plan.mode);
         let (outcome, verb, next) = match dry_run {
             true => (
                 "possible",
@@ -104,6 +146,7 @@ impl Node {
              survivors    {}\n\
              left behind  {}\n\
              keys here    {keys}\n\
+             {lines}\
              may be lost  acknowledged writes and deletions that no survivor has applied\n\
              {next}",
             survivors.join(", "),
@@ -112,7 +155,7 @@ impl Node {
         if let Some(warning) = entered.shard().generation_warning().filter(|_| dry_run) {
             text += &format!("\nWarning: {warning}.");
         }
-        RecoveryReport { outcome, generation, mode, survivors, lost, keys, text }
+        RecoveryReport { outcome, generation, mode, survivors, lost, keys, shards, text }
     }
 }
 

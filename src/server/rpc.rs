@@ -13,9 +13,11 @@ use async_std::future::timeout;
 use async_std::task;
 use serde::{Deserialize, Serialize};
 
+use super::backup::transfer;
 use super::copies::Surveys;
 use super::host::Host;
 use super::node::Node;
+use super::recover::survey;
 use super::replica::convergence;
 use super::{cluster, probe};
 use crate::lock::Mutex;
@@ -40,6 +42,9 @@ pub(crate) enum Request {
     Cluster(cluster::Command),
     /// The same for the callee's replica of a shard.
     Shard(ShardId, cluster::Command),
+    /// A step of a backup or restore at the callee's replica of a shard.
+    Transfer(ShardId, transfer::Request),
+    Recovery(survey::Request),
 }
 
 /// The answer to the [`Request`] of the same name.
@@ -47,6 +52,8 @@ pub(crate) enum Request {
 pub(crate) enum Response {
     Probe(Result<probe::Outcome, probe::Refusal>),
     Cluster(cluster::CommandResult),
+    Transfer(transfer::Response),
+    Recovery(survey::Response),
 }
 
 /// When a call passed each end.
@@ -89,6 +96,8 @@ impl Request {
     pub(crate) fn time_limit(&self) -> Duration {
         match self {
             Self::Probe(_, command) => command.time_limit(),
+            Self::Transfer(_, request) => request.time_limit(),
+            Self::Recovery(request) => request.time_limit(),
             Self::Cluster(command) | Self::Shard(_, command) => command.time_limit(),
         }
     }
@@ -148,6 +157,10 @@ impl Node {
     async fn serve(self, request: Request) -> Response {
         match request {
             Request::Probe(id, command) => Response::Probe(probe::serve(&self, id, command).await),
+            Request::Transfer(shard, request) => {
+                Response::Transfer(transfer::serve(&self, shard, request).await)
+            }
+            Request::Recovery(request) => Response::Recovery(survey::serve(&self, request).await),
             Request::Cluster(command) => Response::Cluster(cluster::serve(&self, command).await),
             Request::Shard(shard, command) => Response::Cluster(match self.at_shard(shard) {
                 Some(replica) => cluster::serve(&replica, command).await,
@@ -160,7 +173,8 @@ impl Node {
 
     /// Handles a frame of [`EXCHANGE`] without blocking the link's thread.
     pub(super) fn receive_rpc(&self, peer: NodeId, bytes: &[u8]) {
-        if !self.has_started() || bytes.len() > FRAME_BYTES_MAX {
+        // A slice of a backup has a whole key, and is bounded by the link's frame size.
+        if !self.has_started() || bytes.len() > FRAME_BYTES_MAX && self.layout().is_none() {
             return;
         }
         let (calls, arrived) = (&self.host().calls, self.uptime());

@@ -40,12 +40,12 @@ const INDEX: &str = "quorumor\n\n/health      ok while the node runs\n\
     /shards      where the shards are; ?within=5s waits for moves to end\n\
     /agreement   whether all live peers hold the same data; ?within=5s waits for it\n\
     /orphans     writes that a switch of the mode has left out\n\
-    /metrics     Prometheus metrics\n/backup      the node's data, as a stream\n\n\
+    /metrics     Prometheus metrics\n/backup      all data, as a stream; ?local: only this node's replicas\n\n\
     POST with the header X-Quorumor: 1\n/restore     restores a backup\n\
     /retire      retires a member that is down; ?node=ID\n\
     /leave       the node leaves the cluster and stops\n\
     /mode        switches the consistency mode; ?to=strong, with &without=ID, &dry-run\n\
-    /recover     continues with the survivors after the majority is lost; ?to=MODE, &dry-run\n\
+    /recover     continues with the survivors after the majority is lost; ?to=MODE, &dry-run, &accept-loss\n\
     /links       sets link faults, and lists them on GET; see `quorumor link --help`\n\
     /probe       used by quorumor compare --attach\n\
     /dismiss     discards the writes in /orphans; ?count=N, their current number\n";
@@ -178,7 +178,7 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
             Ok(within) => agreement(node, within).await,
             Err(error) => text(StatusCode::BAD_REQUEST, error),
         },
-        "/backup" => bulk::backup(node, caller),
+        "/backup" => bulk::backup(node, caller, query),
         "/restore" => bulk::restore(node, caller, request.into_body()).await,
         "/retire" => match query.and_then(|query| query.strip_prefix("node=")) {
             Some(wanted) => retire(node, wanted),

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use async_std::future::timeout;
 use bytes::Bytes;
+use futures_lite::{Stream, StreamExt, stream};
 use http_body_util::{BodyExt, Either};
 use hyper::body::{Body as HttpBody, Frame, Incoming};
 use hyper::{Response, StatusCode};
@@ -28,7 +29,7 @@ const REST_TIME_MAX: Duration = Duration::from_secs(10);
 /// The body of a response that is made piece by piece.
 struct Pieces {
     node: Node,
-    pieces: Box<dyn Iterator<Item = Vec<u8>> + Send>,
+    pieces: stream::Boxed<io::Result<Vec<u8>>>,
     lease: Arc<Lease>,
     _place: Place,
 }
@@ -39,10 +40,10 @@ impl Pieces {
         node: &Node,
         (caller, place): (&Caller, Place),
         kind: &'static str,
-        pieces: impl Iterator<Item = Vec<u8>> + Send + 'static,
+        pieces: impl Stream<Item = io::Result<Vec<u8>>> + Send + 'static,
     ) -> Response<Body> {
         let (node, lease) = (node.clone(), Arc::clone(&caller.lease));
-        let body = Self { node, pieces: Box::new(pieces), lease, _place: place };
+        let body = Self { node, pieces: pieces.boxed(), lease, _place: place };
         with_kind(StatusCode::OK, kind, Either::Right(body.boxed_unsync()))
     }
 }
@@ -53,23 +54,30 @@ impl HttpBody for Pieces {
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
+        context: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         if self.node.is_closed() {
             // Breaks off, so that nobody takes it for a whole one.
             return Poll::Ready(Some(Err(io::ErrorKind::ConnectionAborted.into())));
         }
         self.lease.renew();
-        Poll::Ready(self.pieces.next().map(|bytes| Ok(Frame::data(bytes.into()))))
+        self.pieces.poll_next(context).map_ok(|bytes| Frame::data(bytes.into()))
     }
 }
 
-/// Hands out a backup.
-pub(super) fn backup(node: &Node, caller: &Caller) -> Response<Body> {
+/// Hands out a backup. One that cannot be completed breaks the connection off.
+pub(super) fn backup(node: &Node, caller: &Caller, query: Option<&str>) -> Response<Body> {
+    let is_local = query.is_some_and(|query| query.split('&').any(|part| part == "local"));
     let Some(place) = caller.shared.transfer() else { return too_many() };
-    match node.backup() {
-        Ok(mut backup) => {
-            let pieces = iter::from_fn(move || backup.next_bytes());
+    match if is_local { node.local_backup() } else { node.backup() } {
+        Ok(backup) => {
+            if let Err(error) = backup.check_shards() {
+                return text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"));
+            }
+            let pieces = stream::unfold(backup, |mut backup| async move {
+                let piece = backup.next_piece().await.map_err(io::Error::other).transpose()?;
+                Some((piece, backup))
+            });
             Pieces::respond(node, (caller, place), "application/octet-stream", pieces)
         }
         Err(error) => {
@@ -92,7 +100,8 @@ pub(super) fn orphans(node: &Node, caller: &Caller) -> Response<Body> {
         line
     });
     let (begin, end) = (iter::once(b"[".to_vec()), iter::once(b"\n]\n".to_vec()));
-    Pieces::respond(node, (caller, place), "application/json", begin.chain(lines).chain(end))
+    let pieces = stream::iter(begin.chain(lines).chain(end).map(Ok));
+    Pieces::respond(node, (caller, place), "application/json", pieces)
 }
 
 fn too_many() -> Response<Body> {

@@ -4,29 +4,33 @@ use hyper::{Response, StatusCode};
 
 use super::answer::{Body, json, text};
 use crate::protocol::operation::Mode;
-use crate::server::{Node, RecoverError};
+use crate::server::{Node, RecoverError, RecoverOptions};
 
 pub(super) async fn answer(node: &Node, query: Option<&str>) -> Response<Body> {
-    let (mut to, mut dry_run) = (None, false);
+    let mut options = RecoverOptions::default();
     for part in query.unwrap_or_default().split('&').filter(|part| !part.is_empty()) {
         match part {
-            "to=eventual" => to = Some(Mode::Eventual),
-            "to=strong" => to = Some(Mode::Strong),
-            "dry-run" => dry_run = true,
+            "to=eventual" => options.to = Some(Mode::Eventual),
+            "to=strong" => options.to = Some(Mode::Strong),
+            "dry-run" => options.dry_run = true,
+            "accept-loss" => options.accepts_loss = true,
             _ => {
-                let why =
-                    format!("cannot read {part:?}: expected to=eventual, to=strong or dry-run\n");
+                let why = format!(
+                    "cannot read {part:?}: expected to=eventual, to=strong, dry-run or accept-loss\n"
+                );
                 return text(StatusCode::BAD_REQUEST, why);
             }
         }
     }
-    match node.recover(to, dry_run).await {
+    match node.recover(options).await {
         Ok(report) => json(StatusCode::OK, &report),
         Err(error) => {
             let status = match error {
-                RecoverError::Refused(_) => StatusCode::CONFLICT,
+                RecoverError::Refused(_) | RecoverError::Blocked(_) => StatusCode::CONFLICT,
                 RecoverError::Unwritable(_) => StatusCode::SERVICE_UNAVAILABLE,
-                RecoverError::Unfinished => StatusCode::GATEWAY_TIMEOUT,
+                RecoverError::Unfinished | RecoverError::Interrupted(_) => {
+                    StatusCode::GATEWAY_TIMEOUT
+                }
             };
             text(status, format!("{error}\n"))
         }

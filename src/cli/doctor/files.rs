@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use super::{Finding, ask, size};
 use crate::cli::node::salvageable;
 use crate::net::{IdentityError, Secret};
-use crate::server::{StartError, examine};
+use crate::server::{Layout, StartError, examine, examine_layout};
 use crate::storage::{Examined, StorageError};
 
 /// Below this a data directory is about to be full.
@@ -95,6 +95,22 @@ pub(super) fn data(path: &Path, is_named: bool) -> Vec<Finding> {
     }
     findings.extend(space(existing));
     findings
+}
+
+/// Whether a data directory fits the `wanted` numbers of shards and replicas; nothing if neither has any.
+pub(super) fn layout(path: &Path, wanted: Option<Layout>) -> Option<Finding> {
+    crate::storage::examine(path).ok().filter(|examined| *examined == Examined::Begun)?;
+    match examine_layout(path, wanted) {
+        Ok(layout) => Some(Finding::ok(
+            "data",
+            format!("{} belongs to a cluster with {}", path.display(), layout?),
+        )),
+        Err(error) => Some(Finding::fail(
+            "data",
+            error.to_string(),
+            "`quorumor shards` on another node shows the cluster's numbers",
+        )),
+    }
 }
 
 /// What a start would say, with what to do about it.

@@ -128,7 +128,10 @@ pub fn run(args: &DoctorArgs) -> Exit {
     );
     if settings.durability != Some(Durability::None) {
         let data = settings.data.as_deref();
-        findings.extend(files::data(data.unwrap_or(Path::new(DATA_DIRECTORY)), data.is_some()));
+        let path = data.unwrap_or(Path::new(DATA_DIRECTORY));
+        findings.extend(files::data(path, data.is_some()));
+        let wanted = parse::layout(settings.shards, settings.replicas);
+        findings.extend(wanted.ok().and_then(|wanted| files::layout(path, wanted)));
     }
     findings.push(network::udp_port(listen));
     findings.extend(doors.map(|(check, flag, address)| network::tcp_port(check, flag, address)));

@@ -108,6 +108,14 @@ impl NodeAgent {
         self.up = control.peers().chain([self.me]).collect();
         let gone = control.members().filter(|(_, member)| member.state != State::Active);
         self.gone = gone.map(|(node, _)| node).collect();
+        if control.is_superseded() {
+            // The cluster was recovered without this node. No shard is open to it, so its replicas keep their
+            // data and serve nobody.
+            let mut closed = Stored::default();
+            closed.table.shards.resize(self.layout.shards(), Placement::default());
+            let before = std::mem::replace(&mut self.stored, Arc::new(closed));
+            return before.table != self.stored.table;
+        }
         if self.stored.is_in(control) {
             return false;
         }

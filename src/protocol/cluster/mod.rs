@@ -11,6 +11,7 @@
 //! - `agent`: one node's edits of the table. `replica`: one replica's links and inputs.
 //! - `mover`: the steps of a move and of a mode switch. `confirm`: proof that peers hold writes durably.
 //! - `split`: commands on several shards. `route`: sending requests. `service`: executing them.
+//! - `recovery`: what becomes of each shard after nodes are lost for good.
 //! - `message`: what nodes say to each other about all this.
 //!
 //! # What must stay true
@@ -24,6 +25,7 @@ pub(crate) mod layout;
 pub(crate) mod message;
 mod mover;
 pub(crate) mod planner;
+pub(crate) mod recovery;
 pub(crate) mod replica;
 pub(crate) mod route;
 mod service;

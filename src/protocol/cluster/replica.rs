@@ -90,6 +90,11 @@ impl ReplicaAgent {
         Self { links, members: BTreeSet::new(), service, mover, outbox: Vec::new() }
     }
 
+    /// Whether the table lets this replica take requests.
+    pub(crate) fn is_serving(&self) -> bool {
+        self.service.is_serving
+    }
+
     pub(crate) fn handle(&mut self, step: &mut Step<'_>, event: Event) {
         match event {
             Event::LinkUp(peer, round_trip) => {
@@ -144,6 +149,8 @@ impl ReplicaAgent {
                 self.mover.leave(step, placement, &mut self.outbox)
             }
             None | Some(Role::Leaving) => {}
+            // A recovery has missed it. It has only copies, and an empty one can join the new generation.
+            Some(Role::Joining { .. }) if step.shard.is_superseded() => return Fate::Delete,
             Some(Role::Serving | Role::Joining { .. }) => {
                 self.mover.stay(step);
                 if driver == Some(me) {

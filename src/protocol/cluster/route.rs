@@ -328,8 +328,8 @@ impl<T> Route<T> {
                 "TRYAGAIN the replicas of shard {shard} are catching up or moving; nothing was changed. \
                  See `quorumor shards`"
             ),
-            false => "CLUSTERDOWN the cluster has not formed yet; nothing was changed. `quorumor shards` \
-                      says what it waits for"
+            false => "CLUSTERDOWN the cluster has not formed yet, or was recovered without this node; \
+                      nothing was changed. `quorumor status` and `quorumor shards` say which"
                 .to_owned(),
         })
     }

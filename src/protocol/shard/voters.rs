@@ -375,7 +375,17 @@ impl Shard {
 
     /// What [`Self::recover`] would do now.
     pub(crate) fn plan_recovery(&self, to: Option<Mode>) -> Result<RecoveryPlan, RecoveryRefused> {
-        self.strong.generations.plan_recovery(self.view(), to, self.mode())
+        self.strong.generations.plan_recovery(self.view(), to, self.mode(), false)
+    }
+
+    /// The same whether or not this shard has a majority, as part of a partitioned cluster's recovery.
+    pub(crate) fn plan_forced_recovery(&self, to: Mode) -> Result<RecoveryPlan, RecoveryRefused> {
+        self.strong.generations.plan_recovery(self.view(), Some(to), to, true)
+    }
+
+    /// The epoch in which this generation began.
+    pub(crate) fn generation_epoch(&self) -> Epoch {
+        self.strong.standing.lineage.generation.epoch
     }
 
     /// Continues as a new generation with the reachable peers, in mode `to` or else the current one.
@@ -387,11 +397,16 @@ impl Shard {
         output: &mut Output,
     ) -> Result<RecoveryPlan, RecoveryRefused> {
         let plan = self.plan_recovery(to)?;
+        self.begin_recovery(now, &plan, output);
+        Ok(plan)
+    }
+
+    /// Carries out a plan that was just made.
+    pub(crate) fn begin_recovery(&mut self, now: Time, plan: &RecoveryPlan, output: &mut Output) {
         let lineage =
-            self.with_generations(now, output, |generations, cx| generations.fork(cx, &plan));
+            self.with_generations(now, output, |generations, cx| generations.fork(cx, plan));
         self.join_generation(now, lineage, output);
         self.settle(now, output);
-        Ok(plan)
     }
 
     /// Step 1 of a recovery, if the generation that this node has just joined is a running one.

@@ -74,7 +74,7 @@ const CELL_BYTES_EXTRA: usize = 216;
 const DEADLINE_BYTES_EXTRA: usize = 48;
 
 /// A place among all cells that are kept: in the order of the slots, and of the fields of each key.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Cursor {
     slot: u64,
     /// The last cell of that slot's key that was handed out.

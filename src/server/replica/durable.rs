@@ -50,6 +50,7 @@ use crate::storage::{Journal, PAYLOAD_BYTES_MAX, Position, State, Stopped};
 
 pub(in crate::server) mod compact;
 mod lag;
+pub(in crate::server) mod layout;
 mod open;
 mod tag;
 mod unsynced;

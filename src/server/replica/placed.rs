@@ -25,6 +25,10 @@ impl Placed {
     pub(in crate::server) fn new(agent: ReplicaAgent, partition: Weak<Partition>) -> Self {
         Self { agent, partition, is_deleted: false }
     }
+
+    pub(in crate::server) fn is_serving(&self) -> bool {
+        !self.is_deleted && self.agent.is_serving()
+    }
 }
 
 impl Replica {

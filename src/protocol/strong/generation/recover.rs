@@ -62,12 +62,14 @@ pub(super) fn epoch_after(epoch: Epoch) -> Epoch {
 }
 
 impl Generations {
-    /// What a recovery would do now, in mode `to` or else the `current` one.
+    /// What a recovery would do now, in mode `to` or else the `current` one. Unless it `is_forced`, it
+    /// needs a lost majority.
     pub(crate) fn plan_recovery(
         &self,
         view: View<'_>,
         to: Option<Mode>,
         current: Mode,
+        is_forced: bool,
     ) -> Result<RecoveryPlan, RecoveryRefused> {
         let survivors: Vec<_> =
             [view.state.config.node].into_iter().chain(self.peers(view)).collect();
@@ -85,7 +87,7 @@ impl Generations {
             return Err(RecoveryRefused::Underway);
         } else if self.peers(view).any(|peer| is_unmet(peer) || is_donor(peer)) {
             return Err(RecoveryRefused::Syncing);
-        } else if merging.is_none() && self.has_working_majority(view) {
+        } else if merging.is_none() && !is_forced && self.has_working_majority(view) {
             return Err(RecoveryRefused::HasQuorum);
         }
         let mut lost = view.members_without(&survivors);

@@ -10,10 +10,11 @@ use event_listener::Event;
 use futures_lite::future;
 
 use super::compact::live_bytes;
+use super::layout::Settled;
 use super::tag::{self, Tagged};
 use super::{Durable, Recovered, Replicas, StorageConfig, alive};
 use crate::lock::Mutex;
-use crate::net::{NetError, NodeIdentity};
+use crate::net::NodeIdentity;
 use crate::protocol::cluster::layout::{CONTROL, Layout};
 use crate::protocol::config::Config;
 use crate::protocol::id::{NodeId, ShardId};
@@ -25,9 +26,6 @@ use crate::server::node::StartError;
 use crate::storage::{
     Directory, Journal, JournalOptions, Position, RecoveredFrame, Rejected, State, Sync,
 };
-
-/// The small file with the numbers of shards and replicas. Only a partitioned node has it.
-const LAYOUT_BLOB: &str = "layout";
 
 /// How often the progress of a long recovery is told.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -57,13 +55,19 @@ pub(in crate::server) fn rise(
         false => (Directory::open(&storage.directory)?, Vec::new()),
     };
     let had_journal = directory.has_journal()?;
-    let layout = settle_layout(&directory, layout, storage.salvage)?;
+    let settled = Settled::of(&directory, layout, storage.salvage)?;
+    let layout = settled.layout;
     let Identified { identity, is_substitute } = identify(&directory, identity, storage.salvage)?;
     let config = |shard| config(identity.node_id(), layout.map(|layout| (layout, shard)));
     let home_config = config(CONTROL)?;
     let hash_seed = home_config.hash_seed;
-    let mut recoveries =
-        Recoveries { layout, hash_seed, home: Recovery::new(hash_seed), others: BTreeMap::new() };
+    let mut recoveries = Recoveries {
+        layout,
+        hash_seed,
+        home: Recovery::new(hash_seed),
+        others: BTreeMap::new(),
+        has_stray: false,
+    };
     let mut visit = |frame: RecoveredFrame<'_>| recoveries.apply(frame.bytes);
     let mut told = Instant::now();
     let mut progress = |progress: crate::storage::Progress| {
@@ -88,17 +92,13 @@ pub(in crate::server) fn rise(
         }),
         ..JournalOptions::new(Sync::Interval(storage.sync_interval))
     };
-    let (journal, found) = Journal::open(&directory, options, &mut visit, &mut progress)?;
-    let cells = recoveries.all().map(|recovery| recovery.cells()).sum();
-    if let Some(layout) = layout.filter(|_| storage.salvage) {
-        // The flags stand in for a lost layout file, but do not partition what was not.
-        if recoveries.others.is_empty()
-            && directory.read_blob(LAYOUT_BLOB).is_ok_and(|it| it.is_none())
-        {
-            settle_layout(&directory, Some(layout), false)?;
-        }
-        keep_layout(&directory, layout)?;
+    let opened = Journal::open(&directory, options, &mut visit, &mut progress);
+    if recoveries.has_stray {
+        // A salvage would skip these records as damage, and its snapshot would drop them.
+        return Err(settled.mismatch());
     }
+    let (journal, found) = opened?;
+    let cells = recoveries.all().map(|recovery| recovery.cells()).sum();
     if let Some(cut) = &found.cut {
         log::warn!(
             "{}: truncated {} bytes at byte {}: a crash left an incomplete write",
@@ -133,6 +133,7 @@ pub(in crate::server) fn rise(
             dice.wrapping_add(u32::from(id.0) + 1),
         ));
     }
+    settled.confirm(&directory, &shard, others.iter().map(|(other, _)| other))?;
     // Before anything is written: the disk may be as full as a crash has left it.
     directory.reserve(others.iter().map(|(other, _)| other).chain([&shard]).map(live_bytes).sum());
     let mut members = shard.members();
@@ -178,52 +179,14 @@ pub(in crate::server) fn rise(
     Ok(Risen { durable, identity, layout, home: shard, others })
 }
 
-/// The directory's layout. A new directory takes the `wanted` one.
-fn settle_layout(
-    directory: &Directory,
-    wanted: Option<Layout>,
-    salvage: bool,
-) -> Result<Option<Layout>, StartError> {
-    let found = match directory.read_blob(LAYOUT_BLOB) {
-        Err(_) if salvage && wanted.is_some() => None,
-        found => found?.and_then(|bytes| rmp_serde::from_slice::<Layout>(&bytes).ok()),
-    };
-    // `StartError` is exhaustive, so these use its variant for a rejected setting.
-    let refuse = |what, layout: Layout, problem| {
-        Err(NetError::Name { what, value: layout.to_string(), problem }.into())
-    };
-    match (found, wanted) {
-        (Some(found), Some(wanted)) if found != wanted => refuse(
-            "data directory created with",
-            found,
-            "the node was given other numbers. Start it with these; to change them, take a `quorumor backup` \
-             and `quorumor restore` it into a new cluster",
-        ),
-        (None, Some(wanted)) if !salvage && directory.has_journal()? => refuse(
-            "flags",
-            wanted,
-            "the data directory was created without them. Start the node as before; to partition its data, \
-             take a `quorumor backup` and `quorumor restore` it into a new cluster",
-        ),
-        (None, Some(wanted)) if !directory.has_journal()? => {
-            keep_layout(directory, wanted)?;
-            Ok(Some(wanted))
-        }
-        _ => Ok(found.or(wanted)),
-    }
-}
-
-fn keep_layout(directory: &Directory, layout: Layout) -> Result<(), StartError> {
-    let bytes = rmp_serde::to_vec(&layout).expect("two numbers can be encoded");
-    Ok(directory.write_blob(LAYOUT_BLOB, &bytes)?)
-}
-
 /// The shards that are being read from a journal.
 struct Recoveries {
     layout: Option<Layout>,
     hash_seed: u64,
     home: Recovery,
     others: BTreeMap<ShardId, Recovery>,
+    /// Whether there were records of a shard that the layout does not have.
+    has_stray: bool,
 }
 
 impl Recoveries {
@@ -242,10 +205,8 @@ impl Recoveries {
                     (new.insert(Recovery::new(self.hash_seed)), records)
                 }
                 Entry::Vacant(_) => {
-                    return Err(Rejected(format!(
-                        "a record of shard {shard}, but {LAYOUT_BLOB}.blob is missing or of another cluster; \
-                         pass the cluster's --shards and --replicas"
-                    )));
+                    self.has_stray = true;
+                    return Err(Rejected(format!("a record of the unknown shard {shard}")));
                 }
             },
         };

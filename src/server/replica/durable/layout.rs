@@ -1,0 +1,148 @@
+//! The numbers of shards and replicas in a data directory, and what follows if they are lost.
+//!
+//! With `--salvage` the node's flags stand in for a lost file. They are checked against the records before
+//! anything is written: wrong numbers would discard replicas or look for keys in the wrong shards.
+
+use std::path::Path;
+
+use crate::net::NetError;
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::cluster::table::Stored;
+use crate::protocol::shard::Shard;
+use crate::protocol::time::WallTime;
+use crate::server::node::StartError;
+use crate::storage::{self, Directory, StorageError};
+
+/// The small file with the numbers. Only a partitioned node has it.
+const LAYOUT_BLOB: &str = "layout";
+
+/// How many keys of each replica are checked against numbers that only the flags give.
+const SAMPLE_KEYS: usize = 256;
+
+/// A directory's layout.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Settled {
+    pub(super) layout: Option<Layout>,
+    /// Whether the flags stand in for a file that is missing or damaged.
+    is_assumed: bool,
+}
+
+/// Looks at a directory's layout as a start with the `wanted` one would. Changes nothing.
+pub(crate) fn examine_layout(
+    path: &Path,
+    wanted: Option<Layout>,
+) -> Result<Option<Layout>, StartError> {
+    Ok(read(path, wanted, false)?.layout)
+}
+
+impl Settled {
+    /// A new directory takes the `wanted` layout.
+    pub(super) fn of(
+        directory: &Directory,
+        wanted: Option<Layout>,
+        salvage: bool,
+    ) -> Result<Self, StartError> {
+        let mut settled = read(directory.path(), wanted, salvage)?;
+        if !directory.has_journal()? {
+            settled.keep(directory)?;
+            settled.is_assumed = false;
+        }
+        Ok(settled)
+    }
+
+    /// The error for records of a shard that this layout does not have.
+    pub(super) fn mismatch(self) -> StartError {
+        match self.layout {
+            Some(layout) => refusal(
+                "flags",
+                layout,
+                "the data directory was created with another number of shards. Pass the numbers that the \
+                 cluster was created with",
+            ),
+            None => lost_file(),
+        }
+    }
+
+    /// Checks the layout against the recovered shards, and writes it if it was assumed.
+    pub(super) fn confirm<'a>(
+        self,
+        directory: &Directory,
+        home: &Shard,
+        others: impl ExactSizeIterator<Item = &'a Shard>,
+    ) -> Result<(), StartError> {
+        let table = Stored::read(home).unwrap_or_default().table;
+        let is_partitioned = others.len() > 0 || !table.nodes.is_empty();
+        let layout = match self.layout {
+            None if table.nodes.contains_key(&home.config().node) => return Err(lost_file()),
+            Some(layout) if self.is_assumed => layout,
+            _ => return Ok(()),
+        };
+        if !is_partitioned {
+            return Err(unpartitioned(layout));
+        }
+        let mut fits = table.shards.is_empty() || table.shards.len() == layout.shards();
+        for shard in others {
+            shard.store().scan(0, SAMPLE_KEYS, WallTime(0), |key, _| {
+                fits &= layout.shard_of(key) == shard.config().shard;
+            });
+        }
+        if !fits {
+            return Err(self.mismatch());
+        }
+        log::warn!("{LAYOUT_BLOB}.blob was missing or damaged, and is written again with {layout}");
+        self.keep(directory)
+    }
+
+    fn keep(self, directory: &Directory) -> Result<(), StartError> {
+        let Some(layout) = self.layout.filter(|_| self.is_assumed) else { return Ok(()) };
+        let bytes = rmp_serde::to_vec(&layout).expect("two numbers can be encoded");
+        Ok(directory.write_blob(LAYOUT_BLOB, &bytes)?)
+    }
+}
+
+fn read(path: &Path, wanted: Option<Layout>, salvage: bool) -> Result<Settled, StartError> {
+    let found = match storage::read_blob(path, LAYOUT_BLOB) {
+        Err(StorageError::Damaged { .. }) if salvage && wanted.is_some() => None,
+        Err(StorageError::Damaged { .. }) => return Err(lost_file()),
+        found => match found? {
+            Some(bytes) => Some(rmp_serde::from_slice(&bytes).map_err(|_| lost_file())?),
+            None => None,
+        },
+    };
+    match (found, wanted) {
+        (Some(found), Some(wanted)) if found != wanted => Err(refusal(
+            "data directory created with",
+            found,
+            "the node was given other numbers. Start it with these; to change them, take a `quorumor backup` \
+             and `quorumor restore` it into a new cluster",
+        )),
+        (None, Some(wanted)) if !salvage && storage::has_journal(path)? => {
+            Err(unpartitioned(wanted))
+        }
+        _ => Ok(Settled { layout: found.or(wanted), is_assumed: found.is_none() }),
+    }
+}
+
+fn unpartitioned(wanted: Layout) -> StartError {
+    refusal(
+        "flags",
+        wanted,
+        "the data directory was created without them. Start the node as before; to partition its data, take a \
+         `quorumor backup` and `quorumor restore` it into a new cluster. If it was partitioned and has lost \
+         its layout.blob, add --salvage",
+    )
+}
+
+fn lost_file() -> StartError {
+    refusal(
+        "data directory's file",
+        format_args!("{LAYOUT_BLOB}.blob"),
+        "it is missing or damaged, and the directory belongs to a partitioned cluster. Start the node once with \
+         --salvage and the cluster's --shards and --replicas",
+    )
+}
+
+/// `StartError` is exhaustive, so these errors use its variant for a rejected setting.
+fn refusal(what: &'static str, value: impl std::fmt::Display, problem: &'static str) -> StartError {
+    NetError::Name { what, value: value.to_string(), problem }.into()
+}
