@@ -19,6 +19,8 @@ pub(in crate::sim::partitioned) fn check(world: &World, table: &Table) -> Result
         let name = at + 1;
         let version = node.router.stored.table.version;
         require(version == table.version, || format!("n{name} has table {version}"))?;
+        let is_linked = |peer: &NodeId| *peer == id_of(at) || node.router.links.contains_key(peer);
+        require(table.nodes.keys().all(is_linked), || format!("n{name} lacks a link"))?;
         let is_placed = |placement: &Placement| placement.role(id_of(at)).is_some();
         for (id, shard) in node.data_shards() {
             let is_wanted = table.placement(id).is_some_and(is_placed);
