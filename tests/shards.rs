@@ -16,10 +16,14 @@ mod embedded;
 mod fleet;
 #[path = "shards/lab.rs"]
 mod lab;
+#[path = "shards/operations.rs"]
+mod operations;
 #[path = "shards/operator.rs"]
 mod operator;
 #[path = "shards/recover.rs"]
 mod recover;
+#[path = "shards/resize.rs"]
+mod resize;
 #[path = "shards/salvage.rs"]
 mod salvage;
 #[path = "shards/status.rs"]

@@ -3,15 +3,17 @@
 use std::time::Duration;
 
 use clap::Args;
-use hyper::Method;
+use futures_lite::future;
+use hyper::{Method, StatusCode};
 use serde_json::Value;
 
 use super::Exit;
-use super::client::{HttpAddress, HttpArgs, fetch};
+use super::client::{Endpoint, FetchError, HttpAddress, HttpArgs, fetch};
 use super::exit::print;
+use super::shards::follow_moves;
 
-/// How long a node that leaves may wait for its peers to have everything.
-const LEAVE_TIME: Duration = Duration::from_secs(10);
+/// How long a node may take to answer `/leave`: a partitioned one waits a minute for its moves.
+const LEAVE_TIME: Duration = Duration::from_secs(80);
 
 /// The digits of an id that are shown: enough to tell members apart, and to name one.
 const ID_DIGITS: usize = 12;
@@ -35,10 +37,17 @@ pub struct MembersArgs {
 ///
 /// The node rejects new writes and waits until a peer has its data. To stop a node temporarily,
 /// send it SIGTERM instead.
+///
+/// In a partitioned cluster the node keeps serving while its replicas move to other nodes. That
+/// continues if this command is interrupted or the node restarts.
 #[derive(Debug, Args)]
 pub struct LeaveArgs {
     #[command(flatten)]
     peer: HttpArgs,
+
+    /// Keeps a node of a partitioned cluster that is still handing over its replicas.
+    #[arg(long)]
+    cancel: bool,
 
     /// Prints JSON.
     #[arg(long)]
@@ -51,7 +60,7 @@ pub struct LeaveArgs {
 
 /// Permanently removes an unreachable member, so that the cluster stops waiting for it.
 ///
-/// If the member returns, it resyncs from its peers.
+/// If the member returns, it resyncs from its peers. A partitioned cluster replaces its replicas.
 #[derive(Debug, Args)]
 pub struct RetireArgs {
     #[command(flatten)]
@@ -86,13 +95,29 @@ pub async fn list(mut args: MembersArgs) -> Exit {
 /// Has a node leave.
 pub async fn leave(mut args: LeaveArgs) -> Exit {
     args.peer.select(args.address.take());
-    let answer = match fetch(&args.peer.http, Method::POST, "/leave", LEAVE_TIME).await {
+    let node = &args.peer.http;
+    let (answer, how) = match args.cancel {
+        true => (fetch(node, Method::POST, "/stay", LEAVE_TIME).await, "stays"),
+        false => (future::or(await_leave(node), follow_moves(node)).await, "has left"),
+    };
+    let answer = match answer {
         Ok(answer) => answer,
-        Err(error) => return error.report(&args.peer.http),
+        Err(error) => return error.report(node),
     };
     match args.json {
         true => print(&format!("{answer:#}\n")),
-        false => say_gone(&answer, "has left"),
+        false => say_gone(&answer, how),
+    }
+}
+
+/// Asks a node to leave, and waits for as long as it hands over replicas.
+async fn await_leave(node: &Endpoint) -> Result<Value, FetchError> {
+    let mut path = "/leave";
+    loop {
+        match fetch(node, Method::POST, path, LEAVE_TIME).await {
+            Err(FetchError::Refused(StatusCode::ACCEPTED, _)) => path = "/leave?wait",
+            answer => return answer,
+        }
     }
 }
 

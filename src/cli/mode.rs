@@ -39,7 +39,8 @@ pub struct ModeArgs {
     #[arg(long, value_name = "NODE", value_delimiter = ',', value_parser = super::members::member, requires = "to")]
     without: Vec<String>,
 
-    /// Sets the number of voters, also when already in strong mode [default: unchanged].
+    /// Sets the number of voters, also when already in strong mode [default: unchanged]. Not for a
+    /// partitioned cluster.
     #[arg(long, value_name = "N", requires = "to")]
     voters: Option<Voters>,
 
@@ -131,6 +132,7 @@ pub async fn run(mut args: ModeArgs) -> Exit {
     let exit = match text("outcome") {
         "done" | "already" | "possible" => Exit::Ok,
         "unreachable" => Exit::Unreachable,
+        "unsupported" => Exit::Usage,
         "no-member" => Exit::NotFound,
         "no-quorum" => Exit::WrongMode,
         "cannot-leave-out" | "underway" => Exit::Refused,

@@ -421,9 +421,13 @@ fn banner(opened: &Opened, settings: &Settings) -> String {
         false if open => "STATUS, BACKUP AND RESTORE are open to anyone who can connect",
         false => "status and metrics are open to anyone who can connect",
     };
+    let shards = node.layout().map_or_else(String::new, |layout| {
+        let (shards, replicas) = (layout.shards(), layout.replicas());
+        format!("  shards {shards}, each on {replicas} of the nodes  (quorumor shards)\n")
+    });
     let faults = if settings.allow_faults { "; link faults are allowed" } else { "" };
     format!(
-        "quorumor {} · {} ({}) in cluster {} · {} consistency\n  data   {}\n  \
+        "quorumor {} · {} ({}) in cluster {} · {} consistency\n  data   {}\n{shards}  \
          peers  {}  (QUIC; {security}; {discovery})\n  redis  {}  (redis-cli -p {}; {guard})\n  \
          http   http://{http}/status  ({seen})\n  watch  http://{http}/  (the dashboard{faults})\n{}\n",
         env!("CARGO_PKG_VERSION"),
@@ -458,7 +462,8 @@ fn data(node: &Node) -> String {
 
 /// The command that starts one more peer.
 fn next_peer(node: &Node, settings: &Settings) -> String {
-    let command = format!("quorumor node{}", shared_flags(settings));
+    let layout = node.layout().map(|layout| format!(" {layout}")).unwrap_or_default();
+    let command = format!("quorumor node{}{layout}", shared_flags(settings));
     let address = node.address();
     if address.ip().is_loopback() {
         let elsewhere = match settings.secret_file {

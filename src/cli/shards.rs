@@ -74,8 +74,19 @@ pub(super) async fn run(mut args: ShardsArgs) -> Exit {
     }
 }
 
+/// Prints the progress of moves to standard error; never ends.
+pub(super) async fn follow_moves<T>(node: &Endpoint) -> T {
+    let mut told = String::new();
+    loop {
+        async_std::task::sleep(STEP_TIME).await;
+        if let Ok((_, Some(status))) = ask(node, Duration::ZERO).await {
+            tell_progress(&status, &mut told);
+        }
+    }
+}
+
 /// Fetches `/shards`, as JSON and, if the cluster is partitioned, decoded.
-pub(super) async fn ask(
+async fn ask(
     node: &Endpoint,
     within: Duration,
 ) -> Result<(Value, Option<ShardsStatus>), FetchError> {
@@ -89,7 +100,7 @@ pub(super) async fn ask(
 }
 
 /// Prints the moves and notices to standard error, unless they are what was `told` last.
-pub(super) fn tell_progress(status: &ShardsStatus, told: &mut String) {
+fn tell_progress(status: &ShardsStatus, told: &mut String) {
     let moves = status.shards.iter().flat_map(|shard| {
         let moving = shard.replicas.iter().filter(|it| it.role != ReplicaRole::Serving);
         moving.map(|it| format!("shard {}: {}", shard.shard, replica(it, shard)))

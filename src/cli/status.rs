@@ -119,6 +119,12 @@ fn status_text(status: &Value) -> String {
     if let Some(strong) = status.get("strong") {
         lines.splice(2..2, strong_text(strong));
     }
+    if let Some(layout) = status.get("layout") {
+        let count = |name: &str| layout.get(name).and_then(Value::as_u64).unwrap_or_default();
+        let (shards, replicas) = (count("shards"), counted(count("replicas"), "replica"));
+        let rest = "figures here cover this node's replicas (see `quorumor shards`)";
+        lines.insert(2, format!("shards       {shards}, {replicas} each; {rest}"));
+    }
     let peers = status.get("peers").and_then(Value::as_array).cloned().unwrap_or_default();
     if let Some(discovery) = status.get("discovery") {
         let field = |name: &str| discovery.get(name).map(ToString::to_string).unwrap_or_default();
@@ -227,6 +233,9 @@ fn agreement_text(agreement: &Value) -> String {
     let peers = agreement.get("peers").and_then(Value::as_array).cloned().unwrap_or_default();
     let is = |peer: &Value, name: &str| peer.get(name).and_then(Value::as_bool) == Some(true);
     let mut text = match agreement.get("converged").and_then(Value::as_bool) {
+        Some(true) if agreement.get("layout").is_some() => {
+            format!("converged: the replicas of every shard agree on {} nodes\n", peers.len() + 1)
+        }
         Some(true) => {
             format!("converged: this peer and its {} live peers hold the same data\n", peers.len())
         }

@@ -79,19 +79,28 @@ fn voters_warning(shard: &Shard) -> Option<String> {
 impl Node {
     /// What somebody should know who takes members out, or relies on those that vote in strong mode.
     pub fn warning(&self) -> Option<String> {
-        warning(self.enter().shard())
+        match self.partition() {
+            Some(_) => self.shards_warning(),
+            None => warning(self.enter().shard()),
+        }
     }
 
     /// Whether strong mode answers nobody, as too few voters are up to take away the vote of a member that has gone
     /// for good.
     pub fn needs_who_is_gone(&self) -> bool {
-        let entered = self.enter();
-        let shard = entered.shard();
-        shard.mode() == Mode::Strong && !shard.votes_of_gone().is_empty()
+        self.serving_here().iter().chain([self]).any(|replica| {
+            let entered = replica.enter();
+            let shard = entered.shard();
+            shard.mode() == Mode::Strong && !shard.votes_of_gone().is_empty()
+        })
     }
 
     /// For whom the beginning of strong mode waits, and what to do, if this node answers no client until then.
+    /// In a partitioned cluster: what it waits for before it forms.
     pub fn waits_to_begin(&self) -> Option<String> {
+        if self.partition().is_some() {
+            return self.waits_to_form();
+        }
         let entered = self.enter();
         let shard = entered.shard();
         shard.awaits_strong().then(|| waits(shard)).flatten()

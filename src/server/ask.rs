@@ -382,7 +382,12 @@ impl Node {
 
     /// Asks all live peers what they hold, again and again until everybody agrees or `deadline`
     /// has come; answers the last state of affairs.
+    ///
+    /// A partitioned cluster agrees when the live replicas of every shard do. The hashes cover all shards then.
     pub async fn agreement(&self, deadline: Instant) -> Agreement {
+        if let Some(agreement) = self.shards_agreement(deadline).await {
+            return agreement;
+        }
         let question = self.replica().asked.question();
         let mut holds: BTreeMap<NodeId, _> = BTreeMap::new();
         let mut patience = PATIENCE_FIRST;

@@ -281,7 +281,18 @@ impl Node {
     ///
     /// # Errors
     /// When no peer is up, or none holds it in time. The node goes on as before then.
+    ///
+    /// A partitioned node first moves all its replicas away, so `within` must allow for copying them. It
+    /// returns [`LeaveError::Alone`] if fewer nodes would remain than a shard has replicas.
     pub async fn leave(&self, within: Duration) -> Result<(), LeaveError> {
+        match self.leaves_by_moves() {
+            true => self.leave_by_moves(within).await,
+            false => self.leave_roster(within).await,
+        }
+    }
+
+    /// Leaves the only shard, or the control shard.
+    pub(super) async fn leave_roster(&self, within: Duration) -> Result<(), LeaveError> {
         let leaving = &self.host().leaving;
         let begun = leaving.stage.compare_exchange(
             Leaving::STAYS,

@@ -33,7 +33,7 @@ pub struct VoterStatus {
 /// How the replicated log and the mode stand at a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct StrongStatus {
-    /// `eventual` or `strong`.
+    /// `eventual` or `strong`; `mixed` while a partitioned cluster switches.
     pub mode: String,
     /// Counts the changes of the mode: even ones are eventual, odd ones strong.
     pub epoch: u32,
@@ -152,7 +152,7 @@ pub struct SwitchOptions {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct SwitchReport {
     /// `done`, `already`, `possible`, `unreachable`, `cannot-leave-out`, `no-member`, `underway`,
-    /// `no-quorum`, `aborted` or `unknown`.
+    /// `no-quorum`, `aborted` or `unknown`; `unsupported` for `voters` in a partitioned cluster.
     pub outcome: &'static str,
     /// The mode that was asked for.
     pub to: String,
@@ -187,11 +187,13 @@ impl Node {
         let order = SwitchOrder { to, without: nodes, voters, dry_run: options.dry_run };
         let ask =
             |entered: &mut super::Entered<'_>, token| entered.begin(token, Request::Switch(&order));
-        let outcome = match self.inquire(ask).await {
-            Reply::Switched(outcome) => outcome,
-            _ => Switched::Unknown,
+        let mut report = match self.switch_shards(&order).await {
+            Some(report) => report,
+            None => match self.inquire(ask).await {
+                Reply::Switched(outcome) => self.report(to, outcome),
+                _ => self.report(to, Switched::Unknown),
+            },
         };
-        let mut report = self.report(to, outcome);
         match (report.outcome, options.voters) {
             ("done" | "already", Some(voters)) => {
                 let odd = match voters.is_multiple_of(2) {
@@ -222,7 +224,7 @@ impl Node {
         Ok(report)
     }
 
-    fn report(&self, to: Mode, outcome: Switched) -> SwitchReport {
+    pub(super) fn report(&self, to: Mode, outcome: Switched) -> SwitchReport {
         let members = self.members();
         let named = |nodes: &[NodeId]| -> Vec<String> {
             let name = |node: &NodeId| {

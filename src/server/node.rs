@@ -88,6 +88,7 @@ struct Parts {
 }
 
 /// A handle that does not keep its node running.
+#[derive(Clone)]
 pub(super) struct WeakNode(Weak<Parts>);
 
 impl WeakNode {

@@ -60,17 +60,25 @@ impl Node {
     ///
     /// Local reads may miss keys meanwhile. Redis clients are held and then answered `-LOADING`;
     /// the library's own methods keep working on what has arrived.
+    /// A partitioned node is loading while one of its serving replicas is; a move to it does not count.
     pub fn is_loading(&self) -> bool {
+        if self.partition().is_some() {
+            return self.serving_here().iter().any(Self::is_loading);
+        }
         self.availability() == Availability::Loading || self.is_filling()
     }
 
     /// Waits until this node stops because it cannot read the replicated log; answers the reason
     /// and what to do. Its data is kept and it refuses requests. The caller should close it.
     pub async fn halted(&self) -> String {
-        while self.availability() != Availability::Halted {
+        loop {
+            let mut replicas = self.data_replicas().into_iter().chain([self.clone()]);
+            if let Some(halted) = replicas.find(|it| it.availability() == Availability::Halted) {
+                return halted.enter().shard().halted().unwrap_or_default().to_owned();
+            }
+            drop(replicas);
             async_std::task::sleep(HALT_POLL_INTERVAL).await;
         }
-        self.enter().shard().halted().unwrap_or_default().to_owned()
     }
 
     #[inline]

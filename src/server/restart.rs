@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use async_std::future::timeout;
+use async_std::task;
 
 use super::node::Node;
 use crate::net::RefusedReason;
@@ -31,12 +32,26 @@ impl Node {
     /// In strong mode this performs a linearizable read, because linked voters may have lost their votes.
     /// A node that only waits for other members to start counts as ready, or a rolling start would never
     /// get to them.
+    ///
+    /// A partitioned node is judged by its own replicas. After a start it also waits until missing copies
+    /// are restored.
     pub async fn unready(&self) -> Option<String> {
+        if self.partition().is_some() {
+            return match self.blocked() {
+                None => self.replicas_unready().await,
+                blocked => blocked,
+            };
+        }
         let reason = self.blocked().or_else(|| self.status().unready());
         let reason = reason.or_else(|| Some(self.enter().shard().unready(self.now())?.to_string()));
         if reason.is_some() || self.is_direct() || self.waits_to_begin().is_some() {
             return reason;
         }
+        self.probe_quorum().await
+    }
+
+    /// Says why a linearizable read at this replica fails.
+    pub(super) async fn probe_quorum(&self) -> Option<String> {
         match timeout(PROBE_TIME, self.execute(&Operation::Keys(Keys::Exists(Vec::new())))).await {
             Ok(Reply::Refused(why)) => Some(why.to_string()),
             Ok(_) => None,
@@ -51,8 +66,37 @@ impl Node {
     ///
     /// A node with a data directory only finishes running transfers. An in-memory node also waits for one
     /// to begin, and passes its vote on if the others cannot decide without it.
+    /// In a partitioned cluster it moves a shard's only copy to another node, if there is one.
     pub async fn drain(&self, within: Duration) {
         let deadline = Instant::now() + within;
+        let is_volatile = self.replica().durable.is_none();
+        let patience = || deadline.saturating_duration_since(Instant::now()).min(IDLE_TIME);
+        if self.partition().is_some() {
+            if is_volatile {
+                self.evacuate(deadline).await;
+            }
+            let spawn =
+                |replica: Self| task::spawn(async move { replica.copy_out(deadline).await });
+            for copy in self.data_replicas().into_iter().map(spawn).collect::<Vec<_>>() {
+                copy.await;
+            }
+            if self.host().leaving.has_begun() {
+                // The node holds no data any more, so it may stop whether or not this finishes.
+                let _ = timeout(patience(), self.left()).await;
+                return;
+            }
+        }
+        if self.copy_out(deadline).await
+            && is_volatile
+            && self.is_needed_for_quorum()
+            && let Err(error) = self.leave_roster(patience()).await
+        {
+            log::warn!("stopping without passing the vote on: {error}");
+        }
+    }
+
+    /// Waits until peers have what this replica holds. Returns false if it gave up.
+    async fn copy_out(&self, deadline: Instant) -> bool {
         let is_volatile = self.replica().durable.is_none();
         let vector = self.enter().shard().vector().clone();
         let mut idle_until = Instant::now() + if is_volatile { IDLE_TIME } else { Duration::ZERO };
@@ -72,21 +116,17 @@ impl Node {
                         "stopping although no peer has confirmed a full copy of this node's data"
                     );
                 }
-                return;
+                return false;
             }
             if self.is_copied(&vector, || Instant::now() + CONFIRM_TIME).await {
                 break;
             }
             if !std::mem::replace(&mut has_waited, true) {
-                log::info!("handing data over to a peer before stopping, for at most {within:?}");
+                let left = deadline.saturating_duration_since(Instant::now());
+                log::info!("handing data over to a peer before stopping, for at most {left:.0?}");
             }
         }
-        if is_volatile && self.is_needed_for_quorum() {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if let Err(error) = self.leave(left.min(IDLE_TIME)).await {
-                log::warn!("stopping without passing the vote on: {error}");
-            }
-        }
+        true
     }
 
     /// The UDP bytes sent on each link.
@@ -132,7 +172,7 @@ impl Node {
     }
 
     /// Whether this node is one of fewer than three voters and has a peer to take over.
-    fn is_needed_for_quorum(&self) -> bool {
+    pub(super) fn is_needed_for_quorum(&self) -> bool {
         let entered = self.enter();
         let shard = entered.shard();
         shard.has_vote() && shard.strong_status().voters.len() < 3 && shard.peers().next().is_some()

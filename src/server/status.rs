@@ -224,7 +224,7 @@ pub struct Blocker {
 }
 
 impl Collection {
-    fn of(shard: &Shard, now: Time) -> Self {
+    pub(super) fn of(shard: &Shard, now: Time) -> Self {
         let status = shard.collection();
         let name = |node| {
             let member = shard.members().find(|(member, _)| *member == node);
@@ -264,7 +264,7 @@ pub struct Status {
     pub listen: String,
     /// How it tells friend from foe.
     pub security: Security,
-    /// The consistency mode.
+    /// The consistency mode; `mixed` while a partitioned cluster switches.
     pub consistency: String,
     /// The direction of rounds.
     pub strategy: String,
@@ -366,6 +366,9 @@ impl Status {
 
 impl Node {
     /// What the node says about itself now.
+    ///
+    /// A partitioned node reports the sum of its own replicas, and no primary or voters, which differ by
+    /// shard: see [`Node::shards_status`].
     pub fn status(&self) -> Status {
         let config = self.config();
         let (net, wall) = (self.net(), self.wall());
@@ -467,7 +470,8 @@ impl Node {
                 liveness.push(Liveness { node, name, state, state_seconds });
             }
         }
-        Status { peers, liveness, gone, refused: net.stats().refused.values().sum(), ..status }
+        let refused = net.stats().refused.values().sum();
+        self.sum_replicas(Status { peers, liveness, gone, refused, ..status })
     }
 
     /// How the node tells friend from foe.

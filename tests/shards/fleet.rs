@@ -47,6 +47,25 @@ impl Fleet {
         });
     }
 
+    /// Waits until `/ready` succeeds at every node.
+    pub(crate) fn await_ready(&self) {
+        for node in &self.nodes {
+            let what = format!("{} to be ready", node.name());
+            eventually(&what, || node.get("/ready").starts_with("HTTP/1.1 200").then_some(()));
+        }
+    }
+
+    /// The index of another node that shares a shard with the node at index `at`.
+    pub(crate) fn partner_of(&self, at: usize) -> usize {
+        let status = shards(&self.nodes[at]);
+        let holds = |shard: &Value, at: usize| {
+            let mut replicas = shard["replicas"].as_array().unwrap().iter();
+            replicas.any(|replica| replica["name"] == self.nodes[at].name())
+        };
+        let own = status["shards"].as_array().unwrap().iter().find(|it| holds(it, at)).unwrap();
+        (0..self.nodes.len()).rfind(|other| *other != at && holds(own, *other)).unwrap()
+    }
+
     /// Waits until every node reaches every shard.
     pub(crate) fn await_serving(&self) {
         for node in &self.nodes {
@@ -60,6 +79,24 @@ impl Fleet {
 /// Runs a client command against a node.
 pub(crate) fn command(node: &NodeProcess, arguments: &[&str]) -> Finished {
     finish(quorumor().args(arguments).arg(format!("--http={}", node.http)))
+}
+
+/// Runs `quorumor leave` on another thread, and returns once the node is draining.
+pub(crate) fn start_leave(node: &NodeProcess) -> std::thread::JoinHandle<Finished> {
+    let address = node.http.to_string();
+    let leave = std::thread::spawn(move || finish(quorumor().args(["leave", &address])));
+    eventually("the drain to begin", || {
+        shards(node)["nodes"].as_array()?.iter().any(|it| it["leaving"] == true).then_some(())
+    });
+    leave
+}
+
+/// Checks that `node` returns what [`load`] has set.
+pub(crate) fn assert_loaded(node: &NodeProcess, numbers: std::ops::Range<usize>) {
+    let keys: Vec<_> = numbers.clone().map(|n| format!("key:{n}")).collect();
+    let request: Vec<_> = ["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+    let values = numbers.map(|n| Reply::Bulk(n.to_string())).collect();
+    assert_eq!(node.ask(&request), Reply::List(values), "at {}", node.name());
 }
 
 /// The node's `/shards`.

@@ -47,3 +47,52 @@ fn shards_says_that_a_cluster_is_not_partitioned() {
     assert!(page.status.success() && page.stdout.contains("not partitioned"), "{}", page.stderr);
     assert_eq!(shards(&node), serde_json::json!({"partitioned": false}));
 }
+
+/// `/status` counts a node's own replicas, and shows nothing of the control shard.
+#[test]
+fn status_covers_the_replicas_of_one_node() {
+    let mut fleet = Fleet::start(1, &["--shards=4", "--replicas=1"]);
+    assert!(fleet.nodes[0].output().contains("quorumor node --shards 4 --replicas 1 --data"));
+    let empty = fleet.nodes[0].status();
+    assert!(empty["keys"] == 0 && empty["consistency"] == "eventual", "{empty:#}");
+    assert!(empty["strong"]["voters"] == Value::Array(Vec::new()), "{empty:#}");
+    assert!(empty["strong"]["warning"].is_null(), "{empty:#}");
+    load(&fleet.nodes[0], 0..400);
+    let written = fleet.nodes[0].status()["writes_local"].as_u64().unwrap();
+    assert!(written >= 400);
+
+    fleet.add();
+    fleet.await_rest();
+    let each = Value::from_iter(fleet.nodes.iter().map(NodeProcess::status));
+    assert_eq!(total(&each, "keys"), 400);
+    assert_eq!(each[1]["keys"], shards(&fleet.nodes[0])["nodes"][1]["keys"]);
+    assert!(each[0]["writes_local"].as_u64().unwrap() >= written, "counters must not fall");
+
+    fleet.nodes[0].end();
+    fleet.nodes[0].start_again(&[]);
+    assert_eq!(fleet.nodes[0].output().matches("· eventual consistency").count(), 2);
+}
+
+/// Replicas that a cut link keeps apart are not converged, also as seen from a node without them.
+#[test]
+fn convergence_covers_the_shards_of_other_nodes() {
+    let fleet = Fleet::start(3, &["--shards=3", "--replicas=2", "--allow-faults"]);
+    fleet.await_rest();
+    fleet.await_ready();
+    let converges = |time| command(&fleet.nodes[0], &["status", time]).status.code();
+    assert!(command(&fleet.nodes[1], &["link", "cut", "n1", "n2"]).status.success());
+    load(&fleet.nodes[0], 0..100);
+    assert_eq!(converges("--wait-converged=200ms"), Some(5));
+    assert!(command(&fleet.nodes[1], &["link", "heal"]).status.success());
+    assert_eq!(converges("--wait-converged=50s"), Some(0));
+}
+
+/// An orchestrator starts the next node only when this one is ready.
+#[test]
+fn a_node_that_waits_for_others_to_form_is_ready() {
+    let mut fleet = Fleet::start(0, &["--shards=4"]);
+    fleet.add();
+    fleet.add();
+    fleet.await_ready();
+    assert!(fleet.nodes[0].get("/ready").contains("waiting for 1 more node to form"));
+}

@@ -17,8 +17,8 @@ use super::{bulk, dashboard, faults, metrics};
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::VOTERS_MAX;
 use crate::server::{
-    Agreement, LeaveError, MemberError, MemberState, MemberStatus, Node, Status, SwitchOptions,
-    WireStatus,
+    Agreement, Layout, LeaveError, MemberError, MemberState, MemberStatus, Node, Status,
+    SwitchOptions, WireStatus,
 };
 
 /// The header that a POST needs, with any value.
@@ -44,6 +44,7 @@ const INDEX: &str = "quorumor\n\n/health      ok while the node runs\n\
     POST with the header X-Quorumor: 1\n/restore     restores a backup\n\
     /retire      retires a member that is down; ?node=ID\n\
     /leave       the node leaves the cluster and stops\n\
+    /stay        cancels the leave of a partitioned node\n\
     /mode        switches the consistency mode; ?to=strong, with &without=ID, &dry-run\n\
     /recover     continues with the survivors after the majority is lost; ?to=MODE, &dry-run, &accept-loss\n\
     /links       sets link faults, and lists them on GET; see `quorumor link --help`\n\
@@ -93,7 +94,8 @@ fn refused(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Option<
         return Some(text(StatusCode::SERVICE_UNAVAILABLE, why));
     }
     let changes = match path {
-        "/restore" | "/retire" | "/leave" | "/mode" | "/dismiss" | "/recover" | "/probe" => true,
+        "/restore" | "/retire" | "/leave" | "/stay" | "/mode" | "/dismiss" | "/recover"
+        | "/probe" => true,
         "/links" => request.method() == Method::POST,
         _ => faults::is_route(path) || dashboard::takes_post(path),
     };
@@ -158,7 +160,8 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
             Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
         },
         "/status" => {
-            json(StatusCode::OK, &FullStatus { status: node.status(), wire: node.wire_status() })
+            let (status, wire, layout) = (node.status(), node.wire_status(), node.layout());
+            json(StatusCode::OK, &FullStatus { status, wire, layout })
         }
         "/members" => json(StatusCode::OK, &node.members()),
         "/shards" => match within(query.or(Some("within=0s"))) {
@@ -186,7 +189,9 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
                 text(StatusCode::BAD_REQUEST, "missing node: use /retire?node=ID, as in /members\n")
             }
         },
+        "/leave" if node.leaves_by_moves() => super::shards::leave(node, query).await,
         "/leave" => leave(node).await,
+        "/stay" => super::shards::stay(node).await,
         _ => text(StatusCode::NOT_FOUND, format!("no such page; available pages:\n\n{INDEX}")),
     }
 }
@@ -197,6 +202,8 @@ struct FullStatus {
     #[serde(flatten)]
     status: Status,
     wire: WireStatus,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    layout: Option<Layout>,
 }
 
 /// Who waits for others to begin with is ready: some start the next machine only then.
@@ -264,6 +271,7 @@ async fn mode(node: &Node, to: Mode, options: &SwitchOptions) -> Response<Body> 
         Ok(report) => {
             let status = match report.outcome {
                 "done" | "already" | "possible" => StatusCode::OK,
+                "unsupported" => StatusCode::BAD_REQUEST,
                 "no-member" => StatusCode::NOT_FOUND,
                 "cannot-leave-out" | "underway" | "aborted" => StatusCode::CONFLICT,
                 "unreachable" | "no-quorum" => StatusCode::SERVICE_UNAVAILABLE,
@@ -301,18 +309,21 @@ fn wanted_mode(query: Option<&str>) -> Result<(Mode, SwitchOptions), String> {
     }
 }
 
-async fn leave(node: &Node) -> Response<Body> {
+/// Says that the node has left.
+pub(super) fn left(node: &Node) -> Response<Body> {
     #[derive(serde::Serialize)]
     struct Left {
         node: String,
         name: String,
         warning: Option<String>,
     }
+    let (id, name) = (node.id().to_string(), node.name().to_owned());
+    json(StatusCode::OK, &Left { node: id, name, warning: node.warning() })
+}
+
+async fn leave(node: &Node) -> Response<Body> {
     match node.leave(LEAVE_TIME_MAX).await {
-        Ok(()) => {
-            let (id, name) = (node.id().to_string(), node.name().to_owned());
-            json(StatusCode::OK, &Left { node: id, name, warning: node.warning() })
-        }
+        Ok(()) => left(node),
         Err(error) => {
             let status = match error {
                 LeaveError::NotCovered { .. } | LeaveError::StillVotes { .. } => {
@@ -334,6 +345,8 @@ async fn agreement(node: &Node, within: Duration) -> Response<Body> {
         #[serde(flatten)]
         agreement: Agreement,
         unreachable: Vec<MemberStatus>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        layout: Option<Layout>,
     }
     let agreement = node.agreement(Instant::now() + within).await;
     let mut unreachable = node.members();
@@ -341,7 +354,7 @@ async fn agreement(node: &Node, within: Duration) -> Response<Body> {
         let opinion = agreement.theirs.iter().find(|it| it.node.to_string() == member.node);
         opinion.map_or(member.state == MemberState::Down, |opinion| opinion.holds.is_none())
     });
-    json(StatusCode::OK, &Report { agreement, unreachable })
+    json(StatusCode::OK, &Report { agreement, unreachable, layout: node.layout() })
 }
 
 fn within(query: Option<&str>) -> Result<Duration, String> {

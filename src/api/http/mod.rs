@@ -18,6 +18,7 @@
 //! | POST `/restore` | takes such a stream |
 //! | POST `/retire?node=…` | retires a member that is away |
 //! | POST `/leave` | the node leaves the cluster and ends |
+//! | POST `/stay` | cancels the leave of a partitioned node |
 //! | POST `/mode?to=strong` | switches the consistency mode |
 //! | POST `/dismiss?count=…` | forgets the writes in `/orphans` |
 //!

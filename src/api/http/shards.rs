@@ -1,4 +1,4 @@
-//! `/shards`: the placement of a partitioned cluster.
+//! The routes of a partitioned cluster: `/shards`, and `/leave` and `/stay`, which move replicas.
 
 use std::time::{Duration, Instant};
 
@@ -6,11 +6,15 @@ use async_std::task;
 use hyper::{Response, StatusCode};
 use serde::Serialize;
 
-use super::answer::{Body, json};
+use super::answer::{Body, json, left, text};
+use crate::server::partition::DrainError;
 use crate::server::{Node, ShardsStatus};
 
 /// How often a waiting request asks the nodes again.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long `/leave` waits before it answers 202. The drain goes on either way.
+const LEAVE_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Serialize)]
 struct Report {
@@ -29,4 +33,38 @@ pub(super) async fn answer(node: &Node, within: Duration) -> Response<Body> {
         }
         task::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Begins a drain and waits for its end. With `?wait` it begins none, and so cannot undo a cancellation.
+pub(super) async fn leave(node: &Node, query: Option<&str>) -> Response<Body> {
+    let begun = match query.unwrap_or_default() {
+        "" => node.begin_leave().await,
+        "wait" => Ok(0),
+        other => {
+            let why = format!("cannot read {other:?}: expected /leave or /leave?wait\n");
+            return text(StatusCode::BAD_REQUEST, why);
+        }
+    };
+    let outcome = match begun {
+        Ok(version) => node.await_leave(version, LEAVE_TIME).await,
+        Err(error) => Err(error),
+    };
+    outcome.map_or_else(failed, |()| left(node))
+}
+
+/// Cancels a drain.
+pub(super) async fn stay(node: &Node) -> Response<Body> {
+    let stays = serde_json::json!({"node": node.id().to_string(), "name": node.name()});
+    node.cancel_leave().await.map_or_else(failed, |()| json(StatusCode::OK, &stays))
+}
+
+fn failed(error: DrainError) -> Response<Body> {
+    let status = match error {
+        DrainError::Unfinished => StatusCode::ACCEPTED,
+        DrainError::Table(_) => StatusCode::SERVICE_UNAVAILABLE,
+        DrainError::TooFew { .. } | DrainError::NotLeaving | DrainError::TooLate => {
+            StatusCode::CONFLICT
+        }
+    };
+    text(status, format!("{error}\n"))
 }

@@ -34,6 +34,11 @@ impl DigestHash {
         }
         Self(XxHash3_64::oneshot(&bytes))
     }
+
+    /// Combines the hashes of two shards, in any order.
+    pub(crate) fn plus(self, other: Self) -> Self {
+        Self(self.0.wrapping_add(other.0))
+    }
 }
 
 impl fmt::Display for DigestHash {

@@ -201,7 +201,7 @@ impl Shard {
             && self.with_context(now, output, voters::claim_primary)
     }
 
-    pub(in crate::protocol) fn owes_vote(&self) -> bool {
+    pub(crate) fn owes_vote(&self) -> bool {
         self.strong.voters.owes_vote(self.view())
     }
 

@@ -568,6 +568,11 @@ fn hash_cell(key: &Key, field: &Field, cell: &Cell, value: &[u8]) -> u128 {
 }
 
 impl Fingerprint {
+    /// The fingerprint of the cells of two shards together.
+    pub(crate) fn plus(self, other: Self) -> Self {
+        Self(self.0.wrapping_add(other.0))
+    }
+
     fn add(&mut self, hash: u128) {
         self.0 = self.0.wrapping_add(hash);
     }

@@ -7,17 +7,24 @@
 //! - `requests`: turns operations into batches, and returns their replies.
 //! - `overview`, `report`: what this node knows, and what it asks the others.
 //! - `status`, `notices`: the whole cluster, and what it waits for.
+//! - `summary`, `ready`, `agreement`: this node's status, its readiness, and whether replicas agree.
+//! - `switch`, `leave`: changing the mode, and taking this node out.
 //!
 //! Each shard has its own two locks, the replica's and the route's. A route's lock is never held while a
 //! replica is entered or a message is sent. The lock of `links` is taken before either.
 
+mod agreement;
 mod counts;
+mod leave;
 mod notices;
 mod overview;
 mod placement;
+mod ready;
 mod report;
 mod requests;
 mod status;
+mod summary;
+mod switch;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,6 +40,7 @@ use super::options::StartOptions;
 use super::replica::Replica;
 use crate::lock::Mutex;
 use crate::net::{Cork, Sent};
+use crate::protocol::boundary::Counters;
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::agent::NodeAgent;
 use crate::protocol::cluster::layout::Layout;
@@ -46,6 +54,7 @@ use crate::protocol::operation::Mode;
 use requests::Asker;
 
 pub(crate) use counts::ShardCounts;
+pub(crate) use leave::DrainError;
 pub use notices::{NoticeKind, ShardNotice};
 pub(crate) use placement::TableError;
 pub(crate) use report::NodeReport;
@@ -67,6 +76,10 @@ pub(super) struct Partition {
     is_eventual: AtomicBool,
     /// Asks for the next pass over the table at once.
     hurry: Signal,
+    /// What deleted replicas had counted, so that the node's counters never fall. Locked before a replica.
+    deleted_counters: Mutex<Counters>,
+    /// Whether start-up has ended; see `ready`.
+    has_been_ready: AtomicBool,
     template: Template,
     this: Weak<Self>,
 }
@@ -107,6 +120,8 @@ impl Partition {
             stored: RwLock::default(),
             is_eventual: AtomicBool::new(false),
             hurry: Signal::new(),
+            deleted_counters: Mutex::default(),
+            has_been_ready: AtomicBool::new(false),
             template: Template {
                 launch,
                 clock: options.clock,

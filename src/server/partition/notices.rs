@@ -127,7 +127,7 @@ fn outages(overview: &Overview, reports: &Reports) -> impl Iterator<Item = Shard
             NoticeKind::Lost,
             lost,
             "no member has a copy. Start the node that had the last one on its data directory, \
-             or run `quorumor recover` to continue without those keys",
+             or run `quorumor recover --accept-loss` to continue without those keys",
         ),
         (
             NoticeKind::Unavailable,

@@ -46,6 +46,9 @@ impl Node {
                 .max(control.strong_status().missing_to_start),
             false => 0,
         };
+        // While this node becomes a voter, it has no working majority although the others do.
+        let voters = control.strong_status().voters;
+        let links_most = 2 * voters.iter().filter(|voter| voter.up).count() > voters.len();
         Some(Overview {
             me,
             layout,
@@ -53,7 +56,7 @@ impl Node {
             up,
             gone: gone.map(|(node, _)| node).collect(),
             names: names.chain([(me, self.name().to_owned())]).collect(),
-            has_quorum: control.has_working_majority(),
+            has_quorum: control.has_working_majority() || links_most && !control.is_superseded(),
             missing,
             flag: self.config().consistency,
         })

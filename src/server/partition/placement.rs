@@ -11,6 +11,8 @@ use async_std::task;
 use futures_lite::future;
 
 use super::Partition;
+use super::leave::leave_when_drained;
+use super::summary::add_counters;
 use crate::protocol::boundary::{Output, Reply};
 use crate::protocol::cluster::replica::{Fate, ReplicaAgent};
 use crate::protocol::cluster::table::{Proposal, Role, Stored, Table};
@@ -53,6 +55,14 @@ impl Partition {
     /// Starts the timers of the adopted replicas, and the passes over the table.
     pub(in crate::server) fn start(&self, node: WeakNode) {
         self.replicas().iter().for_each(|replica| replica.start());
+        // Status and `leave` must not take a restarted node for one of a new cluster.
+        let control = self.control.inside();
+        let mut agent = self.agent.lock();
+        agent.observe(self.host.now(), &control.shard);
+        let stored = Arc::clone(agent.stored());
+        drop((agent, control));
+        self.publish(stored);
+        task::spawn(leave_when_drained(node.clone()));
         task::spawn(keep_placed(node));
     }
 
@@ -120,6 +130,8 @@ impl Partition {
                 Some((Fate::Delete, _)) => {
                     log::info!("shard {}: handed over; this node's replica is deleted", replica.id);
                     memory.remove(&replica.id);
+                    let mut counted = self.deleted_counters.lock();
+                    *counted = add_counters(&counted, replica.inside().shard.counters());
                     *self.shards[usize::from(replica.id.0)].replica.write() = None;
                     // Freeing a large store takes a while.
                     drop(task::spawn_blocking(move || drop(replica)));

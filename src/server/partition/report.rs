@@ -1,6 +1,7 @@
 //! What a node reports about its replicas, and collecting that from all nodes with one request each.
 
 use std::collections::BTreeMap;
+use std::pin::Pin;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -104,7 +105,16 @@ impl Reports {
 
 impl Node {
     /// Asks all nodes that are up, this one included.
-    pub(super) async fn reports(&self, overview: &Overview) -> Reports {
+    ///
+    /// Boxed, because serving another request may lead here, which would make the future's type recursive.
+    pub(super) fn reports<'a>(
+        &'a self,
+        overview: &'a Overview,
+    ) -> Pin<Box<dyn Future<Output = Reports> + Send + 'a>> {
+        Box::pin(self.collect_reports(overview))
+    }
+
+    async fn collect_reports(&self, overview: &Overview) -> Reports {
         let round_trip = self.net().peers().iter().map(|peer| peer.round_trip).max();
         let within = REPORT_TIME + 3 * round_trip.unwrap_or_default();
         let ask = |node: &NodeId| (*node, Request::Cluster(Command::Replicas(within)));

@@ -1,0 +1,235 @@
+//! Taking a node out of a partitioned cluster.
+//!
+//! The node marks itself as draining in the table, and the planner moves its replicas away. Once it holds
+//! nothing, it leaves the control shard. The mark is the only state, so a restart resumes the drain.
+
+use std::time::{Duration, Instant};
+
+use async_io::Timer;
+use async_std::future::timeout;
+
+use super::TableError;
+use super::notices::listed;
+use crate::protocol::cluster::table::{Placement, Role, Table};
+use crate::protocol::id::NodeId;
+use crate::server::members::LeaveError;
+use crate::server::node::{Node, WeakNode};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long one attempt to leave the control shard may take, and the pause before the next.
+const ATTEMPT_TIME: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long a stopping node waits while its hand-over makes no progress.
+const STALL_TIME: Duration = Duration::from_secs(5);
+
+/// Why a drain did not begin, end or stop.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DrainError {
+    #[error(
+        "too few nodes would remain: each shard needs {wanted}, and {remaining} would be up. Start \
+         another node first. To stop this node for a while, end its process (Ctrl-C)"
+    )]
+    TooFew { remaining: usize, wanted: usize },
+    #[error("the node is not leaving, or its leave was cancelled")]
+    NotLeaving,
+    #[error("too late to cancel: the node is about to stop. Start it again to rejoin")]
+    TooLate,
+    #[error(
+        "the node is still handing over its replicas and stops when that is done: `quorumor shards` \
+         shows the progress"
+    )]
+    Unfinished,
+    #[error(transparent)]
+    Table(#[from] TableError),
+}
+
+impl Node {
+    /// Whether replicas have to move before this node can leave.
+    pub(crate) fn leaves_by_moves(&self) -> bool {
+        self.placement().is_some_and(|stored| {
+            !stored.table.shards.is_empty() || !self.data_replicas().is_empty()
+        })
+    }
+
+    /// Marks this node as draining, unless it is already. Returns the version of the table that says so.
+    pub(crate) async fn begin_leave(&self) -> Result<u64, DrainError> {
+        let overview = self.overview().ok_or(DrainError::NotLeaving)?;
+        if overview.is_draining(overview.me) || self.host().leaving.has_begun() {
+            return Ok(0);
+        }
+        let (me, wanted) = (overview.me, overview.layout.replicas());
+        let begin = |table: &mut Table| {
+            let remaining = overview.takers(table).filter(|node| *node != me).count();
+            if remaining < wanted {
+                return Err(DrainError::TooFew { remaining, wanted });
+            }
+            mark(table, me);
+            Ok(())
+        };
+        let (begun, version) = self.edit_placement(begin).await?;
+        begun?;
+        log::info!("leaving the cluster: handing over this node's replicas");
+        Ok(version)
+    }
+
+    /// Waits until the node has left. `version` is from [`Node::begin_leave`], or 0.
+    pub(crate) async fn await_leave(
+        &self,
+        version: u64,
+        within: Duration,
+    ) -> Result<(), DrainError> {
+        let began = Instant::now();
+        while timeout(POLL_INTERVAL, self.left()).await.is_err() {
+            let overview = self.overview().ok_or(DrainError::NotLeaving)?;
+            let goes_on = overview.table().version < version
+                || overview.is_draining(overview.me)
+                || self.host().leaving.has_begun();
+            if !goes_on {
+                return Err(DrainError::NotLeaving);
+            } else if began.elapsed() >= within {
+                return Err(DrainError::Unfinished);
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends a drain. Running moves finish, and then the cluster is balanced again.
+    pub(crate) async fn cancel_leave(&self) -> Result<(), DrainError> {
+        if self.host().leaving.has_begun() {
+            return Err(DrainError::TooLate);
+        } else if !self.leaves_by_moves() {
+            return Err(DrainError::NotLeaving);
+        }
+        let unmark = |table: &mut Table| {
+            table.nodes.get_mut(&self.id()).is_some_and(|it| std::mem::take(&mut it.is_draining))
+        };
+        match self.edit_placement(unmark).await? {
+            (true, _) => Ok(()),
+            (false, _) => Err(DrainError::NotLeaving),
+        }
+    }
+
+    /// [`Node::leave`] for a partitioned node: a drain that is cancelled unless it ends `within` this time.
+    pub(in crate::server) async fn leave_by_moves(
+        &self,
+        within: Duration,
+    ) -> Result<(), LeaveError> {
+        let not_covered = LeaveError::NotCovered { within };
+        let version = self.begin_leave().await.map_err(|error| match error {
+            DrainError::TooFew { .. } => LeaveError::Alone,
+            _ => not_covered.clone(),
+        })?;
+        if self.await_leave(version, within).await.is_ok() {
+            return Ok(());
+        }
+        match self.cancel_leave().await {
+            Ok(()) | Err(DrainError::NotLeaving) => Err(not_covered),
+            Err(_) => timeout(ATTEMPT_TIME, self.left()).await.map_err(|_| LeaveError::Leaving),
+        }
+    }
+
+    /// Hands over the last copies and the indispensable votes of an in-memory node that is about to stop.
+    /// Gives up as soon as no node is left to take them, as when all stop together.
+    pub(in crate::server) async fn evacuate(&self, deadline: Instant) {
+        let Some(overview) = self.overview() else { return };
+        let me = overview.me;
+        let is_last_copy = |placement: &Placement| {
+            let serving = placement.serving().filter(|node| !overview.gone.contains(node));
+            placement.is_open && serving.eq([me])
+        };
+        let mut voting = self.serving_here();
+        voting.retain(Self::is_needed_for_quorum);
+        let is_needed = !voting.is_empty() || overview.table().shards.iter().any(is_last_copy);
+        if !is_needed || !overview.has_quorum || overview.up.len() == 1 {
+            return;
+        }
+        let begin = |table: &mut Table| {
+            if overview.takers(table).all(|node| node == me) {
+                return false;
+            }
+            mark(table, me);
+            for replica in &voting {
+                if let Some(placement) = table.shards.get_mut(usize::from(replica.replica().id.0))
+                    && placement.role(me) == Some(Role::Serving)
+                    && !is_last_copy(placement)
+                    && overview.are_up(placement)
+                {
+                    placement.set_role(me, Role::Leaving);
+                }
+            }
+            true
+        };
+        let patience = STALL_TIME.min(deadline.saturating_duration_since(Instant::now()));
+        let Ok(Ok((true, version))) = timeout(patience, self.edit_placement(begin)).await else {
+            return log::warn!("stopping although no other node takes this node's replicas");
+        };
+        log::info!("handing replicas over to other nodes before stopping");
+        let (mut seen, mut stalls_at) = (version, Instant::now() + STALL_TIME);
+        while let Some(latest) = self.overview() {
+            let table = latest.table();
+            let left =
+                latest.shards_where(|_, it| is_last_copy(it) || it.role(me) == Some(Role::Leaving));
+            if table.version >= version && left.is_empty() {
+                if latest.shards_of(me).is_empty() {
+                    // `leave_when_drained` takes it from here. Stopping is safe either way.
+                    let _ = timeout(patience, self.left()).await;
+                }
+                return;
+            }
+            let is_sending =
+                self.data_replicas().iter().any(|it| it.enter().shard().exchanges().0 > 0);
+            if std::mem::replace(&mut seen, table.version) != table.version || is_sending {
+                stalls_at = Instant::now() + STALL_TIME;
+            }
+            let is_hopeless = !latest.has_quorum || latest.takers(table).next().is_none();
+            if is_hopeless || Instant::now() >= stalls_at.min(deadline) {
+                return log::warn!("stopping without having handed over {}", listed(&left));
+            }
+            Timer::after(POLL_INTERVAL / 4).await;
+        }
+    }
+
+    /// Leaves the control shard, if the latest table still asks for that.
+    async fn finish_leave(&self) {
+        // This node's copy may be from before it left last time, or before a cancellation.
+        let Ok((true, _)) = self.edit_placement(|table| is_drained(table, self.id())).await else {
+            return;
+        };
+        match self.leave_roster(ATTEMPT_TIME).await {
+            Ok(()) => log::info!("all replicas are handed over: this node has left the cluster"),
+            Err(LeaveError::Leaving) => {}
+            Err(error) => {
+                log::warn!("cannot leave yet: {error}");
+                // The others drop the mark when they hear that a node has left, which it has taken back.
+                if let Err(error) = self.edit_placement(|table| mark(table, self.id())).await {
+                    log::warn!("{error}");
+                }
+            }
+        }
+    }
+}
+
+/// Lets a draining node leave once it holds nothing. Runs until the node is closed or dropped.
+pub(super) async fn leave_when_drained(weak: WeakNode) {
+    while let Some(node) = weak.upgrade().filter(|node| !node.is_closed()) {
+        let is_due = node.placement().is_some_and(|stored| is_drained(&stored.table, node.id()))
+            && node.data_replicas().is_empty()
+            && !node.host().leaving.has_begun();
+        if is_due {
+            node.finish_leave().await;
+        }
+        drop(node);
+        Timer::after(if is_due { RETRY_PAUSE } else { POLL_INTERVAL }).await;
+    }
+}
+
+fn mark(table: &mut Table, node: NodeId) {
+    table.nodes.entry(node).or_default().is_draining = true;
+}
+
+fn is_drained(table: &Table, node: NodeId) -> bool {
+    table.nodes.get(&node).is_some_and(|entry| entry.is_draining)
+        && table.shards.iter().all(|placement| placement.role(node).is_none())
+}
