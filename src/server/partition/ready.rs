@@ -10,7 +10,11 @@ use async_std::task;
 use super::overview::Overview;
 use crate::protocol::cluster::table::Role;
 use crate::protocol::lifecycle::startup::Unready;
+use crate::protocol::shard::Shard;
 use crate::server::node::Node;
+
+/// The fewest voters whose majority survives a failure.
+const VOTERS_TOLERANT_MIN: usize = 3;
 
 impl Node {
     /// Why this partitioned node is not ready.
@@ -65,7 +69,7 @@ impl Node {
             return None;
         }
         // The control shard's own start-up may have ended before it had a log.
-        if self.enter().shard().owes_vote() {
+        if owes_control_vote(self.enter().shard(), overview) {
             return Some("not yet an up-to-date voter of the control shard".to_owned());
         }
         if let Some(why) = awaited_change(overview) {
@@ -79,6 +83,15 @@ impl Node {
         });
         unseated.first().map(|shard| format!("a replica of shard {} does not vote yet", shard.0))
     }
+}
+
+/// Whether the control shard needs this node's vote to survive a failure, and lacks it.
+///
+/// After its start-up, a non-voter is not told that a change of the voters is complete, so it only counts them.
+fn owes_control_vote(control: &Shard, overview: &Overview) -> bool {
+    let is_short = overview.up.len().min(control.config().voters) >= VOTERS_TOLERANT_MIN
+        && control.strong_status().voters.len() < VOTERS_TOLERANT_MIN;
+    control.owes_vote() && (control.has_vote() || is_short)
 }
 
 /// The first change of the table that a starting node waits for. Changes that need an absent node do not count.
