@@ -69,3 +69,19 @@ fn other_numbers_are_refused_by_name() {
         assert!(!refused.status.success() && refused.stderr.contains(said), "{}", refused.stderr);
     }
 }
+
+/// A pipeline whose replies exceed a link's queue gets all of them from another node's shard.
+#[test]
+fn large_replies_wait_for_room_on_the_link() {
+    let fleet = Fleet::start(2, &["--shards=1", "--replicas=1", "--durability=none"]);
+    let large = "x".repeat(8 << 20);
+    fleet.nodes[0].ask(&["SET", "large", &large]);
+    for node in &fleet.nodes {
+        let mut client = node.client();
+        client.send("GET large\r\n".repeat(16).as_bytes());
+        assert!(
+            (0..16)
+                .all(|_| matches!(client.reply().unwrap(), Reply::Bulk(value) if value == large))
+        );
+    }
+}

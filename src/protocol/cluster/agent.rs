@@ -46,6 +46,7 @@ pub(crate) struct NodeAgent {
     me: NodeId,
     layout: Layout,
     flag: Option<Mode>,
+    is_volatile: bool,
     /// Where this node's Redis listener is bound.
     pub(crate) redis: Option<SocketAddr>,
     stored: Arc<Stored>,
@@ -81,6 +82,7 @@ impl NodeAgent {
             me,
             layout,
             flag,
+            is_volatile: false,
             redis: None,
             stored: Arc::default(),
             up: BTreeSet::new(),
@@ -105,6 +107,7 @@ impl NodeAgent {
 
     /// Reads the table and the members from the control shard. Returns whether the table has changed.
     pub(crate) fn observe(&mut self, now: Time, control: &Shard) -> bool {
+        self.is_volatile = !control.state.keeps_records();
         self.up = control.peers().chain([self.me]).collect();
         let gone = control.members().filter(|(_, member)| member.state != State::Active);
         self.gone = gone.map(|(node, _)| node).collect();
@@ -196,7 +199,7 @@ impl NodeAgent {
     /// Registers this node, and corrects what the table says of replicas that it does not hold.
     fn report(&self, table: &mut Table, held: &BTreeSet<ShardId>) {
         let entry = table.nodes.entry(self.me).or_default();
-        (entry.redis, entry.flag) = (self.redis, self.flag);
+        (entry.redis, entry.flag, entry.is_volatile) = (self.redis, self.flag, self.is_volatile);
         for (shard, placement) in (0..).map(ShardId).zip(&mut table.shards) {
             match placement.role(self.me).filter(|_| !held.contains(&shard)) {
                 Some(Role::Leaving) => placement.remove(self.me),

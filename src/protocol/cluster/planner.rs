@@ -29,14 +29,15 @@ pub(crate) fn forget(table: &mut Table, gone: &BTreeSet<NodeId>) {
 
 /// Takes back the moves that would delete a replica from a shard that has lost another meanwhile.
 pub(crate) fn keep_copies(table: &mut Table, layout: Layout) {
-    let is_staying = |node: NodeId| table.nodes.get(&node).is_some_and(|it| !it.is_draining);
+    let staying: BTreeSet<_> =
+        table.nodes.keys().copied().filter(|it| table.takes_replicas(*it)).collect();
     for placement in table.shards.iter_mut().filter(|placement| placement.is_moving()) {
         let is_serving = |node: &NodeId| placement.role(*node) == Some(Role::Serving);
         let adding = placement.joining().filter(|(_, old)| !old.as_ref().is_some_and(is_serving));
         let copies = placement.serving().count() + adding.count();
         let spare = placement.members.iter().filter(|(node, role)| match role {
             Role::Joining { replaces } => replaces.as_ref().is_some_and(is_serving),
-            Role::Leaving => is_staying(*node),
+            Role::Leaving => staying.contains(node),
             Role::Serving => false,
         });
         let missing = layout.replicas().saturating_sub(copies);
@@ -64,6 +65,8 @@ pub(crate) fn follow_flags(table: &mut Table) {
 
 /// Begins the moves that are due, using only the nodes that are `up`.
 pub(crate) fn plan(table: &mut Table, layout: Layout, up: &BTreeSet<NodeId>) {
+    table.is_durable |=
+        table.nodes.values().filter(|it| !it.is_volatile).count() >= layout.replicas();
     let mut planner = Planner::new(table, layout, up);
     if table.shards.is_empty() && planner.loads.len() >= layout.replicas() {
         table.shards.resize(layout.shards(), Placement::default());
@@ -100,7 +103,7 @@ struct Load {
 impl<'a> Planner<'a> {
     fn new(table: &Table, layout: Layout, up: &'a BTreeSet<NodeId>) -> Self {
         let (draining, staying): (BTreeSet<_>, BTreeSet<_>) =
-            table.nodes.keys().copied().partition(|node| table.nodes[node].is_draining);
+            table.nodes.keys().copied().partition(|node| !table.takes_replicas(*node));
         let loads = staying.intersection(up).map(|node| (*node, Load::default())).collect();
         let mut planner = Self { replicas: layout.replicas(), up, draining, loads };
         for placement in &table.shards {

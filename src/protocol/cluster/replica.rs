@@ -131,7 +131,13 @@ impl ReplicaAgent {
         };
         let role = placement.role(me);
         self.service.is_serving = placement.is_open && role == Some(Role::Serving);
-        self.link(step, placement.nodes().filter(|node| role.is_some() && *node != me).collect());
+        // A joining replica may be empty, and must not become the source of a resync while a serving one exists.
+        let is_damaged = step.shard.is_filling() || step.shard.state.doubted;
+        let avoids_joining = is_damaged && placement.serving().any(|node| node != me);
+        let is_peer = |(node, of): &&(NodeId, Role)| {
+            role.is_some() && *node != me && !(avoids_joining && matches!(of, Role::Joining { .. }))
+        };
+        self.link(step, placement.members.iter().filter(is_peer).map(|(node, _)| *node).collect());
         let abstaining = mover::abstaining(placement, step.shard.config().voters);
         step.shard.set_abstaining(step.now, abstaining);
         let driver = placement.serving().find(|node| *node == me || self.links.contains_key(node));

@@ -311,7 +311,12 @@ fn flush(step: &mut Step<'_>) -> Reply {
             .request(Request::Operate { operation, moment: Moment { wall: step.wall, dice: 0 } })
         {
             Some(Reply::Operated { written, .. }) => last = written.or(last),
-            other => return other.unwrap_or(Reply::Refused(Refusal::Unknown)),
+            // After the first write, no refusal may say that nothing was changed.
+            other => {
+                return other
+                    .filter(|_| last.is_none())
+                    .unwrap_or(Reply::Refused(Refusal::Unknown));
+            }
         }
         if cursor == 0 {
             return Reply::Operated { answer: Answer::Ok, written: last };

@@ -8,6 +8,7 @@ use crate::protocol::command::operation::{
 };
 use crate::protocol::model::id::ShardId;
 use crate::protocol::wire::boundary::Reply;
+use crate::protocol::wire::outcome::Refusal;
 
 /// Redis' error, with what to do about it.
 const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot: this command is atomic, so \
@@ -141,6 +142,8 @@ impl Gather {
                     false => self.failure = Some(answered(Refused::TooMuch.into())),
                 }
             }
+            // Another shard's "nothing was changed" must not replace it.
+            _ if self.failure == Some(Reply::Refused(Refusal::Unknown)) => {}
             failure => self.failure = Some(failure),
         }
         self.missing -= 1;
@@ -189,7 +192,6 @@ mod tests {
     use super::*;
     use crate::protocol::model::id::Origin;
     use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
-    use crate::protocol::wire::outcome::Refusal;
 
     fn layout() -> Layout {
         Layout::new(12, 3).unwrap()
@@ -224,6 +226,21 @@ mod tests {
         assert!(
             matches!(rename("a", "{a}b"), Split::One(shard) if shard == layout().shard_of(b"a"))
         );
+    }
+
+    #[test]
+    fn an_unknown_outcome_in_one_shard_outranks_a_refusal_in_another() {
+        for refusals in
+            [[Refusal::Unknown, Refusal::NoQuorum], [Refusal::NoQuorum, Refusal::Unknown]]
+        {
+            let delete = Operation::Keys(Keys::Delete(words(&["a", "b"])));
+            let Split::Many(_, mut gather) = split(layout(), &delete, 0) else {
+                panic!("two shards")
+            };
+            let reply =
+                (0..).zip(refusals).find_map(|(at, why)| gather.add(at, Reply::Refused(why)));
+            assert_eq!(reply, Some(Reply::Refused(Refusal::Unknown)));
+        }
     }
 
     #[test]

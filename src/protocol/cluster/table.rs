@@ -25,6 +25,8 @@ pub(crate) struct Table {
     pub(crate) mode: Mode,
     /// The `--consistency` flag that the cluster followed last.
     pub(crate) flag: Option<Mode>,
+    /// Set for good once enough nodes with a data directory have registered to hold all copies of a shard.
+    pub(crate) is_durable: bool,
     pub(crate) nodes: BTreeMap<NodeId, NodeEntry>,
     /// By shard id; empty until enough nodes have registered.
     pub(crate) shards: Vec<Placement>,
@@ -39,6 +41,8 @@ pub(crate) struct NodeEntry {
     pub(crate) flag: Option<Mode>,
     /// Whether it gives up its replicas, to leave the cluster.
     pub(crate) is_draining: bool,
+    /// Whether it has no data directory.
+    pub(crate) is_volatile: bool,
 }
 
 /// The replicas of one shard.
@@ -73,6 +77,14 @@ impl Table {
 
     pub(crate) fn placements(&self) -> impl Iterator<Item = (ShardId, &Placement)> {
         (0..).map(ShardId).zip(&self.shards)
+    }
+
+    /// Whether a node should hold replicas. In a durable cluster an in-memory node only forwards, or a move
+    /// would turn a copy on disk into one in memory.
+    pub(crate) fn takes_replicas(&self, node: NodeId) -> bool {
+        self.nodes
+            .get(&node)
+            .is_some_and(|it| !(it.is_draining || self.is_durable && it.is_volatile))
     }
 
     /// The mode of all shards; `None` while they are being switched.

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use super::Host;
 use crate::net::{Lane as Link, Sent as Queued, URGENT_EXCHANGE};
 use crate::protocol::boundary::{Lane, Send};
-use crate::protocol::cluster::message::Message as Routed;
 use crate::protocol::codec;
 use crate::protocol::id::{NodeId, Origin, ShardId};
 use crate::protocol::message::{Envelope, Message, Scope, WIRE_VERSION};
@@ -57,15 +56,9 @@ impl Host {
         }
     }
 
-    /// Sends a message about placement or routing. A short one goes ahead of bulk transfers.
-    pub(in crate::server) fn send_routed(
-        &self,
-        to: NodeId,
-        shard: ShardId,
-        message: &Routed,
-    ) -> Queued {
+    /// Sends an encoded message about placement or routing. A short one goes ahead of bulk transfers.
+    pub(in crate::server) fn send_routed(&self, to: NodeId, frame: Bytes) -> Queued {
         let Some(net) = self.net.get() else { return Queued::NotConnected };
-        let frame = Bytes::from(message.encode(shard));
         let bytes = frame.len();
         let lane = match bytes <= URGENT_BYTES_MAX {
             true => Link::Exchange { id: URGENT_EXCHANGE, last: false },

@@ -4,7 +4,7 @@
 //!
 //! - `counts`: how many shards are held, moving or short of replicas, for `/metrics`.
 //! - `placement`: follows the table, creates and deletes replicas, and writes the table.
-//! - `requests`: turns operations into batches, and returns their replies.
+//! - `requests`: turns operations into batches, and returns their replies. `unsent`: replies that wait for room.
 //! - `overview`, `report`: what this node knows, and what it asks the others.
 //! - `status`, `notices`: the whole cluster, and what it waits for.
 //! - `summary`, `ready`, `agreement`: this node's status, its readiness, and whether replicas agree.
@@ -25,12 +25,14 @@ mod requests;
 mod status;
 mod summary;
 mod switch;
+mod unsent;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use event_listener::Event as Signal;
 use parking_lot::RwLock;
 
@@ -52,6 +54,7 @@ use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::lifecycle::startup::Launch;
 use crate::protocol::operation::Mode;
 use requests::Asker;
+use unsent::Unsent;
 
 pub(crate) use counts::ShardCounts;
 pub(crate) use leave::DrainError;
@@ -70,6 +73,7 @@ pub(super) struct Partition {
     shards: Box<[PerShard]>,
     /// The linked peers with their round trips. Locked while replicas are told, so a new one misses nothing.
     links: Mutex<BTreeMap<NodeId, Duration>>,
+    unsent: Mutex<Unsent>,
     agent: Mutex<NodeAgent>,
     /// The table that the routes follow.
     stored: RwLock<Arc<Stored>>,
@@ -116,6 +120,7 @@ impl Partition {
             control: Arc::clone(control),
             shards: layout.ids().map(per_shard).collect(),
             links: Mutex::default(),
+            unsent: Mutex::default(),
             agent: Mutex::new(NodeAgent::new(host.id, layout, flag, fastrand::u64(..))),
             stored: RwLock::default(),
             is_eventual: AtomicBool::new(false),
@@ -169,11 +174,23 @@ impl Partition {
         if to == self.host.id {
             return self.receive(to, shard, message);
         }
-        if self.host.send_routed(to, shard, &message) != Sent::Queued
-            && let Message::Batch(batch) = message
-        {
+        let frame = Bytes::from(message.encode(shard));
+        match (self.host.send_routed(to, frame.clone()), message) {
+            (Sent::Queued, _) => {}
             // It has not left, so another replica may take it.
-            self.receive(to, shard, Message::Declined { batch: batch.id, why: Decline::Loading });
+            (_, Message::Batch(batch)) => {
+                self.receive(
+                    to,
+                    shard,
+                    Message::Declined { batch: batch.id, why: Decline::Loading },
+                );
+            }
+            (Sent::QueueFull, Message::Replies { .. } | Message::Declined { .. }) => {
+                self.unsent.lock().push(to, frame);
+                self.hurry.notify(1);
+            }
+            // A check is repeated, and the sender of a batch notices a lost link.
+            _ => {}
         }
     }
 

@@ -184,9 +184,10 @@ impl Partition {
         }
     }
 
-    /// Retries and times out requests. Returns whether any still looks for a replica.
+    /// Retries and times out requests. Returns whether any still looks for a replica, or a reply for room.
     fn tick_routes(&self) -> bool {
-        let mut is_searching = false;
+        let mut is_searching =
+            self.unsent.lock().retry(|to, frame| self.host.send_routed(to, frame));
         for shard in self.layout.ids() {
             self.with_route(shard, |route, out| {
                 route.tick(self.host.now(), out);

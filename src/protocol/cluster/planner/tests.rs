@@ -149,3 +149,13 @@ fn a_move_deletes_no_replica_of_a_shard_that_has_lost_one() {
         assert_eq!(table.shards[0].role(kept), Some(Role::Joining { replaces: None }));
     }
 }
+
+#[test]
+fn no_copy_on_disk_moves_to_a_node_without_one() {
+    let layout = Layout::new(6, 1).unwrap();
+    let mut table = formed(layout, 1);
+    table.nodes.insert(NodeId(1), NodeEntry { is_volatile: true, ..NodeEntry::default() });
+    register(&mut table, 2..3);
+    settle(&mut table, layout);
+    assert_eq!(loads(&table), [3, 0, 3]);
+}

@@ -137,13 +137,7 @@ pub(super) async fn snapshot(weak: &Weak<Replica>) {
                 *durable.hindered.lock() = None;
             }
             Ok(None) => log::debug!("no snapshot while this node is resyncing or closing"),
-            Err(error) => {
-                // It is tried again every second.
-                let why = error.to_string();
-                if durable.hindered.lock().replace(why.clone()).as_ref() != Some(&why) {
-                    log::warn!("snapshot aborted: {why}; retrying");
-                }
-            }
+            Err(error) => durable.note_hindrance(error.to_string()),
         }
         durable.snapshotting.store(false, Ordering::Release);
     });
@@ -151,9 +145,26 @@ pub(super) async fn snapshot(weak: &Weak<Replica>) {
 }
 
 impl Durable {
+    /// Logs why there is no snapshot, once, as it is tried again every second.
+    fn note_hindrance(&self, why: String) {
+        if self.hindered.lock().replace(why.clone()).as_ref() != Some(&why) {
+            log::warn!("snapshot aborted: {why}; retrying");
+        }
+    }
+
     /// Nothing comes of it while a replica resyncs: what it has put away for that is in the journal only.
     fn write_snapshot(&self) -> Result<Option<u64>, StorageError> {
-        if alive(&self.replicas).iter().any(|replica| replica.inside().shard.is_filling()) {
+        if let Some(replica) =
+            alive(&self.replicas).iter().find(|it| it.inside().shard.is_filling())
+        {
+            // The other shards keep writing meanwhile.
+            if replica.host.layout.is_some() {
+                self.note_hindrance(format!(
+                    "{} is resyncing, and the journal grows until that ends; if its other replicas are down, \
+                     start or retire them",
+                    if replica.is_data_shard() { format!("shard {}", replica.id) } else { "the control shard".to_owned() }
+                ));
+            }
             return Ok(None);
         }
         let mut writer = self.journal.begin_snapshot()?;

@@ -1,0 +1,36 @@
+//! Replies that found their link's queue full, and are offered to it again.
+//!
+//! Nothing repeats a lost reply, and a few large values fill a queue on a healthy link.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use crate::net::Sent;
+use crate::protocol::id::NodeId;
+
+/// The most bytes that wait: what a new client's first sixteen reads can return. Further replies are dropped,
+/// and their requests time out.
+const BYTES_MAX: usize = 1 << 30;
+
+#[derive(Debug, Default)]
+pub(super) struct Unsent {
+    frames: VecDeque<(NodeId, Bytes)>,
+    bytes: usize,
+}
+
+impl Unsent {
+    pub(super) fn push(&mut self, to: NodeId, frame: Bytes) {
+        if self.bytes + frame.len() <= BYTES_MAX {
+            self.bytes += frame.len();
+            self.frames.push_back((to, frame));
+        }
+    }
+
+    /// Offers every frame to `send`. Returns whether any still waits.
+    pub(super) fn retry(&mut self, mut send: impl FnMut(NodeId, Bytes) -> Sent) -> bool {
+        self.frames.retain(|(to, frame)| send(*to, frame.clone()) == Sent::QueueFull);
+        self.bytes = self.frames.iter().map(|(_, frame)| frame.len()).sum();
+        !self.frames.is_empty()
+    }
+}
