@@ -1,0 +1,73 @@
+//! Writes per second by redis-benchmark, beside Valkey Cluster and beside an earlier build.
+
+use std::process::{Command, Stdio};
+
+use crate::servers::{self, BUILT, Quorumor, Server};
+use crate::spread;
+
+/// Six processes and three copies on both sides, in memory, with a client that goes to the primaries.
+pub(crate) fn beside_valkey(binary: &str, keys: usize, runs: usize) {
+    let ours = || Quorumor::start(BUILT, 6, "--shards 12 --replicas 3 --durability none").servers;
+    compare(
+        "beside Valkey Cluster",
+        [&ours, &|| servers::valkey(binary, 2)],
+        &["--cluster"],
+        keys,
+        runs,
+    );
+}
+
+/// Three unpartitioned nodes with the default flags on both sides.
+pub(crate) fn beside_build(binary: &str, keys: usize, runs: usize) {
+    let start = |binary| Quorumor::start(binary, 3, "--durability interval").servers;
+    compare(
+        "one shard, beside the earlier build",
+        [&|| start(BUILT), &|| start(binary)],
+        &[],
+        keys,
+        runs,
+    );
+}
+
+/// Starts both sides afresh for each run, and lets each go first every other time.
+fn compare(
+    name: &str,
+    sides: [&dyn Fn() -> Vec<Server>; 2],
+    flags: &[&str],
+    keys: usize,
+    runs: usize,
+) {
+    let mut rates: [[Vec<f64>; 2]; 2] = Default::default();
+    for run in 0..runs {
+        for side in [run % 2, 1 - run % 2] {
+            let servers = sides[side]();
+            for (rates, (pipeline, requests)) in rates.iter_mut().zip([(1, 100_000), (16, 600_000)])
+            {
+                let load = format!("-t set -c 50 -d 100 -r {keys} -P {pipeline} -n {requests}");
+                rates[side].push(rate(&servers[0], &load, flags));
+            }
+        }
+    }
+    for (pipeline, [ours, theirs]) in [1, 16].into_iter().zip(rates) {
+        let ratios =
+            spread(ours.iter().zip(&theirs).map(|(ours, theirs)| ours / theirs).collect(), 2);
+        println!(
+            "SET {name}, -P {pipeline}: {ratios} times; {} against {} per s",
+            spread(ours, 0),
+            spread(theirs, 0)
+        );
+    }
+}
+
+fn rate(server: &Server, load: &str, flags: &[&str]) -> f64 {
+    let mut command = Command::new("redis-benchmark");
+    command
+        .args(["--csv", "-p", &server.redis.port().to_string()])
+        .args(load.split(' '))
+        .args(flags);
+    let output = command.stderr(Stdio::inherit()).output().expect("redis-benchmark is installed");
+    let text = String::from_utf8(output.stdout).unwrap();
+    let row =
+        text.lines().find(|line| line.starts_with("\"SET\"")).unwrap_or_else(|| panic!("{text}"));
+    row.split(',').nth(1).unwrap().trim_matches('"').parse().unwrap()
+}
