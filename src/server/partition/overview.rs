@@ -102,8 +102,8 @@ impl Overview {
 
     /// The nodes of `table` that are up and can take replicas.
     pub(super) fn takers(&self, table: &Table) -> impl Iterator<Item = NodeId> {
-        let staying = table.nodes.iter().filter(|(_, entry)| !entry.is_draining);
-        staying.map(|(node, _)| *node).filter(|it| self.up.contains(it) && !self.gone.contains(it))
+        let staying = table.nodes.keys().copied().filter(|node| table.takes_replicas(*node));
+        staying.filter(|it| self.up.contains(it) && !self.gone.contains(it))
     }
 
     /// The shards whose placement passes `test`.
