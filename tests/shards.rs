@@ -1,5 +1,7 @@
 //! Partitioned clusters of real processes.
 
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+
 mod common;
 
 #[path = "shards/backup.rs"]

@@ -372,6 +372,7 @@ mod tests {
     use std::sync::mpsc;
 
     use super::*;
+    use crate::net::NodeIdentity;
     use crate::protocol::boundary::{Input, Reply, Request};
     use crate::protocol::config::Durability;
     use crate::server::StorageConfig;
