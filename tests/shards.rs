@@ -1,6 +1,6 @@
 //! Partitioned clusters of real processes.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop at once")]
 
 mod common;
 

@@ -58,7 +58,7 @@ pub(crate) fn render(comparisons: &[Comparison]) -> String {
 }
 
 const SATURATED: &str = "A machine that runs the nodes was saturated in the marked rows, so their times are \
-    too high. Use a lower rate, fewer nodes or the simulator.";
+    too high. Use a lower rate, fewer nodes or, without shards, the simulator.";
 
 const NO_PLOTS: &str = "This file has no plot data, so its distributions show only p50, p90, p99 and \
     the maximum. Repeat the command for all charts.";
