@@ -12,7 +12,7 @@ use super::layout::{CONTROL, Layout};
 use super::message::{Message, Outgoing};
 use super::mover::{self, Mover};
 use super::service::Service;
-use super::table::Role;
+use super::table::{Placement, Role};
 use crate::protocol::model::config::{Config, HESITATION};
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::time::{Time, WallTime};
@@ -131,16 +131,11 @@ impl ReplicaAgent {
         };
         let role = placement.role(me);
         self.service.is_serving = placement.is_open && role == Some(Role::Serving);
-        // A joining replica may be empty, and must not become the source of a resync while a serving one exists.
-        let is_damaged = step.shard.is_filling() || step.shard.state.doubted;
-        let avoids_joining = is_damaged && placement.serving().any(|node| node != me);
-        let is_peer = |(node, of): &&(NodeId, Role)| {
-            role.is_some() && *node != me && !(avoids_joining && matches!(of, Role::Joining { .. }))
-        };
-        self.link(step, placement.members.iter().filter(is_peer).map(|(node, _)| *node).collect());
+        let driver = placement.serving().find(|node| *node == me || self.links.contains_key(node));
+        let peers = peers(step.shard, placement, driver);
+        self.link(step, peers);
         let abstaining = mover::abstaining(placement, step.shard.config().voters);
         step.shard.set_abstaining(step.now, abstaining);
-        let driver = placement.serving().find(|node| *node == me || self.links.contains_key(node));
         match role {
             None | Some(Role::Leaving) if self.mover.is_done() => {
                 // Orphans exist nowhere else: the replica stays, unlinked, until they are dismissed.
@@ -186,5 +181,26 @@ impl ReplicaAgent {
             }
         }
         self.members = members;
+    }
+}
+
+/// The other members that a replica replicates with.
+fn peers(shard: &Shard, placement: &Placement, driver: Option<NodeId>) -> BTreeSet<NodeId> {
+    let me = shard.config().node;
+    let is_damaged = shard.is_filling() || shard.state.doubted;
+    let has_source = shard.progress().is_some() || shard.counters().deltas_filled > 0;
+    let others = placement.members.iter().filter(|(node, _)| *node != me);
+    match placement.role(me) {
+        None => BTreeSet::new(),
+        // One source until the copy has begun, or each would send its first chunk.
+        Some(Role::Joining { .. }) if !has_source && !is_damaged && driver.is_some() => {
+            driver.into_iter().collect()
+        }
+        // A joining replica may be empty, and must not be the source of a resync while a serving one exists.
+        Some(_) if is_damaged && placement.serving().any(|node| node != me) => others
+            .filter(|(_, role)| !matches!(role, Role::Joining { .. }))
+            .map(|(node, _)| *node)
+            .collect(),
+        Some(_) => others.map(|(node, _)| *node).collect(),
     }
 }
