@@ -165,6 +165,7 @@ impl Service {
             state if (state == Availability::Loading || shard.is_filling()) && is_local() => {
                 Some(Decline::Loading)
             }
+            _ if is_unknown_to_voters(shard) => Some(Decline::Loading),
             _ if lacks_earlier_writes(shard, batch) => Some(Decline::Behind),
             _ if self.forwarded.get(&from).is_some_and(|(dot, _)| !shard.holds(*dot)) => {
                 Some(Decline::Behind)
@@ -272,6 +273,14 @@ impl Service {
         };
         *text = cursor.to_string().into_bytes();
     }
+}
+
+/// Whether this replica would forward to a voter that has not completed a handshake with it, and gets no answer.
+fn is_unknown_to_voters(shard: &Shard) -> bool {
+    let voters = || shard.peers().filter(|peer| shard.votes(*peer));
+    shard.posture() == Posture::Forward
+        && voters().next().is_some()
+        && !voters().any(|voter| shard.is_open_to(voter))
 }
 
 /// Whether a read here, now or after a switch, could miss the sender's earlier writes. A strong epoch covers

@@ -49,14 +49,17 @@ impl Requests {
         // Whoever has just got its seat does not follow the log yet.
         let follows = |voter: &Voter| log.heard(*voter).is_some();
         let seats = standing.ledger.seats.iter().filter(|(_, node)| **node != state.config.node);
+        // Before the handshake is complete, a voter drops this member's requests without an answer.
+        let is_open = |node| peers.live(node).is_some_and(|link| link.takes && link.gives);
         let linked = seats
             .filter(|(_, node)| peers.live(**node).is_some_and(|peer| !peer.filling))
-            .map(|(voter, node)| ((refuses(node), !follows(voter)), *node));
+            .map(|(voter, node)| ((refuses(node), !is_open(*node), !follows(voter)), *node));
         let linked: Vec<_> = linked.collect();
         // What is under way to one voter could be overtaken on the way to another.
         let under_way = self.passed.values().next_back().map(|passed| passed.to);
-        let is_under_way =
-            |((refuses, _), node): &&(_, NodeId)| !refuses && Some(*node) == under_way;
+        let is_under_way = |((refuses, ..), node): &&((bool, bool, bool), NodeId)| {
+            !refuses && Some(*node) == under_way
+        };
         if let Some((_, voter)) = linked.iter().find(is_under_way) {
             return Some(*voter);
         }
