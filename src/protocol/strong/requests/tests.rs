@@ -5,6 +5,7 @@ use crate::protocol::model::config::Config;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Recording;
 use crate::protocol::store::Store;
+use crate::protocol::wire::ledger::Voter;
 
 fn call(bytes: usize) -> Call {
     Call { operation: vec![0; bytes], moment: Moment::default(), in_order: false }
@@ -38,4 +39,22 @@ fn a_peers_requests_are_given_back_until_it_has_heard_of_that() {
     assert_eq!(requests.outcomes[&peer], [1, 2].map(|number| (number, Outcome::Returned(call(1)))));
     requests.stop_returning(peer);
     assert!(requests.admit(Time::START, Asker::Peer(peer, 3), call(1), &mut output).is_some());
+}
+
+#[test]
+fn requests_go_to_the_voter_whose_handshake_is_complete() {
+    let (config, store) = (Config::new(NodeId(1), Origin(1), 1), Store::new(1));
+    let state = Replicated::new(config, store, VersionVector::default(), Recording::default());
+    let voters = [NodeId(2), NodeId(3)];
+    let mut standing = Standing::default();
+    standing.ledger.seats = (1..).map(Voter).zip(voters).collect();
+    for open in voters {
+        let mut peers = Peers::default();
+        for voter in voters {
+            peers.up(voter, Duration::from_millis(1), voter == open);
+        }
+        let chosen =
+            Requests::default().voter_for_requests(&state, &peers, &standing, &Log::default());
+        assert_eq!(chosen, Some(open));
+    }
 }
