@@ -1,5 +1,6 @@
-//! Text that users supply: bounded file reads, encodings, `~` in paths, addresses, and names in output.
+//! Text that users supply: bounded file reads, encodings, `~` in paths, addresses, and names and counts in output.
 
+use std::fmt;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -72,6 +73,11 @@ pub(crate) fn printable(text: &str) -> String {
 pub(crate) fn spreadsheet_cell(text: &str) -> String {
     let is_formula = text.trim_start().starts_with(['=', '+', '-', '@']);
     format!("{}{}", if is_formula { "'" } else { "" }, printable(text))
+}
+
+/// A number with its noun: `1 shard`, `2 shards`.
+pub(crate) fn counted<N: fmt::Display + PartialEq + From<u8>>(number: N, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == N::from(1) { "" } else { "s" })
 }
 
 fn utf8(bytes: &[u8]) -> Result<String, String> {

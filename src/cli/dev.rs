@@ -191,13 +191,8 @@ pub async fn run(args: DevArgs) -> Exit {
 
 /// Waits until every node knows that all shards take requests. Returns at once without shards.
 async fn shards_open(cluster: &Cluster) {
-    let is_open = |node: &Node| {
-        node.placement().is_none_or(|stored| {
-            !stored.table.shards.is_empty() && stored.table.shards.iter().all(|it| it.is_open)
-        })
-    };
     let mut notice_at = Some(Instant::now() + FORMING_NOTICE_TIME);
-    while !cluster.nodes().iter().all(is_open) {
+    while !cluster.nodes().iter().all(Node::has_open_shards) {
         if notice_at.take_if(|at| *at <= Instant::now()).is_some() {
             print("waiting for the shards to open…\n");
         }

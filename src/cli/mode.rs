@@ -13,6 +13,7 @@ use super::client::{FetchError, HttpAddress, HttpArgs, fetch};
 use super::exit::print;
 use super::settings::{Voters, parse};
 use crate::protocol::operation::Mode;
+use crate::text::counted;
 
 /// How long a switch may take until it is given up; the node waits about 85 s on the slowest links.
 const PATIENCE: Duration = Duration::from_secs(100);
@@ -196,11 +197,6 @@ async fn show(args: &ModeArgs) -> Exit {
 fn names(list: Option<&Value>) -> Vec<&str> {
     let all = list.and_then(Value::as_array).into_iter().flatten();
     all.filter_map(Value::as_str).collect()
-}
-
-/// So many of something, which takes an s if there are several.
-pub(super) fn counted(number: u64, what: &str) -> String {
-    format!("{number} {what}{}", if number == 1 { "" } else { "s" })
 }
 
 /// What `/status` says about the log and the mode, in lines.

@@ -16,8 +16,8 @@ use serde_json::Value;
 use super::Exit;
 use super::client::{FetchError, HttpAddress, HttpArgs, begin, fetch};
 use super::exit::{print, printed};
-use super::mode::counted;
 use crate::protocol::cell::WRITE_BYTES_MAX;
+use crate::text::counted;
 
 /// How many characters of a key or value people are shown.
 const SHOWN_CHARS_MAX: usize = 256;

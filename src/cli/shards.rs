@@ -12,9 +12,9 @@ use super::Exit;
 use super::client::{Endpoint, FetchError, HttpAddress, HttpArgs, fetch};
 use super::exit::print;
 use super::members::{columns, short_id};
-use super::mode::counted;
 use super::settings::parse;
 use crate::server::{NodeShare, ReplicaRole, ReplicaStatus, ShardStatus, ShardsStatus};
+use crate::text::counted;
 use crate::text::printable;
 
 /// How long one request waits for the cluster to settle, and so how often progress is printed.
@@ -120,12 +120,12 @@ fn page(status: &ShardsStatus) -> String {
     let state = match status.shards.iter().filter(is_moving).count() {
         _ if status.at_rest => "at rest".to_owned(),
         0 => "not at rest".to_owned(),
-        moving => format!("{} moving", counted(moving as u64, "shard")),
+        moving => format!("{} moving", counted(moving, "shard")),
     };
     let mut page = format!(
         "{}, {} each, {} mode, {state}\n",
-        counted(status.layout.shards() as u64, "shard"),
-        counted(status.layout.replicas() as u64, "replica"),
+        counted(status.layout.shards(), "shard"),
+        counted(status.layout.replicas(), "replica"),
         status.mode
     );
     if !status.shards.is_empty() {

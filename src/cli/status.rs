@@ -10,9 +10,10 @@ use serde_json::Value;
 use super::Exit;
 use super::client::{Credentials, Endpoint, HttpAddress, fetch};
 use super::exit::print;
-use super::mode::{counted, strong_text};
+use super::mode::strong_text;
 use super::settings::parse;
 use crate::api::http::WITHIN_MAX;
+use crate::text::counted;
 
 /// Shows the status of a running node.
 #[derive(Debug, Args)]

@@ -91,9 +91,7 @@ impl Node {
 
     /// Whether the cluster has placed and opened all its shards. An unpartitioned one always has.
     pub(crate) fn has_open_shards(&self) -> bool {
-        self.placement().is_none_or(|stored| {
-            !stored.table.shards.is_empty() && stored.table.shards.iter().all(|it| it.is_open)
-        })
+        self.placement().is_none_or(|stored| stored.table.is_formed())
     }
 
     /// The mode that all data shards are in; `None` while a partitioned cluster switches.

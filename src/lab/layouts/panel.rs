@@ -11,6 +11,7 @@ use crate::lab::finding;
 use crate::lab::report::{median, short, write_wrapped};
 use crate::lab::result::{Percentiles, Verdict};
 use crate::lab::row::{Row, split_by};
+use crate::text::counted;
 
 /// The table ends at this many failures. The chart, JSON and CSV have them all.
 const FAILURES_SHOWN_MAX: usize = 5;
@@ -170,7 +171,7 @@ fn tolerance(availability: &[Availability], size: usize) -> String {
 }
 
 fn nodes(count: usize) -> String {
-    format!("{count} node{}", if count == 1 { "" } else { "s" })
+    counted(count, "node")
 }
 
 fn worst(availability: &Availability) -> String {

@@ -20,7 +20,7 @@ const JOINS_PER_NODE_MAX: usize = 2;
 pub(crate) fn forget(table: &mut Table, gone: &BTreeSet<NodeId>) {
     table.nodes.retain(|node, _| !gone.contains(node));
     for placement in &mut table.shards {
-        let is_lost = placement.is_open && placement.serving().all(|node| gone.contains(&node));
+        let is_lost = placement.is_lost(gone);
         placement
             .members
             .retain(|(node, role)| !gone.contains(node) || is_lost && *role == Role::Serving);

@@ -1,6 +1,6 @@
 //! The placement table, and how it is read from and written to the control shard.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
@@ -87,6 +87,11 @@ impl Table {
             .is_some_and(|it| !(it.is_draining || self.is_durable && it.is_volatile))
     }
 
+    /// Whether all shards have been assigned and opened.
+    pub(crate) fn is_formed(&self) -> bool {
+        !self.shards.is_empty() && self.shards.iter().all(|it| it.is_open)
+    }
+
     /// The mode of all shards; `None` while they are being switched.
     pub(crate) fn settled_mode(&self) -> Option<Mode> {
         self.shards.iter().all(|it| it.is_settled || !it.is_open).then_some(self.mode)
@@ -143,6 +148,11 @@ impl Placement {
             Role::Joining { replaces } => Some((*node, *replaces)),
             _ => None,
         })
+    }
+
+    /// Whether the shard is open and all its serving replicas are on nodes that are `gone`.
+    pub(crate) fn is_lost(&self, gone: &BTreeSet<NodeId>) -> bool {
+        self.is_open && self.serving().all(|node| gone.contains(&node))
     }
 
     pub(crate) fn is_moving(&self) -> bool {

@@ -40,16 +40,21 @@ pub(super) fn launch(
         let path = storage.directory.canonicalize().unwrap_or_else(|_| storage.directory.clone());
         XxHash3_64::oneshot(path.as_os_str().as_encoded_bytes())
     });
-    let mut entropy = [0; 32];
-    getrandom::fill(&mut entropy).map_err(StartError::Random)?;
     Ok(Launch {
-        entropy,
+        entropy: entropy()?,
         site: Site { address, directory },
         // The control shard stays strong, and begins as soon as the data shards can.
         flag: options.consistency.filter(|_| layout.is_none()),
         initial_voters: layout.map(Layout::replicas).or(options.initial_voters),
         is_placed: false,
     })
+}
+
+/// A seed for one shard's consensus library.
+pub(in crate::server) fn entropy() -> Result<[u8; 32], StartError> {
+    let mut entropy = [0; 32];
+    getrandom::fill(&mut entropy).map_err(StartError::Random)?;
+    Ok(entropy)
 }
 
 pub(in crate::server) fn random() -> Result<u64, StartError> {

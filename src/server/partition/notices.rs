@@ -7,6 +7,7 @@ use super::report::Reports;
 use crate::protocol::cluster::table::Placement;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Mode;
+use crate::text::counted;
 
 /// How many shards a notice names before it only counts the rest.
 const SHARDS_NAMED_MAX: usize = 12;
@@ -88,11 +89,6 @@ pub(super) fn awaited_to_form(overview: &Overview) -> Option<String> {
     })
 }
 
-/// Whether no member has a serving replica of an open shard.
-pub(super) fn is_lost(overview: &Overview, placement: &Placement) -> bool {
-    placement.is_open && placement.serving().all(|node| overview.gone.contains(&node))
-}
-
 /// `shard 3` or `shards 3, 5`.
 pub(super) fn listed(shards: &[ShardId]) -> String {
     let named: Vec<_> = shards.iter().take(SHARDS_NAMED_MAX).map(|it| it.0.to_string()).collect();
@@ -101,10 +97,6 @@ pub(super) fn listed(shards: &[ShardId]) -> String {
         (..=SHARDS_NAMED_MAX, all) => format!("shards {all}"),
         (count, first) => format!("shards {first} and {} more", count - SHARDS_NAMED_MAX),
     }
-}
-
-fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 fn forming(overview: &Overview) -> Option<ShardNotice> {
@@ -117,9 +109,11 @@ fn forming(overview: &Overview) -> Option<ShardNotice> {
 }
 
 fn outages(overview: &Overview, reports: &Reports) -> impl Iterator<Item = ShardNotice> {
-    let lost = overview.shards_where(|_, placement| is_lost(overview, placement));
+    let lost = overview.shards_where(|_, placement| placement.is_lost(&overview.gone));
     let unavailable = overview.shards_where(|_, it| {
-        it.is_open && !is_lost(overview, it) && it.serving().all(|it| !overview.up.contains(&it))
+        it.is_open
+            && !it.is_lost(&overview.gone)
+            && it.serving().all(|it| !overview.up.contains(&it))
     });
     let without_quorum = overview.shards_where(|shard, it| reports.lacks_quorum(shard, it));
     let all = [

@@ -35,19 +35,16 @@ impl Node {
         let (stored, layout, me) = (self.placement()?, self.layout()?, self.id());
         let entered = self.enter();
         let control = entered.shard();
-        let peers = control.peers().filter(|peer| !control.is_foreign(*peer));
-        let up: BTreeSet<_> = peers.chain([me]).collect();
+        let up: BTreeSet<_> = control.peers().chain([me]).collect();
+        let strong = control.strong_status();
         let gone = control.members().filter(|(_, member)| member.state != State::Active);
         let names = control.members().map(|(node, member)| (node, member.name.clone()));
         let missing = match stored.table.shards.is_empty() {
-            true => layout
-                .replicas()
-                .saturating_sub(up.len())
-                .max(control.strong_status().missing_to_start),
+            true => layout.replicas().saturating_sub(up.len()).max(strong.missing_to_start),
             false => 0,
         };
         // While this node becomes a voter, it has no working majority although the others do.
-        let voters = control.strong_status().voters;
+        let voters = strong.voters;
         let links_most = 2 * voters.iter().filter(|voter| voter.up).count() > voters.len();
         Some(Overview {
             me,
@@ -70,7 +67,7 @@ impl Overview {
 
     /// Whether the shards have been assigned and opened.
     pub(super) fn is_formed(&self) -> bool {
-        !self.table().shards.is_empty() && self.table().shards.iter().all(|it| it.is_open)
+        self.table().is_formed()
     }
 
     /// The mode of all shards; `None` during a switch.

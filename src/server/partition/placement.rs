@@ -22,7 +22,7 @@ use crate::protocol::operation::Mode;
 use crate::protocol::recovery::Recovery;
 use crate::protocol::shard::Shard;
 use crate::protocol::strong::Refusal;
-use crate::server::node::setup::{random, shard_config};
+use crate::server::node::setup::{entropy, random, shard_config};
 use crate::server::node::{Node, StartError, WeakNode};
 use crate::server::replica::{Placed, Replica, Slot};
 
@@ -83,8 +83,7 @@ impl Partition {
     }
 
     fn install(&self, mut shard: Shard, mut output: Output) -> Result<Arc<Replica>, StartError> {
-        let mut entropy = [0; 32];
-        getrandom::fill(&mut entropy).map_err(StartError::Random)?;
+        let entropy = entropy()?;
         shard.use_clock(self.template.clock);
         shard.support_levels(self.host.levels);
         shard.launch(self.host.now(), Launch { entropy, ..self.template.launch }, &mut output);
@@ -176,9 +175,7 @@ impl Partition {
                 _ => {}
             }
         }
-        let is_serving =
-            |table: &Table| !table.shards.is_empty() && table.shards.iter().all(|it| it.is_open);
-        let state = |table: &Table| table.settled_mode().filter(|_| is_serving(table));
+        let state = |table: &Table| table.settled_mode().filter(|_| table.is_formed());
         if let Some(mode) = state(table).filter(|_| state(table) != state(before)) {
             log::info!("all {} shards are open, in {mode} mode", table.shards.len());
         }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use async_io::Timer;
 
 use super::TableError;
-use super::notices::{is_lost, listed};
+use super::notices::listed;
 use super::overview::Overview;
 use super::report::Reports;
 use crate::protocol::cluster::planner;
@@ -124,7 +124,7 @@ impl Node {
             let is_done = placement.is_settled && overview.table().mode == order.to;
             // A shard that is still in eventual mode needs no voters to stay in it.
             let can_switch = serving.iter().any(|(_, it)| it.has_quorum || it.mode == order.to);
-            !is_done && (is_lost(overview, placement) || !can_switch)
+            !is_done && (placement.is_lost(&overview.gone) || !can_switch)
         });
         (!stuck.is_empty()).then(|| SwitchReport {
             text: format!(
