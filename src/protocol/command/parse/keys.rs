@@ -126,14 +126,10 @@ pub(super) fn object_idletime<'a>(it: &Asked<'a>) -> Read<'a> {
 }
 
 pub(super) fn memory_usage<'a>(it: &Asked<'a>) -> Read<'a> {
-    match it.len() {
-        3 => {}
-        5 if it.is(3, "samples") => {
-            if it.integer(4)? < 0 {
-                return Err(Refused::Syntax.into());
-            }
+    for at in (3..it.len()).step_by(2) {
+        if !it.is(at, "samples") || at + 1 == it.len() || it.integer(at + 1)? < 0 {
+            return Err(Refused::Syntax.into());
         }
-        _ => return Err(Refused::Syntax.into()),
     }
     Ok(Operation::Keys(Keys::Memory(it.word(2))))
 }
