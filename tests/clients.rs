@@ -7,15 +7,23 @@
 //! `.ci/run` installs all of them. redis-py is found through `QUORUMOR_TEST_REDIS_PY`, which names a
 //! Python that has it, and what runs on node through `QUORUMOR_TEST_NODE_CLIENTS`, see [`node`].
 
+#[path = "clients/channels.rs"]
+mod channels;
 mod common;
 #[path = "clients/input.rs"]
 mod input;
 #[path = "clients/node.rs"]
 mod node;
+#[path = "clients/observe.rs"]
+mod observe;
 #[path = "clients/redis_crate.rs"]
 mod redis_crate;
 #[path = "clients/same.rs"]
 mod same;
+#[path = "clients/sentinel.rs"]
+mod sentinel;
+#[path = "clients/tls.rs"]
+mod tls;
 
 use std::net::SocketAddr;
 use std::process::Command;

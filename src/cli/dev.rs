@@ -1,6 +1,7 @@
 //! `quorumor dev`: a cluster to try things with.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -9,11 +10,12 @@ use futures_lite::future;
 
 use super::Exit;
 use super::exit::print;
-use super::settings::parse;
+use super::settings::{parse, tls};
 use super::shutdown::Shutdown;
 use crate::api::http::{HttpAccess, HttpDoor};
 use crate::api::resp::door::{Door as RespDoor, OpenError};
 use crate::api::resp::settings::Settings as RespSettings;
+use crate::api::resp::tls::Tls;
 use crate::net;
 use crate::protocol::clock::Clock;
 use crate::protocol::config::Strategy;
@@ -71,6 +73,18 @@ pub struct DevArgs {
     /// Time between anti-entropy rounds.
     #[arg(long, value_name = "TIME", default_value = "1s")]
     interval: super::settings::Interval,
+
+    /// A PEM certificate chain. With it, the Redis listener accepts only TLS.
+    #[arg(long, value_name = "FILE", value_parser = parse::path())]
+    tls_cert_file: Option<PathBuf>,
+
+    /// The certificate's private key, in PEM.
+    #[arg(long, value_name = "FILE", value_parser = parse::path())]
+    tls_key_file: Option<PathBuf>,
+
+    /// PEM authorities; Redis clients must then present a certificate from one of them.
+    #[arg(long, value_name = "FILE", value_parser = parse::path())]
+    tls_ca_cert_file: Option<PathBuf>,
 }
 
 impl DevArgs {
@@ -97,6 +111,7 @@ struct Peer {
     /// Closed while the peer is stopped.
     resp: Option<RespDoor>,
     resp_port: u16,
+    tls: Option<Tls>,
     http: HttpDoor,
 }
 
@@ -106,7 +121,7 @@ impl Peer {
         if let Some(resp) = self.resp.take_if(|_| self.node.is_offline()) {
             resp.close().await;
         } else if self.resp.is_none() && !self.node.is_offline() {
-            match open_resp(&self.node, self.resp_port) {
+            match open_resp(&self.node, self.resp_port, self.tls.as_ref()) {
                 Ok(resp) => {
                     self.resp_port = resp.address().port();
                     log::info!(
@@ -156,7 +171,9 @@ pub async fn run(args: DevArgs) -> Exit {
     let announce = async {
         shards_open(&cluster).await;
         // A node does not end because nobody reads its banner.
-        print(&banner(&peers));
+        let redis_cli =
+            tls::redis_cli(args.tls_cert_file.as_deref(), args.tls_ca_cert_file.as_deref());
+        print(&banner(&peers, redis_cli));
         true
     };
     let interrupted = async {
@@ -213,6 +230,9 @@ async fn one_left(peers: &[Peer]) -> usize {
 async fn open(args: &DevArgs) -> Result<(Cluster, Vec<Peer>), Exit> {
     let failed = |error: &dyn std::fmt::Display| Exit::Failed.because(error);
     let profile = net::load_profile(&args.profile).map_err(|error| Exit::Usage.because(error))?;
+    let (certificate, key) = (args.tls_cert_file.as_deref(), args.tls_key_file.as_deref());
+    let tls = tls::load(certificate, key, args.tls_ca_cert_file.as_deref())
+        .map_err(|error| Exit::Usage.because(error))?;
     let options = LocalOptions {
         names: (1..=args.nodes).map(|number| format!("dev{number}")).collect(),
         profile: Some(profile),
@@ -227,19 +247,27 @@ async fn open(args: &DevArgs) -> Result<(Cluster, Vec<Peer>), Exit> {
     let mut peers = Vec::new();
     for (number, node) in (0..).zip(cluster.nodes()) {
         let port = RESP_PORT + number * PORT_STEP;
-        let resp = open_resp(node, port).map_err(|error| failed(&error))?;
+        let resp = open_resp(node, port, tls.as_ref()).map_err(|error| failed(&error))?;
         let http = open_http(&cluster, node, port + 1).await.map_err(|error| failed(&error))?;
         let resp_port = resp.address().port();
-        peers.push(Peer { node: node.clone(), resp: Some(resp), resp_port, http });
+        peers.push(Peer {
+            node: node.clone(),
+            resp: Some(resp),
+            resp_port,
+            tls: tls.clone(),
+            http,
+        });
     }
     Ok((cluster, peers))
 }
 
 /// Opens the door at `port`, or at a free one if that is taken.
-fn open_resp(node: &Node, port: u16) -> Result<RespDoor, OpenError> {
-    let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    RespDoor::open(node.clone(), local(port), RespSettings::default())
-        .or_else(|_| RespDoor::open(node.clone(), local(0), RespSettings::default()))
+fn open_resp(node: &Node, port: u16, tls: Option<&Tls>) -> Result<RespDoor, OpenError> {
+    let open = |port| {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        RespDoor::open_with_tls(node.clone(), address, RespSettings::default(), tls.cloned())
+    };
+    open(port).or_else(|_| open(0))
 }
 
 /// Opens the HTTP listener of a node on loopback, at `port` or a free one.
@@ -260,7 +288,7 @@ pub(super) async fn open_http(
     Ok(http)
 }
 
-fn banner(peers: &[Peer]) -> String {
+fn banner(peers: &[Peer], redis_cli: &str) -> String {
     let mut lines = vec![format!(
         "quorumor {} · {} peers in memory, this machine only, until Ctrl-C\n",
         env!("CARGO_PKG_VERSION"),
@@ -268,7 +296,7 @@ fn banner(peers: &[Peer]) -> String {
     )];
     for Peer { node, resp_port, http, .. } in peers {
         lines.push(format!(
-            "  {:<5} redis-cli -p {:<5}   http://{}/status",
+            "  {:<5} {redis_cli} -p {:<5}   http://{}/status",
             node.name(),
             resp_port,
             http.address()
@@ -284,8 +312,8 @@ fn banner(peers: &[Peer]) -> String {
         let (first_port, last_port) = (first.resp_port, last.resp_port);
         lines.push(format!("\ndashboard: http://{}/", first.http.address()));
         lines.push("\nwrite at one, read at another:".to_owned());
-        lines.push(format!("  redis-cli -p {first_port} set note 'hello, peers'"));
-        lines.push(format!("  redis-cli -p {last_port} get note"));
+        lines.push(format!("  {redis_cli} -p {first_port} set note 'hello, peers'"));
+        lines.push(format!("  {redis_cli} -p {last_port} get note"));
         lines.push(format!("  quorumor status {} --wait-converged 5s", last.http.address()));
         lines.extend(
             first.node.layout().map(|it| shard_hints(it, peers.len(), first.http.address())),

@@ -15,11 +15,12 @@ use serde::Serialize;
 use super::Exit;
 use super::client::{HTTP_PORT, read_password};
 use super::exit::{print, with_sources};
-use super::settings::{HttpAuth, LookOnLan, Settings, YesNo, parse};
+use super::settings::{HttpAuth, LookOnLan, Settings, YesNo, parse, tls};
 use super::shutdown::Shutdown;
 use crate::api::http::{HttpAccess, HttpDoor, HttpSettings};
 use crate::api::resp::door::Door as RespDoor;
 use crate::api::resp::settings::{CLIENTS_MAX, Password, Settings as RespSettings};
+use crate::api::resp::tls::Tls;
 use crate::embed::{DRAIN_TIME, INITIAL_VOTERS};
 use crate::net::discovery::interfaces;
 use crate::net::{self, Emulation, NodeIdentity, Secret};
@@ -156,6 +157,7 @@ pub(super) async fn start(settings: &Settings) -> Result<Node, Exit> {
 
 async fn open(settings: &Settings) -> Result<Opened, Exit> {
     let access = http_access(settings)?;
+    let tls = client_tls(settings)?;
     let node = start(settings).await?;
     let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let taken = |flag: &str, error: &dyn fmt::Display| {
@@ -168,7 +170,7 @@ async fn open(settings: &Settings) -> Result<Opened, Exit> {
         ..RespSettings::default()
     };
     let address = settings.resp.unwrap_or_else(|| local(RESP_PORT));
-    let resp = RespDoor::open(node.clone(), address, guard)
+    let resp = RespDoor::open_with_tls(node.clone(), address, guard, tls)
         .map_err(|error| taken("--resp", &with_sources(&error)))?;
     let address = settings.http.unwrap_or_else(|| local(HTTP_PORT));
     let http =
@@ -260,6 +262,7 @@ fn emulation(settings: &Settings) -> Result<Option<Emulation>, Invalid> {
 pub(super) fn problems(settings: &Settings) -> impl Iterator<Item = (&'static str, String)> {
     let checks = [
         ("password", http_access(settings).err()),
+        ("tls", client_tls(settings).err()),
         ("profile", emulation(settings).err()),
         ("secret", second_secret(settings).err()),
         ("settings", advertised(settings).err()),
@@ -358,6 +361,11 @@ fn machine_name() -> String {
     if name.is_empty() { "node".to_owned() } else { name.to_owned() }
 }
 
+fn client_tls(settings: &Settings) -> Result<Option<Tls>, Invalid> {
+    let (certificate, key) = (settings.tls_cert_file.as_deref(), settings.tls_key_file.as_deref());
+    tls::load(certificate, key, settings.tls_ca_cert_file.as_deref()).map_err(Invalid::usage)
+}
+
 fn http_access(settings: &Settings) -> Result<HttpAccess, Invalid> {
     let password = settings.requirepass_file.as_deref().map(read_password).transpose();
     let password = password
@@ -404,6 +412,9 @@ fn banner(opened: &Opened, settings: &Settings) -> String {
     let guard = match (settings.requirepass_file.is_some(), resp.address().ip().is_loopback()) {
         (true, _) => "password required",
         (false, true) => "no password: this machine only",
+        (false, false) if open && settings.tls_ca_cert_file.is_some() => {
+            "client certificate required"
+        }
         (false, false) if open => "NO PASSWORD: open to anyone who can connect",
         (false, false) => "no password: clients of other machines are refused",
     };
@@ -425,10 +436,12 @@ fn banner(opened: &Opened, settings: &Settings) -> String {
         let (shards, replicas) = (layout.shards(), layout.replicas());
         format!("  shards {shards}, each on {replicas} of the nodes  (quorumor shards)\n")
     });
+    let redis_cli =
+        tls::redis_cli(settings.tls_cert_file.as_deref(), settings.tls_ca_cert_file.as_deref());
     let faults = if settings.allow_faults { "; link faults are allowed" } else { "" };
     format!(
         "quorumor {} · {} ({}) in cluster {} · {} consistency\n  data   {}\n{shards}  \
-         peers  {}  (QUIC; {security}; {discovery})\n  redis  {}  (redis-cli -p {}; {guard})\n  \
+         peers  {}  (QUIC; {security}; {discovery})\n  redis  {}  ({redis_cli} -p {}; {guard})\n  \
          http   http://{http}/status  ({seen})\n  watch  http://{http}/  (the dashboard{faults})\n{}\n",
         env!("CARGO_PKG_VERSION"),
         config.name,
@@ -490,10 +503,13 @@ fn next_peer(node: &Node, settings: &Settings) -> String {
 
 /// What every peer of a cluster is to be told alike.
 fn shared_flags(settings: &Settings) -> String {
-    let secret = settings.secret_file.as_ref().map(|path| path.display().to_string());
+    let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
     let flags = [
         ("cluster", settings.cluster.clone()),
-        ("secret-file", secret),
+        ("secret-file", path(&settings.secret_file)),
+        ("tls-cert-file", path(&settings.tls_cert_file)),
+        ("tls-key-file", path(&settings.tls_key_file)),
+        ("tls-ca-cert-file", path(&settings.tls_ca_cert_file)),
         ("consistency", settings.consistency.map(|mode| mode.to_string())),
         ("clock", settings.clock.map(|clock| clock.to_string())),
         ("voters", settings.voters.map(|voters| voters.0.to_string())),

@@ -20,6 +20,7 @@
 //! - `copies`: which replicas of a partitioned cluster hold a write.
 //! - `topology`: where clients find each shard.
 //! - `publish`: what clients tell each other, at this node and at peers.
+//! - `redis`: the subscriptions, addresses and health of the cluster's Redis listeners.
 //! - `status`: what it says about itself.
 //! - `latency`: histograms of command latency.
 //! - `progress`: how far it is when it is filled by another.
@@ -56,6 +57,7 @@ pub(crate) mod probe;
 mod progress;
 mod publish;
 mod recover;
+pub(crate) mod redis;
 mod replica;
 mod restart;
 pub(crate) mod rpc;

@@ -19,7 +19,7 @@ use super::host::Host;
 use super::node::Node;
 use super::recover::survey;
 use super::replica::convergence;
-use super::{cluster, probe};
+use super::{cluster, probe, redis};
 use crate::lock::Mutex;
 use crate::net::{Lane, Sent, URGENT_EXCHANGE};
 use crate::protocol::id::{NodeId, ShardId};
@@ -45,6 +45,7 @@ pub(crate) enum Request {
     /// A step of a backup or restore at the callee's replica of a shard.
     Transfer(ShardId, transfer::Request),
     Recovery(survey::Request),
+    Listeners(redis::Request),
 }
 
 /// The answer to the [`Request`] of the same name.
@@ -54,6 +55,7 @@ pub(crate) enum Response {
     Cluster(cluster::CommandResult),
     Transfer(transfer::Response),
     Recovery(survey::Response),
+    Listeners(redis::Response),
 }
 
 /// When a call passed each end.
@@ -97,6 +99,7 @@ impl Request {
         match self {
             Self::Probe(_, command) => command.time_limit(),
             Self::Transfer(_, request) => request.time_limit(),
+            Self::Listeners(request) => request.time_limit(),
             Self::Recovery(request) => request.time_limit(),
             Self::Cluster(command) | Self::Shard(_, command) => command.time_limit(),
         }
@@ -161,6 +164,7 @@ impl Node {
                 Response::Transfer(transfer::serve(&self, shard, request).await)
             }
             Request::Recovery(request) => Response::Recovery(survey::serve(&self, request).await),
+            Request::Listeners(request) => Response::Listeners(redis::serve(&self, request).await),
             Request::Cluster(command) => Response::Cluster(cluster::serve(&self, command).await),
             Request::Shard(shard, command) => Response::Cluster(match self.at_shard(shard) {
                 Some(replica) => cluster::serve(&replica, command).await,

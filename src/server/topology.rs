@@ -64,17 +64,12 @@ impl Topology {
 impl Node {
     /// The cluster for a client that has connected to `local`; `None` unless it is partitioned.
     pub(crate) fn topology(&self, local: SocketAddr) -> Option<Topology> {
-        let (layout, stored, links) = (self.layout()?, self.placement()?, self.net().addresses());
+        let (layout, stored) = (self.layout()?, self.placement()?);
         let local = SocketAddr::new(local.ip().to_canonical(), local.port());
-        let cards = interfaces().into_iter().flatten();
-        let own: Vec<IpAddr> = cards.flat_map(|card| card.addresses).collect();
+        let addresses = PeerAddresses::new(self, local);
         let endpoint = |(&node, entry): (&NodeId, &NodeEntry)| {
-            let link = links.get(&node).map(|link| link.ip().to_canonical());
-            let address = entry.redis.zip(link).and_then(|(bound, link)| {
-                let elsewhere = Some(link).filter(|ip| !ip.is_loopback() && !own.contains(ip));
-                client_address(bound, elsewhere, local.ip())
-            });
-            (node, Endpoint { node, address, is_up: link.is_some() })
+            let address = entry.redis.and_then(|bound| addresses.of(node, bound));
+            (node, Endpoint { node, address, is_up: addresses.links.contains_key(&node) })
         };
         let this = Endpoint { node: self.id(), address: Some(local), is_up: true };
         let mut nodes: BTreeMap<_, _> = stored.table.nodes.iter().map(endpoint).collect();
@@ -117,6 +112,29 @@ impl Node {
             }
             None => Some(self.replica().reader.clone()),
         }
+    }
+}
+
+/// Translates the addresses that peers listen on for one client.
+pub(super) struct PeerAddresses {
+    links: BTreeMap<NodeId, SocketAddr>,
+    /// The addresses of this machine.
+    own: Vec<IpAddr>,
+    /// The address that the client has connected to.
+    local: IpAddr,
+}
+
+impl PeerAddresses {
+    pub(super) fn new(node: &Node, local: SocketAddr) -> Self {
+        let own = interfaces().into_iter().flatten().flat_map(|card| card.addresses).collect();
+        Self { links: node.net().addresses(), own, local: local.ip().to_canonical() }
+    }
+
+    /// Where the client reaches a linked peer's listener, if it can.
+    pub(super) fn of(&self, peer: NodeId, bound: SocketAddr) -> Option<SocketAddr> {
+        let link = self.links.get(&peer)?.ip().to_canonical();
+        let elsewhere = Some(link).filter(|ip| !ip.is_loopback() && !self.own.contains(ip));
+        client_address(bound, elsewhere, self.local)
     }
 }
 

@@ -19,23 +19,26 @@ const REQUESTS: usize = 20_000;
 const TOGETHER: usize = 100;
 
 /// A Redis that ends with the test.
-struct Redis(Child);
+pub(super) struct Redis {
+    process: Child,
+    pub(super) address: SocketAddr,
+}
 
 impl Redis {
-    fn start() -> (Self, SocketAddr) {
+    fn start() -> Self {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
         let port = address.port().to_string();
         let settings = ["--port", &port, "--bind", "127.0.0.1", "--save", "", "--databases", "1"];
         let mut command = Command::new("redis-server");
         let child = command.args(settings).stdout(Stdio::null()).spawn().expect("it is installed");
-        (Self(child), address)
+        Self { process: child, address }
     }
 }
 
 impl Drop for Redis {
     fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        let _ = self.process.kill();
+        let _ = self.process.wait();
     }
 }
 
@@ -174,13 +177,14 @@ fn ordered(reply: Reply, is_sorted: bool) -> Reply {
 
 /// A client of a node in strong mode, and one of Redis, which end with what else is returned; nothing where there is no
 /// Redis.
-fn both(test: &str) -> Option<([Client; 2], (NodeProcess, Redis))> {
+pub(super) fn both(test: &str) -> Option<([Client; 2], (NodeProcess, Redis))> {
     if !installed("redis-server") {
         skip(test, "there is no redis-server");
         return None;
     }
     let node = strong(test);
-    let (redis, address) = Redis::start();
+    let redis = Redis::start();
+    let address = redis.address;
     eventually("Redis to answer", || Client::try_connect(address).ok());
     Some(([Client::connect(node.resp), Client::connect(address)], (node, redis)))
 }
@@ -355,6 +359,9 @@ fn redis_refuses_the_same() {
         "psubscribe",
         "unsubscribe",
         "punsubscribe",
+        "ssubscribe",
+        "sunsubscribe",
+        "monitor",
         "multi",
         "exec",
         "discard",

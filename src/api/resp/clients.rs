@@ -40,8 +40,8 @@ pub struct Card {
     /// Ends its waiting, and whether it is told so.
     released: Signal,
     released_by_error: AtomicBool,
-    /// To how many channels and patterns it has subscribed.
-    subscriptions: [AtomicUsize; 2],
+    /// To how many channels, patterns and shard channels it has subscribed.
+    subscriptions: [AtomicUsize; 3],
     told: Mutex<Told>,
 }
 
@@ -65,6 +65,11 @@ impl Card {
     /// The address that the client has connected to.
     pub(super) fn local_address(&self) -> SocketAddr {
         self.local
+    }
+
+    /// The address that the client has connected from.
+    pub(super) fn peer_address(&self) -> SocketAddr {
+        self.peer
     }
 
     /// The socket.
@@ -100,11 +105,11 @@ impl Card {
         told.last_active = now;
     }
 
-    /// Notes to how many channels and patterns the client has subscribed.
-    pub(super) fn subscribes(&self, channels: usize, patterns: usize) {
-        let [of_channels, of_patterns] = &self.subscriptions;
-        of_channels.store(channels, Ordering::Relaxed);
-        of_patterns.store(patterns, Ordering::Relaxed);
+    /// Notes to how many channels, patterns and shard channels the client has subscribed.
+    pub(super) fn subscribes(&self, counts: [usize; 3]) {
+        for (stored, count) in self.subscriptions.iter().zip(counts) {
+            stored.store(count, Ordering::Relaxed);
+        }
     }
 
     /// Notes whether the client's reads are answered by what is here.
@@ -141,14 +146,13 @@ impl Card {
         self.blocked.load(Ordering::Relaxed)
     }
 
-    fn subscriptions(&self) -> (usize, usize) {
-        let [channels, patterns] = &self.subscriptions;
-        (channels.load(Ordering::Relaxed), patterns.load(Ordering::Relaxed))
+    fn subscriptions(&self) -> [usize; 3] {
+        self.subscriptions.each_ref().map(|count| count.load(Ordering::Relaxed))
     }
 
     /// Whether it is of that type.
     fn is(&self, wanted: Type) -> bool {
-        let subscribes = self.subscriptions() != (0, 0);
+        let subscribes = self.subscriptions() != [0; 3];
         match wanted {
             Type::Normal => !subscribes,
             Type::Subscriber => subscribes,
@@ -173,7 +177,7 @@ impl Card {
         let told = self.told.lock().clone();
         let age = now.saturating_duration_since(self.connected).as_secs();
         let idle = now.saturating_duration_since(told.last_active).as_secs();
-        let (channels, patterns) = self.subscriptions();
+        let [channels, patterns, shard_channels] = self.subscriptions();
         let version = match told.protocol {
             Protocol::Resp2 => 2,
             Protocol::Resp3 => 3,
@@ -181,7 +185,7 @@ impl Card {
         let queued = self.queued.load(Ordering::Relaxed);
         let flags = [
             (queued > 0, 'x'),
-            ((channels, patterns) != (0, 0), 'P'),
+            (self.is(Type::Subscriber), 'P'),
             (self.is_blocked(), 'b'),
             (self.reads_locally(), 'r'),
         ];
@@ -190,7 +194,7 @@ impl Card {
         // Writing to a string cannot fail.
         let _ = writeln!(
             text,
-            "id={} addr={} laddr={} name={} age={age} idle={idle} flags={} db=0 sub={channels} psub={patterns} ssub=0 \
+            "id={} addr={} laddr={} name={} age={age} idle={idle} flags={} db=0 sub={channels} psub={patterns} ssub={shard_channels} \
              multi={} cmd={} user=default redir=-1 resp={version} lib-name={} lib-ver={}",
             self.id,
             self.peer,

@@ -85,7 +85,7 @@ pub(super) fn answer(
 }
 
 /// A node's id, padded to the 40 digits of a Redis node id.
-fn redis_id(node: NodeId) -> String {
+pub(super) fn redis_id(node: NodeId) -> String {
     format!("{node}00000000")
 }
 

@@ -7,10 +7,11 @@
 //! for two that Redis has no case for: a command of Redis that is not supported yet, and a command
 //! that needs an order between peers (`NEEDSSTRONG`), which says why and what to do.
 
+use super::alternatives::advice;
 use super::parse::Arguments;
 use super::reply::Replies;
-pub(super) use crate::protocol::command::parse::served;
 pub use crate::protocol::command::parse::{Command, Flags, Group, Refusal, Verb, find};
+pub(super) use crate::protocol::command::parse::{Variant, served};
 use crate::protocol::operation::Why;
 
 /// How much of a client's words an error repeats, as in Redis.
@@ -144,6 +145,11 @@ impl Refusal {
                   clients. Use OBJECT ENCODING or MEMORY USAGE to inspect a key, and INFO or \
                   'quorumor status' to inspect this node",
             ),
+            Self::NotYet(name) if advice(name).is_some() => {
+                let (advice, name) = (advice(name).unwrap_or_default(), name.to_ascii_uppercase());
+                let name = name.replace('|', " ");
+                text.extend(format!("ERR '{name}' is not supported by Quorumor: {advice}").bytes());
+            }
             Self::NotYet(name) => {
                 let yet = if is_left_out(name) { "" } else { " yet" };
                 let name = name.to_ascii_uppercase().replace('|', " ");
@@ -158,10 +164,10 @@ impl Refusal {
     }
 }
 
-/// Whether a command that is not supported is about scripts, streams or modules, which are left out for good: nobody
+/// Whether a command that is not supported is about scripts or streams, which are left out for good: nobody
 /// should wait for them.
 fn is_left_out(name: &str) -> bool {
-    let starts = ["eval", "fcall", "function", "module|", "script", "x"];
+    let starts = ["eval", "script", "x"];
     starts.iter().any(|start| name.starts_with(start))
 }
 
@@ -299,14 +305,9 @@ mod tests {
     /// Story: a command of Redis that cannot work here says so, and why.
     #[test]
     fn refusals_teach() {
-        for (line, name) in [
-            ("xadd a b", "XADD"),
-            ("eval a 0", "EVAL"),
-            ("fcall_ro a 0", "FCALL_RO"),
-            ("function list", "FUNCTION"),
-            ("script load a", "SCRIPT"),
-            ("module load a", "MODULE LOAD"),
-        ] {
+        for (line, name) in
+            [("xadd a b", "XADD"), ("eval a 0", "EVAL"), ("script load a", "SCRIPT")]
+        {
             let text = "is not supported by Quorumor; COMMAND LIST lists the supported commands";
             assert_eq!(refusal(line).unwrap(), format!("-ERR '{name}' {text}\r\n"));
         }

@@ -11,12 +11,15 @@ use super::parse::{Arguments, integer};
 use super::porter::KEEPALIVE;
 use super::reply::Replies;
 use super::settings::{PATTERN_BYTES_MAX, PATTERN_TOO_LONG};
+use super::thresholds::Threshold;
 use crate::protocol::glob;
 
 /// The settings that change.
 const CLIENTS_MAX: &str = "maxclients";
 const MEMORY_MAX: &str = "maxmemory";
 const NOTIFY: &str = "notify-keyspace-events";
+const SLOWLOG_THRESHOLD: &str = "slowlog-log-slower-than";
+const SLOWLOG_LENGTH: &str = "slowlog-max-len";
 
 /// Settings that nobody is told, unless there is no password.
 const UNTOLD: [&str; 2] = ["masterauth", "requirepass"];
@@ -47,11 +50,12 @@ fn all(shared: &Shared) -> Vec<(&'static str, String)> {
         ("proto-max-bulk-len", settings.bulk_bytes_max.to_string()),
         ("protected-mode", protected.to_owned()),
         ("save", String::new()),
-        ("slowlog-log-slower-than", "-1".to_owned()),
-        ("slowlog-max-len", "0".to_owned()),
+        (SLOWLOG_THRESHOLD, shared.slowlog.threshold_micros().to_string()),
+        (SLOWLOG_LENGTH, shared.slowlog.length_max().to_string()),
         ("tcp-keepalive", KEEPALIVE.as_secs().to_string()),
         ("timeout", "0".to_owned()),
     ];
+    all.extend(shared.thresholds.all());
     if settings.password.is_none() {
         all.extend(UNTOLD.map(|name| (name, String::new())));
     }
@@ -78,6 +82,9 @@ enum Change<'a> {
     ClientsMax(usize),
     MemoryMax(Option<usize>),
     Notify(&'a [u8]),
+    SlowlogThreshold(i64),
+    SlowlogLength(usize),
+    Threshold(Threshold, i64),
     /// It is so already, which is how tools make sure of it.
     Nothing,
 }
@@ -96,12 +103,12 @@ pub(super) fn set(shared: &Shared, pairs: Arguments<'_>, replies: &mut Replies) 
         let known = settings.iter().find(|(name, _)| is_given(name));
         let read = match known {
             Some((name, _)) if changes.iter().any(|(other, _)| other == name) => {
-                Err("duplicate parameter")
+                Err("duplicate parameter".into())
             }
             Some((name, value)) => {
                 Change::read(name, value, pairs.at(index + 1)).map(|it| (*name, it))
             }
-            None if UNTOLD.into_iter().any(is_given) => Err(IMMUTABLE),
+            None if UNTOLD.into_iter().any(is_given) => Err(IMMUTABLE.into()),
             None => {
                 return replies.error(format!(
                     "ERR Unknown option or number of arguments for CONFIG SET - '{shown}'"
@@ -125,22 +132,28 @@ const IMMUTABLE: &str = "can't set immutable config; settings are given when the
 
 impl<'a> Change<'a> {
     /// Reads what a setting is to become; why it cannot, in Redis' words where it has some.
-    fn read(name: &str, now: &str, value: &'a [u8]) -> Result<Self, &'static str> {
+    fn read(name: &str, now: &str, value: &'a [u8]) -> Result<Self, String> {
+        if let Some(threshold) = Threshold::named(name) {
+            return Ok(Self::Threshold(threshold, threshold.parse(value)?));
+        }
         match name {
             CLIENTS_MAX => {
-                let count = integer(value).ok_or("argument couldn't be parsed into an integer")?;
-                let count = u32::try_from(count).ok().filter(|count| *count > 0);
-                let count = count.ok_or("argument must be between 1 and 4294967295 inclusive")?;
+                let count = bounded(value, 1, u32::MAX.into())?;
                 Ok(Self::ClientsMax(usize::try_from(count).unwrap_or(usize::MAX)))
             }
             MEMORY_MAX => {
                 let bytes = memory(value).ok_or("argument must be a memory value")?;
                 Ok(Self::MemoryMax(Some(bytes).filter(|bytes| *bytes > 0)))
             }
+            SLOWLOG_THRESHOLD => Ok(Self::SlowlogThreshold(bounded(value, -1, i64::MAX)?)),
+            SLOWLOG_LENGTH => {
+                let length = bounded(value, 0, i64::MAX)?;
+                Ok(Self::SlowlogLength(usize::try_from(length).unwrap_or(usize::MAX)))
+            }
             NOTIFY if Notify::default().set(value) => Ok(Self::Notify(value)),
-            NOTIFY => Err("Invalid event class character. Use 'Ag$lshzxeKEtd'."),
+            NOTIFY => Err("Invalid event class character. Use 'Ag$lshzxeKEtd'.".into()),
             _ if now.as_bytes() == value => Ok(Self::Nothing),
-            _ => Err(IMMUTABLE),
+            _ => Err(IMMUTABLE.into()),
         }
     }
 
@@ -152,13 +165,25 @@ impl<'a> Change<'a> {
                 shared.notify().set(letters);
                 shared.node().hear_changes(shared.listener(), shared.notify().is_on());
             }
+            Self::SlowlogThreshold(micros) => shared.slowlog.set_threshold_micros(micros),
+            Self::SlowlogLength(length) => shared.slowlog.set_length_max(length),
+            Self::Threshold(threshold, value) => shared.thresholds.set(threshold, value),
             Self::Nothing => {}
         }
     }
 }
 
+/// Reads an integer in a range, or gives Redis' reason for refusing it.
+pub(super) fn bounded(text: &[u8], least: i64, most: i64) -> Result<i64, String> {
+    match integer(text) {
+        Some(number) if (least..=most).contains(&number) => Ok(number),
+        Some(_) => Err(format!("argument must be between {least} and {most} inclusive")),
+        None => Err("argument couldn't be parsed into an integer".to_owned()),
+    }
+}
+
 /// Reads an amount of memory as Redis does: a number, with a unit behind it or without.
-fn memory(text: &[u8]) -> Option<usize> {
+pub(super) fn memory(text: &[u8]) -> Option<usize> {
     let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let (number, unit) = text.split_at(digits);
     let unit: usize = match unit.to_ascii_lowercase().as_slice() {

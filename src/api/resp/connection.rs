@@ -21,6 +21,7 @@ use super::parse::Requests;
 use super::reply::{Protocol, Replies};
 use super::session::{Found, Pause, REPLIES_BYTES_MAX, Session, Wait};
 use super::timing::Stopwatch;
+use super::tls::TlsSession;
 use crate::protocol::boundary::{Reply, Token};
 use crate::protocol::id::ShardId;
 use crate::protocol::stamp::Dot;
@@ -103,10 +104,16 @@ pub(super) struct Connection {
     /// Since when much has been waiting for its client.
     behind_since: Option<Instant>,
     stopwatch: Stopwatch,
+    tls: Option<Box<TlsSession>>,
 }
 
 impl Connection {
-    pub(super) fn new(shared: &Shared, card: Arc<Card>, place: usize) -> Self {
+    pub(super) fn new(
+        shared: &Shared,
+        card: Arc<Card>,
+        place: usize,
+        tls: Option<Box<TlsSession>>,
+    ) -> Self {
         let key = Key { place, id: card.id() };
         Self {
             session: Session::new(shared, Arc::clone(&card), key),
@@ -124,6 +131,7 @@ impl Connection {
             asking: None,
             behind_since: None,
             stopwatch: Stopwatch::default(),
+            tls,
         }
     }
 
@@ -179,7 +187,11 @@ impl Connection {
             }
         };
         let room = space.len();
-        match self.card.stream().read(space) {
+        let read = match &mut self.tls {
+            None => self.card.stream().read(space),
+            Some(tls) => tls.read(self.card.stream(), space),
+        };
+        match read {
             Ok(0) => {
                 self.next = Next::Leave;
                 Ok(false)
@@ -187,7 +199,8 @@ impl Connection {
             Ok(count) => {
                 self.requests.filled(count);
                 // What comes from now on is told of; an end that has come already is not told again.
-                self.readable = count == room || self.hung_up;
+                let has_more = self.tls.as_ref().map_or(count == room, |tls| !tls.is_drained());
+                self.readable = has_more || self.hung_up;
                 Ok(true)
             }
             Err(error) if error.kind() == ErrorKind::Interrupted => Ok(false),
@@ -222,12 +235,13 @@ impl Connection {
     }
 
     /// The shard has answered a request.
-    pub(super) fn answer(&mut self, token: Token, reply: Reply) {
+    pub(super) fn answer(&mut self, shared: &Shared, token: Token, reply: Reply) {
         if let Reply::Operated { written: Some(written), .. } = &reply {
             self.session.wrote(Some(*written));
         }
         let bytes = self.outgoing.answer(token, reply);
-        self.session.ahead.note(bytes);
+        self.session.ahead.note(bytes.len());
+        self.session.recorder.answered(shared, &self.card, token, bytes);
     }
 
     /// Executes what has been read, in a batch with others; hands on the tokens of answers that come
@@ -330,7 +344,7 @@ impl Connection {
         let (inputs, waits) = (shared.inputs(), self.outgoing.waits());
         self.outgoing.release(durable);
         self.stopwatch.advance(waits - self.outgoing.waits(), shared.node().command_latency());
-        match self.outgoing.send(self.card.stream()) {
+        match self.send() {
             Ok(Sent::All) => {}
             Ok(Sent::Part { progress }) => return Turn::Blocked(progress),
             Err(error) => return self.fail(&error),
@@ -356,7 +370,7 @@ impl Connection {
             Next::Leave => Turn::Drop,
             Next::Held => Turn::Hold,
             Next::Ask(wait) => Turn::Ask(wait),
-            Next::Close => match self.card.stream().shutdown(Shutdown::Write) {
+            Next::Close => match self.shut_down() {
                 Ok(()) => {
                     self.requests.release(inputs);
                     self.next = Next::Linger(LINGER_BYTES_MAX);
@@ -369,15 +383,46 @@ impl Connection {
         }
     }
 
+    /// Sends the replies that may leave, and what TLS has buffered.
+    fn send(&mut self) -> io::Result<Sent> {
+        let socket = self.card.stream();
+        let Some(tls) = &mut self.tls else { return self.outgoing.send(socket) };
+        let waiting = self.outgoing.waiting_bytes();
+        let sent = self.outgoing.send(tls.writer(socket))?;
+        if sent != Sent::All {
+            return Ok(sent);
+        }
+        match tls.flush(socket) {
+            Ok(()) => Ok(Sent::All),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                Ok(Sent::Part { progress: self.outgoing.waiting_bytes() < waiting })
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Ends the server's direction of the connection.
+    fn shut_down(&mut self) -> io::Result<()> {
+        if let Some(mut tls) = self.tls.take() {
+            tls.close(self.card.stream());
+        }
+        self.card.stream().shutdown(Shutdown::Write)
+    }
+
     /// Whether it has said all and waits for its client, or for peers: it can be closed now.
     pub(super) fn is_at_rest(&self) -> bool {
-        self.outgoing.is_empty() && matches!(self.next, Next::Read | Next::Asked | Next::Ask(_))
+        self.tls.as_ref().is_none_or(|tls| !tls.has_unsent())
+            && self.outgoing.is_empty()
+            && matches!(self.next, Next::Read | Next::Asked | Next::Ask(_))
     }
 
     /// Lets go of everything it has borrowed.
     pub(super) fn end(&mut self, shared: &Shared) {
         let inputs = shared.inputs();
         self.session.end(shared);
+        if let Some(tls) = &mut self.tls {
+            tls.close(self.card.stream());
+        }
         self.requests.release(inputs);
         if let Some(asking) = self.asking.take() {
             // Nobody waits for its end.

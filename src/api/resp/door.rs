@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Instant;
 
+use async_std::task;
 use event_listener::Event;
 use mio::Poll;
 use mio::net::TcpListener;
@@ -18,13 +19,22 @@ use mio::net::TcpListener;
 use super::buffers::Buffers;
 use super::clients::Clients;
 use super::completions::{Completion, Completions};
+use super::monitor::Monitors;
 use super::notify::Notify;
 use super::parse::BULK_BYTES_MAX;
 use super::porter::post::Post;
 use super::porter::{COMPLETIONS, Porter};
 use super::process::Rate;
 use super::pubsub::Subscriptions;
+use super::reply::Replies;
 use super::settings::Settings;
+use super::slowlog::SlowLog;
+use super::stats::Stats;
+use super::thresholds::Thresholds;
+use super::tls::Tls;
+use crate::protocol::boundary::Reply;
+use crate::protocol::operation::Answer;
+use crate::server::redis::{RedisListener, SubscriptionQuery, Tally};
 use crate::server::{Answers, Listener, Node};
 
 /// Says why a door could not be opened.
@@ -81,6 +91,23 @@ pub struct Shared {
     accepting_fails: AtomicBool,
     /// Of commands, as `INFO` tells it.
     pub(super) rate: Rate,
+    pub(super) stats: Stats,
+    pub(super) slowlog: SlowLog,
+    pub(super) monitors: Monitors,
+    pub(super) thresholds: Thresholds,
+    /// If set, every connection uses TLS.
+    pub(super) tls: Option<Tls>,
+    completions: Arc<Completions>,
+}
+
+impl RedisListener for Shared {
+    fn bound_address(&self) -> SocketAddr {
+        self.address
+    }
+
+    fn tally(&self, query: &SubscriptionQuery, tally: &mut Tally) {
+        self.subscriptions.tally(query, tally);
+    }
 }
 
 impl Shared {
@@ -90,6 +117,8 @@ impl Shared {
         address: SocketAddr,
         answers: Arc<Answers>,
         listener: Arc<Listener>,
+        completions: Arc<Completions>,
+        tls: Option<Tls>,
     ) -> Self {
         Self {
             node,
@@ -105,7 +134,31 @@ impl Shared {
             notify: Notify::default(),
             accepting_fails: AtomicBool::new(false),
             rate: Rate::new(Instant::now()),
+            stats: Stats::default(),
+            slowlog: SlowLog::default(),
+            monitors: Monitors::default(),
+            thresholds: Thresholds::default(),
+            tls,
+            completions,
         }
+    }
+
+    /// Keeps the place of a reply that a task computes, so that the event loop does not wait for it.
+    pub(super) fn reply_later(
+        &self,
+        replies: &mut Replies,
+        answer: impl Future<Output = Answer> + Send + 'static,
+    ) {
+        let (token, completions) = (self.answers.token(), Arc::clone(&self.completions));
+        replies.later(token, |reply, replies| {
+            if let Reply::Operated { answer, .. } = reply {
+                answer.write(replies);
+            }
+        });
+        task::spawn(async move {
+            let reply = Reply::Operated { answer: answer.await, written: None };
+            completions.push(Completion::Answer(token, reply));
+        });
     }
 
     /// The node behind the door.
@@ -176,6 +229,7 @@ impl Shared {
     }
 
     pub(super) fn reset_counters(&self) {
+        self.stats.reset();
         let counters = &self.counters;
         counters.connections.store(0, Ordering::Relaxed);
         counters.rejected.store(0, Ordering::Relaxed);
@@ -240,6 +294,16 @@ impl Door {
     /// # Errors
     /// [`OpenError::Listen`] when the system does not let it listen there; nothing was started.
     pub fn open(node: Node, address: SocketAddr, settings: Settings) -> Result<Self, OpenError> {
+        Self::open_with_tls(node, address, settings, None)
+    }
+
+    /// As [`Door::open`]. With `tls`, clients must use TLS.
+    pub(crate) fn open_with_tls(
+        node: Node,
+        address: SocketAddr,
+        settings: Settings,
+        tls: Option<Tls>,
+    ) -> Result<Self, OpenError> {
         let failed = |source| OpenError::Listen { address, source };
         let listener = TcpListener::bind(address).map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
@@ -258,7 +322,9 @@ impl Door {
         );
         let bulk_bytes_max = settings.bulk_bytes_max.min(BULK_BYTES_MAX);
         let settings = Settings { bulk_bytes_max, ..settings };
-        let shared = Arc::new(Shared::new(node, settings, address, answers, hearer));
+        let queue = Arc::clone(&completions);
+        let shared = Arc::new(Shared::new(node, settings, address, answers, hearer, queue, tls));
+        shared.node.add_redis_listener(Arc::<Shared>::downgrade(&shared));
         let registry = poll.registry().try_clone().map_err(failed)?;
         let porter = Porter::new(Arc::clone(&shared), registry, Arc::clone(&completions), listener);
         let porter = porter.map_err(failed)?;

@@ -20,7 +20,7 @@ use crate::text::printable;
 pub(super) const REDIS_VERSION: &str = "7.0.15";
 
 /// The names of the sections, in their order.
-const SECTIONS: [&str; 11] = [
+const SECTIONS: [&str; 13] = [
     "server",
     "clients",
     "memory",
@@ -28,6 +28,8 @@ const SECTIONS: [&str; 11] = [
     "stats",
     "replication",
     "cpu",
+    "commandstats",
+    "errorstats",
     "cluster",
     "keyspace",
     "gossip",
@@ -36,13 +38,11 @@ const SECTIONS: [&str; 11] = [
 
 /// The text for `INFO [section ...]` on a connection; `wanted` are the sections' names.
 pub(super) fn text(shared: &Shared, card: &Card, wanted: Arguments<'_>) -> String {
-    let all = |name: &[u8]| {
-        [&b"all"[..], b"default", b"everything"].iter().any(|it| it.eq_ignore_ascii_case(name))
-    };
-    let everything = wanted.is_empty() || wanted.iter().any(all);
-    let asked = |section: &str| {
-        everything || wanted.iter().any(|name| section.as_bytes().eq_ignore_ascii_case(name))
-    };
+    let names = |word: &str| wanted.iter().any(|name| word.as_bytes().eq_ignore_ascii_case(name));
+    let (everything, default) =
+        (names("all") || names("everything"), wanted.is_empty() || names("default"));
+    let asked =
+        |section: &str| everything || names(section) || default && section != "commandstats";
     let node = shared.node().status();
     let is_partitioned = shared.node().layout().is_some();
     let mut lines = Lines::default();
@@ -56,6 +56,8 @@ pub(super) fn text(shared: &Shared, card: &Card, wanted: Arguments<'_>) -> Strin
             "stats" => stats(&mut lines, shared, &node),
             "replication" => replication(&mut lines, &node),
             "cpu" => cpu(&mut lines),
+            "commandstats" => lines.extend(shared.stats.command_lines()),
+            "errorstats" => lines.extend(shared.stats.error_lines()),
             // Of Redis' kind, for clients that ask before they speak to one.
             "cluster" => lines.line("cluster_enabled", u8::from(is_partitioned)),
             "keyspace" => keyspace(&mut lines, &node),
@@ -104,6 +106,10 @@ impl Lines {
         self.text.push_str(&first.to_ascii_uppercase());
         self.text.push_str(rest);
         self.text.push_str("\r\n");
+    }
+
+    fn extend(&mut self, lines: impl IntoIterator<Item = (String, String)>) {
+        lines.into_iter().for_each(|(name, value)| self.line(&name, value));
     }
 
     fn line(&mut self, name: &str, value: impl Display) {
@@ -164,6 +170,9 @@ fn stats(lines: &mut Lines, shared: &Shared, node: &Status) {
     lines.line("protocol_errors", counters.protocol_errors);
     lines.line("authentication_failures", counters.authentication_failures);
     lines.line("expired_keys", node.counters.keys_expired);
+    lines.line("keyspace_hits", shared.stats.hits.get());
+    lines.line("keyspace_misses", shared.stats.misses.get());
+    lines.line("total_error_replies", shared.stats.error_replies.get());
 }
 
 fn cpu(lines: &mut Lines) {

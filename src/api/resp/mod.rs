@@ -14,6 +14,10 @@
 //!   and `transaction` makes one of what stands between MULTI and EXEC.
 //! - `routed` sends commands on keys to their shards, in a partitioned cluster, and `cluster` tells
 //!   cluster clients where those are.
+//! - `census` answers `PUBSUB` for the whole cluster, and `sentinel` sends Sentinel clients to a ready node.
+//! - `recorder` reports each command to `stats`, `slowlog` and `monitor`; `redact` hides passwords there.
+//! - `tls` encrypts connections. `thresholds` holds Redis' encoding settings, and `alternatives` the advice for
+//!   commands that are left out.
 //! - [`reply`] writes replies in either version of the protocol.
 //! - [`clients`] knows who is connected, [`settings`] what the operator decided, `config` what clients see
 //!   and change of it, `tools` what else those ask who look after a server. [`buffers`] lends memory for
@@ -29,10 +33,11 @@
 //! - Where Redis has a text for a case, it is Redis' text, because clients look into it.
 //! - A command whose meaning needs an order between peers is refused, never approximated.
 //!
-//! Left out: scripts, streams, users other than `default`, TLS (the door is meant
-//! for loopback or a trusted network; peers speak QUIC), more than one database.
+//! Left out: scripts, streams, users other than `default`, more than one database.
 
+mod alternatives;
 pub mod buffers;
+mod census;
 pub mod clients;
 mod cluster;
 pub mod command;
@@ -45,6 +50,7 @@ mod info;
 mod keys;
 mod loading;
 mod mark;
+mod monitor;
 mod notify;
 mod operate;
 mod ordered;
@@ -54,15 +60,22 @@ pub mod parse;
 mod porter;
 mod process;
 mod pubsub;
+mod recorder;
+mod redact;
 #[cfg(test)]
 mod redis_tests;
 pub mod reply;
 mod routed;
+mod sentinel;
 pub mod session;
 pub mod settings;
+mod slowlog;
+mod stats;
 #[cfg(test)]
 mod tests;
+mod thresholds;
 mod timing;
+pub(crate) mod tls;
 mod tools;
 mod transaction;
 mod words;

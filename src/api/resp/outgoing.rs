@@ -78,17 +78,18 @@ impl Outgoing {
         self.marks.insert(place.mark.min(self.marks.len()), mark);
     }
 
-    /// Fills in what the shard has answered; how many bytes that takes.
-    pub(super) fn answer(&mut self, token: Token, reply: Reply) -> usize {
+    /// Fills in what the shard has answered, and returns that reply.
+    pub(super) fn answer(&mut self, token: Token, reply: Reply) -> &[u8] {
         let waits =
             |mark: &&mut Mark| matches!(&mark.waits, Waits::Answer(later) if later.token == token);
-        let Some(mark) = self.marks.iter_mut().find(waits) else { return 0 };
+        let Some(mark) = self.marks.iter_mut().find(waits) else { return &[] };
         let waits = std::mem::replace(&mut mark.waits, Waits::Answered(Vec::new()));
-        let Waits::Answer(later) = waits else { return 0 };
-        let reply = later.write(reply);
-        let length = reply.len();
-        mark.waits = Waits::Answered(reply);
-        length
+        let Waits::Answer(later) = waits else { return &[] };
+        mark.waits = Waits::Answered(later.write(reply));
+        match &mark.waits {
+            Waits::Answered(reply) => reply,
+            _ => &[],
+        }
     }
 
     /// Lets go what needs to wait no longer, with the journal durable up to `durable`.

@@ -236,7 +236,7 @@ impl Porter {
     /// Puts an answer among its connection's replies without sending it. Returns the connection's place.
     fn fill_in(&mut self, token: Token, reply: Reply) -> Option<usize> {
         let key = self.awaited.remove(&token)?;
-        find(&mut self.connections, key)?.answer(token, reply);
+        find(&mut self.connections, key)?.answer(&self.shared, token, reply);
         Some(key.place)
     }
 
@@ -393,9 +393,24 @@ impl Porter {
             self.deliver(&published);
             shared.node().publish(published, Some(shared.listener()));
         }
+        self.feed_monitors();
         if position.is_some() {
             // It may have been synced, or have stopped, before these were in the line.
             self.look_at_journal();
+        }
+    }
+
+    /// Sends the commands of this turn to the clients that run `MONITOR`.
+    fn feed_monitors(&mut self) {
+        let Some((monitors, lines)) = self.shared.monitors.take() else { return };
+        for key in monitors {
+            let Some(connection) = find(&mut self.connections, key) else { continue };
+            if connection.deliver(&lines, &mut self.outputs) {
+                log::warn!("disconnecting monitor {}: output buffer limit exceeded", key.id);
+                self.drop_connection(key.place);
+            } else {
+                self.go_on(key.place);
+            }
         }
     }
 

@@ -4,13 +4,16 @@
 //! node; `PUBLISH` answers how many there are here, as a Redis cluster does. Delivery is at most once.
 //! A subscriber that does not keep up is closed by the same measure as in Redis (`connection`).
 //!
-//! The table is used by the door's thread only; the lock is there because it hangs on what connections
-//! share. It is bounded by the bytes of all names in it.
+//! Shard channels are a separate namespace. Their messages travel like all others, under a reserved prefix.
+//!
+//! The event loop changes the table, and queries from peers read it. It is bounded by the bytes of all names in it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_bytes::ByteBuf;
+use twox_hash::XxHash3_64;
+
 use super::clients::Card;
-use super::command::Refusal;
 use super::completions::Key;
 use super::door::Shared;
 use super::keys::Batch;
@@ -21,6 +24,10 @@ use crate::lock::Mutex;
 use crate::protocol::cell::KEY_BYTES_MAX;
 use crate::protocol::glob;
 use crate::protocol::message::{PUBLISHED_BYTES_MAX, Published};
+use crate::server::redis::{SubscriptionQuery, Tally};
+
+/// Marks the channel of a [`Published`] as a shard channel. No UTF-8 text begins like this.
+const SHARD_PREFIX: &[u8] = b"\xff\0shard\0";
 
 /// The most bytes that all subscriptions of a door take together; Redis has no bound.
 const TABLE_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -30,7 +37,15 @@ const SUBSCRIPTION_BYTES: usize = 200;
 
 /// What a client publishes, unless it is too long and that has been answered.
 pub(super) fn published(arguments: Arguments<'_>, replies: &mut Replies) -> Option<Published> {
-    let (channel, message) = (arguments.at(1).into(), arguments.at(2).into());
+    let (channel, message) = (arguments.at(1), arguments.at(2).into());
+    let channel = if arguments.at(0).eq_ignore_ascii_case(b"spublish") {
+        [SHARD_PREFIX, channel].concat().into()
+    } else if channel.starts_with(SHARD_PREFIX) {
+        replies.error("ERR channel names that begin with \\xff\\x00shard\\x00 are reserved");
+        return None;
+    } else {
+        channel.into()
+    };
     let published = Published { channel, message };
     let fits = published.bytes() <= PUBLISHED_BYTES_MAX;
     if !fits {
@@ -39,7 +54,7 @@ pub(super) fn published(arguments: Arguments<'_>, replies: &mut Replies) -> Opti
     fits.then_some(published)
 }
 
-/// `PUBLISH channel message`: answers how many get it from this peer.
+/// `PUBLISH` or `SPUBLISH`: answers how many get it from this peer.
 pub(super) fn publish(
     shared: &Shared,
     batch: &mut Batch<'_>,
@@ -59,6 +74,19 @@ pub(super) enum Topic {
     Channel,
     /// Channels whose names match.
     Pattern,
+    /// Shard channels of that name.
+    Shard,
+}
+
+impl Topic {
+    /// The first words of the replies to subscribing and to unsubscribing.
+    fn confirmations(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Channel => ("subscribe", "unsubscribe"),
+            Self::Pattern => ("psubscribe", "punsubscribe"),
+            Self::Shard => ("ssubscribe", "sunsubscribe"),
+        }
+    }
 }
 
 type Name = Box<[u8]>;
@@ -69,23 +97,33 @@ type Topics = BTreeMap<Name, BTreeMap<u64, Key>>;
 pub(super) struct Subscribed {
     channels: BTreeSet<Name>,
     patterns: BTreeSet<Name>,
+    shard_channels: BTreeSet<Name>,
 }
 
 impl Subscribed {
     /// To how much.
     pub(super) fn count(&self) -> usize {
-        self.channels.len() + self.patterns.len()
+        self.channels.len() + self.patterns.len() + self.shard_channels.len()
+    }
+
+    /// The count in a confirmation: Redis counts shard channels apart from the rest.
+    fn count_like(&self, topic: Topic) -> usize {
+        match topic {
+            Topic::Shard => self.shard_channels.len(),
+            Topic::Channel | Topic::Pattern => self.channels.len() + self.patterns.len(),
+        }
     }
 
     fn of(&mut self, topic: Topic) -> &mut BTreeSet<Name> {
         match topic {
             Topic::Channel => &mut self.channels,
             Topic::Pattern => &mut self.patterns,
+            Topic::Shard => &mut self.shard_channels,
         }
     }
 
     fn tell(&self, card: &Card) {
-        card.subscribes(self.channels.len(), self.patterns.len());
+        card.subscribes([self.channels.len(), self.patterns.len(), self.shard_channels.len()]);
     }
 }
 
@@ -97,6 +135,7 @@ pub(super) struct Subscriptions(Mutex<Table>);
 struct Table {
     channels: Topics,
     patterns: Topics,
+    shard_channels: Topics,
     bytes: usize,
 }
 
@@ -105,6 +144,7 @@ impl Table {
         match topic {
             Topic::Channel => &mut self.channels,
             Topic::Pattern => &mut self.patterns,
+            Topic::Shard => &mut self.shard_channels,
         }
     }
 
@@ -134,14 +174,17 @@ impl Table {
 impl Subscriptions {
     /// Whether nobody has subscribed to anything.
     pub(super) fn is_empty(&self) -> bool {
-        let table = self.0.lock();
-        table.channels.is_empty() && table.patterns.is_empty()
+        self.0.lock().bytes == 0
     }
 
     /// Who gets what is published on a channel, in Redis' order: first who subscribed to it, then, for
     /// each pattern that it matches, who subscribed to that.
     pub(super) fn receivers(&self, channel: &[u8]) -> Vec<(Key, Option<Name>)> {
         let table = self.0.lock();
+        if let Some(channel) = channel.strip_prefix(SHARD_PREFIX) {
+            let clients = table.shard_channels.get(channel).into_iter().flat_map(BTreeMap::values);
+            return clients.map(|key| (*key, None)).collect();
+        }
         let exact = table.channels.get(channel).into_iter().flat_map(BTreeMap::values);
         let exact = exact.map(|key| (*key, None));
         let patterns = table.patterns.iter().filter(|(name, _)| glob::matches(name, channel));
@@ -150,7 +193,7 @@ impl Subscriptions {
         exact.chain(matching).collect()
     }
 
-    /// `SUBSCRIBE` and `PSUBSCRIBE`.
+    /// `SUBSCRIBE`, `PSUBSCRIBE` and `SSUBSCRIBE`.
     pub(super) fn subscribe(
         &self,
         (topic, key, card): (Topic, Key, &Card),
@@ -177,14 +220,14 @@ impl Subscriptions {
                 own.of(topic).insert(name.clone());
             }
             replies.push(3);
-            replies.bulk(if topic == Topic::Channel { "subscribe" } else { "psubscribe" });
+            replies.bulk(topic.confirmations().0);
             replies.bulk(&name);
-            replies.count(own.count());
+            replies.count(own.count_like(topic));
         }
         own.tell(card);
     }
 
-    /// `UNSUBSCRIBE` and `PUNSUBSCRIBE`; without a name from everything.
+    /// `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `SUNSUBSCRIBE`; without a name from everything.
     pub(super) fn unsubscribe(
         &self,
         (topic, key, card): (Topic, Key, &Card),
@@ -192,7 +235,7 @@ impl Subscriptions {
         names: Arguments<'_>,
         replies: &mut Replies,
     ) {
-        let word = if topic == Topic::Channel { "unsubscribe" } else { "punsubscribe" };
+        let word = topic.confirmations().1;
         let mut table = self.0.lock();
         let mut leave = |name: &[u8], own: &mut Subscribed| {
             if own.of(topic).remove(name) {
@@ -201,7 +244,7 @@ impl Subscriptions {
             replies.push(3);
             replies.bulk(word);
             replies.bulk(name);
-            replies.count(own.count());
+            replies.count(own.count_like(topic));
         };
         if !names.is_empty() {
             names.iter().for_each(|name| leave(name, own));
@@ -212,7 +255,7 @@ impl Subscriptions {
                 replies.push(3);
                 replies.bulk(word);
                 replies.null();
-                replies.count(own.count());
+                replies.count(own.count_like(topic));
             }
         }
         own.tell(card);
@@ -224,42 +267,34 @@ impl Subscriptions {
             return;
         }
         let mut table = self.0.lock();
-        let Subscribed { channels, patterns } = std::mem::take(own);
+        let Subscribed { channels, patterns, shard_channels } = std::mem::take(own);
         channels.iter().for_each(|name| table.remove(Topic::Channel, name, key));
         patterns.iter().for_each(|name| table.remove(Topic::Pattern, name, key));
+        shard_channels.iter().for_each(|name| table.remove(Topic::Shard, name, key));
         own.tell(card);
     }
 
-    /// `PUBSUB CHANNELS [pattern]`.
-    pub(super) fn reply_channels(&self, arguments: Arguments<'_>, replies: &mut Replies) {
-        let rest = arguments.skip(2);
-        if rest.len() > 1 {
-            return Refusal::Surplus.write(arguments, replies);
-        }
-        let pattern = rest.get(0);
-        if pattern.is_some_and(|pattern| pattern.len() > PATTERN_BYTES_MAX) {
-            return replies.error(PATTERN_TOO_LONG);
-        }
+    /// Adds these subscriptions to the result of a `PUBSUB` query.
+    pub(super) fn tally(&self, query: &SubscriptionQuery, tally: &mut Tally) {
         let table = self.0.lock();
-        let wanted = |name: &&Name| pattern.is_none_or(|pattern| glob::matches(pattern, name));
-        let names: Vec<&Name> = table.channels.keys().filter(wanted).collect();
-        replies.array(names.len());
-        names.iter().for_each(|name| replies.bulk(name));
-    }
-
-    /// `PUBSUB NUMSUB [channel ...]`.
-    pub(super) fn reply_counts(&self, names: Arguments<'_>, replies: &mut Replies) {
-        let table = self.0.lock();
-        replies.array(2 * names.len());
-        for name in names.iter() {
-            replies.bulk(name);
-            replies.count(table.channels.get(name).map_or(0, BTreeMap::len));
+        let topics = |sharded: bool| if sharded { &table.shard_channels } else { &table.channels };
+        match query {
+            SubscriptionQuery::Channels { sharded, pattern } => {
+                let wanted =
+                    |name: &&Name| pattern.as_ref().is_none_or(|it| glob::matches(it, name));
+                let names = topics(*sharded).keys().filter(wanted);
+                tally.names.extend(names.map(|name| ByteBuf::from(name.to_vec())));
+            }
+            SubscriptionQuery::Subscribers { sharded, channels } => {
+                let count =
+                    |name: &ByteBuf| topics(*sharded).get(name.as_slice()).map_or(0, BTreeMap::len);
+                tally.add_counts(channels.iter().map(count));
+            }
+            SubscriptionQuery::Patterns => {
+                let hash = |name: &Name| ByteBuf::from(XxHash3_64::oneshot(name).to_le_bytes());
+                tally.names.extend(table.patterns.keys().map(hash));
+            }
         }
-    }
-
-    /// `PUBSUB NUMPAT`.
-    pub(super) fn reply_patterns(&self, replies: &mut Replies) {
-        replies.count(self.0.lock().patterns.len());
     }
 }
 
@@ -270,10 +305,11 @@ pub(super) fn write_message(
     message: &[u8],
     replies: &mut Replies,
 ) {
+    let shard_channel = channel.strip_prefix(SHARD_PREFIX);
     match pattern {
         None => {
             replies.push(3);
-            replies.bulk("message");
+            replies.bulk(if shard_channel.is_some() { "smessage" } else { "message" });
         }
         Some(pattern) => {
             replies.push(4);
@@ -281,7 +317,7 @@ pub(super) fn write_message(
             replies.bulk(pattern);
         }
     }
-    replies.bulk(channel);
+    replies.bulk(shard_channel.unwrap_or(channel));
     replies.bulk(message);
 }
 

@@ -117,6 +117,12 @@ impl Replies {
         self.later.len()
     }
 
+    /// The token of the reply at this index among those that come later.
+    #[inline]
+    pub(super) fn later_token(&self, index: usize) -> Option<Token> {
+        self.later.get(index).map(|later| later.token)
+    }
+
     /// Where the next reply will stand; for [`Replies::silence`].
     pub(super) fn place(&self) -> (usize, usize) {
         (self.bytes.len(), self.later.len())

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::clients::{Card, NAME_BYTES_MAX, valid_name};
-use super::command::{Command, Flags, Recent, Refusal, Verb};
+use super::command::{Command, Flags, Recent, Refusal, Variant, Verb};
 use super::completions::Key;
 use super::door::Shared;
 use super::keys::{self, Batch};
@@ -21,9 +21,10 @@ use super::loading::{Admission, LOADING, LoadingGate};
 use super::ordered::{Ahead, Gathered};
 use super::parse::{Arguments, Requests, Trust, integer};
 use super::pubsub::{Subscribed, Topic};
+use super::recorder::{Outcome, Recorder};
 use super::reply::{Protocol, Replies};
 use super::transaction::Transaction;
-use super::{cluster, describe, info, operate, own, pubsub, timing, tools};
+use super::{census, cluster, describe, info, operate, own, pubsub, sentinel, timing, tools};
 use crate::protocol::id::ShardId;
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::server::partition::Writes;
@@ -129,6 +130,7 @@ pub struct Session {
     key: Key,
     subscribed: Subscribed,
     recent: Recent,
+    pub(super) recorder: Recorder,
     pub(super) loading: LoadingGate,
     /// The class of the commands executed in this turn, if any.
     pub(super) executed: Option<CommandClass>,
@@ -152,6 +154,7 @@ impl Session {
             key,
             subscribed: Subscribed::default(),
             recent: Recent::default(),
+            recorder: Recorder::new(),
             loading: LoadingGate::default(),
             executed: None,
         }
@@ -160,6 +163,7 @@ impl Session {
     /// The client has gone.
     pub(super) fn end(&mut self, shared: &Shared) {
         shared.subscriptions().forget(self.key, &self.card, &mut self.subscribed);
+        shared.monitors.set(self.key, false);
     }
 
     /// The version in which this client wants its replies.
@@ -180,6 +184,7 @@ impl Session {
         let mut executed = 0;
         let mut last = None;
         self.gathered = Gathered::Nothing;
+        self.recorder.begin_turn();
         let pause = loop {
             if replies.len() >= REPLIES_BYTES_MAX || replies.awaited() >= self.ahead.most() {
                 break Pause::Full;
@@ -210,7 +215,7 @@ impl Session {
         shared.count_commands(executed);
         self.card.queues(self.transaction.length());
         if let Some(command) = last {
-            self.card.active(command, self.protocol, Instant::now());
+            self.card.active(command, self.protocol, self.recorder.now());
         }
         pause
     }
@@ -255,6 +260,10 @@ impl Session {
             }
             _ => Admission::Execute,
         };
+        let mut outcome = Outcome::Rejected(match found {
+            Ok(command) | Err(Refusal::Arity(command)) => Some(command),
+            Err(_) => None,
+        });
         let next = match found {
             _ if admission == Admission::Hold => Next::NotYet,
             Ok(command) if admission == Admission::Refuse => {
@@ -272,6 +281,10 @@ impl Session {
             }
             Ok(command) if self.authenticated || command.flags.has(Flags::NO_AUTH) => {
                 *last = Some(command.name);
+                outcome = match self.transaction.is_open() && !command.verb.ends_queueing() {
+                    true => Outcome::Queued(command),
+                    false => Outcome::Executed(command),
+                };
                 let next = self.execute(shared, batch, command, arguments, replies);
                 if !matches!(next, Next::NotYet) {
                     self.executed = self.executed.max(Some(timing::class_of(command)));
@@ -301,6 +314,9 @@ impl Session {
                 Next::Go
             }
         };
+        if !matches!(next, Next::NotYet) {
+            self.recorder.record(shared, &self.card, outcome, arguments, replies, start);
+        }
         if self.replying != Replying::On {
             if !tells {
                 replies.silence(start);
@@ -405,6 +421,13 @@ impl Session {
         let rest = arguments.skip(2);
         self.card.active(command.name, self.protocol, Instant::now());
         match command.verb {
+            _ if command.variant == Variant::Monitor => {
+                shared.monitors.set(self.key, true);
+                replies.ok();
+            }
+            _ if command.variant == Variant::Sentinel => {
+                sentinel::answer(shared, self.card.local_address(), command, arguments, replies);
+            }
             Verb::Auth => self.auth(shared, arguments, replies),
             Verb::Hello => self.hello(shared, arguments, replies),
             Verb::Readonly | Verb::Readwrite => {
@@ -415,11 +438,11 @@ impl Session {
             Verb::Info => replies.verbatim(&info::text(shared, &self.card, arguments.skip(1))),
             Verb::Role => own::role(replies),
             Verb::Subscribe | Verb::Psubscribe | Verb::Unsubscribe | Verb::Punsubscribe => {
-                self.subscribe(shared, command.verb, arguments.skip(1), replies);
+                self.subscribe(shared, command, arguments.skip(1), replies);
             }
-            Verb::PubsubChannels => shared.subscriptions().reply_channels(arguments, replies),
-            Verb::PubsubNumpat => shared.subscriptions().reply_patterns(replies),
-            Verb::PubsubNumsub => shared.subscriptions().reply_counts(rest, replies),
+            Verb::PubsubChannels | Verb::PubsubNumpat | Verb::PubsubNumsub => {
+                census::answer(shared, command, arguments, replies);
+            }
             Verb::OwnMembers => own::members(shared, replies),
             Verb::OwnMode => replies.bulk(own::mode(shared.node())),
             Verb::Command => describe::reply_all(replies),
@@ -631,16 +654,17 @@ impl Session {
     fn subscribe(
         &mut self,
         shared: &Shared,
-        verb: Verb,
+        command: &Command,
         names: Arguments<'_>,
         replies: &mut Replies,
     ) {
-        let topic = match verb {
+        let topic = match command.verb {
+            _ if command.variant == Variant::Sharded => Topic::Shard,
             Verb::Psubscribe | Verb::Punsubscribe => Topic::Pattern,
             _ => Topic::Channel,
         };
         let who = (topic, self.key, &*self.card);
-        match verb {
+        match command.verb {
             Verb::Subscribe | Verb::Psubscribe => {
                 shared.subscriptions().subscribe(who, &mut self.subscribed, names, replies);
             }

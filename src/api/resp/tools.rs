@@ -30,9 +30,13 @@ pub(super) fn answer(
             replies.ok();
         }
         Verb::ConfigRewrite => replies.error("ERR The server is running without a config file"),
-        Verb::SlowlogGet => slowlog(arguments, replies),
-        Verb::SlowlogLen | Verb::LatencyReset => replies.integer(0),
-        Verb::SlowlogReset => replies.ok(),
+        Verb::SlowlogGet => shared.slowlog.reply(arguments, replies),
+        Verb::SlowlogLen => replies.count(shared.slowlog.length()),
+        Verb::SlowlogReset => {
+            shared.slowlog.reset();
+            replies.ok();
+        }
+        Verb::LatencyReset => replies.integer(0),
         Verb::ModuleList | Verb::LatencyEmpty => replies.array(0),
         Verb::LatencyHistogram => replies.map(0),
         Verb::LatencyDoctor => {
@@ -87,17 +91,6 @@ fn time(replies: &mut Replies) {
     replies.array(2);
     replies.bulk_integer(now.as_secs());
     replies.bulk_integer(u64::from(now.subsec_micros()));
-}
-
-/// `SLOWLOG GET [count]`.
-fn slowlog(arguments: Arguments<'_>, replies: &mut Replies) {
-    let rest = arguments.skip(2);
-    match (rest.len(), rest.get(0).map(integer)) {
-        (0, _) => replies.array(0),
-        (1, Some(Some(-1..))) => replies.array(0),
-        (1, _) => replies.error("ERR count should be greater than or equal to -1"),
-        _ => Refusal::Surplus.write(arguments, replies),
-    }
 }
 
 /// `CLIENT UNBLOCK clientid [TIMEOUT|ERROR]`: whoever waits is answered as if its time were over, or told

@@ -3,6 +3,7 @@
 
 mod file;
 pub(super) mod parse;
+pub(super) mod tls;
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -186,6 +187,21 @@ pub struct Settings {
     #[arg(long, value_name = "FILE", env = "QUORUMOR_REQUIREPASS_FILE", value_parser = parse::path())]
     #[serde(deserialize_with = "file::path")]
     pub(super) requirepass_file: Option<PathBuf>,
+
+    /// A PEM certificate chain. With it, the Redis listener accepts only TLS.
+    #[arg(long, value_name = "FILE", env = "QUORUMOR_TLS_CERT_FILE", value_parser = parse::path())]
+    #[serde(deserialize_with = "file::path")]
+    pub(super) tls_cert_file: Option<PathBuf>,
+
+    /// The certificate's private key, in PEM.
+    #[arg(long, value_name = "FILE", env = "QUORUMOR_TLS_KEY_FILE", value_parser = parse::path())]
+    #[serde(deserialize_with = "file::path")]
+    pub(super) tls_key_file: Option<PathBuf>,
+
+    /// PEM authorities; Redis clients must then present a certificate from one of them.
+    #[arg(long, value_name = "FILE", env = "QUORUMOR_TLS_CA_CERT_FILE", value_parser = parse::path())]
+    #[serde(deserialize_with = "file::path")]
+    pub(super) tls_ca_cert_file: Option<PathBuf>,
 
     /// Who must send the password for backups and administration over HTTP [default: remote].
     #[arg(
@@ -421,6 +437,9 @@ impl Settings {
             interval: self.interval.or(file.interval),
             fanout: self.fanout.or(file.fanout),
             requirepass_file: self.requirepass_file.or(file.requirepass_file),
+            tls_cert_file: self.tls_cert_file.or(file.tls_cert_file),
+            tls_key_file: self.tls_key_file.or(file.tls_key_file),
+            tls_ca_cert_file: self.tls_ca_cert_file.or(file.tls_ca_cert_file),
             http_auth: self.http_auth.or(file.http_auth),
             protected_mode: self.protected_mode.or(file.protected_mode),
             profile: self.profile.or(file.profile),

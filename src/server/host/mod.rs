@@ -17,6 +17,7 @@ use super::latency::CommandLatency;
 use super::members::Leaving;
 use super::probe::Probes;
 use super::publish::Listeners;
+use super::redis::RedisListeners;
 use super::replica::convergence;
 use super::rpc::Calls;
 use super::status::{Damaged, Sent};
@@ -49,6 +50,7 @@ pub(super) struct Host {
     pub(super) addresses: Addresses,
     pub(super) calls: Calls,
     pub(super) listeners: Listeners,
+    pub(super) redis: RedisListeners,
     pub(super) probes: Probes,
     pub(super) leaving: Leaving,
     /// Whether another node has our identity and stays in place of this one.
@@ -81,6 +83,7 @@ impl Host {
             addresses: Addresses::default(),
             calls: Calls::default(),
             listeners: Listeners::default(),
+            redis: RedisListeners::default(),
             probes: Probes::default(),
             leaving: Leaving::default(),
             twin: Twin::default(),

@@ -9,6 +9,7 @@ use mio::{Interest, Token as Source};
 use socket2::{SockRef, TcpKeepalive};
 
 use super::{Connection, KEEPALIVE, Porter, Shared};
+use crate::api::resp::tls::Tls;
 
 /// How long accepting rests after an error that will not pass at once, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -79,6 +80,10 @@ impl Porter {
         let keepalive =
             TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3).with_retries(3);
         let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
+        let tls = match self.shared.tls.as_ref().map(Tls::accept).transpose() {
+            Ok(tls) => tls,
+            Err(error) => return log::warn!("cannot serve a Redis client: {error}"),
+        };
         let place = self.free.pop().unwrap_or(self.connections.len());
         let both = Interest::READABLE | Interest::WRITABLE;
         if let Err(error) = self.registry.register(&mut stream, Source(place), both) {
@@ -89,7 +94,7 @@ impl Porter {
         match self.shared.clients().join(stream, peer, self.shared.clients_max()) {
             Ok(card) => {
                 self.shared.count_connection();
-                let connection = Some(Box::new(Connection::new(&self.shared, card, place)));
+                let connection = Some(Box::new(Connection::new(&self.shared, card, place, tls)));
                 match self.connections.get_mut(place) {
                     Some(free) => *free = connection,
                     None => self.connections.push(connection),
@@ -116,6 +121,9 @@ impl Porter {
 /// Says why and closes; whoever does not read fast enough does not learn it, as with Redis.
 fn turn_away(shared: &Shared, mut stream: &TcpStream, why: &str) {
     shared.count_rejected();
-    let _ = stream.write(why.as_bytes());
+    // A TLS client would report plain text as a broken handshake.
+    if shared.tls.is_none() {
+        let _ = stream.write(why.as_bytes());
+    }
     let _ = stream.shutdown(Shutdown::Write);
 }

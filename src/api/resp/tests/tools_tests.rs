@@ -62,6 +62,7 @@ fn there_is_none_of_it() {
     let count = "-ERR count should be greater than or equal to -1\r\n";
     let mut client = Client::to(&door);
     client
+        .says("CONFIG SET slowlog-log-slower-than -1", "+OK\r\n")
         .says("SLOWLOG GET\r\nSLOWLOG GET -1\r\nSLOWLOG LEN\r\nSLOWLOG RESET", "*0\r\n*0\r\n:0\r\n+OK\r\n")
         .says("SLOWLOG GET -2\r\nSLOWLOG GET x", &count.repeat(2))
         .says("LATENCY LATEST\r\nLATENCY HISTORY x\r\nLATENCY RESET", "*0\r\n*0\r\n:0\r\n")

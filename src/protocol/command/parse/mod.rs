@@ -24,6 +24,7 @@ pub(crate) use lookup::served;
 pub use lookup::{Refusal, find};
 pub use reader::PATTERN_BYTES_MAX;
 pub(crate) use reader::{Misread, NOT_SMALL, PATTERN_TOO_LONG};
+pub(crate) use spec::Variant;
 pub use spec::{Command, Flags, Group, Verb};
 pub(crate) use table::SERVED;
 

@@ -110,6 +110,17 @@ pub enum Verb {
     Watch,
 }
 
+/// Tells apart the commands that share a [`Verb`], which is public and cannot grow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Variant {
+    /// The command that the verb names.
+    Plain,
+    /// Its counterpart for shard channels.
+    Sharded,
+    Monitor,
+    Sentinel,
+}
+
 /// The chapter of the Redis manual that a command belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Group {
@@ -208,6 +219,8 @@ impl Flags {
 pub struct Command {
     /// What it does.
     pub verb: Verb,
+    /// Which of the commands with that verb it is.
+    pub(crate) variant: Variant,
     /// Its name in lower case; a subcommand's with its container's, divided by a bar.
     pub name: &'static str,
     /// How many arguments it takes, its name included; negative: at least that many.
@@ -234,6 +247,11 @@ impl Command {
     /// Whether its arguments parse to an operation on keys.
     pub(crate) fn is_operation(&self) -> bool {
         self.ask.is_some()
+    }
+
+    pub(super) const fn variant(mut self, variant: Variant) -> Self {
+        self.variant = variant;
+        self
     }
 
     pub(super) const fn one_key(mut self) -> Self {

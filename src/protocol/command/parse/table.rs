@@ -5,7 +5,7 @@
 //! not supported. So a client is never told that a command it knows does not exist.
 
 use super::reader::{Ask, Asked, Read};
-use super::spec::{Command, Flags, Group, Verb};
+use super::spec::{Command, Flags, Group, Variant, Verb};
 use super::{hashes, keys, lists, sets, sorted, text};
 
 use Group::{
@@ -42,6 +42,7 @@ const fn row(
 ) -> Command {
     Command {
         verb,
+        variant: Variant::Plain,
         name,
         arity,
         flags,
@@ -345,8 +346,16 @@ pub(crate) static SERVED: &[Command] = &[
         .taking("[pattern [pattern ...]]"),
     row(Verb::Publish, "publish", 3, ALWAYS_FAST.and(Flags::PUBSUB), Pubsub, "2.0.0", "Publishes cluster-wide; counts the receivers on this node.")
         .taking("channel message"),
-    row(Verb::Pubsub, "pubsub", -2, Flags::NONE, Pubsub, "2.8.0", "Inspects subscriptions on this node.").with(PUBSUB),
-    row(Verb::Slowlog, "slowlog", -2, Flags::NONE, Server, "2.2.12", "The slow log, which is always empty.").with(SLOWLOG),
+    row(Verb::Subscribe, "ssubscribe", -2, ABOUT_TOPICS, Pubsub, "7.0.0", "Subscribes to shard channels, cluster-wide.").all_keys(1)
+        .variant(Variant::Sharded).taking("shardchannel [shardchannel ...]"),
+    row(Verb::Unsubscribe, "sunsubscribe", -1, ABOUT_TOPICS, Pubsub, "7.0.0", "Cancels subscriptions to shard channels.").all_keys(1)
+        .variant(Variant::Sharded).taking("[shardchannel [shardchannel ...]]"),
+    row(Verb::Publish, "spublish", 3, ALWAYS_FAST.and(Flags::PUBSUB), Pubsub, "7.0.0", "Publishes to a shard channel; counts the receivers on this node.").one_key()
+        .variant(Variant::Sharded).taking("shardchannel message"),
+    row(Verb::Pubsub, "pubsub", -2, Flags::NONE, Pubsub, "2.8.0", "Inspects the cluster's subscriptions.").with(PUBSUB),
+    row(Verb::Slowlog, "slowlog", -2, Flags::NONE, Server, "2.2.12", "Inspects this node's slow log.").with(SLOWLOG),
+    row(Verb::Client, "monitor", 1, ADMIN, Server, "1.0.0", "Streams the commands of this node's clients.").variant(Variant::Monitor),
+    row(Verb::Config, "sentinel", -2, Flags::NONE, Server, "2.8.4", "Finds a ready node for Sentinel clients.").with(SENTINEL),
     row(Verb::Latency, "latency", -2, Flags::NONE, Server, "2.8.13", "Latency events, which are not recorded.").with(LATENCY),
     row(Verb::Acl, "acl", -2, Flags::NONE, Server, "6.0.0", "About users.").with(ACL),
     row(Verb::Wait, "wait", 3, Flags::NOSCRIPT, Generic, "3.0.0", WAIT_SUMMARY)
@@ -449,7 +458,7 @@ static CONFIG: &[Command] = &[
     row(Verb::ConfigHelp, "config|help", 2, ALWAYS, Server, "5.0.0", HELP_SUMMARY),
     row(Verb::ConfigResetstat, "config|resetstat", 2, ADMIN, Server, "2.0.0", "Resets this listener's statistics."),
     row(Verb::ConfigRewrite, "config|rewrite", 2, ADMIN, Server, "2.8.0", "Refused: settings are given at the start."),
-    row(Verb::ConfigSet, "config|set", -4, ADMIN, Server, "2.0.0", "Changes maxclients, maxmemory and notify-keyspace-events; all else is given at the start.")
+    row(Verb::ConfigSet, "config|set", -4, ADMIN, Server, "2.0.0", "Changes settings of this node until it stops.")
         .taking("<setting> <value> ..."),
 ];
 
@@ -484,21 +493,42 @@ static OBJECT: &[Command] = &[
 
 #[rustfmt::skip]
 static PUBSUB: &[Command] = &[
-    row(Verb::PubsubChannels, "pubsub|channels", -2, ALWAYS.and(Flags::PUBSUB), Pubsub, "2.8.0", "Returns the channels that have subscribers here.")
+    row(Verb::PubsubChannels, "pubsub|channels", -2, ALWAYS.and(Flags::PUBSUB), Pubsub, "2.8.0", "Returns the channels that have subscribers.")
         .taking("[<pattern>]"),
     row(Verb::PubsubHelp, "pubsub|help", 2, ALWAYS, Pubsub, "6.2.0", HELP_SUMMARY),
-    row(Verb::PubsubNumpat, "pubsub|numpat", 2, ALWAYS.and(Flags::PUBSUB), Pubsub, "2.8.0", "Counts the patterns that have subscribers here."),
-    row(Verb::PubsubNumsub, "pubsub|numsub", -2, ALWAYS.and(Flags::PUBSUB), Pubsub, "2.8.0", "Counts the subscribers of channels here.")
+    row(Verb::PubsubNumpat, "pubsub|numpat", 2, ALWAYS.and(Flags::PUBSUB), Pubsub, "2.8.0", "Counts the patterns that have subscribers."),
+    row(Verb::PubsubNumsub, "pubsub|numsub", -2, ALWAYS.and(Flags::PUBSUB), Pubsub, "2.8.0", "Counts the subscribers of channels.")
         .taking("[<channel> ...]"),
+    row(Verb::PubsubChannels, "pubsub|shardchannels", -2, ALWAYS.and(Flags::PUBSUB), Pubsub, "7.0.0", "Returns the shard channels that have subscribers.")
+        .variant(Variant::Sharded).taking("[<pattern>]"),
+    row(Verb::PubsubNumsub, "pubsub|shardnumsub", -2, ALWAYS.and(Flags::PUBSUB), Pubsub, "7.0.0", "Counts the subscribers of shard channels.")
+        .variant(Variant::Sharded).taking("[<shardchannel> ...]"),
+];
+
+const fn sentinel(name: &'static str, arity: i16, summary: &'static str) -> Command {
+    row(Verb::Config, name, arity, ADMIN, Server, "2.8.4", summary).variant(Variant::Sentinel)
+}
+
+#[rustfmt::skip]
+static SENTINEL: &[Command] = &[
+    sentinel("sentinel|ckquorum", 3, "Checks that a reachable node is ready.").taking("<master-name>"),
+    sentinel("sentinel|get-master-addr-by-name", 3, "Returns the address of a ready node.").taking("<master-name>"),
+    row(Verb::ConfigHelp, "sentinel|help", 2, ALWAYS, Server, "6.2.0", HELP_SUMMARY),
+    sentinel("sentinel|master", 3, "Describes a ready node.").taking("<master-name>"),
+    sentinel("sentinel|masters", 2, "Describes a ready node under each master name."),
+    sentinel("sentinel|myid", 2, "Returns this node's id."),
+    sentinel("sentinel|replicas", 3, "Describes the other nodes as replicas.").taking("<master-name>"),
+    sentinel("sentinel|sentinels", 3, "Describes the other nodes as sentinels.").taking("<master-name>"),
+    sentinel("sentinel|slaves", 3, "The same as REPLICAS.").taking("<master-name>"),
 ];
 
 #[rustfmt::skip]
 static SLOWLOG: &[Command] = &[
-    row(Verb::SlowlogGet, "slowlog|get", -2, ADMIN_SCRIPT, Server, "2.2.12", "Answers that there are none.")
+    row(Verb::SlowlogGet, "slowlog|get", -2, ADMIN_SCRIPT, Server, "2.2.12", "Returns the newest entries: 10 by default, all with -1.")
         .taking("[<count>]"),
     row(Verb::SlowlogHelp, "slowlog|help", 2, ALWAYS, Server, "6.2.0", HELP_SUMMARY),
-    row(Verb::SlowlogLen, "slowlog|len", 2, ADMIN_SCRIPT, Server, "2.2.12", "Answers that there are none."),
-    row(Verb::SlowlogReset, "slowlog|reset", 2, ADMIN_SCRIPT, Server, "2.2.12", "Does nothing."),
+    row(Verb::SlowlogLen, "slowlog|len", 2, ADMIN_SCRIPT, Server, "2.2.12", "Counts the entries."),
+    row(Verb::SlowlogReset, "slowlog|reset", 2, ADMIN_SCRIPT, Server, "2.2.12", "Removes all entries."),
 ];
 
 #[rustfmt::skip]
@@ -543,12 +573,12 @@ pub(super) static NOT_YET: &[&str] = &[
     "geosearchstore",
     "lastsave",
     "lcs", "lolwut",
-    "migrate", "monitor", "pfadd",
+    "migrate", "pfadd",
     "pfcount", "pfdebug", "pfmerge", "pfselftest", "psync", "replconf", "replicaof",
     "restore", "restore-asking", "save", "script",
     "shutdown", "slaveof",
-    "sort", "sort_ro", "spublish",
-    "ssubscribe", "sunsubscribe", "sync",
+    "sort", "sort_ro",
+    "sync",
     "xack", "xadd", "xautoclaim", "xclaim", "xdel", "xgroup", "xinfo", "xlen",
     "xpending", "xrange", "xread", "xreadgroup", "xrevrange", "xsetid", "xtrim",
     "zdiff", "zdiffstore", "zinter", "zintercard", "zinterstore",
@@ -563,5 +593,5 @@ pub(super) static NOT_YET_WITHIN: &[&str] = &[
     "client|caching",
     "command|getkeysandflags",
     "module|load", "module|loadex", "module|unload",
-    "pubsub|shardchannels", "pubsub|shardnumsub",
+    "sentinel|config", "sentinel|failover", "sentinel|monitor", "sentinel|remove", "sentinel|reset", "sentinel|set",
 ];

@@ -1,0 +1,90 @@
+//! `MONITOR`: streams the commands of this listener's clients.
+//!
+//! Lines gather during a turn of the event loop, which then delivers them like messages to subscribers, under the
+//! same output limits. Without a monitor, a command pays for one relaxed load.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use super::clients::Card;
+use super::command::{Command, Flags};
+use super::completions::Key;
+use super::parse::Arguments;
+use super::redact::redacted;
+use super::reply::Replies;
+use crate::lock::Mutex;
+
+/// A command is cut off after about this many bytes, so that one large value does not disconnect every monitor.
+const COMMAND_BYTES_MAX: usize = 1 << 20;
+
+/// The monitoring clients, and the lines that they have not been sent.
+#[derive(Debug, Default)]
+pub(super) struct Monitors {
+    is_active: AtomicBool,
+    state: Mutex<(Vec<Key>, Replies)>,
+}
+
+impl Monitors {
+    #[inline]
+    pub(super) fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Relaxed)
+    }
+
+    /// Starts or stops monitoring by a client.
+    pub(super) fn set(&self, client: Key, monitors: bool) {
+        let (clients, lines) = &mut *self.state.lock();
+        clients.retain(|it| *it != client);
+        clients.extend(monitors.then_some(client));
+        if clients.is_empty() {
+            *lines = Replies::default();
+        }
+        self.is_active.store(!clients.is_empty(), Ordering::Relaxed);
+    }
+
+    /// Adds a line for a command that [`quote`] has formatted.
+    pub(super) fn feed(&self, client: &Card, quoted: &str) {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let (seconds, micros) = (now.as_secs(), now.subsec_micros());
+        let (database, address) = (database(client), client.peer_address());
+        self.state
+            .lock()
+            .1
+            .simple(&format!("{seconds}.{micros:06} [{database} {address}]{quoted}"));
+    }
+
+    /// Takes the gathered lines and the clients to send them to, if there are any.
+    pub(super) fn take(&self) -> Option<(Vec<Key>, Replies)> {
+        let (clients, lines) = &mut *self.is_active().then(|| self.state.lock())?;
+        (!lines.is_empty()).then(|| (clients.clone(), std::mem::take(lines)))
+    }
+}
+
+/// The database that a client has selected.
+fn database(_client: &Card) -> u8 {
+    0
+}
+
+/// A call's arguments, each quoted and after a space; `None` for an administrative command, as in Redis.
+pub(super) fn quote(command: &Command, arguments: Arguments<'_>) -> Option<String> {
+    if command.flags.has(Flags::ADMIN) {
+        return None;
+    }
+    let mut text = String::new();
+    for argument in redacted(command, arguments) {
+        text.push_str(" \"");
+        for byte in argument.iter().copied() {
+            match byte {
+                _ if text.len() > COMMAND_BYTES_MAX => break,
+                0x07 => text.push_str("\\a"),
+                0x08 => text.push_str("\\b"),
+                b'\'' => text.push('\''),
+                _ => text.extend(byte.escape_ascii().map(char::from)),
+            }
+        }
+        if text.len() > COMMAND_BYTES_MAX {
+            return Some(text + "... (truncated)\"");
+        }
+        text.push('"');
+    }
+    Some(text)
+}

@@ -1,0 +1,155 @@
+//! Reports one connection's commands to the statistics, the slow log and the monitors.
+//!
+//! A command costs one clock read: it begins when the previous one of its turn ends. If its reply comes later,
+//! from the log or another node, it lasts until that reply arrives. Blocking commands are the exception, since
+//! they wait by design. Queued commands are reported when `EXEC` is accepted, and their time is that of `EXEC`.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use super::clients::Card;
+use super::command::{Command, Verb};
+use super::door::Shared;
+use super::monitor;
+use super::parse::Arguments;
+use super::reply::Replies;
+use super::slowlog::Excerpt;
+use crate::protocol::boundary::Token;
+
+/// An idle connection keeps room for this many pending or queued commands.
+const KEPT_MAX: usize = 16;
+
+/// What became of a request.
+#[derive(Clone, Copy)]
+pub(super) enum Outcome {
+    /// It was refused before execution; the command, if it is known.
+    Rejected(Option<&'static Command>),
+    /// It was offered to an open transaction.
+    Queued(&'static Command),
+    Executed(&'static Command),
+}
+
+/// A command whose reply comes later.
+#[derive(Debug)]
+struct Pending {
+    token: Token,
+    command: &'static Command,
+    arguments: usize,
+    began: Instant,
+    /// `None` while the slow log is off.
+    excerpt: Option<Excerpt>,
+}
+
+/// One connection's commands that are not reported yet.
+#[derive(Debug)]
+pub(super) struct Recorder {
+    /// When the current command began.
+    began: Instant,
+    pending: VecDeque<Pending>,
+    /// The open transaction's commands, with their text for monitors.
+    queued: Vec<(&'static Command, Option<String>)>,
+}
+
+impl Recorder {
+    pub(super) fn new() -> Self {
+        Self { began: Instant::now(), pending: VecDeque::new(), queued: Vec::new() }
+    }
+
+    /// Starts the clock. A turn begins only when all replies of the previous one are known.
+    pub(super) fn begin_turn(&mut self) {
+        self.pending.clear();
+        self.began = Instant::now();
+    }
+
+    /// When the last command ended.
+    pub(super) fn now(&self) -> Instant {
+        self.began
+    }
+
+    /// Reports a request whose reply was written after the [place](Replies::place) `start`.
+    #[inline]
+    pub(super) fn record(
+        &mut self,
+        shared: &Shared,
+        client: &Card,
+        outcome: Outcome,
+        arguments: Arguments<'_>,
+        replies: &Replies,
+        start: (usize, usize),
+    ) {
+        let began = std::mem::replace(&mut self.began, Instant::now());
+        let reply = replies.as_bytes().get(start.0..).unwrap_or_default();
+        let is_error = reply.first() == Some(&b'-');
+        let quoted = |command| {
+            shared.monitors.is_active().then(|| monitor::quote(command, arguments)).flatten()
+        };
+        let command = match outcome {
+            Outcome::Executed(command) => command,
+            Outcome::Queued(command) if is_error => return reject(shared, Some(command), reply),
+            Outcome::Queued(command) => return self.queued.push((command, quoted(command))),
+            Outcome::Rejected(command) => return reject(shared, command, reply),
+        };
+        if !self.queued.is_empty() {
+            self.end_transaction(shared, client, command.verb, is_error);
+        }
+        if let Some(quoted) = quoted(command) {
+            shared.monitors.feed(client, &quoted);
+        }
+        if let Some(token) = replies.later_token(start.1) {
+            let is_logged = shared.slowlog.threshold_micros() >= 0;
+            let excerpt = is_logged.then(|| Excerpt::of(command, arguments));
+            let arguments = arguments.len();
+            return self.pending.push_back(Pending { token, command, arguments, began, excerpt });
+        }
+        let took = self.began.saturating_duration_since(began);
+        shared.stats.finish(command, arguments.len(), took, reply);
+        if shared.slowlog.is_slow(took) {
+            shared.slowlog.add(client, took, Excerpt::of(command, arguments));
+        }
+    }
+
+    /// Reports a command whose reply has arrived.
+    pub(super) fn answered(&mut self, shared: &Shared, client: &Card, token: Token, reply: &[u8]) {
+        let position = self.pending.iter().position(|it| it.token == token);
+        let Some(pending) = position.and_then(|at| self.pending.remove(at)) else { return };
+        let took =
+            if may_block(pending.command) { Duration::ZERO } else { pending.began.elapsed() };
+        shared.stats.finish(pending.command, pending.arguments, took, reply);
+        if let Some(excerpt) = pending.excerpt.filter(|_| shared.slowlog.is_slow(took)) {
+            shared.slowlog.add(client, took, excerpt);
+        }
+        if self.pending.is_empty() {
+            self.pending.shrink_to(KEPT_MAX);
+        }
+    }
+
+    /// Reports or forgets the queued commands, if `verb` ends their transaction.
+    fn end_transaction(&mut self, shared: &Shared, client: &Card, verb: Verb, is_error: bool) {
+        match verb {
+            Verb::Exec if !is_error => {
+                for (command, quoted) in &self.queued {
+                    shared.stats.finish_queued(command);
+                    quoted.iter().for_each(|quoted| shared.monitors.feed(client, quoted));
+                }
+            }
+            // A nested `MULTI` or `WATCH` leaves the transaction open.
+            Verb::Multi | Verb::Watch if is_error => return,
+            _ => {}
+        }
+        self.queued.clear();
+        self.queued.shrink_to(KEPT_MAX);
+    }
+}
+
+#[cold]
+fn reject(shared: &Shared, command: Option<&Command>, reply: &[u8]) {
+    if let Some(stats) = command.and_then(|command| shared.stats.of(command)) {
+        stats.rejected.add(1);
+    }
+    shared.stats.count_error(reply);
+}
+
+/// Whether a command may wait for another client's write.
+fn may_block(command: &Command) -> bool {
+    ["bl", "br", "bz", "xread"].iter().any(|prefix| command.name.starts_with(prefix))
+}

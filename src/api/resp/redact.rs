@@ -1,0 +1,37 @@
+//! Hides passwords in the commands that `MONITOR` and `SLOWLOG` show.
+
+use super::command::{Command, Verb};
+use super::parse::Arguments;
+
+const REDACTED: &[u8] = b"(redacted)";
+
+/// The arguments of a call, with every credential replaced.
+pub(super) fn redacted<'a>(
+    command: &Command,
+    arguments: Arguments<'a>,
+) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    let verb = command.verb;
+    let is = move |index: usize, word: &[u8]| arguments.at(index).eq_ignore_ascii_case(word);
+    let is_secret = move |index: usize| match verb {
+        Verb::Auth => index > 0,
+        // Only what is known to be harmless is shown, so a misplaced password stays hidden too.
+        Verb::Hello => {
+            let is_credential = (1..=2).any(|back| index > back && is(index - back, b"auth"));
+            let is_harmless = index == 0
+                || index == 1 && arguments.at(1).len() == 1
+                || is(index, b"auth")
+                || is(index, b"setname")
+                || is(index - 1, b"setname");
+            is_credential || !is_harmless
+        }
+        Verb::ConfigSet if index > 2 => {
+            let name = arguments.at(index - 1).to_ascii_lowercase();
+            name.ends_with(b"pass") || name.ends_with(b"auth")
+        }
+        _ => false,
+    };
+    arguments
+        .iter()
+        .enumerate()
+        .map(move |(index, it)| if is_secret(index) { REDACTED } else { it })
+}

@@ -1,0 +1,209 @@
+//! The counters behind `INFO commandstats`, `errorstats`, `keyspace_hits` and `keyspace_misses`.
+//!
+//! Only the thread that holds the event loop writes them, so an increment is a plain load and store. Hits and
+//! misses are read off the replies, which works the same for local, replicated and forwarded reads.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use super::command::{Command, Flags};
+use super::parse::integer;
+use crate::lock::Mutex;
+use crate::protocol::command::parse::SERVED;
+
+/// How many error codes are counted separately; scripts can invent any number.
+const ERROR_CODES_MAX: usize = 128;
+
+/// A longer first word of an error is not a code.
+const ERROR_CODE_BYTES_MAX: usize = 32;
+
+/// A counter with one writer at a time.
+#[derive(Debug, Default)]
+pub(super) struct Counter(AtomicU64);
+
+impl Counter {
+    #[inline]
+    pub(super) fn add(&self, count: u64) {
+        self.0.store(self.get().wrapping_add(count), Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(super) fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    fn reset(&self) {
+        self.0.store(0, Ordering::Relaxed);
+    }
+}
+
+/// How a command's reply shows whether its keys exist.
+#[derive(Debug, Clone, Copy)]
+enum Lookup {
+    /// It reads no key.
+    None,
+    /// A null or an empty collection is a miss, and so is this reply.
+    One(Option<&'static [u8]>),
+    /// An array with a string or a null for each key.
+    Each,
+    /// The number of keys that exist.
+    Count,
+}
+
+/// The counters of one command.
+#[derive(Debug)]
+pub(super) struct CommandStats {
+    name: &'static str,
+    lookup: Lookup,
+    calls: Counter,
+    pub(super) rejected: Counter,
+    failed: Counter,
+    nanos: Counter,
+}
+
+impl CommandStats {
+    fn new(command: &Command) -> Self {
+        let has_keys = command.keys.0 > 0 || command.flags.has(Flags::MOVABLE_KEYS);
+        let lookup = match command.name {
+            _ if !command.flags.has(Flags::READONLY) || !has_keys => Lookup::None,
+            "mget" => Lookup::Each,
+            "exists" | "touch" => Lookup::Count,
+            "ttl" | "pttl" | "expiretime" | "pexpiretime" => Lookup::One(Some(b":-2\r\n")),
+            "strlen" | "hlen" | "llen" | "scard" | "zcard" | "xlen" => Lookup::One(Some(b":0\r\n")),
+            "type" => Lookup::One(Some(b"+none\r\n")),
+            _ => Lookup::One(None),
+        };
+        let [calls, rejected, failed, nanos] = Default::default();
+        Self { name: command.name, lookup, calls, rejected, failed, nanos }
+    }
+}
+
+/// The statistics of one listener.
+#[derive(Debug)]
+pub(super) struct Stats {
+    /// By the address of the command's row; complete from the start.
+    commands: foldhash::HashMap<usize, CommandStats>,
+    errors: Mutex<BTreeMap<String, u64>>,
+    pub(super) error_replies: Counter,
+    pub(super) hits: Counter,
+    pub(super) misses: Counter,
+}
+
+impl Default for Stats {
+    fn default() -> Self {
+        let all = SERVED.iter().flat_map(|it| std::iter::once(it).chain(it.subcommands));
+        let commands = all.map(|command| (address(command), CommandStats::new(command))).collect();
+        let [error_replies, hits, misses] = Default::default();
+        Self { commands, errors: Mutex::default(), error_replies, hits, misses }
+    }
+}
+
+impl Stats {
+    #[inline]
+    pub(super) fn of(&self, command: &Command) -> Option<&CommandStats> {
+        self.commands.get(&address(command))
+    }
+
+    /// Counts a call with so many `arguments`, its name included, once its reply is known.
+    #[inline]
+    pub(super) fn finish(&self, command: &Command, arguments: usize, took: Duration, reply: &[u8]) {
+        let Some(stats) = self.of(command) else { return };
+        stats.calls.add(1);
+        stats.nanos.add(u64::try_from(took.as_nanos()).unwrap_or(0));
+        if reply.first() == Some(&b'-') {
+            stats.failed.add(1);
+            return self.count_error(reply);
+        }
+        let keys = arguments.saturating_sub(1) as u64;
+        let (keys, hits) = match stats.lookup {
+            Lookup::None => return,
+            Lookup::One(miss) => (1, u64::from(!is_nothing(reply) && miss != Some(reply))),
+            Lookup::Each => (keys, count_strings(reply)),
+            Lookup::Count => (keys, header(reply).map_or(0, |(count, _)| count.unsigned_abs())),
+        };
+        self.hits.add(hits);
+        self.misses.add(keys.saturating_sub(hits));
+    }
+
+    /// Counts a call inside a transaction, which has no time or reply of its own.
+    pub(super) fn finish_queued(&self, command: &Command) {
+        if let Some(stats) = self.of(command) {
+            stats.calls.add(1);
+        }
+    }
+
+    /// Counts `reply` under its code, if it is an error.
+    #[cold]
+    pub(super) fn count_error(&self, reply: &[u8]) {
+        let Some(text) = reply.strip_prefix(b"-") else { return };
+        self.error_replies.add(1);
+        let word = text.split(u8::is_ascii_whitespace).next().unwrap_or_default();
+        let is_code = (1..=ERROR_CODE_BYTES_MAX).contains(&word.len())
+            && word.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
+        let code = std::str::from_utf8(word).ok().filter(|_| is_code).unwrap_or("ERR");
+        let mut errors = self.errors.lock();
+        if let Some(count) = errors.get_mut(code) {
+            *count += 1;
+        } else if errors.len() < ERROR_CODES_MAX {
+            errors.insert(code.to_owned(), 1);
+        }
+    }
+
+    /// The names and values of `INFO commandstats`.
+    pub(super) fn command_lines(&self) -> BTreeMap<String, String> {
+        let used = self.commands.values().filter(|it| it.calls.get() + it.rejected.get() > 0);
+        let line = |stats: &CommandStats| {
+            let (calls, micros) = (stats.calls.get(), stats.nanos.get() / 1000);
+            let value = format!(
+                "calls={calls},usec={micros},usec_per_call={:.2},rejected_calls={},failed_calls={}",
+                stats.nanos.get() as f64 / 1000.0 / calls.max(1) as f64,
+                stats.rejected.get(),
+                stats.failed.get(),
+            );
+            (format!("cmdstat_{}", stats.name), value)
+        };
+        used.map(line).collect()
+    }
+
+    /// The names and values of `INFO errorstats`.
+    pub(super) fn error_lines(&self) -> BTreeMap<String, String> {
+        let line = |(code, count)| (format!("errorstat_{code}"), format!("count={count}"));
+        self.errors.lock().iter().map(line).collect()
+    }
+
+    pub(super) fn reset(&self) {
+        let of_commands =
+            self.commands.values().flat_map(|it| [&it.calls, &it.rejected, &it.failed, &it.nanos]);
+        of_commands.chain([&self.error_replies, &self.hits, &self.misses]).for_each(Counter::reset);
+        self.errors.lock().clear();
+    }
+}
+
+#[inline]
+fn address(command: &Command) -> usize {
+    std::ptr::from_ref(command).addr()
+}
+
+/// Whether a reply is a null or an empty collection.
+#[inline]
+fn is_nothing(reply: &[u8]) -> bool {
+    matches!(reply, [b'_', ..] | [b'$' | b'*', b'-', ..] | [b'*' | b'%' | b'~', b'0', ..])
+}
+
+/// The number on a reply's first line (-1 for a RESP3 null), and what follows that line.
+fn header(reply: &[u8]) -> Option<(i64, &[u8])> {
+    let end = memchr::memchr(b'\r', reply)?;
+    Some((integer(reply.get(1..end)?).unwrap_or(-1), reply.get(end + 2..)?))
+}
+
+/// How many elements of an array of strings and nulls are strings.
+fn count_strings(reply: &[u8]) -> u64 {
+    let (mut strings, mut rest) = (0, header(reply).map_or(&[][..], |(_, rest)| rest));
+    while let Some((length, after)) = header(rest) {
+        let skipped = usize::try_from(length).map_or(0, |length| length + 2);
+        strings += u64::from(skipped > 0);
+        rest = after.get(skipped..).unwrap_or_default();
+    }
+    strings
+}

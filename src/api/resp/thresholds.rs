@@ -1,0 +1,80 @@
+//! Redis' encoding thresholds, such as `hash-max-listpack-entries`.
+//!
+//! Set-up scripts and test suites set them. They are validated and remembered as in Redis 7, and change nothing,
+//! because every type has one representation here.
+
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use super::config::{bounded, memory};
+
+/// The values that a threshold accepts.
+#[derive(Clone, Copy)]
+enum Range {
+    /// A size with an optional unit.
+    Bytes,
+    /// An integer between these two.
+    Between(i64, i64),
+}
+
+const COUNT: Range = Range::Between(0, i64::MAX);
+
+/// Each threshold's names, the current one first, with its default and range.
+const ALL: [(&[&str], i64, Range); 10] = [
+    (&["hash-max-listpack-entries", "hash-max-ziplist-entries"], 512, COUNT),
+    (&["hash-max-listpack-value", "hash-max-ziplist-value"], 64, Range::Bytes),
+    (&["hll-sparse-max-bytes"], 3000, Range::Bytes),
+    (&["list-compress-depth"], 0, Range::Between(0, i32::MAX as i64)),
+    (
+        &["list-max-listpack-size", "list-max-ziplist-size"],
+        -2,
+        Range::Between(i32::MIN as i64, i32::MAX as i64),
+    ),
+    (&["set-max-intset-entries"], 512, COUNT),
+    (&["stream-node-max-bytes"], 4096, Range::Bytes),
+    (&["stream-node-max-entries"], 100, COUNT),
+    (&["zset-max-listpack-entries", "zset-max-ziplist-entries"], 128, COUNT),
+    (&["zset-max-listpack-value", "zset-max-ziplist-value"], 64, Range::Bytes),
+];
+
+/// The current values, in the order of [`ALL`].
+#[derive(Debug)]
+pub(super) struct Thresholds([AtomicI64; ALL.len()]);
+
+impl Default for Thresholds {
+    fn default() -> Self {
+        Self(ALL.map(|(_, default, _)| AtomicI64::new(default)))
+    }
+}
+
+impl Thresholds {
+    /// Every name, aliases included, with its value.
+    pub(super) fn all(&self) -> impl Iterator<Item = (&'static str, String)> {
+        ALL.into_iter().zip(&self.0).flat_map(|((names, ..), value)| {
+            names.iter().map(move |name| (*name, value.load(Ordering::Relaxed).to_string()))
+        })
+    }
+
+    pub(super) fn set(&self, threshold: Threshold, value: i64) {
+        self.0[threshold.0].store(value, Ordering::Relaxed);
+    }
+}
+
+/// One of the thresholds.
+#[derive(Clone, Copy)]
+pub(super) struct Threshold(usize);
+
+impl Threshold {
+    pub(super) fn named(name: &str) -> Option<Self> {
+        ALL.iter().position(|(names, ..)| names.contains(&name)).map(Self)
+    }
+
+    /// Reads a new value, or gives Redis' reason for refusing it.
+    pub(super) fn parse(self, value: &[u8]) -> Result<i64, String> {
+        match ALL[self.0].2 {
+            Range::Between(least, most) => bounded(value, least, most),
+            Range::Bytes => memory(value)
+                .and_then(|bytes| i64::try_from(bytes).ok())
+                .ok_or_else(|| "argument must be a memory value".to_owned()),
+        }
+    }
+}

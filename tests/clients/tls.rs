@@ -1,0 +1,166 @@
+//! The Redis listener with TLS: real clients, client certificates, and files that cannot be used.
+
+use std::fs;
+use std::process::Command;
+
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
+use tempfile::TempDir;
+
+use super::common::{Launch, NodeProcess, Reply, finish, quorumor, skip, succeed};
+
+/// Arguments: the folder of the files, a port with TLS, and one that also requires a client certificate.
+const REDIS_PY: &str = r#"
+import sys, redis
+folder, port, mutual = sys.argv[1:]
+ca = {"ssl_ca_certs": f"{folder}/ca.crt", "retry": None}
+client = redis.from_url(f"rediss://localhost:{port}", **ca)
+large = bytes(range(256)) * 40_000
+assert client.set("large", large)
+pipeline = client.pipeline(transaction=False)
+for _ in range(2_000):
+    pipeline.incr("n")
+assert pipeline.get("large").get("large").execute() == [*range(1, 2_001), large, large]
+subscriber = client.pubsub()
+subscriber.subscribe("news")
+assert subscriber.get_message(timeout=60)["type"] == "subscribe"
+client.publish("news", "hello")
+assert subscriber.get_message(timeout=60)["data"] == b"hello"
+
+def connects(name):
+    files = {"ssl_certfile": f"{folder}/{name}.crt", "ssl_keyfile": f"{folder}/{name}.key"}
+    try:
+        return redis.from_url(f"rediss://localhost:{mutual}", **ca, **(files if name else {})).ping()
+    except redis.ConnectionError:
+        return False
+
+assert [connects(name) for name in (None, "stranger", "client")] == [False, False, True]
+"#;
+
+/// Arguments: the folder of the files, and the port.
+const IOREDIS: &str = r#"
+const assert = require("assert");
+const Redis = require("ioredis");
+const [folder, port] = process.argv.slice(-2);
+const tls = { ca: require("fs").readFileSync(`${folder}/ca.crt`) };
+const direct = new Redis(`rediss://localhost:${port}`, { tls });
+const found = new Redis({
+  sentinels: [{ host: "localhost", port: Number(port) }], name: "mymaster",
+  tls, sentinelTLS: tls, enableTLSForSentinelMode: true,
+});
+(async () => {
+  const value = "v".repeat(3_000_000);
+  await direct.set("k", value);
+  assert.ok((await found.get("k")) === value);
+  assert.deepEqual(await Promise.all([direct.quit(), found.quit()]), ["OK", "OK"]);
+})();
+"#;
+
+/// Writes `ca.crt`, `server` and `client` certificates from it, and a self-signed `stranger`, each with its key.
+fn certificates() -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    let write = |name: String, pem: String| fs::write(folder.path().join(name), pem).unwrap();
+    let (mut authority, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    authority.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    write("ca.crt".into(), authority.self_signed(&key).unwrap().pem());
+    let issuer = Issuer::new(authority, key);
+    for name in ["server", "client", "stranger"] {
+        let mut params = CertificateParams::new(["localhost".into(), "127.0.0.1".into()]).unwrap();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.use_authority_key_identifier_extension = true;
+        let key = KeyPair::generate().unwrap();
+        let certificate = if name == "stranger" {
+            params.self_signed(&key)
+        } else {
+            params.signed_by(&key, &issuer)
+        };
+        write(format!("{name}.crt"), certificate.unwrap().pem());
+        write(format!("{name}.key"), key.serialize_pem());
+    }
+    folder
+}
+
+fn path(folder: &TempDir, name: &str) -> String {
+    folder.path().join(name).display().to_string()
+}
+
+fn start(folder: &TempDir) -> NodeProcess {
+    let (certificate, key) = (path(folder, "server.crt"), path(folder, "server.key"));
+    NodeProcess::start_with("tls", &[], &["--tls-cert-file", &certificate, "--tls-key-file", &key])
+}
+
+/// A node that requires client certificates, set up by a file and the environment.
+fn start_mutual(folder: &TempDir) -> NodeProcess {
+    let (config, certificate, key) =
+        (path(folder, "node.toml"), path(folder, "server.crt"), path(folder, "server.key"));
+    let text = format!(
+        "listen = 0\nresp = 0\nhttp = 0\ntls-cert-file = '{certificate}'\ntls-key-file = '{key}'"
+    );
+    fs::write(&config, text).unwrap();
+    NodeProcess::launch(Launch {
+        name: "mutual".into(),
+        arguments: vec!["--config".into(), config],
+        environment: vec![("QUORUMOR_TLS_CA_CERT_FILE".into(), path(folder, "ca.crt"))],
+        ..Launch::default()
+    })
+}
+
+#[test]
+fn redis_py_connects_with_tls() {
+    let Some(python) = std::env::var_os("QUORUMOR_TEST_REDIS_PY") else {
+        return skip("redis_py_connects_with_tls", "QUORUMOR_TEST_REDIS_PY names no Python");
+    };
+    let folder = certificates();
+    let nodes = [start(&folder), start_mutual(&folder)];
+    let ports = nodes.each_ref().map(|node| node.resp.port().to_string());
+    succeed(Command::new(python).args(["-c", REDIS_PY]).arg(folder.path()).args(ports));
+}
+
+#[test]
+fn ioredis_connects_with_tls() {
+    let Some(modules) = std::env::var_os("QUORUMOR_TEST_NODE_CLIENTS") else {
+        return skip("ioredis_connects_with_tls", "QUORUMOR_TEST_NODE_CLIENTS names no folder");
+    };
+    let folder = certificates();
+    let node = start(&folder);
+    let mut command = Command::new("node");
+    command.args(["-e", IOREDIS, "--"]).arg(folder.path()).arg(node.resp.port().to_string());
+    succeed(command.current_dir(modules));
+}
+
+#[test]
+fn a_plain_client_is_told_to_use_tls_and_the_cli_still_works() {
+    let node = start(&certificates());
+    let reply = node.ask(&["PING"]);
+    assert!(matches!(&reply, Reply::Error(text) if text.contains("requires TLS")), "{reply:?}");
+    assert!(node.output().contains("redis-cli --tls"), "{}", node.output());
+    succeed(quorumor().args(["status", &node.http.to_string()]));
+}
+
+#[test]
+fn unusable_files_are_named_by_node_dev_and_doctor() {
+    let folder = certificates();
+    fs::write(folder.path().join("binary"), [0x30, 0x82, 0xff, 0x80]).unwrap();
+    let files = |certificate, key| format!("--tls-cert-file {certificate} --tls-key-file {key}");
+    for (flags, expected) in [
+        ("--tls-cert-file server.crt".to_owned(), "needs both"),
+        ("--tls-ca-cert-file ca.crt".to_owned(), "needs both"),
+        (files("missing", "server.key"), "missing as the TLS certificate"),
+        (files("binary", "server.key"), "convert it to PEM"),
+        (files("server.key", "server.crt"), "BEGIN CERTIFICATE"),
+        (files("server.crt", "server.crt"), "expected a private key"),
+        (files("server.crt", "client.key"), "does not match"),
+        (files("server.crt", "server.key") + " --tls-ca-cert-file client.key", "TLS client CA"),
+    ] {
+        let ports = "--listen 0 --resp 0 --http 0 --discovery off";
+        for command in [format!("node {ports}"), "dev".to_owned(), format!("doctor {ports}")] {
+            let arguments = command.split(' ').chain(flags.split(' '));
+            let ended = finish(quorumor().args(arguments).current_dir(folder.path()));
+            let said = ended.stdout + &ended.stderr;
+            assert!(
+                !ended.status.success() && said.contains(expected),
+                "{command} {flags}: {said}"
+            );
+        }
+    }
+}
