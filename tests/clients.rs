@@ -7,8 +7,14 @@
 //! `.ci/run` installs all of them. redis-py is found through `QUORUMOR_TEST_REDIS_PY`, which names a
 //! Python that has it, and what runs on node through `QUORUMOR_TEST_NODE_CLIENTS`, see [`node`].
 
+#[path = "clients/blocking.rs"]
+mod blocking;
+#[path = "clients/cache.rs"]
+mod cache;
 #[path = "clients/channels.rs"]
 mod channels;
+#[path = "clients/commands.rs"]
+mod commands;
 mod common;
 #[path = "clients/input.rs"]
 mod input;
@@ -20,6 +26,8 @@ mod observe;
 mod redis_crate;
 #[path = "clients/same.rs"]
 mod same;
+#[path = "clients/scripts.rs"]
+mod scripts;
 #[path = "clients/sentinel.rs"]
 mod sentinel;
 #[path = "clients/tls.rs"]

@@ -20,6 +20,7 @@ use crate::net;
 use crate::protocol::clock::Clock;
 use crate::protocol::config::Strategy;
 use crate::protocol::operation::Mode;
+use crate::server::policies::ConditionalWrites;
 use crate::server::{Cluster, Layout, LocalOptions, Node};
 
 /// The Redis port of the first peer; the next ones are ten higher each.
@@ -65,6 +66,10 @@ pub struct DevArgs {
     /// How writes are stamped in eventual mode: lamport or hybrid.
     #[arg(long, default_value = "lamport")]
     clock: Clock,
+
+    /// What eventual mode does with SET NX, pops and the like: refuse, or decide on each peer's local view.
+    #[arg(long, value_name = "refuse|local", default_value = "refuse")]
+    conditional_writes: ConditionalWrites,
 
     /// Anti-entropy strategy: push, pull or push-pull.
     #[arg(long, default_value = "push-pull")]
@@ -244,6 +249,7 @@ async fn open(args: &DevArgs) -> Result<(Cluster, Vec<Peer>), Exit> {
         ..LocalOptions::default()
     };
     let cluster = Cluster::start_local(options).await.map_err(|error| failed(&error))?;
+    cluster.nodes().iter().for_each(|node| node.set_conditional_writes(args.conditional_writes));
     let mut peers = Vec::new();
     for (number, node) in (0..).zip(cluster.nodes()) {
         let port = RESP_PORT + number * PORT_STEP;

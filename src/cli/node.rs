@@ -159,6 +159,8 @@ async fn open(settings: &Settings) -> Result<Opened, Exit> {
     let access = http_access(settings)?;
     let tls = client_tls(settings)?;
     let node = start(settings).await?;
+    node.set_eviction(settings.maxmemory_policy.unwrap_or_default());
+    node.set_conditional_writes(settings.conditional_writes.unwrap_or_default());
     let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let taken = |flag: &str, error: &dyn fmt::Display| {
         Exit::Failed.because(format!("{error}; choose another address with {flag}"))
@@ -511,6 +513,7 @@ fn shared_flags(settings: &Settings) -> String {
         ("tls-key-file", path(&settings.tls_key_file)),
         ("tls-ca-cert-file", path(&settings.tls_ca_cert_file)),
         ("consistency", settings.consistency.map(|mode| mode.to_string())),
+        ("conditional-writes", settings.conditional_writes.map(|it| it.to_string())),
         ("clock", settings.clock.map(|clock| clock.to_string())),
         ("voters", settings.voters.map(|voters| voters.0.to_string())),
     ];

@@ -16,6 +16,7 @@ use async_std::task;
 use futures_lite::{Stream, StreamExt};
 
 use crate::lock::Mutex;
+use crate::protocol::cell::RESERVED_PREFIX;
 use crate::protocol::change::{self, Changes};
 use crate::protocol::cluster::layout::hash_tag;
 use crate::server::Node;
@@ -106,8 +107,9 @@ struct Queue {
 
 impl Queue {
     fn extend(&mut self, prefix: &[u8], node: &Node, changes: Changes) {
-        let wanted =
-            changes.iter().filter(|(key, _)| key.starts_with(prefix) && !key.is_reserved());
+        let wanted = changes
+            .iter()
+            .filter(|(key, _)| key.starts_with(prefix) && !key.starts_with(RESERVED_PREFIX));
         for (key, change) in wanted {
             if self.sender.len() >= QUEUED_MAX {
                 return self.lag();

@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 
 use super::replica::line::Inside;
 use super::replica::{Replica, Slot};
-use crate::protocol::boundary::{Input, Reply, Request, Token};
+use crate::protocol::boundary::{Input, Output, Reply, Request, Token};
 use crate::protocol::cell::Key;
+use crate::protocol::command::task::Task;
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::{Mode, Moment};
 use crate::protocol::restore::{BackedUp, RestoreRefused, Restored};
@@ -152,11 +153,48 @@ impl<'a> Entered<'a> {
     /// Asks for what may be answered later, to whoever waits for the token; the answer, if it is there
     /// at once.
     pub(super) fn begin(&mut self, token: Token, request: Request<'_>) -> Option<Reply> {
+        let writes = matches!(request, Request::Operate { operation, .. } if operation.is_write());
+        self.await_or_take(token, writes, |shard, now, output| {
+            shard.handle(now, Input::Request(token, request), output)
+        })
+    }
+
+    /// Like [`Self::begin`] for a task. `in_order`: whether a read goes behind the writes of this stay.
+    #[inline]
+    pub(crate) fn submit(
+        &mut self,
+        token: Token,
+        task: &Task<'_>,
+        moment: Moment,
+        in_order: bool,
+    ) -> Option<Reply> {
+        let writes = task.step.is_write();
+        if writes && !self.takes_writes() {
+            return Some(Reply::Unwritable);
+        }
+        self.await_or_take(token, writes, |shard, now, output| {
+            shard.submit(now, token, task, (moment, in_order), output)
+        })
+    }
+
+    /// Executes a task in eventual mode.
+    #[inline]
+    pub(crate) fn perform(&mut self, task: &Task<'_>, moment: Moment) -> Reply {
+        let reply = self.is_direct().then(|| self.submit(Token::default(), task, moment, false));
+        reply.flatten().unwrap_or(Reply::Refused(Refusal::Later))
+    }
+
+    #[inline]
+    fn await_or_take(
+        &mut self,
+        token: Token,
+        writes: bool,
+        ask: impl FnOnce(&mut Shard, Time, &mut Output),
+    ) -> Option<Reply> {
         self.touched = true;
         let Slot { shard, output, .. } = &mut *self.slot;
         let before = output.reply.len();
-        let writes = matches!(request, Request::Operate { operation, .. } if operation.is_write());
-        shard.handle(self.now, Input::Request(token, request), output);
+        ask(shard, self.now, output);
         let Some(at) = output.reply.iter().skip(before).position(|(of, _)| *of == token) else {
             if writes {
                 self.replica.sample_proposal(shard, self.now, token);

@@ -53,6 +53,7 @@ mod operate;
 mod options;
 mod orphans;
 pub(crate) mod partition;
+pub(crate) mod policies;
 pub(crate) mod probe;
 mod progress;
 mod publish;

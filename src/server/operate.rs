@@ -8,6 +8,7 @@ use super::entered::Entered;
 use super::node::Node;
 use super::partition::{Sender, Writes};
 use crate::protocol::boundary::{Reply, Request, Token};
+use crate::protocol::command::task::Task;
 use crate::protocol::operation::{
     self, Answer, End, Expiry, Keys, Mode, Moment, Operation, Refused, Text, When, Word,
 };
@@ -201,17 +202,21 @@ impl Node {
         writes: Option<&Arc<Writes>>,
         operation: &Operation<'_>,
     ) -> Reply {
+        self.submit(Sender { id: 0, writes, accepts_stale: false }, &operation.clone().into()).await
+    }
+
+    /// Executes a task in either mode.
+    pub(crate) async fn submit(&self, sender: Sender<'_>, task: &Task<'_>) -> Reply {
         if let Some(mut requests) = self.requests() {
-            let sender = Sender { id: 0, writes, accepts_stale: false };
             let submit = move |token| {
-                let reply = requests.add(sender, token, operation);
+                let reply = requests.add(sender, token, task);
                 requests.submit();
                 reply
             };
             return self.await_reply(submit).await;
         }
         let moment = self.moment();
-        self.inquire(|entered, token| entered.operate_later(token, operation, moment)).await
+        self.inquire(|entered, token| entered.submit(token, task, moment, false)).await
     }
 }
 

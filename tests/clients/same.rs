@@ -28,7 +28,7 @@ impl Redis {
     fn start() -> Self {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
         let port = address.port().to_string();
-        let settings = ["--port", &port, "--bind", "127.0.0.1", "--save", "", "--databases", "1"];
+        let settings = ["--port", &port, "--bind", "127.0.0.1", "--save", ""];
         let mut command = Command::new("redis-server");
         let child = command.args(settings).stdout(Stdio::null()).spawn().expect("it is installed");
         Self { process: child, address }
@@ -390,6 +390,9 @@ fn redis_refuses_the_same() {
     let mut names: Vec<String> =
         ours.into_iter().filter(|name| theirs.contains(name)).map(text).collect();
     names.retain(|name| !other.contains(&name.split('|').next().unwrap_or(name)));
+    names.retain(|name| !name.ends_with("|help"));
+    // These would wait; `commands` sends them inside transactions.
+    names.retain(|name| !["bl", "br", "bz"].iter().any(|start| name.starts_with(start)));
     names.extend(
         ["memory|usage", "object|encoding", "client|unblock", "pubsub|numsub"].map(str::to_owned),
     );

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::{Shutdown, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use event_listener::{Event as Signal, EventListener};
@@ -17,6 +17,7 @@ use mio::net::TcpStream;
 use super::parse::{Arguments, integer};
 use super::reply::{Protocol, Replies};
 use crate::lock::Mutex;
+use crate::protocol::model::database::Database;
 
 /// The longest name or library name that a client may give itself: more than any library sends, and
 /// ten thousand of them are still only megabytes. Redis has no limit.
@@ -31,6 +32,9 @@ pub struct Card {
     connected: Instant,
     stream: TcpStream,
     closing: AtomicBool,
+    /// Whether the client has closed its side.
+    hung_up: AtomicBool,
+    database: AtomicU8,
     /// Whether it waits for peers, as with WAIT.
     blocked: AtomicBool,
     /// How many commands it has queued between MULTI and EXEC, and one; none outside.
@@ -122,6 +126,25 @@ impl Card {
         self.reads_locally.load(Ordering::Relaxed)
     }
 
+    /// The selected database.
+    #[inline]
+    pub(super) fn database(&self) -> Database {
+        Database::try_from(i64::from(self.database.load(Ordering::Relaxed))).unwrap_or_default()
+    }
+
+    pub(super) fn select(&self, database: Database) {
+        self.database.store(database.index() as u8, Ordering::Relaxed);
+    }
+
+    pub(super) fn hang_up(&self) {
+        self.hung_up.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the client has closed its side, so that nothing more should be popped for it.
+    pub(super) fn has_hung_up(&self) -> bool {
+        self.hung_up.load(Ordering::Relaxed)
+    }
+
     /// Notes whether the client waits for peers.
     pub(super) fn waits(&self, waits: bool) {
         self.blocked.store(waits, Ordering::Relaxed);
@@ -182,7 +205,7 @@ impl Card {
             Protocol::Resp2 => 2,
             Protocol::Resp3 => 3,
         };
-        let queued = self.queued.load(Ordering::Relaxed);
+        let (queued, database) = (self.queued.load(Ordering::Relaxed), self.database());
         let flags = [
             (queued > 0, 'x'),
             (self.is(Type::Subscriber), 'P'),
@@ -194,7 +217,7 @@ impl Card {
         // Writing to a string cannot fail.
         let _ = writeln!(
             text,
-            "id={} addr={} laddr={} name={} age={age} idle={idle} flags={} db=0 sub={channels} psub={patterns} ssub={shard_channels} \
+            "id={} addr={} laddr={} name={} age={age} idle={idle} flags={} db={database} sub={channels} psub={patterns} ssub={shard_channels} \
              multi={} cmd={} user=default redir=-1 resp={version} lib-name={} lib-ver={}",
             self.id,
             self.peer,
@@ -246,6 +269,8 @@ impl Clients {
             connected: now,
             stream,
             closing: AtomicBool::new(false),
+            hung_up: AtomicBool::new(false),
+            database: AtomicU8::new(0),
             blocked: AtomicBool::new(false),
             queued: AtomicUsize::new(0),
             reads_locally: AtomicBool::new(false),

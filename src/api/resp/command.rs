@@ -62,6 +62,9 @@ impl Command {
         let is_dangerous = is_about_all || ["info", "keys", "role"].contains(&self.name);
         let group = match self.group {
             _ if !self.subcommands.is_empty() && self.container() != "command" => None,
+            _ if self.chapter == Some("stream") => Some("@stream"),
+            _ if self.chapter == Some("scripting") => Some("@scripting"),
+            _ if self.chapter == Some("hyperloglog") => Some("@hyperloglog"),
             _ if is_about_all || self.name == "dbsize" => Some("@keyspace"),
             _ if self.name == "wait" || self.container() == "command" => Some("@connection"),
             Group::Bits => Some("@bitmap"),
@@ -84,6 +87,7 @@ impl Command {
             among(Flags::WRITE, "@write"),
             (self.name == "role" || self.flags.has(Flags::ADMIN)).then_some("@admin"),
             Some(speed),
+            among(Flags::BLOCKING, "@blocking"),
             (is_dangerous || self.flags.has(Flags::ADMIN)).then_some("@dangerous"),
         ]
         .into_iter()
@@ -151,24 +155,16 @@ impl Refusal {
                 text.extend(format!("ERR '{name}' is not supported by Quorumor: {advice}").bytes());
             }
             Self::NotYet(name) => {
-                let yet = if is_left_out(name) { "" } else { " yet" };
                 let name = name.to_ascii_uppercase().replace('|', " ");
                 let rest = "by Quorumor; COMMAND LIST lists the supported commands";
                 text.extend_from_slice(
-                    format!("ERR '{name}' is not supported{yet} {rest}").as_bytes(),
+                    format!("ERR '{name}' is not supported yet {rest}").as_bytes(),
                 );
             }
             Self::OtherProtocol => text.extend_from_slice(b"ERR this is not an HTTP server"),
         }
         replies.error(text);
     }
-}
-
-/// Whether a command that is not supported is about scripts or streams, which are left out for good: nobody
-/// should wait for them.
-fn is_left_out(name: &str) -> bool {
-    let starts = ["eval", "script", "x"];
-    starts.iter().any(|start| name.starts_with(start))
 }
 
 /// Writes the error that says that `what` needs strong mode, why, and what to do.
@@ -305,12 +301,6 @@ mod tests {
     /// Story: a command of Redis that cannot work here says so, and why.
     #[test]
     fn refusals_teach() {
-        for (line, name) in
-            [("xadd a b", "XADD"), ("eval a 0", "EVAL"), ("script load a", "SCRIPT")]
-        {
-            let text = "is not supported by Quorumor; COMMAND LIST lists the supported commands";
-            assert_eq!(refusal(line).unwrap(), format!("-ERR '{name}' {text}\r\n"));
-        }
         assert_eq!(
             refusal("acl Setuser x").unwrap(),
             "-ERR 'ACL SETUSER' is not supported yet by Quorumor; COMMAND LIST lists the supported commands\r\n"

@@ -39,6 +39,8 @@ pub(super) enum Completion {
     Answer(Token, Reply),
     /// What a client waited for is found out.
     Found(Key, Found),
+    /// A blocking command has ended.
+    Unblocked(Key, Reply),
     /// Clients of peers have published this.
     Published(Vec<Published>),
     /// These keys have changed.
@@ -56,7 +58,7 @@ impl Completion {
         match self {
             Self::Published(messages) => messages.iter().map(Published::bytes).sum(),
             Self::Changed(changes) => changes.iter().map(|(key, _)| key.len() + 64).sum(),
-            Self::Answer(..) | Self::Found(..) | Self::Close { .. } => 0,
+            Self::Answer(..) | Self::Found(..) | Self::Unblocked(..) | Self::Close { .. } => 0,
         }
     }
 }

@@ -13,10 +13,15 @@ use super::reply::Replies;
 use super::settings::{PATTERN_BYTES_MAX, PATTERN_TOO_LONG};
 use super::thresholds::Threshold;
 use crate::protocol::glob;
+use crate::protocol::lifecycle::eviction::EvictionPolicy;
+use crate::protocol::model::database::DATABASES;
+use crate::server::policies::ConditionalWrites;
 
 /// The settings that change.
 const CLIENTS_MAX: &str = "maxclients";
 const MEMORY_MAX: &str = "maxmemory";
+const EVICTION: &str = "maxmemory-policy";
+const CONDITIONAL_WRITES: &str = "conditional-writes";
 const NOTIFY: &str = "notify-keyspace-events";
 const SLOWLOG_THRESHOLD: &str = "slowlog-log-slower-than";
 const SLOWLOG_LENGTH: &str = "slowlog-max-len";
@@ -39,12 +44,13 @@ fn all(shared: &Shared) -> Vec<(&'static str, String)> {
         ("bind", shared.address().ip().to_string()),
         ("client-output-buffer-limit", OUTPUT_LIMITS.to_owned()),
         ("cluster-enabled", partitioned.to_owned()),
-        ("databases", "1".to_owned()),
+        (CONDITIONAL_WRITES, shared.node().conditional_writes().to_string()),
+        ("databases", DATABASES.to_string()),
         ("hz", "10".to_owned()),
         ("latency-monitor-threshold", "0".to_owned()),
         (CLIENTS_MAX, shared.clients_max().to_string()),
         (MEMORY_MAX, memory_max.unwrap_or(0).to_string()),
-        ("maxmemory-policy", "noeviction".to_owned()),
+        (EVICTION, shared.node().eviction().to_string()),
         (NOTIFY, shared.notify().letters()),
         ("port", shared.address().port().to_string()),
         ("proto-max-bulk-len", settings.bulk_bytes_max.to_string()),
@@ -81,6 +87,8 @@ pub(super) fn get(shared: &Shared, patterns: Arguments<'_>, replies: &mut Replie
 enum Change<'a> {
     ClientsMax(usize),
     MemoryMax(Option<usize>),
+    Eviction(EvictionPolicy),
+    ConditionalWrites(ConditionalWrites),
     Notify(&'a [u8]),
     SlowlogThreshold(i64),
     SlowlogLength(usize),
@@ -145,6 +153,10 @@ impl<'a> Change<'a> {
                 let bytes = memory(value).ok_or("argument must be a memory value")?;
                 Ok(Self::MemoryMax(Some(bytes).filter(|bytes| *bytes > 0)))
             }
+            EVICTION => Ok(Self::Eviction(String::from_utf8_lossy(value).parse()?)),
+            CONDITIONAL_WRITES => {
+                Ok(Self::ConditionalWrites(String::from_utf8_lossy(value).parse()?))
+            }
             SLOWLOG_THRESHOLD => Ok(Self::SlowlogThreshold(bounded(value, -1, i64::MAX)?)),
             SLOWLOG_LENGTH => {
                 let length = bounded(value, 0, i64::MAX)?;
@@ -161,6 +173,8 @@ impl<'a> Change<'a> {
         match self {
             Self::ClientsMax(count) => shared.limit_clients(count),
             Self::MemoryMax(bytes_max) => shared.node().enter().limit_memory(bytes_max),
+            Self::Eviction(policy) => shared.node().set_eviction(policy),
+            Self::ConditionalWrites(setting) => shared.node().set_conditional_writes(setting),
             Self::Notify(letters) => {
                 shared.notify().set(letters);
                 shared.node().hear_changes(shared.listener(), shared.notify().is_on());

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use async_std::task::{self, JoinHandle};
 
+use super::blocking::Blocking;
 use super::buffers::{BUFFER_BYTES, Buffers};
 use super::clients::Card;
 use super::completions::Key;
@@ -52,7 +53,9 @@ enum Next {
     Held,
     /// Find out where a write is.
     Ask(Wait),
-    /// That is being found out.
+    /// Run the session's blocking command.
+    Block,
+    /// One of those two is under way.
     Asked,
     /// Say no more, and read on for a moment so that the last reply arrives.
     Close,
@@ -75,6 +78,8 @@ pub(super) enum Turn {
     Blocked(bool),
     /// Ask where a write is.
     Ask(Wait),
+    /// Run its blocking command.
+    Block,
     /// Limit how long it lingers.
     Linger,
     /// Forget it.
@@ -143,6 +148,9 @@ impl Connection {
     pub(super) fn stirred(&mut self, readable: bool, hung_up: bool) -> bool {
         self.readable |= readable || hung_up;
         self.hung_up |= hung_up;
+        if hung_up {
+            self.card.hang_up();
+        }
         self.wants_turn()
     }
 
@@ -155,7 +163,9 @@ impl Connection {
             }
             Next::Execute => self.outgoing.is_empty(),
             Next::Linger(_) => self.readable,
-            Next::Held | Next::Ask(_) | Next::Asked | Next::Close | Next::Leave => false,
+            Next::Held | Next::Block | Next::Ask(_) | Next::Asked | Next::Close | Next::Leave => {
+                false
+            }
         }
     }
 
@@ -261,6 +271,7 @@ impl Connection {
         self.began = (batch.uses() != uses).then_some(place);
         self.next = match pause {
             Pause::Drained => Next::Read,
+            Pause::Full if self.session.blocking.is_some() => Next::Block,
             Pause::Full if self.session.loading.is_holding() => Next::Held,
             Pause::Full => Next::Execute,
             Pause::Wait(wait) => Next::Ask(wait),
@@ -318,6 +329,19 @@ impl Connection {
         }
     }
 
+    pub(super) fn take_blocking(&mut self) -> Option<Box<Blocking>> {
+        self.session.blocking.take()
+    }
+
+    /// Answers its blocking command.
+    pub(super) fn unblocked(&mut self, reply: Reply, outputs: &mut Vec<Vec<u8>>) {
+        if self.next == Next::Asked {
+            (self.asking, self.until, self.next) = (None, None, Next::Execute);
+            self.card.waits(false);
+            self.session.unblocked(reply, self.outgoing.replies(outputs));
+        }
+    }
+
     /// Lets a held request be tried again; whether there was one.
     pub(super) fn resume(&mut self) -> bool {
         let is_held = self.next == Next::Held;
@@ -370,6 +394,7 @@ impl Connection {
             Next::Leave => Turn::Drop,
             Next::Held => Turn::Hold,
             Next::Ask(wait) => Turn::Ask(wait),
+            Next::Block => Turn::Block,
             Next::Close => match self.shut_down() {
                 Ok(()) => {
                     self.requests.release(inputs);

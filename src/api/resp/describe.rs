@@ -209,7 +209,7 @@ fn reply_docs_of<'a>(commands: impl Iterator<Item = &'a Command> + Clone, replie
         replies.bulk("since");
         replies.bulk(command.since);
         replies.bulk("group");
-        replies.bulk(match command.group {
+        replies.bulk(command.chapter.unwrap_or(match command.group {
             Group::Bits => "bitmap",
             Group::Connection => "connection",
             Group::Generic => "generic",
@@ -222,7 +222,7 @@ fn reply_docs_of<'a>(commands: impl Iterator<Item = &'a Command> + Clone, replie
             Group::Set => "set",
             Group::Sorted => "sorted-set",
             Group::Together => "transactions",
-        });
+        }));
         if !arguments.is_empty() {
             replies.bulk("arguments");
             replies.array(arguments.len());

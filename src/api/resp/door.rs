@@ -27,6 +27,7 @@ use super::porter::{COMPLETIONS, Porter};
 use super::process::Rate;
 use super::pubsub::Subscriptions;
 use super::reply::Replies;
+use super::scripts::Scripts;
 use super::settings::Settings;
 use super::slowlog::SlowLog;
 use super::stats::Stats;
@@ -87,6 +88,7 @@ pub struct Shared {
     listener: Arc<Listener>,
     subscriptions: Subscriptions,
     notify: Notify,
+    pub(super) scripts: Scripts,
     clients_max: AtomicUsize,
     accepting_fails: AtomicBool,
     /// Of commands, as `INFO` tells it.
@@ -132,6 +134,7 @@ impl Shared {
             listener,
             subscriptions: Subscriptions::default(),
             notify: Notify::default(),
+            scripts: Scripts::default(),
             accepting_fails: AtomicBool::new(false),
             rate: Rate::new(Instant::now()),
             stats: Stats::default(),

@@ -51,7 +51,7 @@ pub(super) fn text(shared: &Shared, card: &Card, wanted: Arguments<'_>) -> Strin
         match section {
             "server" => server(&mut lines, shared, &node),
             "clients" => clients(&mut lines, shared),
-            "memory" => memory(&mut lines, &node),
+            "memory" => memory(&mut lines, shared, &node),
             "persistence" => persistence(&mut lines, shared),
             "stats" => stats(&mut lines, shared, &node),
             "replication" => replication(&mut lines, &node),
@@ -60,7 +60,7 @@ pub(super) fn text(shared: &Shared, card: &Card, wanted: Arguments<'_>) -> Strin
             "errorstats" => lines.extend(shared.stats.error_lines()),
             // Of Redis' kind, for clients that ask before they speak to one.
             "cluster" => lines.line("cluster_enabled", u8::from(is_partitioned)),
-            "keyspace" => keyspace(&mut lines, &node),
+            "keyspace" => keyspace(&mut lines, shared),
             "gossip" => gossip(&mut lines, &node),
             // Each shard has a log of its own; `quorumor shards` shows them.
             _ if is_partitioned => mode(&mut lines, card, own::mode(shared.node())),
@@ -139,7 +139,7 @@ fn clients(lines: &mut Lines, shared: &Shared) {
     lines.line("blocked_clients", shared.clients().blocked());
 }
 
-fn memory(lines: &mut Lines, node: &Status) {
+fn memory(lines: &mut Lines, shared: &Shared, node: &Status) {
     let limit = node.memory_bytes_max.unwrap_or(0);
     lines.line("used_memory", node.memory_bytes);
     lines.line("used_memory_human", human(node.memory_bytes as u64));
@@ -151,7 +151,8 @@ fn memory(lines: &mut Lines, node: &Status) {
     }
     lines.line("maxmemory", limit);
     lines.line("maxmemory_human", human(limit as u64));
-    lines.line("maxmemory_policy", "noeviction");
+    lines.line("maxmemory_policy", shared.node().eviction());
+    lines.line("number_of_cached_scripts", shared.scripts.count());
 }
 
 fn persistence(lines: &mut Lines, shared: &Shared) {
@@ -170,6 +171,7 @@ fn stats(lines: &mut Lines, shared: &Shared, node: &Status) {
     lines.line("protocol_errors", counters.protocol_errors);
     lines.line("authentication_failures", counters.authentication_failures);
     lines.line("expired_keys", node.counters.keys_expired);
+    lines.line("evicted_keys", shared.node().evicted_keys());
     lines.line("keyspace_hits", shared.stats.hits.get());
     lines.line("keyspace_misses", shared.stats.misses.get());
     lines.line("total_error_replies", shared.stats.error_replies.get());
@@ -188,12 +190,14 @@ fn replication(lines: &mut Lines, node: &Status) {
     lines.line("consistency", &node.consistency);
 }
 
-fn keyspace(lines: &mut Lines, node: &Status) {
-    if node.keys > 0 {
-        lines.line(
-            "db0",
-            format_args!("keys={},expires={},avg_ttl=0", node.keys, node.keys_with_deadline),
-        );
+fn keyspace(lines: &mut Lines, shared: &Shared) {
+    for (database, (keys, expiring)) in shared.node().keys_by_database().into_iter().enumerate() {
+        if keys > 0 {
+            lines.line(
+                &format!("db{database}"),
+                format_args!("keys={keys},expires={expiring},avg_ttl=0"),
+            );
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use crate::protocol::boundary::Reply;
 use crate::protocol::cell::{KEY_BYTES_MAX, WRITE_BYTES_MAX};
 use crate::protocol::glob;
 use crate::protocol::message::Published;
+use crate::protocol::model::database::Database;
 use crate::protocol::operation::{ANSWER_BYTES_MAX, Answer, Mode, Refused, SCANNED_MAX};
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::store::Text;
@@ -240,8 +241,13 @@ pub(super) fn set(
 
 /// `KEYS pattern`. Leaves the shard from time to time, so it is no snapshot: like `SCAN`, it tells
 /// every key that is there from beginning to end.
-pub(super) fn keys(batch: &mut Batch<'_>, pattern: &[u8], replies: &mut Replies) {
-    let mut keys = Found::new(pattern);
+pub(super) fn keys(
+    batch: &mut Batch<'_>,
+    database: Database,
+    pattern: &[u8],
+    replies: &mut Replies,
+) {
+    let mut keys = Found::new(database, pattern);
     let mut cursor = 0;
     loop {
         let now = batch.now;
@@ -258,6 +264,7 @@ pub(super) fn keys(batch: &mut Batch<'_>, pattern: &[u8], replies: &mut Replies)
 
 /// Keys gathered under the shard's lock, whose number is not known before the last.
 struct Found<'a> {
+    database: Database,
     pattern: Option<&'a [u8]>,
     bytes: Replies,
     count: usize,
@@ -265,14 +272,17 @@ struct Found<'a> {
 
 impl<'a> Found<'a> {
     /// No keys yet.
-    fn new(pattern: &'a [u8]) -> Self {
+    fn new(database: Database, pattern: &'a [u8]) -> Self {
         // A pattern that matches everything need not be tried.
         let pattern = Some(pattern).filter(|pattern| *pattern != b"*");
-        Self { pattern, bytes: Replies::default(), count: 0 }
+        Self { database, pattern, bytes: Replies::default(), count: 0 }
     }
 
     fn take(&mut self, key: &[u8]) {
-        if self.pattern.is_none_or(|pattern| glob::matches(pattern, key)) {
+        let (database, key) = Database::split(key);
+        if database == self.database
+            && self.pattern.is_none_or(|pattern| glob::matches(pattern, key))
+        {
             self.bytes.bulk(key);
             self.count += 1;
         }

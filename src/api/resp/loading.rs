@@ -54,7 +54,7 @@ impl LoadingGate {
         }
         let reads = command.flags.has(Flags::READONLY);
         let overwrites = command.verb == Verb::Set && arguments == 3;
-        let updates = command.flags.has(Flags::WRITE) && !overwrites || command.verb == Verb::Exec;
+        let updates = command.may_write() && !overwrites || command.verb == Verb::Exec;
         let accepts_stale = reads && client.reads_locally();
         // In strong mode the voters answer, whatever this node holds.
         let is_local = accepts_stale || node.is_direct();

@@ -11,7 +11,8 @@
 //! - `pubsub` knows who has subscribed to what, `notify` what changes of keys are published.
 //! - `own` has the commands that Redis does not have, and `mark` the text by which they name a write.
 //! - `operate` has the other commands on keys parsed (`protocol::command::parse`), executed and answered,
-//!   and `transaction` makes one of what stands between MULTI and EXEC.
+//!   and `transaction` makes one of what stands between MULTI and EXEC. `scripts` caches Lua scripts, and
+//!   `blocking` runs the commands that wait for a write.
 //! - `routed` sends commands on keys to their shards, in a partitioned cluster, and `cluster` tells
 //!   cluster clients where those are.
 //! - `census` answers `PUBSUB` for the whole cluster, and `sentinel` sends Sentinel clients to a ready node.
@@ -31,11 +32,12 @@
 //!   by the longest reply going out.
 //! - Replies come in the order of the requests, and a read in a pipeline sees the writes before it.
 //! - Where Redis has a text for a case, it is Redis' text, because clients look into it.
-//! - A command whose meaning needs an order between peers is refused, never approximated.
+//! - A command whose meaning needs an order between peers is refused, unless `--conditional-writes local` is set.
 //!
-//! Left out: scripts, streams, users other than `default`, more than one database.
+//! Left out: users other than `default`.
 
 mod alternatives;
+mod blocking;
 pub mod buffers;
 mod census;
 pub mod clients;
@@ -66,6 +68,7 @@ mod redact;
 mod redis_tests;
 pub mod reply;
 mod routed;
+mod scripts;
 mod sentinel;
 pub mod session;
 pub mod settings;

@@ -45,7 +45,7 @@ impl Monitors {
     pub(super) fn feed(&self, client: &Card, quoted: &str) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let (seconds, micros) = (now.as_secs(), now.subsec_micros());
-        let (database, address) = (database(client), client.peer_address());
+        let (database, address) = (client.database(), client.peer_address());
         self.state
             .lock()
             .1
@@ -57,11 +57,6 @@ impl Monitors {
         let (clients, lines) = &mut *self.is_active().then(|| self.state.lock())?;
         (!lines.is_empty()).then(|| (clients.clone(), std::mem::take(lines)))
     }
-}
-
-/// The database that a client has selected.
-fn database(_client: &Card) -> u8 {
-    0
 }
 
 /// A call's arguments, each quoted and after a space; `None` for an administrative command, as in Redis.

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use crate::protocol::change::Change;
 use crate::protocol::message::Published;
+use crate::protocol::model::database::Database;
 
 /// The letters of the classes, in the order in which Redis shows them; `A` stands for all of them.
 const CLASSES: &str = "g$lshzxetd";
@@ -66,15 +67,16 @@ impl Notify {
     pub(super) fn messages(&self, key: &[u8], change: Change) -> impl Iterator<Item = Published> {
         let flags = self.0.load(Ordering::Relaxed);
         let wanted = class(change.class).is_some_and(|at| flags & (1 << at) != 0);
+        let (database, key) = Database::split(key);
         let event = change.name.as_bytes();
-        let message = |flag: u16, prefix: &[u8], channel: &[u8], message: &[u8]| {
+        let message = |flag: u16, prefix: &str, channel: &[u8], message: &[u8]| {
             (wanted && flags & flag != 0).then(|| Published {
-                channel: [prefix, channel].concat().into(),
+                channel: [format!("__{prefix}@{database}__:").as_bytes(), channel].concat().into(),
                 message: message.into(),
             })
         };
-        let of_key = message(OF_KEY, b"__keyspace@0__:", key, event);
-        let of_event = message(OF_EVENT, b"__keyevent@0__:", event, key);
+        let of_key = message(OF_KEY, "keyspace", key, event);
+        let of_event = message(OF_EVENT, "keyevent", event, key);
         of_key.into_iter().chain(of_event)
     }
 }

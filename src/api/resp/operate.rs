@@ -1,88 +1,130 @@
-//! Operations on keys: from a client's words to its reply.
+//! Commands on keys: from a client's arguments to a task, and to its reply where that is known at once.
 //!
 //! What only reads goes past the shard where the keys it names are enough. Everything else enters the
 //! shard, with the batch that it is part of.
 
-use super::command::{Command, needs_strong};
+use super::command::Command;
+use super::door::Shared;
 use super::keys::{Batch, keys, outcome};
 use super::parse::Arguments;
-use super::reply::Replies;
+use super::reply::{Protocol, Replies};
+use super::session::Session;
+use super::{ordered, scripts};
+use crate::protocol::boundary::Reply;
 use crate::protocol::command::parse::{Call, Misread};
-use crate::protocol::operation;
+use crate::protocol::command::script::Script;
+use crate::protocol::command::task::{Context, Flush, Step, Task};
 use crate::protocol::operation::{
     Answer, Keys, Mode, Moment, Operation, SCANNED_MAX, Text, When, Word,
 };
 use crate::protocol::stamp::{Dot, Stamp};
 
-/// Executes a command that is an operation; the dot of the write, if there was one.
-pub(super) fn operate(
-    batch: &mut Batch<'_>,
-    command: &Command,
-    arguments: Arguments<'_>,
-    replies: &mut Replies,
-) -> Option<(Stamp, Dot)> {
-    match ask(batch, command, arguments, replies)? {
-        Operation::Keys(Keys::Flush) if batch.mode() == Mode::Eventual => flush(batch, replies),
-        Operation::Keys(Keys::All { pattern }) => {
-            keys(batch, &pattern, replies);
-            None
+impl Session {
+    /// What this connection adds to a task.
+    #[inline]
+    pub(super) fn context(&self, batch: &Batch<'_>) -> Context {
+        Context {
+            database: self.card.database(),
+            decides_locally: batch.node.decides_locally(),
+            is_resp3: self.protocol() == Protocol::Resp3,
+            ..Context::default()
         }
-        operation => perform(batch, &operation, replies),
+    }
+
+    /// Hands the task of a command to `run`, unless the command is refused and that has been answered.
+    #[inline]
+    pub(super) fn with_task<'b, T>(
+        &self,
+        (shared, batch): (&Shared, &mut Batch<'b>),
+        call: Call<'_, '_>,
+        replies: &mut Replies,
+        run: impl FnOnce(&mut Batch<'b>, &Task<'_>, &mut Replies) -> T,
+    ) -> Option<T> {
+        let refuse = |misread: Misread, replies: &mut Replies| {
+            replies.error(misread.text(call.command.name))
+        };
+        let script =
+            scripts::named_by(shared, call).map_err(|misread| refuse(misread, replies)).ok()?;
+        let step = read(batch, call, script.as_deref(), replies)?
+            .map_err(|misread| refuse(misread, replies))
+            .ok()?;
+        let task = Task::new(self.context(batch), step);
+        Some(run(batch, &task, replies))
+    }
+
+    /// Executes a command on keys whose reply is known at once.
+    #[inline]
+    pub(super) fn operate(
+        &mut self,
+        shared: &Shared,
+        batch: &mut Batch<'_>,
+        command: &Command,
+        arguments: Arguments<'_>,
+        replies: &mut Replies,
+    ) {
+        let written = self.with_task(
+            (shared, batch),
+            Call { command, arguments },
+            replies,
+            |batch, task, replies| {
+                if let Some(which) = task.flush() {
+                    return flush(batch, which, replies);
+                } else if let Step::Operation(Operation::Keys(Keys::All { pattern })) = task.step {
+                    keys(batch, task.context.database, &pattern, replies);
+                    return None;
+                }
+                let mut reply = perform(batch, task);
+                if task.step.has_script() {
+                    batch.published.extend(ordered::published_by(&mut reply));
+                }
+                let (written, answer) = outcome(batch, reply, replies)?;
+                answer.write(replies);
+                written
+            },
+        );
+        self.wrote(written.flatten());
     }
 }
 
-/// The operation that a client asks for, unless it is refused and that has been answered.
-pub(super) fn ask<'a>(
-    batch: &Batch<'_>,
-    command: &Command,
-    arguments: Arguments<'a>,
-    replies: &mut Replies,
-) -> Option<Operation<'a>> {
-    match read(batch, command, arguments, replies)? {
-        Ok(operation) => Some(operation),
-        Err(misread) => {
-            replies.error(misread.text(command.name));
-            None
-        }
-    }
-}
-
-/// As [`ask`], but what is wrong with the arguments is left to the caller to answer: a transaction does so when it is
-/// executed.
+/// The step that a client asks for, unless the mode refuses it and that has been answered. What is wrong with the
+/// arguments is left to the caller: a transaction answers that when it is executed.
+#[inline]
 pub(super) fn read<'a>(
     batch: &Batch<'_>,
-    command: &Command,
-    arguments: Arguments<'a>,
+    call: Call<'_, 'a>,
+    script: Option<&'a Script>,
     replies: &mut Replies,
-) -> Option<Result<Operation<'a>, Misread>> {
-    let Some(parsed) = (Call { command, arguments }).operation(batch.now) else {
-        replies.error(not_in_transaction(&spelled(command)));
+) -> Option<Result<Step<'a>, Misread>> {
+    let Some(parsed) = call.step(batch.now, script) else {
+        replies.error(not_in_transaction(&spelled(call.command)));
         return None;
     };
-    let operation = match parsed {
-        Ok(operation) => operation,
-        Err(misread) => return Some(Err(misread)),
-    };
-    match operation.needs_order() {
-        Some(why) if batch.mode() == Mode::Eventual => {
-            needs_strong(replies, &what(command, &operation), why);
-            None
-        }
-        _ => Some(Ok(operation)),
+    if let Ok(step) = &parsed
+        && batch.mode() == Mode::Eventual
+        && let Some(text) =
+            step.refusal(batch.node.decides_locally(), || format!("'{}'", what(call.command, step)))
+    {
+        replies.error(text);
+        return None;
     }
+    Some(parsed)
 }
 
 /// The error for a command that `MULTI` does not queue.
 pub(super) fn not_in_transaction(name: &str) -> String {
-    format!("ERR '{name}' cannot be part of a transaction here: only commands on keys can")
+    format!("ERR '{name}' cannot be part of a transaction here: send it outside MULTI")
 }
 
 /// What of a command needs an order, in its own words.
-fn what(command: &Command, operation: &Operation<'_>) -> String {
-    match operation {
-        Operation::Text(Text::Set { when: When::Absent, .. }) => "SET ... NX".to_owned(),
-        Operation::Text(Text::Set { when: When::Present, .. }) => "SET ... XX".to_owned(),
-        Operation::Text(Text::Set { get: true, .. }) if command.name == "set" => {
+fn what(command: &Command, step: &Step<'_>) -> String {
+    match step {
+        Step::Operation(Operation::Text(Text::Set { when: When::Absent, .. })) => {
+            "SET ... NX".to_owned()
+        }
+        Step::Operation(Operation::Text(Text::Set { when: When::Present, .. })) => {
+            "SET ... XX".to_owned()
+        }
+        Step::Operation(Operation::Text(Text::Set { get: true, .. })) if command.name == "set" => {
             "SET ... GET".to_owned()
         }
         _ => spelled(command),
@@ -94,51 +136,42 @@ fn spelled(command: &Command) -> String {
     command.name.to_ascii_uppercase().replace('|', " ")
 }
 
-/// Performs an operation and answers it.
-fn perform(
-    batch: &mut Batch<'_>,
-    operation: &Operation<'_>,
-    replies: &mut Replies,
-) -> Option<(Stamp, Dot)> {
-    let (written, answer) = answer(batch, operation, replies)?;
-    answer.write(replies);
-    written
-}
-
-/// Performs an operation: its write, if there was one, and the answer, unless it is refused and that has been
-/// answered.
-pub(super) fn answer(
-    batch: &mut Batch<'_>,
-    operation: &Operation<'_>,
-    replies: &mut Replies,
-) -> Option<(Option<(Stamp, Dot)>, Answer)> {
+/// Performs a task at this node alone: any in eventual mode, and in strong mode a read that may be stale.
+#[inline]
+pub(super) fn perform(batch: &mut Batch<'_>, task: &Task<'_>) -> Reply {
     let moment = Moment { wall: batch.now, dice: batch.dice() };
     // What writes has nothing to read again while others write.
-    if !operation.is_write()
-        && let Some(answer) = batch.node.read(|reader| operation::read(reader, operation, moment))
-    {
-        return Some((None, answer));
+    let read = if task.step.is_write() {
+        None
+    } else {
+        batch.node.read(|reader| task.read(reader, moment))
+    };
+    match read {
+        Some(answer) => Reply::Operated { answer, written: None },
+        None if batch.is_direct() || task.step.is_write() => batch.enter().perform(task, moment),
+        None => Reply::Operated {
+            answer: task.look(batch.enter().shard().store(), moment),
+            written: None,
+        },
     }
-    if !batch.is_direct() {
-        // A read of what is here, however old, that needs more than the keys it names.
-        return Some((None, batch.enter().look(operation, moment)));
-    }
-    let reply = batch.enter().operate(operation, moment);
-    outcome(batch, reply, replies)
 }
 
-/// `FLUSHALL` where every peer writes for itself: deletes what shows here, a thousand keys at a time,
+/// A flush where every peer writes for itself: deletes what shows here, a thousand keys at a time,
 /// so that nobody waits long for the shard.
-fn flush(batch: &mut Batch<'_>, replies: &mut Replies) -> Option<(Stamp, Dot)> {
+fn flush(batch: &mut Batch<'_>, which: Flush, replies: &mut Replies) -> Option<(Stamp, Dot)> {
     let (mut cursor, mut last) = (0, None);
     loop {
         let now = batch.now;
         let mut keys = Vec::new();
-        cursor = batch.enter().scan(cursor, SCANNED_MAX, now, |key, _| keys.push(key.clone()));
+        cursor = batch.enter().scan(cursor, SCANNED_MAX, now, |key, _| {
+            keys.extend(which.covers(key).then(|| key.clone()))
+        });
         if !keys.is_empty() {
-            let words = keys.iter().map(|key| Word(key)).collect();
-            let moment = Moment { wall: now, dice: 0 };
-            let reply = batch.enter().operate(&Operation::Keys(Keys::Delete(words)), moment);
+            let task = Task::new(
+                Context::default(),
+                Step::Remove(keys.iter().map(|key| Word(key)).collect()),
+            );
+            let reply = batch.enter().perform(&task, Moment { wall: now, dice: 0 });
             last = outcome(batch, reply, replies)?.0.or(last);
         }
         batch.leave();

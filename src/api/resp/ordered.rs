@@ -11,13 +11,17 @@
 
 use super::command::{Command, Verb};
 use super::door::Shared;
-use super::keys::{Batch, OOM};
-use super::operate;
-use super::parse::Arguments;
+use super::keys::{Batch, OOM, outcome};
+use super::parse::{Arguments, Kept};
+use super::pubsub;
 use super::reply::Replies;
 use super::session::{Next, Session};
-use crate::protocol::boundary::{Reply, Token};
-use crate::protocol::operation::{Moment, Operation, Refused};
+use super::transaction::Handed;
+use crate::protocol::boundary::Reply;
+use crate::protocol::command::parse::Call;
+use crate::protocol::command::task::{Effects, Task};
+use crate::protocol::message::Published;
+use crate::protocol::operation::{Moment, Refused};
 use crate::protocol::strong::Refusal;
 
 /// About how many bytes the replies may take that one client waits for at once, judged by those that it had lately: who
@@ -98,57 +102,91 @@ impl Session {
         let is_behind_writes = self.gathered == Gathered::Writes;
         self.gathered_in = stay;
         if kind == Gathered::Transaction {
-            self.transaction
-                .order(shared, batch, replies, |batch, it| hand(shared, batch, it, false));
+            self.exec(shared, batch, replies, |batch, task| hand(shared, batch, task, false));
         } else if command.verb == Verb::Watch {
-            self.transaction
-                .order_watch(arguments, replies, |it| hand(shared, batch, it, is_behind_writes));
+            let context = self.context(batch);
+            self.transaction.watch((batch, context), arguments, replies, |batch, task| {
+                hand(shared, batch, task, is_behind_writes)
+            });
         } else {
-            let operation = operate::ask(batch, command, arguments, replies);
-            match operation.map(|it| hand(shared, batch, &it, is_behind_writes)) {
-                Some((token, None)) => replies.later(token, write),
-                refused => {
-                    // What follows has nothing to wait for: reads go on while writes are refused.
-                    self.gathered = before;
-                    if let Some((_, Some(reply))) = refused {
-                        write_now(batch, reply, replies);
-                    }
-                }
+            let is_later = self.with_task(
+                (shared, batch),
+                Call { command, arguments },
+                replies,
+                |batch, task, replies| {
+                    let handed = hand(shared, batch, task, is_behind_writes);
+                    reply(shared, batch, task, handed, replies)
+                },
+            );
+            if is_later != Some(true) {
+                // What follows has nothing to wait for: reads go on while writes are refused.
+                self.gathered = before;
             }
         }
         Next::Go
     }
 }
 
-/// Hands an operation to the shard: the token by which its reply comes, or the reply if it is there at once. One that
-/// only reads may have to stand behind the writes of this stay; `GETEX` writes or reads, as its options say.
-fn hand(
-    shared: &Shared,
-    batch: &mut Batch<'_>,
-    operation: &Operation<'_>,
-    is_behind_writes: bool,
-) -> (Token, Option<Reply>) {
+/// Hands a task to the shard. One that only reads may have to stand behind the writes of this stay; `GETEX` writes or
+/// reads, as its options say.
+fn hand(shared: &Shared, batch: &mut Batch<'_>, task: &Task<'_>, is_behind_writes: bool) -> Handed {
     let moment = Moment { wall: batch.now, dice: batch.dice() };
     let token = shared.answers().token();
-    let entered = batch.enter();
-    let reply = match is_behind_writes && !operation.is_write() {
-        true => entered.operate_in_order(token, operation, moment),
-        false => entered.operate_later(token, operation, moment),
-    };
-    (token, reply)
+    (token, batch.enter().submit(token, task, moment, is_behind_writes && !task.step.is_write()))
+}
+
+/// Writes the reply to a task, or reserves its place; whether it comes later.
+#[inline]
+pub(super) fn reply(
+    shared: &Shared,
+    batch: &mut Batch<'_>,
+    task: &Task<'_>,
+    handed: Handed,
+    replies: &mut Replies,
+) -> bool {
+    let is_later = handed.1.is_none();
+    match handed {
+        (token, None) if task.step.has_script() => {
+            let node = shared.node().clone();
+            replies.later(token, move |mut reply, replies| {
+                let published = published_by(&mut reply);
+                if !published.is_empty() {
+                    node.publish(published, None);
+                }
+                write(reply, replies);
+            });
+        }
+        (token, None) => replies.later(token, write),
+        (_, Some(mut reply)) => {
+            batch.published.extend(published_by(&mut reply));
+            write_now(batch, reply, replies);
+        }
+    }
+    is_later
+}
+
+/// Takes the messages that scripts have published out of a reply.
+pub(super) fn published_by(reply: &mut Reply) -> Vec<Published> {
+    let Reply::Operated { answer, .. } = reply else { return Vec::new() };
+    let published = Effects::detach(answer).published.into_iter().filter_map(
+        |(channel, message, is_sharded)| {
+            let name: &[u8] = if is_sharded { b"spublish" } else { b"publish" };
+            pubsub::published(
+                Kept::from_iter([name, &channel[..], &message[..]]).arguments(),
+                &mut Replies::default(),
+            )
+        },
+    );
+    published.collect()
 }
 
 /// Writes a reply that was there at once.
 pub(super) fn write_now(batch: &Batch<'_>, reply: Reply, replies: &mut Replies) {
     match reply {
-        Reply::Unwritable => {
-            let why = batch.node.refuses_writes().unwrap_or_default();
-            replies.error(format!("MISCONF writes are refused, reads continue: {why}"));
+        Reply::Refused(Refusal::OutOfMemory) => replies.error(batch.out_of_memory()),
+        reply => {
+            outcome(batch, reply, replies).into_iter().for_each(|(_, answer)| answer.write(replies))
         }
-        Reply::OutOfMemory | Reply::Refused(Refusal::OutOfMemory) => {
-            replies.error(batch.out_of_memory());
-        }
-        reply => write(reply, replies),
     }
 }
 
@@ -160,6 +198,9 @@ pub(super) fn write(reply: Reply, replies: &mut Replies) {
         Reply::OutOfMemory => replies.error(OOM),
         Reply::Reserved => replies.error(Refused::Reserved.to_string()),
         Reply::TooLarge => replies.error(Refused::TooLong.to_string()),
+        Reply::Unwritable => {
+            replies.error("MISCONF writes are refused, reads continue: see `quorumor status`")
+        }
         _ => replies.error("ERR the command could not be executed"),
     }
 }

@@ -139,9 +139,10 @@ pub(super) fn why(
         return replies.error("ERR wrong number of arguments for 'quorumor.why' command");
     }
     let (key, name, wall) = (arguments.at(1), arguments.get(2), batch.now);
+    let stored = card.database().stored(key);
     let now = batch.node.now();
     let Some(shard) = batch.node.layout().map(|layout| layout.shard_of(key)) else {
-        return reply_why(key, None, &batch.enter().shard().why(now, wall, key, name), replies);
+        return reply_why(key, None, &batch.enter().shard().why(now, wall, &stored, name), replies);
     };
     batch.leave();
     let Some(replica) = batch.node.serving_replica(shard) else {
@@ -156,7 +157,7 @@ pub(super) fn why(
             "ERR the key is in shard {shard}, which this node does not hold: {advice}"
         ));
     };
-    let why = replica.enter().shard().why(now, wall, key, name);
+    let why = replica.enter().shard().why(now, wall, &stored, name);
     reply_why(key, Some(shard), &why, replies);
 }
 

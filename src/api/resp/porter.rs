@@ -209,6 +209,12 @@ impl Porter {
                         self.go_on(key.place);
                     }
                 }
+                Completion::Unblocked(key, reply) => {
+                    if let Some(connection) = find(&mut self.connections, key) {
+                        connection.unblocked(reply, &mut self.outputs);
+                        self.go_on(key.place);
+                    }
+                }
                 Completion::Published(messages) => self.deliver(&messages),
                 Completion::Changed(changes) => self.notify(&changes),
                 Completion::Close { at_once: true } => at_once = true,
@@ -494,6 +500,7 @@ impl Porter {
                         return;
                     }
                 }
+                Turn::Block => return self.block(place),
                 Turn::Drop => return self.drop_connection(place),
             }
         }
@@ -525,6 +532,22 @@ impl Porter {
             self.limit(place, Instant::now() + WAIT_LOOK);
         }
         false
+    }
+
+    /// Runs a client's blocking command.
+    fn block(&mut self, place: usize) {
+        let Some(connection) = self.connections.get_mut(place).and_then(Option::as_mut) else {
+            return;
+        };
+        let Some(blocking) = connection.take_blocking() else { return };
+        let (key, completions) = (connection.key(place), Arc::clone(&self.completions));
+        let finished = Box::pin(blocking.finish(self.shared.node().clone()));
+        connection.asks(task::spawn(async move {
+            completions.push(Completion::Unblocked(key, finished.await))
+        }));
+        if connection.is_left_asking() {
+            self.limit(place, Instant::now() + WAIT_LOOK);
+        }
     }
 
     // --- who is there ---------------------------------------------------------------------------

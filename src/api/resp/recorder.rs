@@ -1,11 +1,11 @@
 //! Reports one connection's commands to the statistics, the slow log and the monitors.
 //!
 //! A command costs one clock read: it begins when the previous one of its turn ends. If its reply comes later,
-//! from the log or another node, it lasts until that reply arrives. Blocking commands are the exception, since
-//! they wait by design. Queued commands are reported when `EXEC` is accepted, and their time is that of `EXEC`.
+//! from the log or another node, it lasts until that reply arrives. A blocking command is counted when it
+//! begins, without its wait. Queued commands are reported when `EXEC` is accepted, and their time is that of `EXEC`.
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::clients::Card;
 use super::command::{Command, Verb};
@@ -112,8 +112,7 @@ impl Recorder {
     pub(super) fn answered(&mut self, shared: &Shared, client: &Card, token: Token, reply: &[u8]) {
         let position = self.pending.iter().position(|it| it.token == token);
         let Some(pending) = position.and_then(|at| self.pending.remove(at)) else { return };
-        let took =
-            if may_block(pending.command) { Duration::ZERO } else { pending.began.elapsed() };
+        let took = pending.began.elapsed();
         shared.stats.finish(pending.command, pending.arguments, took, reply);
         if let Some(excerpt) = pending.excerpt.filter(|_| shared.slowlog.is_slow(took)) {
             shared.slowlog.add(client, took, excerpt);
@@ -147,9 +146,4 @@ fn reject(shared: &Shared, command: Option<&Command>, reply: &[u8]) {
         stats.rejected.add(1);
     }
     shared.stats.count_error(reply);
-}
-
-/// Whether a command may wait for another client's write.
-fn may_block(command: &Command) -> bool {
-    ["bl", "br", "bz", "xread"].iter().any(|prefix| command.name.starts_with(prefix))
 }

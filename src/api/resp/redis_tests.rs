@@ -13,8 +13,9 @@ use super::command;
 use super::parse::{BULK_BYTES_MAX, Requests, Trust};
 use super::reply::{Protocol, Replies};
 use crate::protocol::command::parse::Call;
+use crate::protocol::command::task::{Context, Step, Task};
 use crate::protocol::id::Origin;
-use crate::protocol::operation::{Keys, Mode, Moment, Operation, execute};
+use crate::protocol::operation::{Keys, Mode, Moment, Operation};
 use crate::protocol::stamp::{Epoch, Lamport, Stamp};
 use crate::protocol::store::Store;
 use crate::protocol::time::WallTime;
@@ -140,13 +141,14 @@ impl Ours {
             Err(refusal) => refusal.write(arguments, &mut replies),
             Ok(command) => {
                 let call = Call { command, arguments };
-                match call.operation(WallTime(now)).unwrap() {
+                match call.step(WallTime(now), None).unwrap() {
                     Err(misread) => replies.error(misread.text(command.name)),
-                    Ok(operation) => {
-                        let is_faulty = matches!(operation, Operation::Keys(Keys::Faulty { .. }));
+                    Ok(step) => {
+                        let is_faulty =
+                            matches!(step, Step::Operation(Operation::Keys(Keys::Faulty { .. })));
                         let may_grow = command.flags.has(command::Flags::DENYOOM) && !is_faulty;
-                        assert_eq!(operation.may_grow(), may_grow, "{operation:?}");
-                        self.apply(&operation, now, &mut replies);
+                        assert_eq!(step.may_grow(), may_grow, "{step:?}");
+                        self.apply(&Task::new(Context::default(), step), now, &mut replies);
                     }
                 }
             }
@@ -154,12 +156,12 @@ impl Ours {
         Told::read(&mut &replies.into_buffer()[..])
     }
 
-    fn apply(&mut self, operation: &Operation<'_>, now: u64, replies: &mut Replies) {
-        let bytes = operation.encode();
-        let operation = Operation::decode(&bytes).unwrap();
+    fn apply(&mut self, task: &Task<'_>, now: u64, replies: &mut Replies) {
+        let bytes = task.encode(false);
+        let task = Task::decode(&bytes).unwrap();
         let moment = Moment { wall: WallTime(now), dice: self.lamport };
-        let executed = execute(&self.store, &operation, moment, Mode::Strong, Origin(1).into());
-        assert!(operation.is_write() || executed.cells.is_empty(), "{operation:?}");
+        let executed = task.execute(&self.store, moment, Mode::Strong, Origin(1), false);
+        assert!(task.step.is_write() || executed.cells.is_empty(), "{task:?}");
         let first = self.lamport + 1;
         self.lamport += executed.cells.len() as u64;
         let lamport = Lamport(self.lamport);
@@ -168,7 +170,7 @@ impl Ours {
             executed.cells.iter().map(|cell| (cell.key.clone(), cell.field.clone())).collect();
         names.sort();
         names.dedup();
-        assert_eq!(names.len(), executed.cells.len(), "each cell once: {operation:?}");
+        assert_eq!(names.len(), executed.cells.len(), "each cell once: {task:?}");
         for (seq, cell) in (first..).zip(executed.cells) {
             self.store.merge(stamp, seq, cell);
             self.store.forget_displaced();

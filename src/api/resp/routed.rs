@@ -3,16 +3,19 @@
 //! A shard executes a client's requests of one turn in order, and the client's next turn begins when all are
 //! answered. So a pipeline keeps its order for each key, while different shards work on it at the same time.
 
+use std::cell::Cell;
+use std::sync::Arc;
+
 use super::command::{Command, Verb};
 use super::door::Shared;
 use super::keys::Batch;
-use super::operate;
 use super::ordered::{self, Gathered};
 use super::parse::Arguments;
 use super::reply::Replies;
 use super::session::{Next, Session};
-use crate::protocol::operation::{Mode, Operation};
-use crate::server::partition::Sender;
+use crate::protocol::command::parse::Call;
+use crate::protocol::command::task::Task;
+use crate::server::partition::{Sender, Writes};
 
 impl Session {
     /// Routes an operation, `WATCH` or `EXEC`.
@@ -31,27 +34,42 @@ impl Session {
             return Next::NotYet;
         }
         let accepts_stale = self.card.reads_locally() && command.is_operation();
-        let sender = Sender { id: self.card.id(), writes: Some(&self.writes), accepts_stale };
-        let mut is_sent = false;
-        let mut hand = |batch: &mut Batch<'_>, operation: &Operation<'_>| {
+        let (context, writes) = (
+            self.context(batch),
+            matches!(command.verb, Verb::Exec).then(|| Arc::clone(&self.writes)),
+        );
+        let (id, is_sent) = (self.card.id(), Cell::new(false));
+        let hand = |batch: &mut Batch<'_>, writes: Option<&Arc<Writes>>, task: &Task<'_>| {
             let token = shared.answers().token();
-            let reply = batch.routed.as_mut().and_then(|it| it.add(sender, token, operation));
-            is_sent = reply.is_none();
+            let reply = batch
+                .routed
+                .as_mut()
+                .and_then(|it| it.add(Sender { id, writes, accepts_stale }, token, task));
+            is_sent.set(reply.is_none());
             (token, reply)
         };
         match command.verb {
-            Verb::Exec => self.transaction.order(shared, batch, replies, hand),
-            Verb::Watch if batch.mode() == Mode::Eventual => self.transaction.watch(replies),
-            Verb::Watch => self.transaction.order_watch(arguments, replies, |it| hand(batch, it)),
+            Verb::Exec => {
+                self.exec(shared, batch, replies, |batch, task| hand(batch, writes.as_ref(), task))
+            }
+            Verb::Watch => {
+                self.transaction.watch((batch, context), arguments, replies, |batch, task| {
+                    hand(batch, None, task)
+                })
+            }
             _ => {
-                match operate::ask(batch, command, arguments, replies).map(|it| hand(batch, &it)) {
-                    Some((token, None)) => replies.later(token, ordered::write),
-                    Some((_, Some(reply))) => ordered::write(reply, replies),
-                    None => {}
-                }
+                self.with_task(
+                    (shared, batch),
+                    Call { command, arguments },
+                    replies,
+                    |batch, task, replies| {
+                        let handed = hand(batch, Some(&self.writes), task);
+                        ordered::reply(shared, batch, task, handed, replies);
+                    },
+                );
             }
         }
-        if is_sent && !is_watching {
+        if is_sent.get() && !is_watching {
             self.gathered =
                 if command.verb == Verb::Watch { Gathered::Transaction } else { Gathered::Writes };
         }

@@ -12,6 +12,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::blocking::{self, Blocking};
 use super::clients::{Card, NAME_BYTES_MAX, valid_name};
 use super::command::{Command, Flags, Recent, Refusal, Variant, Verb};
 use super::completions::Key;
@@ -24,8 +25,14 @@ use super::pubsub::{Subscribed, Topic};
 use super::recorder::{Outcome, Recorder};
 use super::reply::{Protocol, Replies};
 use super::transaction::Transaction;
-use super::{census, cluster, describe, info, operate, own, pubsub, sentinel, timing, tools};
+use super::{
+    census, cluster, describe, info, operate, ordered, own, pubsub, scripts, sentinel, timing,
+    tools,
+};
+use crate::protocol::boundary::{Reply, Token};
+use crate::protocol::command::parse::{Call, Run};
 use crate::protocol::id::ShardId;
+use crate::protocol::model::database::Database;
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::server::partition::Writes;
 use crate::server::{CommandClass, Holder};
@@ -103,6 +110,8 @@ enum Replying {
 pub(super) enum Next {
     Go,
     Wait(Wait),
+    /// [`Session::blocking`] is set.
+    Block,
     Close,
     /// What is under way must be answered first.
     NotYet,
@@ -126,6 +135,8 @@ pub struct Session {
     pub(super) gathered_in: u64,
     pub(super) ahead: Ahead,
     pub(super) transaction: Transaction,
+    /// The blocking command that has to end before the next request.
+    pub(super) blocking: Option<Box<Blocking>>,
     /// Where its connection is found.
     key: Key,
     subscribed: Subscribed,
@@ -151,6 +162,7 @@ impl Session {
             gathered_in: 0,
             ahead: Ahead::default(),
             transaction: Transaction::default(),
+            blocking: None,
             key,
             subscribed: Subscribed::default(),
             recent: Recent::default(),
@@ -203,6 +215,7 @@ impl Session {
             batch.count(1);
             match self.request(shared, batch, arguments, replies, &mut last) {
                 Next::Go => {}
+                Next::Block => break Pause::Full,
                 Next::Wait(wait) => break Pause::Wait(wait),
                 Next::Close => break Pause::Close,
                 Next::NotYet => {
@@ -230,6 +243,17 @@ impl Session {
                     replies.error("UNBLOCKED client unblocked via CLIENT UNBLOCK");
                 }
             }
+        }
+        self.replied();
+    }
+
+    /// Answers the blocking command.
+    pub(super) fn unblocked(&mut self, reply: Reply, replies: &mut Replies) {
+        if let Reply::Operated { written, .. } = reply {
+            self.wrote(written);
+        }
+        if self.replying == Replying::On {
+            ordered::write(reply, replies);
         }
         self.replied();
     }
@@ -321,7 +345,7 @@ impl Session {
             if !tells {
                 replies.silence(start);
             }
-            if !matches!(next, Next::Wait(_) | Next::NotYet) {
+            if !matches!(next, Next::Wait(_) | Next::Block | Next::NotYet) {
                 self.replied();
             }
         }
@@ -350,12 +374,20 @@ impl Session {
             self.transaction.queue(batch, command, arguments, replies);
             return Next::Go;
         }
+        if blocking::may_wait(command, arguments) {
+            self.block(shared, batch, Call { command, arguments }, replies);
+            return if self.blocking.is_some() { Next::Block } else { Next::Go };
+        }
+        // A transaction that selects a database may still abort.
+        if command.verb == Verb::Select && self.gathered == Gathered::Transaction {
+            return Next::NotYet;
+        }
         let is_routed = command.is_operation() || matches!(command.verb, Verb::Exec | Verb::Watch);
         if is_routed && batch.routed.is_some() {
             return self.route(shared, batch, command, arguments, replies);
         }
         // Under the lock where it is needed anyway: a switch may begin at any moment.
-        let enters = command.flags.has(Flags::WRITE) || command.verb == Verb::Exec;
+        let enters = command.may_write() || command.verb == Verb::Exec;
         let is_direct = if enters { batch.enter().is_direct() } else { batch.is_direct() };
         if !is_direct {
             let kind = match command.verb {
@@ -373,20 +405,32 @@ impl Session {
         if self.gathered != Gathered::Nothing && command.looks_at_state() {
             return Next::NotYet;
         }
+        let is_default = self.card.database() == Database::DEFAULT;
         match command.verb {
-            Verb::Get => keys::get(batch, arguments, replies),
-            Verb::Set if arguments.len() == 3 => self.wrote(keys::set(batch, arguments, replies)),
-            Verb::Mget => keys::mget(batch, arguments, replies),
-            Verb::Operate | Verb::Push | Verb::Set => {
-                self.wrote(operate::operate(batch, command, arguments, replies));
+            Verb::Get if is_default => keys::get(batch, arguments, replies),
+            Verb::Set if is_default && arguments.len() == 3 => {
+                self.wrote(keys::set(batch, arguments, replies))
             }
+            Verb::Mget if is_default => keys::mget(batch, arguments, replies),
+            _ if command.is_operation() => self.operate(shared, batch, command, arguments, replies),
             Verb::Multi => self.transaction.begin(replies),
-            Verb::Exec => {
-                let written = self.transaction.execute(shared, batch, replies);
-                self.wrote(written);
-            }
+            Verb::Exec => self.exec(shared, batch, replies, |batch, task| {
+                (Token(0), Some(operate::perform(batch, task)))
+            }),
             Verb::Discard => self.transaction.discard(replies),
-            Verb::Watch => self.transaction.watch(replies),
+            Verb::Watch => {
+                let context = self.context(batch);
+                self.transaction.watch((batch, context), arguments, replies, |batch, task| {
+                    (Token(0), Some(operate::perform(batch, task)))
+                });
+            }
+            Verb::Select => match tools::database(arguments.at(1)) {
+                Ok(database) => {
+                    self.card.select(database);
+                    replies.ok();
+                }
+                Err(text) => replies.error(text),
+            },
             Verb::Unwatch => self.transaction.unwatch(replies),
             Verb::Ping => self.ping(arguments, replies),
             Verb::Publish => pubsub::publish(shared, batch, arguments, replies),
@@ -411,7 +455,7 @@ impl Session {
     }
 
     /// The commands that are about the connection or the node rather than about keys.
-    fn administer(
+    pub(super) fn administer(
         &mut self,
         shared: &Shared,
         command: &Command,
@@ -436,6 +480,9 @@ impl Session {
             }
             Verb::Reset => self.reset(shared, replies),
             Verb::Info => replies.verbatim(&info::text(shared, &self.card, arguments.skip(1))),
+            _ if matches!(command.run, Some(Run::Script)) => {
+                scripts::answer(&shared.scripts, command, arguments, replies)
+            }
             Verb::Role => own::role(replies),
             Verb::Subscribe | Verb::Psubscribe | Verb::Unsubscribe | Verb::Punsubscribe => {
                 self.subscribe(shared, command, arguments.skip(1), replies);
@@ -627,6 +674,7 @@ impl Session {
     fn reset(&mut self, shared: &Shared, replies: &mut Replies) {
         self.card.rename("");
         self.card.read_locally(false);
+        self.card.select(Database::DEFAULT);
         self.authenticated = shared.settings().password.is_none();
         self.protocol = Protocol::Resp2;
         self.replying = Replying::On;
@@ -637,7 +685,7 @@ impl Session {
     }
 
     /// `PING [message]`; a subscriber of RESP2 gets its answer in the shape of a message.
-    fn ping(&self, arguments: Arguments<'_>, replies: &mut Replies) {
+    pub(super) fn ping(&self, arguments: Arguments<'_>, replies: &mut Replies) {
         match arguments.len() {
             3.. => replies.error("ERR wrong number of arguments for 'ping' command"),
             _ if self.subscribed.count() > 0 && self.protocol == Protocol::Resp2 => {

@@ -38,7 +38,7 @@ impl Stopwatch {
 
 #[inline]
 pub(super) fn class_of(command: &Command) -> CommandClass {
-    if command.flags.has(Flags::WRITE) || command.verb == Verb::Exec {
+    if command.may_write() || command.verb == Verb::Exec {
         CommandClass::Write
     } else if command.flags.has(Flags::READONLY) {
         CommandClass::Read

@@ -12,6 +12,7 @@ use super::parse::{Arguments, integer};
 use super::reply::Replies;
 use super::settings::NOT_SMALL;
 use super::{config, describe};
+use crate::protocol::model::database::Database;
 use crate::server::Status;
 
 /// Answers such a command.
@@ -78,7 +79,6 @@ pub(super) fn answer(
         Verb::MemoryMallocStats => replies.bulk("Stats not supported for the current allocator"),
         Verb::MemoryStats => memory(&shared.node().status(), replies),
         Verb::Time => time(replies),
-        Verb::Select => select(arguments, replies),
         Verb::Swapdb => swap(arguments, replies),
         // What is left is a container's HELP.
         _ => describe::reply_help(command.container(), replies),
@@ -174,22 +174,24 @@ fn tracking(rest: Arguments<'_>, replies: &mut Replies) {
     }
 }
 
-/// `SELECT index`: there is one database.
-fn select(arguments: Arguments<'_>, replies: &mut Replies) {
-    match integer(arguments.at(1)) {
-        Some(0) => replies.ok(),
-        Some(index) if i32::try_from(index).is_err() => replies.error(NOT_SMALL),
-        Some(_) => replies.error("ERR DB index is out of range"),
-        None => replies.error("ERR value is not an integer or out of range"),
+/// The database that an argument names, or the error.
+pub(super) fn database(index: &[u8]) -> Result<Database, &'static str> {
+    match integer(index) {
+        Some(index) if i32::try_from(index).is_err() => Err(NOT_SMALL),
+        Some(index) => Database::try_from(index).map_err(|_| "ERR DB index is out of range"),
+        None => Err("ERR value is not an integer or out of range"),
     }
 }
 
-/// `SWAPDB index index`: the one database can be swapped with itself.
+/// `SWAPDB index index`, which would have to rewrite every key of both.
 fn swap(arguments: Arguments<'_>, replies: &mut Replies) {
     match (integer(arguments.at(1)), integer(arguments.at(2))) {
         (None, _) => replies.error("ERR invalid first DB index"),
         (_, None) => replies.error("ERR invalid second DB index"),
-        (Some(0), Some(0)) => replies.ok(),
-        _ => replies.error("ERR DB index is out of range"),
+        _ => match (database(arguments.at(1)), database(arguments.at(2))) {
+            (Ok(one), Ok(other)) if one == other => replies.ok(),
+            (Ok(_), Ok(_)) => replies.error("ERR 'SWAPDB' is not supported by Quorumor: move keys with MOVE, or SELECT the other database"),
+            (Err(text), _) | (_, Err(text)) => replies.error(text),
+        },
     }
 }

@@ -4,32 +4,35 @@
 //! number of arguments or is refused makes EXEC refuse the whole. What its arguments say and what depends on
 //! values is answered by EXEC, and a command that fails then does not keep the others from being executed.
 //!
-//! EXEC is one operation ([`Operation::Batch`]), hence one write with one stamp: nobody ever sees part
-//! of it, at any peer. In eventual mode that is all it promises: writes of other peers may come to the
-//! same keys before or after it, so WATCH is refused there, as are the commands that need an order.
+//! EXEC is one task, hence one write with one stamp: nobody ever sees part of it, at any peer. In eventual mode
+//! that is all it promises: writes of other peers may come to the same keys before or after it, so WATCH is a
+//! conditional write there.
 //!
-//! What is not about keys has no place in an operation. A few such commands stand in transactions all the
-//! same, PUBLISH above all, and are kept as *asides*: their replies are put between those of the operation
-//! when it has been carried out, and what they publish leaves then. Of a client that has gone by the time
-//! the log decides, or that wants no replies then, nothing is published. All other commands are refused.
-//! A command whose arguments make no sense is an aside as well: its error is known, and there is nothing to do.
+//! Commands that are not about keys are *asides*. The listener answers them when EXEC arrives, and puts their replies
+//! between those of the task. What they publish leaves once the task has been carried out; of a client that has gone by
+//! then, or that wants no replies, nothing is published. Commands that would change the connection's state or the
+//! node's settings are refused, because a transaction that aborts could not take that back.
 
 use std::sync::Arc;
 
+use super::clients::Card;
 use super::command::{Command, Refusal, Verb, needs_strong};
 use super::door::Shared;
 use super::keys::Batch;
-use super::operate::{answer, ask, read};
-use super::parse::{Arguments, Kept, integer};
+use super::operate::read;
+use super::parse::{Arguments, Kept};
 use super::reply::Replies;
-use super::{ordered, pubsub};
+use super::session::Session;
+use super::{ordered, pubsub, scripts, tools};
 use crate::lock::Mutex;
 use crate::protocol::boundary::{Reply, Token};
 use crate::protocol::cell::WRITE_BYTES_MAX;
-use crate::protocol::command::parse::Misread;
+use crate::protocol::command::parse::{Call, Run};
+use crate::protocol::command::script::Script;
+use crate::protocol::command::task::{Context, Step, Task};
 use crate::protocol::message::Published;
-use crate::protocol::operation::{self, Answer, BATCH_MAX, Keys, Operation, Version, Why, Word};
-use crate::protocol::stamp::{Dot, Stamp};
+use crate::protocol::model::database::Database;
+use crate::protocol::operation::{Answer, BATCH_MAX, Keys, Mode, Operation, Version, Why, Word};
 
 /// Redis' text for a WATCH within a transaction.
 const NESTED_WATCH: &str = "ERR WATCH inside MULTI is not allowed";
@@ -40,14 +43,17 @@ const EXECABORT: &str = "EXECABORT Transaction discarded because of previous err
 /// The most keys that one client watches: as many as an operation of that kind should name.
 const WATCHED_MAX: usize = 4_096;
 
-/// What is queued.
-type Requests = Vec<(&'static Command, Kept)>;
+/// The most bytes of the replies to a transaction's asides.
+const ASIDES_BYTES_MAX: usize = 64 << 20;
+
+/// A task's token if its reply comes later, or else the reply.
+pub(super) type Handed = (Token, Option<Reply>);
 
 /// What is watched.
 #[derive(Debug, Default)]
 struct Watched {
     /// The keys that must stay as they were, and what they held.
-    keys: Vec<(Vec<u8>, Version)>,
+    keys: Vec<(Database, Vec<u8>, Version)>,
     /// Whether it could not be found out what a key holds: nothing may depend on it.
     failed: bool,
 }
@@ -63,11 +69,28 @@ pub(super) struct Transaction {
 
 #[derive(Debug, Default)]
 struct Queue {
-    requests: Requests,
-    asides: Vec<(usize, Aside)>,
+    requests: Vec<(&'static Command, Kept)>,
     bytes: usize,
     /// Whether a command was refused.
     spoilt: bool,
+}
+
+/// What a queued command comes to when EXEC arrives.
+enum Planned {
+    /// A step of the task, with its script if it has one.
+    Step(Option<Arc<Script>>),
+    Select(Database),
+    Aside,
+}
+
+/// What the listener adds to the task's answer.
+#[derive(Default)]
+struct Asides {
+    /// The replies, each with its place among all.
+    replies: Vec<(usize, Replies)>,
+    published: Vec<Published>,
+    /// If it selects a database: the client, and the one that it keeps if the transaction is not carried out.
+    undo_select: Option<(Arc<Card>, Database)>,
 }
 
 impl Transaction {
@@ -79,7 +102,7 @@ impl Transaction {
 
     /// How many commands are queued, if any can be.
     pub(super) fn length(&self) -> Option<usize> {
-        self.queued.as_ref().map(|queue| queue.requests.len() + queue.asides.len())
+        self.queued.as_ref().map(|queue| queue.requests.len())
     }
 
     /// A command was refused before it could be queued; an EXEC that is refused ends the transaction.
@@ -118,39 +141,36 @@ impl Transaction {
         replies.ok();
     }
 
-    /// `WATCH key [key ...]` in eventual mode, where it is refused.
-    pub(super) fn watch(&self, replies: &mut Replies) {
-        match self.is_open() {
-            true => replies.error(NESTED_WATCH),
-            false => needs_strong(replies, "WATCH", Why::Together),
-        }
-    }
-
-    /// `WATCH key [key ...]`: what the keys hold is asked of the voters, as by any read. This peer may not
+    /// `WATCH key [key ...]`: what the keys hold is asked as by any read. In strong mode this peer may not
     /// have heard yet of what its client knows.
-    pub(super) fn order_watch(
+    pub(super) fn watch<'b>(
         &mut self,
+        (batch, context): (&mut Batch<'b>, Context),
         arguments: Arguments<'_>,
         replies: &mut Replies,
-        hand: impl FnOnce(&Operation<'_>) -> (Token, Option<Reply>),
+        hand: impl FnOnce(&mut Batch<'b>, &Task<'_>) -> Handed,
     ) {
         if self.is_open() {
             return replies.error(NESTED_WATCH);
+        } else if batch.mode() == Mode::Eventual && !context.decides_locally {
+            return needs_strong(replies, "WATCH", Why::Together);
         }
         let keys: Vec<_> = arguments.skip(1).iter().map(<[u8]>::to_vec).collect();
         if self.watched.lock().keys.len() + keys.len() > WATCHED_MAX {
             return replies.error("ERR too many keys are watched");
         }
         let operation = Operation::Keys(Keys::Versions(keys.iter().map(|key| Word(key)).collect()));
-        let (token, reply) = hand(&operation);
+        let (token, reply) = hand(batch, &Task::new(context, Step::Operation(operation)));
         let watched = Arc::clone(&self.watched);
         let note = move |reply: Reply, replies: &mut Replies| match reply {
             Reply::Operated { answer: Answer::Array(versions), .. } => {
-                let version = |answer| match answer {
-                    Answer::Integer(version) => Version(version.cast_unsigned()),
-                    _ => Version::default(),
+                let entry = |(key, answer)| match answer {
+                    Answer::Integer(version) => {
+                        (context.database, key, Version(version.cast_unsigned()))
+                    }
+                    _ => (context.database, key, Version::default()),
                 };
-                watched.lock().keys.extend(keys.into_iter().zip(versions.into_iter().map(version)));
+                watched.lock().keys.extend(keys.into_iter().zip(versions).map(entry));
                 replies.ok();
             }
             other => {
@@ -181,200 +201,204 @@ impl Transaction {
         let Some(queue) = &mut self.queued else { return };
         let kept = Kept::of(arguments);
         queue.bytes += kept.bytes();
-        let place = queue.requests.len() + queue.asides.len();
-        if queue.bytes > WRITE_BYTES_MAX || place >= BATCH_MAX {
+        if queue.bytes > WRITE_BYTES_MAX || queue.requests.len() >= BATCH_MAX {
             queue.spoilt = true;
             return replies.error("ERR the transaction is too large");
         }
-        let taken = match Aside::of(command, arguments, replies) {
-            Some(Ok(aside)) => {
-                queue.asides.push((place, aside));
-                true
-            }
-            Some(Err(Refused)) => false,
-            None => match read(batch, command, arguments, replies) {
-                Some(Ok(_)) => {
-                    queue.requests.push((command, kept));
-                    true
-                }
-                Some(Err(misread)) => {
-                    queue.asides.push((place, Aside::misread(command, &misread)));
-                    true
-                }
-                None => false,
-            },
+        let is_taken = match command.verb {
+            Verb::Publish => pubsub::published(arguments, replies).is_some(),
+            _ if is_aside(command) || matches!(command.run, Some(Run::Eval { .. })) => true,
+            _ => read(batch, Call { command, arguments }, None, replies).is_some(),
         };
-        match taken {
-            true => replies.simple("QUEUED"),
-            false => queue.spoilt = true,
+        if is_taken {
+            queue.requests.push((command, kept));
+            replies.simple("QUEUED");
         }
+        queue.spoilt |= !is_taken;
     }
+}
 
-    /// `EXEC` with a reply that may come later; `hand` passes the operation on.
-    pub(super) fn order<'a>(
+/// Whether a transaction takes this command although it is not about keys.
+fn is_aside(command: &Command) -> bool {
+    const CONTAINERS: [&str; 6] = ["acl", "command", "latency", "memory", "module", "script"];
+    const NAMES: [&str; 18] = [
+        "client|getname",
+        "client|id",
+        "client|info",
+        "client|list",
+        "client|setinfo",
+        "client|setname",
+        "config|get",
+        "echo",
+        "info",
+        "ping",
+        "quorumor.members",
+        "quorumor.mode",
+        "role",
+        "select",
+        "slowlog|get",
+        "slowlog|len",
+        "time",
+        "unwatch",
+    ];
+    !command.is_operation()
+        && (NAMES.contains(&command.name) || CONTAINERS.contains(&command.container()))
+}
+
+impl Session {
+    /// `EXEC`; `hand` passes the task on.
+    pub(super) fn exec<'b>(
         &mut self,
         shared: &Shared,
-        batch: &mut Batch<'a>,
+        batch: &mut Batch<'b>,
         replies: &mut Replies,
-        hand: impl FnOnce(&mut Batch<'a>, &Operation<'_>) -> (Token, Option<Reply>),
+        hand: impl FnOnce(&mut Batch<'b>, &Task<'_>) -> Handed,
     ) {
-        let Some((requests, watched, asides)) = self.take(shared, replies) else { return };
-        let Some(operation) = together(batch, &requests, &watched, replies) else { return };
-        match hand(batch, &operation) {
-            (token, None) if asides.is_empty() => replies.later(token, ordered::write),
+        let Some(Queue { requests, spoilt, .. }) = self.transaction.queued.take() else {
+            return replies.error("ERR EXEC without MULTI");
+        };
+        let watched = std::mem::take(&mut *self.transaction.watched.lock());
+        if spoilt || watched.failed {
+            return replies.error(EXECABORT);
+        }
+        let context = self.context(batch);
+        let Some((plans, mut asides)) = self.plan(shared, batch, &requests) else {
+            return replies
+                .error("ERR the replies of the transaction are too large; nothing was changed");
+        };
+        let (mut steps, mut database) = (Vec::with_capacity(plans.len()), context.database);
+        for (place, ((command, kept), plan)) in requests.iter().zip(&plans).enumerate() {
+            match plan {
+                Planned::Aside => {}
+                Planned::Select(selected) => {
+                    database = *selected;
+                    steps.push(Step::Select(database));
+                }
+                // The mode may have changed since it was queued.
+                Planned::Step(script) => match read(
+                    batch,
+                    Call { command, arguments: kept.arguments() },
+                    script.as_deref(),
+                    replies,
+                ) {
+                    None => return,
+                    Some(Ok(step)) => steps.push(step),
+                    Some(Err(misread)) => asides.add(place, self).error(misread.text(command.name)),
+                },
+            }
+        }
+        asides.replies.sort_by_key(|(place, _)| *place);
+        asides.undo_select =
+            (database != context.database).then(|| (Arc::clone(&self.card), context.database));
+        self.card.select(database);
+        match hand(batch, &together(context, steps, &watched)) {
             (token, None) => {
                 let node = shared.node().clone();
                 replies.later(token, move |reply, replies| {
-                    let (reply, published) = asides.among(reply);
+                    let published = asides.write(reply, replies, ordered::write);
                     // Those at this door hear it as those at peers do.
                     if !published.is_empty() {
                         node.publish(published, None);
                     }
-                    ordered::write(reply, replies);
                 });
             }
             (_, Some(reply)) => {
-                let (reply, published) = asides.among(reply);
+                if let Reply::Operated { written, .. } = reply {
+                    self.wrote(written);
+                }
+                let published = asides.write(reply, replies, |reply, replies| {
+                    ordered::write_now(batch, reply, replies)
+                });
                 batch.published.extend(published);
-                ordered::write_now(batch, reply, replies);
             }
         }
     }
 
-    /// `EXEC`; the dot of the write, if there was one.
-    pub(super) fn execute(
+    /// Answers the asides and finds the scripts, in the order of the queue; `None` if the replies are too large.
+    fn plan(
         &mut self,
         shared: &Shared,
         batch: &mut Batch<'_>,
-        replies: &mut Replies,
-    ) -> Option<(Stamp, Dot)> {
-        let (requests, watched, asides) = self.take(shared, replies)?;
-        let operation = together(batch, &requests, &watched, replies)?;
-        let (written, answer) = answer(batch, &operation, replies)?;
-        let (answer, published) = asides.between(answer);
-        batch.published.extend(published);
-        answer.write(replies);
-        written
-    }
-
-    /// What was queued and watched, unless that cannot be executed and that has been answered.
-    fn take(
-        &mut self,
-        shared: &Shared,
-        replies: &mut Replies,
-    ) -> Option<(Requests, Watched, Asides)> {
-        let Some(Queue { requests, asides, spoilt, .. }) = self.queued.take() else {
-            replies.error("ERR EXEC without MULTI");
-            return None;
-        };
-        let watched = std::mem::take(&mut *self.watched.lock());
-        if spoilt || watched.failed {
-            replies.error(EXECABORT);
-            return None;
-        }
-        let heard =
-            |published: &Published| shared.subscriptions().receivers(&published.channel).len();
-        let asides = asides.into_iter().map(|(place, aside)| match aside {
-            Aside::Say(answer) => (place, answer, None),
-            Aside::Publish(published) => (place, Answer::count(heard(&published)), Some(published)),
-        });
-        Some((requests, watched, Asides(asides.collect())))
-    }
-}
-
-/// A command that is not about keys.
-#[derive(Debug)]
-enum Aside {
-    /// The answer is known.
-    Say(Answer),
-    /// A message.
-    Publish(Published),
-}
-
-/// What is wrong with a command has been answered.
-struct Refused;
-
-impl Aside {
-    /// Reads one of the few; nothing if it is another command.
-    fn of(
-        command: &Command,
-        arguments: Arguments<'_>,
-        replies: &mut Replies,
-    ) -> Option<Result<Self, Refused>> {
-        let answer = match (command.verb, arguments.len()) {
-            (Verb::Publish, _) => {
-                let published = pubsub::published(arguments, replies);
-                return Some(published.map(Self::Publish).ok_or(Refused));
+        requests: &[(&'static Command, Kept)],
+    ) -> Option<(Vec<Planned>, Asides)> {
+        let (mut asides, mut bytes) = (Asides::default(), 0);
+        let mut plans = Vec::with_capacity(requests.len());
+        for (place, (command, kept)) in requests.iter().enumerate() {
+            let arguments = kept.arguments();
+            let planned = match command.verb {
+                Verb::Select => {
+                    tools::database(arguments.at(1)).map(Planned::Select).map_err(Vec::from)
+                }
+                _ if command.is_operation() => {
+                    scripts::named_by(shared, Call { command, arguments })
+                        .map(Planned::Step)
+                        .map_err(|it| it.text(command.name))
+                }
+                _ => Ok(Planned::Aside),
+            };
+            if matches!(planned, Ok(Planned::Aside) | Err(_)) {
+                let mut own = Replies::new(Vec::new(), self.protocol());
+                match (&planned, command.verb) {
+                    (Err(text), _) => own.error(text),
+                    (_, Verb::Unwatch) => own.ok(),
+                    (_, Verb::Ping) => self.ping(arguments, &mut own),
+                    (_, Verb::Echo) => own.bulk(arguments.at(1)),
+                    (_, Verb::Publish) => {
+                        let published = pubsub::published(arguments, &mut own)?;
+                        own.count(shared.subscriptions().receivers(&published.channel).len());
+                        asides.published.push(published);
+                    }
+                    _ => {
+                        batch.leave();
+                        self.administer(shared, command, arguments, &mut own);
+                    }
+                }
+                bytes += own.len();
+                asides.replies.push((place, own));
             }
-            (Verb::Ping, 1) => Answer::Status("PONG".to_owned()),
-            (Verb::Echo, _) | (Verb::Ping, 2) => Answer::bulk(arguments.at(1)),
-            (Verb::Ping, _) => return Some(Ok(Self::misread(command, &Misread::Arity))),
-            (Verb::Unwatch, _) => Answer::Ok,
-            (Verb::Select, _) => match integer(arguments.at(1)) {
-                Some(0) => Answer::Ok,
-                Some(_) => Answer::Misread(b"ERR DB index is out of range".to_vec()),
-                None => operation::Refused::NotInteger.into(),
-            },
-            _ => return None,
-        };
-        Some(Ok(Self::Say(answer)))
-    }
-
-    /// What is wrong with the arguments of a command, to be said when it is its turn.
-    fn misread(command: &Command, misread: &Misread) -> Self {
-        Self::Say(Answer::Misread(misread.text(command.name)))
+            plans.push(planned.unwrap_or(Planned::Aside));
+            if bytes > ASIDES_BYTES_MAX {
+                return None;
+            }
+        }
+        Some((plans, asides))
     }
 }
-
-/// The places of asides among all that was queued, their answers, and what they publish.
-#[derive(Debug)]
-struct Asides(Vec<(usize, Answer, Option<Published>)>);
 
 impl Asides {
-    fn is_empty(&self) -> bool {
-        self.0.is_empty()
+    /// An empty reply for this place.
+    fn add(&mut self, place: usize, session: &Session) -> &mut Replies {
+        &mut self.replies.push_mut((place, Replies::new(Vec::new(), session.protocol()))).1
     }
 
-    /// As [`Asides::between`], of the reply to an operation.
-    fn among(self, reply: Reply) -> (Reply, Vec<Published>) {
-        match reply {
-            Reply::Operated { answer, written } => {
-                let (answer, published) = self.between(answer);
-                (Reply::Operated { answer, written }, published)
-            }
-            other => (other, Vec::new()),
+    /// Writes the reply to EXEC, or has `refuse` say why it was not carried out. Returns what is published now.
+    fn write(
+        mut self,
+        mut reply: Reply,
+        replies: &mut Replies,
+        refuse: impl FnOnce(Reply, &mut Replies),
+    ) -> Vec<Published> {
+        self.published.extend(ordered::published_by(&mut reply));
+        let Reply::Operated { answer: Answer::Array(answers), .. } = reply else {
+            self.undo_select.into_iter().for_each(|(card, database)| card.select(database));
+            refuse(reply, replies);
+            return Vec::new();
+        };
+        replies.array(answers.len() + self.replies.len());
+        let (mut answers, mut next) = (answers.iter(), 0);
+        for (place, own) in &self.replies {
+            answers.by_ref().take(place - next).for_each(|answer| answer.write(replies));
+            replies.append(own);
+            next = place + 1;
         }
-    }
-
-    /// Puts these between the answers of what was carried out, and says what is published now; nothing if it
-    /// was not.
-    fn between(self, answer: Answer) -> (Answer, Vec<Published>) {
-        let Answer::Array(operations) = answer else { return (answer, Vec::new()) };
-        let mut all = Vec::with_capacity(operations.len() + self.0.len());
-        let mut operations = operations.into_iter();
-        let mut messages = Vec::new();
-        for (place, answer, published) in self.0 {
-            let before = place.saturating_sub(all.len());
-            all.extend(operations.by_ref().take(before));
-            all.push(answer);
-            messages.extend(published);
-        }
-        all.extend(operations);
-        (Answer::Array(all), messages)
+        answers.for_each(|answer| answer.write(replies));
+        self.published
     }
 }
 
-/// What was queued as one operation, unless something of it is refused by now.
-fn together<'a>(
-    batch: &Batch<'_>,
-    requests: &'a Requests,
-    watched: &'a Watched,
-    replies: &mut Replies,
-) -> Option<Operation<'a>> {
-    let mut operations = Vec::with_capacity(requests.len());
-    for (command, kept) in requests {
-        operations.push(ask(batch, command, kept.arguments(), replies)?);
-    }
-    let watched = watched.keys.iter().map(|(key, version)| (Word(key), *version)).collect();
-    Some(Operation::Batch { watched, operations })
+/// The steps as one task.
+fn together<'a>(context: Context, steps: Vec<Step<'a>>, watched: &'a Watched) -> Task<'a> {
+    let watched =
+        watched.keys.iter().map(|(database, key, version)| (*database, Word(key), *version));
+    Task::new(context, Step::Batch { watched: watched.collect(), steps })
 }

@@ -21,8 +21,10 @@ use super::Exit;
 use crate::embed::PEER_PORT;
 use crate::protocol::clock::Clock;
 use crate::protocol::config::{Durability, Strategy};
+use crate::protocol::lifecycle::eviction::EvictionPolicy;
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::VOTERS_MAX;
+use crate::server::policies::ConditionalWrites;
 use crate::text::{self, SMALL_FILE_BYTES_MAX};
 
 /// The settings of a node, in a file or on the command line.
@@ -119,6 +121,18 @@ pub struct Settings {
     #[arg(long, value_name = "SIZE", env = "QUORUMOR_MAX_MEMORY", value_parser = parse::size)]
     #[serde(deserialize_with = "file::size")]
     pub(super) max_memory: Option<ByteSize>,
+
+    /// Which keys to delete near `--max-memory`: noeviction, allkeys-lru, allkeys-random, volatile-lru,
+    /// volatile-random or volatile-ttl [default: noeviction].
+    #[arg(long, value_name = "POLICY", env = "QUORUMOR_MAXMEMORY_POLICY")]
+    #[serde(deserialize_with = "file::value")]
+    pub(super) maxmemory_policy: Option<EvictionPolicy>,
+
+    /// What eventual mode does with SET NX, pops and other writes that depend on the current value: refuse, or
+    /// local to decide on this node's view, so that two nodes may both succeed [default: refuse].
+    #[arg(long, value_name = "refuse|local", env = "QUORUMOR_CONDITIONAL_WRITES")]
+    #[serde(deserialize_with = "file::value")]
+    pub(super) conditional_writes: Option<ConditionalWrites>,
 
     /// Largest value in eventual mode; 0 selects the default [default and maximum: 64MiB]. Strong
     /// mode has a fixed limit of 16MiB per request.
@@ -425,6 +439,8 @@ impl Settings {
             salvage: self.salvage || file.salvage,
             allow_faults: self.allow_faults || file.allow_faults,
             max_memory: self.max_memory.or(file.max_memory),
+            maxmemory_policy: self.maxmemory_policy.or(file.maxmemory_policy),
+            conditional_writes: self.conditional_writes.or(file.conditional_writes),
             max_value: self.max_value.or(file.max_value),
             max_clients: self.max_clients.or(file.max_clients),
             consistency: self.consistency.or(file.consistency),

@@ -1,22 +1,15 @@
-//! The fixed shape of a partitioned cluster, and the mapping from keys to slots to shards.
-//!
-//! Slots and hash tags are those of the Redis Cluster specification.
+//! The fixed shape of a partitioned cluster, and the mapping from hash slots to shards.
 
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use crc::{CRC_16_XMODEM, Crc};
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::model::id::ShardId;
-
-/// The number of hash slots.
-pub(crate) const SLOTS: u32 = 16_384;
+pub(crate) use crate::protocol::model::slot::{SLOTS, hash_tag, slot_of};
 
 /// The shard that stores the placement table.
 pub(crate) const CONTROL: ShardId = ShardId::CONTROL;
-
-static CRC16: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 
 /// How many shards a cluster has, and how many copies of each. Fixed when the cluster is created.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -110,33 +103,9 @@ impl fmt::Display for Layout {
     }
 }
 
-/// The hash slot of a key.
-#[inline]
-pub(crate) fn slot_of(key: &[u8]) -> u16 {
-    CRC16.checksum(hash_tag(key).unwrap_or(key)) % SLOTS as u16
-}
-
-/// The part of a key between its first `{` and the next `}`, unless that is empty.
-#[inline]
-pub(crate) fn hash_tag(key: &[u8]) -> Option<&[u8]> {
-    let rest = &key[memchr::memchr(b'{', key)? + 1..];
-    memchr::memchr(b'}', rest).filter(|length| *length > 0).map(|length| &rest[..length])
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn slots_and_tags_are_those_of_redis_cluster() {
-        assert_eq!((slot_of(b"123456789"), slot_of(b"foo"), slot_of(b"")), (0x31c3, 12_182, 0));
-        for (key, hashed) in [("{a}.b", "a"), ("x{{a}}", "{a"), ("x{a}{b}", "a")] {
-            assert_eq!(slot_of(key.as_bytes()), CRC16.checksum(hashed.as_bytes()) % 16_384);
-        }
-        for key in ["x{}{a}", "x{a", "}a{"] {
-            assert_eq!(slot_of(key.as_bytes()), CRC16.checksum(key.as_bytes()) % 16_384);
-        }
-    }
 
     #[test]
     fn the_ranges_of_the_shards_tile_the_slots_and_agree_with_the_keys() {

@@ -10,6 +10,7 @@ use super::split::CURSOR_SHARD_BITS;
 use crate::protocol::command::operation::{
     self, Answer, Keys, Moment, Operation, Refused, SCANNED_MAX, Word,
 };
+use crate::protocol::command::task::{self, Context, Flush, Task};
 use crate::protocol::model::cell::VALUE_BYTES_MAX;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Dot;
@@ -17,7 +18,7 @@ use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
 use crate::protocol::store::availability::Availability;
 use crate::protocol::strong::Posture;
-use crate::protocol::wire::boundary::{Input, Output, Reply, Request, Token};
+use crate::protocol::wire::boundary::{Output, Reply, Token};
 use crate::protocol::wire::outcome::{Outcome, Refusal};
 
 /// Marks this service's tokens among those of the shard's other callers.
@@ -181,12 +182,18 @@ impl Service {
         call: &Call,
         outbox: &mut Vec<Outgoing>,
     ) {
-        let reply = match Operation::decode(&call.operation) {
-            Ok(mut operation) => {
-                if let Operation::Keys(Keys::Scan { cursor, .. }) = &mut operation {
+        let reply = match Task::decode(&call.operation) {
+            Ok(mut task) => {
+                if !matches!(task.step, task::Step::Operation(_)) {
+                    let slots = self.layout.slots(step.shard.config().shard);
+                    task.context.slots = Some((*slots.start(), *slots.end()));
+                }
+                if let task::Step::Operation(Operation::Keys(Keys::Scan { cursor, .. })) =
+                    &mut task.step
+                {
                     (*cursor, caller.is_scan) = (own_cursor(step.shard, *cursor), true);
                 }
-                self.perform(step, caller, &operation, call.kind)
+                self.perform(step, caller, &task, call.kind)
             }
             Err(_) => Some(Reply::Operated { answer: Refused::Syntax.into(), written: None }),
         };
@@ -200,30 +207,35 @@ impl Service {
         &mut self,
         step: &mut Step<'_>,
         caller: Caller,
-        operation: &Operation<'_>,
+        task: &Task<'_>,
         kind: CallKind,
     ) -> Option<Reply> {
         let moment = Moment { wall: step.wall, dice: self.rng.u64(..) };
         let is_direct = step.shard.posture() == Posture::Direct;
-        if operation.is_write() {
+        if task.step.is_write() {
             if let Some(why) = step.unwritable {
                 return Some(super::split::error(format!(
                     "MISCONF writes are refused, reads continue: {why}"
                 )));
-            } else if is_direct && matches!(operation, Operation::Keys(Keys::Flush)) {
-                return Some(flush(step));
+            } else if let Some(which) = task.flush().filter(|_| is_direct) {
+                return Some(flush(step, which));
             }
-        } else if (is_direct || kind == CallKind::StaleRead) && operation.needs_order().is_none() {
-            let answer = operation::look(step.shard.store(), operation, moment);
+        } else if (is_direct || kind == CallKind::StaleRead)
+            && !matches!(task.step, task::Step::Wait(_))
+            && task.step.refusal(task.context.decides_locally, String::new).is_none()
+        {
+            let answer = task.look(step.shard.store(), moment);
             return Some(Reply::Operated { answer, written: None });
         }
         self.tokens += 1;
         let token = Token(TOKEN_MARK | self.tokens);
-        let request = match kind {
-            CallKind::OrderedRead => Request::OperateInOrder { operation, moment },
-            _ => Request::Operate { operation, moment },
-        };
-        step.shard.handle(step.now, Input::Request(token, request), step.output);
+        step.shard.submit(
+            step.now,
+            token,
+            task,
+            (moment, kind == CallKind::OrderedRead),
+            step.output,
+        );
         let reply = step.output.reply.pop_if(|(of, _)| *of == token);
         if reply.is_none() {
             self.open.insert(token, caller);
@@ -306,19 +318,21 @@ fn own_cursor(shard: &Shard, cursor: u64) -> u64 {
     }
 }
 
-/// `FLUSHALL` in eventual mode, in several writes because one has a size limit.
-fn flush(step: &mut Step<'_>) -> Reply {
+/// A flush in eventual mode, in several writes because one has a size limit.
+fn flush(step: &mut Step<'_>, which: Flush) -> Reply {
     let (mut cursor, mut last) = (0, None);
     loop {
         let mut keys = Vec::new();
-        cursor = step
-            .shard
-            .store()
-            .scan(cursor, SCANNED_MAX, step.wall, |key, _| keys.push(key.clone()));
-        let operation = &Operation::Keys(Keys::Delete(keys.iter().map(|key| Word(key)).collect()));
-        match step
-            .request(Request::Operate { operation, moment: Moment { wall: step.wall, dice: 0 } })
-        {
+        cursor = step.shard.store().scan(cursor, SCANNED_MAX, step.wall, |key, _| {
+            keys.extend(which.covers(key).then(|| key.clone()))
+        });
+        let task = Task::new(
+            Context::default(),
+            task::Step::Remove(keys.iter().map(|key| Word(key)).collect()),
+        );
+        let moment = Moment { wall: step.wall, dice: 0 };
+        step.shard.submit(step.now, Token::default(), &task, (moment, false), step.output);
+        match step.output.reply.pop().map(|(_, reply)| reply) {
             Some(Reply::Operated { written, .. }) => last = written.or(last),
             // After the first write, no refusal may say that nothing was changed.
             other => {

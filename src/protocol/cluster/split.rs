@@ -6,6 +6,7 @@ use super::layout::Layout;
 use crate::protocol::command::operation::{
     ANSWER_BYTES_MAX, Answer, Keys, Operation, Refused, Text, Word,
 };
+use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::id::ShardId;
 use crate::protocol::wire::boundary::Reply;
 use crate::protocol::wire::outcome::Refusal;
@@ -15,7 +16,7 @@ const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot: 
     its keys must share a shard. Give them a hash tag, as in {user1}:name and {user1}:posts";
 
 const WHOLE_IN_TRANSACTION: &str = "CROSSSLOT a transaction runs in one shard, so it cannot contain \
-    DBSIZE, KEYS, SCAN, RANDOMKEY or FLUSHALL: send those outside MULTI";
+    DBSIZE, KEYS, SCAN, RANDOMKEY, FLUSHDB or FLUSHALL: send those outside MULTI";
 
 /// The low bits of a `SCAN` cursor name its shard.
 pub(super) const CURSOR_SHARD_BITS: u32 = Layout::SHARDS_MAX.ilog2();
@@ -25,7 +26,7 @@ pub(super) const CURSOR_SHARD_BITS: u32 = Layout::SHARDS_MAX.ilog2();
 pub(crate) enum Split<'a> {
     One(ShardId),
     /// Independent parts, whose replies go to the [`Gather`] by their position.
-    Many(Vec<(ShardId, Operation<'a>)>, Gather),
+    Many(Vec<(ShardId, Task<'a>)>, Gather),
     /// Nowhere; this is the reply.
     Answered(Reply),
 }
@@ -66,10 +67,17 @@ pub(super) fn cursor_shard(cursor: u64) -> ShardId {
     ShardId((cursor % (1 << CURSOR_SHARD_BITS)) as u16)
 }
 
-/// Decides where `operation` goes. `dice` is random.
+/// Decides where `task` goes. `dice` is random.
 #[inline]
-pub(crate) fn split<'a>(layout: Layout, operation: &Operation<'a>, dice: u64) -> Split<'a> {
-    let everywhere = |merge| many(layout.ids().map(|id| (id, operation.clone())).collect(), merge);
+pub(crate) fn split<'a>(layout: Layout, task: &Task<'a>, dice: u64) -> Split<'a> {
+    let everywhere = |merge| many(layout.ids().map(|id| (id, task.clone())).collect(), merge);
+    let Step::Operation(operation) = &task.step else {
+        return match task.flush() {
+            Some(_) => everywhere(Merge::Ok),
+            None if task.step.spans_database() => Split::Answered(error(WHOLE_IN_TRANSACTION)),
+            None => by_keys(layout, task),
+        };
+    };
     match operation {
         Operation::Text(Text::Get(key) | Text::Set { key, .. }) => Split::One(layout.shard_of(key)),
         Operation::Keys(Keys::Size) => everywhere(Merge::Sum),
@@ -87,17 +95,18 @@ pub(crate) fn split<'a>(layout: Layout, operation: &Operation<'a>, dice: u64) ->
         {
             Split::Answered(error(WHOLE_IN_TRANSACTION))
         }
-        _ => by_keys(layout, operation),
+        _ => by_keys(layout, task),
     }
 }
 
-fn by_keys<'a>(layout: Layout, operation: &Operation<'a>) -> Split<'a> {
-    let keys = operation.keys();
+fn by_keys<'a>(layout: Layout, task: &Task<'a>) -> Split<'a> {
+    let keys = task.step.keys();
     let mut shards = keys.iter().map(|key| layout.shard_of(key));
     let first = shards.next().unwrap_or(ShardId(0));
     if shards.all(|shard| shard == first) {
         return Split::One(first);
     }
+    let Step::Operation(operation) = &task.step else { return Split::Answered(error(CROSSSLOT)) };
     let (part, is_count): (fn(Vec<Word<'a>>) -> Operation<'a>, _) = match operation {
         Operation::Keys(Keys::Delete(_)) => (|keys| Operation::Keys(Keys::Delete(keys)), true),
         Operation::Keys(Keys::Exists(_)) => (|keys| Operation::Keys(Keys::Exists(keys)), true),
@@ -116,11 +125,12 @@ fn by_keys<'a>(layout: Layout, operation: &Operation<'a>) -> Split<'a> {
         parts[at].1.push(key);
         order.push(at);
     }
+    let part = |keys| Task::new(task.context, Step::Operation(part(keys)));
     let parts = parts.into_iter().map(|(shard, keys)| (shard, part(keys))).collect();
     many(parts, if is_count { Merge::Sum } else { Merge::ByKey(order) })
 }
 
-fn many(parts: Vec<(ShardId, Operation<'_>)>, merge: Merge) -> Split<'_> {
+fn many(parts: Vec<(ShardId, Task<'_>)>, merge: Merge) -> Split<'_> {
     let (answers, missing) = (vec![Answer::Nil; parts.len()], parts.len());
     Split::Many(
         parts,
@@ -205,13 +215,13 @@ mod tests {
     fn mget_keeps_the_order_of_its_keys_whichever_shard_answers_first() {
         let keys = ["a", "b", "c", "a", "{a}x", "d"];
         let Split::Many(parts, mut gather) =
-            split(layout(), &Operation::Text(Text::GetMany(words(&keys))), 0)
+            split(layout(), &Operation::Text(Text::GetMany(words(&keys))).into(), 0)
         else {
             panic!("these keys are in several shards");
         };
         let mut replies = parts.iter().enumerate().rev().map(|(at, (shard, part))| {
-            assert!(part.keys().iter().all(|key| layout().shard_of(key) == *shard));
-            gather.add(at, answered(Answer::bulks(part.keys())))
+            assert!(part.step.keys().iter().all(|key| layout().shard_of(key) == *shard));
+            gather.add(at, answered(Answer::bulks(part.step.keys())))
         });
         assert_eq!(replies.find_map(|reply| reply), Some(answered(Answer::bulks(keys))));
     }
@@ -220,7 +230,7 @@ mod tests {
     fn an_atomic_command_needs_one_shard() {
         let rename = |from: &'static str, to: &'static str| {
             let rename = Keys::Rename { from: from.into(), to: to.into(), absent: false };
-            split(layout(), &Operation::Keys(rename), 0)
+            split(layout(), &Operation::Keys(rename).into(), 0)
         };
         assert!(matches!(rename("a", "b"), Split::Answered(reply) if reply == error(CROSSSLOT)));
         assert!(
@@ -234,7 +244,7 @@ mod tests {
             [[Refusal::Unknown, Refusal::NoQuorum], [Refusal::NoQuorum, Refusal::Unknown]]
         {
             let delete = Operation::Keys(Keys::Delete(words(&["a", "b"])));
-            let Split::Many(_, mut gather) = split(layout(), &delete, 0) else {
+            let Split::Many(_, mut gather) = split(layout(), &delete.into(), 0) else {
                 panic!("two shards")
             };
             let reply =
@@ -250,7 +260,7 @@ mod tests {
             (Stamp { epoch: Epoch(0), lamport: Lamport(1), origin }, Dot { origin, seq: 1 });
         for written in [None, Some(write)] {
             let delete = Operation::Keys(Keys::Delete(words(&["a", "b"])));
-            let Split::Many(_, mut gather) = split(layout(), &delete, 0) else {
+            let Split::Many(_, mut gather) = split(layout(), &delete.into(), 0) else {
                 panic!("two shards")
             };
             assert_eq!(

@@ -1,14 +1,44 @@
 //! What a write does to a key, in the words of Redis' keyspace notifications.
 //!
-//! It is told from the cell that was merged and not from the command, so that it reads the same at the
-//! peer where the write was made and at every other. Where several commands of Redis make the same cells
-//! they share a word: `INCR` and `DECR` are `incrby`, and whatever takes an element out of a list is
-//! `lrem`. In strong mode, where `INCR` writes the string, it is `set`: members that do not vote get the cells and not
-//! the command, so to name the command would be to tell other words there.
+//! An event is derived from the merged cell, so every replica can report it. Where several commands write the same
+//! cells, as `RPOP` and `LREM` do, the writer attaches the event's code to the cell as a *hint*. Hints travel with
+//! pushes and are never stored, so a write that arrives by repair is reported under the general name.
 
-use crate::protocol::model::cell::{Content, Field, Key};
+use crate::protocol::model::cell::{CellWrite, Content, Field, Key};
 use crate::protocol::model::role;
 use crate::protocol::model::role::Role;
+
+/// The event of a key that was deleted to free memory.
+pub(crate) const EVICTED: &str = "evicted";
+
+/// Stands for no event if the same write goes on to fill the key, and for `del` otherwise.
+pub(crate) const REPLACED: &str = "replaced";
+
+/// The events that hints can name, with their classes. A hint's code is the position, so new ones go to the end.
+#[rustfmt::skip]
+const HINTED: &[(&str, char)] = &[
+    (REPLACED, 'g'), (EVICTED, 'e'), ("rename_from", 'g'), ("rename_to", 'g'), ("move_from", 'g'), ("move_to", 'g'),
+    ("copy_to", 'g'), ("set", '$'), ("incrby", '$'), ("incrbyfloat", '$'), ("append", '$'), ("setrange", '$'),
+    ("setbit", '$'), ("pfadd", '$'), ("hincrby", 'h'), ("hincrbyfloat", 'h'), ("spop", 's'), ("sinterstore", 's'),
+    ("sunionstore", 's'), ("sdiffstore", 's'), ("lpush", 'l'), ("rpush", 'l'), ("lpop", 'l'), ("rpop", 'l'),
+    ("lset", 'l'), ("linsert", 'l'), ("ltrim", 'l'), ("sortstore", 'l'), ("zincr", 'z'), ("zpopmin", 'z'),
+    ("zpopmax", 'z'), ("zremrangebyrank", 'z'), ("zremrangebyscore", 'z'), ("zremrangebylex", 'z'),
+    ("zrangestore", 'z'), ("zunionstore", 'z'), ("zinterstore", 'z'), ("zdiffstore", 'z'), ("xadd", 't'),
+    ("xtrim", 't'), ("xdel", 't'), ("xsetid", 't'), ("xgroup-create", 't'), ("xgroup-setid", 't'),
+    ("xgroup-destroy", 't'), ("xgroup-createconsumer", 't'), ("xgroup-delconsumer", 't'),
+];
+
+/// Attaches the event for a value or for a tombstone to a cell, unless the cell alone tells the same.
+#[inline]
+pub(crate) fn hint(cell: &mut CellWrite, of_value: &str, of_tombstone: &str) {
+    let name = if cell.content.value().is_some() { of_value } else { of_tombstone };
+    if name.is_empty() || Change::of(&cell.field, &cell.content).is_some_and(|it| it.name == name) {
+        return;
+    }
+    let code = HINTED.iter().position(|(known, _)| *known == name);
+    debug_assert!(code.is_some(), "the event {name} has no code");
+    code.into_iter().for_each(|code| cell.seen.insert_event(code as u64));
+}
 
 /// What happened to a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,6 +57,28 @@ impl Change {
     pub const DELETED: Self = Self { name: "del", class: 'g' };
     /// The key's deadline has passed, by the clock of whoever says so.
     pub const EXPIRED: Self = Self { name: "expired", class: 'x' };
+
+    /// The event of a cell that came with `hint`. `is_last`: whether the next cell of its write is of another key.
+    pub(crate) fn hinted(
+        hint: Option<u64>,
+        field: &Field,
+        content: &Content,
+        is_last: bool,
+    ) -> Option<Self> {
+        match hint.and_then(|code| HINTED.get(usize::try_from(code).ok()?)) {
+            Some((REPLACED, _)) if !is_last => Some(Self::SILENT),
+            Some((REPLACED, _)) | None => Self::of(field, content),
+            Some(&(name, class)) => Some(Self { name, class }),
+        }
+    }
+
+    /// Whether it says by itself that the key is gone, so that no `del` follows.
+    pub(crate) fn is_removal(self) -> bool {
+        matches!(self.name, "del" | EVICTED | "rename_from" | "move_from")
+    }
+
+    /// Not reported, even if the key is gone for a moment.
+    pub(crate) const SILENT: Self = Self { name: REPLACED, class: 'g' };
 
     /// What it means that a cell with this field now holds this; nothing for what no client knows.
     pub(crate) fn of(field: &Field, content: &Content) -> Option<Self> {

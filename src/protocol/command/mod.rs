@@ -1,5 +1,8 @@
 //! Commands: how they are parsed and executed on a store, and what they change.
 
 pub mod change;
+pub(crate) mod direct;
 pub mod operation;
 pub(crate) mod parse;
+pub(crate) mod script;
+pub(crate) mod task;

@@ -22,6 +22,7 @@ use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use smallvec::SmallVec;
 
+use super::database::Database;
 use super::id::Origin;
 use super::stamp::{Dot, Stamp};
 use super::time::WallTime;
@@ -35,12 +36,13 @@ pub const VALUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The most bytes of a write, which is never split: room for the longest key and value.
 pub const WRITE_BYTES_MAX: usize = VALUE_BYTES_MAX + 1024 * 1024;
 
-/// What the names of keys begin with that belong to the store itself, as the roster does.
+/// What no client's key in database 0 begins with. It starts the store's own keys, such as the roster, and the stored
+/// names of keys in other databases.
 pub const RESERVED_PREFIX: &[u8] = b"\0quorumor";
 
 /// Whether a key of this name belongs to the store itself and to no client.
 pub fn is_reserved(key: &[u8]) -> bool {
-    key.starts_with(RESERVED_PREFIX)
+    key.starts_with(RESERVED_PREFIX) && Database::of(key) == Database::DEFAULT
 }
 
 /// About how many bytes of a write in a message are not its cells.
@@ -322,7 +324,26 @@ pub(crate) const ENDS_MAX: WallTime = WallTime(1 << 62);
 /// Stands for the clock among the origins of what was seen: no writer has this number.
 const CLOCK: Origin = Origin(u64::MAX);
 
+/// Marks the entry that carries the code of a keyspace event from a writer to its peers. It is never stored.
+const EVENT: Origin = Origin(u64::MAX - 1);
+
 impl Seen {
+    /// Attaches the code of a keyspace event, unless that would displace a dot.
+    pub(crate) fn insert_event(&mut self, code: u64) {
+        if self.entries().len() < SEEN_DOTS_MAX {
+            self.insert(Dot { origin: EVENT, seq: code });
+        }
+    }
+
+    /// Removes the code of a keyspace event.
+    #[inline]
+    pub(crate) fn take_event(&mut self) -> Option<u64> {
+        let entries = self.0.as_mut()?;
+        let code = entries.remove(entries.iter().position(|entry| entry.origin == EVENT)?).seq;
+        self.0.take_if(|entries| entries.is_empty());
+        Some(code)
+    }
+
     /// What these entries are, unless they are out of order or too many.
     pub(crate) fn of(entries: Vec<Dot>) -> Option<Self> {
         let sorted = entries.windows(2).all(|pair| pair[0].origin < pair[1].origin);
@@ -338,7 +359,7 @@ impl Seen {
 
     /// The dots, at most one per origin, in ascending order of the origins.
     pub fn iter(&self) -> impl Iterator<Item = Dot> {
-        self.entries().iter().copied().filter(|entry| entry.origin != CLOCK)
+        self.entries().iter().copied().filter(|entry| entry.origin < EVENT)
     }
 
     /// Whether no write had been seen.

@@ -2,6 +2,7 @@
 
 pub mod cell;
 pub mod config;
+pub(crate) mod database;
 pub mod digest;
 pub mod glob;
 pub mod id;
@@ -9,6 +10,7 @@ pub(crate) mod number;
 pub(crate) mod packed;
 pub(crate) mod role;
 pub(crate) mod slack;
+pub(crate) mod slot;
 pub mod stamp;
 pub mod time;
 pub mod version;

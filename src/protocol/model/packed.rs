@@ -253,8 +253,8 @@ impl<'a> Packed<'a> {
     }
 }
 
-/// The levels of nesting that a message can have, with room to spare.
-pub(crate) const DEPTH_MAX: usize = 24;
+/// The levels of nesting that a message can have, with room for the deepest reply of a script.
+pub(crate) const DEPTH_MAX: usize = 48;
 
 #[cfg(test)]
 mod tests {

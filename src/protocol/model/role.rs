@@ -13,6 +13,7 @@
 //! | `s` length (2 bytes) member origin | empty | a member of a set, as added by an origin |
 //! | `l` number (8) origin (8) place (4) | bytes | an element of a list |
 //! | `z` member | score, 8 bytes | a member of a sorted set |
+//! | `x` … | see `command::direct::streams::layout` | a part of a stream |
 //!
 //! Numbers are big-endian, and signed ones have their sign turned, so that the order of the fields is
 //! that of the numbers: a list lies in its order.
@@ -44,6 +45,9 @@ const SET: u8 = b's';
 const LIST: u8 = b'l';
 const SORTED: u8 = b'z';
 
+/// What the fields of a stream begin with.
+pub(crate) const STREAM: u8 = b'x';
+
 /// The bytes of an origin in a field.
 const ORIGIN_BYTES: usize = 8;
 
@@ -67,7 +71,7 @@ pub(crate) enum Role {
     List,
     /// Is a member of a sorted set.
     Sorted,
-    /// None that this version knows.
+    /// Is a part of a stream, or has no role that this version knows.
     Other,
 }
 
@@ -114,7 +118,8 @@ impl Role {
             Self::Hash => HASH,
             Self::Set => SET,
             Self::List => LIST,
-            Self::Sorted | Self::Other => SORTED,
+            Self::Sorted => SORTED,
+            Self::Other => STREAM,
         }
     }
 

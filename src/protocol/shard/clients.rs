@@ -9,18 +9,20 @@ use smallvec::smallvec;
 
 use super::Shard;
 use crate::protocol::command::operation::{
-    Answer, End, Executed, Keys, Mode, Moment, Operation, Refused, Word, execute, push_elements,
+    Answer, End, Executed, Keys, Mode, Moment, Operation, Refused, Word, push_elements,
 };
+use crate::protocol::command::task::{Context, Performed, Step, Task};
+use crate::protocol::lifecycle::eviction::EvictionPolicy;
 use crate::protocol::lifecycle::restore::{
     BackedUp, RestoreRefused, Restored, missing, next_write,
 };
-use crate::protocol::model::cell;
-use crate::protocol::model::cell::{CellWrite, Cells, Content, KeptCell, Write};
+use crate::protocol::model::cell::{CellWrite, Cells, Content, KeptCell, RESERVED_PREFIX, Write};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::why::{Why, Writer};
 use crate::protocol::store::Cursor;
+use crate::protocol::store::availability::Availability;
 use crate::protocol::strong::requests::{Asker, Intake, RequestContext, Requests, Shape};
 use crate::protocol::strong::{Batch, Posture, Strong};
 use crate::protocol::wire::boundary::{Output, Reply, Request, Token};
@@ -38,9 +40,9 @@ impl Shard {
         output: &mut Output,
     ) -> bool {
         let reserved = match request {
-            Request::Set { key, .. } => cell::is_reserved(key),
-            Request::SetAll(pairs) => pairs.iter().any(|(key, _)| cell::is_reserved(key)),
-            Request::Delete(keys) => keys.iter().any(|key| cell::is_reserved(key)),
+            Request::Set { key, .. } => key.starts_with(RESERVED_PREFIX),
+            Request::SetAll(pairs) => pairs.iter().any(|(key, _)| key.starts_with(RESERVED_PREFIX)),
+            Request::Delete(keys) => keys.iter().any(|key| key.starts_with(RESERVED_PREFIX)),
             _ => false,
         };
         if reserved {
@@ -59,7 +61,7 @@ impl Shard {
         let reply = match request {
             Request::Operate { operation, moment }
             | Request::OperateInOrder { operation, moment } => {
-                self.operate(now, operation, moment, output)
+                self.operate(now, &operation.clone().into(), moment, output)
             }
             Request::Push { key, elements, end, moment } => {
                 self.push_elements(now, (key, elements, end), moment, output)
@@ -111,6 +113,72 @@ impl Shard {
         };
         output.reply.push((token, reply));
         false
+    }
+
+    /// Takes a task as [`Shard::handle`] takes a request. `in_order`: whether a read goes behind the writes before it.
+    #[inline]
+    pub(crate) fn submit(
+        &mut self,
+        now: Time,
+        token: Token,
+        task: &Task<'_>,
+        (moment, in_order): (Moment, bool),
+        output: &mut Output,
+    ) {
+        self.state.set_now(now);
+        self.gossip.take_up_pushes(output);
+        if self.halted().is_some() {
+            return output.reply.push((token, Reply::Refused(Refusal::NoQuorum)));
+        }
+        self.check_time(now, moment.wall);
+        if let Step::Wait(wait) = &task.step {
+            self.waiters.add(now, token, task.context.database, wait, output);
+        } else if self.posture() == Posture::Direct {
+            self.state.tick(now);
+            let reply = self.operate(now, task, moment, output);
+            output.reply.push((token, reply));
+            self.is_unsettled = true;
+        } else {
+            let asker = Asker::Client(token, Shape::Operated);
+            if let Some(call) =
+                self.strong.requests.call_of(&self.state, asker, task, (moment, in_order), output)
+            {
+                self.dispatch(now, asker, call, output);
+            }
+        }
+    }
+
+    /// Wakes the blocked clients whose commands can succeed now.
+    pub(super) fn settle_waiters(&mut self, now: Time, output: &mut Output) {
+        self.waiters.settle(&self.state.store, (now, self.state.wall()), output);
+    }
+
+    /// Chooses which keys are deleted at the memory limit.
+    pub(crate) fn set_eviction(&mut self, policy: EvictionPolicy) {
+        self.eviction.set_policy(&mut self.state, policy);
+    }
+
+    /// How many keys this replica has chosen to evict.
+    pub(crate) fn evicted(&self) -> u64 {
+        self.eviction.evicted()
+    }
+
+    /// Deletes keys if the eviction policy asks for that.
+    #[inline]
+    pub(super) fn evict(&mut self, now: Time, output: &mut Output) {
+        let is_serving = self.state.store.reader().availability().load() == Availability::Serving;
+        let may_write = self.eviction.policy() != EvictionPolicy::Never
+            && is_serving
+            && !self.state.is_resyncing
+            && self.posture() != Posture::Held;
+        let victims = self.eviction.victims(&mut self.state, now, may_write);
+        if !victims.is_empty() {
+            let keys = victims.iter().map(|key| Word(key)).collect();
+            let step = Step::Evict { keys, is_volatile: self.eviction.policy().is_volatile() };
+            let operation = Task::new(Context::default(), step).encode(false);
+            let moment = Moment { wall: self.state.wall(), dice: 0 };
+            self.dispatch(now, Asker::Nobody, Call { operation, moment, in_order: false }, output);
+        }
     }
 
     pub(crate) fn cell_write(&self, key: &[u8], content: Content) -> CellWrite {
@@ -204,19 +272,19 @@ impl Shard {
         (stamp, dot)
     }
 
-    /// Executes a client's operation and writes what comes of it.
+    /// Executes a client's task and writes what comes of it.
     pub(crate) fn operate(
         &mut self,
         now: Time,
-        operation: &Operation<'_>,
+        task: &Task<'_>,
         moment: Moment,
         output: &mut Output,
     ) -> Reply {
         let origin = self.state.config.origin;
         let moment = Moment { wall: self.expiry.judged_at(&self.state, moment.wall), ..moment };
-        let Executed { cells, answer, .. } =
-            execute(&self.state.store, operation, moment, Mode::Eventual, origin.into());
-        let reply = match operation.may_grow() {
+        let Performed { cells, answer, .. } =
+            task.execute(&self.state.store, moment, Mode::Eventual, origin, self.state.is_full());
+        let reply = match task.step.may_grow() {
             true => self.write(now, cells, 0, output),
             false => self.write_though_full(now, cells, 0, output),
         };
@@ -483,7 +551,7 @@ impl Shard {
 
     /// Executes a request as eventual mode does.
     fn execute_here(&mut self, now: Time, asker: Asker, call: &Call, output: &mut Output) {
-        let Ok(operation) = Operation::decode(&call.operation) else {
+        let Ok(task) = Task::decode(&call.operation) else {
             let answer = Answer::Refused(Refused::Syntax);
             return self.strong.requests.answer(
                 asker,
@@ -492,7 +560,7 @@ impl Shard {
             );
         };
         self.state.tick(now);
-        let outcome = match self.operate(now, &operation, call.moment, output) {
+        let outcome = match self.operate(now, &task, call.moment, output) {
             Reply::Operated { answer, written } => Outcome::Executed { answer, written },
             Reply::OutOfMemory => Outcome::Refused(Refusal::OutOfMemory),
             _ => Outcome::Refused(Refusal::TooLarge),

@@ -320,6 +320,9 @@ impl Shard {
         if !self.strong.requests.is_idle() {
             self.propose_all(now, output);
         }
+        if self.waiters.has_changes() && self.halted().is_none() {
+            self.settle_waiters(now, output);
+        }
         self.gossip.hold_back_pushes(now, output);
         output.wake = self.next_wake();
     }
@@ -391,6 +394,7 @@ impl Shard {
             output.reply.push((*token, Reply::Refused(Refusal::NoQuorum)));
         }
         self.give_up_requests(now, output);
+        self.waiters.release_all(output);
         self.strong.log.cancel_poll();
         if self.strong.requests.waits() {
             self.strong.log.poll_later(now);
@@ -646,8 +650,8 @@ impl Shard {
         };
         let (answer, cells) = match action {
             Action::Restore(batch) => return self.apply_restore(batch, output),
-            Action::Operate(operation) if is_asked || operation.is_write() => {
-                Log::execute(&self.state, operation, origin, moment)
+            Action::Operate(task) if is_asked || task.step.is_write() => {
+                self.strong.log.execute(&self.state, task, origin, moment)
             }
             Action::Operate(_) => (Answer::Nil, Cells::new()),
         };

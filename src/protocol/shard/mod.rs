@@ -29,6 +29,7 @@ use std::time::Duration;
 
 use crate::protocol::command::operation::Mode;
 use crate::protocol::gossip::Gossip;
+use crate::protocol::lifecycle::eviction::Eviction;
 use crate::protocol::lifecycle::expiry::Expiry;
 use crate::protocol::lifecycle::rebuild::{Attic, Resync};
 use crate::protocol::lifecycle::roster::Roster;
@@ -42,6 +43,7 @@ use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::state::clock::Clock;
+use crate::protocol::state::waiters::Waiters;
 use crate::protocol::store::availability::Availability;
 use crate::protocol::store::{Cursor, Fingerprint, Reader, Store};
 use crate::protocol::strong::Strong;
@@ -74,6 +76,8 @@ pub struct Shard {
     pub(super) expiry: Expiry,
     pub(super) resync: Resync,
     pub(super) strong: Strong,
+    pub(super) eviction: Eviction,
+    pub(super) waiters: Waiters,
     startup: Option<Startup>,
     level: ClusterLevel,
     /// Whether something is to be seen to by [`Shard::settle`].
@@ -95,6 +99,8 @@ impl Shard {
             expiry,
             resync: Resync::resumed(attic),
             strong,
+            eviction: Eviction::default(),
+            waiters: Waiters::default(),
             startup: None,
             level: ClusterLevel::new(Levels::BUILD),
             is_unsettled: false,
@@ -209,6 +215,8 @@ impl Shard {
             self.expiry.schedule(&self.state, now);
         }
         self.settle_strong(now, output);
+        self.evict(now, output);
+        self.settle_waiters(now, output);
         self.gossip.advance_backlog(&self.state, now);
         self.publish_availability();
         output.wake = self.next_wake();
@@ -235,6 +243,8 @@ impl Shard {
             self.resync.left_alone(&self.state, &self.gossip, &self.roster),
             self.collection.deadline(),
             self.expiry.deadline(),
+            self.eviction.deadline(),
+            self.waiters.deadline(),
             self.strong.deadline(&self.state),
         ];
         deadlines.into_iter().flatten().min()

@@ -1,6 +1,7 @@
 //! Merging writes, and the pushes and deltas that bring them.
 
 use super::Shard;
+use crate::protocol::command::change::Change;
 use crate::protocol::gossip::load_of;
 use crate::protocol::model::cell::{CellWrite, Content, Write};
 use crate::protocol::model::digest::{Digest, DigestHash};
@@ -32,7 +33,9 @@ impl Shard {
         let whole = (2..=WHOLE_CELLS_MAX).contains(&cells.len()) && !apart;
         let several = whole.then(|| self.state.store.reader().several());
         output.append.hold();
-        for (more, cell) in (0..).zip(cells) {
+        let mut cells = (0..).zip(cells).peekable();
+        while let Some((more, mut cell)) = cells.next() {
+            let hint = cell.seen.take_event();
             output.append.go_on();
             let dot = Dot { origin: stamp.origin, seq: first + more };
             if !self.state.vector.insert(dot) {
@@ -50,8 +53,14 @@ impl Shard {
                 append.cell(stamp, dot.seq, covers, &cell);
             }
             let CellWrite { key, field, content, seen } = cell;
-            let change =
-                self.state.tells_changes.then(|| self.state.change(&key, &field, &content));
+            let change = self.state.tells_changes.then(|| {
+                let is_last = cells.peek().is_none_or(|(_, next)| next.key != key);
+                (
+                    Change::hinted(hint, &field, &content, is_last),
+                    self.state.store.reader().remains(&key),
+                )
+            });
+            self.waiters.note(&key);
             let reserved = key.is_reserved().then(|| content.clone());
             let new = Cell::new(stamp, dot.seq, content, seen);
             let merged = self.state.store.merge_cell(&key, &field, new);

@@ -2,21 +2,11 @@
 
 use super::Replicated;
 use crate::protocol::command::change::Change;
-use crate::protocol::model::cell::{Content, Field, Key};
+use crate::protocol::model::cell::Key;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::Event;
 
 impl Replicated {
-    /// What a cell that comes would mean for its key, and whether the key is there.
-    pub(crate) fn change(
-        &self,
-        key: &Key,
-        field: &Field,
-        content: &Content,
-    ) -> (Option<Change>, bool) {
-        (Change::of(field, content), self.store.reader().remains(key))
-    }
-
     /// Tells that a key has changed, unless it was not there and is not there now.
     pub(crate) fn tell_change(
         &self,
@@ -27,7 +17,7 @@ impl Replicated {
     ) {
         let is_there = self.store.reader().remains(key);
         // What comes while this node fills itself is old to everybody else.
-        if self.is_resyncing || !was_there && !is_there {
+        if self.is_resyncing || change == Some(Change::SILENT) || !was_there && !is_there {
             return;
         }
         let mut tell = |change| {
@@ -38,7 +28,7 @@ impl Replicated {
             }
         };
         change.into_iter().for_each(&mut tell);
-        if !is_there && change != Some(Change::DELETED) {
+        if !is_there && !change.is_some_and(Change::is_removal) {
             tell(Change::DELETED);
         }
     }

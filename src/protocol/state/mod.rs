@@ -10,6 +10,7 @@ mod changes;
 pub mod clock;
 mod durable;
 mod validation;
+pub(crate) mod waiters;
 pub mod why;
 mod writes;
 
@@ -54,6 +55,8 @@ pub(crate) struct Replicated {
     pub(crate) gave: bool,
     /// The memory of the orphans, which counts towards the limit.
     pub(crate) orphan_bytes: usize,
+    /// Whether eviction can still free memory.
+    pub(crate) can_evict: bool,
     pub(crate) tells_changes: bool,
     pub(crate) counters: Counters,
     pub(crate) rng: fastrand::Rng,
@@ -97,6 +100,7 @@ impl Replicated {
             forgot: false,
             gave: false,
             orphan_bytes: 0,
+            can_evict: false,
             tells_changes: false,
             counters: Counters::default(),
             now: Time::START,
@@ -226,9 +230,11 @@ impl Replicated {
     }
 
     /// Whether cells and orphans take as much memory as they may. What peers wrote is taken all the same:
-    /// else this node would never agree with them again.
+    /// else this node would never agree with them again. While eviction keeps up, its tombstones may exceed the limit.
     pub(crate) fn is_full(&self) -> bool {
-        self.config.memory_bytes_max.is_some_and(|most| self.memory_bytes() >= most)
+        self.config
+            .memory_bytes_max
+            .is_some_and(|most| self.memory_bytes() >> u8::from(self.can_evict) >= most)
     }
 
     /// A stamp as it is to be compared with those of this cluster: the least if its writer is none of it.

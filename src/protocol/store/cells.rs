@@ -103,6 +103,11 @@ impl Cells {
         self.len() == 0
     }
 
+    /// Whether there are so many that each keeps its place while others come and go.
+    pub(super) fn are_many(&self) -> bool {
+        matches!(self.0, Form::Many(_))
+    }
+
     /// One of the cells.
     pub(super) fn one(&self) -> Option<&Cell> {
         let named = match &self.0 {
@@ -200,6 +205,18 @@ impl Cells {
         let Form::Many(many) = &self.0 else { return None };
         let order = many.orders.get(Order::Place, self.placed());
         Some(Range::Many(order.range(Bound::Unbounded, Bound::Unbounded), &many.places))
+    }
+
+    /// The cells of a stream with names from `from` to `to`, inclusive. Of many cells, tombstones are skipped at no cost.
+    pub(super) fn stream_range(&self, from: &[u8], to: &[u8]) -> Range<'_> {
+        match &self.0 {
+            _ if from > to => Range::default(),
+            Form::Few(_) => self.range(Bound::Included(from), Bound::Included(to)),
+            Form::Many(many) => {
+                let order = many.orders.get(Order::Stream, self.placed());
+                Range::Many(order.range(Bound::Included(from), Bound::Included(to)), &many.places)
+            }
+        }
     }
 
     /// Adds a cell of a name that none has; `hasher` guards large keys against chosen names. Whether all

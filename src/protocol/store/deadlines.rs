@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use super::Fingerprint;
 use super::index::Slot;
+use crate::protocol::model::database::{DATABASES, Database};
 use crate::protocol::model::time::WallTime;
 
 /// How far apart the bounds are up to which deadlines have passed: small beside the grace of `expiry`,
@@ -32,24 +33,26 @@ pub(super) struct Ending {
     pub(super) is_live: bool,
     /// The sum of the hashes of its live cells.
     pub(super) sum: Fingerprint,
+    pub(super) database: Database,
 }
 
 /// The keys of one step.
 #[derive(Clone, Copy, Default, Debug)]
 struct Step {
     keys: usize,
-    live: usize,
+    /// By database.
+    live: [u32; DATABASES],
     sum: Fingerprint,
 }
 
 /// The keys that end. See the module's documentation.
 #[derive(Default, Debug)]
 pub(super) struct Deadlines {
-    /// Whether each would show something before its deadline.
-    keys: BTreeMap<(u64, Slot), bool>,
+    /// The database of each that would show something before its deadline.
+    keys: BTreeMap<(u64, Slot), Option<Database>>,
     steps: BTreeMap<u64, Step>,
     /// How many would show something before their deadlines.
-    live: usize,
+    live: [usize; DATABASES],
     /// The number of the last step that has passed for everybody.
     passed: u64,
     /// What the steps up to there add up to.
@@ -72,13 +75,13 @@ impl Deadlines {
         if before == now {
             return;
         }
-        if let Some(Ending { deadline, is_live, sum }) = before {
+        if let Some(Ending { deadline, is_live, sum, database }) = before {
             self.keys.remove(&(deadline, slot));
-            self.live -= usize::from(is_live);
+            self.live[database.index()] -= usize::from(is_live);
             let number = step_of(deadline);
             if let Some(step) = self.steps.get_mut(&number) {
                 step.keys -= 1;
-                step.live -= usize::from(is_live);
+                step.live[database.index()] -= u32::from(is_live);
                 step.sum.remove(sum.0);
                 if step.keys == 0 {
                     self.steps.remove(&number);
@@ -88,12 +91,12 @@ impl Deadlines {
                 self.hidden.remove(sum.0);
             }
         }
-        if let Some(Ending { deadline, is_live, sum }) = now {
-            self.keys.insert((deadline, slot), is_live);
-            self.live += usize::from(is_live);
+        if let Some(Ending { deadline, is_live, sum, database }) = now {
+            self.keys.insert((deadline, slot), is_live.then_some(database));
+            self.live[database.index()] += usize::from(is_live);
             let step = self.steps.entry(step_of(deadline)).or_default();
             step.keys += 1;
-            step.live += usize::from(is_live);
+            step.live[database.index()] += u32::from(is_live);
             step.sum.add(sum.0);
             if step_of(deadline) <= self.passed {
                 self.hidden.add(sum.0);
@@ -133,17 +136,32 @@ impl Deadlines {
 
     /// How many keys would show something if their deadlines were not over at `now`.
     pub(super) fn expired(&self, now: WallTime) -> usize {
+        self.expired_in(None, now)
+    }
+
+    /// How many live keys of a database have a deadline, and how many of those have expired at `now`.
+    pub(super) fn count_in(&self, database: Database, now: WallTime) -> (usize, usize) {
+        match self.live[database.index()] {
+            0 => (0, 0),
+            live => (live, self.expired_in(Some(database), now)),
+        }
+    }
+
+    fn expired_in(&self, only: Option<Database>, now: WallTime) -> usize {
         let number = step_of(now.0);
-        let whole = self.steps.range(..number).map(|(_, step)| step.live).sum::<usize>();
+        let live =
+            |step: &Step| only.map_or_else(|| step.live.iter().sum(), |it| step.live[it.index()]);
+        let whole = self.steps.range(..number).map(|(_, step)| live(step) as usize).sum::<usize>();
         let first = number.saturating_sub(1).saturating_mul(STEP_MILLISECONDS).saturating_add(1);
         let first = if number == 0 { 0 } else { first };
         let rest = self.keys.range((first, Slot(0))..=(now.0, Slot(u32::MAX)));
-        whole + rest.filter(|(_, is_live)| **is_live).count()
+        whole
+            + rest.filter(|(_, live)| live.is_some() && (only.is_none() || **live == only)).count()
     }
 
     /// How many keys would show something before their deadlines, passed or not.
     pub(super) fn live(&self) -> usize {
-        self.live
+        self.live.iter().sum()
     }
 
     /// The keys with deadlines up to `until`, in order, from `from` on.
@@ -191,7 +209,7 @@ mod tests {
             let mut model = BTreeMap::<u8, Ending>::new();
             for (key, ending, time) in endings {
                 let now = ending.map(|(deadline, is_live, sum)| {
-                    Ending { deadline, is_live, sum: Fingerprint(sum.into()) }
+                    Ending { deadline, is_live, sum: Fingerprint(sum.into()), database: Database::try_from(i64::from(key % 2)).unwrap() }
                 });
                 let before = model.remove(&key);
                 model.extend(now.map(|now| (key, now)));
@@ -205,6 +223,9 @@ mod tests {
                 }
                 let live = model.values().filter(|it| it.is_live && it.deadline <= time);
                 prop_assert_eq!(deadlines.expired(WallTime(time)), live.count());
+                let own = || model.values().filter(|it| it.is_live && it.database == Database::DEFAULT);
+                let counted = (own().count(), own().filter(|it| it.deadline <= time).count());
+                prop_assert_eq!(deadlines.count_in(Database::DEFAULT, WallTime(time)), counted);
                 let listed: Vec<_> =
                     deadlines.from((0, Slot(0)), WallTime(time)).map(|(_, slot)| slot).collect();
                 let due = model.iter().filter(|(_, it)| it.deadline <= time);

@@ -9,6 +9,7 @@ use super::entry::{Cell, Entry};
 use super::index::Slot;
 use super::{Books, Fingerprint, Store, hash_cell};
 use crate::protocol::model::cell::{Content, Field, Key};
+use crate::protocol::model::database::Database;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Stamp};
@@ -25,16 +26,21 @@ pub(super) struct Before {
 
 impl Before {
     pub(super) fn of(key: &Key, entry: &Entry, books: &Books) -> Self {
-        let ending = if key.is_reserved() { None } else { entry.ending() };
+        let ending = if key.is_reserved() { None } else { entry.ending(key) };
         let sum = entry.fields.as_ref().map(|fields| fields.sum);
         Self { is_live: entry.is_live(), ending, sum, fingerprint: books.fingerprint }
     }
 }
 
 impl Entry {
-    fn ending(&self) -> Option<Ending> {
+    fn ending(&self, key: &[u8]) -> Option<Ending> {
         let sum = self.fields.as_ref()?.sum;
-        Some(Ending { deadline: self.deadline()?, is_live: self.is_live(), sum })
+        Some(Ending {
+            deadline: self.deadline()?,
+            is_live: self.is_live(),
+            sum,
+            database: Database::of(key),
+        })
     }
 
     /// The greatest stamp of the cells, if the key has ended and all of them are ripe.
@@ -63,7 +69,8 @@ impl Books {
             return;
         }
         let is_live = usize::from(entry.is_live());
-        self.keys_live = self.keys_live + is_live - usize::from(before.is_live);
+        let keys_live = &mut self.keys_live[Database::of(key).index()];
+        *keys_live = *keys_live + is_live - usize::from(before.is_live);
         match (before.sum, &mut entry.fields) {
             (_, None) => {}
             (Some(mut sum), Some(fields)) => {
@@ -75,12 +82,12 @@ impl Books {
                 entry.fields.get_or_insert_default().sum = sum;
             }
         }
-        self.deadlines.change(slot, before.ending, entry.ending());
+        self.deadlines.change(slot, before.ending, entry.ending(key));
     }
 
     /// Lists a key anew, whose sum has been made anew.
-    pub(super) fn relist(&mut self, entry: &Entry, slot: Slot, before: Before) {
-        self.deadlines.change(slot, before.ending, entry.ending());
+    pub(super) fn relist(&mut self, key: &Key, entry: &Entry, slot: Slot, before: Before) {
+        self.deadlines.change(slot, before.ending, entry.ending(key));
     }
 
     /// Takes note of what a member claims to have passed.
@@ -112,6 +119,12 @@ impl Store {
     /// How many keys show something at `now`.
     pub fn keys_shown(&self, now: WallTime) -> usize {
         self.keys_live().saturating_sub(self.books.deadlines.expired(now))
+    }
+
+    /// How many keys of a database exist at `now`, and how many of those have a deadline.
+    pub(crate) fn keys_in(&self, database: Database, now: WallTime) -> (usize, usize) {
+        let (ending, expired) = self.books.deadlines.count_in(database, now);
+        (self.books.keys_live[database.index()].saturating_sub(expired), ending - expired)
     }
 
     /// How many keys are kept that have a deadline, passed or not.

@@ -10,6 +10,7 @@ use foldhash::fast::FixedState;
 
 use super::cells::{At, Cells};
 use super::index::{Index, Slot};
+use super::usage::LastUse;
 use super::{Books, Fingerprint, Loser, Merged, ends};
 use crate::protocol::model::cell::{Content, Field, Key, Seen};
 use crate::protocol::model::id::Origin;
@@ -42,6 +43,7 @@ pub(in crate::protocol) struct Cell {
 pub(in crate::protocol) struct Entry {
     pub(super) whole: Option<Cell>,
     pub(super) fields: Option<Box<Fields>>,
+    pub(super) last_use: LastUse,
 }
 
 /// The cells of a key that have a field, and how many of them show in each role.

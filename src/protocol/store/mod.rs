@@ -29,12 +29,14 @@ mod ends;
 mod entry;
 pub(crate) mod headroom;
 pub(crate) mod index;
+mod loan;
 mod names;
 mod orders;
 mod places;
 mod reader;
 mod removal;
 mod shown;
+pub(in crate::protocol) mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -46,6 +48,7 @@ use serde::{Deserialize, Serialize};
 use twox_hash::{XxHash3_64, XxHash3_128};
 
 use crate::protocol::model::cell::{CellWrite, Content, Field, KeptCell, Key, Seen};
+use crate::protocol::model::database::DATABASES;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
@@ -56,7 +59,9 @@ use headroom::Headroom;
 use index::{Home, Index, Slot};
 
 pub(super) use entry::{Cell, Entry};
+pub(super) use loan::Loan;
 pub(super) use orders::{Edge, Order, Ordered, hash};
+pub(super) use reader::Several;
 pub use reader::{Reader, Version};
 #[cfg(test)]
 pub(crate) use removal::prevails;
@@ -150,7 +155,9 @@ struct Books {
     deadlines: Deadlines,
     /// Up to where deadlines have passed for everybody, by each member that says so.
     bounds: BTreeMap<Field, WallTime>,
-    keys_live: usize,
+    /// By database.
+    keys_live: [usize; DATABASES],
+    tombstone_bytes: usize,
     cells: usize,
     bytes: usize,
     headroom: Headroom,
@@ -209,7 +216,7 @@ impl Store {
 
     /// How many keys show something, be it past its deadline.
     pub fn keys_live(&self) -> usize {
-        self.books.keys_live
+        self.books.keys_live.iter().sum()
     }
 
     /// How many cells are kept, tombstones included.
@@ -260,7 +267,7 @@ impl Store {
 
     /// The same for a cell whose name its caller has a use for.
     pub(super) fn merge_cell(&mut self, key: &Key, field: &Field, mut new: Cell) -> Merged {
-        let Self { map, keys, free, books, .. } = self;
+        let Self { map, keys, free, books, reader, .. } = self;
         let mut new_slot = Slot(0);
         let mut guard = match map.get_mut(&**key) {
             Some(guard) => guard,
@@ -274,6 +281,7 @@ impl Store {
             }
         };
         let entry: &mut Entry = &mut guard;
+        reader.usage.advance(&entry.last_use);
         new.slot = entry.slot().unwrap_or(new_slot);
         let slot = new.slot;
         let before = Before::of(key, entry, books);
@@ -460,7 +468,7 @@ impl Store {
         self.reader.kind(key, now).map(|kind| (key, kind))
     }
 
-    /// Hands keys that show something at `now` to `found`, from `cursor` on: `count` of them, or fewer if many
+    /// Hands the stored names of keys that show something at `now` to `found`, from `cursor` on: `count` of them, or fewer if many
     /// slots are passed that show nothing.
     ///
     /// Returns the cursor to go on with, or 0 at the end. A key that lives through the whole scan
@@ -489,7 +497,7 @@ impl Store {
 impl fmt::Debug for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Store")
-            .field("keys_live", &self.books.keys_live)
+            .field("keys_live", &self.keys_live())
             .field("cells", &self.books.cells)
             .field("fingerprint", &self.books.fingerprint)
             .finish_non_exhaustive()
@@ -512,6 +520,7 @@ impl Books {
         }
         if new.content == Content::Tombstone {
             self.tombstones.insert(new.dot());
+            self.tombstone_bytes += CELL_BYTES_EXTRA + bytes_of(key, field, new);
         }
         self.index.insert(new.dot(), Home { slot: new.slot, place });
         self.cells += 1;
@@ -533,6 +542,7 @@ impl Books {
     fn strike(&mut self, key: &Key, field: &Field, old: &Cell) {
         if old.content == Content::Tombstone {
             self.tombstones.remove(&old.dot());
+            self.tombstone_bytes -= CELL_BYTES_EXTRA + bytes_of(key, field, old);
         }
         if let Content::Value(value) = &old.content {
             let hash = hash_cell(key, field, old, value);

@@ -34,9 +34,11 @@ pub(in crate::protocol) enum Order {
     Score,
     /// Fields of a hash and members of sets, by the hashes of their names.
     Hash,
+    /// The parts of a stream, by their names.
+    Stream,
 }
 
-const ALL: [Order; 3] = [Order::Place, Order::Score, Order::Hash];
+const ALL: [Order; 4] = [Order::Place, Order::Score, Order::Hash, Order::Stream];
 
 /// How many cells may change without anybody reading by an order, beside as many as are in it, until it goes.
 const UNREAD_MAX: usize = 4_096;
@@ -132,7 +134,7 @@ fn make<'a>(by: Order, cells: impl Iterator<Item = (u32, &'a Field, &'a Cell)>) 
 fn rank(by: Order, field: &Field, cell: &Cell) -> Option<Field> {
     let (value, name) = (cell.content.value()?, field.as_bytes());
     match (by, Role::of(name)) {
-        (Order::Place, Role::List) => Some(field.clone()),
+        (Order::Place, Role::List) | (Order::Stream, Role::Other) => Some(field.clone()),
         (Order::Score, Role::Sorted) => {
             Some(Field::new(&Edge::At(role::name(name)).rank(role::score(value))))
         }
@@ -206,7 +208,7 @@ impl<'a> Ordered<'a> {
                 let (from, to) = of_role.range();
                 names.before(&from)..names.before(&to)
             }
-            Order::Place | Order::Score => 0..names.len(),
+            Order::Place | Order::Score | Order::Stream => 0..names.len(),
         };
         Self { names, cells, span }
     }

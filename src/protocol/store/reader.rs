@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use serde::{Deserialize, Serialize};
 
 use super::availability::SharedAvailability;
+use super::usage::UsageClock;
 use super::{Entry, Kind, Map, Shown, Text};
 use crate::protocol::model::cell::{Content, Field, Key, Seen};
 use crate::protocol::model::id::Origin;
@@ -28,7 +29,8 @@ impl Drop for Several {
 /// Answers reads from a shard's cells without entering the shard; cheap to clone.
 #[derive(Clone)]
 pub struct Reader {
-    map: Arc<Map>,
+    pub(super) map: Arc<Map>,
+    pub(super) usage: UsageClock,
     /// How often the merging of a write of several cells has begun or ended: odd while one is under way.
     several: Arc<AtomicU64>,
     availability: SharedAvailability,
@@ -37,7 +39,12 @@ pub struct Reader {
 impl Reader {
     /// Answers reads from this map.
     pub(super) fn new(map: Arc<Map>) -> Self {
-        Self { map, several: Arc::default(), availability: SharedAvailability::default() }
+        Self {
+            map,
+            usage: UsageClock::default(),
+            several: Arc::default(),
+            availability: SharedAvailability::default(),
+        }
     }
 
     /// Whether the cells are fit to answer clients.
@@ -72,7 +79,10 @@ impl Reader {
     #[inline]
     pub fn text<T>(&self, key: &[u8], now: WallTime, read: impl FnOnce(Text<'_>) -> T) -> T {
         match self.map.get(key) {
-            Some(entry) => entry.text(now, read),
+            Some(entry) => {
+                self.usage.touch(&entry.last_use);
+                entry.text(now, read)
+            }
             None => read(Text::Nothing),
         }
     }
@@ -115,7 +125,10 @@ impl Reader {
         read: impl FnOnce(Shown<'_>) -> T,
     ) -> T {
         match self.map.get(key) {
-            Some(entry) => read(Shown::of(Some(&entry), now)),
+            Some(entry) => {
+                self.usage.touch(&entry.last_use);
+                read(Shown::of(Some(&entry), now))
+            }
             None => read(Shown::of(None, now)),
         }
     }

@@ -112,7 +112,7 @@ impl Store {
             if let Some(fields) = &mut entry.fields {
                 fields.sum = sum;
             }
-            self.books.relist(&entry, slot, before);
+            self.books.relist(&key, &entry, slot, before);
         }
         (self.books.fingerprint, self.books.reserved) = (fingerprint, reserved);
     }
@@ -136,7 +136,7 @@ impl Store {
             None => {
                 let old = entry.take(&Field::whole_key(), &mut self.books.index).unwrap();
                 self.books.strike(&Key::from(key), &Field::whole_key(), &old);
-                self.books.keys_live -= 1;
+                self.books.keys_live[0] -= 1;
                 drop(entry);
                 self.map.remove(key);
                 self.keys[old.slot.0 as usize] = None;

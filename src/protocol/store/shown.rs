@@ -35,7 +35,7 @@ pub enum Kind {
     List,
     /// A sorted set.
     Sorted,
-    /// None that this version knows.
+    /// A stream.
     Other,
 }
 
@@ -48,7 +48,7 @@ impl Kind {
             Self::Set => "set",
             Self::List => "list",
             Self::Sorted => "zset",
-            Self::Other => "unknown",
+            Self::Other => "stream",
         }
     }
 
@@ -210,7 +210,8 @@ impl<'a> Shown<'a> {
             Some(Kind::List) => "quicklist",
             Some(Kind::Sorted) if is_small(Kind::Sorted, 128) => "listpack",
             Some(Kind::Sorted) => "skiplist",
-            Some(Kind::Other) | None => "unknown",
+            Some(Kind::Other) => "stream",
+            None => "unknown",
         }
     }
 
@@ -228,7 +229,6 @@ impl<'a> Shown<'a> {
     pub(in crate::protocol) fn copied(&self, origin: Origin) -> Vec<(Field, Vec<u8>)> {
         let Some(kind) = self.kind else { return Vec::new() };
         match kind {
-            Kind::Other => Vec::new(),
             Kind::Text => {
                 let text = self.text().unwrap_or_default().into_owned();
                 vec![(Field::whole_key(), text)]
@@ -237,7 +237,7 @@ impl<'a> Shown<'a> {
                 let members = self.members();
                 members.map(|member| (role::set_field(member, origin), Vec::new())).collect()
             }
-            Kind::Hash | Kind::List | Kind::Sorted => {
+            Kind::Hash | Kind::List | Kind::Sorted | Kind::Other => {
                 let cells = self.entry.into_iter().flat_map(|entry| entry.live(kind.role()));
                 let copied = cells.filter_map(|(field, cell)| {
                     Some((field.clone(), cell.content.value()?.to_vec()))
@@ -342,6 +342,25 @@ impl<'a> Shown<'a> {
     pub(in crate::protocol) fn ordered(&self, kind: Kind, by: Order) -> Option<Ordered<'a>> {
         let fields = self.entry.filter(|_| self.kind == Some(kind))?.fields.as_ref()?;
         Some(Ordered::new(fields.cells(), by, kind.role()))
+    }
+
+    /// The fields and values of a stream with names from `from` to `to`, inclusive.
+    pub(in crate::protocol) fn stream_range(
+        &self,
+        from: &[u8],
+        to: &[u8],
+    ) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+        let fields = self.entry.and_then(|entry| entry.fields.as_ref());
+        let cells = fields.map(|fields| fields.cells().stream_range(from, to)).unwrap_or_default();
+        cells.filter_map(|(field, cell)| Some((field.as_bytes(), cell.content.value()?)))
+    }
+
+    /// Whether a tombstone is kept under this field, also of a key that shows nothing. Only eventual mode may ask.
+    pub(in crate::protocol) fn has_tombstone(&self, field: &Field) -> bool {
+        self.entry
+            .or(self.left)
+            .and_then(|entry| entry.cell(field))
+            .is_some_and(|cell| !cell.shows())
     }
 
     /// The elements of a list, in their order; from either end it is near to any of them.

@@ -22,6 +22,7 @@ use crate::protocol::command::operation;
 use crate::protocol::command::operation::{
     Answer, Expiry, Keys, Moment, Operation, Refused as Declined, Text, When, Word,
 };
+use crate::protocol::command::task::Task;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::{NodeId, Origin};
 #[cfg(test)]
@@ -304,12 +305,26 @@ impl Requests {
             _ => return Intake::Local,
         };
         let asker = Asker::Client(token, shape);
-        if state.is_full() && operation.may_grow() {
+        let call =
+            self.call_of(state, asker, &Task::from(operation.clone()), (moment, in_order), output);
+        call.map_or(Intake::Answered, |call| Intake::Call(asker, call))
+    }
+
+    /// Turns a task into a call, unless it is refused for lack of memory.
+    pub(crate) fn call_of(
+        &mut self,
+        state: &Replicated,
+        asker: Asker,
+        task: &Task<'_>,
+        (moment, in_order): (Moment, bool),
+        output: &mut Output,
+    ) -> Option<Call> {
+        let is_full = state.is_full();
+        if is_full && task.step.may_grow() {
             self.answer(asker, Outcome::Refused(Refusal::OutOfMemory), output);
-            return Intake::Answered;
+            return None;
         }
-        let call = Call { operation: operation.encode(), moment, in_order };
-        Intake::Call(asker, call)
+        Some(Call { operation: task.encode(is_full), moment, in_order })
     }
 
     /// Counts a call as waiting and returns it, unless it is refused or given back.
@@ -610,14 +625,17 @@ impl Requests {
 /// ended, and the log decides the time.
 fn goes_through_the_log(state: &Replicated, call: &Call) -> bool {
     // In the log an undecodable call would halt every voter. The read path refuses it.
-    let Ok(operation) = Operation::decode(&call.operation) else {
+    let Ok(Task { context, step }) = Task::decode(&call.operation) else {
         return Batch::decode(&call.operation).is_some();
     };
     let ends = |key: &Word<'_>| {
-        state.store.reader().look(key, WallTime(0), |shown| shown.deadline().is_some())
+        state
+            .store
+            .reader()
+            .look(&context.database.stored(key), WallTime(0), |shown| shown.deadline().is_some())
     };
     call.in_order
-        || operation.is_write()
-        || operation.needs_store() && state.store.first_deadline().is_some()
-        || operation.keys().iter().any(ends)
+        || step.is_write()
+        || step.needs_store() && state.store.first_deadline().is_some()
+        || step.keys().iter().any(ends)
 }

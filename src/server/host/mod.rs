@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use super::config::NodeConfig;
 use super::latency::CommandLatency;
 use super::members::Leaving;
+use super::policies::Policies;
 use super::probe::Probes;
 use super::publish::Listeners;
 use super::redis::RedisListeners;
@@ -51,6 +52,7 @@ pub(super) struct Host {
     pub(super) calls: Calls,
     pub(super) listeners: Listeners,
     pub(super) redis: RedisListeners,
+    pub(super) policies: Policies,
     pub(super) probes: Probes,
     pub(super) leaving: Leaving,
     /// Whether another node has our identity and stays in place of this one.
@@ -84,6 +86,7 @@ impl Host {
             calls: Calls::default(),
             listeners: Listeners::default(),
             redis: RedisListeners::default(),
+            policies: Policies::default(),
             probes: Probes::default(),
             leaving: Leaving::default(),
             twin: Twin::default(),

@@ -121,10 +121,8 @@ impl Partition {
         }
         // Each replica may use all that is free, until the next pass.
         let used: usize = memory.values().sum();
-        let free =
-            budget.map(|budget| budget.min(isize::MAX as usize).cast_signed() - used.cast_signed());
         for replica in self.replicas() {
-            match replica.tend(&mut draft, free) {
+            match replica.tend(&mut draft, budget.map(|budget| (budget, used))) {
                 Some((Fate::Keep, bytes)) => drop(memory.insert(replica.id, bytes)),
                 Some((Fate::Delete, _)) => {
                     log::info!("shard {}: handed over; this node's replica is deleted", replica.id);

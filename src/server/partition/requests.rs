@@ -10,8 +10,8 @@ use crate::protocol::boundary::{Reply, Token};
 use crate::protocol::cluster::message::{Call, CallKind};
 use crate::protocol::cluster::route::Calls;
 use crate::protocol::cluster::split::{Gather, Split, split};
+use crate::protocol::command::task::Task;
 use crate::protocol::id::{Origin, ShardId};
-use crate::protocol::operation::Operation;
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::server::node::Node;
 use crate::server::replica::Replica;
@@ -65,15 +65,15 @@ impl Node {
 }
 
 impl Requests<'_> {
-    /// Adds an operation. Its reply goes to whoever waits for `token`, unless it is returned at once.
+    /// Adds a task. Its reply goes to whoever waits for `token`, unless it is returned at once.
     #[inline]
     pub(crate) fn add(
         &mut self,
         sender: Sender<'_>,
         token: Token,
-        operation: &Operation<'_>,
+        task: &Task<'_>,
     ) -> Option<Reply> {
-        let kind = match (operation.is_write(), sender.accepts_stale) {
+        let kind = match (task.step.is_write(), sender.accepts_stale) {
             (true, _) => CallKind::Write,
             (false, true) => CallKind::StaleRead,
             (false, false) => CallKind::Read,
@@ -83,10 +83,10 @@ impl Requests<'_> {
             writes: sender.writes.filter(|_| kind == CallKind::Write).cloned(),
             part,
         };
-        let call = |operation: &Operation<'_>| Call { operation: operation.encode(), kind };
-        match split(self.partition.layout, operation, fastrand::u64(..)) {
+        let call = |task: &Task<'_>| Call { operation: task.encode(false), kind };
+        match split(self.partition.layout, task, fastrand::u64(..)) {
             Split::Answered(reply) => return Some(reply),
-            Split::One(shard) => self.push(sender.id, shard, call(operation), asker(None)),
+            Split::One(shard) => self.push(sender.id, shard, call(task), asker(None)),
             Split::Many(parts, gather) => {
                 let gather = Arc::new(Mutex::new(gather));
                 for (at, (shard, part)) in parts.iter().enumerate() {

@@ -11,6 +11,7 @@ use crate::protocol::cluster::message::{Call, CallKind, Outgoing};
 use crate::protocol::cluster::route::{Calls, Route, Routed};
 use crate::protocol::cluster::split::{Gather, Split, split};
 use crate::protocol::cluster::table::Stored;
+use crate::protocol::command::task::Task;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Operation;
 use crate::protocol::time::Time;
@@ -58,8 +59,9 @@ impl Router {
                 false if self.setup.has(Defect::ReadsLocally) => CallKind::StaleRead,
                 false => CallKind::Read,
             };
-            let parts = match split(self.setup.layout, &operation, self.rng.u64(..)) {
-                Split::One(shard) => vec![(shard, operation)],
+            let task = Task::from(operation);
+            let parts = match split(self.setup.layout, &task, self.rng.u64(..)) {
+                Split::One(shard) => vec![(shard, task)],
                 Split::Many(parts, gather) => {
                     self.gathers.insert(request, gather);
                     parts
@@ -69,8 +71,8 @@ impl Router {
                     continue;
                 }
             };
-            for (part, (shard, operation)) in parts.into_iter().enumerate() {
-                let call = Call { operation: operation.encode(), kind };
+            for (part, (shard, task)) in parts.into_iter().enumerate() {
+                let call = Call { operation: task.encode(false), kind };
                 batches.entry(shard).or_default().push(0, call, (request, part));
             }
         }

@@ -120,7 +120,7 @@ pub enum Refused {
     )]
     NoFrequency,
     /// Nobody notes when a key is used.
-    #[error("ERR idle time not tracked: access times are not recorded, and nothing is evicted")]
+    #[error("ERR idle time not tracked: access times are not recorded")]
     NoIdleTime,
 }
 
@@ -143,7 +143,9 @@ impl Why {
     /// The error for clients: what needs an order, why, and what to do.
     pub fn refusal(self, what: &str) -> String {
         let why = self.text();
-        format!("NEEDSSTRONG {what} {why}. It needs strong mode: run `quorumor mode strong`")
+        format!(
+            "NEEDSSTRONG {what} {why}. It needs strong mode: run `quorumor mode strong`, or accept that risk with `--conditional-writes local`"
+        )
     }
 }
 
@@ -214,7 +216,10 @@ impl Answer {
 
     /// Several answers as one, unless they are too long together: a request that names something again and again could
     /// ask for more than all that there is.
-    pub(super) fn several(of: fn(Vec<Self>) -> Self, each: impl IntoIterator<Item = Self>) -> Self {
+    pub(in crate::protocol::command) fn several(
+        of: fn(Vec<Self>) -> Self,
+        each: impl IntoIterator<Item = Self>,
+    ) -> Self {
         let (each, mut bytes) = (each.into_iter(), 0);
         let mut all = Vec::with_capacity(each.size_hint().0);
         for answer in each {

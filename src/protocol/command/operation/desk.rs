@@ -1,31 +1,35 @@
-//! Where operations read and write: what keys show at the moment, and the cells to be written.
+//! The execution context of a task: what keys show at its moment, and the cells that it writes.
 //!
-//! An operation by itself reads the store and gathers cells. Within a batch an operation sees what
-//! those before it have done, which is not in the store yet: from the first write on, a key is read
-//! from a copy. Of two writes to one cell the later one stays, and a write to a whole key drops what
-//! the batch has written to its fields before: all cells of a batch have one stamp, so one would not
-//! cover the other.
+//! Callers use clients' key names; the context maps them into the selected database. A single operation reads the
+//! store and gathers cells. Once [`Desk::stage`] is called, later reads also see earlier writes (`staging`).
 
-use std::cell::OnceCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::borrow::Cow;
 
 use super::random::Sequence;
-use super::{Mode, Moment, Refused, Writer};
-use crate::protocol::model::cell::{CellWrite, Cells, Content, Field, Key, Seen};
+use super::staging::Staging;
+use super::{Answer, Mode, Moment, Refused, Writer};
+use crate::protocol::command::change;
+use crate::protocol::command::task::{Context, Effects};
+use crate::protocol::model::cell::{CellWrite, Cells, Content, Field, Key, RESERVED_PREFIX, Seen};
+use crate::protocol::model::database::Database;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::role;
 use crate::protocol::model::role::{NAME_BYTES_MAX, Role};
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::store::Version;
-use crate::protocol::store::{Entry, Kind, Reader, Shown, Store};
+use crate::protocol::store::{Kind, Reader, Shown, Store};
 
 /// How many bytes of values a batch may write: a few dozen bytes can ask for a value of the longest kind, so a short
 /// batch could ask for more than any memory.
 const BATCH_BYTES_MAX: usize = 256 << 20;
 
 /// See the module's documentation.
-pub(super) struct Desk<'a> {
+pub(in crate::protocol::command) struct Desk<'a> {
+    pub(in crate::protocol::command) context: Context,
+    pub(in crate::protocol::command) effects: Effects,
+    /// The work of the scripts so far.
+    pub(in crate::protocol::command) work: u64,
     reader: &'a Reader,
     store: Option<&'a Store>,
     now: WallTime,
@@ -37,138 +41,285 @@ pub(super) struct Desk<'a> {
     bytes: usize,
     /// The last end of a key that is written anew.
     end: WallTime,
-    /// The keys that were written, within a batch.
-    staged: Option<BTreeMap<Key, Staged>>,
+    staging: Option<Staging<'a>>,
+    /// Staged cells that do not say yet what their writer had seen, each with `end` as it was then.
+    unprepared: Vec<(usize, WallTime)>,
+    /// The keyspace events for values and for tombstones; `None` if cells carry no hints.
+    events: Option<(&'static str, &'static str)>,
+    has_written_reserved: bool,
 }
 
-/// What a batch has done to a key so far.
-#[derive(Default)]
-struct Staged {
-    /// What it shows, once somebody has looked: a copy of much that few look at.
-    entry: OnceCell<Entry>,
-    /// Where the cells are that write it.
-    cells: BTreeMap<Field, usize>,
-    /// Whether it had ended, and is written anew without saying so.
-    begun: bool,
+/// A point that a [`Desk`] can return to.
+pub(in crate::protocol::command) struct Savepoint {
+    length: usize,
+    dice: Sequence,
+    end: WallTime,
+    published: usize,
+    begun: usize,
+    has_written_reserved: bool,
 }
 
 impl<'a> Desk<'a> {
-    pub(super) fn new(
+    pub(in crate::protocol::command) fn new(
         reader: &'a Reader,
         store: Option<&'a Store>,
         moment: Moment,
         mode: Mode,
         writer: Writer,
     ) -> Self {
-        let dice = Sequence::new(moment.dice);
-        let (now, cells, end) = (moment.wall, Cells::new(), WallTime(0));
-        Self { reader, store, now, dice, mode, writer, cells, bytes: 0, end, staged: None }
-    }
-
-    pub(super) fn into_cells(mut self) -> Cells {
-        if let Some(staged) = &self.staged {
-            // Others were replaced by later ones.
-            let stay = staged.values().flat_map(|of_key| of_key.cells.values().copied());
-            let (stay, mut places) = (stay.collect::<BTreeSet<usize>>(), 0..);
-            self.cells.retain(|_| places.next().is_some_and(|at| stay.contains(&at)));
+        Self {
+            context: Context::default(),
+            effects: Effects::default(),
+            work: 0,
+            reader,
+            store,
+            now: moment.wall,
+            dice: Sequence::new(moment.dice),
+            mode,
+            writer,
+            cells: Cells::new(),
+            bytes: 0,
+            end: WallTime(0),
+            staging: None,
+            unprepared: Vec::new(),
+            events: None,
+            has_written_reserved: false,
         }
-        self.cells
     }
 
-    pub(super) fn mode(&self) -> Mode {
+    /// The cells to be written and the final answer. A refused task writes none.
+    #[inline]
+    pub(in crate::protocol::command) fn finish(mut self, answer: Answer) -> (Cells, Answer) {
+        if matches!(answer, Answer::Refused(_)) {
+            return (Cells::new(), answer);
+        } else if self.has_written_reserved {
+            return (Cells::new(), Refused::Reserved.into());
+        }
+        // This returns the lent keys, so that the store can tell what the writer had seen.
+        let Some(live) = self.staging.take().map(|staging| staging.live_cells()) else {
+            return (self.cells, answer);
+        };
+        for (at, end) in std::mem::take(&mut self.unprepared) {
+            if live.binary_search(&at).is_ok() {
+                let cell = &self.cells[at];
+                let (key, seen) = self.prepare(&cell.key, &cell.field, &cell.content, end);
+                self.cells[at].key = key;
+                self.cells[at].seen.merge(&seen);
+            }
+        }
+        let mut places = 0..;
+        self.cells.retain(|_| places.next().is_some_and(|at| live.binary_search(&at).is_ok()));
+        (self.cells, answer)
+    }
+
+    pub(in crate::protocol::command) fn mode(&self) -> Mode {
         self.mode
     }
 
     /// Who writes.
-    pub(super) fn origin(&self) -> Origin {
+    pub(in crate::protocol::command) fn origin(&self) -> Origin {
         self.writer.origin
     }
 
     /// The time that counts.
-    pub(super) fn now(&self) -> WallTime {
+    pub(in crate::protocol::command) fn now(&self) -> WallTime {
         self.now
     }
 
     /// A number below `end`, which is not zero.
-    pub(super) fn below(&mut self, end: usize) -> usize {
+    pub(in crate::protocol::command) fn below(&mut self, end: usize) -> usize {
         // As many bits on every machine: all replicas have to throw the same.
         self.dice.below(end as u64) as usize
     }
 
     /// The store, for what goes beyond single keys; only operations that say so may use it.
-    pub(super) fn store(&self) -> Option<&'a Store> {
+    pub(in crate::protocol::command) fn store(&self) -> Option<&'a Store> {
         self.store
     }
 
-    /// From now on operations see what those before them have done.
-    pub(super) fn stage(&mut self) {
-        self.staged = Some(BTreeMap::new());
+    /// Runs `run` with another database selected.
+    pub(in crate::protocol::command) fn within<T>(
+        &mut self,
+        database: Database,
+        run: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let selected = std::mem::replace(&mut self.context.database, database);
+        let result = run(self);
+        self.context.database = selected;
+        result
+    }
+
+    /// From now on operations see what those before them have done. Call it before the first write.
+    pub(in crate::protocol::command) fn stage(&mut self) {
+        let (reader, origin) = (self.reader, self.origin());
+        self.staging.get_or_insert_with(|| Staging::new(reader, origin));
+    }
+
+    /// Marks the present state of a staged context. Until [`Desk::release`], replaced cells keep their values.
+    pub(in crate::protocol::command) fn savepoint(&mut self) -> Savepoint {
+        Savepoint {
+            begun: self.staging.as_mut().map_or(0, |it| it.pin(self.cells.len())),
+            length: self.cells.len(),
+            dice: self.dice.clone(),
+            end: self.end,
+            published: self.effects.published.len(),
+            has_written_reserved: self.has_written_reserved,
+        }
+    }
+
+    /// Undoes everything since a savepoint.
+    pub(in crate::protocol::command) fn roll_back(&mut self, to: &Savepoint) {
+        let begun = self.staging.take().map(Staging::into_begun).unwrap_or_default();
+        self.cells.truncate(to.length);
+        self.unprepared.retain(|(at, _)| *at < to.length);
+        self.effects.published.truncate(to.published);
+        (self.dice, self.end, self.has_written_reserved) =
+            (to.dice.clone(), to.end, to.has_written_reserved);
+        let mut staging = Staging::new(self.reader, self.origin());
+        begun.iter().take(to.begun).for_each(|key| staging.begin(key, self.now));
+        self.cells.iter().enumerate().for_each(|(at, cell)| drop(staging.add(cell, at, self.now)));
+        staging.pin(to.length);
+        self.staging = Some(staging);
+        self.bytes = self.cells.iter().map(value_bytes).sum();
+    }
+
+    /// Ends the savepoint.
+    pub(in crate::protocol::command) fn release(&mut self) {
+        self.staging.iter_mut().for_each(Staging::unpin);
+    }
+
+    /// How many cells were written so far, replaced ones included.
+    pub(in crate::protocol::command) fn written(&self) -> usize {
+        self.cells.len()
     }
 
     /// Whether the batch has written as much as one may.
-    pub(super) fn is_full(&self) -> bool {
+    pub(in crate::protocol::command) fn is_full(&self) -> bool {
         self.bytes > BATCH_BYTES_MAX
     }
 
     /// Whether operations see what those before them have done.
-    pub(super) fn is_staged(&self) -> bool {
-        self.staged.is_some()
+    pub(in crate::protocol::command) fn is_staged(&self) -> bool {
+        self.staging.is_some()
     }
 
-    /// Names keys that show something, as [`Store::scan`] does, with what is staged laid over the store.
+    /// Lets cells carry the name of their keyspace event; see [`change::hint`].
+    pub(in crate::protocol::command) fn hint_events(&mut self) {
+        self.events = Some(("", ""));
+    }
+
+    /// Names the keyspace events of the next values and tombstones. An empty name is derived from the cell.
+    #[inline]
+    pub(in crate::protocol::command) fn name_events(
+        &mut self,
+        of_values: &'static str,
+        of_tombstones: &'static str,
+    ) {
+        self.events = self.events.and(Some((of_values, of_tombstones)));
+    }
+
+    /// Hands the stored names of the keys of all databases to `found`, as [`Store::scan`] does, with what is staged.
     ///
     /// Keys that only the batch has made have no place in the store yet. They come at the end, so that a
     /// scan that is continued after the batch names everything it should.
-    pub(super) fn scan(&self, cursor: u64, count: usize, mut found: impl FnMut(&Key, Kind)) -> u64 {
+    pub(in crate::protocol::command) fn scan_stored(
+        &self,
+        cursor: u64,
+        count: usize,
+        mut found: impl FnMut(&Key, Kind),
+    ) -> u64 {
         let Some(store) = self.store else { return 0 };
-        let Some(staged) = &self.staged else { return store.scan(cursor, count, self.now, found) };
+        let Some(staging) = &self.staging else {
+            return store.scan(cursor, count, self.now, found);
+        };
         let mut find = |key: &Key| {
-            if let Some(kind) = self.kind(key) {
+            if let Some(kind) = self.look_stored(key, |shown| shown.kind()) {
                 found(key, kind);
             }
         };
         let next = store.scan(cursor, count, self.now, |key, _| find(key));
         if next == 0 {
-            staged.keys().filter(|key| !self.reader.contains(key, self.now)).for_each(find);
+            staging
+                .keys()
+                .filter(|(key, _)| !self.reader.contains(key, self.now))
+                .for_each(|(key, _)| find(key));
         }
         next
     }
 
-    /// How many keys show something. What is staged is counted by itself, as the store knows its own number
-    /// without looking at its keys.
-    pub(super) fn keys_shown(&self) -> usize {
+    /// The same for the selected database, by clients' names.
+    pub(in crate::protocol::command) fn scan(
+        &self,
+        cursor: u64,
+        count: usize,
+        mut found: impl FnMut(&[u8], Kind),
+    ) -> u64 {
+        self.scan_stored(cursor, count, |key, kind| {
+            let (database, name) = Database::split(key);
+            if database == self.context.database {
+                found(name, kind);
+            }
+        })
+    }
+
+    /// How many keys the selected database has. What is staged is counted by itself, as the store knows its own
+    /// number without looking at its keys.
+    pub(in crate::protocol::command) fn keys_shown(&self) -> usize {
         let Some(store) = self.store else { return 0 };
-        let staged = || self.staged.iter().flat_map(BTreeMap::keys);
-        let before = staged().filter(|key| self.reader.contains(key, self.now)).count();
-        let after = staged().filter(|key| self.kind(key).is_some()).count();
-        (store.keys_shown(self.now) + after).saturating_sub(before)
+        let database = self.context.database;
+        let staged = || {
+            self.staging
+                .iter()
+                .flat_map(Staging::keys)
+                .filter(|(key, _)| Database::of(key) == database)
+        };
+        let before = staged().filter(|(_, existed)| *existed).count();
+        let after = staged()
+            .filter(|(key, _)| self.look_stored(key, |shown| shown.kind().is_some()))
+            .count();
+        (store.keys_in(database, self.now).0 + after).saturating_sub(before)
     }
 
-    /// What a key shows with what the batch has written, the cell of the whole key before all others.
-    fn staged_entry(&self, key: &[u8], staged: &Staged) -> Entry {
-        let is_new = staged.begun || staged.cells.keys().any(role::begins);
-        let mut entry = if is_new { Entry::default() } else { self.reader.copy(key) };
-        for (field, at) in &staged.cells {
-            if let Some(cell) = self.cells.get(*at) {
-                entry.stage(field.clone(), cell.content.clone(), self.writer.origin);
-            }
-        }
-        entry
+    /// How many keys a scan passes.
+    pub(in crate::protocol::command) fn keys_in_all_databases(&mut self) -> usize {
+        Database::all().map(|database| self.within(database, |desk| desk.keys_shown())).sum()
     }
 
-    /// Hands what a key shows to `read`, which must not come back to the desk.
-    pub(super) fn look<T>(&self, key: &[u8], read: impl FnOnce(Shown<'_>) -> T) -> T {
-        match self.staged.as_ref().and_then(|staged| staged.get(key)) {
-            Some(staged) => {
-                let entry = staged.entry.get_or_init(|| self.staged_entry(key, staged));
-                read(Shown::of(Some(entry), self.now))
-            }
+    /// Deletes the keys whose stored names `covers` accepts.
+    pub(in crate::protocol::command) fn flush(&mut self, covers: impl Fn(&[u8]) -> bool) {
+        let mut keys = Vec::new();
+        self.scan_stored(0, usize::MAX, |key, _| keys.extend(covers(key).then(|| key.clone())));
+        // Their order is that of the slots, which differs from replica to replica.
+        keys.sort_unstable();
+        keys.iter()
+            .for_each(|key| self.put_stored(key, Field::whole_key(), Content::Tombstone, None));
+    }
+
+    #[inline]
+    fn stored<'k>(&self, key: &'k [u8]) -> Cow<'k, [u8]> {
+        self.context.database.stored(key)
+    }
+
+    #[inline]
+    fn look_stored<T>(&self, key: &[u8], read: impl FnOnce(Shown<'_>) -> T) -> T {
+        match self.staging.as_ref().and_then(|staging| staging.copy_of(key, &self.cells)) {
+            Some(entry) => read(Shown::of(Some(entry), self.now)),
             None => self.reader.look(key, self.now, read),
         }
     }
 
+    /// Hands what a key shows to `read`, which must not come back to the desk.
+    #[inline]
+    pub(in crate::protocol::command) fn look<T>(
+        &self,
+        key: &[u8],
+        read: impl FnOnce(Shown<'_>) -> T,
+    ) -> T {
+        self.look_stored(&self.stored(key), read)
+    }
+
     /// As [`Desk::look`], for an operation on one kind of value: any other kind is refused.
-    pub(super) fn look_for<T>(
+    pub(in crate::protocol::command) fn look_for<T>(
         &self,
         key: &[u8],
         kind: Kind,
@@ -181,73 +332,72 @@ impl<'a> Desk<'a> {
     }
 
     /// What kind of value a key shows.
-    pub(super) fn kind(&self, key: &[u8]) -> Option<Kind> {
+    pub(in crate::protocol::command) fn kind(&self, key: &[u8]) -> Option<Kind> {
         self.look(key, |shown| shown.kind())
     }
 
     /// Names what a key holds.
-    pub(super) fn version(&self, key: &[u8]) -> Version {
+    pub(in crate::protocol::command) fn version(&self, key: &[u8]) -> Version {
         self.look(key, |shown| Version(shown.version()))
     }
 
     /// Writes one cell.
-    pub(super) fn put(&mut self, key: &[u8], field: Field, content: Content) {
+    pub(in crate::protocol::command) fn put(&mut self, key: &[u8], field: Field, content: Content) {
         self.put_over(key, field, content, None);
     }
 
     /// Writes one cell over a version that the operation depends on.
-    pub(super) fn put_over(
+    pub(in crate::protocol::command) fn put_over(
         &mut self,
         key: &[u8],
         field: Field,
         content: Content,
         over: Option<Dot>,
     ) {
-        let (kept, mut seen) = match self.mode {
+        self.has_written_reserved |=
+            self.context.database == Database::DEFAULT && key.starts_with(RESERVED_PREFIX);
+        self.put_stored(&self.stored(key), field, content, over);
+    }
+
+    fn put_stored(&mut self, key: &[u8], field: Field, content: Content, over: Option<Dot>) {
+        let at = self.cells.len();
+        let (key, mut seen) = match self.mode {
+            Mode::Eventual if !self.is_staged() => self.prepare(key, &field, &content, self.end),
             Mode::Eventual => {
-                self.reader.prepare_for(key, &field, &content, self.origin(), self.now)
+                self.unprepared.push((at, self.end));
+                (Key::from(key), Seen::default())
             }
             // What else a replica has seen of the cell is its own affair.
             Mode::Strong => (Key::from(key), Seen::default()),
         };
-        if seen.ends() > WallTime(0) {
-            seen.insert_ends(self.end);
-        }
         if let Some(over) = over.filter(|over| over.origin != self.origin()) {
             seen.insert(over);
         }
-        if let Some(staged) = &mut self.staged {
-            let at = self.cells.len();
-            if !staged.contains_key(key) {
-                staged.insert(kept.clone(), Staged::default());
-            }
-            if let Some(of_key) = staged.get_mut(key) {
-                if let Some(entry) = of_key.entry.get_mut() {
-                    if role::begins(&field) {
-                        *entry = Entry::default();
-                    }
-                    entry.stage(field.clone(), content.clone(), self.writer.origin);
-                }
-                let covered = match field.is_whole_key() {
-                    true => std::mem::take(&mut of_key.cells),
-                    false => BTreeMap::new(),
-                };
-                let own = of_key.cells.insert(field.clone(), at);
-                for place in covered.into_values().chain(own) {
-                    if let Some(cell) = self.cells.get_mut(place) {
-                        // Its value may be long, and as many may follow as the batch has operations.
-                        self.bytes -= cell.content.value().map_or(0, <[u8]>::len);
-                        cell.content = Content::Tombstone;
-                    }
-                }
-            }
+        let mut cell = CellWrite { key, field, content, seen };
+        if let Some((of_values, of_tombstones)) = self.events {
+            change::hint(&mut cell, of_values, of_tombstones);
         }
-        self.bytes += content.value().map_or(0, <[u8]>::len);
-        self.cells.push(CellWrite { key: kept, field, content, seen });
+        self.bytes += value_bytes(&cell);
+        for replaced in self.staging.iter_mut().flat_map(|it| it.add(&cell, at, self.now)) {
+            // Its value may be long, and as many may follow as the batch has operations.
+            self.bytes -= value_bytes(&self.cells[replaced]);
+            self.cells[replaced].content = Content::Tombstone;
+        }
+        self.cells.push(cell);
+    }
+
+    /// The key as the store keeps it, and what this writer has seen of a cell in eventual mode.
+    #[inline]
+    fn prepare(&self, key: &[u8], field: &Field, content: &Content, end: WallTime) -> (Key, Seen) {
+        let (key, mut seen) = self.reader.prepare_for(key, field, content, self.origin(), self.now);
+        if seen.ends() > WallTime(0) {
+            seen.insert_ends(end);
+        }
+        (key, seen)
     }
 
     /// Deletes a key, if it shows; says whether it did.
-    pub(super) fn delete(&mut self, key: &[u8]) -> bool {
+    pub(in crate::protocol::command) fn delete(&mut self, key: &[u8]) -> bool {
         let shows = self.kind(key).is_some();
         if shows {
             self.put(key, Field::whole_key(), Content::Tombstone);
@@ -255,10 +405,17 @@ impl<'a> Desk<'a> {
         shows
     }
 
+    /// Empties a key that gets the result of a command. `is_filled`: whether that result has elements.
+    pub(in crate::protocol::command) fn clear(&mut self, key: &[u8], is_filled: bool) {
+        if is_filled || self.kind(key).is_some() {
+            self.put(key, Field::whole_key(), Content::Tombstone);
+        }
+    }
+
     /// Makes sure that what is written next begins anew, if the key shows nothing: what has expired
     /// must not come back, nor a deadline that is left behind hold for it. In strong mode one replica may
     /// have forgotten what another still has, and all must write the same.
-    pub(super) fn begin(&mut self, key: &[u8]) {
+    pub(in crate::protocol::command) fn begin(&mut self, key: &[u8]) {
         let (mode, now) = (self.mode, self.now);
         let field = self.look(key, |shown| match (mode, shown.left_deadline()) {
             _ if shown.kind().is_some() => None,
@@ -269,19 +426,19 @@ impl<'a> Desk<'a> {
         let Some(field) = field else { return };
         if Role::of(field.as_bytes()) == Role::End {
             self.end = self.end.max(role::end(field.as_bytes()));
-            if self.store.is_some_and(|store| store.is_agreed(key)) {
-                if let Some(staged) = &mut self.staged {
-                    let of_key = staged.entry(Key::from(key)).or_default();
-                    (of_key.begun, of_key.entry) = (true, OnceCell::new());
-                }
+            let stored = self.stored(key);
+            if self.store.is_some_and(|store| store.is_agreed(&stored)) {
+                self.staging.iter_mut().for_each(|it| it.begin(&Key::from(&*stored), now));
                 return;
             }
         }
+        let events = self.events.take();
         self.put(key, field, Content::Tombstone);
+        self.events = events;
     }
 
     /// Sets the deadline of a key that shows; one that has passed deletes it.
-    pub(super) fn expire(&mut self, key: &[u8], at: u64) {
+    pub(in crate::protocol::command) fn expire(&mut self, key: &[u8], at: u64) {
         if at <= self.now.0 {
             self.put(key, Field::whole_key(), Content::Tombstone);
         } else {
@@ -291,7 +448,7 @@ impl<'a> Desk<'a> {
     }
 
     /// Takes the deadline of a key away; says whether there was one.
-    pub(super) fn persist(&mut self, key: &[u8]) -> bool {
+    pub(in crate::protocol::command) fn persist(&mut self, key: &[u8]) -> bool {
         let had = self.look(key, |shown| shown.kind().is_some() && shown.deadline().is_some());
         if had {
             self.put(key, role::deadline_field(), Content::Tombstone);
@@ -300,13 +457,19 @@ impl<'a> Desk<'a> {
     }
 
     /// A key has lost its last element: its deadline goes as well.
-    pub(super) fn end(&mut self, key: &[u8]) {
+    pub(in crate::protocol::command) fn end(&mut self, key: &[u8]) {
         self.persist(key);
     }
 }
 
+fn value_bytes(cell: &CellWrite) -> usize {
+    cell.content.value().map_or(0, <[u8]>::len)
+}
+
 /// Refuses names that no cell can have.
-pub(super) fn fits<T: AsRef<[u8]>>(names: impl IntoIterator<Item = T>) -> Result<(), Refused> {
+pub(in crate::protocol::command) fn fits<T: AsRef<[u8]>>(
+    names: impl IntoIterator<Item = T>,
+) -> Result<(), Refused> {
     match names.into_iter().any(|name| name.as_ref().len() > NAME_BYTES_MAX) {
         true => Err(Refused::NameTooLong),
         false => Ok(()),

@@ -12,7 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use super::desk::Desk;
 use super::{ANSWER_BYTES_MAX, Answer, Refused, Why, Word};
+use crate::protocol::command::change::REPLACED;
 use crate::protocol::model::cell::{Content, Field};
+use crate::protocol::model::database::Database;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::{glob, role};
 use crate::protocol::store::Kind;
@@ -121,7 +123,7 @@ pub enum Keys<'a> {
         #[serde(borrow)]
         kind: Option<Word<'a>>,
     },
-    /// FLUSHALL and FLUSHDB.
+    /// FLUSHALL.
     Flush,
     /// OBJECT with what there is nothing to tell of.
     Inside {
@@ -224,7 +226,7 @@ impl<'a> Keys<'a> {
                 }
                 let copied = desk.kind(from).is_some() && (*replace || desk.kind(to).is_none());
                 if copied {
-                    copy(desk, from, to);
+                    Snapshot::of(desk, from).write(desk, to, "copy_to");
                 }
                 Answer::flag(copied)
             }
@@ -273,13 +275,7 @@ impl<'a> Keys<'a> {
                 Answer::Array(vec![Answer::bulk(next.to_string()), Answer::Array(names)])
             }
             Self::Flush => {
-                let mut keys = Vec::new();
-                desk.scan(0, usize::MAX, |key, _| keys.push(key.clone()));
-                // Their order is that of the slots, which differs from replica to replica.
-                keys.sort_unstable();
-                keys.iter().for_each(|key| {
-                    desk.delete(key);
-                });
+                desk.flush(|_| true);
                 Answer::Ok
             }
         })
@@ -326,26 +322,50 @@ fn rename(desk: &mut Desk<'_>, from: &[u8], to: &[u8], absent: bool) -> Result<A
     }
     let done = !absent || desk.kind(to).is_none();
     if done && from != to {
-        copy(desk, from, to);
+        let value = Snapshot::of(desk, from);
+        desk.name_events("", "rename_from");
         desk.delete(from);
+        value.write(desk, to, "rename_to");
     }
     Ok(if absent { Answer::flag(done) } else { Answer::Ok })
 }
 
-/// Writes what one key shows under another name.
-fn copy(desk: &mut Desk<'_>, from: &[u8], to: &[u8]) {
-    let (cells, deadline) =
-        desk.look(from, |shown| (shown.copied(desk.origin()), shown.deadline()));
-    // What the other name had goes, so the whole key is written in any case.
-    if !cells.iter().any(|(field, _)| field.is_whole_key()) {
-        desk.put(to, Field::whole_key(), Content::Tombstone);
+/// A copy of a key's value and deadline.
+pub(in crate::protocol::command) struct Snapshot {
+    cells: Vec<(Field, Vec<u8>)>,
+    deadline: Option<u64>,
+}
+
+impl Snapshot {
+    pub(in crate::protocol::command) fn of(desk: &Desk<'_>, key: &[u8]) -> Self {
+        desk.look(key, |shown| Self {
+            cells: shown.copied(desk.origin()),
+            deadline: shown.deadline(),
+        })
     }
-    for (field, value) in cells {
-        desk.put(to, field, Content::from(value));
-    }
-    if let Some(deadline) = deadline {
-        let value = Content::from(&role::deadline_value(deadline)[..]);
-        desk.put(to, role::deadline_field(), value);
+
+    /// Replaces a key with the copy, as the keyspace event `event`.
+    pub(in crate::protocol::command) fn write(
+        self,
+        desk: &mut Desk<'_>,
+        key: &[u8],
+        event: &'static str,
+    ) {
+        desk.name_events(event, REPLACED);
+        // What the other name had goes, so the whole key is written in any case.
+        if !self.cells.iter().any(|(field, _)| field.is_whole_key()) {
+            desk.put(key, Field::whole_key(), Content::Tombstone);
+        }
+        for (field, value) in self.cells {
+            desk.put(key, field, Content::from(value));
+        }
+        if let Some(deadline) = self.deadline {
+            desk.put(
+                key,
+                role::deadline_field(),
+                Content::from(&role::deadline_value(deadline)[..]),
+            );
+        }
     }
 }
 
@@ -353,25 +373,27 @@ fn random(desk: &mut Desk<'_>) -> Answer {
     if !desk.is_staged()
         && let Some(store) = desk.store()
     {
-        if store.keys_shown(desk.now()) == 0 {
+        if desk.keys_shown() == 0 {
             return Answer::Nil;
         }
+        let (database, now) = (desk.context.database, desk.now());
+        let name_in = |slot| {
+            let (of, name) = Database::split(store.shown_in(slot, now)?.0);
+            (of == database).then_some(name)
+        };
         for _ in 0..TRIES_MAX {
-            let slot = desk.below(store.slots());
-            if let Some((key, _)) = store.shown_in(slot, desk.now()) {
-                return Answer::bulk(&**key);
+            if let Some(name) = name_in(desk.below(store.slots())) {
+                return Answer::bulk(name);
             }
         }
         // Hardly any slot has a key that shows: the next one will do.
-        let (from, now) = (desk.below(store.slots()), desk.now());
-        let mut slots = (from..store.slots()).chain(0..from);
-        let next = slots.find_map(|slot| store.shown_in(slot, now));
-        return Answer::bulk_or_nil(next.map(|(key, _)| &**key));
+        let from = desk.below(store.slots());
+        return Answer::bulk_or_nil((from..store.slots()).chain(0..from).find_map(name_in));
     }
     // Some are a batch's own. One throw of the dice decides among the names in their order, and not in that of the
     // slots: what later operations of the batch throw must be the same at every replica.
     let mut keys = Vec::new();
-    desk.scan(0, usize::MAX, |key, _| keys.push(key.clone()));
+    desk.scan(0, usize::MAX, |key, _| keys.push(key.to_vec()));
     if keys.is_empty() {
         return Answer::Nil;
     }
@@ -396,7 +418,7 @@ fn scan(
         if wanted && pattern.is_none_or(|pattern| glob::matches(&pattern, key)) {
             bytes += key.len();
             if bytes <= ANSWER_BYTES_MAX {
-                names.push(Answer::bulk(&**key));
+                names.push(Answer::bulk(key));
             }
         }
     });

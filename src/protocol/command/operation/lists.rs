@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::desk::Desk;
-use super::{Answer, Refused, Why, Word, part};
+use super::{Answer, Mode, Refused, Why, Word, part};
 use crate::protocol::model::cell::Content;
 use crate::protocol::model::number::span;
 use crate::protocol::model::role;
@@ -268,12 +268,21 @@ fn push(
     }
     let origin = desk.origin();
     let last = elements.len().saturating_sub(1);
+    let first = first_index(desk, key, Place { number, origin, index: 0 });
     for (at, element) in elements.iter().enumerate() {
         let at = if end == End::Left { last - at } else { at };
-        let place = Place { number, origin, index: u32::try_from(at).unwrap_or(u32::MAX) };
+        let place = Place { number, origin, index: u32::try_from(first + at).unwrap_or(u32::MAX) };
         desk.put(key, role::list_field(place), Content::from(&**element));
     }
     Ok(before + elements.len())
+}
+
+/// The index of a push's first element. In eventual mode a push avoids a place that was popped: another node may be
+/// popping the same old element, and its tombstone would delete the new one.
+fn first_index(desk: &mut Desk<'_>, key: &[u8], place: Place) -> usize {
+    let was_used = desk.mode() == Mode::Eventual
+        && desk.look(key, |it| it.has_tombstone(&role::list_field(place)));
+    if was_used { (1 << 24) + desk.below(1 << 31) } else { 0 }
 }
 
 /// Adds elements as so many pushes do, one after the other; how many there are then, if there were any before.

@@ -24,6 +24,7 @@
 
 mod answer;
 mod desk;
+mod events;
 mod hashes;
 mod keys;
 #[cfg(test)]
@@ -33,6 +34,7 @@ mod part;
 mod random;
 mod sets;
 mod sorted;
+mod staging;
 mod text;
 
 use std::borrow::Borrow;
@@ -48,7 +50,11 @@ use crate::protocol::model::packed::DEPTH_MAX;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::store::{Reader, Store};
-use desk::Desk;
+
+pub(in crate::protocol::command) use desk::{Desk, fits};
+pub(in crate::protocol::command) use keys::Snapshot;
+pub(in crate::protocol::command) use random::Sequence;
+pub(in crate::protocol::command) use text::write as write_text;
 
 pub use crate::protocol::model::number::{exact_score, float, integer, range_end, score};
 pub use crate::protocol::store::Version;
@@ -331,15 +337,14 @@ impl<'a> Operation<'a> {
         ) {
             return Err(DecodeError::Surplus);
         }
-        match &operation {
-            Self::Batch { operations, .. }
-                if operations.len() > BATCH_MAX
-                    || operations.iter().any(|it| matches!(it, Self::Batch { .. })) =>
-            {
-                Err(DecodeError::Batch)
-            }
-            _ => Ok(operation),
-        }
+        if operation.is_well_formed() { Ok(operation) } else { Err(DecodeError::Batch) }
+    }
+
+    /// False for a batch that is too long or contains another.
+    pub(super) fn is_well_formed(&self) -> bool {
+        let Self::Batch { operations, .. } = self else { return true };
+        operations.len() <= BATCH_MAX
+            && !operations.iter().any(|it| matches!(it, Self::Batch { .. }))
     }
 }
 
@@ -372,14 +377,7 @@ pub(crate) fn push_elements(
 }
 
 fn executed(desk: Desk<'_>, answer: Answer) -> Executed {
-    let cells = desk.into_cells();
-    let (cells, answer) = match answer {
-        refused @ Answer::Refused(_) => (Cells::new(), refused),
-        _ if cells.iter().any(|cell| cell.key.is_reserved()) => {
-            (Cells::new(), Refused::Reserved.into())
-        }
-        answer => (cells, answer),
-    };
+    let (cells, answer) = desk.finish(answer);
     Executed { cells, answer, stands: None, renews: false }
 }
 
@@ -408,7 +406,13 @@ fn perform(desk: &mut Desk<'_>, operation: &Operation<'_>) -> Answer {
     perform_allowed(desk, operation).unwrap_or_else(Answer::Refused)
 }
 
-fn perform_allowed(desk: &mut Desk<'_>, operation: &Operation<'_>) -> Result<Answer, Refused> {
+/// Performs an operation whatever the mode says about it.
+pub(super) fn perform_allowed(
+    desk: &mut Desk<'_>,
+    operation: &Operation<'_>,
+) -> Result<Answer, Refused> {
+    let (of_values, of_tombstones) = operation.events();
+    desk.name_events(of_values, of_tombstones);
     match operation {
         Operation::Keys(operation) => operation.perform(desk),
         Operation::Text(operation) => operation.perform(desk),
@@ -422,27 +426,38 @@ fn perform_allowed(desk: &mut Desk<'_>, operation: &Operation<'_>) -> Result<Ans
                 return Ok(Answer::NilArray);
             }
             desk.stage();
-            perform_together(desk, operations)
+            let steps = operations.iter().map(|operation| {
+                let perform = move |desk: &mut Desk<'_>| {
+                    perform_allowed(desk, operation).unwrap_or_else(Answer::Refused)
+                };
+                (Some(operation), operation.is_write(), perform)
+            });
+            perform_together(desk, steps)
         }
     }
 }
 
 /// One operation after the other. Those that are refused change nothing, and the others go on, as in Redis; but if all
-/// cannot be answered, none is done.
-fn perform_together(desk: &mut Desk<'_>, operations: &[Operation<'_>]) -> Result<Answer, Refused> {
-    let (mut answers, mut bytes, mut scanned) = (Vec::with_capacity(operations.len()), 0, 0);
-    for operation in operations {
+/// cannot be answered, none is done. Each step comes with its operation, if it is one, and whether it writes.
+pub(super) fn perform_together<'s>(
+    desk: &mut Desk<'_>,
+    steps: impl ExactSizeIterator<
+        Item = (Option<&'s Operation<'s>>, bool, impl FnOnce(&mut Desk<'_>) -> Answer),
+    >,
+) -> Result<Answer, Refused> {
+    let (mut answers, mut bytes, mut scanned) = (Vec::with_capacity(steps.len()), 0, 0);
+    for (operation, is_write, perform) in steps {
         let answer = match operation {
             // What a scan comes across differs from replica to replica, so it must not decide what is done. It may tell
             // nothing, and then goes on where it was.
-            Operation::Keys(Keys::Scan { cursor, .. }) if scanned > ANSWER_BYTES_MAX / 2 => {
+            Some(Operation::Keys(Keys::Scan { cursor, .. })) if scanned > ANSWER_BYTES_MAX / 2 => {
                 Answer::Array(vec![Answer::bulk(cursor.to_string()), Answer::Array(Vec::new())])
             }
-            _ if desk.is_full() && operation.is_write() => Refused::TooLong.into(),
-            _ => perform_allowed(desk, operation).unwrap_or_else(Answer::Refused),
+            _ if desk.is_full() && is_write => Refused::TooLong.into(),
+            _ => perform(desk),
         };
         match operation {
-            Operation::Keys(Keys::Scan { .. }) => scanned += answer.bytes(),
+            Some(Operation::Keys(Keys::Scan { .. })) => scanned += answer.bytes(),
             _ if answer == Answer::Refused(Refused::TooMuch) => return Err(Refused::TooMuch),
             _ => bytes += answer.bytes(),
         }

@@ -10,15 +10,16 @@ const INCREMENT: u64 = 0x2d35_8dcc_aa6c_78a5;
 const MASK: u64 = 0x8bb8_4b93_962e_acc9;
 
 /// A generator whose output for a seed never changes.
-pub(super) struct Sequence(u64);
+#[derive(Clone)]
+pub(in crate::protocol::command) struct Sequence(u64);
 
 impl Sequence {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(in crate::protocol::command) fn new(seed: u64) -> Self {
         Self(seed)
     }
 
     /// Draws uniformly from `0..end`; 0 if that is empty.
-    pub(super) fn below(&mut self, end: u64) -> u64 {
+    pub(in crate::protocol::command) fn below(&mut self, end: u64) -> u64 {
         let end = end.max(1);
         let biased = end.wrapping_neg() % end;
         loop {

@@ -279,7 +279,12 @@ fn bounded(length: usize, more: usize) -> Result<(), Refused> {
 }
 
 /// Sets a string, whatever was there.
-pub(super) fn write(desk: &mut Desk<'_>, key: &[u8], value: &[u8], expiry: Expiry) {
+pub(in crate::protocol::command) fn write(
+    desk: &mut Desk<'_>,
+    key: &[u8],
+    value: &[u8],
+    expiry: Expiry,
+) {
     let kept = match expiry {
         Expiry::Keep => desk.look(key, |shown| shown.kind().and_then(|_| shown.deadline())),
         _ => None,

@@ -23,24 +23,6 @@ pub(super) fn renamenx<'a>(it: &Asked<'a>) -> Read<'a> {
     Ok(Operation::Keys(Keys::Rename { from: it.word(1), to: it.word(2), absent: true }))
 }
 
-pub(super) fn copy<'a>(it: &Asked<'a>) -> Read<'a> {
-    let (mut replace, mut at) = (false, 3);
-    while at < it.len() {
-        if it.is(at, "replace") {
-            replace = true;
-        } else if it.is(at, "db") && at + 1 < it.len() {
-            if it.small(at + 1)? != 0 {
-                return Err(Misread::Text("ERR DB index is out of range"));
-            }
-            at += 1;
-        } else {
-            return Err(Refused::Syntax.into());
-        }
-        at += 1;
-    }
-    Ok(Operation::Keys(Keys::Copy { from: it.word(1), to: it.word(2), replace }))
-}
-
 pub(super) fn expire<'a>(it: &Asked<'a>) -> Read<'a> {
     expire_at(it, &Unit { seconds: true, absolute: false })
 }

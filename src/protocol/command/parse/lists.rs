@@ -42,20 +42,20 @@ pub(super) fn rpop<'a>(it: &Asked<'a>) -> Read<'a> {
 }
 
 pub(super) fn lmpop<'a>(it: &Asked<'a>) -> Read<'a> {
-    let (keys, mut next) = it.counted_keys(1)?.ok_or(Refused::Syntax)?;
-    let end = end(it, next)?;
-    let mut count = 1;
-    if it.is(next + 1, "count") && next + 2 < it.len() {
-        count = it.at_least(1, next + 2, "ERR count should be greater than 0")?;
-        next += 2;
-    }
-    if next + 1 < it.len() {
-        return Err(Refused::Syntax.into());
-    }
-    Ok(Operation::Lists(Lists::PopFirst { keys, end, count }))
+    pop_at(it, 1)
 }
 
-fn end(it: &Asked<'_>, at: usize) -> Result<End, Misread> {
+/// `numkeys key [key ...] LEFT|RIGHT [COUNT count]` from an argument on.
+pub(in crate::protocol::command) fn pop_at<'a>(it: &Asked<'a>, at: usize) -> Read<'a> {
+    let (keys, next) = it.counted_keys(at)?.ok_or(Refused::Syntax)?;
+    Ok(Operation::Lists(Lists::PopFirst {
+        keys,
+        end: end(it, next)?,
+        count: it.pop_count(next + 1)?,
+    }))
+}
+
+pub(in crate::protocol::command) fn end(it: &Asked<'_>, at: usize) -> Result<End, Misread> {
     match (it.is(at, "left"), it.is(at, "right")) {
         (true, _) => Ok(End::Left),
         (_, true) => Ok(End::Right),

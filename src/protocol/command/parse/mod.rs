@@ -18,19 +18,25 @@ mod spec;
 mod table;
 mod text;
 
+use smallvec::SmallVec;
+
 pub use arguments::{Arguments, integer};
 pub(crate) use arguments::{Kept, Span};
+pub(super) use lists::{end as end_at, pop_at as list_pop_at};
 pub(crate) use lookup::served;
 pub use lookup::{Refusal, find};
+pub(super) use reader::Asked;
 pub use reader::PATTERN_BYTES_MAX;
 pub(crate) use reader::{Misread, NOT_SMALL, PATTERN_TOO_LONG};
+pub(crate) use spec::Run;
 pub(crate) use spec::Variant;
 pub use spec::{Command, Flags, Group, Verb};
 pub(crate) use table::SERVED;
 
 use crate::protocol::command::operation::Operation;
+use crate::protocol::command::script::{Invocation, Script};
+use crate::protocol::command::task::Step;
 use crate::protocol::model::time::WallTime;
-use reader::Asked;
 
 /// A command with arguments, its name first, whose number it accepts.
 #[derive(Clone, Copy, Debug)]
@@ -45,22 +51,42 @@ impl<'a> Call<'_, 'a> {
         Ok(Self { command: find(arguments)?, arguments })
     }
 
-    /// The keys that the call names; `None` if its `numkeys` argument is invalid.
+    /// The keys that the call names; `None` if the arguments that say where they are are invalid.
     pub(crate) fn keys(&self) -> Option<impl ExactSizeIterator<Item = &'a [u8]> + use<'a>> {
         let arguments = self.arguments;
+        Some(self.key_positions()?.into_iter().map(move |index| arguments.at(index)))
+    }
+
+    /// The positions of those keys among the arguments.
+    pub(crate) fn key_positions(&self) -> Option<SmallVec<[usize; 4]>> {
         let position = |index: i16| match usize::try_from(index) {
             Ok(index) => index,
-            Err(_) => arguments.len() - usize::from(index.unsigned_abs()),
+            Err(_) => self.arguments.len() - usize::from(index.unsigned_abs()),
         };
-        let (positions, step) = match self.command.keys {
-            _ if self.command.flags.has(Flags::MOVABLE_KEYS) => {
-                let count = usize::try_from(integer(arguments.at(1))?).ok();
-                (2..2 + count.filter(|count| (1..arguments.len() - 1).contains(count))?, 1)
-            }
+        let (fixed, step) = match self.command.keys {
             (0, ..) => (0..0, 1),
             (first, last, step) => (position(first)..position(last) + 1, step.unsigned_abs()),
         };
-        Some(positions.step_by(step.into()).map(move |index| arguments.at(index)))
+        let movable = self.command.movable.map_or(Some(0..0), |it| it.positions(self.arguments))?;
+        Some(fixed.step_by(step.into()).chain(movable).collect())
+    }
+
+    /// What a shard is to do; `None` for a command that is not about keys. `script` is the one that an `EVAL` names.
+    #[inline]
+    pub(crate) fn step(
+        &self,
+        now: WallTime,
+        script: Option<&'a Script>,
+    ) -> Option<Result<Step<'a>, Misread>> {
+        match self.command.run {
+            None => self.operation(now).map(|parsed| parsed.map(Step::Operation)),
+            Some(Run::Direct(_)) => Some(Ok(Step::Command(self.arguments.into()))),
+            Some(Run::Eval { .. }) => Some(
+                Invocation::new(script?, self.arguments, !self.command.may_write())
+                    .map(Step::Script),
+            ),
+            Some(Run::Script) => None,
+        }
     }
 
     /// Parses the arguments; `now` bounds relative expiry times. `None` for a command that is no
@@ -106,6 +132,11 @@ mod tests {
             ("sintercard 1 a limit 1", Some("a")),
             ("sintercard 3 a b", None),
             ("sintercard 0 a", None),
+            ("zunionstore a 2 b c weights 1 2", Some("abc")),
+            ("eval x 0 a", Some("")),
+            ("blmpop 0 1 a left", Some("a")),
+            ("xreadgroup group streams streams count 1 streams a b > >", Some("ab")),
+            ("sort a by store store b store c", Some("ac")),
         ] {
             let kept = kept(line);
             let keys = Call::new(kept.arguments()).unwrap().keys();

@@ -28,7 +28,7 @@ pub(crate) const NOT_SMALL: &str =
     "ERR value is out of range, value must between -2147483648 and 2147483647";
 
 /// The operation that a request is.
-pub(super) type Read<'a> = Result<Operation<'a>, Misread>;
+pub(in crate::protocol::command) type Read<'a> = Result<Operation<'a>, Misread>;
 
 /// Half of the greatest number.
 const HALF_MAX: u64 = i64::MAX as u64 / 2;
@@ -38,9 +38,9 @@ const HALF_MAX: u64 = i64::MAX as u64 / 2;
 pub(super) struct Ask(pub(super) for<'a> fn(&Asked<'a>) -> Read<'a>);
 
 /// A request: the arguments, the command's name included, and when it came.
-pub(super) struct Asked<'a> {
-    pub(super) arguments: Arguments<'a>,
-    pub(super) now: WallTime,
+pub(in crate::protocol::command) struct Asked<'a> {
+    pub(in crate::protocol::command) arguments: Arguments<'a>,
+    pub(in crate::protocol::command) now: WallTime,
 }
 
 /// Why a request is no operation.
@@ -50,6 +50,8 @@ pub(crate) enum Misread {
     Refused(Refused),
     /// A text for this case alone.
     Text(&'static str),
+    /// The same with a client's words in it.
+    Owned(Vec<u8>),
     /// A time that is none, of the command.
     BadTime,
     /// The number of arguments depends on the others and is wrong.
@@ -70,6 +72,7 @@ impl Misread {
         match self {
             Self::Refused(refused) => refused.to_string().into_bytes(),
             Self::Text(text) => text.as_bytes().to_vec(),
+            Self::Owned(text) => text.clone(),
             Self::BadTime => format!("ERR invalid expire time in '{command}' command").into_bytes(),
             Self::Arity => {
                 format!("ERR wrong number of arguments for '{command}' command").into_bytes()
@@ -89,24 +92,24 @@ impl fmt::Debug for Ask {
 }
 
 impl<'a> Asked<'a> {
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::protocol::command) fn len(&self) -> usize {
         self.arguments.len()
     }
 
-    pub(super) fn word(&self, index: usize) -> Word<'a> {
+    pub(in crate::protocol::command) fn word(&self, index: usize) -> Word<'a> {
         Word(self.arguments.at(index))
     }
 
-    pub(super) fn words(&self, from: usize) -> Vec<Word<'a>> {
+    pub(in crate::protocol::command) fn words(&self, from: usize) -> Vec<Word<'a>> {
         self.arguments.skip(from).iter().map(Word).collect()
     }
 
-    pub(super) fn integer(&self, index: usize) -> Result<i64, Misread> {
+    pub(in crate::protocol::command) fn integer(&self, index: usize) -> Result<i64, Misread> {
         Ok(integer(self.arguments.at(index)).ok_or(Refused::NotInteger)?)
     }
 
     /// A number of 32 bits.
-    pub(super) fn small(&self, index: usize) -> Result<i32, Misread> {
+    pub(in crate::protocol::command) fn small(&self, index: usize) -> Result<i32, Misread> {
         i32::try_from(self.integer(index)?).map_err(|_| Misread::Text(NOT_SMALL))
     }
 
@@ -119,7 +122,7 @@ impl<'a> Asked<'a> {
     }
 
     /// A number that is at least so great; else, and if it is none, the client is told `text`.
-    pub(super) fn at_least(
+    pub(in crate::protocol::command) fn at_least(
         &self,
         least: u64,
         index: usize,
@@ -160,7 +163,7 @@ impl<'a> Asked<'a> {
     }
 
     /// An option as clients may write it, in either case.
-    pub(super) fn is(&self, index: usize, option: &str) -> bool {
+    pub(in crate::protocol::command) fn is(&self, index: usize, option: &str) -> bool {
         self.arguments.get(index).is_some_and(|it| it.eq_ignore_ascii_case(option.as_bytes()))
     }
 
@@ -173,7 +176,7 @@ impl<'a> Asked<'a> {
     }
 
     /// `numkeys key [key ...]` from an argument on, and where it goes on; nothing if there are fewer.
-    pub(super) fn counted_keys(
+    pub(in crate::protocol::command) fn counted_keys(
         &self,
         at: usize,
     ) -> Result<Option<(Vec<Word<'a>>, usize)>, Misread> {
@@ -181,6 +184,21 @@ impl<'a> Asked<'a> {
         let count = usize::try_from(count).ok().filter(|count| *count < self.len() - at);
         Ok(count
             .map(|count| ((at + 1..=at + count).map(|at| self.word(at)).collect(), at + 1 + count)))
+    }
+
+    /// `[COUNT count]` at the end of a pop from several keys.
+    pub(in crate::protocol::command) fn pop_count(&self, at: usize) -> Result<u64, Misread> {
+        let has_count = self.is(at, "count") && at + 1 < self.len();
+        let count = if has_count {
+            self.at_least(1, at + 1, "ERR count should be greater than 0")?
+        } else {
+            1
+        };
+        if at + 2 * usize::from(has_count) < self.len() {
+            Err(Refused::Syntax.into())
+        } else {
+            Ok(count)
+        }
     }
 
     /// A pattern; see [`PATTERN_BYTES_MAX`].

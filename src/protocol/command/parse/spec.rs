@@ -1,6 +1,10 @@
 //! What the command table says about one command: its name, arity, flags and key positions.
 
-use super::reader::Ask;
+use std::fmt;
+
+use super::arguments::{Arguments, integer};
+use super::reader::{Ask, Asked, Misread};
+use crate::protocol::command::operation::{Answer, Desk, Why};
 
 /// What a served command does, for the session to match on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -181,9 +185,15 @@ impl Flags {
     pub const PUBSUB: Self = Self(1 << 10);
     /// Says itself how many keys follow.
     pub const MOVABLE_KEYS: Self = Self(1 << 11);
+    /// May wait for a write.
+    pub(crate) const BLOCKING: Self = Self(1 << 12);
+    /// Needs strong mode, whatever `--conditional-writes` says. Not shown to clients.
+    pub(crate) const STRONG: Self = Self(1 << 13);
+    /// May read keys that its arguments do not name. Not shown to clients.
+    pub(crate) const ANY_KEYS: Self = Self(1 << 14);
 
     /// The names that `COMMAND` uses, lowest bit first.
-    const NAMES: [&'static str; 12] = [
+    const NAMES: [&'static str; 13] = [
         "write",
         "readonly",
         "denyoom",
@@ -196,6 +206,7 @@ impl Flags {
         "allow_busy",
         "pubsub",
         "movablekeys",
+        "blocking",
     ];
 
     /// These properties and `other`.
@@ -241,12 +252,101 @@ pub struct Command {
     pub subcommands: &'static [Command],
     /// What makes an operation on keys of it, if it is one.
     pub(super) ask: Option<Ask>,
+    /// How it is executed, if it is about keys or scripts and no operation. Its `verb` is then [`Verb::Operate`].
+    pub(crate) run: Option<Run>,
+    /// Why eventual mode refuses it, for a command with `run`.
+    pub(crate) needs_order: Option<Why>,
+    /// Its chapter, where [`Group`] has no variant for it.
+    pub(crate) chapter: Option<&'static str>,
+    /// Where its keys are, if that depends on its arguments.
+    pub(super) movable: Option<Movable>,
+}
+
+/// How a command that is no operation is executed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Run {
+    Direct(Direct),
+    /// `EVAL` and its relatives.
+    Eval {
+        by_sha: bool,
+    },
+    /// A subcommand of `SCRIPT`, which the listener answers.
+    Script,
+}
+
+/// Parses and executes a command.
+#[derive(Clone, Copy)]
+pub(crate) struct Direct(
+    pub(in crate::protocol::command) fn(&mut Desk<'_>, &Asked<'_>) -> Result<Answer, Misread>,
+);
+
+/// Keys whose positions depend on the arguments.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Movable {
+    /// As many as the argument at this position says, after it.
+    Counted(usize),
+    /// The same for a script, which may have none.
+    OfScript,
+    /// The first half of what follows `STREAMS`.
+    Streams,
+    /// The one after `STORE`, if any.
+    Stored,
+}
+
+impl fmt::Debug for Direct {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Direct")
+    }
+}
+
+impl Movable {
+    /// `None` if the arguments are invalid.
+    pub(super) fn positions(self, arguments: Arguments<'_>) -> Option<std::ops::Range<usize>> {
+        let counted = |at: usize, least: usize| {
+            let count = usize::try_from(integer(arguments.at(at))?).ok();
+            Some(
+                at + 1
+                    ..at + 1
+                        + count.filter(|count| (least..arguments.len() - at).contains(count))?,
+            )
+        };
+        // Skips the values of options, which may spell any word.
+        let after = |mut at: usize, wanted: &[u8]| {
+            while !arguments.get(at)?.eq_ignore_ascii_case(wanted) {
+                at += match &arguments.at(at).to_ascii_lowercase()[..] {
+                    b"group" | b"limit" => 3,
+                    b"count" | b"block" | b"by" | b"get" => 2,
+                    _ => 1,
+                };
+            }
+            Some(at + 1).filter(|next| *next < arguments.len())
+        };
+        match self {
+            Self::Counted(at) => counted(at, 1),
+            Self::OfScript => counted(2, 0),
+            Self::Streams => {
+                after(1, b"streams").map(|first| first..first + (arguments.len() - first) / 2)
+            }
+            Self::Stored => {
+                let last =
+                    std::iter::successors(after(2, b"store"), |at| after(at + 1, b"store")).last();
+                Some(last.map_or(0..0, |at| at..at + 1))
+            }
+        }
+    }
 }
 
 impl Command {
-    /// Whether its arguments parse to an operation on keys.
+    /// Whether its arguments parse to a task for a shard.
     pub(crate) fn is_operation(&self) -> bool {
-        self.ask.is_some()
+        self.ask.is_some() || matches!(self.run, Some(Run::Direct(_) | Run::Eval { .. }))
+    }
+
+    /// Whether it may change keys, which a script's flags do not say.
+    #[inline]
+    pub(crate) fn may_write(&self) -> bool {
+        self.flags.has(Flags::WRITE)
+            || matches!(self.run, Some(Run::Eval { .. })) && !self.flags.has(Flags::READONLY)
     }
 
     pub(super) const fn variant(mut self, variant: Variant) -> Self {
@@ -280,8 +380,13 @@ impl Command {
     }
 
     /// The first argument says how many keys follow it.
-    pub(super) const fn counted_keys(mut self) -> Self {
-        self.keys = (0, 0, 0);
+    pub(super) const fn counted_keys(self) -> Self {
+        self.no_key().and_keys(Movable::Counted(1))
+    }
+
+    /// It has these keys after its fixed ones.
+    pub(super) const fn and_keys(mut self, movable: Movable) -> Self {
+        self.movable = Some(movable);
         self.flags = self.flags.and(Flags::MOVABLE_KEYS);
         self
     }
@@ -313,7 +418,7 @@ impl Command {
         self.name.split_once('|').map_or(self.name, |(container, _)| container)
     }
 
-    pub(super) fn subcommand(&self, name: &[u8]) -> Option<&'static Command> {
+    pub(in crate::protocol::command) fn subcommand(&self, name: &[u8]) -> Option<&'static Command> {
         self.subcommands.iter().find(|sub| sub.own_name().as_bytes().eq_ignore_ascii_case(name))
     }
 }

@@ -4,9 +4,12 @@
 //! `COMMAND` and route by them. Every command of Redis 7 stands in exactly one of two lists: served, or
 //! not supported. So a client is never told that a command it knows does not exist.
 
-use super::reader::{Ask, Asked, Read};
-use super::spec::{Command, Flags, Group, Variant, Verb};
+use super::reader::{Ask, Asked, Misread, Read};
+use super::spec::{Command, Direct, Flags, Group, Movable, Run, Variant, Verb};
 use super::{hashes, keys, lists, sets, sorted, text};
+use crate::protocol::command::direct::streams::{entries, groups, info, pending, reading};
+use crate::protocol::command::direct::{self, bits, blocking, hyperloglog};
+use crate::protocol::command::operation::{Answer, Desk, Why};
 
 use Group::{
     Bits, Connection, Generic, Hash, List, Own, Pubsub, Server, Set, Sorted, Text, Together,
@@ -18,6 +21,7 @@ const WRITE: Flags = Flags::WRITE;
 const WRITE_MEMORY: Flags = Flags::WRITE.and(Flags::DENYOOM);
 const WRITE_FAST: Flags = Flags::WRITE.and(Flags::FAST);
 const WRITE_MEMORY_FAST: Flags = WRITE_MEMORY.and(Flags::FAST);
+const POP: Flags = WRITE.and(Flags::BLOCKING);
 const ALWAYS: Flags = Flags::LOADING.and(Flags::STALE);
 const EXECUTES: Flags = Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE);
 const TOGETHER: Flags = EXECUTES.and(Flags::FAST).and(Flags::ALLOW_BUSY);
@@ -53,6 +57,10 @@ const fn row(
         keys: (0, 0, 0),
         subcommands: &[],
         ask: None,
+        run: None,
+        needs_order: None,
+        chapter: None,
+        movable: None,
     }
 }
 
@@ -72,7 +80,63 @@ const fn on(
     command
 }
 
+/// Describes a command in [`direct`], of which the first argument is a key.
+const fn run(
+    run: fn(&mut Desk<'_>, &Asked<'_>) -> Result<Answer, Misread>,
+    name: &'static str,
+    arity: i16,
+    flags: Flags,
+    group: Group,
+    since: &'static str,
+    summary: &'static str,
+) -> Command {
+    row(Verb::Operate, name, arity, flags, group, since, summary)
+        .one_key()
+        .running(Run::Direct(Direct(run)))
+}
+
+/// The same for a command on streams. One that writes needs strong mode.
+const fn stream(
+    perform: fn(&mut Desk<'_>, &Asked<'_>) -> Result<Answer, Misread>,
+    name: &'static str,
+    arity: i16,
+    flags: Flags,
+    summary: &'static str,
+) -> Command {
+    let flags = if flags.has(WRITE) { flags.and(Flags::STRONG) } else { flags };
+    run(perform, name, arity, flags, Generic, "5.0.0", summary).chapter("stream")
+}
+
+/// Describes a command about scripts.
+const fn script(
+    how: Run,
+    name: &'static str,
+    arity: i16,
+    flags: Flags,
+    summary: &'static str,
+) -> Command {
+    let command =
+        row(Verb::Operate, name, arity, flags.and(Flags::NOSCRIPT), Server, "2.6.0", summary);
+    let command = command.running(how).chapter("scripting");
+    if matches!(how, Run::Eval { .. }) { command.and_keys(Movable::OfScript) } else { command }
+}
+
 impl Command {
+    const fn running(mut self, run: Run) -> Self {
+        self.run = Some(run);
+        self
+    }
+
+    const fn ordered(mut self, why: Why) -> Self {
+        self.needs_order = Some(why);
+        self
+    }
+
+    const fn chapter(mut self, chapter: &'static str) -> Self {
+        self.chapter = Some(chapter);
+        self
+    }
+
     /// That it goes a way of its own where others follow.
     const fn pushing(mut self) -> Self {
         self.verb = Verb::Push;
@@ -151,7 +215,7 @@ pub(crate) static SERVED: &[Command] = &[
         .taking("key newkey"),
     on(keys::renamenx, "renamenx", 3, WRITE_FAST, Generic, "1.0.0", "Renames a key unless the new name exists.").some_keys(1, 2)
         .taking("key newkey"),
-    on(keys::copy, "copy", -3, WRITE_MEMORY, Generic, "6.2.0", "Copies a key.").some_keys(1, 2)
+    run(direct::keys::copy, "copy", -3, WRITE_MEMORY, Generic, "6.2.0", "Copies a key.").some_keys(1, 2).ordered(Why::Condition)
         .taking("source destination [DB destination-db] [REPLACE]"),
     on(keys::expire, "expire", -3, WRITE_FAST, Generic, "1.0.0", "Sets a key's TTL in seconds.")
         .taking("key seconds [NX|XX|GT|LT]"),
@@ -172,9 +236,9 @@ pub(crate) static SERVED: &[Command] = &[
     on(keys::pexpiretime, "pexpiretime", 2, READ_FAST, Generic, "7.0.0", "Returns a key's expiry in Unix milliseconds.")
         .taking("key"),
     on(keys::randomkey, "randomkey", 1, READ, Generic, "1.0.0", "Returns a random key.").no_key(),
-    on(keys::flush, "flushall", -1, WRITE, Server, "1.0.0", "Deletes all keys.").no_key()
+    on(keys::flush, "flushall", -1, WRITE, Server, "1.0.0", "Deletes all keys of all databases.").no_key()
         .taking("[ASYNC|SYNC]"),
-    on(keys::flush, "flushdb", -1, WRITE, Server, "1.0.0", "Deletes all keys.").no_key()
+    run(direct::keys::flushdb, "flushdb", -1, WRITE, Server, "1.0.0", "Deletes all keys of the selected database.").no_key()
         .taking("[ASYNC|SYNC]"),
     on(keys::keys, "keys", 2, READ, Generic, "1.0.0", "Returns all keys that match a pattern.").no_key()
         .taking("pattern"),
@@ -330,6 +394,95 @@ pub(crate) static SERVED: &[Command] = &[
         .taking("key [count [WITHSCORES]]"),
     on(sorted::zscan, "zscan", -3, READ, Sorted, "2.8.0", "Returns the members, a few per call.")
         .taking("key cursor [MATCH pattern] [COUNT count]"),
+    run(direct::sorted::combination, "zunion", -3, READ, Sorted, "6.2.0", "Returns the union of sorted sets.").counted_keys()
+        .taking("numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]"),
+    run(direct::sorted::combination, "zunionstore", -4, WRITE_MEMORY, Sorted, "2.0.0", "Stores the union of sorted sets.").and_keys(Movable::Counted(2))
+        .taking("destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX]"),
+    run(direct::sorted::combination, "zinter", -3, READ, Sorted, "6.2.0", "Returns the intersection of sorted sets.").counted_keys()
+        .taking("numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]"),
+    run(direct::sorted::combination, "zinterstore", -4, WRITE_MEMORY, Sorted, "2.0.0", "Stores the intersection of sorted sets.").and_keys(Movable::Counted(2))
+        .taking("destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX]"),
+    run(direct::sorted::combination, "zdiff", -3, READ, Sorted, "6.2.0", "Returns the difference of sorted sets.").counted_keys()
+        .taking("numkeys key [key ...] [WITHSCORES]"),
+    run(direct::sorted::combination, "zdiffstore", -4, WRITE_MEMORY, Sorted, "6.2.0", "Stores the difference of sorted sets.").and_keys(Movable::Counted(2))
+        .taking("destination numkeys key [key ...]"),
+    run(direct::sorted::combination, "zintercard", -3, READ, Sorted, "7.0.0", "Counts the intersection of sorted sets.").counted_keys()
+        .taking("numkeys key [key ...] [LIMIT limit]"),
+    run(direct::sorted::zmpop, "zmpop", -4, WRITE, Sorted, "7.0.0", "Pops members from the first sorted set that exists.").counted_keys().ordered(Why::Take)
+        .taking("numkeys key [key ...] MIN|MAX [COUNT count]"),
+    run(blocking::blpop, "blpop", -3, POP, List, "2.0.0", "Pops the first element, or waits for one.").some_keys(1, -2).ordered(Why::Take)
+        .taking("key [key ...] timeout"),
+    run(blocking::brpop, "brpop", -3, POP, List, "2.0.0", "Pops the last element, or waits for one.").some_keys(1, -2).ordered(Why::Take)
+        .taking("key [key ...] timeout"),
+    run(blocking::blmove, "blmove", 6, POP.and(Flags::DENYOOM), List, "6.2.0", "Moves an element to another list, or waits for one.").some_keys(1, 2).ordered(Why::Take)
+        .taking("source destination LEFT|RIGHT LEFT|RIGHT timeout"),
+    run(blocking::brpoplpush, "brpoplpush", 4, POP.and(Flags::DENYOOM), List, "2.2.0", "Moves the last element to the front of a list, or waits for one.").some_keys(1, 2).ordered(Why::Take)
+        .taking("source destination timeout"),
+    run(blocking::blmpop, "blmpop", -5, POP, List, "7.0.0", "Pops elements from the first list that exists, or waits.").no_key().and_keys(Movable::Counted(2)).ordered(Why::Take)
+        .taking("timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]"),
+    run(blocking::bzpopmin, "bzpopmin", -3, POP.and(Flags::FAST), Sorted, "5.0.0", "Pops the member with the lowest score, or waits for one.").some_keys(1, -2).ordered(Why::Take)
+        .taking("key [key ...] timeout"),
+    run(blocking::bzpopmax, "bzpopmax", -3, POP.and(Flags::FAST), Sorted, "5.0.0", "Pops the member with the highest score, or waits for one.").some_keys(1, -2).ordered(Why::Take)
+        .taking("key [key ...] timeout"),
+    run(blocking::bzmpop, "bzmpop", -5, POP, Sorted, "7.0.0", "Pops members from the first sorted set that exists, or waits.").no_key().and_keys(Movable::Counted(2)).ordered(Why::Take)
+        .taking("timeout numkeys key [key ...] MIN|MAX [COUNT count]"),
+    run(bits::bitop, "bitop", -4, WRITE_MEMORY, Bits, "2.6.0", "Stores a bitwise combination of strings.").some_keys(2, -1)
+        .taking("AND|OR|XOR|NOT destkey key [key ...]"),
+    run(bits::bitpos, "bitpos", -3, READ, Bits, "2.8.7", "Finds the first set or clear bit.")
+        .taking("key bit [start [end [BYTE|BIT]]]"),
+    run(bits::bitfield, "bitfield", -2, WRITE_MEMORY, Bits, "3.2.0", "Reads and changes integers inside a string.").ordered(Why::Condition)
+        .taking("key [GET encoding offset] [SET encoding offset value] [INCRBY encoding offset increment] [OVERFLOW WRAP|SAT|FAIL]"),
+    run(bits::bitfield, "bitfield_ro", -2, READ_FAST, Bits, "6.0.0", "Reads integers inside a string.")
+        .taking("key [GET encoding offset]"),
+    run(hyperloglog::pfadd, "pfadd", -2, WRITE_MEMORY_FAST, Text, "2.8.9", "Adds elements to a HyperLogLog.").ordered(Why::Condition).chapter("hyperloglog")
+        .taking("key [element [element ...]]"),
+    run(hyperloglog::pfcount, "pfcount", -2, READ, Text, "2.8.9", "Estimates the number of distinct elements.").all_keys(1).chapter("hyperloglog")
+        .taking("key [key ...]"),
+    run(hyperloglog::pfmerge, "pfmerge", -2, WRITE_MEMORY, Text, "2.8.9", "Merges HyperLogLogs into the first.").all_keys(1).ordered(Why::Condition).chapter("hyperloglog")
+        .taking("destkey [sourcekey [sourcekey ...]]"),
+    run(direct::sort::sort, "sort", -2, WRITE_MEMORY.and(Flags::ANY_KEYS), Generic, "1.0.0", "Sorts a list, set or sorted set.").and_keys(Movable::Stored)
+        .taking("key [BY pattern] [LIMIT offset count] [GET pattern] [ASC|DESC] [ALPHA] [STORE destination]"),
+    run(direct::sort::sort, "sort_ro", -2, READ.and(Flags::ANY_KEYS).and(Flags::MOVABLE_KEYS), Generic, "7.0.0", "Sorts without storing the result.")
+        .taking("key [BY pattern] [LIMIT offset count] [GET pattern] [ASC|DESC] [ALPHA]"),
+    run(direct::keys::move_key, "move", 3, WRITE_FAST, Generic, "1.0.0", "Moves a key to another database.").ordered(Why::Condition)
+        .taking("key db"),
+    stream(entries::xadd, "xadd", -5, WRITE_MEMORY_FAST, "Appends an entry to a stream.")
+        .taking("key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] id field value [field value ...]"),
+    stream(entries::xtrim, "xtrim", -4, WRITE, "Removes the oldest entries.")
+        .taking("key MAXLEN|MINID [=|~] threshold [LIMIT count]"),
+    stream(entries::xlen, "xlen", 2, READ_FAST, "Counts the entries of a stream.")
+        .taking("key"),
+    stream(entries::xrange, "xrange", -4, READ, "Returns a range of entries.")
+        .taking("key start end [COUNT count]"),
+    stream(entries::xrange, "xrevrange", -4, READ, "Returns a range of entries, the newest first.")
+        .taking("key end start [COUNT count]"),
+    stream(entries::xdel, "xdel", -3, WRITE_FAST, "Deletes entries.")
+        .taking("key id [id ...]"),
+    stream(entries::xsetid, "xsetid", -3, WRITE_MEMORY_FAST, "Sets a stream's last ID.")
+        .taking("key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]"),
+    stream(reading::xread, "xread", -4, READ.and(Flags::BLOCKING), "Returns newer entries, or waits for some.").no_key().and_keys(Movable::Streams)
+        .taking("[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]"),
+    stream(reading::xread, "xreadgroup", -7, POP, "Delivers entries to a consumer of a group, or waits for some.").no_key().and_keys(Movable::Streams)
+        .taking("GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]"),
+    stream(pending::xack, "xack", -4, WRITE_FAST, "Acknowledges pending entries.")
+        .taking("key group id [id ...]"),
+    stream(pending::xpending, "xpending", -3, READ, "Lists the pending entries of a group.")
+        .taking("key group [IDLE min-idle-time] [start end count [consumer]]"),
+    stream(pending::xclaim, "xclaim", -6, WRITE_FAST, "Gives pending entries to another consumer.")
+        .taking("key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]"),
+    stream(pending::xautoclaim, "xautoclaim", -6, WRITE_FAST, "Gives idle pending entries to another consumer.")
+        .taking("key group consumer min-idle-time start [COUNT count] [JUSTID]"),
+    row(Verb::Object, "xgroup", -2, Flags::NONE, Generic, "5.0.0", "Manages consumer groups.").with(XGROUP).chapter("stream"),
+    row(Verb::Object, "xinfo", -2, Flags::NONE, Generic, "5.0.0", "Inspects streams.").with(XINFO).chapter("stream"),
+    script(Run::Eval { by_sha: false }, "eval", -3, Flags::STALE, "Runs a Lua script.")
+        .taking("script numkeys [key [key ...]] [arg [arg ...]]"),
+    script(Run::Eval { by_sha: true }, "evalsha", -3, Flags::STALE, "Runs a cached script.")
+        .taking("sha1 numkeys [key [key ...]] [arg [arg ...]]"),
+    script(Run::Eval { by_sha: false }, "eval_ro", -3, Flags::STALE.and(READ), "Runs a script that only reads.")
+        .taking("script numkeys [key [key ...]] [arg [arg ...]]"),
+    script(Run::Eval { by_sha: true }, "evalsha_ro", -3, Flags::STALE.and(READ), "Runs a cached script that only reads.")
+        .taking("sha1 numkeys [key [key ...]] [arg [arg ...]]"),
+    row(Verb::Object, "script", -2, Flags::NONE, Server, "2.6.0", "Manages this node's script cache.").with(SCRIPT).chapter("scripting"),
     row(Verb::Multi, "multi", 1, TOGETHER, Together, "1.2.0", "Begins a transaction."),
     row(Verb::Exec, "exec", 1, EXECUTES, Together, "1.2.0", "Executes a transaction."),
     row(Verb::Discard, "discard", 1, TOGETHER, Together, "2.0.0", "Drops a transaction."),
@@ -386,7 +539,7 @@ pub(crate) static SERVED: &[Command] = &[
     row(Verb::Readwrite, "readwrite", 1, ALWAYS_FAST, Connection, "3.0.0", "Cancels READONLY."),
     row(Verb::Echo, "echo", 2, ALWAYS_FAST, Connection, "1.0.0", "Returns its argument.")
         .taking("message"),
-    row(Verb::Select, "select", 2, ALWAYS_FAST, Connection, "1.0.0", "Chooses database 0.")
+    row(Verb::Select, "select", 2, ALWAYS_FAST, Connection, "1.0.0", "Chooses a database, from 0 to 15.")
         .taking("index"),
     row(Verb::Client, "client", -2, Flags::NONE, Connection, "2.4.0", "Manages client connections.")
         .with(CLIENT),
@@ -394,7 +547,7 @@ pub(crate) static SERVED: &[Command] = &[
         .with(COMMAND),
     row(Verb::Config, "config", -2, Flags::NONE, Server, "2.0.0", "Shows the settings.").with(CONFIG),
     row(Verb::Memory, "memory", -2, Flags::NONE, Server, "4.0.0", "About memory.").with(MEMORY),
-    row(Verb::Swapdb, "swapdb", 3, WRITE_FAST, Server, "4.0.0", "Accepts 0 and 0: there is one database.")
+    row(Verb::Swapdb, "swapdb", 3, WRITE_FAST, Server, "4.0.0", "Accepts only the same database twice.")
         .taking("index1 index2"),
     row(Verb::Module, "module", -2, Flags::NONE, Server, "4.0.0", "About modules.").with(MODULE),
 ];
@@ -492,6 +645,44 @@ static OBJECT: &[Command] = &[
 ];
 
 #[rustfmt::skip]
+static XGROUP: &[Command] = &[
+    stream(groups::create, "xgroup|create", -5, WRITE_MEMORY, "Creates a consumer group.").second_key()
+        .taking("<key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <count>]"),
+    stream(groups::create_consumer, "xgroup|createconsumer", 5, WRITE_MEMORY, "Creates a consumer.").second_key()
+        .taking("<key> <group> <consumer>"),
+    stream(groups::delete_consumer, "xgroup|delconsumer", 5, WRITE, "Deletes a consumer and its pending entries.").second_key()
+        .taking("<key> <group> <consumer>"),
+    stream(groups::destroy, "xgroup|destroy", 4, WRITE, "Deletes a consumer group.").second_key()
+        .taking("<key> <group>"),
+    row(Verb::ObjectHelp, "xgroup|help", 2, ALWAYS, Generic, "5.0.0", HELP_SUMMARY).chapter("stream"),
+    stream(groups::setid, "xgroup|setid", -5, WRITE, "Sets a group's last delivered ID.").second_key()
+        .taking("<key> <group> <id|$> [ENTRIESREAD <count>]"),
+];
+
+#[rustfmt::skip]
+static XINFO: &[Command] = &[
+    stream(info::consumers, "xinfo|consumers", 4, READ, "Lists the consumers of a group.").second_key()
+        .taking("<key> <group>"),
+    stream(info::groups, "xinfo|groups", 3, READ, "Lists the consumer groups.").second_key()
+        .taking("<key>"),
+    row(Verb::ObjectHelp, "xinfo|help", 2, ALWAYS, Generic, "5.0.0", HELP_SUMMARY).chapter("stream"),
+    stream(info::stream, "xinfo|stream", -3, READ, "Describes a stream.").second_key()
+        .taking("<key> [FULL [COUNT <count>]]"),
+];
+
+#[rustfmt::skip]
+static SCRIPT: &[Command] = &[
+    script(Run::Script, "script|exists", -3, Flags::NONE, "Says which scripts this node has cached.")
+        .taking("<sha1> [<sha1> ...]"),
+    script(Run::Script, "script|flush", -2, Flags::NONE, "Empties this node's script cache.")
+        .taking("[ASYNC|SYNC]"),
+    row(Verb::ObjectHelp, "script|help", 2, ALWAYS, Generic, "5.0.0", HELP_SUMMARY).chapter("scripting"),
+    script(Run::Script, "script|kill", 2, Flags::ALLOW_BUSY, "Answers that no script runs: each stops at its step limit."),
+    script(Run::Script, "script|load", 3, Flags::STALE, "Caches a script at this node.")
+        .taking("<script>"),
+];
+
+#[rustfmt::skip]
 static PUBSUB: &[Command] = &[
     row(Verb::PubsubChannels, "pubsub|channels", -2, ALWAYS.and(Flags::PUBSUB), Pubsub, "2.8.0", "Returns the channels that have subscribers.")
         .taking("[<pattern>]"),
@@ -565,25 +756,16 @@ static MODULE: &[Command] = &[
 /// The other commands of Redis 7 that no client can call here yet.
 #[rustfmt::skip]
 pub(super) static NOT_YET: &[&str] = &[
-    "bitfield", "blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin", "eval", "evalsha", "fcall", "move", "zmpop",
-    "asking", "bgrewriteaof", "bgsave", "bitfield_ro", "bitop", "bitpos",
-    "cluster", "debug", "dump", "eval_ro", "evalsha_ro",
+    "fcall",
+    "asking", "bgrewriteaof", "bgsave",
+    "cluster", "debug", "dump",
     "failover", "fcall_ro", "function", "geoadd", "geodist", "geohash",
     "geopos", "georadius", "georadius_ro", "georadiusbymember", "georadiusbymember_ro", "geosearch",
     "geosearchstore",
     "lastsave",
     "lcs", "lolwut",
-    "migrate", "pfadd",
-    "pfcount", "pfdebug", "pfmerge", "pfselftest", "psync", "replconf", "replicaof",
-    "restore", "restore-asking", "save", "script",
-    "shutdown", "slaveof",
-    "sort", "sort_ro",
-    "sync",
-    "xack", "xadd", "xautoclaim", "xclaim", "xdel", "xgroup", "xinfo", "xlen",
-    "xpending", "xrange", "xread", "xreadgroup", "xrevrange", "xsetid", "xtrim",
-    "zdiff", "zdiffstore", "zinter", "zintercard", "zinterstore",
-
-    "zunion", "zunionstore",
+    "migrate", "pfdebug", "pfselftest", "psync", "replconf", "replicaof",
+    "restore", "restore-asking", "save", "shutdown", "slaveof", "sync",
 ];
 
 /// Their subcommands that no client can call here yet, of containers that are served.
@@ -591,6 +773,7 @@ pub(super) static NOT_YET: &[&str] = &[
 pub(super) static NOT_YET_WITHIN: &[&str] = &[
     "acl|deluser", "acl|dryrun", "acl|genpass", "acl|getuser", "acl|load", "acl|log", "acl|save", "acl|setuser",
     "client|caching",
+    "script|debug",
     "command|getkeysandflags",
     "module|load", "module|loadex", "module|unload",
     "sentinel|config", "sentinel|failover", "sentinel|monitor", "sentinel|remove", "sentinel|reset", "sentinel|set",

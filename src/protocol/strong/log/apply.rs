@@ -11,9 +11,8 @@ use bytes::Bytes;
 
 use super::Log;
 use super::rewind::LogTime;
-use crate::protocol::command::operation::{
-    Answer, Executed, Mode, Moment, Operation, Refused, execute,
-};
+use crate::protocol::command::operation::{Answer, Mode, Moment, Refused};
+use crate::protocol::command::task::{Performed, Task};
 use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::model::cell::{CellWrite, Cells, KEY_BYTES_MAX, VALUE_BYTES_MAX, Write};
 use crate::protocol::model::digest::Digest;
@@ -59,7 +58,7 @@ pub(crate) enum Base {
 
 /// What a call asks for.
 pub(crate) enum Action<'a> {
-    Operate(Operation<'a>),
+    Operate(Task<'a>),
     Restore(Batch),
 }
 
@@ -132,15 +131,21 @@ impl Log {
         None
     }
 
-    /// Runs an operation, and returns its answer and the cells that it writes.
+    /// Runs a task, and returns its answer and the cells that it writes.
     pub(crate) fn execute(
+        &mut self,
         state: &Replicated,
-        operation: &Operation<'_>,
+        task: &Task<'_>,
         origin: Origin,
         moment: Moment,
     ) -> (Answer, Cells) {
-        let executed = execute(&state.store, operation, moment, Mode::Strong, origin.into());
-        let Executed { cells, answer, .. } = executed;
+        let Performed { cells, answer, work } =
+            task.execute(&state.store, moment, Mode::Strong, origin, false);
+        // Long scripts fill a slot as large writes do, so other voters' entries get their turn. A read runs at one
+        // voter only and must not count.
+        if task.step.is_write() {
+            self.applier.slot_bytes += usize::try_from(work).unwrap_or(SLOT_WRITES_BYTES_MAX);
+        }
         if let Some(cell) = cells.iter().find(|it| it.bytes() > VALUE_BYTES_MAX || !it.fits()) {
             let is_named_too_long = cell.key.len() > KEY_BYTES_MAX;
             let refused = if is_named_too_long { Refused::KeyTooLong } else { Refused::TooLong };
@@ -357,7 +362,7 @@ fn decode(bytes: &[u8]) -> Result<(Entry<'_>, Vec<Action<'_>>), String> {
     let calls = if let Entry::Calls { calls, .. } = &entry { &calls[..] } else { &[] };
     let actions = calls.iter().map(|call| match Batch::decode(call.operation) {
         Some(batch) => Ok(Action::Restore(batch)),
-        None => Operation::decode(call.operation).map(Action::Operate),
+        None => Task::decode(call.operation).map(Action::Operate),
     });
     match actions.collect() {
         Ok(operations) => Ok((entry, operations)),

@@ -6,7 +6,7 @@ use super::{
     Asker, Outcome, PATIENCE, Passed, Posture, ROUND_TRIPS_MAX, Refusal, RequestContext, Requests,
     Waiting, fitting, sizes,
 };
-use crate::protocol::command::operation::Operation;
+use crate::protocol::command::task::Task;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::config::Durability;
 use crate::protocol::model::id::NodeId;
@@ -133,7 +133,7 @@ impl Requests {
         let mut calls = Vec::with_capacity(passing.len());
         for (asker, call) in passing {
             let number = self.next_passed(cx.state);
-            let writes = Operation::decode(&call.operation).map_or(true, |it| it.is_write());
+            let writes = Task::decode(&call.operation).map_or(true, |it| it.step.is_write());
             let passed = Passed { to, deadline: now + PATIENCE, asker, writes };
             self.passed.insert(number, passed);
             calls.push((number, call));

@@ -18,8 +18,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{PATIENCE, RequestContext, Requests, Waiting};
-use crate::protocol::command::operation;
-use crate::protocol::command::operation::{Answer, Moment, Operation, Refused as Declined};
+use crate::protocol::command::operation::{Answer, Moment, Refused as Declined};
+use crate::protocol::command::task::Task;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 use crate::protocol::wire::boundary::Output;
@@ -163,8 +163,8 @@ impl Requests {
         let wall = cx.standing.ledger.wall;
         for (asker, call) in reads {
             let moment = Moment { wall, ..call.moment };
-            let answer = match Operation::decode(&call.operation) {
-                Ok(operation) => operation::look(&cx.state.store, &operation, moment),
+            let answer = match Task::decode(&call.operation) {
+                Ok(task) => task.look(&cx.state.store, moment),
                 Err(_) => Answer::Refused(Declined::Syntax),
             };
             self.answer(asker, Outcome::Executed { answer, written: None }, output);

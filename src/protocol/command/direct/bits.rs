@@ -1,0 +1,239 @@
+//! `BITOP`, `BITPOS` and `BITFIELD`. Bits are counted from the highest of the first byte on.
+
+use std::borrow::Cow;
+
+use super::Done;
+use crate::protocol::command::operation::{
+    Answer, Desk, Expiry, Refused, TEXT_BYTES_MAX, integer, write_text,
+};
+use crate::protocol::command::parse::{Asked, Misread};
+use crate::protocol::store::Kind;
+
+const BAD_OFFSET: Misread = Misread::Text("ERR bit offset is not an integer or out of range");
+const BAD_TYPE: Misread = Misread::Text(
+    "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
+);
+
+/// Redis' bound on bit offsets: those of a 512 MiB string.
+const OFFSET_END: u64 = 1 << 32;
+
+/// An integer inside a string.
+#[derive(Clone, Copy)]
+struct Bitfield {
+    offset: usize,
+    bits: usize,
+    is_signed: bool,
+}
+
+#[derive(Clone, Copy)]
+enum Overflow {
+    Wrap,
+    Saturate,
+    Fail,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Access {
+    Get,
+    Set(i64),
+    Add(i64),
+}
+
+fn bit(text: &[u8], at: usize) -> bool {
+    text.get(at / 8).is_some_and(|byte| byte & (0x80 >> (at % 8)) != 0)
+}
+
+/// `BITOP AND|OR|XOR|NOT destination key [key ...]`.
+pub(in crate::protocol::command) fn bitop(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let combine: fn(u8, u8) -> u8 = match &it.word(1).to_ascii_lowercase()[..] {
+        b"and" => |one, other| one & other,
+        b"or" => |one, other| one | other,
+        b"xor" => |one, other| one ^ other,
+        b"not" if it.len() == 4 => |one, _| one,
+        b"not" => {
+            return Err(Misread::Text("ERR BITOP NOT must be called with a single source key."));
+        }
+        _ => return Err(Refused::Syntax.into()),
+    };
+    let mut result =
+        desk.look_for(&it.word(3), Kind::Text, |it| it.text().unwrap_or_default().into_owned())?;
+    for key in it.words(4) {
+        desk.look_for(&key, Kind::Text, |shown| {
+            let text = shown.text().unwrap_or_default();
+            result.resize(result.len().max(text.len()), 0);
+            let padded = text.iter().copied().chain(std::iter::repeat(0));
+            result.iter_mut().zip(padded).for_each(|(byte, other)| *byte = combine(*byte, other));
+        })?;
+    }
+    if it.is(1, "not") {
+        result.iter_mut().for_each(|byte| *byte = !*byte);
+    }
+    match result.is_empty() {
+        true => drop(desk.delete(&it.word(2))),
+        false => write_text(desk, &it.word(2), &result, Expiry::None),
+    }
+    Ok(Answer::count(result.len()))
+}
+
+/// `BITPOS key bit [start [end [BYTE|BIT]]]`.
+pub(in crate::protocol::command) fn bitpos(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let wanted = match it.integer(2)? {
+        number @ (0 | 1) => number == 1,
+        _ => return Err(Misread::Text("ERR The bit argument must be 1 or 0.")),
+    };
+    desk.look_for(&it.word(1), Kind::Text, |shown| {
+        let Some(text) = shown.text() else { return Ok(Answer::Integer(-i64::from(wanted))) };
+        if it.len() > 6 {
+            return Err(Refused::Syntax.into());
+        }
+        let start = if it.len() > 3 { it.integer(3)? } else { 0 };
+        if it.len() == 6 && !it.is(5, "bit") && !it.is(5, "byte") {
+            return Err(Refused::Syntax.into());
+        }
+        let end = if it.len() > 4 { Some(it.integer(4)?) } else { None };
+        let unit = if it.is(5, "bit") { 1 } else { 8 };
+        let length = (text.len() * 8 / unit) as i64;
+        let resolve = |at: i64| if at < 0 { (at + length).max(0) } else { at };
+        let (first, last) = (resolve(start), end.map_or(length - 1, resolve).min(length - 1));
+        if first > last {
+            return Ok(Answer::Integer(-1));
+        }
+        let (mut at, stop) = (first as usize * unit, (last as usize + 1) * unit);
+        let other = if wanted { 0 } else { 0xff };
+        while at < stop && bit(&text, at) != wanted {
+            at += if at % 8 == 0 && text[at / 8] == other { 8 } else { 1 };
+        }
+        // Without an end, a string is followed by zeros.
+        Ok(if at < stop || !wanted && end.is_none() {
+            Answer::count(at)
+        } else {
+            Answer::Integer(-1)
+        })
+    })?
+}
+
+impl Bitfield {
+    /// `type offset` from an argument on.
+    fn parse(it: &Asked<'_>, at: usize) -> Result<Self, Misread> {
+        let (is_signed, bits) = match it.word(at).split_first() {
+            Some((b'i', bits)) => (true, integer(bits).filter(|bits| (1..=64).contains(bits))),
+            Some((b'u', bits)) => (false, integer(bits).filter(|bits| (1..=63).contains(bits))),
+            _ => (false, None),
+        };
+        let (bits, word) = (bits.ok_or(BAD_TYPE)?, it.word(at + 1));
+        let offset = match word.strip_prefix(b"#") {
+            Some(index) => integer(index).and_then(|index| index.checked_mul(bits)),
+            None => integer(&word),
+        };
+        let offset = offset
+            .and_then(|it| u64::try_from(it).ok())
+            .filter(|it| *it < OFFSET_END)
+            .ok_or(BAD_OFFSET)?;
+        Ok(Self { offset: offset as usize, bits: bits as usize, is_signed })
+    }
+
+    fn bounds(self) -> (i128, i128) {
+        let least = if self.is_signed { -(1 << (self.bits - 1)) } else { 0 };
+        (least, least + (1 << self.bits) - 1)
+    }
+
+    fn wrap(self, value: i128) -> i128 {
+        let (least, _) = self.bounds();
+        least + (value - least).rem_euclid(1 << self.bits)
+    }
+
+    fn get(self, text: &[u8]) -> i128 {
+        self.wrap(
+            (0..self.bits)
+                .fold(0, |value, at| value << 1 | i128::from(bit(text, self.offset + at))),
+        )
+    }
+
+    fn set(self, text: &mut [u8], value: i128) {
+        for (at, shift) in (self.offset..).zip((0..self.bits).rev()) {
+            let mask = 0x80 >> (at % 8);
+            text[at / 8] =
+                if value >> shift & 1 == 1 { text[at / 8] | mask } else { text[at / 8] & !mask };
+        }
+    }
+
+    /// Makes one access. `text` is long enough for a write.
+    fn access(self, text: &mut Cow<'_, [u8]>, access: Access, overflow: Overflow) -> Answer {
+        let (old, (least, most)) = (self.get(text), self.bounds());
+        let wanted = match access {
+            Access::Get => return Answer::Integer(old as i64),
+            Access::Set(value) if self.is_signed => value.into(),
+            Access::Set(value) => value.cast_unsigned().into(),
+            Access::Add(amount) => old + i128::from(amount),
+        };
+        let new = match overflow {
+            Overflow::Wrap => self.wrap(wanted),
+            Overflow::Fail if !(least..=most).contains(&wanted) => return Answer::Nil,
+            Overflow::Saturate | Overflow::Fail => wanted.clamp(least, most),
+        };
+        self.set(text.to_mut(), new);
+        Answer::Integer(if matches!(access, Access::Set(_)) { old } else { new } as i64)
+    }
+}
+
+fn accesses(it: &Asked<'_>) -> Result<Vec<(Bitfield, Access, Overflow)>, Misread> {
+    let (mut all, mut overflow, mut at) = (Vec::new(), Overflow::Wrap, 2);
+    while at < it.len() {
+        at += match (&it.word(at).to_ascii_lowercase()[..], it.len() - at - 1) {
+            (b"get", 2..) => {
+                all.push((Bitfield::parse(it, at + 1)?, Access::Get, overflow));
+                3
+            }
+            (name @ (b"set" | b"incrby"), 3..) => {
+                let (field, value) = (Bitfield::parse(it, at + 1)?, it.integer(at + 3)?);
+                all.push((
+                    field,
+                    if name == b"set" { Access::Set(value) } else { Access::Add(value) },
+                    overflow,
+                ));
+                4
+            }
+            (b"overflow", 1..) => {
+                overflow = match &it.word(at + 1).to_ascii_lowercase()[..] {
+                    b"wrap" => Overflow::Wrap,
+                    b"sat" => Overflow::Saturate,
+                    b"fail" => Overflow::Fail,
+                    _ => return Err(Misread::Text("ERR Invalid OVERFLOW type specified")),
+                };
+                2
+            }
+            _ => return Err(Refused::Syntax.into()),
+        };
+    }
+    Ok(all)
+}
+
+/// `BITFIELD` and `BITFIELD_RO`.
+pub(in crate::protocol::command) fn bitfield(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let (key, all) = (it.word(1), accesses(it)?);
+    let writes = all.iter().filter(|(_, access, _)| *access != Access::Get);
+    let length =
+        writes.map(|(field, ..)| (field.offset + field.bits).div_ceil(8)).max().unwrap_or(0);
+    if length > 0 && it.is(0, "bitfield_ro") {
+        return Err(Misread::Text("ERR BITFIELD_RO only supports the GET subcommand"));
+    } else if length > TEXT_BYTES_MAX {
+        return Err(Refused::TooLong.into());
+    }
+    let (answers, changed) = desk.look_for(&key, Kind::Text, |shown| {
+        let before = shown.text().unwrap_or_default();
+        let mut text = Cow::Borrowed(&*before);
+        if text.len() < length {
+            text.to_mut().resize(length, 0);
+        }
+        let answers = all
+            .iter()
+            .map(|(field, access, overflow)| field.access(&mut text, *access, *overflow))
+            .collect();
+        (answers, (length > 0 && *text != *before).then(|| text.into_owned()))
+    })?;
+    if let Some(text) = changed {
+        desk.name_events("setbit", "");
+        write_text(desk, &key, &text, Expiry::Keep);
+    }
+    Ok(Answer::Array(answers))
+}

@@ -1,0 +1,169 @@
+//! Blocking pops. Executing one never waits: it pops, or reports that the client should wait.
+//!
+//! The listener then parks the client at a replica (`state::waiters`) and sends the command again when it is woken.
+
+use std::time::Duration;
+
+use super::{Done, operate, sorted};
+use crate::protocol::command::operation::{
+    Answer, Desk, End, Lists, Mode, Moment, Operation, Refused, Sorted, float,
+};
+use crate::protocol::command::parse::{Asked, Call, Flags, Kept, Misread, end_at, list_pop_at};
+use crate::protocol::command::task::Blocked;
+use crate::protocol::model::database::Database;
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::time::WallTime;
+use crate::protocol::store::{Kind, Store};
+
+/// Tries the commands of waiting clients one after the other, on changes that are then thrown away.
+pub(crate) struct Rehearsal<'a>(Desk<'a>);
+
+/// What a waiting command would do now.
+pub(crate) enum Readiness {
+    /// Return something, or fail.
+    Ready,
+    /// It is a pop, and its keys have no elements.
+    Empty,
+    /// It reads streams, which have nothing new for it.
+    Blocked,
+}
+
+impl<'a> Rehearsal<'a> {
+    pub(crate) fn new(store: &'a Store, wall: WallTime) -> Self {
+        let mut desk = Desk::new(
+            store.reader(),
+            Some(store),
+            Moment { wall, dice: 0 },
+            Mode::Strong,
+            Origin(0).into(),
+        );
+        desk.context.may_block = true;
+        desk.stage();
+        Self(desk)
+    }
+
+    pub(crate) fn attempt(&mut self, database: Database, command: &Kept) -> Readiness {
+        let (desk, arguments) = (&mut self.0, command.arguments());
+        let Some(call) =
+            Call::new(arguments).ok().filter(|call| call.command.flags.has(Flags::BLOCKING))
+        else {
+            return Readiness::Ready;
+        };
+        desk.context.database = database;
+        let kind = match call.command.name.as_bytes() {
+            [b'x', ..] => None,
+            [b'b', b'z', ..] => Some(Kind::Sorted),
+            _ => Some(Kind::List),
+        };
+        // As in Redis, a value of another type does not wake a pop.
+        if kind.is_some() && !call.keys().into_iter().flatten().any(|key| desk.kind(key) == kind) {
+            return Readiness::Empty;
+        }
+        super::perform(desk, arguments);
+        match desk.effects.blocked.take() {
+            Some(_) => Readiness::Blocked,
+            None => Readiness::Ready,
+        }
+    }
+
+    /// Whether a key, given by its stored name, would be gone by now.
+    pub(crate) fn is_absent(&mut self, stored: &[u8]) -> bool {
+        let (database, name) = Database::split(stored);
+        self.0.within(database, |desk| desk.kind(name).is_none())
+    }
+
+    pub(crate) fn has_written(&self) -> bool {
+        self.0.written() > 0
+    }
+}
+
+/// A timeout in seconds, which may have a fraction.
+fn timeout(it: &Asked<'_>, at: usize) -> Result<Duration, Misread> {
+    let seconds =
+        float(&it.word(at)).ok_or(Misread::Text("ERR timeout is not a float or out of range"))?;
+    match (seconds * 1_000.0).ceil() {
+        milliseconds if milliseconds < 0.0 => Err(Misread::Text("ERR timeout is negative")),
+        milliseconds if milliseconds >= i64::MAX as f64 => {
+            Err(Misread::Text("ERR timeout is out of range"))
+        }
+        milliseconds => Ok(Duration::from_millis(milliseconds as u64)),
+    }
+}
+
+/// Asks the client to wait if the command found nothing. In a transaction or script it returns its nil.
+pub(super) fn block_on_nil(desk: &mut Desk<'_>, answer: Answer, blocked: Blocked) -> Answer {
+    if desk.context.may_block && matches!(answer, Answer::Nil | Answer::NilArray) {
+        desk.effects.blocked = Some(blocked);
+    }
+    answer
+}
+
+fn or_block(desk: &mut Desk<'_>, answer: Answer, timeout: Duration) -> Done {
+    Ok(block_on_nil(desk, answer, Blocked { timeout, resolved: Vec::new() }))
+}
+
+/// `key [key ...] timeout`: pops from the first key that exists, and answers that key before the element.
+fn pop_first(desk: &mut Desk<'_>, it: &Asked<'_>, kind: Kind, from_front: bool) -> Done {
+    let timeout = timeout(it, it.len() - 1)?;
+    for key in (1..it.len() - 1).map(|at| it.word(at)) {
+        if desk.look_for(&key, kind, |shown| shown.kind().is_some())? {
+            let (end, count) = (if from_front { End::Left } else { End::Right }, None);
+            let pop = match kind {
+                Kind::List => Operation::Lists(Lists::Pop { key, end, count }),
+                _ => Operation::Sorted(Sorted::Pop { key, greatest: !from_front, count }),
+            };
+            let popped = match operate(desk, &pop)? {
+                Answer::Array(member_and_score) => member_and_score,
+                element => vec![element],
+            };
+            return Ok(Answer::Array([Answer::bulk(key)].into_iter().chain(popped).collect()));
+        }
+    }
+    or_block(desk, Answer::NilArray, timeout)
+}
+
+pub(in crate::protocol::command) fn blpop(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    pop_first(desk, it, Kind::List, true)
+}
+
+pub(in crate::protocol::command) fn brpop(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    pop_first(desk, it, Kind::List, false)
+}
+
+pub(in crate::protocol::command) fn bzpopmin(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    pop_first(desk, it, Kind::Sorted, true)
+}
+
+pub(in crate::protocol::command) fn bzpopmax(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    pop_first(desk, it, Kind::Sorted, false)
+}
+
+fn move_element(desk: &mut Desk<'_>, it: &Asked<'_>, from_end: End, to_end: End) -> Done {
+    let timeout = timeout(it, it.len() - 1)?;
+    let moved = operate(
+        desk,
+        &Operation::Lists(Lists::Move { from: it.word(1), to: it.word(2), from_end, to_end }),
+    )?;
+    or_block(desk, moved, timeout)
+}
+
+pub(in crate::protocol::command) fn blmove(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    move_element(desk, it, end_at(it, 3)?, end_at(it, 4)?)
+}
+
+pub(in crate::protocol::command) fn brpoplpush(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    move_element(desk, it, End::Right, End::Left)
+}
+
+pub(in crate::protocol::command) fn blmpop(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let (pop, timeout) = (list_pop_at(it, 2)?, timeout(it, 1)?);
+    let popped = operate(desk, &pop)?;
+    or_block(desk, popped, timeout)
+}
+
+pub(in crate::protocol::command) fn bzmpop(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let (keys, next) = it.counted_keys(2)?.ok_or(Refused::Syntax)?;
+    let (pop, timeout) = (sorted::Pop::parse(it, next)?, timeout(it, 1)?);
+    let popped = pop.first_of(desk, &keys)?;
+    or_block(desk, popped, timeout)
+}

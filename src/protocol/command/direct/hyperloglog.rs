@@ -1,0 +1,193 @@
+//! HyperLogLog, stored as a string in Redis' format, so that imported keys keep counting.
+//!
+//! The hash and the encodings are part of that format and cannot come from a library that may change them.
+//! The estimator is from Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017).
+
+use super::Done;
+use crate::protocol::command::operation::{Answer, Desk, Expiry, Word, write_text};
+use crate::protocol::command::parse::{Asked, Misread};
+use crate::protocol::store::Kind;
+
+const INDEX_BITS: u32 = 14;
+const REGISTERS: usize = 1 << INDEX_BITS;
+const RANK_MAX: usize = 65 - INDEX_BITS as usize;
+const HEADER_BYTES: usize = 16;
+const DENSE_BYTES: usize = REGISTERS * 6 / 8;
+
+/// A sketch whose run-length form is longer than this is stored densely: Redis' default.
+const SPARSE_BYTES_MAX: usize = 3_000;
+
+const NOT_A_SKETCH: Misread =
+    Misread::Text("WRONGTYPE Key is not a valid HyperLogLog string value.");
+const CORRUPT: Misread = Misread::Text("INVALIDOBJ Corrupted HLL object detected");
+
+/// The registers, one per byte.
+struct Sketch(Vec<u8>);
+
+impl Sketch {
+    /// The union of the sketches at `keys`.
+    fn union(desk: &Desk<'_>, keys: &[Word<'_>]) -> Result<Self, Misread> {
+        let mut sketch = Self(vec![0; REGISTERS]);
+        for key in keys {
+            desk.look_for(key, Kind::Text, |shown| {
+                shown.text().map_or(Ok(()), |text| sketch.merge(&text))
+            })??;
+        }
+        Ok(sketch)
+    }
+
+    fn merge(&mut self, text: &[u8]) -> Result<(), Misread> {
+        let (header, body) = text.split_at_checked(HEADER_BYTES).ok_or(NOT_A_SKETCH)?;
+        match &header[..5] {
+            b"HYLL\0" if body.len() == DENSE_BYTES => {
+                for (registers, bytes) in self.0.chunks_mut(4).zip(body.chunks(3)) {
+                    let packed = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 0]);
+                    for (register, shift) in registers.iter_mut().zip([0, 6, 12, 18]) {
+                        *register = (*register).max((packed >> shift) as u8 & 63);
+                    }
+                }
+                Ok(())
+            }
+            b"HYLL\x01" => self.merge_sparse(body).ok_or(CORRUPT),
+            _ => Err(NOT_A_SKETCH),
+        }
+    }
+
+    /// Runs are `00llllll` or `01llllll llllllll` for zeros and `1vvvvvll` for a value, each less one.
+    fn merge_sparse(&mut self, body: &[u8]) -> Option<()> {
+        let (mut bytes, mut at) = (body.iter().map(|byte| usize::from(*byte)), 0);
+        while let Some(byte) = bytes.next() {
+            let (value, length) = match byte >> 6 {
+                0 => (0, byte + 1),
+                1 => (0, ((byte & 63) << 8 | bytes.next()?) + 1),
+                _ => ((byte >> 2 & 31) as u8 + 1, (byte & 3) + 1),
+            };
+            self.0
+                .get_mut(at..at + length)?
+                .iter_mut()
+                .for_each(|register| *register = value.max(*register));
+            at += length;
+        }
+        (at == REGISTERS).then_some(())
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let sparse = self.sparse();
+        let mut text = b"HYLL".to_vec();
+        text.push(sparse.is_some().into());
+        text.resize(HEADER_BYTES - 1, 0);
+        // Redis' cached count is marked as stale.
+        text.push(0x80);
+        text.extend(sparse.unwrap_or_else(|| {
+            let pack =
+                |four: &[u8]| four.iter().rev().fold(0, |packed, it| packed << 6 | u32::from(*it));
+            self.0.chunks(4).flat_map(|four| pack(four).to_le_bytes().into_iter().take(3)).collect()
+        }));
+        text
+    }
+
+    fn sparse(&self) -> Option<Vec<u8>> {
+        let mut body = Vec::new();
+        for run in self.0.chunk_by(PartialEq::eq) {
+            match (run[0], run.len() - 1) {
+                (0, length @ ..64) => body.push(length as u8),
+                (0, length) => body.extend((0x4000 | length as u16).to_be_bytes()),
+                (value @ ..=32, _) => body
+                    .extend(run.chunks(4).map(|it| 0x80 | (value - 1) << 2 | (it.len() as u8 - 1))),
+                _ => return None,
+            }
+            if HEADER_BYTES + body.len() > SPARSE_BYTES_MAX {
+                return None;
+            }
+        }
+        Some(body)
+    }
+
+    /// Returns whether a register has changed.
+    fn add(&mut self, element: &[u8]) -> bool {
+        let hash = murmur64a(element);
+        let rank = (hash >> INDEX_BITS | 1 << (RANK_MAX - 1)).trailing_zeros() as u8 + 1;
+        let register = &mut self.0[hash as usize % REGISTERS];
+        let before = std::mem::replace(register, rank.max(*register));
+        rank > before
+    }
+
+    fn estimate(&self) -> i64 {
+        let mut counts = [0.0; 64];
+        self.0.iter().for_each(|rank| counts[usize::from(*rank)] += 1.0);
+        let all = REGISTERS as f64;
+        let saturated = all * tau(1.0 - counts[RANK_MAX] / all);
+        let sum =
+            counts[1..RANK_MAX].iter().rev().fold(saturated, |sum, count| (sum + count) / 2.0);
+        (0.5 / std::f64::consts::LN_2 * all * all / (sum + all * sigma(counts[0] / all))).round()
+            as i64
+    }
+}
+
+/// Ertl's correction for empty registers: x + Σ x^(2^k) · 2^(k−1).
+fn sigma(share: f64) -> f64 {
+    if share == 1.0 {
+        return f64::INFINITY;
+    }
+    let terms = std::iter::successors(Some((share * share, 1.0)), |(power, factor)| {
+        Some((power * power, factor * 2.0))
+    });
+    terms.take(64).fold(share, |sum, (power, factor)| sum + power * factor)
+}
+
+/// Ertl's correction for saturated registers: (1 − x − Σ (1 − x^(2^−k))² · 2^−k) / 3.
+fn tau(share: f64) -> f64 {
+    if share == 0.0 {
+        return 0.0;
+    }
+    let terms = std::iter::successors(Some((share.sqrt(), 0.5)), |(root, factor)| {
+        Some((root.sqrt(), factor / 2.0))
+    });
+    terms
+        .take(64)
+        .fold(1.0 - share, |sum, (root, factor)| sum - (1.0 - root) * (1.0 - root) * factor)
+        / 3.0
+}
+
+/// Austin Appleby's MurmurHash64A with Redis' seed.
+fn murmur64a(bytes: &[u8]) -> u64 {
+    const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
+    let fold = |number: u64| number ^ number >> 47;
+    let word = |bytes: &[u8]| bytes.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte));
+    let hash = bytes.chunks(8).fold(
+        0xadc8_3b19 ^ (bytes.len() as u64).wrapping_mul(FACTOR),
+        |hash, chunk| {
+            let mixed = match chunk.len() {
+                8 => fold(word(chunk).wrapping_mul(FACTOR)).wrapping_mul(FACTOR),
+                _ => word(chunk),
+            };
+            (hash ^ mixed).wrapping_mul(FACTOR)
+        },
+    );
+    fold(fold(hash).wrapping_mul(FACTOR))
+}
+
+fn store(desk: &mut Desk<'_>, key: &[u8], sketch: &Sketch) {
+    desk.name_events("pfadd", "");
+    write_text(desk, key, &sketch.encode(), Expiry::Keep);
+}
+
+pub(in crate::protocol::command) fn pfadd(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let key = it.word(1);
+    let (mut sketch, mut is_changed) = (Sketch::union(desk, &[key])?, desk.kind(&key).is_none());
+    it.words(2).iter().for_each(|element| is_changed |= sketch.add(element));
+    if is_changed {
+        store(desk, &key, &sketch);
+    }
+    Ok(Answer::flag(is_changed))
+}
+
+pub(in crate::protocol::command) fn pfcount(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    Ok(Answer::Integer(Sketch::union(desk, &it.words(1))?.estimate()))
+}
+
+pub(in crate::protocol::command) fn pfmerge(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let sketch = Sketch::union(desk, &it.words(1))?;
+    store(desk, &it.word(1), &sketch);
+    Ok(Answer::Ok)
+}

@@ -1,0 +1,109 @@
+//! Commands that are parsed where they are executed.
+//!
+//! They reach the log as their arguments, so how they parse is part of the wire level. Each is one function that
+//! checks everything before it writes, in Redis' order and with Redis' errors.
+
+pub(super) mod bits;
+pub(crate) mod blocking;
+pub(super) mod hyperloglog;
+pub(super) mod keys;
+pub(super) mod sort;
+pub(super) mod sorted;
+pub(super) mod streams;
+
+use serde::{Deserialize, Serialize};
+
+use super::operation::{Answer, Desk, Operation, Why, Word, perform_allowed};
+use super::parse::{Arguments, Asked, Call, Command, Flags, Kept, Misread, Run, served};
+
+/// The result of such a command.
+pub(super) type Done = Result<Answer, Misread>;
+
+/// A command's name and arguments.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct Words<'a>(#[serde(borrow)] pub(crate) Vec<Word<'a>>);
+
+impl<'a> From<Arguments<'a>> for Words<'a> {
+    fn from(arguments: Arguments<'a>) -> Self {
+        Self(arguments.iter().map(Word).collect())
+    }
+}
+
+impl<'a> Words<'a> {
+    fn command(&self) -> Option<&'static Command> {
+        let command = served(self.0.first()?)?;
+        self.0.get(1).and_then(|name| command.subcommand(name)).or(Some(command))
+    }
+
+    pub(crate) fn has(&self, flags: Flags) -> bool {
+        self.command().is_some_and(|command| command.flags.has(flags))
+    }
+
+    pub(crate) fn is_flush(&self) -> bool {
+        let is_option = |word: &Word<'_>| {
+            word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async")
+        };
+        self.0.len() <= 2
+            && self.0.iter().skip(1).all(is_option)
+            && self.command().is_some_and(|it| it.name == "flushdb")
+    }
+
+    pub(crate) fn needs_order(&self) -> Option<Why> {
+        self.command()?.needs_order
+    }
+
+    pub(crate) fn kept(&self) -> Kept {
+        self.0.iter().map(|word| word.0).collect()
+    }
+
+    /// The keys that it names; none if its arguments are invalid.
+    pub(crate) fn keys(&self) -> Vec<Word<'a>> {
+        let kept = self.kept();
+        let positions = Call::new(kept.arguments()).ok().and_then(|call| call.key_positions());
+        positions.into_iter().flatten().filter_map(|at| self.0.get(at).copied()).collect()
+    }
+
+    pub(super) fn perform(&self, desk: &mut Desk<'_>) -> Answer {
+        perform(desk, self.kept().arguments())
+    }
+}
+
+/// Performs a command whatever the mode says about it.
+fn perform(desk: &mut Desk<'_>, arguments: Arguments<'_>) -> Answer {
+    let Ok(Call { command: command @ Command { run: Some(Run::Direct(run)), .. }, .. }) =
+        Call::new(arguments)
+    else {
+        return Answer::Misread(b"ERR this node cannot execute the command; upgrade it".to_vec());
+    };
+    if command.flags.has(Flags::WRITE) {
+        desk.stage();
+    }
+    desk.name_events("", "");
+    match run.0(desk, &Asked { arguments, now: desk.now() }) {
+        Ok(answer) => answer,
+        Err(Misread::Refused(refused)) => refused.into(),
+        Err(misread) => Answer::Misread(misread.text(command.name)),
+    }
+}
+
+/// The error for a stream write in eventual mode.
+pub(crate) fn needs_strong(what: &str) -> String {
+    format!(
+        "NEEDSSTRONG {what} writes to a stream, whose IDs and consumer groups need one order. Run `quorumor mode \
+         strong`; `--conditional-writes local` does not cover streams"
+    )
+}
+
+/// Performs an operation as part of a command.
+fn operate(desk: &mut Desk<'_>, operation: &Operation<'_>) -> Done {
+    match perform_allowed(desk, operation)? {
+        Answer::Refused(refused) => Err(refused.into()),
+        answer => Ok(answer),
+    }
+}
+
+/// A RESP3 map, or a flat array, of named values.
+fn named<const N: usize>(fields: [(&str, Answer); N]) -> Answer {
+    Answer::Map(fields.into_iter().flat_map(|(name, value)| [Answer::bulk(name), value]).collect())
+}

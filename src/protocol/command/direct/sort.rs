@@ -1,0 +1,165 @@
+//! `SORT` and `SORT_RO`. `ALPHA` compares bytes, whatever the locale, so that all replicas agree.
+
+use super::Done;
+use crate::protocol::command::change::REPLACED;
+use crate::protocol::command::operation::{
+    ANSWER_BYTES_MAX, Answer, Desk, Refused, Word, range_end,
+};
+use crate::protocol::command::parse::{Asked, Misread};
+use crate::protocol::model::cell::Content;
+use crate::protocol::model::role::{self, Place};
+use crate::protocol::store::{Kind, Order};
+
+#[derive(Default)]
+struct Options<'a> {
+    by: Option<Word<'a>>,
+    get: Vec<Word<'a>>,
+    limit: Option<(i64, i64)>,
+    store: Option<Word<'a>>,
+    is_descending: bool,
+    is_alpha: bool,
+    /// `BY` with a pattern that names no keys.
+    keeps_order: bool,
+}
+
+impl<'a> Options<'a> {
+    fn parse(it: &Asked<'a>, is_partitioned: bool) -> Result<Self, Misread> {
+        let (mut options, mut at) = (Self::default(), 2);
+        while at < it.len() {
+            let value = it.word(at + 1);
+            at += match (&it.word(at).to_ascii_lowercase()[..], it.len() - at - 1) {
+                (order @ (b"asc" | b"desc"), _) => {
+                    options.is_descending = order == b"desc";
+                    1
+                }
+                (b"alpha", _) => {
+                    options.is_alpha = true;
+                    1
+                }
+                (b"limit", 2..) => {
+                    options.limit = Some((it.integer(at + 1)?, it.integer(at + 2)?));
+                    3
+                }
+                (b"store", 1..) if it.is(0, "sort") => {
+                    options.store = Some(value);
+                    2
+                }
+                (b"by" | b"get", 1..) if is_partitioned && value.contains(&b'*') => {
+                    return Err(Misread::Text(
+                        "ERR BY and GET patterns of SORT are denied in Cluster mode.",
+                    ));
+                }
+                (b"by", 1..) => {
+                    options.by = Some(value);
+                    options.keeps_order |= !value.contains(&b'*');
+                    2
+                }
+                (b"get", 1..) => {
+                    options.get.push(value);
+                    2
+                }
+                _ => return Err(Refused::Syntax.into()),
+            };
+        }
+        Ok(options)
+    }
+}
+
+/// The string or hash field that `pattern` names for an element.
+fn look_up(desk: &Desk<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8>> {
+    if pattern == b"#" {
+        return Some(element.to_vec());
+    }
+    let star = memchr::memchr(b'*', pattern)?;
+    let rest = &pattern[star + 1..];
+    let arrow = memchr::memmem::find(rest, b"->").filter(|at| at + 2 < rest.len());
+    let key = [&pattern[..star], element, &rest[..arrow.unwrap_or(rest.len())]].concat();
+    desk.look(&key, |shown| match (shown.kind()?, arrow) {
+        (Kind::Text, None) => shown.text().map(|text| text.into_owned()),
+        (Kind::Hash, Some(at)) => {
+            shown.value(&role::hash_field(&rest[at + 2..])).map(<[u8]>::to_vec)
+        }
+        _ => None,
+    })
+}
+
+fn elements(desk: &Desk<'_>, key: &[u8]) -> Result<Vec<Vec<u8>>, Refused> {
+    desk.look(key, |shown| match shown.kind() {
+        None => Ok(Vec::new()),
+        Some(Kind::List) => Ok(shown.elements().map(|(_, element)| element.to_vec()).collect()),
+        Some(Kind::Set) => Ok(shown.members().map(<[u8]>::to_vec).collect()),
+        Some(Kind::Sorted) => {
+            let ranked = shown.ordered(Kind::Sorted, Order::Score);
+            let members = ranked.iter().flat_map(|ranked| ranked.part(0..ranked.len()));
+            Ok(members.map(|(field, _)| role::name(field.as_bytes()).to_vec()).collect())
+        }
+        Some(_) => Err(Refused::WrongKind),
+    })
+}
+
+fn sorted(
+    desk: &Desk<'_>,
+    elements: Vec<Vec<u8>>,
+    options: &Options<'_>,
+) -> Result<Vec<Vec<u8>>, Misread> {
+    let pattern = options.by.map_or(&b"#"[..], |by| by.0);
+    let (mut weighed, mut bytes) = (Vec::with_capacity(elements.len()), 0);
+    for element in elements {
+        let (number, text) = match look_up(desk, pattern, &element) {
+            Some(weight) if !options.is_alpha => {
+                let number = range_end(&weight).filter(|it| !it.is_nan());
+                (
+                    number.ok_or(Misread::Text(
+                        "ERR One or more scores can't be converted into double",
+                    ))? + 0.0,
+                    None,
+                )
+            }
+            text => (0.0, text),
+        };
+        bytes += text.as_ref().map_or(0, Vec::len);
+        if bytes > ANSWER_BYTES_MAX {
+            return Err(Refused::TooMuch.into());
+        }
+        weighed.push((number, text, element));
+    }
+    weighed.sort_by(|one, other| {
+        one.0.total_cmp(&other.0).then_with(|| (&one.1, &one.2).cmp(&(&other.1, &other.2)))
+    });
+    Ok(weighed.into_iter().map(|(.., element)| element).collect())
+}
+
+pub(in crate::protocol::command) fn sort(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let options = Options::parse(it, desk.context.slots.is_some())?;
+    let mut elements = elements(desk, &it.word(1))?;
+    if !options.keeps_order {
+        elements = sorted(desk, elements, &options)?;
+    } else if desk.kind(&it.word(1)) == Some(Kind::Set) {
+        elements.sort_unstable();
+    }
+    if options.is_descending {
+        elements.reverse();
+    }
+    let (offset, count) = options.limit.unwrap_or((0, -1));
+    let page = elements
+        .iter()
+        .skip(usize::try_from(offset).unwrap_or(0))
+        .take(usize::try_from(count).unwrap_or(usize::MAX));
+    let patterns = if options.get.is_empty() { &[Word(b"#")] } else { &options.get[..] };
+    let values =
+        page.flat_map(|element| patterns.iter().map(|pattern| look_up(desk, pattern, element)));
+    let answer =
+        Answer::several(Answer::Array, values.map(|value| value.map_or(Answer::Nil, Answer::Bulk)));
+    let (Some(key), Answer::Array(values)) = (options.store, &answer) else { return Ok(answer) };
+    desk.name_events("sortstore", REPLACED);
+    desk.clear(&key, !values.is_empty());
+    for (index, value) in (0..).zip(values) {
+        let field = role::list_field(Place { number: 0, origin: desk.origin(), index });
+        desk.put(
+            &key,
+            field,
+            Content::from(if let Answer::Bulk(bytes) = value { &bytes[..] } else { b"" }),
+        );
+    }
+    Ok(Answer::count(values.len()))
+}

@@ -1,0 +1,233 @@
+//! Commands on several sorted sets: union, intersection, difference and `ZMPOP`.
+
+use std::collections::BTreeMap;
+
+use super::{Done, operate};
+use crate::protocol::command::change::REPLACED;
+use crate::protocol::command::operation::{
+    Answer, Combine, Desk, Operation, Refused, Sorted, Word, exact_score,
+};
+use crate::protocol::command::parse::{Asked, Misread};
+use crate::protocol::model::cell::Content;
+use crate::protocol::model::role;
+use crate::protocol::store::{Kind, Shown};
+
+/// The options of `ZMPOP` and `BZMPOP`.
+pub(super) struct Pop {
+    greatest: bool,
+    count: u64,
+}
+
+/// What a combination returns.
+#[derive(Clone, Copy, PartialEq)]
+enum Output {
+    Members,
+    Stored,
+    Count,
+}
+
+struct Options {
+    weights: Vec<f64>,
+    aggregate: fn(f64, f64) -> f64,
+    with_scores: bool,
+    limit: u64,
+}
+
+impl Pop {
+    /// `MIN|MAX [COUNT count]` from an argument on.
+    pub(super) fn parse(it: &Asked<'_>, at: usize) -> Result<Self, Misread> {
+        if !it.is(at, "min") && !it.is(at, "max") {
+            return Err(Refused::Syntax.into());
+        }
+        Ok(Self { greatest: it.is(at, "max"), count: it.pop_count(at + 1)? })
+    }
+
+    pub(super) fn first_of(&self, desk: &mut Desk<'_>, keys: &[Word<'_>]) -> Done {
+        for &key in keys {
+            let pop = Sorted::Pop { key, greatest: self.greatest, count: Some(self.count) };
+            if let Answer::Pairs(flat) = operate(desk, &Operation::Sorted(pop))?
+                && !flat.is_empty()
+            {
+                let pairs = flat.chunks(2).map(|pair| Answer::Array(pair.to_vec()));
+                return Ok(Answer::Array(vec![Answer::bulk(key), Answer::Array(pairs.collect())]));
+            }
+        }
+        Ok(Answer::NilArray)
+    }
+}
+
+impl Options {
+    fn parse(
+        it: &Asked<'_>,
+        mut at: usize,
+        sources: usize,
+        how: Combine,
+        output: Output,
+    ) -> Result<Self, Misread> {
+        let mut options =
+            Self { weights: vec![1.0; sources], aggregate: sum, with_scores: false, limit: 0 };
+        let is_weighted = how != Combine::Diff && output != Output::Count;
+        while at < it.len() {
+            let values = it.len() - at - 1;
+            if is_weighted && it.is(at, "weights") && values >= sources {
+                for weight in &mut options.weights {
+                    at += 1;
+                    *weight = exact_score(&it.word(at))
+                        .ok_or(Misread::Text("ERR weight value is not a float"))?;
+                }
+            } else if is_weighted && it.is(at, "aggregate") && values > 0 {
+                at += 1;
+                options.aggregate = match &it.word(at).to_ascii_lowercase()[..] {
+                    b"sum" => sum,
+                    b"min" => f64::min,
+                    b"max" => f64::max,
+                    _ => return Err(Refused::Syntax.into()),
+                };
+            } else if output == Output::Members && it.is(at, "withscores") {
+                options.with_scores = true;
+            } else if output == Output::Count && it.is(at, "limit") && values > 0 {
+                at += 1;
+                options.limit = it.at_least(0, at, "ERR LIMIT can't be negative")?;
+            } else {
+                return Err(Refused::Syntax.into());
+            }
+            at += 1;
+        }
+        Ok(options)
+    }
+}
+
+fn zero_if_nan(score: f64) -> f64 {
+    if score.is_nan() { 0.0 } else { score }
+}
+
+fn sum(one: f64, other: f64) -> f64 {
+    zero_if_nan(one + other)
+}
+
+/// The members of a sorted set, or of a set with the score 1.
+fn members<'a>(shown: Shown<'a>) -> Box<dyn Iterator<Item = (&'a [u8], f64)> + 'a> {
+    match shown.kind() {
+        Some(Kind::Set) => Box::new(shown.members().map(|member| (member, 1.0))),
+        _ => {
+            Box::new(shown.named(Kind::Sorted).map(|(member, score)| (member, role::score(score))))
+        }
+    }
+}
+
+fn score_in(shown: Shown<'_>, member: &[u8]) -> Option<f64> {
+    match shown.kind()? {
+        Kind::Set => shown.adds(&role::set_prefix(member)).next().map(|_| 1.0),
+        _ => shown.value(&role::sorted_field(member)).map(role::score),
+    }
+}
+
+/// The combination of `sources`, each with its weight, by name.
+fn combined(
+    desk: &Desk<'_>,
+    sources: &[(Word<'_>, f64)],
+    how: Combine,
+    options: &Options,
+) -> BTreeMap<Vec<u8>, f64> {
+    let mut scores = BTreeMap::new();
+    for (at, (key, weight)) in sources.iter().enumerate() {
+        desk.look(key, |shown| match how {
+            _ if at == 0 || how == Combine::Union => members(shown).for_each(|(member, score)| {
+                let score = zero_if_nan(score * weight);
+                let total = scores.entry(member.to_vec());
+                total
+                    .and_modify(|total| *total = (options.aggregate)(*total, score))
+                    .or_insert(score);
+            }),
+            Combine::Diff => scores.retain(|member, _| score_in(shown, member).is_none()),
+            _ => scores.retain(|member, total| {
+                score_in(shown, member)
+                    .map(|score| *total = (options.aggregate)(*total, score * weight))
+                    .is_some()
+            }),
+        });
+    }
+    scores
+}
+
+fn combine(desk: &mut Desk<'_>, it: &Asked<'_>, how: Combine, output: Output) -> Done {
+    let first = if output == Output::Stored { 3 } else { 2 };
+    let Some(count) = usize::try_from(it.integer(first - 1)?).ok().filter(|count| *count > 0)
+    else {
+        let name = String::from_utf8_lossy(&it.word(0)).to_ascii_lowercase();
+        return Err(Misread::Owned(
+            format!("ERR at least 1 input key is needed for '{name}' command").into_bytes(),
+        ));
+    };
+    if count > it.len() - first {
+        return Err(Refused::Syntax.into());
+    }
+    let size = |key: &Word<'_>| {
+        desk.look(key, |shown| match shown.kind() {
+            None | Some(Kind::Sorted) => Ok(shown.count_of(Kind::Sorted)),
+            Some(Kind::Set) => Ok(shown.set_size()),
+            Some(_) => Err(Refused::WrongKind),
+        })
+    };
+    let keys = (first..first + count).map(|at| it.word(at));
+    keys.clone().try_for_each(|key| size(&key).map(drop))?;
+    let options = Options::parse(it, first + count, count, how, output)?;
+    let mut sources: Vec<_> = keys.zip(options.weights.iter().copied()).collect();
+    if how != Combine::Diff {
+        // Redis adds scores in this order, and an intersection starts with its smallest set.
+        sources.sort_by_cached_key(|(key, _)| size(key).unwrap_or(0));
+    }
+    let scores = combined(desk, &sources, how, &options);
+    Ok(match output {
+        Output::Count if options.limit > 0 => {
+            Answer::count(scores.len().min(options.limit as usize))
+        }
+        Output::Count => Answer::count(scores.len()),
+        Output::Stored => store(desk, &it.word(1), &scores, how),
+        Output::Members => {
+            let mut ranked: Vec<_> =
+                scores.into_iter().map(|(member, score)| (member, score + 0.0)).collect();
+            ranked.sort_by(|one, other| one.1.total_cmp(&other.1));
+            let with_score = |(member, score)| [Answer::Bulk(member), Answer::Double(score)];
+            match options.with_scores {
+                true => Answer::several(Answer::Pairs, ranked.into_iter().flat_map(with_score)),
+                false => Answer::bulks(ranked.into_iter().map(|(member, _)| member)),
+            }
+        }
+    })
+}
+
+fn store(desk: &mut Desk<'_>, key: &[u8], scores: &BTreeMap<Vec<u8>, f64>, how: Combine) -> Answer {
+    let event = match how {
+        Combine::Union => "zunionstore",
+        Combine::Inter => "zinterstore",
+        Combine::Diff => "zdiffstore",
+    };
+    desk.name_events(event, REPLACED);
+    desk.clear(key, !scores.is_empty());
+    for (member, score) in scores {
+        desk.put(key, role::sorted_field(member), Content::from(&role::score_value(*score)[..]));
+    }
+    Answer::count(scores.len())
+}
+
+/// `ZUNION`, `ZINTER`, `ZDIFF`, their `STORE` forms, and `ZINTERCARD`.
+pub(in crate::protocol::command) fn combination(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let name = it.word(0).to_ascii_lowercase();
+    let how = match name.get(1) {
+        Some(b'u') => Combine::Union,
+        Some(b'i') => Combine::Inter,
+        _ => Combine::Diff,
+    };
+    let output = match () {
+        () if name.ends_with(b"store") => Output::Stored,
+        () if name.ends_with(b"card") => Output::Count,
+        () => Output::Members,
+    };
+    combine(desk, it, how, output)
+}
+
+pub(in crate::protocol::command) fn zmpop(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let (keys, next) = it.counted_keys(1)?.ok_or(Refused::Syntax)?;
+    Pop::parse(it, next)?.first_of(desk, &keys)
+}

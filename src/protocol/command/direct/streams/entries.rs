@@ -1,0 +1,247 @@
+//! Adding, listing and removing the entries of a stream.
+
+use super::id::Id;
+use super::layout::Stream;
+use crate::protocol::command::direct::Done;
+use crate::protocol::command::operation::{Answer, Desk, Refused};
+use crate::protocol::command::parse::{Asked, Misread};
+
+/// The most entries that a trim with `~` removes without `LIMIT`: Redis' default.
+const APPROXIMATE_LIMIT: u64 = 10_000;
+
+const NOT_ABOVE_TOP: Misread = Misread::Text(
+    "ERR The ID specified in XADD is equal or smaller than the target stream top item",
+);
+
+#[derive(Clone, Copy)]
+enum Threshold {
+    Length(u64),
+    MinId(Id),
+}
+
+/// The ID that `XADD` asks for.
+#[derive(Clone, Copy, Default)]
+enum NewId {
+    #[default]
+    Automatic,
+    AutomaticAt(u64),
+    Given(Id),
+}
+
+/// The options of `XADD` and `XTRIM`.
+#[derive(Default)]
+struct Options {
+    threshold: Option<Threshold>,
+    /// `~`. It trims exactly all the same, up to the limit.
+    is_approximate: bool,
+    limit: Option<u64>,
+    must_exist: bool,
+    id: NewId,
+    /// The position of the first field.
+    fields_at: usize,
+}
+
+impl Options {
+    fn parse(it: &Asked<'_>, is_add: bool) -> Result<Self, Misread> {
+        let (mut options, mut at) = (Self::default(), 2);
+        while at < it.len() {
+            let (word, values) = (it.word(at), it.len() - at - 1);
+            if (it.is(at, "maxlen") || it.is(at, "minid")) && values > 0 {
+                at = options.parse_threshold(it, at)?;
+            } else if it.is(at, "limit") && values > 0 {
+                at += 1;
+                let limit = u64::try_from(it.integer(at)?);
+                options.limit =
+                    Some(limit.map_err(|_| Misread::Text("ERR The LIMIT argument must be >= 0."))?);
+            } else if is_add && it.is(at, "nomkstream") {
+                options.must_exist = true;
+            } else if is_add {
+                options.id = match word.strip_suffix(b"-*") {
+                    _ if *word == *b"*" => NewId::Automatic,
+                    Some(milliseconds) if !milliseconds.contains(&b'-') => {
+                        NewId::AutomaticAt(Id::parse(milliseconds)?.0)
+                    }
+                    _ => NewId::Given(Id::parse(&word)?),
+                };
+                break;
+            } else {
+                return Err(Refused::Syntax.into());
+            }
+            at += 1;
+        }
+        options.fields_at = at + 1;
+        Err(Misread::Text(match (options.threshold, options.limit) {
+            (None, Some(1..)) => {
+                "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
+            }
+            (None, _) if !is_add => {
+                "ERR syntax error, XTRIM must be called with a trimming strategy"
+            }
+            (_, Some(_)) if !options.is_approximate => {
+                "ERR syntax error, LIMIT cannot be used without the special ~ option"
+            }
+            _ => return Ok(options),
+        }))
+    }
+
+    /// `MAXLEN|MINID [=|~] threshold`. Returns the position of its last argument.
+    fn parse_threshold(&mut self, it: &Asked<'_>, at: usize) -> Result<usize, Misread> {
+        if self.threshold.is_some() {
+            return Err(Misread::Text(
+                "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
+            ));
+        }
+        let has_operator = at + 2 < it.len() && (it.is(at + 1, "~") || it.is(at + 1, "="));
+        self.is_approximate = has_operator && it.is(at + 1, "~");
+        let last = at + 1 + usize::from(has_operator);
+        self.threshold = Some(match it.is(at, "minid") {
+            true => Threshold::MinId(Id::parse(&it.word(last))?),
+            false => Threshold::Length(
+                u64::try_from(it.integer(last)?)
+                    .map_err(|_| Misread::Text("ERR The MAXLEN argument must be >= 0."))?,
+            ),
+        });
+        Ok(last)
+    }
+
+    /// Saves the stream, trimmed. Returns how many entries were removed.
+    fn trim(&self, desk: &mut Desk<'_>, mut stream: Stream<'_>, is_changed: bool) -> usize {
+        let limit = self
+            .limit
+            .or(self.is_approximate.then_some(APPROXIMATE_LIMIT))
+            .filter(|limit| *limit > 0);
+        let limit = limit.unwrap_or(u64::MAX);
+        let (last, count) = match self.threshold {
+            Some(Threshold::Length(length)) => (Id::MAX, stream.meta.length.saturating_sub(length)),
+            Some(Threshold::MinId(id)) => (id, u64::MAX),
+            None => (Id::MIN, 0),
+        };
+        let count = usize::try_from(count.min(limit)).unwrap_or(usize::MAX);
+        let mut trimmed =
+            if count > 0 { stream.ids(desk, (Id::MIN, last), false, count) } else { Vec::new() };
+        trimmed
+            .pop_if(|id| matches!(self.threshold, Some(Threshold::MinId(least)) if least == *id));
+        stream.meta.length = stream.meta.length.saturating_sub(trimmed.len() as u64);
+        if is_changed || !trimmed.is_empty() {
+            stream.save(desk);
+        }
+        trimmed.iter().filter(|id| stream.remove_entry(desk, **id)).count()
+    }
+}
+
+pub(in crate::protocol::command) fn xadd(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let (key, options) = (it.word(1), Options::parse(it, true)?);
+    let fields = it.words(options.fields_at);
+    if fields.is_empty() || fields.len() % 2 == 1 {
+        return Err(Misread::Arity);
+    } else if matches!(options.id, NewId::Given(Id::MIN)) {
+        return Err(Misread::Text("ERR The ID specified in XADD must be greater than 0-0"));
+    }
+    let existing = Stream::open(desk, &key)?;
+    if existing.is_none() && options.must_exist {
+        return Ok(Answer::Nil);
+    }
+    let last = existing.map_or(Id::MIN, |stream| stream.meta.last);
+    let exhausted = Misread::Text(
+        "ERR The stream has exhausted the last possible ID, unable to add more items",
+    );
+    let next = last.next().ok_or(exhausted)?;
+    let id = match options.id {
+        NewId::Automatic => next.max(Id(desk.now().0, 0)),
+        NewId::AutomaticAt(milliseconds) if milliseconds >= next.0 => next.max(Id(milliseconds, 0)),
+        NewId::Given(id) if id >= next => id,
+        _ => return Err(NOT_ABOVE_TOP),
+    };
+    let mut stream = existing.unwrap_or_else(|| Stream::create(desk, &key));
+    desk.name_events("xadd", "xtrim");
+    stream.add_entry(desk, id, &fields);
+    (stream.meta.last, stream.meta.length, stream.meta.added) =
+        (id, stream.meta.length + 1, stream.meta.added + 1);
+    options.trim(desk, stream, true);
+    Ok(id.into())
+}
+
+pub(in crate::protocol::command) fn xtrim(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let (key, options) = (it.word(1), Options::parse(it, false)?);
+    desk.name_events("xtrim", "xtrim");
+    Ok(Answer::count(
+        Stream::open(desk, &key)?.map_or(0, |stream| options.trim(desk, stream, false)),
+    ))
+}
+
+pub(in crate::protocol::command) fn xlen(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    Ok(Answer::Integer(
+        Stream::open(desk, &it.word(1))?.map_or(0, |stream| stream.meta.length.cast_signed()),
+    ))
+}
+
+/// `XRANGE` and `XREVRANGE`.
+pub(in crate::protocol::command) fn xrange(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let (key, is_reverse) = (it.word(1), it.is(0, "xrevrange"));
+    let (start, end) = if is_reverse { (3, 2) } else { (2, 3) };
+    let (range, mut count) =
+        ((Id::parse_start(&it.word(start))?, Id::parse_end(&it.word(end))?), usize::MAX);
+    for at in (4..it.len()).step_by(2) {
+        if !it.is(at, "count") || at + 1 == it.len() {
+            return Err(Refused::Syntax.into());
+        }
+        count = usize::try_from(it.integer(at + 1)?).unwrap_or(0);
+    }
+    Ok(match Stream::open(desk, &key)? {
+        None => Answer::Array(Vec::new()),
+        Some(_) if count == 0 => Answer::NilArray,
+        Some(stream) => Answer::Array(stream.entries(desk, range, is_reverse, count)?),
+    })
+}
+
+pub(in crate::protocol::command) fn xdel(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let key = it.word(1);
+    let Some(mut stream) = Stream::open(desk, &key)? else { return Ok(Answer::Integer(0)) };
+    let mut ids = it.words(2).iter().map(|id| Id::parse(id)).collect::<Result<Vec<_>, _>>()?;
+    desk.name_events("xdel", "xdel");
+    ids.retain(|id| stream.remove_entry(desk, *id));
+    if let Some(highest) = ids.iter().max() {
+        stream.meta.max_deleted = stream.meta.max_deleted.max(*highest);
+        stream.meta.length = stream.meta.length.saturating_sub(ids.len() as u64);
+        stream.save(desk);
+    }
+    Ok(Answer::count(ids.len()))
+}
+
+/// `XSETID key id [ENTRIESADDED count] [MAXDELETEDID id]`.
+pub(in crate::protocol::command) fn xsetid(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let (key, last, mut added, mut max_deleted) =
+        (it.word(1), Id::parse(&it.word(2))?, None, Id::MIN);
+    for at in (3..it.len()).step_by(2) {
+        if it.is(at, "entriesadded") && at + 1 < it.len() {
+            let count = u64::try_from(it.integer(at + 1)?);
+            added = Some(count.map_err(|_| Misread::Text("ERR entries_added must be positive"))?);
+        } else if it.is(at, "maxdeletedid") && at + 1 < it.len() {
+            max_deleted = Id::parse(&it.word(at + 1))?;
+            if last < max_deleted {
+                return Err(Misread::Text(
+                    "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
+                ));
+            }
+        } else {
+            return Err(Refused::Syntax.into());
+        }
+    }
+    let mut stream = Stream::open(desk, &key)?.ok_or(Refused::NoKey)?;
+    if stream.ids(desk, (Id::MIN, Id::MAX), true, 1).pop().is_some_and(|top| last < top) {
+        return Err(Misread::Text(
+            "ERR The ID specified in XSETID is smaller than the target stream top item",
+        ));
+    } else if added.is_some_and(|added| added < stream.meta.length) {
+        return Err(Misread::Text(
+            "ERR The entries_added specified in XSETID is smaller than the target stream length",
+        ));
+    }
+    (stream.meta.last, stream.meta.added) = (last, added.unwrap_or(stream.meta.added));
+    if max_deleted != Id::MIN {
+        stream.meta.max_deleted = max_deleted;
+    }
+    desk.name_events("xsetid", "");
+    stream.save(desk);
+    Ok(Answer::Ok)
+}

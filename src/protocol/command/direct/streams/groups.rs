@@ -1,0 +1,149 @@
+//! `XGROUP`, and how far a group has read.
+
+use super::id::Id;
+use super::layout::{Group, Meta, Stream, names_fit};
+use super::{error_with, no_group};
+use crate::protocol::command::direct::Done;
+use crate::protocol::command::operation::{Answer, Desk};
+use crate::protocol::command::parse::{Asked, Misread};
+
+const NO_KEY: Misread = Misread::Text(
+    "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM \
+     option to create an empty stream automatically.",
+);
+
+/// Counts how many entries a group has read. A deletion in the middle of the stream makes that unknown.
+pub(super) struct Progress {
+    meta: Meta,
+    first: Id,
+}
+
+impl Progress {
+    pub(super) fn of(desk: &Desk<'_>, stream: Stream<'_>) -> Self {
+        Self { meta: stream.meta, first: stream.first_id(desk) }
+    }
+
+    /// The group after it was given `id`.
+    pub(super) fn advance(&self, group: Group, id: Id) -> Group {
+        let counted = group
+            .entries_read
+            .filter(|_| !self.has_deletion_from(id))
+            .map(|read| read.saturating_add(1));
+        Group { last_delivered: id, entries_read: counted.or_else(|| self.added_up_to(id)) }
+    }
+
+    /// How many entries the group has yet to read.
+    pub(super) fn lag(&self, group: Group) -> Option<i64> {
+        let counted = group
+            .entries_read
+            .filter(|_| self.meta.added > 0 && !self.has_deletion_from(group.last_delivered));
+        Some(
+            self.meta
+                .added
+                .wrapping_sub(counted.or_else(|| self.added_up_to(group.last_delivered))?)
+                .cast_signed(),
+        )
+    }
+
+    fn has_deletion_from(&self, id: Id) -> bool {
+        let Meta { length, max_deleted, .. } = self.meta;
+        length > 0 && max_deleted != Id::MIN && self.first <= max_deleted && id <= max_deleted
+    }
+
+    /// How many entries were ever added up to `id`. That is known only at the ends of the stream.
+    fn added_up_to(&self, id: Id) -> Option<u64> {
+        let Meta { length, last, max_deleted, added } = self.meta;
+        if added == 0 || id == last || length == 0 && id < last {
+            return Some(added);
+        }
+        let is_unbroken = max_deleted == Id::MIN || max_deleted < self.first;
+        (id < last && id <= self.first && is_unbroken)
+            .then(|| added.saturating_sub(length) + u64::from(id == self.first))
+    }
+}
+
+/// `[MKSTREAM] [ENTRIESREAD count]` after the ID.
+fn options(it: &Asked<'_>) -> Result<(bool, Option<u64>), Misread> {
+    let (mut makes_stream, mut entries_read, mut at) = (false, None, 5);
+    while at < it.len() {
+        if it.is(1, "create") && it.is(at, "mkstream") {
+            makes_stream = true;
+        } else if it.is(at, "entriesread") && at + 1 < it.len() {
+            at += 1;
+            entries_read = match it.integer(at)? {
+                ..-1 => {
+                    return Err(Misread::Text("ERR value for ENTRIESREAD must be positive or -1"));
+                }
+                count => u64::try_from(count).ok(),
+            };
+        } else {
+            let text =
+                "ERR unknown subcommand or wrong number of arguments for '{}'. Try XGROUP HELP.{}";
+            return Err(error_with(text, [&it.word(1), b""]));
+        }
+        at += 1;
+    }
+    Ok((makes_stream, entries_read))
+}
+
+/// The stream of `XGROUP subcommand key group`, if it has that group.
+fn with_group<'k>(desk: &Desk<'_>, it: &Asked<'k>) -> Result<Stream<'k>, Misread> {
+    let stream = Stream::open(desk, it.word(2).0)?.ok_or(NO_KEY)?;
+    stream.group(desk, &it.word(3)).map(|_| stream).ok_or_else(|| no_group(stream.key, &it.word(3)))
+}
+
+pub(in crate::protocol::command) fn create(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let (key, name, (makes_stream, entries_read)) = (it.word(2), it.word(3), options(it)?);
+    let existing = Stream::open(desk, &key)?;
+    if existing.is_none() && !makes_stream {
+        return Err(NO_KEY);
+    }
+    let last_delivered = if it.is(4, "$") {
+        existing.map_or(Id::MIN, |it| it.meta.last)
+    } else {
+        Id::parse(&it.word(4))?
+    };
+    names_fit(&name, b"")?;
+    if existing.and_then(|stream| stream.group(desk, &name)).is_some() {
+        return Err(Misread::Text("BUSYGROUP Consumer Group name already exists"));
+    }
+    let stream = existing.unwrap_or_else(|| Stream::create(desk, &key));
+    desk.name_events("xgroup-create", "");
+    stream.save(desk);
+    stream.save_group(desk, &name, Group { last_delivered, entries_read });
+    Ok(Answer::Ok)
+}
+
+pub(in crate::protocol::command) fn setid(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let ((_, entries_read), stream) = (options(it)?, with_group(desk, it)?);
+    let last_delivered =
+        if it.is(4, "$") { stream.meta.last } else { Id::parse_bound(&it.word(4), 0)? };
+    desk.name_events("xgroup-setid", "");
+    stream.save_group(desk, &it.word(3), Group { last_delivered, entries_read });
+    Ok(Answer::Ok)
+}
+
+pub(in crate::protocol::command) fn destroy(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let stream = Stream::open(desk, it.word(2).0)?.ok_or(NO_KEY)?;
+    desk.name_events("", "xgroup-destroy");
+    Ok(Answer::flag(stream.remove_group(desk, &it.word(3))))
+}
+
+pub(in crate::protocol::command) fn create_consumer(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let (stream, group, consumer) = (with_group(desk, it)?, it.word(3), it.word(4));
+    names_fit(&group, &consumer)?;
+    let is_new = !stream.has_consumer(desk, &group, &consumer);
+    if is_new {
+        stream.see_consumer(desk, &group, &consumer);
+    }
+    Ok(Answer::flag(is_new))
+}
+
+pub(in crate::protocol::command) fn delete_consumer(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let (stream, group, consumer) = (with_group(desk, it)?, it.word(3), it.word(4));
+    let own = stream
+        .pending_in(desk, &group, (Id::MIN, Id::MAX), usize::MAX, |it| **it.consumer == *consumer);
+    desk.name_events("", "xgroup-delconsumer");
+    stream.remove_consumer(desk, &group, &consumer);
+    Ok(Answer::count(own.iter().filter(|(id, _)| stream.acknowledge(desk, &group, *id)).count()))
+}

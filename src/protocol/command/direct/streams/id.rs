@@ -1,0 +1,92 @@
+//! Stream entry IDs, and how commands spell them.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::command::operation::Answer;
+use crate::protocol::command::parse::Misread;
+
+pub(super) const INVALID: Misread =
+    Misread::Text("ERR Invalid stream ID specified as stream command argument");
+
+/// Milliseconds and a sequence number.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Id(pub(super) u64, pub(super) u64);
+
+impl Id {
+    pub(super) const MIN: Self = Self(0, 0);
+    pub(super) const MAX: Self = Self(u64::MAX, u64::MAX);
+
+    /// `ms-seq`, or `ms` with the sequence number 0.
+    pub(super) fn parse(text: &[u8]) -> Result<Self, Misread> {
+        Self::with_default(text, 0)
+    }
+
+    /// The same, or `-` or `+`.
+    pub(super) fn parse_bound(text: &[u8], default_seq: u64) -> Result<Self, Misread> {
+        match text {
+            b"-" => Ok(Self::MIN),
+            b"+" => Ok(Self::MAX),
+            text => Self::with_default(text, default_seq),
+        }
+    }
+
+    /// The first ID of a range; `(` excludes the given one.
+    pub(super) fn parse_start(text: &[u8]) -> Result<Self, Misread> {
+        let Some(text) = text.strip_prefix(b"(") else { return Self::parse_bound(text, 0) };
+        Self::parse(text)?.next().ok_or(Misread::Text("ERR invalid start ID for the interval"))
+    }
+
+    /// The last ID of a range.
+    pub(super) fn parse_end(text: &[u8]) -> Result<Self, Misread> {
+        let Some(text) = text.strip_prefix(b"(") else { return Self::parse_bound(text, u64::MAX) };
+        let previous = Self::with_default(text, u64::MAX)?.number().checked_sub(1);
+        previous.map(Self::from).ok_or(Misread::Text("ERR invalid end ID for the interval"))
+    }
+
+    fn with_default(text: &[u8], seq: u64) -> Result<Self, Misread> {
+        let text = str::from_utf8(text).map_err(|_| INVALID)?;
+        let number = |text: &str| text.trim_ascii_start().parse().map_err(|_| INVALID);
+        match text.split_once('-') {
+            Some((milliseconds, seq)) => Ok(Self(number(milliseconds)?, number(seq)?)),
+            None => Ok(Self(number(text)?, seq)),
+        }
+    }
+
+    pub(super) fn next(self) -> Option<Self> {
+        self.number().checked_add(1).map(Self::from)
+    }
+
+    fn number(self) -> u128 {
+        u128::from(self.0) << 64 | u128::from(self.1)
+    }
+
+    /// Bytes that sort as IDs do.
+    pub(super) fn to_bytes(self) -> [u8; 16] {
+        self.number().to_be_bytes()
+    }
+
+    /// The ID that a field's name ends with.
+    pub(super) fn ending(name: &[u8]) -> Self {
+        name.last_chunk().map_or(Self::MIN, |bytes| u128::from_be_bytes(*bytes).into())
+    }
+}
+
+impl From<u128> for Id {
+    fn from(number: u128) -> Self {
+        Self((number >> 64) as u64, number as u64)
+    }
+}
+
+impl From<Id> for Answer {
+    fn from(id: Id) -> Self {
+        Self::Bulk(id.to_string().into_bytes())
+    }
+}
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.0, self.1)
+    }
+}

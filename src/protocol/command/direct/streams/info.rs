@@ -1,0 +1,154 @@
+//! `XINFO`. There is no radix tree here: its two figures are what Redis would have with 100 entries per node.
+
+use super::groups::Progress;
+use super::id::Id;
+use super::layout::{Group, Pending, Stream};
+use super::pending::by_consumer;
+use super::{error_with, no_group};
+use crate::protocol::command::direct::{Done, named};
+use crate::protocol::command::operation::{Answer, Desk, Refused};
+use crate::protocol::command::parse::{Asked, Misread};
+
+const ALL: (Id, Id) = (Id::MIN, Id::MAX);
+
+fn number(number: u64) -> Answer {
+    Answer::Integer(number.cast_signed())
+}
+
+fn open<'k>(desk: &Desk<'_>, it: &Asked<'k>) -> Result<Stream<'k>, Misread> {
+    Ok(Stream::open(desk, it.word(2).0)?.ok_or(Refused::NoKey)?)
+}
+
+fn joined<const N: usize>(maps: [Answer; N]) -> Answer {
+    Answer::Map(
+        maps.into_iter()
+            .flat_map(|map| if let Answer::Map(flat) = map { flat } else { Vec::new() })
+            .collect(),
+    )
+}
+
+fn progress(desk: &Desk<'_>, stream: Stream<'_>, group: Group) -> Answer {
+    named([
+        ("last-delivered-id", group.last_delivered.into()),
+        ("entries-read", group.entries_read.map_or(Answer::Nil, number)),
+        ("lag", Progress::of(desk, stream).lag(group).map_or(Answer::Nil, Answer::Integer)),
+    ])
+}
+
+pub(in crate::protocol::command) fn groups(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let stream = open(desk, it)?;
+    let describe = |(name, group): (Vec<u8>, Group)| {
+        let (consumers, pending) =
+            (stream.consumers(desk, &name).len(), stream.all_pending(desk, &name).len());
+        let counts = named([
+            ("name", Answer::Bulk(name)),
+            ("consumers", Answer::count(consumers)),
+            ("pending", Answer::count(pending)),
+        ]);
+        joined([counts, progress(desk, stream, group)])
+    };
+    Ok(Answer::Array(stream.groups(desk).into_iter().map(describe).collect()))
+}
+
+pub(in crate::protocol::command) fn consumers(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let (stream, group) = (open(desk, it)?, it.word(3));
+    stream.group(desk, &group).ok_or_else(|| no_group(stream.key, &group))?;
+    let pending = stream.all_pending(desk, &group);
+    let counts = by_consumer(&pending);
+    let describe = |(name, seen): (Vec<u8>, u64)| {
+        let pending = Answer::count(counts.get(&name[..]).copied().unwrap_or(0));
+        named([
+            ("name", Answer::Bulk(name)),
+            ("pending", pending),
+            ("idle", number(desk.now().0.saturating_sub(seen))),
+        ])
+    };
+    Ok(Answer::Array(stream.consumers(desk, &group).into_iter().map(describe).collect()))
+}
+
+/// `XINFO STREAM key [FULL [COUNT count]]`.
+pub(in crate::protocol::command) fn stream(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let stream = open(desk, it)?;
+    let full = match it.len() {
+        3 => None,
+        4 if it.is(3, "full") => Some(10),
+        6 if it.is(3, "full") && it.is(4, "count") => {
+            Some(usize::try_from(it.integer(5)?).unwrap_or(10))
+        }
+        _ => {
+            return Err(error_with(
+                "ERR unknown subcommand or wrong number of arguments for '{}'. Try XINFO HELP.{}",
+                [&it.word(1), b""],
+            ));
+        }
+    };
+    let (meta, groups) = (stream.meta, stream.groups(desk));
+    let totals = named([
+        ("length", number(meta.length)),
+        ("radix-tree-keys", number(meta.length.div_ceil(100))),
+        ("radix-tree-nodes", number(meta.length.div_ceil(100) + 1)),
+        ("last-generated-id", meta.last.into()),
+        ("max-deleted-entry-id", meta.max_deleted.into()),
+        ("entries-added", number(meta.added)),
+        ("recorded-first-entry-id", stream.first_id(desk).into()),
+    ]);
+    let edge = |is_last| {
+        stream.entries(desk, ALL, is_last, 1).map(|mut one| one.pop().unwrap_or(Answer::Nil))
+    };
+    let details = match full.map(|count| if count == 0 { usize::MAX } else { count }) {
+        None => named([
+            ("groups", Answer::count(groups.len())),
+            ("first-entry", edge(false)?),
+            ("last-entry", edge(true)?),
+        ]),
+        Some(count) => named([
+            ("entries", Answer::Array(stream.entries(desk, ALL, false, count)?)),
+            (
+                "groups",
+                Answer::Array(
+                    groups
+                        .into_iter()
+                        .map(|group| group_in_full(desk, stream, group, count))
+                        .collect(),
+                ),
+            ),
+        ]),
+    };
+    Ok(joined([totals, details]))
+}
+
+fn group_in_full(
+    desk: &Desk<'_>,
+    stream: Stream<'_>,
+    (name, group): (Vec<u8>, Group),
+    count: usize,
+) -> Answer {
+    let all = stream.all_pending(desk, &name);
+    let row = |(id, it): &(Id, Pending), with_consumer: bool| {
+        let consumer = with_consumer.then(|| Answer::bulk(&it.consumer));
+        Answer::Array(
+            [(*id).into()]
+                .into_iter()
+                .chain(consumer)
+                .chain([number(it.delivered_at), number(it.deliveries)])
+                .collect(),
+        )
+    };
+    let consumers = stream.consumers(desk, &name).into_iter().map(|(consumer, seen)| {
+        let own = all.iter().filter(|(_, it)| *it.consumer == consumer);
+        let (total, rows) =
+            (own.clone().count(), own.take(count).map(|it| row(it, false)).collect());
+        named([
+            ("name", Answer::bulk(&consumer)),
+            ("seen-time", number(seen)),
+            ("pel-count", Answer::count(total)),
+            ("pending", Answer::Array(rows)),
+        ])
+    });
+    let lists = named([
+        ("pel-count", Answer::count(all.len())),
+        ("pending", Answer::Array(all.iter().take(count).map(|it| row(it, true)).collect())),
+        ("consumers", Answer::Array(consumers.collect())),
+    ]);
+    joined([named([("name", Answer::Bulk(name))]), progress(desk, stream, group), lists])
+}

@@ -1,0 +1,288 @@
+//! The cells of a stream. This is a storage format: values are MessagePack arrays of the fields below.
+//!
+//! | Field | Value |
+//! |---|---|
+//! | `xm` | [`Meta`]; an empty stream has only this |
+//! | `xe` ID | The entry's field names and values, alternating |
+//! | `xg` group | [`Group`] |
+//! | `xc` length group `00` consumer | When the consumer was last seen, in milliseconds since 1970 |
+//! | `xp` length group ID | [`Pending`] |
+//!
+//! An ID takes 16 bytes and a group's length 2, both big-endian.
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use super::id::Id;
+use crate::protocol::command::operation::{Answer, Desk, Refused, Word, fits};
+use crate::protocol::model::cell::{Content, Field};
+use crate::protocol::model::role::STREAM;
+use crate::protocol::store::Kind;
+
+const META: [u8; 2] = [STREAM, b'm'];
+
+/// What is known of a stream beside its entries.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct Meta {
+    pub(super) length: u64,
+    pub(super) last: Id,
+    /// The highest ID that `XDEL` has removed.
+    pub(super) max_deleted: Id,
+    pub(super) added: u64,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Group {
+    pub(super) last_delivered: Id,
+    /// How many of all entries ever added it has read, if that is known.
+    pub(super) entries_read: Option<u64>,
+}
+
+/// An entry that was delivered and not acknowledged.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Pending {
+    pub(super) consumer: ByteBuf,
+    pub(super) delivered_at: u64,
+    pub(super) deliveries: u64,
+}
+
+/// A stream that exists, or is about to.
+#[derive(Clone, Copy)]
+pub(super) struct Stream<'k> {
+    pub(super) key: &'k [u8],
+    pub(super) meta: Meta,
+}
+
+fn entry_name(id: Id) -> Vec<u8> {
+    [&[STREAM, b'e'][..], &id.to_bytes()].concat()
+}
+
+fn group_name(group: &[u8]) -> Vec<u8> {
+    [&[STREAM, b'g'], group].concat()
+}
+
+fn within_group(tag: u8, group: &[u8], rest: &[u8]) -> Vec<u8> {
+    [&[STREAM, tag][..], &u16::try_from(group.len()).unwrap_or(u16::MAX).to_be_bytes(), group, rest]
+        .concat()
+}
+
+fn consumer_name(group: &[u8], consumer: &[u8]) -> Vec<u8> {
+    within_group(b'c', group, &[&[0], consumer].concat())
+}
+
+fn pending_name(group: &[u8], id: Id) -> Vec<u8> {
+    within_group(b'p', group, &id.to_bytes())
+}
+
+fn decode<T: DeserializeOwned + Default>(value: &[u8]) -> T {
+    rmp_serde::from_slice(value).unwrap_or_default()
+}
+
+/// `[id, [field, value, ...]]`.
+fn entry_answer(id: Id, value: &[u8]) -> Answer {
+    Answer::Array(vec![
+        id.into(),
+        Answer::bulks(rmp_serde::from_slice::<Vec<Word<'_>>>(value).unwrap_or_default()),
+    ])
+}
+
+/// Refuses a group and consumer whose names together do not fit a field.
+pub(super) fn names_fit(group: &[u8], consumer: &[u8]) -> Result<(), Refused> {
+    fits([pending_name(group, Id::MIN), consumer_name(group, consumer)])
+}
+
+impl<'k> Stream<'k> {
+    pub(super) fn open(desk: &Desk<'_>, key: &'k [u8]) -> Result<Option<Self>, Refused> {
+        desk.look_for(key, Kind::Other, |shown| {
+            shown.kind().map(|_| Self {
+                key,
+                meta: shown.value(&Field::new(&META)).map(decode).unwrap_or_default(),
+            })
+        })
+    }
+
+    /// Writes its [`Meta`], which creates it.
+    pub(super) fn save(&self, desk: &mut Desk<'_>) {
+        self.put(desk, &META, &self.meta);
+    }
+
+    /// Prepares a key that does not exist.
+    pub(super) fn create(desk: &mut Desk<'_>, key: &'k [u8]) -> Self {
+        desk.begin(key);
+        Self { key, meta: Meta::default() }
+    }
+
+    fn put(&self, desk: &mut Desk<'_>, name: &[u8], value: &impl Serialize) {
+        let bytes = rmp_serde::to_vec(value).expect("a value in memory can be encoded");
+        desk.put(self.key, Field::new(name), bytes.into());
+    }
+
+    fn get<T>(&self, desk: &Desk<'_>, name: &[u8], read: impl FnOnce(&[u8]) -> T) -> Option<T> {
+        desk.look(self.key, |shown| shown.value(&Field::new(name)).map(read))
+    }
+
+    /// Returns whether it was there.
+    fn remove(&self, desk: &mut Desk<'_>, name: &[u8]) -> bool {
+        self.get(desk, name, |_| ())
+            .map(|()| desk.put(self.key, Field::new(name), Content::Tombstone))
+            .is_some()
+    }
+
+    /// Every name in a range, without the prefix `from`, with its value.
+    fn all<T: DeserializeOwned + Default>(
+        &self,
+        desk: &Desk<'_>,
+        from: &[u8],
+        to: &[u8],
+    ) -> Vec<(Vec<u8>, T)> {
+        let own = |(name, value): (&[u8], &[u8])| {
+            (name.get(from.len()..).unwrap_or_default().to_vec(), decode(value))
+        };
+        desk.look(self.key, |shown| shown.stream_range(from, to).map(own).collect())
+    }
+
+    pub(super) fn add_entry(&self, desk: &mut Desk<'_>, id: Id, fields: &[Word<'_>]) {
+        self.put(desk, &entry_name(id), &fields);
+    }
+
+    pub(super) fn remove_entry(&self, desk: &mut Desk<'_>, id: Id) -> bool {
+        self.remove(desk, &entry_name(id))
+    }
+
+    pub(super) fn entry(&self, desk: &Desk<'_>, id: Id) -> Option<Answer> {
+        self.get(desk, &entry_name(id), |value| entry_answer(id, value))
+    }
+
+    /// Hands the IDs and values from `first` to `last` to `read`.
+    fn scan<T>(
+        &self,
+        desk: &Desk<'_>,
+        (first, last): (Id, Id),
+        is_reverse: bool,
+        read: impl FnOnce(&mut dyn Iterator<Item = (Id, &[u8])>) -> T,
+    ) -> T {
+        desk.look(self.key, |shown| {
+            let mut all = shown
+                .stream_range(&entry_name(first), &entry_name(last))
+                .map(|(name, it)| (Id::ending(name), it));
+            if is_reverse { read(&mut all.rev()) } else { read(&mut all) }
+        })
+    }
+
+    /// Up to `count` entries of a range, as an array.
+    pub(super) fn entries(
+        &self,
+        desk: &Desk<'_>,
+        range: (Id, Id),
+        is_reverse: bool,
+        count: usize,
+    ) -> Result<Vec<Answer>, Refused> {
+        let answers = |all: &mut dyn Iterator<Item = (Id, &[u8])>| {
+            Answer::several(
+                Answer::Array,
+                all.take(count).map(|(id, value)| entry_answer(id, value)),
+            )
+        };
+        match self.scan(desk, range, is_reverse, answers) {
+            Answer::Array(entries) => Ok(entries),
+            _ => Err(Refused::TooMuch),
+        }
+    }
+
+    pub(super) fn ids(
+        &self,
+        desk: &Desk<'_>,
+        range: (Id, Id),
+        is_reverse: bool,
+        count: usize,
+    ) -> Vec<Id> {
+        self.scan(desk, range, is_reverse, |all| all.take(count).map(|(id, _)| id).collect())
+    }
+
+    /// The ID of its first entry; `0-0` if it is empty.
+    pub(super) fn first_id(&self, desk: &Desk<'_>) -> Id {
+        self.ids(desk, (Id::MIN, Id::MAX), false, 1).pop().unwrap_or_default()
+    }
+
+    pub(super) fn group(&self, desk: &Desk<'_>, name: &[u8]) -> Option<Group> {
+        self.get(desk, &group_name(name), decode)
+    }
+
+    pub(super) fn groups(&self, desk: &Desk<'_>) -> Vec<(Vec<u8>, Group)> {
+        self.all(desk, &[STREAM, b'g'], &[STREAM, b'h'])
+    }
+
+    pub(super) fn save_group(&self, desk: &mut Desk<'_>, name: &[u8], group: Group) {
+        self.put(desk, &group_name(name), &group);
+    }
+
+    pub(super) fn remove_group(&self, desk: &mut Desk<'_>, name: &[u8]) -> bool {
+        for (consumer, _) in self.consumers(desk, name) {
+            self.remove_consumer(desk, name, &consumer);
+        }
+        for (id, _) in self.all_pending(desk, name) {
+            self.acknowledge(desk, name, id);
+        }
+        self.remove(desk, &group_name(name))
+    }
+
+    /// The consumers of a group, and when each was last seen.
+    pub(super) fn consumers(&self, desk: &Desk<'_>, group: &[u8]) -> Vec<(Vec<u8>, u64)> {
+        self.all(desk, &within_group(b'c', group, &[0]), &within_group(b'c', group, &[1]))
+    }
+
+    pub(super) fn has_consumer(&self, desk: &Desk<'_>, group: &[u8], consumer: &[u8]) -> bool {
+        self.get(desk, &consumer_name(group, consumer), |_| ()).is_some()
+    }
+
+    /// Creates a consumer, or notes that it was seen now.
+    pub(super) fn see_consumer(&self, desk: &mut Desk<'_>, group: &[u8], consumer: &[u8]) {
+        let is_new = !self.has_consumer(desk, group, consumer);
+        desk.name_events(if is_new { "xgroup-createconsumer" } else { "" }, "");
+        self.put(desk, &consumer_name(group, consumer), &desk.now().0);
+        desk.name_events("", "");
+    }
+
+    pub(super) fn remove_consumer(&self, desk: &mut Desk<'_>, group: &[u8], consumer: &[u8]) {
+        self.remove(desk, &consumer_name(group, consumer));
+    }
+
+    pub(super) fn pending(&self, desk: &Desk<'_>, group: &[u8], id: Id) -> Option<Pending> {
+        self.get(desk, &pending_name(group, id), decode)
+    }
+
+    /// Up to `count` pending entries of a range that `is_wanted` accepts.
+    pub(super) fn pending_in(
+        &self,
+        desk: &Desk<'_>,
+        group: &[u8],
+        (first, last): (Id, Id),
+        count: usize,
+        is_wanted: impl Fn(&Pending) -> bool,
+    ) -> Vec<(Id, Pending)> {
+        desk.look(self.key, |shown| {
+            let all = shown.stream_range(&pending_name(group, first), &pending_name(group, last));
+            let all = all.map(|(name, value)| (Id::ending(name), decode(value)));
+            all.filter(|(_, pending)| is_wanted(pending)).take(count).collect()
+        })
+    }
+
+    pub(super) fn all_pending(&self, desk: &Desk<'_>, group: &[u8]) -> Vec<(Id, Pending)> {
+        self.pending_in(desk, group, (Id::MIN, Id::MAX), usize::MAX, |_| true)
+    }
+
+    pub(super) fn save_pending(
+        &self,
+        desk: &mut Desk<'_>,
+        group: &[u8],
+        id: Id,
+        pending: &Pending,
+    ) {
+        self.put(desk, &pending_name(group, id), pending);
+    }
+
+    pub(super) fn acknowledge(&self, desk: &mut Desk<'_>, group: &[u8], id: Id) -> bool {
+        self.remove(desk, &pending_name(group, id))
+    }
+}

@@ -1,0 +1,38 @@
+//! Streams and their consumer groups. Only strong mode writes them; both modes read them.
+//!
+//! `layout` maps a stream to cells. `entries` has the commands on entries, `reading` those that deliver them,
+//! `groups` and `pending` the consumer groups, and `info` has `XINFO`.
+
+pub(in crate::protocol::command) mod entries;
+pub(in crate::protocol::command) mod groups;
+mod id;
+pub(in crate::protocol::command) mod info;
+mod layout;
+pub(in crate::protocol::command) mod pending;
+pub(in crate::protocol::command) mod reading;
+
+use crate::protocol::command::parse::Misread;
+
+/// How much of a key or group name an error repeats.
+const SHOWN_BYTES_MAX: usize = 1_024;
+
+/// An error whose `{}` are replaced by a client's names.
+fn error_with(template: &str, names: [&[u8]; 2]) -> Misread {
+    let names =
+        names.map(|name| &name[..name.len().min(SHOWN_BYTES_MAX)]).into_iter().chain([&b""[..]]);
+    Misread::Owned(
+        template
+            .split("{}")
+            .zip(names)
+            .flat_map(|(text, name)| [text.as_bytes(), name].concat())
+            .collect(),
+    )
+}
+
+fn no_key_or_group(key: &[u8], group: &[u8]) -> Misread {
+    error_with("NOGROUP No such key '{}' or consumer group '{}'", [key, group])
+}
+
+fn no_group(key: &[u8], group: &[u8]) -> Misread {
+    error_with("NOGROUP No such consumer group '{}' for key name '{}'", [group, key])
+}

@@ -1,0 +1,245 @@
+//! The pending entries of a consumer group: `XACK`, `XPENDING`, `XCLAIM` and `XAUTOCLAIM`.
+
+use std::collections::BTreeMap;
+
+use super::id::Id;
+use super::layout::{Group, Pending, Stream, names_fit};
+use super::{error_with, no_key_or_group};
+use crate::protocol::command::direct::Done;
+use crate::protocol::command::operation::{Answer, Desk, Refused, Word, integer};
+use crate::protocol::command::parse::{Asked, Misread};
+
+/// How many pending entries `XAUTOCLAIM` looks at for each that it may claim.
+const ATTEMPTS_PER_CLAIM: usize = 10;
+
+/// How entries change their owner.
+struct Claim<'a> {
+    stream: Stream<'a>,
+    group: Word<'a>,
+    consumer: Word<'a>,
+    min_idle: u64,
+    delivered_at: u64,
+    deliveries: Option<u64>,
+    wants_ids: bool,
+}
+
+fn integer_or(it: &Asked<'_>, at: usize, error: &'static str) -> Result<i64, Misread> {
+    integer(&it.word(at)).ok_or(Misread::Text(error))
+}
+
+/// The stream and the group of `command key group`.
+fn with_group<'k>(desk: &Desk<'_>, it: &Asked<'k>) -> Result<(Stream<'k>, Group), Misread> {
+    let (key, group) = (it.word(1), it.word(2));
+    let found =
+        Stream::open(desk, key.0)?.and_then(|stream| Some((stream, stream.group(desk, &group)?)));
+    found.ok_or_else(|| no_key_or_group(&key, &group))
+}
+
+impl Pending {
+    pub(super) fn idle(&self, desk: &Desk<'_>) -> u64 {
+        desk.now().0.saturating_sub(self.delivered_at)
+    }
+}
+
+impl<'a> Claim<'a> {
+    fn new(
+        desk: &Desk<'_>,
+        it: &Asked<'a>,
+        stream: Stream<'a>,
+        min_idle: i64,
+    ) -> Result<Self, Refused> {
+        let (group, consumer, min_idle) =
+            (it.word(2), it.word(3), u64::try_from(min_idle).unwrap_or(0));
+        names_fit(&group, &consumer)?;
+        Ok(Self {
+            stream,
+            group,
+            consumer,
+            min_idle,
+            delivered_at: desk.now().0,
+            deliveries: None,
+            wants_ids: false,
+        })
+    }
+
+    /// Claims an entry, and returns its part of the reply.
+    fn take(&self, desk: &mut Desk<'_>, id: Id, pending: &Pending, entry: Answer) -> Answer {
+        let deliveries = self
+            .deliveries
+            .unwrap_or(pending.deliveries.saturating_add(u64::from(!self.wants_ids)));
+        let claimed = Pending {
+            consumer: self.consumer.to_vec().into(),
+            delivered_at: self.delivered_at,
+            deliveries,
+        };
+        self.stream.see_consumer(desk, &self.group, &self.consumer);
+        self.stream.save_pending(desk, &self.group, id, &claimed);
+        if self.wants_ids { id.into() } else { entry }
+    }
+}
+
+pub(in crate::protocol::command) fn xack(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let (key, group) = (it.word(1), it.word(2));
+    let Some(stream) =
+        Stream::open(desk, &key)?.filter(|stream| stream.group(desk, &group).is_some())
+    else {
+        return Ok(Answer::Integer(0));
+    };
+    let ids = it.words(3).iter().map(|id| Id::parse(id)).collect::<Result<Vec<_>, _>>()?;
+    Ok(Answer::count(ids.into_iter().filter(|id| stream.acknowledge(desk, &group, *id)).count()))
+}
+
+/// `XPENDING key group [[IDLE ms] start end count [consumer]]`.
+pub(in crate::protocol::command) fn xpending(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    if it.len() == 3 {
+        return Ok(summary(&with_group(desk, it)?.0.all_pending(desk, &it.word(2))));
+    } else if !(6..=9).contains(&it.len()) {
+        return Err(Refused::Syntax.into());
+    }
+    let (min_idle, at) =
+        if it.is(3, "idle") { (u64::try_from(it.integer(4)?).unwrap_or(0), 5) } else { (0, 3) };
+    if at + 3 > it.len() {
+        return Err(Refused::Syntax.into());
+    }
+    let count = usize::try_from(it.integer(at + 2)?).unwrap_or(0);
+    let range = (Id::parse_start(&it.word(at))?, Id::parse_end(&it.word(at + 1))?);
+    let consumer = (at + 3 < it.len()).then(|| it.word(at + 3));
+    let is_wanted = |it: &Pending| {
+        it.idle(desk) >= min_idle && consumer.is_none_or(|name| **it.consumer == *name)
+    };
+    let listed = with_group(desk, it)?.0.pending_in(desk, &it.word(2), range, count, is_wanted);
+    let row = |(id, it): (Id, Pending)| {
+        let numbers =
+            [it.idle(desk), it.deliveries].map(|number| Answer::Integer(number.cast_signed()));
+        Answer::Array([id.into(), Answer::bulk(&it.consumer)].into_iter().chain(numbers).collect())
+    };
+    Ok(Answer::several(Answer::Array, listed.into_iter().map(row)))
+}
+
+/// How many pending entries each consumer has.
+pub(super) fn by_consumer(all: &[(Id, Pending)]) -> BTreeMap<&[u8], usize> {
+    let mut counts = BTreeMap::new();
+    all.iter().for_each(|(_, pending)| *counts.entry(&pending.consumer[..]).or_default() += 1);
+    counts
+}
+
+fn summary(all: &[(Id, Pending)]) -> Answer {
+    let (Some((first, _)), Some((last, _))) = (all.first(), all.last()) else {
+        return Answer::Array(vec![Answer::Integer(0), Answer::Nil, Answer::Nil, Answer::NilArray]);
+    };
+    let counts = by_consumer(all)
+        .into_iter()
+        .map(|(name, count)| Answer::bulks([name, count.to_string().as_bytes()]));
+    Answer::Array(vec![
+        Answer::count(all.len()),
+        (*first).into(),
+        (*last).into(),
+        Answer::Array(counts.collect()),
+    ])
+}
+
+pub(in crate::protocol::command) fn xclaim(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let (stream, mut state) = with_group(desk, it)?;
+    let mut claim = Claim::new(
+        desk,
+        it,
+        stream,
+        integer_or(it, 4, "ERR Invalid min-idle-time argument for XCLAIM")?,
+    )?;
+    let ids: Vec<_> = it.words(5).iter().map_while(|id| Id::parse(id).ok()).collect();
+    let (now, mut is_forced, mut last, mut at) = (desk.now().0, false, Id::MIN, 5 + ids.len());
+    let in_the_past = |time: i64| u64::try_from(time).map_or(now, |time| time.min(now));
+    while at < it.len() {
+        let (option, has_value) = (it.word(at).to_ascii_lowercase(), at + 1 < it.len());
+        at += if matches!(&option[..], b"force" | b"justid") { 1 } else { 2 };
+        match (&option[..], has_value) {
+            (b"force", _) => is_forced = true,
+            (b"justid", _) => claim.wants_ids = true,
+            (b"idle", true) => {
+                let idle = integer_or(it, at - 1, "ERR Invalid IDLE option argument for XCLAIM")?;
+                claim.delivered_at = in_the_past(now.cast_signed().saturating_sub(idle));
+            }
+            (b"time", true) => {
+                claim.delivered_at = in_the_past(integer_or(
+                    it,
+                    at - 1,
+                    "ERR Invalid TIME option argument for XCLAIM",
+                )?);
+            }
+            (b"retrycount", true) => {
+                claim.deliveries =
+                    integer_or(it, at - 1, "ERR Invalid RETRYCOUNT option argument for XCLAIM")?
+                        .try_into()
+                        .ok();
+            }
+            (b"lastid", true) => last = Id::parse(&it.word(at - 1))?,
+            _ => {
+                return Err(error_with(
+                    "ERR Unrecognized XCLAIM option '{}'{}",
+                    [&it.word(at - 2), b""],
+                ));
+            }
+        }
+    }
+    if last > state.last_delivered {
+        state.last_delivered = last;
+        stream.save_group(desk, &claim.group, state);
+    }
+    let claimed = ids.into_iter().filter_map(|id| {
+        let Some(entry) = stream.entry(desk, id) else {
+            stream.acknowledge(desk, &claim.group, id);
+            return None;
+        };
+        let pending = match stream.pending(desk, &claim.group, id) {
+            Some(pending) => Some(pending).filter(|it| it.idle(desk) >= claim.min_idle),
+            None => is_forced.then(|| Pending { deliveries: 1, ..Pending::default() }),
+        };
+        Some(claim.take(desk, id, &pending?, entry))
+    });
+    Ok(Answer::several(Answer::Array, claimed))
+}
+
+/// `XAUTOCLAIM key group consumer min-idle start [COUNT count] [JUSTID]`.
+pub(in crate::protocol::command) fn xautoclaim(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let min_idle = integer_or(it, 4, "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
+    let (start, mut count, mut wants_ids, mut at) = (Id::parse_start(&it.word(5))?, 100, false, 6);
+    while at < it.len() {
+        if it.is(at, "count") && at + 1 < it.len() {
+            at += 1;
+            count =
+                usize::try_from(it.at_least(1, at, "ERR COUNT must be > 0")?).unwrap_or(usize::MAX);
+        } else if it.is(at, "justid") {
+            wants_ids = true;
+        } else {
+            return Err(Refused::Syntax.into());
+        }
+        at += 1;
+    }
+    let (stream, _) = with_group(desk, it)?;
+    let claim = Claim { wants_ids, ..Claim::new(desk, it, stream, min_idle)? };
+    let attempts = count.saturating_mul(ATTEMPTS_PER_CLAIM);
+    let mut listed = stream
+        .pending_in(desk, &claim.group, (start, Id::MAX), attempts.saturating_add(1), |_| true)
+        .into_iter();
+    let (mut claimed, mut deleted) = (Vec::new(), Vec::new());
+    for (id, pending) in listed.by_ref().take(attempts) {
+        match stream.entry(desk, id) {
+            None => {
+                stream.acknowledge(desk, &claim.group, id);
+                deleted.push(id.into());
+            }
+            Some(entry) if pending.idle(desk) >= claim.min_idle => {
+                claimed.push(claim.take(desk, id, &pending, entry))
+            }
+            Some(_) => {}
+        }
+        if claimed.len() + deleted.len() == count {
+            break;
+        }
+    }
+    let cursor = listed.next().map_or(Id::MIN, |(id, _)| id);
+    Ok(Answer::several(
+        Answer::Array,
+        [cursor.into(), Answer::Array(claimed), Answer::Array(deleted)],
+    ))
+}

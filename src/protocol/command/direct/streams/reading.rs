@@ -1,0 +1,214 @@
+//! `XREAD` and `XREADGROUP`.
+
+use std::time::Duration;
+
+use super::error_with;
+use super::groups::Progress;
+use super::id::Id;
+use super::layout::{Pending, Stream, names_fit};
+use crate::protocol::command::direct::Done;
+use crate::protocol::command::direct::blocking::block_on_nil;
+use crate::protocol::command::operation::{ANSWER_BYTES_MAX, Answer, Desk, Refused, Word, integer};
+use crate::protocol::command::parse::{Asked, Misread};
+use crate::protocol::command::task::Blocked;
+
+#[derive(Default)]
+struct Options<'a> {
+    count: usize,
+    block: Option<Duration>,
+    /// The group and the consumer.
+    reader: Option<(Word<'a>, Word<'a>)>,
+    needs_no_ack: bool,
+    /// The position of the first key, and how many there are. As many IDs follow them.
+    streams: (usize, usize),
+}
+
+/// What to read from one stream.
+#[derive(Clone, Copy)]
+enum Position {
+    After(Id),
+    /// `>`: what the group has not been given yet.
+    Undelivered,
+    /// The consumer's pending entries after this one.
+    History(Id),
+}
+
+impl<'a> Options<'a> {
+    fn parse(it: &Asked<'a>) -> Result<Self, Misread> {
+        let is_group = it.is(0, "xreadgroup");
+        let (mut options, mut at) = (Self { count: usize::MAX, ..Self::default() }, 1);
+        loop {
+            at += match (&it.word(at).to_ascii_lowercase()[..], it.len().saturating_sub(at + 1)) {
+                (b"block", 1..) => {
+                    let text = Misread::Text("ERR timeout is not an integer or out of range");
+                    let timeout = u64::try_from(integer(&it.word(at + 1)).ok_or(text)?);
+                    options.block = Some(Duration::from_millis(
+                        timeout.map_err(|_| Misread::Text("ERR timeout is negative"))?,
+                    ));
+                    2
+                }
+                (b"count", 1..) => {
+                    let count = usize::try_from(it.integer(at + 1)?).ok();
+                    options.count = count.filter(|count| *count > 0).unwrap_or(usize::MAX);
+                    2
+                }
+                (b"streams", values @ 1..) if values % 2 == 1 => {
+                    return Err(Misread::Text(
+                        "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
+                    ));
+                }
+                (b"streams", values @ 1..) => break options.streams = (at + 1, values / 2),
+                (b"group", 2..) if is_group => {
+                    options.reader = Some((it.word(at + 1), it.word(at + 2)));
+                    3
+                }
+                (b"noack", _) if is_group => {
+                    options.needs_no_ack = true;
+                    1
+                }
+                (b"group", 2..) => {
+                    return Err(Misread::Text(
+                        "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.",
+                    ));
+                }
+                (b"noack", _) => {
+                    return Err(Misread::Text(
+                        "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.",
+                    ));
+                }
+                _ => return Err(Refused::Syntax.into()),
+            };
+        }
+        match options.reader {
+            None if is_group => {
+                return Err(Misread::Text("ERR Missing GROUP option for XREADGROUP"));
+            }
+            Some((group, consumer)) => names_fit(&group, &consumer)?,
+            None => {}
+        }
+        Ok(options)
+    }
+
+    fn position(&self, desk: &Desk<'_>, key: &[u8], id: &[u8]) -> Result<Position, Misread> {
+        let stream = Stream::open(desk, key)?;
+        if let Some((group, _)) = self.reader
+            && stream.and_then(|stream| stream.group(desk, &group)).is_none()
+        {
+            let text =
+                "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option";
+            return Err(error_with(text, [key, &group]));
+        }
+        match (id, self.reader.is_some()) {
+            (b"$", false) => Ok(Position::After(stream.map_or(Id::MIN, |stream| stream.meta.last))),
+            (b">", true) => Ok(Position::Undelivered),
+            (b"$", true) => Err(Misread::Text(
+                "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this \
+                 consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return \
+                 an empty result set.",
+            )),
+            (b">", false) => Err(Misread::Text(
+                "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
+            )),
+            (id, true) => Id::parse(id).map(Position::History),
+            (id, false) => Id::parse(id).map(Position::After),
+        }
+    }
+
+    /// The entries for the client; `None` if the stream is left out of the reply.
+    fn read(
+        &self,
+        desk: &mut Desk<'_>,
+        stream: Stream<'_>,
+        position: Position,
+    ) -> Result<Option<Vec<Answer>>, Refused> {
+        let (group, consumer) = self.reader.unwrap_or((Word(b""), Word(b"")));
+        let state = stream.group(desk, &group).unwrap_or_default();
+        let after = match position {
+            Position::After(id) => id,
+            Position::Undelivered => state.last_delivered,
+            Position::History(id) => {
+                return Ok(Some(self.history(desk, stream, (&group, &consumer), id)));
+            }
+        };
+        let Some(range) = after.next().map(|first| (first, Id::MAX)) else { return Ok(None) };
+        let entries = stream.entries(desk, range, false, self.count)?;
+        if entries.is_empty() {
+            return Ok(None);
+        } else if matches!(position, Position::Undelivered) {
+            let (ids, progress) =
+                (stream.ids(desk, range, false, entries.len()), Progress::of(desk, stream));
+            stream.see_consumer(desk, &group, &consumer);
+            stream.save_group(
+                desk,
+                &group,
+                ids.iter().fold(state, |state, id| progress.advance(state, *id)),
+            );
+            let pending = Pending {
+                consumer: consumer.to_vec().into(),
+                delivered_at: desk.now().0,
+                deliveries: 1,
+            };
+            ids.iter()
+                .filter(|_| !self.needs_no_ack)
+                .for_each(|id| stream.save_pending(desk, &group, *id, &pending));
+        }
+        Ok(Some(entries))
+    }
+
+    fn history(
+        &self,
+        desk: &mut Desk<'_>,
+        stream: Stream<'_>,
+        (group, consumer): (&[u8], &[u8]),
+        after: Id,
+    ) -> Vec<Answer> {
+        stream.see_consumer(desk, group, consumer);
+        let Some(first) = after.next() else { return Vec::new() };
+        let own = stream
+            .pending_in(desk, group, (first, Id::MAX), self.count, |it| *it.consumer == *consumer);
+        let mut redeliver = |(id, pending): (Id, Pending)| {
+            let Some(entry) = stream.entry(desk, id) else {
+                return Answer::Array(vec![id.into(), Answer::NilArray]);
+            };
+            let again = Pending {
+                delivered_at: desk.now().0,
+                deliveries: pending.deliveries.saturating_add(1),
+                ..pending
+            };
+            stream.save_pending(desk, group, id, &again);
+            entry
+        };
+        own.into_iter().map(&mut redeliver).collect()
+    }
+}
+
+/// `XREAD` and `XREADGROUP`.
+pub(in crate::protocol::command) fn xread(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+    let options = Options::parse(it)?;
+    let (first, count) = options.streams;
+    let position = |at| Ok((at, options.position(desk, &it.word(at), &it.word(at + count))?));
+    let positions = (first..first + count).map(position).collect::<Result<Vec<_>, Misread>>()?;
+    let (mut found, mut bytes) = (Vec::new(), 0);
+    for &(at, position) in &positions {
+        let key = it.word(at);
+        let Some(stream) = Stream::open(desk, &key)? else { continue };
+        if let Some(entries) = options.read(desk, stream, position)?.map(Answer::Array) {
+            bytes += entries.bytes();
+            found.push([Answer::bulk(key), entries]);
+        }
+        if bytes > ANSWER_BYTES_MAX {
+            return Err(Refused::TooMuch.into());
+        }
+    }
+    let answer = match () {
+        () if found.is_empty() => Answer::NilArray,
+        () if desk.context.is_resp3 => Answer::Map(found.into_iter().flatten().collect()),
+        () => Answer::Array(found.into_iter().map(|pair| Answer::Array(pair.into())).collect()),
+    };
+    let Some(timeout) = options.block else { return Ok(answer) };
+    let resolved = positions.into_iter().filter_map(|(at, position)| match position {
+        Position::After(id) => Some((at + count, id.to_string())),
+        _ => None,
+    });
+    Ok(block_on_nil(desk, answer, Blocked { timeout, resolved: resolved.collect() }))
+}

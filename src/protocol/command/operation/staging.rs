@@ -1,0 +1,139 @@
+//! Lets a transaction or script read its own writes before they are in the store.
+//!
+//! A small key is read from a copy, and a large one is changed in place under a [`Loan`]. Of two writes to one cell
+//! the later one stays. A write to a whole key drops the earlier writes to its fields: all cells get one stamp, so
+//! one would not cover the others.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+
+use crate::protocol::model::cell::{CellWrite, Field, Key};
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::role;
+use crate::protocol::model::time::WallTime;
+use crate::protocol::store::{Entry, Loan, Reader, Several};
+
+/// The keys that a task has written. Cells are named by their position in the task's list.
+pub(super) struct Staging<'a> {
+    reader: &'a Reader,
+    origin: Origin,
+    keys: BTreeMap<Key, Staged<'a>>,
+    begun: Vec<Key>,
+    /// Cells before this position may be needed again by a rollback.
+    pinned: usize,
+    /// Held while any key is lent. Declared after `keys`, so that it is dropped after the loans.
+    lending: OnceCell<Several>,
+}
+
+#[derive(Default)]
+struct Staged<'a> {
+    /// Made when the key is first read: most written keys are never read again.
+    view: OnceCell<View<'a>>,
+    cells: BTreeMap<Field, usize>,
+    /// Whether it had expired, and is written anew without a cell that says so.
+    begun: bool,
+    existed: bool,
+}
+
+enum View<'a> {
+    Copy(Entry),
+    Lent(Loan<'a>),
+}
+
+impl<'a> Staging<'a> {
+    pub(super) fn new(reader: &'a Reader, origin: Origin) -> Self {
+        Self {
+            reader,
+            origin,
+            keys: BTreeMap::new(),
+            begun: Vec::new(),
+            pinned: 0,
+            lending: OnceCell::new(),
+        }
+    }
+
+    /// The written keys, and whether each existed before.
+    pub(super) fn keys(&self) -> impl Iterator<Item = (&Key, bool)> {
+        self.keys.iter().map(|(key, staged)| (key, staged.existed))
+    }
+
+    /// The cells that no later one has replaced, in order.
+    pub(super) fn live_cells(&self) -> Vec<usize> {
+        let mut live: Vec<_> =
+            self.keys.values().flat_map(|it| it.cells.values().copied()).collect();
+        live.sort_unstable();
+        live
+    }
+
+    /// Keeps the first `count` cells intact. Returns how many keys were begun so far.
+    pub(super) fn pin(&mut self, count: usize) -> usize {
+        self.pinned = count;
+        self.begun.len()
+    }
+
+    /// The keys that [`Self::begin`] was called with, in order.
+    pub(super) fn into_begun(self) -> Vec<Key> {
+        self.begun
+    }
+
+    pub(super) fn unpin(&mut self) {
+        self.pinned = 0;
+    }
+
+    /// Notes that an expired key starts empty.
+    pub(super) fn begin(&mut self, key: &Key, now: WallTime) {
+        self.begun.push(key.clone());
+        let staged = self.of(key, now);
+        (staged.begun, staged.view) = (true, OnceCell::new());
+    }
+
+    /// Stages a cell. Returns the replaced cells whose values can be freed.
+    pub(super) fn add(&mut self, cell: &CellWrite, at: usize, now: WallTime) -> Vec<usize> {
+        let (origin, pinned, CellWrite { key, field, content, .. }) =
+            (self.origin, self.pinned, cell);
+        let staged = self.of(key, now);
+        if role::begins(field) && staged.view.get().is_some() {
+            staged.view = OnceCell::from(View::Copy(Entry::default()));
+        }
+        match staged.view.get_mut() {
+            Some(View::Copy(entry)) => entry.stage(field.clone(), content.clone(), origin),
+            Some(View::Lent(loan)) => loan.stage(field.clone(), content.clone(), origin),
+            None => {}
+        }
+        let covered =
+            if field.is_whole_key() { std::mem::take(&mut staged.cells) } else { BTreeMap::new() };
+        let own = staged.cells.insert(field.clone(), at);
+        covered.into_values().chain(own).filter(|at| *at >= pinned).collect()
+    }
+
+    /// The key with its staged cells; `None` if the store's own entry shows that.
+    pub(super) fn copy_of(&self, key: &[u8], cells: &[CellWrite]) -> Option<&Entry> {
+        let staged = self.keys.get(key)?;
+        match staged.view.get_or_init(|| self.view(key, staged, cells)) {
+            View::Copy(entry) => Some(entry),
+            View::Lent(_) => None,
+        }
+    }
+
+    fn of(&mut self, key: &Key, now: WallTime) -> &mut Staged<'a> {
+        let reader = self.reader;
+        self.keys
+            .entry(key.clone())
+            .or_insert_with(|| Staged { existed: reader.contains(key, now), ..Staged::default() })
+    }
+
+    fn view(&self, key: &[u8], staged: &Staged<'a>, cells: &[CellWrite]) -> View<'a> {
+        let is_new = staged.begun || staged.cells.keys().any(role::begins);
+        // By field, so the whole key's cell comes first.
+        let staged =
+            staged.cells.iter().map(|(field, at)| (field.clone(), cells[*at].content.clone()));
+        if let Some(mut loan) = self.reader.lend(key).filter(|_| !is_new) {
+            self.lending.get_or_init(|| self.reader.several());
+            staged.for_each(|(field, content)| loan.stage(field, content, self.origin));
+            return View::Lent(loan);
+        }
+        let mut entry = if is_new { Entry::default() } else { self.reader.copy(key) };
+        staged.for_each(|(field, content)| entry.stage(field, content, self.origin));
+        View::Copy(entry)
+    }
+}

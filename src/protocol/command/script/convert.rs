@@ -1,0 +1,167 @@
+//! Conversions between Lua values and replies, by Redis' rules.
+
+use mlua::{Error, Lua, Table, Value};
+
+use super::budget::{Abort, Budget, Fault, MEMORY_BYTES_MAX};
+use crate::protocol::command::operation::{Answer, score};
+
+/// The deepest reply of a script. A deeper one could not be forwarded between nodes.
+const REPLY_DEPTH_MAX: usize = 16;
+
+/// The number that a value is.
+pub(super) fn number(value: &Value) -> Option<f64> {
+    match value {
+        Value::Integer(number) => Some(*number as f64),
+        Value::Number(number) => Some(*number),
+        _ => None,
+    }
+}
+
+/// A number as C's `%.*g` writes it.
+pub(super) fn format(number: f64, digits: i32) -> String {
+    if number.fract() == 0.0 && number.abs() < 1e14 || !number.is_finite() {
+        return number.to_string().to_ascii_lowercase();
+    }
+    let trimmed = |text: &str| {
+        if text.contains('.') {
+            text.trim_end_matches('0').trim_end_matches('.').to_owned()
+        } else {
+            text.to_owned()
+        }
+    };
+    let scientific = format!("{number:.*e}", digits as usize - 1);
+    let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
+    match exponent.parse().unwrap_or(0) {
+        exponent if (-4..digits).contains(&exponent) => {
+            trimmed(&format!("{number:.*}", (digits - 1 - exponent) as usize))
+        }
+        exponent => format!("{}e{exponent:+03}", trimmed(mantissa)),
+    }
+}
+
+/// A value as an argument of a command.
+pub(super) fn argument(value: &Value) -> Option<Vec<u8>> {
+    match value {
+        Value::String(text) => Some(text.as_bytes().to_vec()),
+        other => number(other).map(|number| format(number, 17).into_bytes()),
+    }
+}
+
+/// The length of the longest string in a reply.
+pub(super) fn longest(answer: &Answer) -> usize {
+    match answer {
+        Answer::Bulk(bytes) => bytes.len(),
+        Answer::Array(all) | Answer::Set(all) | Answer::Map(all) | Answer::Pairs(all) => {
+            all.iter().map(longest).max().unwrap_or(0)
+        }
+        _ => 0,
+    }
+}
+
+/// A command's reply as the script sees it.
+pub(super) fn to_lua(lua: &Lua, answer: &Answer, is_resp3: bool) -> mlua::Result<Value> {
+    let text = |bytes: &[u8]| lua.create_string(bytes).map(Value::String);
+    let tagged = |tag: &str, value: Value| lua.create_table_from([(tag, value)]).map(Value::Table);
+    let one = |answer: &Answer| to_lua(lua, answer, is_resp3);
+    let filled = |count: usize, entries: &mut dyn Iterator<Item = mlua::Result<(Value, Value)>>| {
+        let table = lua.create_table_with_capacity(count, 0)?;
+        for entry in entries {
+            let (key, value) = entry?;
+            table.raw_set(key, value)?;
+        }
+        Ok::<_, Error>(Value::Table(table))
+    };
+    let list = |all: &[Answer]| {
+        filled(all.len(), &mut (1..).zip(all).map(|(at, it)| Ok((Value::Integer(at), one(it)?))))
+    };
+    match answer {
+        Answer::Ok => tagged("ok", text(b"OK")?),
+        Answer::Status(word) => tagged("ok", text(word.as_bytes())?),
+        Answer::Refused(refused) => tagged("err", text(refused.to_string().as_bytes())?),
+        Answer::Misread(error) => tagged("err", text(error)?),
+        Answer::Nil | Answer::NilArray => {
+            Ok(if is_resp3 { Value::Nil } else { Value::Boolean(false) })
+        }
+        Answer::Integer(number) => Ok(Value::Number(*number as f64)),
+        Answer::Bulk(bytes) => text(bytes),
+        Answer::Double(number) if is_resp3 => tagged("double", Value::Number(*number)),
+        Answer::Double(number) => text(score(*number).as_bytes()),
+        Answer::Map(flat) if is_resp3 => tagged(
+            "map",
+            filled(0, &mut flat.chunks_exact(2).map(|pair| Ok((one(&pair[0])?, one(&pair[1])?))))?,
+        ),
+        Answer::Set(all) if is_resp3 => tagged(
+            "set",
+            filled(0, &mut all.iter().map(|it| Ok((one(it)?, Value::Boolean(true)))))?,
+        ),
+        Answer::Pairs(flat) if is_resp3 => filled(
+            0,
+            &mut (1..).zip(flat.chunks(2)).map(|(at, pair)| Ok((Value::Integer(at), list(pair)?))),
+        ),
+        Answer::Array(all) | Answer::Set(all) | Answer::Map(all) | Answer::Pairs(all) => list(all),
+    }
+}
+
+/// What a script returns, as a reply.
+pub(super) fn to_answer(value: &Value, budget: &Budget) -> mlua::Result<Answer> {
+    Reply { budget, bytes: 0 }.of(value, 0)
+}
+
+/// Counts a reply as it is built: a table may hold another many times over.
+struct Reply<'a> {
+    budget: &'a Budget,
+    bytes: usize,
+}
+
+impl Reply<'_> {
+    fn of(&mut self, value: &Value, depth: usize) -> mlua::Result<Answer> {
+        let answer = match value {
+            Value::String(text) => Answer::bulk(text.as_bytes()),
+            Value::Boolean(true) => Answer::Integer(1),
+            Value::Table(_) if depth == REPLY_DEPTH_MAX => {
+                let text = format!(
+                    "ERR the script's reply is nested more than {REPLY_DEPTH_MAX} levels deep"
+                );
+                return Err(Error::external(Fault(text.into_bytes())));
+            }
+            Value::Table(table) => self.of_table(table, depth + 1)?,
+            other => number(other).map_or(Answer::Nil, |number| Answer::Integer(number as i64)),
+        };
+        self.bytes += size_of::<Answer>()
+            + match &answer {
+                Answer::Bulk(bytes) | Answer::Misread(bytes) => bytes.len(),
+                Answer::Status(text) => text.len(),
+                _ => 0,
+            };
+        if self.bytes > MEMORY_BYTES_MAX {
+            Err(self.budget.abort(Abort::Memory))
+        } else {
+            Ok(answer)
+        }
+    }
+
+    fn of_table(&mut self, table: &Table, depth: usize) -> mlua::Result<Answer> {
+        let mut all = Vec::new();
+        if let Value::String(text) = table.raw_get("err")? {
+            return Ok(Answer::Misread(text.as_bytes().to_vec()));
+        } else if let Value::String(text) = table.raw_get("ok")? {
+            return Ok(Answer::Status(text.to_string_lossy().replace(['\r', '\n'], " ")));
+        } else if let Some(number) = number(&table.raw_get("double")?) {
+            return Ok(Answer::Double(number));
+        } else if let Value::Table(map) = table.raw_get("map")? {
+            map.for_each(|key: Value, value: Value| {
+                Ok(all.extend([self.of(&key, depth)?, self.of(&value, depth)?]))
+            })?;
+            return Ok(Answer::Map(all));
+        } else if let Value::Table(set) = table.raw_get("set")? {
+            set.for_each(|key: Value, _: Value| {
+                self.of(&key, depth).map(|member| all.push(member))
+            })?;
+            return Ok(Answer::Set(all));
+        }
+        for value in table.sequence_values::<Value>() {
+            all.push(self.of(&value?, depth)?);
+        }
+        Ok(Answer::Array(all))
+    }
+}

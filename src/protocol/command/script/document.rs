@@ -1,0 +1,136 @@
+//! What `cjson` and `cmsgpack` share: building Lua values through serde, and telling arrays from maps.
+
+use std::borrow::Cow;
+use std::cell::RefCell;
+use std::fmt;
+
+use mlua::{Integer, Lua, Table, Value};
+use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
+
+use super::budget::{Budget, fault};
+
+/// The deepest document that is encoded or decoded.
+pub(super) const DEPTH_MAX: usize = 100;
+
+/// The work of encoding or decoding one value.
+pub(super) const VALUE_WORK: u64 = 20;
+
+/// How many keys a table has, and the highest if all are positive integers.
+pub(super) fn shape(budget: &Budget, table: &Table) -> mlua::Result<(Integer, Option<Integer>)> {
+    let (mut count, mut last) = (0, Some(0));
+    table.for_each(|key: Value, _: Value| {
+        count += 1;
+        last = last.zip(key.as_integer().filter(|it| *it > 0)).map(|(last, key)| key.max(last));
+        budget.charge(VALUE_WORK)
+    })?;
+    Ok((count, last))
+}
+
+/// Decodes one document.
+pub(super) struct Decoder<'a> {
+    lua: &'a Lua,
+    budget: &'a Budget,
+    null: Value,
+    /// Turns a decoded string into its bytes.
+    unescape: fn(&str) -> Cow<'_, [u8]>,
+    /// An error of Lua or of the budget, which serde's errors cannot carry.
+    failure: RefCell<Option<mlua::Error>>,
+}
+
+#[derive(Clone, Copy)]
+struct Seed<'a>(&'a Decoder<'a>, usize);
+
+impl<'a> Decoder<'a> {
+    pub(super) fn new(
+        lua: &'a Lua,
+        budget: &'a Budget,
+        null: Value,
+        unescape: fn(&str) -> Cow<'_, [u8]>,
+    ) -> Self {
+        Self { lua, budget, null, unescape, failure: RefCell::default() }
+    }
+
+    pub(super) fn decode<'de>(&self, source: impl Deserializer<'de>) -> mlua::Result<Value> {
+        let value = Seed(self, 0).deserialize(source);
+        value.map_err(|error| {
+            self.failure.take().unwrap_or_else(|| fault(self.lua, error.to_string()))
+        })
+    }
+
+    fn check<T, E: de::Error>(&self, result: mlua::Result<T>) -> Result<T, E> {
+        result.map_err(|error| {
+            self.failure.replace(Some(error));
+            E::custom("failed")
+        })
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Seed<'_> {
+    type Value = Value;
+
+    fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<Value, D::Error> {
+        if self.1 > DEPTH_MAX {
+            return Err(de::Error::custom("Found too many nested data structures"));
+        }
+        self.0.check::<_, D::Error>(self.0.budget.charge(VALUE_WORK))?;
+        source.deserialize_any(Self(self.0, self.1 + 1))
+    }
+}
+
+impl<'de> Visitor<'de> for Seed<'_> {
+    type Value = Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a value that Lua can hold")
+    }
+
+    fn visit_unit<E>(self) -> Result<Value, E> {
+        Ok(self.0.null.clone())
+    }
+
+    fn visit_bool<E>(self, truth: bool) -> Result<Value, E> {
+        Ok(Value::Boolean(truth))
+    }
+
+    fn visit_i64<E>(self, number: i64) -> Result<Value, E> {
+        Ok(Value::Number(number as f64))
+    }
+
+    fn visit_u64<E>(self, number: u64) -> Result<Value, E> {
+        Ok(Value::Number(number as f64))
+    }
+
+    fn visit_f64<E>(self, number: f64) -> Result<Value, E> {
+        Ok(Value::Number(number))
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Value, E> {
+        self.visit_bytes(&(self.0.unescape)(text))
+    }
+
+    fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Value, E> {
+        self.0.check(self.0.lua.create_string(bytes).map(Value::String))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Value, A::Error> {
+        let (table, mut at) = (self.0.check::<_, A::Error>(self.0.lua.create_table())?, 0);
+        while let Some(value) = elements.next_element_seed(self)? {
+            at += 1;
+            self.0.check::<_, A::Error>(table.raw_set(at, value))?;
+        }
+        Ok(Value::Table(table))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
+        let table = self.0.check::<_, A::Error>(self.0.lua.create_table())?;
+        while let Some((key, value)) = entries.next_entry_seed(self, self)? {
+            if key.is_table() || key.is_nil() || key.as_number().is_some_and(f64::is_nan) {
+                return Err(de::Error::custom(
+                    "a map's key must be a string, a number or a boolean",
+                ));
+            }
+            self.0.check::<_, A::Error>(table.raw_set(key, value))?;
+        }
+        Ok(Value::Table(table))
+    }
+}

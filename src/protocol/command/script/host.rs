@@ -1,0 +1,373 @@
+//! The `redis` library of scripts, and `math.random`.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use mlua::{Error, Lua, LuaString, MultiValue, Table, Value};
+
+use super::budget::{Abort, BYTES_PER_UNIT, Budget, Fault, MEMORY_BYTES_MAX, fault};
+use super::{Invocation, convert, sha1_hex};
+use crate::protocol::command::direct::keys::database_at;
+use crate::protocol::command::operation::{Answer, Desk, Keys, Mode, Operation, Sequence};
+use crate::protocol::command::parse::{Asked, Call, Flags, Kept, Misread, Refusal, Verb};
+use crate::protocol::command::task::Step;
+use crate::protocol::model::slot::slot_of;
+use crate::protocol::store::Kind;
+
+/// The work of a command, and of each cell that it writes: their cost at every replica.
+const COMMAND_WORK: u64 = 100;
+const CELL_WORK: u64 = 100;
+
+/// The longest message that a script may publish, as for `PUBLISH`.
+const MESSAGE_BYTES_MAX: usize = 1_000_000;
+
+/// Commands whose time grows with their keys' sizes although their replies may be short.
+const LINEAR: &[&str] = &[
+    "append",
+    "bitcount",
+    "bitfield",
+    "bitop",
+    "bitpos",
+    "del",
+    "linsert",
+    "lpos",
+    "lrem",
+    "memory|usage",
+    "pfadd",
+    "pfcount",
+    "pfmerge",
+    "sdiff",
+    "sdiffstore",
+    "setbit",
+    "setrange",
+    "sinter",
+    "sintercard",
+    "sinterstore",
+    "sort",
+    "sort_ro",
+    "sunion",
+    "sunionstore",
+    "unlink",
+    "xinfo|consumers",
+    "xinfo|groups",
+    "xpending",
+    "zdiff",
+    "zdiffstore",
+    "zinter",
+    "zintercard",
+    "zinterstore",
+    "zunion",
+    "zunionstore",
+];
+
+/// One run's access to the keys.
+pub(super) struct Host<'h, 'd> {
+    desk: &'h mut Desk<'d>,
+    invocation: &'h Invocation<'h>,
+    budget: &'h Budget,
+    has_written: bool,
+    /// What its writes and messages take outside the interpreter.
+    bytes: usize,
+}
+
+/// The generator behind `math.random`.
+pub(super) struct Random(RefCell<Sequence>);
+
+impl Default for Random {
+    fn default() -> Self {
+        Self(RefCell::new(Sequence::new(0)))
+    }
+}
+
+impl Random {
+    pub(super) fn seed(&self, seed: u64) {
+        self.0.replace(Sequence::new(seed));
+    }
+}
+
+fn error(text: &str) -> Answer {
+    Answer::Misread(text.as_bytes().to_vec())
+}
+
+impl<'h, 'd> Host<'h, 'd> {
+    pub(super) fn new(
+        desk: &'h mut Desk<'d>,
+        invocation: &'h Invocation<'h>,
+        budget: &'h Budget,
+    ) -> Self {
+        (desk.context.is_resp3, desk.context.may_block) = (false, false);
+        Self { desk, invocation, budget, has_written: false, bytes: 0 }
+    }
+
+    /// `redis.setresp`.
+    pub(super) fn set_protocol(&mut self, version: Option<f64>) -> mlua::Result<()> {
+        let version = version.filter(|it| [2.0, 3.0].contains(it));
+        self.desk.context.is_resp3 = version
+            .ok_or_else(|| Error::external(Fault("ERR RESP version must be 2 or 3.".into())))?
+            == 3.0;
+        Ok(())
+    }
+
+    /// `redis.call`, or `redis.pcall`, which returns an error instead of raising it.
+    pub(super) fn call(
+        &mut self,
+        lua: &Lua,
+        values: &MultiValue,
+        is_protected: bool,
+    ) -> mlua::Result<Value> {
+        let mut bytes = 0;
+        let words = values.iter().map(|value| {
+            let word = convert::argument(value).filter(|_| bytes <= MEMORY_BYTES_MAX)?;
+            bytes += word.len();
+            Some(word)
+        });
+        let answer = match words.collect::<Option<Vec<_>>>() {
+            _ if bytes > MEMORY_BYTES_MAX => return Err(self.budget.abort(Abort::Memory)),
+            None => error("ERR Lua redis lib command arguments must be strings or integers"),
+            Some(words) if words.is_empty() => {
+                error("ERR Please specify at least one argument for this redis lib call")
+            }
+            Some(words) => self.execute(&words.iter().map(Vec::as_slice).collect())?,
+        };
+        self.budget.charge_bytes(bytes + answer.bytes())?;
+        let answer = if let Answer::Refused(refused) = answer {
+            error(&refused.to_string())
+        } else {
+            answer
+        };
+        match answer {
+            Answer::Misread(text) if !is_protected => Err(Error::external(Fault(text))),
+            answer => self.budget.building(lua, convert::longest(&answer), || {
+                convert::to_lua(lua, &answer, self.desk.context.is_resp3)
+            }),
+        }
+    }
+
+    fn execute(&mut self, kept: &Kept) -> mlua::Result<Answer> {
+        self.budget.charge(COMMAND_WORK)?;
+        let call = match Call::new(kept.arguments()) {
+            Ok(call) => call,
+            Err(Refusal::Arity(_)) => {
+                return Ok(error("ERR Wrong number of args calling Redis command from script"));
+            }
+            Err(Refusal::NotYet(name)) => {
+                return Ok(error(&format!("ERR '{name}' is not supported by Quorumor")));
+            }
+            Err(_) => return Ok(error("ERR Unknown Redis command called from script")),
+        };
+        let (command, written) = (call.command, self.desk.written());
+        if let Some(refusal) = self.refusal(&call) {
+            return Ok(error(refusal));
+        }
+        let answer = match call
+            .step(self.desk.now(), None)
+            .filter(|_| !command.flags.has(Flags::NOSCRIPT))
+        {
+            Some(Ok(step)) => self.perform(&call, &step)?,
+            Some(Err(misread)) => Answer::Misread(misread.text(command.name)),
+            None => self
+                .keyless(&call)
+                .unwrap_or_else(|misread| Answer::Misread(misread.text(command.name))),
+        };
+        let cells = self.desk.written() - written;
+        self.has_written |= command.flags.has(Flags::WRITE);
+        if self.desk.is_full() || self.bytes > MEMORY_BYTES_MAX {
+            return Err(self.budget.abort(Abort::Memory));
+        }
+        self.budget.charge(CELL_WORK * cells as u64)?;
+        Ok(answer)
+    }
+
+    fn refusal(&self, call: &Call<'_, '_>) -> Option<&'static str> {
+        let (flags, context) = (call.command.flags, self.desk.context);
+        let is_elsewhere = |(first, last)| {
+            call.keys().into_iter().flatten().any(|key| !(first..=last).contains(&slot_of(key)))
+        };
+        if flags.has(Flags::WRITE) && self.invocation.is_read_only {
+            Some("ERR Write commands are not allowed from read-only scripts.")
+        } else if flags.has(Flags::DENYOOM)
+            && context.is_full
+            && !self.has_written
+            && !self.invocation.allows_oom
+        {
+            Some("OOM command not allowed when used memory > 'maxmemory'.")
+        } else if context.slots.is_some_and(is_elsewhere) {
+            Some(
+                "ERR Script attempted to access a non local key in a cluster node: give its keys one hash tag and pass one in KEYS",
+            )
+        } else {
+            None
+        }
+    }
+
+    fn perform(&mut self, call: &Call<'_, '_>, step: &Step<'_>) -> mlua::Result<Answer> {
+        let (desk, name) = (&mut *self.desk, call.command.name);
+        let what = || format!("'{}' in a script", name.to_ascii_uppercase().replace('|', " "));
+        if let Some(text) = step
+            .refusal(desk.context.decides_locally, what)
+            .filter(|_| desk.mode() == Mode::Eventual)
+        {
+            return Ok(error(&text));
+        } else if step.spans_database() {
+            if desk.context.slots.is_some() {
+                return Ok(error(
+                    "ERR a script runs in one shard, so it cannot call commands on the whole database",
+                ));
+            } else if name != "dbsize" {
+                self.budget.charge(10 * desk.keys_in_all_databases() as u64)?;
+            }
+        } else if LINEAR.contains(&name) {
+            let size = |key: &[u8]| {
+                desk.look(key, |shown| match shown.kind() {
+                    Some(Kind::Text) => shown.text().map_or(0, |text| text.len() / BYTES_PER_UNIT),
+                    kind => kind.map_or(0, |kind| shown.count_of(kind)),
+                })
+            };
+            self.budget.charge(call.keys().into_iter().flatten().map(size).sum::<usize>() as u64)?;
+        }
+        // Each replica keeps its keys in its own order, so a scan returns them all, sorted.
+        Ok(match step {
+            Step::Operation(Operation::Keys(Keys::All { pattern })) => {
+                sorted_keys(desk, Some(pattern), None)
+            }
+            Step::Operation(Operation::Keys(Keys::Scan { pattern, kind, .. })) => {
+                Answer::Array(vec![
+                    Answer::bulk("0"),
+                    sorted_keys(desk, pattern.as_deref(), kind.as_deref()),
+                ])
+            }
+            step => step.perform(desk),
+        })
+    }
+
+    /// The few commands without keys that scripts may call.
+    fn keyless(&mut self, call: &Call<'_, '_>) -> Result<Answer, Misread> {
+        let (arguments, now) = (call.arguments, self.desk.now());
+        Ok(match (call.command.verb, call.command.name) {
+            (Verb::Ping, _) if arguments.len() == 1 => Answer::Status("PONG".to_owned()),
+            (Verb::Ping | Verb::Echo, _) => Answer::bulk(arguments.at(1)),
+            (Verb::Time, _) => {
+                Answer::bulks([now.0 / 1_000, now.0 % 1_000 * 1_000].map(|part| part.to_string()))
+            }
+            (Verb::Select, _) => {
+                self.desk.context.database = database_at(&Asked { arguments, now }, 1)?;
+                Answer::Ok
+            }
+            (_, name @ ("publish" | "spublish")) => {
+                let (channel, message) = (arguments.at(1).to_vec(), arguments.at(2).to_vec());
+                if channel.len() + message.len() > MESSAGE_BYTES_MAX {
+                    return Err(Misread::Text(
+                        "ERR too large: a published message is limited to 1 MB",
+                    ));
+                }
+                self.bytes += 64 + channel.len() + message.len();
+                self.desk.effects.published.push((
+                    channel.into(),
+                    message.into(),
+                    name == "spublish",
+                ));
+                // Replicas know different subscribers.
+                Answer::Integer(0)
+            }
+            _ => return Err(Misread::Text("ERR This Redis command is not allowed from script")),
+        })
+    }
+}
+
+fn sorted_keys(desk: &Desk<'_>, pattern: Option<&[u8]>, kind: Option<&[u8]>) -> Answer {
+    let mut keys = Vec::new();
+    desk.scan(0, usize::MAX, |key, of_kind| {
+        if pattern.is_none_or(|pattern| crate::protocol::model::glob::matches(pattern, key))
+            && kind.is_none_or(|kind| kind.eq_ignore_ascii_case(of_kind.name().as_bytes()))
+        {
+            keys.push(key.to_vec());
+        }
+    });
+    keys.sort_unstable();
+    Answer::bulks(keys)
+}
+
+/// The table `redis`. Its `call`, `pcall` and `setresp` are replaced for each run.
+pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
+    let redis = lua.create_table()?;
+    let constants = [
+        ("LOG_DEBUG", 0),
+        ("LOG_VERBOSE", 1),
+        ("LOG_NOTICE", 2),
+        ("LOG_WARNING", 3),
+        ("REPL_NONE", 0),
+        ("REPL_AOF", 1),
+        ("REPL_SLAVE", 2),
+        ("REPL_REPLICA", 2),
+        ("REPL_ALL", 3),
+        ("REDIS_VERSION_NUM", 0x07_00_0f),
+        ("call", 0),
+        ("pcall", 0),
+        ("setresp", 0),
+    ];
+    constants.into_iter().try_for_each(|(name, value)| redis.set(name, value))?;
+    redis.set("REDIS_VERSION", "7.0.15")?;
+    let reply = |field: &'static str| {
+        move |lua: &Lua, text: Value| {
+            let (field, text) = match text {
+                Value::String(text) if field == "err" && !text.as_bytes().contains(&b' ') => (
+                    field,
+                    [b"ERR ", text.as_bytes().strip_prefix(b"-").unwrap_or(&text.as_bytes())]
+                        .concat(),
+                ),
+                Value::String(text) if field == "err" => {
+                    (field, text.as_bytes().strip_prefix(b"-").unwrap_or(&text.as_bytes()).to_vec())
+                }
+                Value::String(text) => (field, text.as_bytes().to_vec()),
+                _ => ("err", b"ERR wrong number or type of arguments".to_vec()),
+            };
+            lua.create_table_from([(field, lua.create_string(text)?)])
+        }
+    };
+    redis.set("error_reply", lua.create_function(reply("err"))?)?;
+    redis.set("status_reply", lua.create_function(reply("ok"))?)?;
+    let budget = Rc::clone(budget);
+    let sha1hex = move |_: &Lua, text: LuaString| {
+        budget.charge(100 + text.as_bytes().len() as u64).map(|()| sha1_hex(&text.as_bytes()))
+    };
+    redis.set("sha1hex", lua.create_function(sha1hex)?)?;
+    // Every voter would log the same line, and again at each replay.
+    redis.set("log", lua.create_function(|_, _: MultiValue| Ok(()))?)?;
+    redis.set("replicate_commands", lua.create_function(|_, ()| Ok(true))?)?;
+    let set_repl = |lua: &Lua, flags: f64| match flags == 3.0 {
+        true => Ok(()),
+        false => Err(fault(lua, "every write is replicated: only redis.REPL_ALL is supported")),
+    };
+    redis.set("set_repl", lua.create_function(set_repl)?)?;
+    Ok(redis)
+}
+
+/// Replaces `math.random` and `math.randomseed`, which use the C library's shared generator.
+pub(super) fn register_random(lua: &Lua, random: &Rc<Random>) -> mlua::Result<()> {
+    let (math, own): (Table, _) = (lua.globals().get("math")?, Rc::clone(random));
+    let draw = move |lua: &Lua, bounds: (Option<f64>, Option<f64>)| {
+        let fraction = own.0.borrow_mut().below(1 << 53) as f64 / (1_u64 << 53) as f64;
+        let (least, most) = match bounds {
+            (None, _) => return Ok(fraction),
+            (Some(most), None) => (1.0, most.trunc()),
+            (Some(least), Some(most)) => (least.trunc(), most.trunc()),
+        };
+        match least <= most {
+            true => Ok((fraction * (most - least + 1.0)).floor() + least),
+            false => Err(fault(
+                lua,
+                format!(
+                    "bad argument #{} to 'random' (interval is empty)",
+                    1 + u8::from(bounds.1.is_some())
+                ),
+            )),
+        }
+    };
+    math.set("random", lua.create_function(draw)?)?;
+    let own = Rc::clone(random);
+    let seed = move |_: &Lua, seed: f64| {
+        own.seed((seed as i64).cast_unsigned());
+        Ok(())
+    };
+    math.set("randomseed", lua.create_function(seed)?)
+}

@@ -1,0 +1,157 @@
+//! The `cjson` library, with lua-cjson's default settings.
+
+use std::borrow::Cow;
+use std::rc::Rc;
+
+use mlua::{Lua, LuaString, Table, Value};
+
+use super::budget::{Abort, Budget, MEMORY_BYTES_MAX, fault};
+use super::convert::{format, number};
+use super::document::{DEPTH_MAX, Decoder, VALUE_WORK, shape};
+
+/// cjson passes bytes that are no UTF-8 through. While a text is parsed they stand in this private-use range.
+const ESCAPED_BYTES: u32 = 0x10_fe00;
+
+pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
+    let (cjson, own) = (lua.create_table()?, Rc::clone(budget));
+    let encode = move |lua: &Lua, value: Value| {
+        let mut encoder = Encoder { lua, budget: &own, text: Vec::new() };
+        encoder.value(&value, 0)?;
+        lua.create_string(encoder.text)
+    };
+    cjson.set("encode", lua.create_function(encode)?)?;
+    let own = Rc::clone(budget);
+    cjson.set(
+        "decode",
+        lua.create_function(move |lua, text: LuaString| decode(lua, &own, &text.as_bytes()))?,
+    )?;
+    cjson.set("null", Value::NULL)?;
+    Ok(cjson)
+}
+
+fn decode(lua: &Lua, budget: &Budget, bytes: &[u8]) -> mlua::Result<Value> {
+    budget.charge(bytes.len() as u64 / 4)?;
+    let (text, decoder) = match str::from_utf8(bytes) {
+        Ok(text) => (
+            Cow::Borrowed(text),
+            Decoder::new(lua, budget, Value::NULL, |text| text.as_bytes().into()),
+        ),
+        Err(_) => (Cow::Owned(escape(bytes)), Decoder::new(lua, budget, Value::NULL, unescape)),
+    };
+    let mut source = serde_json::Deserializer::from_str(&text);
+    let value = budget.building(lua, bytes.len(), || decoder.decode(&mut source))?;
+    source.end().map(|()| value).map_err(|error| fault(lua, error.to_string()))
+}
+
+fn escape(bytes: &[u8]) -> String {
+    let escaped = |byte: &u8| char::from_u32(ESCAPED_BYTES + u32::from(*byte));
+    bytes
+        .utf8_chunks()
+        .flat_map(|chunk| chunk.valid().chars().chain(chunk.invalid().iter().filter_map(escaped)))
+        .collect()
+}
+
+fn unescape(text: &str) -> Cow<'_, [u8]> {
+    let mut bytes = Vec::with_capacity(text.len());
+    for letter in text.chars() {
+        match u32::from(letter).checked_sub(ESCAPED_BYTES).and_then(|byte| u8::try_from(byte).ok())
+        {
+            Some(byte) => bytes.push(byte),
+            None => bytes.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes()),
+        }
+    }
+    bytes.into()
+}
+
+struct Encoder<'a> {
+    lua: &'a Lua,
+    budget: &'a Budget,
+    text: Vec<u8>,
+}
+
+impl Encoder<'_> {
+    fn refuse(&self, value: &Value, why: &str) -> mlua::Error {
+        let kind = if number(value).is_some() { "number" } else { value.type_name() };
+        fault(self.lua, format!("Cannot serialise {kind}: {why}"))
+    }
+
+    fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
+        self.budget.charge(VALUE_WORK)?;
+        match (value, number(value)) {
+            (_, Some(number)) if number.is_finite() => self.text.extend(format(number, 14).bytes()),
+            (_, Some(_)) => return Err(self.refuse(value, "must not be NaN or Inf")),
+            (Value::Nil | Value::LightUserData(_), _) => self.text.extend(b"null"),
+            (Value::Boolean(truth), _) => self.text.extend(truth.to_string().bytes()),
+            (Value::String(text), _) => self.string(&text.as_bytes())?,
+            (Value::Table(_), _) if depth == DEPTH_MAX => {
+                return Err(fault(
+                    self.lua,
+                    format!("Cannot serialise, excessive nesting ({})", depth + 1),
+                ));
+            }
+            (Value::Table(table), _) => self.table(value, table, depth + 1)?,
+            _ => return Err(self.refuse(value, "type not supported")),
+        }
+        if self.text.len() > MEMORY_BYTES_MAX {
+            Err(self.budget.abort(Abort::Memory))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn string(&mut self, bytes: &[u8]) -> mlua::Result<()> {
+        self.budget.charge(bytes.len() as u64 / 4)?;
+        self.text.push(b'"');
+        for &byte in bytes {
+            match b"\"\\/\x08\x0c\n\r\t".iter().position(|special| *special == byte) {
+                Some(at) => self.text.extend([b'\\', b"\"\\/bfnrt"[at]]),
+                None if byte.is_ascii_control() => {
+                    self.text.extend(format!("\\u{byte:04x}").bytes())
+                }
+                None => self.text.push(byte),
+            }
+        }
+        self.text.push(b'"');
+        Ok(())
+    }
+
+    /// A table whose keys are all positive integers is an array; any other, and an empty one, is an object.
+    fn table(&mut self, value: &Value, table: &Table, depth: usize) -> mlua::Result<()> {
+        let (count, last) = shape(self.budget, table)?;
+        let start = self.text.len();
+        let brackets = match last.filter(|last| *last > 0) {
+            Some(last) if last > 10 && last > 2 * count => {
+                return Err(self.refuse(value, "excessively sparse array"));
+            }
+            Some(last) => {
+                for at in 1..=last {
+                    self.text.push(b',');
+                    self.value(&table.raw_get(at)?, depth)?;
+                }
+                b"[]"
+            }
+            None => {
+                table.for_each(|key: Value, value: Value| self.member(&key, &value, depth))?;
+                b"{}"
+            }
+        };
+        // The first comma becomes the opening bracket.
+        match self.text.get_mut(start) {
+            Some(comma) => *comma = brackets[0],
+            None => self.text.push(brackets[0]),
+        }
+        self.text.push(brackets[1]);
+        Ok(())
+    }
+
+    fn member(&mut self, key: &Value, value: &Value, depth: usize) -> mlua::Result<()> {
+        self.text.push(b',');
+        match (key, number(key)) {
+            (Value::String(name), _) => self.string(&name.as_bytes())?,
+            (_, Some(number)) => self.string(format(number, 14).as_bytes())?,
+            _ => return Err(self.refuse(key, "table key must be a number or string")),
+        }
+        self.text.push(b':');
+        self.value(value, depth)
+    }
+}

@@ -1,0 +1,134 @@
+//! Lua 5.1 scripts.
+//!
+//! In strong mode every voter runs a script, so its result may depend only on its arguments, the keys and the
+//! [`Moment`](super::operation::Moment):
+//!
+//! | Source of difference | Remedy |
+//! |---|---|
+//! | Table order and `#` depend on the addresses of keys | Tables and functions cannot be keys (`source`) |
+//! | Both also depend on when garbage is collected | Collection runs only at points that the script determines (`budget`) |
+//! | Addresses in `tostring` | Numbered in order of appearance |
+//! | Time, random numbers | From the moment |
+//! | Limits | Counted in instructions and bytes; only a fresh interpreter may decide that one is exceeded (`runtime`) |
+//! | State left by earlier scripts | Globals and libraries are read-only (`prelude.lua`) |
+//! | The order of `KEYS` and `SCAN` | Sorted (`host`) |
+
+mod bit;
+mod budget;
+mod convert;
+mod document;
+mod host;
+mod json;
+mod msgpack;
+mod pattern;
+mod runtime;
+mod source;
+mod strings;
+#[cfg(test)]
+mod tests;
+
+use data_encoding::HEXLOWER;
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use serde::{Deserialize, Serialize};
+
+use super::operation::{Answer, Desk, Word};
+use super::parse::{Arguments, Misread, integer};
+
+/// The longest script.
+const SOURCE_BYTES_MAX: usize = 1 << 20;
+
+/// A script that compiles.
+#[derive(Debug)]
+pub(crate) struct Script {
+    sha: String,
+    /// The prepared source, deflated: every call carries it through the log.
+    code: Vec<u8>,
+    is_read_only: bool,
+    allows_oom: bool,
+}
+
+/// One call of a script.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Invocation<'a> {
+    sha: &'a str,
+    #[serde(borrow)]
+    code: Word<'a>,
+    pub(super) keys: Vec<Word<'a>>,
+    arguments: Vec<Word<'a>>,
+    pub(super) is_read_only: bool,
+    allows_oom: bool,
+}
+
+/// The SHA-1 digest in lowercase hexadecimal.
+pub(crate) fn sha1_hex(bytes: &[u8]) -> String {
+    HEXLOWER.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes).as_ref())
+}
+
+impl Script {
+    /// Checks and prepares the source of a script.
+    pub(crate) fn compile(body: &[u8]) -> Result<Self, Misread> {
+        if body.len() > SOURCE_BYTES_MAX {
+            return Err(Misread::Text("ERR a script is limited to 1 MiB; pass data as arguments"));
+        }
+        let (flags, lua) = source::split_shebang(body)?;
+        runtime::check_syntax(lua)?;
+        let prepared = source::prepare(lua)?;
+        runtime::check_syntax(&prepared)?;
+        Ok(Self {
+            sha: sha1_hex(body),
+            code: miniz_oxide::deflate::compress_to_vec(&prepared, 6),
+            is_read_only: flags.contains(&"no-writes"),
+            allows_oom: flags.contains(&"allow-oom"),
+        })
+    }
+
+    pub(crate) fn sha(&self) -> &str {
+        &self.sha
+    }
+
+    /// About how much memory it takes.
+    pub(crate) fn bytes(&self) -> usize {
+        size_of::<Self>() + 2 * self.sha.len() + self.code.len()
+    }
+}
+
+impl<'a> Invocation<'a> {
+    /// How many keys follow in `EVAL script numkeys ...`.
+    pub(crate) fn key_count(arguments: Arguments<'_>) -> Result<usize, Misread> {
+        match integer(arguments.at(2)).map(usize::try_from) {
+            None => Err(Misread::Text("ERR value is not an integer or out of range")),
+            Some(Err(_)) => Err(Misread::Text("ERR Number of keys can't be negative")),
+            Some(Ok(count)) if count > arguments.len() - 3 => {
+                Err(Misread::Text("ERR Number of keys can't be greater than number of args"))
+            }
+            Some(Ok(count)) => Ok(count),
+        }
+    }
+
+    /// The call that `arguments` make of `script`.
+    pub(super) fn new(
+        script: &'a Script,
+        arguments: Arguments<'a>,
+        is_read_only: bool,
+    ) -> Result<Self, Misread> {
+        let mut words = arguments.skip(3).iter().map(Word);
+        let keys = words.by_ref().take(Self::key_count(arguments)?).collect();
+        Ok(Self {
+            sha: &script.sha,
+            code: Word(&script.code),
+            keys,
+            arguments: words.collect(),
+            is_read_only: is_read_only || script.is_read_only,
+            allows_oom: script.allows_oom,
+        })
+    }
+
+    /// Runs the script. As in Redis, its writes before an error stay; those of one that is aborted do not.
+    pub(super) fn perform(&self, desk: &mut Desk<'_>) -> Answer {
+        let context = desk.context;
+        desk.stage();
+        let answer = runtime::run(desk, self);
+        desk.context = context;
+        answer
+    }
+}

@@ -1,0 +1,116 @@
+//! The `cmsgpack` library.
+
+use std::io::Cursor;
+use std::rc::Rc;
+
+use mlua::{Error, Lua, LuaString, MultiValue, Table, Value};
+use rmp::encode;
+
+use super::budget::{Abort, Budget, MEMORY_BYTES_MAX, fault};
+use super::convert::number;
+use super::document::{Decoder, VALUE_WORK, shape};
+
+/// Tables nested deeper are packed as nil, as in lua-cmsgpack.
+const NESTING_MAX: usize = 16;
+
+/// The most values that one call returns: what Lua's stack takes.
+const RESULTS_MAX: usize = 7_000;
+
+pub(super) fn library(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
+    let (cmsgpack, own) = (lua.create_table()?, Rc::clone(budget));
+    let pack_all = move |lua: &Lua, values: MultiValue| {
+        if values.is_empty() {
+            return Err(fault(lua, "bad argument #0 to 'pack' (MessagePack pack needs input.)"));
+        }
+        let mut bytes = Vec::new();
+        values.iter().try_for_each(|value| pack(&own, value, 0, &mut bytes))?;
+        lua.create_string(bytes)
+    };
+    cmsgpack.set("pack", lua.create_function(pack_all)?)?;
+    let own = Rc::clone(budget);
+    let all = move |lua: &Lua, text: LuaString| {
+        unpack(lua, &own, &text, usize::MAX, 0).map(|(_, values)| values)
+    };
+    cmsgpack.set("unpack", lua.create_function(all)?)?;
+    let own = Rc::clone(budget);
+    let one = move |lua: &Lua, (text, from): (LuaString, Option<usize>)| {
+        unpack(lua, &own, &text, 1, from.unwrap_or(0))
+    };
+    cmsgpack.set("unpack_one", lua.create_function(one)?)?;
+    let own = Rc::clone(budget);
+    let some = move |lua: &Lua, (text, count, from): (LuaString, usize, Option<usize>)| {
+        unpack(lua, &own, &text, count, from.unwrap_or(0))
+    };
+    cmsgpack.set("unpack_limit", lua.create_function(some)?)?;
+    Ok(cmsgpack)
+}
+
+/// Up to `count` values from an offset on, after the offset of the next one, or -1 at the end.
+fn unpack(
+    lua: &Lua,
+    budget: &Budget,
+    text: &LuaString,
+    count: usize,
+    from: usize,
+) -> mlua::Result<(f64, MultiValue)> {
+    let bytes = text.as_bytes();
+    let rest =
+        bytes.get(from..).ok_or_else(|| fault(lua, "Start offset greater than input length."))?;
+    let (mut source, mut values) =
+        (rmp_serde::Deserializer::new(Cursor::new(rest)), MultiValue::new());
+    let decoder = Decoder::new(lua, budget, Value::Nil, |text| text.as_bytes().into());
+    while values.len() < count && source.position() < rest.len() as u64 {
+        if values.len() == RESULTS_MAX {
+            return Err(fault(
+                lua,
+                "too many return values at once; use unpack_one or unpack_limit instead.",
+            ));
+        }
+        values.push_back(budget.building(lua, rest.len(), || decoder.decode(&mut source))?);
+    }
+    let read = source.position() as usize;
+    budget.charge_bytes(read)?;
+    Ok((if read == rest.len() { -1.0 } else { (from + read) as f64 }, values))
+}
+
+fn pack(budget: &Budget, value: &Value, depth: usize, bytes: &mut Vec<u8>) -> mlua::Result<()> {
+    budget.charge(VALUE_WORK)?;
+    match (value, number(value)) {
+        (Value::Integer(number), _) => {
+            encode::write_sint(bytes, *number).map(|_| ()).map_err(Error::external)?
+        }
+        (_, Some(number)) if f64::from(number as f32) == number => {
+            encode::write_f32(bytes, number as f32).map_err(Error::external)?
+        }
+        (_, Some(number)) => encode::write_f64(bytes, number).map_err(Error::external)?,
+        (Value::Boolean(truth), _) => encode::write_bool(bytes, *truth).map_err(Error::external)?,
+        (Value::String(text), _) => {
+            budget.charge_bytes(text.as_bytes().len())?;
+            encode::write_str_len(bytes, text.as_bytes().len() as u32).map_err(Error::external)?;
+            bytes.extend_from_slice(&text.as_bytes());
+        }
+        (Value::Table(table), _) if depth < NESTING_MAX => {
+            pack_table(budget, table, depth + 1, bytes)?
+        }
+        _ => encode::write_nil(bytes).map_err(Error::external)?,
+    }
+    if bytes.len() > MEMORY_BYTES_MAX { Err(budget.abort(Abort::Memory)) } else { Ok(()) }
+}
+
+/// A table whose keys are 1 to n is an array.
+fn pack_table(
+    budget: &Budget,
+    table: &Table,
+    depth: usize,
+    bytes: &mut Vec<u8>,
+) -> mlua::Result<()> {
+    let (count, last) = shape(budget, table)?;
+    if last == Some(count) {
+        encode::write_array_len(bytes, count as u32).map_err(Error::external)?;
+        return (1..=count).try_for_each(|at| pack(budget, &table.raw_get(at)?, depth, bytes));
+    }
+    encode::write_map_len(bytes, count as u32).map_err(Error::external)?;
+    table.for_each(|key: Value, value: Value| {
+        pack(budget, &key, depth, bytes).and_then(|()| pack(budget, &value, depth, bytes))
+    })
+}

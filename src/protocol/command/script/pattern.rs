@@ -1,0 +1,259 @@
+//! Lua 5.1's patterns (reference manual, section 5.4.1), with a step limit.
+//!
+//! Lua's own matcher backtracks in C, where nothing can interrupt it: a short pattern can run for years.
+
+use std::ops::Range;
+
+/// Lua's limit on captures, and a limit on backtracking points that keeps the stack small.
+const CAPTURES_MAX: usize = 32;
+const DEPTH_MAX: usize = 200;
+
+/// Why matching stopped.
+#[derive(Debug, PartialEq)]
+pub(super) enum Stop {
+    Malformed(&'static str),
+    OutOfSteps,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Capture {
+    Open(usize),
+    Text(Range<usize>),
+    /// `()`: an offset from 0.
+    Position(usize),
+}
+
+/// One pattern on one text.
+pub(super) struct Matcher<'a> {
+    text: &'a [u8],
+    pattern: &'a [u8],
+    pub(super) captures: Vec<Capture>,
+    pub(super) steps_left: u64,
+}
+
+type Matched = Result<Option<usize>, Stop>;
+
+/// Whether `byte` is in the class `%letter`.
+fn is_in_class(letter: u8, byte: u8) -> bool {
+    let is_in = match letter.to_ascii_lowercase() {
+        b'a' => byte.is_ascii_alphabetic(),
+        b'c' => byte.is_ascii_control(),
+        b'd' => byte.is_ascii_digit(),
+        b'l' => byte.is_ascii_lowercase(),
+        b'p' => byte.is_ascii_punctuation(),
+        b's' => matches!(byte, b' ' | b'\t'..=b'\r'),
+        b'u' => byte.is_ascii_uppercase(),
+        b'w' => byte.is_ascii_alphanumeric(),
+        b'x' => byte.is_ascii_hexdigit(),
+        b'z' => byte == 0,
+        _ => return letter == byte,
+    };
+    is_in != letter.is_ascii_uppercase()
+}
+
+/// Whether `byte` matches one item: a byte, `.`, a class or a set.
+fn accepts(item: &[u8], byte: u8) -> bool {
+    let (is_negated, mut set) = match item {
+        [b'.'] => return true,
+        [b'%', letter] => return is_in_class(*letter, byte),
+        [b'[', b'^', set @ .., _] => (true, set),
+        [b'[', set @ .., _] => (false, set),
+        _ => return item == [byte],
+    };
+    loop {
+        let is_in;
+        (is_in, set) = match set {
+            [] => return is_negated,
+            [b'%', letter, rest @ ..] => (is_in_class(*letter, byte), rest),
+            [least, b'-', most, rest @ ..] => ((*least..=*most).contains(&byte), rest),
+            [one, rest @ ..] => (*one == byte, rest),
+        };
+        if is_in {
+            return !is_negated;
+        }
+    }
+}
+
+/// Splits off the first item of a pattern that is not empty.
+fn first_item(pattern: &[u8]) -> Result<(&[u8], &[u8]), Stop> {
+    let length = match pattern {
+        [b'%'] => return Err(Stop::Malformed("malformed pattern (ends with '%')")),
+        [b'%', ..] => 2,
+        [b'[', ..] => {
+            // The first member of a set may be `]`.
+            let mut at = 1 + usize::from(pattern.get(1) == Some(&b'^'));
+            loop {
+                at += 1 + usize::from(pattern.get(at) == Some(&b'%'));
+                match pattern.get(at) {
+                    Some(b']') => break at + 1,
+                    Some(_) => {}
+                    None => return Err(Stop::Malformed("malformed pattern (missing ']')")),
+                }
+            }
+        }
+        _ => 1,
+    };
+    Ok(pattern.split_at(length))
+}
+
+impl<'a> Matcher<'a> {
+    pub(super) fn new(text: &'a [u8], pattern: &'a [u8], steps: u64) -> Self {
+        Self { text, pattern, captures: Vec::new(), steps_left: steps }
+    }
+
+    /// Where a match ends that begins exactly at `start`.
+    pub(super) fn match_at(&mut self, start: usize) -> Matched {
+        self.captures.clear();
+        self.rest(start, self.pattern, 0)
+    }
+
+    fn spend(&mut self, steps: usize) -> Result<(), Stop> {
+        self.steps_left = self.steps_left.checked_sub(steps as u64).ok_or(Stop::OutOfSteps)?;
+        Ok(())
+    }
+
+    fn accepts_at(&mut self, item: &[u8], at: usize) -> Result<bool, Stop> {
+        self.spend(item.len())?;
+        Ok(self.text.get(at).is_some_and(|byte| accepts(item, *byte)))
+    }
+
+    fn rest(&mut self, mut at: usize, mut pattern: &[u8], depth: usize) -> Matched {
+        if depth > DEPTH_MAX {
+            return Err(Stop::Malformed("pattern too complex"));
+        }
+        loop {
+            self.spend(1)?;
+            let (next, rest) = match pattern {
+                [] => return Ok(Some(at)),
+                [b'$'] => return Ok((at == self.text.len()).then_some(at)),
+                [b'(', b')', rest @ ..] => {
+                    return self.capture(Capture::Position(at), at, rest, depth);
+                }
+                [b'(', rest @ ..] => return self.capture(Capture::Open(at), at, rest, depth),
+                [b')', rest @ ..] => return self.close(at, rest, depth),
+                [b'%', b'b', open, close, rest @ ..] => (self.balanced(at, *open, *close)?, rest),
+                [b'%', b'b', ..] => return Err(Stop::Malformed("unbalanced pattern")),
+                [b'%', b'f', set @ ..] if set.first() == Some(&b'[') => {
+                    let (set, rest) = first_item(set)?;
+                    self.spend(set.len())?;
+                    let is_in = |at: Option<usize>| {
+                        accepts(set, at.and_then(|at| self.text.get(at)).copied().unwrap_or(0))
+                    };
+                    ((!is_in(at.checked_sub(1)) && is_in(Some(at))).then_some(at), rest)
+                }
+                [b'%', b'f', ..] => {
+                    return Err(Stop::Malformed("missing '[' after '%f' in pattern"));
+                }
+                [b'%', digit @ b'0'..=b'9', rest @ ..] => (self.repeated(at, *digit)?, rest),
+                _ => match first_item(pattern)? {
+                    (item, [b'-', rest @ ..]) => return self.shortest(at, item, rest, depth),
+                    (item, [b'?', rest @ ..]) => return self.longest(at, item, 0..=1, rest, depth),
+                    (item, [b'*', rest @ ..]) => {
+                        return self.longest(at, item, 0..=usize::MAX, rest, depth);
+                    }
+                    (item, [b'+', rest @ ..]) => {
+                        return self.longest(at, item, 1..=usize::MAX, rest, depth);
+                    }
+                    (item, rest) => (self.accepts_at(item, at)?.then_some(at + 1), rest),
+                },
+            };
+            let Some(next) = next else { return Ok(None) };
+            (at, pattern) = (next, rest);
+        }
+    }
+
+    fn longest(
+        &mut self,
+        at: usize,
+        item: &[u8],
+        counts: std::ops::RangeInclusive<usize>,
+        rest: &[u8],
+        depth: usize,
+    ) -> Matched {
+        let mut most = 0;
+        while most < *counts.end() && self.accepts_at(item, at + most)? {
+            most += 1;
+        }
+        (*counts.start()..=most)
+            .rev()
+            .find_map(|count| self.rest(at + count, rest, depth + 1).transpose())
+            .transpose()
+    }
+
+    fn shortest(&mut self, mut at: usize, item: &[u8], rest: &[u8], depth: usize) -> Matched {
+        loop {
+            let end = self.rest(at, rest, depth + 1)?;
+            if end.is_some() || !self.accepts_at(item, at)? {
+                return Ok(end);
+            }
+            at += 1;
+        }
+    }
+
+    fn capture(&mut self, capture: Capture, at: usize, rest: &[u8], depth: usize) -> Matched {
+        if self.captures.len() == CAPTURES_MAX {
+            return Err(Stop::Malformed("too many captures"));
+        }
+        self.captures.push(capture);
+        let end = self.rest(at, rest, depth + 1)?;
+        self.captures.pop_if(|_| end.is_none());
+        Ok(end)
+    }
+
+    fn close(&mut self, at: usize, rest: &[u8], depth: usize) -> Matched {
+        let open = |(index, capture): (usize, &Capture)| {
+            if let Capture::Open(start) = capture { Some((index, *start)) } else { None }
+        };
+        let (index, start) = self
+            .captures
+            .iter()
+            .enumerate()
+            .rev()
+            .find_map(open)
+            .ok_or(Stop::Malformed("invalid pattern capture"))?;
+        self.captures[index] = Capture::Text(start..at);
+        let end = self.rest(at, rest, depth + 1)?;
+        if end.is_none() {
+            self.captures[index] = Capture::Open(start);
+        }
+        Ok(end)
+    }
+
+    /// `%b`.
+    fn balanced(&mut self, start: usize, open: u8, close: u8) -> Matched {
+        if self.text.get(start) != Some(&open) {
+            return Ok(None);
+        }
+        let mut level = 1_usize;
+        for at in start + 1..self.text.len() {
+            self.spend(1)?;
+            level = if self.text[at] == close {
+                level - 1
+            } else {
+                level + usize::from(self.text[at] == open)
+            };
+            if level == 0 {
+                return Ok(Some(at + 1));
+            }
+        }
+        Ok(None)
+    }
+
+    /// `%1` to `%9`.
+    fn repeated(&mut self, at: usize, digit: u8) -> Matched {
+        match usize::from(digit)
+            .checked_sub(b'1'.into())
+            .and_then(|index| self.captures.get(index))
+            .cloned()
+        {
+            Some(Capture::Text(range)) => {
+                self.spend(range.len() / 16)?;
+                Ok(self.text[at..]
+                    .starts_with(&self.text[range.clone()])
+                    .then_some(at + range.len()))
+            }
+            Some(Capture::Position(_)) => Ok(None),
+            _ => Err(Stop::Malformed("invalid capture index")),
+        }
+    }
+}

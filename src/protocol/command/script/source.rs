@@ -1,0 +1,113 @@
+//! Prepares a script's source: drops comments and indentation, and guards the keys that it stores in tables.
+//!
+//! Lua hashes tables and functions by their addresses, so one such key would make a table's order and length differ
+//! between replicas. Lua has no hook for that, so `[key]` becomes `[guard(key)]` wherever `=` or `,` follows.
+//! Line numbers stay the same.
+
+use memchr::memmem;
+
+use crate::protocol::command::parse::Misread;
+
+/// The global that checks a key. `prelude.lua` defines it.
+const GUARD: &[u8] = b"__quorumor_key";
+
+const FLAGS: [&str; 5] =
+    ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
+
+/// The flags of a first line such as `#!lua flags=no-writes`, and the source from the end of that line on.
+pub(super) fn split_shebang(body: &[u8]) -> Result<(Vec<&str>, &[u8]), Misread> {
+    if !body.starts_with(b"#!") {
+        return Ok((Vec::new(), body));
+    }
+    let invalid = || Misread::Text("ERR Invalid script shebang");
+    let (line, rest) = body.split_at(memchr::memchr(b'\n', body).ok_or_else(invalid)?);
+    let error =
+        |what: &str, word: &str| Misread::Owned(format!("ERR {what}: {word:.128}").into_bytes());
+    let mut words = str::from_utf8(line).map_err(|_| invalid())?.split_ascii_whitespace();
+    if let Some(engine) = words.next().filter(|engine| *engine != "#!lua") {
+        return Err(error("Unexpected engine in script shebang", engine));
+    }
+    let mut flags = Vec::new();
+    for word in words {
+        let listed =
+            word.strip_prefix("flags=").ok_or_else(|| error("Unknown lua shebang option", word))?;
+        flags.extend(listed.split_terminator(','));
+    }
+    match flags.iter().find(|flag| !FLAGS.contains(flag)) {
+        Some(flag) => Err(error("Unexpected flag in script shebang", flag)),
+        None => Ok((flags, rest)),
+    }
+}
+
+/// Rewrites a source that compiles.
+pub(super) fn prepare(source: &[u8]) -> Result<Vec<u8>, Misread> {
+    if memmem::find(source, GUARD).is_some() {
+        return Err(Misread::Text(
+            "ERR the name __quorumor_key is reserved; rename it in the script",
+        ));
+    }
+    let mut code: Vec<u8> = Vec::new();
+    let (mut open, mut closed, mut guarded) = (Vec::new(), None::<(usize, usize)>, Vec::new());
+    let mut rest = source;
+    while let Some(&first) = rest.first() {
+        let (token, is_blank) = next_token(rest);
+        rest = &rest[token.len()..];
+        if is_blank {
+            code.extend(token.iter().filter(|byte| matches!(byte, b'\n' | b'\r')));
+            code.extend(
+                code.last().is_some_and(|last| !last.is_ascii_whitespace()).then_some(b' '),
+            );
+            continue;
+        }
+        if let Some((from, to)) = closed.take()
+            && (first == b',' || first == b'=' && rest.first() != Some(&b'='))
+            && !code[from..to].iter().all(u8::is_ascii_digit)
+        {
+            guarded.extend([(from, true), (to, false)]);
+        }
+        match token {
+            b"[" => open.push(code.len() + 1),
+            b"]" => closed = open.pop().map(|from| (from, code.len())),
+            _ => {}
+        }
+        code.extend_from_slice(token);
+    }
+    guarded.sort_unstable();
+    let (mut prepared, mut copied) = (Vec::with_capacity(code.len()), 0);
+    for (at, opens) in guarded {
+        prepared.extend_from_slice(&code[copied..at]);
+        prepared.extend_from_slice(if opens { GUARD } else { b"" });
+        prepared.push(if opens { b'(' } else { b')' });
+        copied = at;
+    }
+    prepared.extend_from_slice(&code[copied..]);
+    Ok(prepared)
+}
+
+/// The string, comment or single byte that `rest` begins with, and whether it only separates tokens.
+fn next_token(rest: &[u8]) -> (&[u8], bool) {
+    let (length, is_blank) = match rest {
+        [b'-', b'-', comment @ ..] => {
+            let line = || memchr::memchr2(b'\n', b'\r', comment).unwrap_or(comment.len());
+            (2 + long_bracket(comment).unwrap_or_else(line), true)
+        }
+        [quote @ (b'"' | b'\''), ..] => {
+            let mut at = 1;
+            while at < rest.len() && rest[at] != *quote {
+                at += 1 + usize::from(rest[at] == b'\\');
+            }
+            (rest.len().min(at + 1), false)
+        }
+        [b' ' | b'\t'..=b'\r', ..] => (1, true),
+        _ => (long_bracket(rest).unwrap_or(1), false),
+    };
+    (&rest[..length], is_blank)
+}
+
+/// The length of the `[==[ ... ]==]` that `text` begins with.
+fn long_bracket(text: &[u8]) -> Option<usize> {
+    let level = text.strip_prefix(b"[")?.iter().take_while(|byte| **byte == b'=').count();
+    let inside = text[1 + level..].strip_prefix(b"[")?;
+    let end = [&b"]"[..], &text[1..=level], b"]"].concat();
+    Some(memmem::find(inside, &end).map_or(text.len(), |at| at + 2 * end.len()))
+}

@@ -1,0 +1,232 @@
+//! `string.find`, `match`, `gmatch` and `gsub`, on the bounded matcher in `pattern`.
+
+use std::cell::Cell;
+use std::ops::Range;
+use std::rc::Rc;
+
+use memchr::memmem;
+use mlua::{IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value};
+
+use super::budget::{Abort, Budget, MEMORY_BYTES_MAX, fault};
+use super::pattern::{Capture, Matcher, Stop};
+
+/// How deeply `gsub` callbacks may nest: each level takes much of the thread's stack.
+const NESTING_MAX: usize = 8;
+
+/// The work of a call, beside its steps.
+const CALL_WORK: u64 = 20;
+
+/// A text that a script searches.
+struct Search<'a> {
+    lua: &'a Lua,
+    budget: &'a Budget,
+    text: &'a [u8],
+}
+
+/// A match and its captures.
+struct Found {
+    range: Range<usize>,
+    captures: Vec<Capture>,
+}
+
+type Arguments = (LuaString, LuaString, Option<f64>, Value);
+
+/// Adds `find`, `match`, `gsub`, and `seek` for the prelude's `gmatch`, to `native`.
+pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::Result<()> {
+    for (name, is_find) in [("find", true), ("match", false)] {
+        let budget = Rc::clone(budget);
+        let search = move |lua: &Lua, (text, pattern, from, plain): Arguments| {
+            let search = Search { lua, budget: &budget, text: &text.as_bytes() };
+            let is_plain = is_find && !matches!(plain, Value::Nil | Value::Boolean(false));
+            search.find(&pattern.as_bytes(), from.unwrap_or(1.0), is_find, is_plain)
+        };
+        native.set(name, lua.create_function(search)?)?;
+    }
+    let own = Rc::clone(budget);
+    let seek = move |lua: &Lua, (text, pattern, from): (LuaString, LuaString, usize)| {
+        let search = Search { lua, budget: &own, text: &text.as_bytes() };
+        let Some(found) = search.first(&pattern.as_bytes(), from, false)? else {
+            return Ok(MultiValue::new());
+        };
+        (found.range.end + usize::from(found.range.is_empty()), search.values(&found, true)?)
+            .into_lua_multi(lua)
+    };
+    native.set("seek", lua.create_function(seek)?)?;
+    let (own, nesting) = (Rc::clone(budget), Cell::new(0));
+    let gsub =
+        move |lua: &Lua, (text, pattern, by, most): (LuaString, LuaString, Value, Option<f64>)| {
+            if nesting.get() == NESTING_MAX {
+                return Err(fault(lua, "C stack overflow"));
+            }
+            nesting.set(nesting.get() + 1);
+            let search = Search { lua, budget: &own, text: &text.as_bytes() };
+            let result = search.substitute(
+                &pattern.as_bytes(),
+                &by,
+                most.map_or(usize::MAX, |most| most as usize),
+            );
+            nesting.set(nesting.get() - 1);
+            result
+        };
+    native.set("gsub", lua.create_function(gsub)?)
+}
+
+fn split_anchor(pattern: &[u8]) -> (&[u8], bool) {
+    pattern.strip_prefix(b"^").map_or((pattern, false), |rest| (rest, true))
+}
+
+impl Search<'_> {
+    /// The first match at or after `from`.
+    fn first(&self, pattern: &[u8], from: usize, is_anchored: bool) -> mlua::Result<Option<Found>> {
+        let steps = self.budget.left();
+        let mut matcher = Matcher::new(self.text, pattern, steps);
+        let mut starts =
+            from..=if is_anchored { from.min(self.text.len()) } else { self.text.len() };
+        let found = starts
+            .find_map(|start| matcher.match_at(start).map(|end| Some(start..end?)).transpose());
+        self.budget.charge(CALL_WORK + steps - matcher.steps_left)?;
+        match found.transpose() {
+            Ok(range) => Ok(range.map(|range| Found { range, captures: matcher.captures })),
+            Err(Stop::Malformed(why)) => Err(fault(self.lua, why)),
+            Err(Stop::OutOfSteps) => Err(self.budget.abort(Abort::Work)),
+        }
+    }
+
+    fn value(&self, capture: &Capture) -> mlua::Result<Value> {
+        match capture {
+            Capture::Open(_) => Err(fault(self.lua, "unfinished capture")),
+            Capture::Position(at) => Ok(Value::Number((at + 1) as f64)),
+            Capture::Text(range) => {
+                self.budget.charge_bytes(range.len())?;
+                self.lua.create_string(&self.text[range.clone()]).map(Value::String)
+            }
+        }
+    }
+
+    /// The captures; with `or_whole`, the whole match if the pattern has none.
+    fn values(&self, found: &Found, or_whole: bool) -> mlua::Result<MultiValue> {
+        let whole =
+            (or_whole && found.captures.is_empty()).then(|| Capture::Text(found.range.clone()));
+        found.captures.iter().chain(&whole).map(|capture| self.value(capture)).collect()
+    }
+
+    fn find(
+        &self,
+        pattern: &[u8],
+        from: f64,
+        is_find: bool,
+        is_plain: bool,
+    ) -> mlua::Result<MultiValue> {
+        let length = self.text.len() as f64;
+        let from =
+            (if from < 0.0 { from.trunc() + length } else { from - 1.0 }).min(length) as usize;
+        let found = if is_plain
+            || is_find && !pattern.iter().any(|byte| b"^$*+?.([%-".contains(byte))
+        {
+            let start = memmem::find(&self.text[from..], pattern);
+            self.budget.charge_bytes(start.unwrap_or(self.text.len() - from) + pattern.len())?;
+            start.map(|start| Found {
+                range: from + start..from + start + pattern.len(),
+                captures: Vec::new(),
+            })
+        } else {
+            let (pattern, is_anchored) = split_anchor(pattern);
+            self.first(pattern, from, is_anchored)?
+        };
+        match found {
+            None => Value::Nil.into_lua_multi(self.lua),
+            Some(found) if is_find => {
+                (found.range.start + 1, found.range.end, self.values(&found, false)?)
+                    .into_lua_multi(self.lua)
+            }
+            Some(found) => self.values(&found, true),
+        }
+    }
+
+    fn substitute(
+        &self,
+        pattern: &[u8],
+        by: &Value,
+        most: usize,
+    ) -> mlua::Result<(LuaString, usize)> {
+        let (pattern, is_anchored) = split_anchor(pattern);
+        let template = self.lua.coerce_string(by.clone())?;
+        if template.is_none() && !by.is_table() && !by.is_function() {
+            return Err(fault(
+                self.lua,
+                "bad argument #3 to 'gsub' (string/function/table expected)",
+            ));
+        }
+        let (mut result, mut copied, mut from, mut count) = (Vec::new(), 0, 0, 0);
+        while count < most.min(if is_anchored { 1 } else { usize::MAX })
+            && let Some(found) = self.first(pattern, from, is_anchored)?
+        {
+            result.extend_from_slice(&self.text[copied..found.range.start]);
+            match &template {
+                Some(template) => self.expand(&template.as_bytes(), &found, &mut result)?,
+                None => self.replace(by, &found, &mut result)?,
+            }
+            (copied, from, count) =
+                (found.range.end, found.range.end + usize::from(found.range.is_empty()), count + 1);
+        }
+        result.extend_from_slice(&self.text[copied..]);
+        self.budget.charge_bytes(result.len())?;
+        Ok((self.lua.create_string(result)?, count))
+    }
+
+    fn append(&self, bytes: &[u8], result: &mut Vec<u8>) -> mlua::Result<()> {
+        if result.len() + bytes.len() > MEMORY_BYTES_MAX {
+            return Err(self.budget.abort(Abort::Memory));
+        }
+        result.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    /// Appends a replacement string, with `%0` to `%9` filled in.
+    fn expand(&self, template: &[u8], found: &Found, result: &mut Vec<u8>) -> mlua::Result<()> {
+        self.budget.charge(template.len() as u64)?;
+        let mut bytes = template.iter().copied();
+        while let Some(byte) = bytes.next() {
+            let (is_escaped, byte) =
+                if byte == b'%' { (true, bytes.next().unwrap_or(0)) } else { (false, byte) };
+            let capture = match byte {
+                b'0' | b'1' if is_escaped && (byte == b'0' || found.captures.is_empty()) => {
+                    Capture::Text(found.range.clone())
+                }
+                b'1'..=b'9' if is_escaped => found
+                    .captures
+                    .get(usize::from(byte - b'1'))
+                    .cloned()
+                    .ok_or_else(|| fault(self.lua, "invalid capture index"))?,
+                _ => {
+                    self.append(&[byte], result)?;
+                    continue;
+                }
+            };
+            match capture {
+                Capture::Text(range) => self.append(&self.text[range], result)?,
+                Capture::Position(at) => self.append((at + 1).to_string().as_bytes(), result)?,
+                Capture::Open(_) => return Err(fault(self.lua, "unfinished capture")),
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends what a table or function gives for a match.
+    fn replace(&self, by: &Value, found: &Found, result: &mut Vec<u8>) -> mlua::Result<()> {
+        let mut values = self.values(found, true)?;
+        let value: Value = match by {
+            Value::Function(function) => function.call(values)?,
+            Value::Table(table) => table.get(values.pop_front())?,
+            _ => Value::Nil,
+        };
+        if matches!(value, Value::Nil | Value::Boolean(false)) {
+            return self.append(&self.text[found.range.clone()], result);
+        }
+        let invalid = format!("invalid replacement value (a {})", value.type_name());
+        self.append(
+            &self.lua.coerce_string(value)?.ok_or_else(|| fault(self.lua, invalid))?.as_bytes(),
+            result,
+        )
+    }
+}

@@ -1,0 +1,213 @@
+//! The sandbox, the limits, and a script's view of its own writes.
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::protocol::command::operation::{Mode, Moment};
+use crate::protocol::command::parse::{Call, Kept};
+use crate::protocol::command::task::{Context, Task};
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
+use crate::protocol::model::time::WallTime;
+use crate::protocol::store::Store;
+
+struct Replica {
+    store: Store,
+    mode: Mode,
+    cells: u64,
+}
+
+impl Replica {
+    fn new(mode: Mode) -> Self {
+        Self { store: Store::new(1), mode, cells: 0 }
+    }
+
+    fn ask(&mut self, words: &[&str]) -> Answer {
+        let kept: Kept = words.iter().map(|word| word.as_bytes()).collect();
+        let script = (words[0] == "eval").then(|| Script::compile(words[1].as_bytes()).unwrap());
+        let moment = Moment { wall: WallTime(1_000), dice: 7 };
+        let step = Call::new(kept.arguments())
+            .unwrap()
+            .step(moment.wall, script.as_ref())
+            .unwrap()
+            .unwrap();
+        let bytes =
+            Task::new(Context { decides_locally: true, ..Context::default() }, step).encode(false);
+        let before = self.store.fingerprint();
+        let performed =
+            Task::decode(&bytes).unwrap().execute(&self.store, moment, self.mode, Origin(1), false);
+        assert!(
+            self.store.reader().undivided(|_| ()).is_some() && self.store.fingerprint() == before
+        );
+        let lamport = Lamport(self.cells + performed.cells.len() as u64);
+        for mut cell in performed.cells {
+            self.cells += 1;
+            cell.seen.take_event();
+            self.store.merge(
+                Stamp { epoch: Epoch(0), lamport, origin: Origin(1) },
+                self.cells,
+                cell,
+            );
+        }
+        performed.answer
+    }
+
+    fn eval(&mut self, script: &str) -> Answer {
+        self.ask(&["eval", script, "0"])
+    }
+
+    #[track_caller]
+    fn fails(&mut self, script: &str, part: &str) {
+        let answer = self.eval(script);
+        let text = if let Answer::Misread(text) = &answer {
+            String::from_utf8_lossy(text)
+        } else {
+            "".into()
+        };
+        assert!(
+            text.contains(part),
+            "{script}: {text:?} {:?}",
+            Some(&answer).filter(|_| text.is_empty())
+        );
+    }
+}
+
+#[test]
+fn a_runaway_script_is_aborted_and_writes_nothing() {
+    let mut replica = Replica::new(Mode::Strong);
+    for (script, limit) in [
+        ("while true do pcall(function() while true do end end) end", "steps"),
+        ("xpcall(function() while true do end end, function() while true do end end)", "steps"),
+        ("return (('a'):rep(300) .. 'b'):find(('.-'):rep(20) .. 'c')", "steps"),
+        ("return (''):rep(1e9)", "steps"),
+        ("table.insert({}, -1e9, 1)", "steps"),
+        ("local s = 'x' while true do pcall(function() s = s .. s end) end", "memory"),
+        ("local t = {('x'):rep(1e6)} for i = 1, 12 do t = {t, t} end return t", "memory"),
+        (
+            "local t = {('x'):rep(1e6)} for i = 1, 12 do t = {t, t} end return cmsgpack.pack(t)",
+            "memory",
+        ),
+    ] {
+        replica.fails(&format!("redis.call('set', 'k', 1) {script}"), limit);
+        assert_eq!(replica.cells, 0, "{script}");
+    }
+    replica.fails("local t = {} t[1] = t return t", "nested");
+    replica.fails("local function f() return 1 + f() end return f()", "stack overflow");
+    replica
+        .fails("local function f() return (('x'):gsub('.', f)) end return f()", "stack overflow");
+}
+
+#[test]
+fn a_script_reaches_nothing_outside_and_leaves_nothing_behind() {
+    let mut replica = Replica::new(Mode::Strong);
+    for name in [
+        "os",
+        "io",
+        "require",
+        "loadstring",
+        "load",
+        "dofile",
+        "debug",
+        "coroutine",
+        "setfenv",
+        "newproxy",
+        "print",
+    ] {
+        replica.fails(&format!("return {name}"), "nonexistent global");
+    }
+    for script in [
+        "_G.x = 1",
+        "rawset(_G, 'x', 1)",
+        "redis.call = 1",
+        "rawset(math, 'pi', 3)",
+        "cjson.null = 1",
+    ] {
+        replica.fails(script, "readonly");
+    }
+    replica.fails("table.insert(string, 1)", "table expected");
+    replica.fails("getmetatable('').__index.len = 1", "attempt to index");
+    replica.fails("setmetatable(_G, nil)", "protected");
+    for script in [
+        "local t = {} t[t] = 1",
+        "return {[type] = 1}",
+        "local t = {} t[ t ] --[[]] , t.x = 1, 2",
+        "rawset({}, {}, 1)",
+    ] {
+        replica.fails(script, "cannot be a table key");
+    }
+    replica.fails("return cmsgpack.unpack('\\129\\144\\1')", "key must be");
+}
+
+#[test]
+fn a_run_that_outgrows_the_reused_interpreter_takes_effect_once() {
+    let (mut small, mut large) = (Replica::new(Mode::Strong), Replica::new(Mode::Strong));
+    let script = |size: u32| {
+        format!(
+            "redis.call('incr', 'n') local first = math.random(1e9) local t = {{}} for i = 1, {size} do t[i] = 'x' .. i end \
+             return {{first, math.random(1e9), redis.call('incr', 'n'), tostring(t)}}"
+        )
+    };
+    assert_eq!(small.eval(&script(1)), large.eval(&script(300_000)));
+    assert_eq!(large.ask(&["get", "n"]), Answer::bulk("2"));
+}
+
+fn command() -> impl Strategy<Value = String> {
+    let templates = [
+        "rpush l N",
+        "lpush l N",
+        "lpop l",
+        "rpoplpush l l",
+        "lrem l 0 N",
+        "lrange l 0 -1",
+        "zadd z N N",
+        "zpopmin z",
+        "zrem z N",
+        "zrange z 0 -1",
+        "sadd s N",
+        "srem s N",
+        "scard s",
+        "smembers s",
+        "hset h N N",
+        "hdel h N",
+        "hgetall h",
+        "del l",
+        "expire z 100",
+        "dbsize",
+        "rename h g",
+        "hlen g",
+    ];
+    (prop::sample::select(templates.to_vec()), 0..9u8)
+        .prop_map(|(template, number)| template.replace('N', &number.to_string()))
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(100))]
+
+    /// In tests a key with three cells is large, so these scripts change keys in place.
+    #[test]
+    fn a_script_does_what_its_commands_do_one_by_one(
+        before in prop::collection::vec(command(), 0..40),
+        inside in prop::collection::vec(command(), 1..30),
+        is_strong: bool,
+        is_aborted: bool,
+    ) {
+        let mode = if is_strong { Mode::Strong } else { Mode::Eventual };
+        let (mut scripted, mut plain) = (Replica::new(mode), Replica::new(mode));
+        let call = |line: &String| format!("redis.pcall('{}')", line.replace(' ', "', '"));
+        for line in &before {
+            let words: Vec<_> = line.split(' ').collect();
+            prop_assert_eq!(scripted.ask(&words), plain.ask(&words));
+        }
+        let calls = inside.iter().map(call).collect::<Vec<_>>().join(", ");
+        if is_aborted {
+            scripted.fails(&format!("local _ = {{{calls}}} return (''):rep(1e9)"), "steps");
+        } else {
+            let one_by_one = inside.iter().map(|line| plain.eval(&format!("return {}", call(line))));
+            prop_assert_eq!(scripted.eval(&format!("return {{{calls}}}")), Answer::Array(one_by_one.collect()));
+        }
+        for line in ["lrange l 0 -1", "zrange z 0 -1", "ttl z", "smembers s", "scard s", "hgetall h", "hgetall g", "dbsize"] {
+            let words: Vec<_> = line.split(' ').collect();
+            prop_assert_eq!(scripted.ask(&words), plain.ask(&words), "{}", line);
+        }
+    }
+}

@@ -1,0 +1,412 @@
+//! Tasks: everything that a client can ask of a shard, with the connection's settings.
+//!
+//! [`Operation`] is a released type and cannot grow, so a [`Task`] wraps it and adds databases, scripts and the
+//! commands in [`direct`](super::direct). The rules of [`operation`](super::operation) hold for all of them.
+//! A task that is just an operation is encoded as that operation.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::change::EVICTED;
+use super::direct::{self, Words};
+use super::operation::{
+    self, Answer, BATCH_MAX, Desk, Keys, Mode, Moment, Operation, Refused, Version, Why, Word,
+};
+use super::parse::Flags;
+use super::script::Invocation;
+use crate::protocol::model::cell::Cells;
+use crate::protocol::model::database::Database;
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::packed::DEPTH_MAX;
+use crate::protocol::store::{Reader, Store};
+
+/// Starts an encoded task: MessagePack's `false`, which starts no operation and no restore batch.
+const TAG: u8 = 0xc2;
+
+/// What a connection, or the node that it came to, adds to a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Context {
+    pub(crate) database: Database,
+    /// Whether eventual mode may decide conditional writes on this replica's own view.
+    pub(crate) decides_locally: bool,
+    /// Whether the reply is for RESP3, which shapes some replies differently.
+    pub(crate) is_resp3: bool,
+    /// Whether a blocking command that finds nothing reports [`Blocked`] instead of nil.
+    pub(crate) may_block: bool,
+    /// Whether the node was out of memory when it accepted a script.
+    pub(crate) is_full: bool,
+    /// In a partitioned cluster, the first and last hash slot that the task may touch.
+    pub(crate) slots: Option<(u16, u16)>,
+}
+
+/// A request to a shard.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) struct Task<'a> {
+    pub(crate) context: Context,
+    pub(crate) step: Step<'a>,
+}
+
+/// What a task does. Variant names are part of the log's format.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) enum Step<'a> {
+    Operation(#[serde(borrow)] Operation<'a>),
+    Command(#[serde(borrow)] Words<'a>),
+    Script(#[serde(borrow)] Invocation<'a>),
+    /// `SELECT` inside a transaction.
+    Select(Database),
+    /// Deletes keys by their stored names: a slice of a flush.
+    Remove(#[serde(borrow)] Vec<Word<'a>>),
+    /// The same to free memory. With `is_volatile`, a key that has lost its TTL meanwhile stays.
+    Evict {
+        #[serde(borrow)]
+        keys: Vec<Word<'a>>,
+        is_volatile: bool,
+    },
+    /// A transaction. Its steps are no transactions or waits.
+    Batch {
+        #[serde(borrow)]
+        watched: Vec<(Database, Word<'a>, Version)>,
+        steps: Vec<Step<'a>>,
+    },
+    /// Parks the client at one replica; never enters the log.
+    Wait(#[serde(borrow)] Wait<'a>),
+}
+
+/// A wait until a blocking command is worth another try. The answer is 1 if it is, and 0 after the lease.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Wait<'a> {
+    #[serde(borrow)]
+    pub(crate) command: Words<'a>,
+    /// When the client began to wait, in microseconds since 1970; earlier ones are woken first.
+    pub(crate) since: u64,
+    pub(crate) lease: Duration,
+}
+
+/// What a task leaves for the listener to do. It travels inside the task's [`Answer`].
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Effects {
+    /// The channels and messages that scripts have published, and whether each is a shard channel.
+    pub(crate) published: Vec<(serde_bytes::ByteBuf, serde_bytes::ByteBuf, bool)>,
+    pub(crate) blocked: Option<Blocked>,
+}
+
+/// A blocking command found nothing.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Blocked {
+    /// Zero waits indefinitely.
+    pub(crate) timeout: Duration,
+    /// Arguments to replace before waiting, by position: `$` of `XREAD` means the last ID at the first attempt.
+    pub(crate) resolved: Vec<(usize, String)>,
+}
+
+/// The result of a task.
+#[derive(Debug)]
+pub(crate) struct Performed {
+    pub(crate) cells: Cells,
+    pub(crate) answer: Answer,
+    /// The work of its scripts, in about the time of one Lua instruction; the same at every replica.
+    pub(crate) work: u64,
+}
+
+/// Which keys a flush deletes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Flush {
+    All,
+    Only(Database),
+}
+
+impl Flush {
+    pub(crate) fn covers(self, stored: &[u8]) -> bool {
+        self == Self::All || self == Self::Only(Database::of(stored))
+    }
+}
+
+impl Effects {
+    /// No command or script answers pairs that begin with an error.
+    fn attach(self, answer: Answer) -> Answer {
+        if self == Self::default() {
+            return answer;
+        }
+        let bytes = rmp_serde::to_vec(&self).expect("effects in memory can be encoded");
+        Answer::Pairs(vec![Answer::Misread(bytes), answer])
+    }
+
+    /// Takes the effects out of a task's answer.
+    pub(crate) fn detach(answer: &mut Answer) -> Self {
+        let Answer::Pairs(parts) = answer else { return Self::default() };
+        let [Answer::Misread(bytes), inner] = &mut parts[..] else { return Self::default() };
+        let effects = rmp_serde::from_slice(bytes).unwrap_or_default();
+        *answer = std::mem::replace(inner, Answer::Nil);
+        effects
+    }
+}
+
+impl<'a> From<Operation<'a>> for Task<'a> {
+    fn from(operation: Operation<'a>) -> Self {
+        Self { context: Context::default(), step: Step::Operation(operation) }
+    }
+}
+
+impl<'a> Step<'a> {
+    /// Whether `test` holds for this step, or for any step of this transaction.
+    #[inline]
+    fn any(&self, test: impl Fn(&Self) -> bool) -> bool {
+        match self {
+            Self::Batch { steps, .. } => steps.iter().any(test),
+            step => test(step),
+        }
+    }
+
+    /// Whether it may change keys.
+    #[inline]
+    pub(crate) fn is_write(&self) -> bool {
+        self.any(|step| match step {
+            Self::Operation(operation) => operation.is_write(),
+            Self::Command(words) => words.has(Flags::WRITE),
+            Self::Script(invocation) => !invocation.is_read_only,
+            Self::Remove(_) | Self::Evict { .. } => true,
+            Self::Select(_) | Self::Batch { .. } | Self::Wait(_) => false,
+        })
+    }
+
+    /// Whether it is refused at the memory limit. A script is judged by the first command that it writes with.
+    #[inline]
+    pub(crate) fn may_grow(&self) -> bool {
+        self.any(|step| match step {
+            Self::Operation(operation) => operation.may_grow(),
+            Self::Command(words) => words.has(Flags::DENYOOM),
+            _ => false,
+        })
+    }
+
+    pub(crate) fn has_script(&self) -> bool {
+        self.any(|step| matches!(step, Self::Script(_)))
+    }
+
+    /// Whether it may read other keys than those that it names.
+    #[inline]
+    pub(crate) fn needs_store(&self) -> bool {
+        match self {
+            Self::Operation(operation) => operation.needs_store(),
+            Self::Command(words) => words.has(Flags::ANY_KEYS),
+            _ => true,
+        }
+    }
+
+    /// Whether it is about every key of a database, or contains a command that is.
+    pub(crate) fn spans_database(&self) -> bool {
+        self.any(|step| match step {
+            Self::Operation(operation) => {
+                operation.needs_store() || *operation == Operation::Keys(Keys::Flush)
+            }
+            Self::Command(words) => words.is_flush(),
+            _ => false,
+        })
+    }
+
+    /// Why eventual mode refuses it as an error text for `what`, if it does.
+    #[inline]
+    pub(crate) fn refusal(
+        &self,
+        decides_locally: bool,
+        what: impl FnOnce() -> String,
+    ) -> Option<String> {
+        match self {
+            Self::Command(words) if words.has(Flags::STRONG) => Some(direct::needs_strong(&what())),
+            _ if decides_locally => None,
+            Self::Command(words) => Some(words.needs_order()?.refusal(&what())),
+            Self::Operation(operation) => Some(operation.needs_order()?.refusal(&what())),
+            Self::Batch { watched, .. } if !watched.is_empty() => {
+                Some(Why::Together.refusal(&what()))
+            }
+            _ => None,
+        }
+    }
+
+    /// The keys that it names.
+    pub(crate) fn keys(&self) -> Vec<Word<'a>> {
+        match self {
+            Self::Operation(operation) => operation.keys(),
+            Self::Command(command) | Self::Wait(Wait { command, .. }) => command.keys(),
+            Self::Script(invocation) => invocation.keys.clone(),
+            Self::Select(_) => Vec::new(),
+            Self::Remove(keys) | Self::Evict { keys, .. } => keys.clone(),
+            Self::Batch { watched, steps } => watched
+                .iter()
+                .map(|(_, key, _)| *key)
+                .chain(steps.iter().flat_map(Self::keys))
+                .collect(),
+        }
+    }
+
+    /// Performs it. A step that fails has changed nothing, unless it is a script.
+    pub(super) fn perform(&self, desk: &mut Desk<'_>) -> Answer {
+        if desk.mode() == Mode::Eventual
+            && let Some(text) =
+                self.refusal(desk.context.decides_locally, || "this command".to_owned())
+        {
+            return match self {
+                Self::Operation(operation) => {
+                    operation.needs_order().map(Refused::NeedsOrder).map(Answer::from)
+                }
+                _ => None,
+            }
+            .unwrap_or(Answer::Misread(text.into_bytes()));
+        }
+        match self {
+            Self::Operation(operation) => {
+                operation::perform_allowed(desk, operation).unwrap_or_else(Answer::Refused)
+            }
+            Self::Command(words) => words.perform(desk),
+            Self::Script(invocation) => invocation.perform(desk),
+            Self::Select(database) => {
+                desk.context.database = *database;
+                Answer::Ok
+            }
+            Self::Remove(keys) => remove(desk, keys, false),
+            Self::Evict { keys, is_volatile } => {
+                desk.name_events("", EVICTED);
+                remove(desk, keys, *is_volatile)
+            }
+            Self::Batch { watched, steps } => {
+                let is_unchanged = |(database, key, version): &(Database, Word<'_>, Version)| {
+                    desk.within(*database, |desk| desk.version(key)) == *version
+                };
+                if !watched.iter().all(is_unchanged) {
+                    return Answer::NilArray;
+                }
+                desk.stage();
+                let steps = steps.iter().map(|step| {
+                    let operation =
+                        if let Self::Operation(operation) = step { Some(operation) } else { None };
+                    (operation, step.is_write(), move |desk: &mut Desk<'_>| step.perform(desk))
+                });
+                operation::perform_together(desk, steps).unwrap_or_else(Answer::Refused)
+            }
+            Self::Wait(_) => Refused::Syntax.into(),
+        }
+    }
+
+    fn is_well_formed(&self) -> bool {
+        let is_batch = |step: &Self| {
+            matches!(step, Self::Batch { .. } | Self::Operation(Operation::Batch { .. }))
+        };
+        match self {
+            Self::Batch { steps, .. } => steps.len() <= BATCH_MAX && !steps.iter().any(is_batch),
+            Self::Operation(operation) => operation.is_well_formed(),
+            _ => true,
+        }
+    }
+}
+
+impl<'a> Task<'a> {
+    /// A task with only as much of `context` as `step` depends on, so that most are encoded as plain operations.
+    #[inline]
+    pub(crate) fn new(context: Context, step: Step<'a>) -> Self {
+        let context = match &step {
+            Step::Operation(operation) => Context {
+                database: context.database,
+                decides_locally: context.decides_locally && operation.needs_order().is_some(),
+                ..Context::default()
+            },
+            _ => context,
+        };
+        Self { context, step }
+    }
+
+    /// What it deletes, if it is `FLUSHALL` or `FLUSHDB`.
+    pub(crate) fn flush(&self) -> Option<Flush> {
+        match &self.step {
+            Step::Operation(Operation::Keys(Keys::Flush)) => Some(Flush::All),
+            Step::Command(words) if words.is_flush() => Some(Flush::Only(self.context.database)),
+            _ => None,
+        }
+    }
+
+    /// The bytes for a log entry or another node. `is_full`: whether this node is out of memory.
+    pub(crate) fn encode(&self, is_full: bool) -> Vec<u8> {
+        if let Step::Operation(operation) = &self.step
+            && self.context == Context::default()
+        {
+            return operation.encode();
+        }
+        let mut bytes = Vec::with_capacity(256);
+        bytes.push(TAG);
+        let context = Context { is_full, ..self.context };
+        rmp_serde::encode::write(&mut bytes, &(context, &self.step))
+            .expect("a task in memory can be encoded");
+        bytes
+    }
+
+    /// The task that `bytes` are, or what is wrong with them.
+    pub(crate) fn decode(bytes: &'a [u8]) -> Result<Self, operation::DecodeError> {
+        let Some(rest) = bytes.strip_prefix(&[TAG]) else {
+            return Operation::decode(bytes).map(Self::from);
+        };
+        let mut deserializer = rmp_serde::Deserializer::from_read_ref(rest);
+        deserializer.set_max_depth(DEPTH_MAX);
+        let (context, step) = <(Context, Step<'a>)>::deserialize(&mut deserializer)?;
+        if step.is_well_formed() {
+            Ok(Self { context, step })
+        } else {
+            Err(operation::DecodeError::Batch)
+        }
+    }
+
+    /// Executes it at a replica whose writes have `origin`.
+    #[inline]
+    pub(crate) fn execute(
+        &self,
+        store: &Store,
+        moment: Moment,
+        mode: Mode,
+        origin: Origin,
+        is_full: bool,
+    ) -> Performed {
+        let mut desk = Desk::new(store.reader(), Some(store), moment, mode, origin.into());
+        desk.context = Context { is_full: is_full || self.context.is_full, ..self.context };
+        desk.hint_events();
+        self.finish(desk)
+    }
+
+    /// Answers it without the shard's lock; `None` if it writes or needs more than the keys that it names.
+    #[inline]
+    pub(crate) fn read(&self, reader: &Reader, moment: Moment) -> Option<Answer> {
+        if self.step.is_write() || self.step.needs_store() {
+            return None;
+        }
+        let mut desk = Desk::new(reader, None, moment, Mode::Strong, Origin(0).into());
+        desk.context = self.context;
+        Some(self.finish(desk).answer)
+    }
+
+    /// Answers it from `store`, and drops whatever it would write.
+    pub(crate) fn look(&self, store: &Store, moment: Moment) -> Answer {
+        self.execute(store, moment, Mode::Strong, Origin(0), false).answer
+    }
+
+    #[inline]
+    fn finish(&self, mut desk: Desk<'_>) -> Performed {
+        let answer = self.step.perform(&mut desk);
+        let (effects, work) = (std::mem::take(&mut desk.effects), desk.work);
+        let (cells, answer) = desk.finish(answer);
+        let answer =
+            if matches!(answer, Answer::Refused(_)) { answer } else { effects.attach(answer) };
+        Performed { cells, answer, work }
+    }
+}
+
+fn remove(desk: &mut Desk<'_>, stored: &[Word<'_>], is_volatile: bool) -> Answer {
+    let mut stored = stored.to_vec();
+    stored.sort_unstable();
+    stored.dedup();
+    let removed = stored.iter().filter(|key| {
+        let (database, name) = Database::split(key);
+        desk.within(database, |desk| {
+            (!is_volatile || desk.look(name, |shown| shown.deadline().is_some()))
+                && desk.delete(name)
+        })
+    });
+    Answer::count(removed.count())
+}

@@ -1,0 +1,112 @@
+//! Redis' numbered databases, as a prefix of stored keys.
+//!
+//! A key of database 0 is stored under its own name. A key of another database is stored under the reserved
+//! prefix, the database's number as one byte, and its name. No client could ever write a key that begins with
+//! the reserved prefix, so every key from before databases existed stays in database 0.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::cell::RESERVED_PREFIX;
+
+/// How many databases there are.
+pub(crate) const DATABASES: usize = 16;
+
+/// The number of a database, below [`DATABASES`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[serde(try_from = "i64", into = "i64")]
+pub(crate) struct Database(u8);
+
+/// A number that names no database.
+#[derive(Debug, thiserror::Error)]
+#[error("ERR DB index is out of range")]
+pub(crate) struct NoDatabase;
+
+impl Database {
+    /// The database that a connection begins with.
+    pub(crate) const DEFAULT: Self = Self(0);
+
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        (0..DATABASES as u8).map(Self)
+    }
+
+    pub(crate) fn index(self) -> usize {
+        self.0.into()
+    }
+
+    /// The name under which a key of this database is stored.
+    #[inline]
+    pub(crate) fn stored(self, name: &[u8]) -> Cow<'_, [u8]> {
+        match self.0 {
+            0 => Cow::Borrowed(name),
+            number => Cow::Owned([RESERVED_PREFIX, &[number], name].concat()),
+        }
+    }
+
+    /// The database of a stored key, and its name there.
+    #[inline]
+    pub(crate) fn split(stored: &[u8]) -> (Self, &[u8]) {
+        match stored.strip_prefix(RESERVED_PREFIX) {
+            Some([number @ 1..16, name @ ..]) => (Self(*number), name),
+            _ => (Self::DEFAULT, stored),
+        }
+    }
+
+    /// The database of a stored key.
+    #[inline]
+    pub(crate) fn of(stored: &[u8]) -> Self {
+        Self::split(stored).0
+    }
+}
+
+impl TryFrom<i64> for Database {
+    type Error = NoDatabase;
+
+    fn try_from(number: i64) -> Result<Self, NoDatabase> {
+        u8::try_from(number)
+            .ok()
+            .filter(|it| usize::from(*it) < DATABASES)
+            .map(Self)
+            .ok_or(NoDatabase)
+    }
+}
+
+impl From<Database> for i64 {
+    fn from(database: Database) -> Self {
+        database.0.into()
+    }
+}
+
+impl fmt::Display for Database {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::protocol::model::cell::is_reserved;
+
+    proptest! {
+        #[test]
+        fn a_name_keeps_its_database(name in prop::collection::vec(any::<u8>(), 0..20), number in 0..16i64) {
+            let database = Database::try_from(number).unwrap();
+            let stored = database.stored(&name);
+            prop_assert_eq!(Database::split(&stored), (database, &name[..]));
+            prop_assert!(!is_reserved(&stored));
+        }
+    }
+
+    #[test]
+    fn the_stores_own_keys_are_in_no_other_database() {
+        for key in [&b"\0quorumor"[..], b"\0quorumor/passed", b"\0quorumor\0x", b"\0quorumor\x10x"]
+        {
+            assert!(is_reserved(key) && Database::of(key) == Database::DEFAULT);
+        }
+    }
+}

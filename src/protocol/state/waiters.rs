@@ -1,0 +1,168 @@
+//! Clients of blocking commands, parked until a write makes their command worth trying again.
+//!
+//! A waiter is local to this replica and changes nothing. It is answered as soon as its command would succeed on
+//! this replica's cells, whichever node the write came from; its client then sends the command again. A waiter
+//! that is not woken is answered when its lease ends, so a client that has gone leaves nothing behind.
+//!
+//! Waiters are tried oldest first on one scratch copy, so one pushed element wakes one client.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::protocol::command::direct::blocking::{Readiness, Rehearsal};
+use crate::protocol::command::operation::Answer;
+use crate::protocol::command::parse::Kept;
+use crate::protocol::command::task::Wait;
+use crate::protocol::model::cell::Key;
+use crate::protocol::model::database::Database;
+use crate::protocol::model::time::{Time, WallTime};
+use crate::protocol::store::Store;
+use crate::protocol::wire::boundary::{Output, Reply, Token};
+use crate::protocol::wire::outcome::Refusal;
+
+/// The longest wait: well below the time after which a route gives up on a replica.
+const LEASE_MAX: Duration = Duration::from_secs(3);
+
+/// When the remaining waiters of a key are tried again, in case a woken client never came for its element.
+const RECHECK_TIME: Duration = Duration::from_millis(50);
+
+/// The most bytes of commands that wait at one replica.
+const BYTES_MAX: usize = 64 << 20;
+
+/// Orders waiters: when the client began to wait, then a serial number.
+type Turn = (u64, u64);
+
+#[derive(Debug)]
+struct Waiter {
+    token: Token,
+    database: Database,
+    command: Kept,
+    keys: Vec<Key>,
+    until: Time,
+}
+
+/// The waiters of one replica.
+#[derive(Debug, Default)]
+pub(crate) struct Waiters {
+    all: BTreeMap<Turn, Waiter>,
+    by_key: BTreeMap<Key, BTreeSet<Turn>>,
+    by_lease: BTreeSet<(Time, Turn)>,
+    /// Keys with waiters that were written since the last look.
+    changed: BTreeSet<Key>,
+    recheck: Option<(Time, BTreeSet<Key>)>,
+    serial: u64,
+    bytes: usize,
+}
+
+impl Waiters {
+    /// Parks a client. It is tried at the next [`Self::settle`].
+    pub(crate) fn add(
+        &mut self,
+        now: Time,
+        token: Token,
+        database: Database,
+        wait: &Wait<'_>,
+        output: &mut Output,
+    ) {
+        if self.bytes > BYTES_MAX {
+            return output.reply.push((token, Reply::Refused(Refusal::Busy)));
+        }
+        let keys: Vec<Key> =
+            wait.command.keys().iter().map(|key| Key::from(&*database.stored(key))).collect();
+        self.serial += 1;
+        let (turn, until) = ((wait.since, self.serial), now + wait.lease.min(LEASE_MAX));
+        for key in &keys {
+            self.by_key.entry(key.clone()).or_default().insert(turn);
+            self.changed.insert(key.clone());
+        }
+        let command = wait.command.kept();
+        self.bytes += command.bytes() + size_of::<Waiter>();
+        self.by_lease.insert((until, turn));
+        self.all.insert(turn, Waiter { token, database, command, keys, until });
+    }
+
+    /// Notes that a cell of `key` was merged.
+    #[inline]
+    pub(crate) fn note(&mut self, key: &Key) {
+        if !self.by_key.is_empty() && self.by_key.contains_key(key) {
+            self.changed.insert(key.clone());
+        }
+    }
+
+    /// Whether [`Self::settle`] has keys to look at.
+    pub(crate) fn has_changes(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        let lease = self.by_lease.first().map(|(until, _)| *until);
+        lease.into_iter().chain(self.recheck.as_ref().map(|(at, _)| *at)).min()
+    }
+
+    /// Answers 1 to the waiters whose commands would now succeed, and 0 to those whose lease has ended.
+    pub(crate) fn settle(
+        &mut self,
+        store: &Store,
+        (now, wall): (Time, WallTime),
+        output: &mut Output,
+    ) {
+        if let Some((_, keys)) = self.recheck.take_if(|(at, _)| *at <= now) {
+            self.changed.extend(keys);
+        }
+        if self.has_changes() {
+            self.wake_ready(store, (now, wall), output);
+        }
+        while let Some((_, turn)) =
+            self.by_lease.first().copied().filter(|(until, _)| *until <= now)
+        {
+            self.answer(turn, false, output);
+        }
+    }
+
+    /// Wakes every waiter: the replica has halted, and their next attempts say so.
+    pub(crate) fn release_all(&mut self, output: &mut Output) {
+        while let Some(turn) = self.all.keys().next().copied() {
+            self.answer(turn, true, output);
+        }
+    }
+
+    fn wake_ready(&mut self, store: &Store, (now, wall): (Time, WallTime), output: &mut Output) {
+        let mut rehearsal = Rehearsal::new(store, wall);
+        for key in std::mem::take(&mut self.changed) {
+            let mut ready = Vec::new();
+            for turn in self.by_key.get(&key).into_iter().flatten() {
+                let waiter = &self.all[turn];
+                match rehearsal.attempt(waiter.database, &waiter.command) {
+                    Readiness::Ready => ready.push(*turn),
+                    Readiness::Blocked => {}
+                    Readiness::Empty if rehearsal.is_absent(&key) => break,
+                    Readiness::Empty => {}
+                }
+            }
+            ready.into_iter().for_each(|turn| self.answer(turn, true, output));
+            // The rehearsal may have given this key's element to a waiter of another key.
+            if rehearsal.has_written() && self.by_key.contains_key(&key) {
+                self.recheck
+                    .get_or_insert_with(|| (now + RECHECK_TIME, BTreeSet::new()))
+                    .1
+                    .insert(key);
+            }
+        }
+    }
+
+    fn answer(&mut self, turn: Turn, is_ready: bool, output: &mut Output) {
+        let Some(waiter) = self.all.remove(&turn) else { return };
+        self.by_lease.remove(&(waiter.until, turn));
+        self.bytes -= waiter.command.bytes() + size_of::<Waiter>();
+        for key in &waiter.keys {
+            if self.by_key.get_mut(key).is_some_and(|turns| turns.remove(&turn) && turns.is_empty())
+            {
+                self.by_key.remove(key);
+            }
+        }
+        output.reply.push((
+            waiter.token,
+            Reply::Operated { answer: Answer::flag(is_ready), written: None },
+        ));
+    }
+}

@@ -1,0 +1,52 @@
+//! Uncommitted changes made in place to a large key, and undone before anything is merged.
+//!
+//! A transaction or script reads its own writes. For a small key it reads a copy, but copying a queue of a
+//! million jobs for every script would make each job cost as much as the whole queue.
+//!
+//! While a [`Loan`] exists the key's books are not kept, nothing may be merged, and
+//! [`Reader::undivided`] tells other threads to read again.
+
+use super::entry::Cell;
+use super::{Entry, Reader};
+use crate::protocol::model::cell::{Content, Field, Key};
+use crate::protocol::model::id::Origin;
+
+/// The changes to one key. Dropping it restores the key.
+pub(in crate::protocol) struct Loan<'a> {
+    reader: &'a Reader,
+    key: Key,
+    /// What each changed field held before, oldest first.
+    undo: Vec<(Field, Option<Cell>)>,
+}
+
+impl Reader {
+    /// Lends a key if it is too large to copy. The caller holds [`Reader::several`] for as long as the loan.
+    pub(in crate::protocol) fn lend(&self, key: &[u8]) -> Option<Loan<'_>> {
+        let entry = self.map.get(key)?;
+        let is_large = entry.fields.as_ref().is_some_and(|fields| fields.cells.are_many());
+        is_large.then(|| Loan { reader: self, key: entry.key().clone(), undo: Vec::new() })
+    }
+}
+
+impl Loan<'_> {
+    /// Changes a field, which is not the whole key's.
+    pub(in crate::protocol) fn stage(&mut self, field: Field, content: Content, origin: Origin) {
+        let Some(mut entry) = self.reader.map.get_mut(&*self.key) else { return };
+        self.undo.push((field.clone(), entry.cell(&field).cloned()));
+        Entry::stage(&mut entry, field, content, origin);
+    }
+}
+
+impl Drop for Loan<'_> {
+    fn drop(&mut self) {
+        let Some(mut entry) = self.reader.map.get_mut(&*self.key) else { return };
+        let Some(fields) = entry.fields.as_mut() else { return };
+        // Cells of a large key keep their places, so the index of dots stays right.
+        for (field, before) in self.undo.drain(..).rev() {
+            match before.zip(fields.cells.place(field.as_bytes())) {
+                Some((cell, at)) => fields.replace(&field, at, cell),
+                None => drop(fields.remove(&field)),
+            }
+        }
+    }
+}

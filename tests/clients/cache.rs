@@ -1,0 +1,118 @@
+//! Eviction at the memory limit, and databases and streams across a restart.
+
+use super::await_strong;
+use super::common::{Client, NodeProcess, Reply, eventually};
+
+fn info(node: &NodeProcess, name: &str) -> u64 {
+    let Reply::Bulk(text) = node.ask(&["INFO"]) else { panic!("INFO is text") };
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok()).unwrap()
+}
+
+/// Writes 100 values of 1 kB in one pipeline, and returns the errors.
+fn fill(client: &mut Client, round: usize, options: &str) -> Vec<Reply> {
+    let value = "v".repeat(1_000);
+    (0..100).for_each(|at| {
+        client.send(format!("SET cold:{round}:{at} {value} {options}\r\n").as_bytes())
+    });
+    (0..100)
+        .map(|_| client.reply().unwrap())
+        .filter(|reply| matches!(reply, Reply::Error(_)))
+        .collect()
+}
+
+#[test]
+fn lru_keeps_hot_keys_and_replicas_equal_in_both_modes() {
+    for mode in ["eventual", "strong"] {
+        let flags = [
+            "--max-memory",
+            "4MiB",
+            "--maxmemory-policy",
+            "allkeys-lru",
+            "--consistency",
+            mode,
+            "--voters",
+            "1",
+        ];
+        let first = NodeProcess::start_with("first", &[], &flags);
+        // This node evicts nothing itself: it would not know what is read at the first.
+        let second = NodeProcess::start_with("second", &[first.listen], &flags[4..]);
+        let mut client = first.client();
+        eventually("a write", || {
+            (client.ask(&["SET", "hot", "1"]) == Reply::Simple("OK".into())).then_some(())
+        });
+        for round in 0..70 {
+            assert_eq!(fill(&mut client, round, ""), []);
+            assert_eq!(client.ask(&["GET", "hot"]), Reply::Bulk("1".into()));
+        }
+        assert!(info(&first, "evicted_keys") > 2_000);
+        eventually("memory below the limit", || {
+            (info(&first, "used_memory") < 4 << 20).then_some(())
+        });
+        let Reply::Integer(kept) = first.ask(&["DBSIZE"]) else { panic!("a count") };
+        assert!(kept > 2_000, "only {kept} keys are left");
+        eventually("equal replicas", || {
+            (first.status()["fingerprint"] == second.status()["fingerprint"]).then_some(())
+        });
+    }
+}
+
+#[test]
+fn volatile_policies_spare_keys_without_a_ttl() {
+    for policy in ["volatile-ttl", "volatile-lru", "volatile-random"] {
+        let node = NodeProcess::start_with("alone", &[], &["--max-memory", "1MiB"]);
+        let mut client = node.client();
+        assert_eq!(
+            client.ask(&["CONFIG", "SET", "maxmemory-policy", policy]),
+            Reply::Simple("OK".into())
+        );
+        fill(&mut client, 0, "");
+        (1..15).for_each(|round| drop(fill(&mut client, round, &format!("EX {}", 1_000 * round))));
+        assert!(info(&node, "evicted_keys") > 400);
+        let count = |pattern| matches!(node.ask(&["KEYS", pattern]), Reply::List(keys) if keys.len() == 100);
+        assert!(count("cold:0:*"));
+        assert!(policy != "volatile-ttl" || count("cold:13:*") && !count("cold:1:*"));
+        let refused = (15..40).flat_map(|round| fill(&mut client, round, "")).next();
+        assert!(matches!(refused, Some(Reply::Error(text)) if text.starts_with("OOM")));
+    }
+}
+
+#[test]
+fn databases_and_streams_outlive_a_kill() {
+    let folder = tempfile::tempdir().unwrap();
+    let flags = [
+        "--consistency",
+        "strong",
+        "--voters",
+        "1",
+        "--durability",
+        "always",
+        "--data",
+        folder.path().to_str().unwrap(),
+    ];
+    let mut node = NodeProcess::start_with("alone", &[], &flags);
+    await_strong(&node);
+    let reads = "SELECT 7;GET k;XRANGE s - +;XPENDING s g;SELECT 0;GET k";
+    let run = |node: &NodeProcess, lines: &str| {
+        let mut client = node.client();
+        lines
+            .split(';')
+            .map(|line| client.ask(&line.split(' ').collect::<Vec<_>>()))
+            .collect::<Vec<_>>()
+    };
+    run(
+        &node,
+        "SET k zero;SELECT 7;SET k seven;XADD s * f v;XGROUP CREATE s g 0;XREADGROUP GROUP g c STREAMS s >",
+    );
+    let before = run(&node, reads);
+    assert_eq!(
+        (&before[1], &before[5]),
+        (&Reply::Bulk("seven".into()), &Reply::Bulk("zero".into()))
+    );
+    node.kill();
+    node.start_again(&[]);
+    await_strong(&node);
+    assert_eq!(run(&node, reads), before);
+    assert!(
+        matches!(node.ask(&["SET", "\0quorumor\x07k", "x"]), Reply::Error(text) if text.contains("reserved"))
+    );
+}
