@@ -2,6 +2,8 @@
 //! error that says what to do next, and the exit code that scripts rely on.
 
 mod common;
+#[path = "cli/import.rs"]
+mod import;
 #[path = "cli/report.rs"]
 mod report;
 

@@ -12,6 +12,7 @@ pub mod doctor;
 pub mod exit;
 mod facetwit;
 mod generate;
+mod import;
 pub mod keygen;
 mod link;
 pub mod members;
@@ -90,6 +91,12 @@ enum Command {
     Backup(backup::BackupArgs),
     /// Restores a backup into a running node or a new data directory.
     Restore(restore::RestoreArgs),
+    /// Copies the keys of a Redis server into a running cluster.
+    ///
+    /// Copies strings, hashes, lists, sets, sorted sets and streams with their TTLs, and only reads from the
+    /// source. Stop the source's writers first: later changes are not followed. An interrupted import can be
+    /// run again. Keys that cannot be copied are named, and make the exit code 1.
+    Import(import::ImportArgs),
     /// Continues with the surviving peers after the majority is lost for good.
     ///
     /// Start every node that survived, then run this once, against any of them. They merge their data and
@@ -163,6 +170,9 @@ pub fn main() -> ExitCode {
             Command::Retire(args) => members::retire(args).await,
             Command::Backup(args) => backup::run(args).await,
             Command::Restore(args) => restore::run(args).await,
+            Command::Import(args) => {
+                async_std::task::spawn_blocking(move || import::run(&args)).await
+            }
             Command::Recover(args) => recover::run(args).await,
             Command::Simulate(args) => simulate::run(&args),
             Command::Doctor(args) => {

@@ -11,6 +11,8 @@
 
 #![allow(dead_code, reason = "each test file uses a part of this")]
 
+pub(crate) mod servers;
+
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
@@ -48,9 +50,11 @@ pub(crate) fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T
 /// which could be taken before the program comes to listen.
 pub(crate) fn free_port() -> u16 {
     static TRIED: AtomicU32 = AtomicU32::new(0);
-    // Others may look at the same time: each process begins elsewhere.
+    // Others may look at the same time: each process begins elsewhere, far from those with similar ids.
     let next = || {
-        let number = std::process::id().wrapping_add(TRIED.fetch_add(1, Ordering::Relaxed));
+        let number = std::process::id()
+            .wrapping_mul(7919)
+            .wrapping_add(TRIED.fetch_add(1, Ordering::Relaxed));
         10_000 + (number % 20_000) as u16
     };
     let is_free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();

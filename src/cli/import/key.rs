@@ -1,0 +1,135 @@
+//! A source key's type and size, and the commands that read and write each type.
+
+use redis::Cmd;
+
+use super::connection::{Error, command};
+
+/// The most elements in one read or write. Eventual mode replicates up to 1,000 atomically.
+pub(super) const PAGE_ELEMENTS_MAX: usize = 500;
+
+/// The size that one read aims at, and at which a write is split.
+pub(super) const PAGE_BYTES: usize = 1 << 20;
+
+/// The element size assumed if the source refuses `MEMORY USAGE`.
+const ELEMENT_BYTES_ASSUMED: usize = 1024;
+
+/// The most that any node accepts in one value. It closes the connection on a longer one.
+const VALUE_BYTES_MAX: usize = 64 << 20;
+
+/// Refuses a value, before it is sent, that would end the whole import.
+pub(super) fn check_size(bytes: usize) -> Result<(), Error> {
+    match bytes > VALUE_BYTES_MAX {
+        true => Err(Error::Unsupported(format!("a value has {bytes} bytes; the limit is 64 MiB"))),
+        false => Ok(()),
+    }
+}
+
+/// The types that a cluster can hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    String,
+    Hash,
+    List,
+    Set,
+    SortedSet,
+    Stream,
+}
+
+impl Kind {
+    /// Parses a `TYPE` reply; `None` if the key is gone.
+    pub(super) fn parse(name: &str) -> Result<Option<Self>, Error> {
+        Ok(Some(match name {
+            "none" => return Ok(None),
+            "string" => Self::String,
+            "hash" => Self::Hash,
+            "list" => Self::List,
+            "set" => Self::Set,
+            "zset" => Self::SortedSet,
+            "stream" => Self::Stream,
+            other => return Err(Error::Unsupported(format!("type {other} is not supported"))),
+        }))
+    }
+
+    /// The command that counts a string's bytes or a collection's elements.
+    pub(super) fn length(self, key: &[u8]) -> Cmd {
+        let name = match self {
+            Self::String => "STRLEN",
+            Self::Hash => "HLEN",
+            Self::List => "LLEN",
+            Self::Set => "SCARD",
+            Self::SortedSet => "ZCARD",
+            Self::Stream => "XLEN",
+        };
+        command(name, key)
+    }
+}
+
+/// A key of the source.
+pub(super) struct Key {
+    pub(super) name: Vec<u8>,
+    pub(super) kind: Kind,
+    /// Bytes of a string, elements of a collection.
+    pub(super) length: usize,
+    /// Exact for a string, else an estimate.
+    pub(super) bytes: usize,
+}
+
+impl Key {
+    pub(super) fn new(name: Vec<u8>, kind: Kind, length: usize, memory: Option<usize>) -> Self {
+        let bytes = match kind {
+            Kind::String => length,
+            _ => memory.unwrap_or(length.saturating_mul(ELEMENT_BYTES_ASSUMED)),
+        };
+        Self { name, kind, length, bytes }
+    }
+
+    /// How many elements to read at a time.
+    pub(super) fn page_elements(&self) -> usize {
+        let element_bytes = (self.bytes / self.length.max(1)).max(1);
+        (PAGE_BYTES / element_bytes).clamp(1, PAGE_ELEMENTS_MAX)
+    }
+
+    /// The command that reads the whole value as a flat array, unless the key needs paging.
+    pub(super) fn read_whole(&self) -> Option<Cmd> {
+        let name = &self.name;
+        match self.kind {
+            Kind::String => Some(command("GET", name)),
+            Kind::Stream => None,
+            _ if self.length > PAGE_ELEMENTS_MAX || self.bytes > PAGE_BYTES => None,
+            Kind::Hash => Some(command("HGETALL", name)),
+            Kind::List => Some(command("LRANGE", (name, 0, -1))),
+            Kind::Set => Some(command("SMEMBERS", name)),
+            Kind::SortedSet => Some(command("ZRANGE", (name, 0, -1, "WITHSCORES"))),
+        }
+    }
+
+    /// The commands that add a flat array of elements to a hash, list, set or sorted set.
+    pub(super) fn add(&self, items: &[Vec<u8>]) -> Result<Vec<Cmd>, Error> {
+        let (name, width) = match self.kind {
+            Kind::Hash => ("HSET", 2),
+            Kind::SortedSet => ("ZADD", 2),
+            Kind::Set => ("SADD", 1),
+            _ => ("RPUSH", 1),
+        };
+        let mut commands = Vec::new();
+        let mut elements = items.chunks_exact(width).peekable();
+        while elements.peek().is_some() {
+            let mut write = command(name, &self.name);
+            let mut bytes = 0;
+            for element in elements.by_ref().take(PAGE_ELEMENTS_MAX) {
+                match (self.kind, element) {
+                    (Kind::SortedSet, [member, score]) => write.arg(score).arg(member),
+                    _ => write.arg(element),
+                };
+                let element_bytes = element.iter().map(Vec::len).sum();
+                check_size(element_bytes)?;
+                bytes += element_bytes;
+                if bytes >= PAGE_BYTES {
+                    break;
+                }
+            }
+            commands.push(write);
+        }
+        Ok(commands)
+    }
+}
