@@ -1,0 +1,22 @@
+"""Django's cache: what one server stores, the other reads."""
+
+import redis
+from django.core.cache import caches
+from django_site import configure
+from support import CONSUMER, eventually
+
+configure()
+here, there = caches["default"], caches["other"]
+
+here.set("page", {"title": "Hello"}, 600)
+here.set_many({"a": 1, "b": 2})
+assert here.incr("a", 10) == 11
+assert here.touch("b", 900)
+expected = {"page": {"title": "Hello"}, "a": 11, "b": 2}
+eventually("the values", lambda: there.get_many(list(expected)) == expected)
+
+assert 0 < redis.from_url(f"{CONSUMER}/1").ttl(here.make_key("page")) <= 600
+assert not redis.from_url(f"{CONSUMER}/0").exists(here.make_key("page"))
+
+assert there.delete("page")
+eventually("the deletion", lambda: here.get("page") is None)
