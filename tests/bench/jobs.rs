@@ -11,6 +11,7 @@
 
 #[path = "../common/mod.rs"]
 mod common;
+mod figures;
 #[allow(dead_code, reason = "shared with the test of applications")]
 #[path = "../applications/script.rs"]
 mod script;
@@ -18,18 +19,16 @@ mod script;
 #[path = "shards/servers.rs"]
 mod servers;
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 
 use common::servers::{RedisServer, STRONG, await_replication, primary};
 use common::{Client, Reply, eventually};
+use figures::spread;
 use script::Script;
 use servers::{BUILT, Quorumor};
 
 fn main() {
-    let pair =
-        |it: String| it.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let given: HashMap<_, _> = std::env::args().filter_map(pair).collect();
+    let given = figures::arguments();
     let get = |name: &str, usual: &'static str| given.get(name).map_or(usual, String::as_str);
     let line = format!("jobs.js {} {}", get("jobs", "20000"), get("concurrency", "50"));
     let binary = std::fs::canonicalize(get("binary", BUILT)).expect("the binary exists");
@@ -79,12 +78,4 @@ fn rate(line: &str, producer: SocketAddr, consumer: SocketAddr) -> f64 {
     let output = Script::start(line, producer, consumer).succeed();
     let result: serde_json::Value = serde_json::from_str(output.lines().last().unwrap()).unwrap();
     result["jobs_per_second"].as_f64().unwrap()
-}
-
-/// The median, the minimum and the maximum.
-fn spread(figures: impl Iterator<Item = f64>, digits: usize) -> String {
-    let mut figures: Vec<_> = figures.collect();
-    figures.sort_by(f64::total_cmp);
-    let [least, median, most] = [0, figures.len() / 2, figures.len() - 1].map(|at| figures[at]);
-    format!("{median:.digits$} ({least:.digits$} to {most:.digits$})")
 }

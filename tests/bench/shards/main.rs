@@ -11,16 +11,15 @@
 
 #[path = "../../common/mod.rs"]
 mod common;
+#[path = "../figures.rs"]
+mod figures;
 mod placement;
+#[allow(dead_code, reason = "shared with other benches")]
 mod servers;
 mod throughput;
 
-use std::collections::HashMap;
-
 fn main() {
-    let pair =
-        |it: String| it.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let given: HashMap<_, _> = std::env::args().filter_map(pair).collect();
+    let given = figures::arguments();
     let get = |name: &str, usual: &'static str| given.get(name).map_or(usual, String::as_str);
     let (runs, keys) = (get("runs", "5").parse().unwrap(), get("keys", "100000").parse().unwrap());
     for part in get("parts", "balance,messages,simulated,moves,valkey,before").split(',') {
@@ -39,12 +38,4 @@ fn main() {
             other => panic!("there is no part {other:?}"),
         }
     }
-}
-
-/// Median, least and most.
-fn spread(mut figures: Vec<f64>, digits: usize) -> String {
-    figures.sort_by(f64::total_cmp);
-    let (least, median, most) =
-        (figures[0], figures[figures.len() / 2], figures[figures.len() - 1]);
-    format!("{median:.digits$} ({least:.digits$} to {most:.digits$})")
 }

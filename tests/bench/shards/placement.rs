@@ -9,8 +9,8 @@ use quorumor::server::Layout;
 use quorumor::sim::partitioned::traffic;
 
 use crate::common::{Client, Reply, eventually, quorumor, succeed};
+use crate::figures::spread;
 use crate::servers::{BUILT, Quorumor};
-use crate::spread;
 
 const LAYOUT: &str = "--shards 12 --replicas 3";
 const VALUE_BYTES: usize = 100;
@@ -84,7 +84,7 @@ pub(crate) fn pauses(keys: usize, runs: usize) {
                 cluster.settle();
             })
         };
-        let moving = spread((0..runs).map(join_and_leave).collect(), 0);
+        let moving = spread((0..runs).map(join_and_leave), 0);
         let took = began.elapsed().as_secs_f64() / runs as f64;
         println!(
             "longest client pause, {mode}: {moving} ms in a join and leave of {took:.1} s; {quiet:.0} ms without"

@@ -11,10 +11,11 @@ pub(crate) const BUILT: &str = env!("CARGO_BIN_EXE_quorumor");
 
 pub(crate) struct Server {
     child: Child,
+    command: Command,
     pub(crate) redis: SocketAddr,
     pub(crate) http: SocketAddr,
     /// Where its peers connect.
-    peers: SocketAddr,
+    pub(crate) peers: SocketAddr,
     _folder: tempfile::TempDir,
 }
 
@@ -25,7 +26,10 @@ pub(crate) struct Quorumor {
 }
 
 impl Server {
-    fn start(command: impl FnOnce(SocketAddr, SocketAddr, SocketAddr) -> Command) -> Self {
+    /// Runs the command made for three free addresses: of clients, of HTTP and of peers.
+    pub(crate) fn start(
+        command: impl FnOnce(SocketAddr, SocketAddr, SocketAddr) -> Command,
+    ) -> Self {
         let [redis, http, peers] =
             [(); 3].map(|()| SocketAddr::from((Ipv4Addr::LOCALHOST, free_port())));
         let (folder, mut command) = (tempfile::tempdir().unwrap(), command(redis, http, peers));
@@ -35,9 +39,35 @@ impl Server {
             .stdout(Stdio::null())
             .stderr(Stdio::null());
         let child = command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-        let server = Self { child, redis, http, peers, _folder: folder };
+        let server = Self { child, command, redis, http, peers, _folder: folder };
         eventually("a server to listen", || Client::try_connect(redis).ok());
         server
+    }
+
+    pub(crate) fn kill(&mut self) {
+        // It may have exited already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+
+    /// Starts it in the same folder after a kill, and does not wait for it to listen.
+    pub(crate) fn start_again(&mut self) {
+        self.child = self.command.spawn().unwrap();
+    }
+
+    pub(crate) fn id(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// Requests per second in one test of redis-benchmark.
+    pub(crate) fn rate(&self, load: &str, flags: &[&str]) -> f64 {
+        let mut command = Command::new("redis-benchmark");
+        command.args(["--csv", "-p", &self.redis.port().to_string()]);
+        command.args(load.split(' ')).args(flags).stderr(Stdio::inherit());
+        let output = command.output().expect("redis-benchmark is installed");
+        let text = String::from_utf8(output.stdout).unwrap();
+        let rate = |row: &str| row.split(',').nth(1)?.trim_matches('"').parse().ok();
+        text.lines().find_map(rate).unwrap_or_else(|| panic!("{load}: {text}"))
     }
 
     pub(crate) fn ask(&self, request: &str) -> Reply {
@@ -53,8 +83,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.kill();
     }
 }
 

@@ -1,9 +1,7 @@
 //! Writes per second by redis-benchmark, beside Valkey Cluster and beside an earlier build.
 
-use std::process::{Command, Stdio};
-
+use crate::figures::spread;
 use crate::servers::{self, BUILT, Quorumor, Server};
-use crate::spread;
 
 /// Six processes and three copies on both sides, in memory, with a client that goes to the primaries.
 pub(crate) fn beside_valkey(binary: &str, keys: usize, runs: usize) {
@@ -44,30 +42,16 @@ fn compare(
             for (rates, (pipeline, requests)) in rates.iter_mut().zip([(1, 100_000), (16, 600_000)])
             {
                 let load = format!("-t set -c 50 -d 100 -r {keys} -P {pipeline} -n {requests}");
-                rates[side].push(rate(&servers[0], &load, flags));
+                rates[side].push(servers[0].rate(&load, flags));
             }
         }
     }
     for (pipeline, [ours, theirs]) in [1, 16].into_iter().zip(rates) {
-        let ratios =
-            spread(ours.iter().zip(&theirs).map(|(ours, theirs)| ours / theirs).collect(), 2);
+        let ratios = spread(ours.iter().zip(&theirs).map(|(ours, theirs)| ours / theirs), 2);
         println!(
             "SET {name}, -P {pipeline}: {ratios} times; {} against {} per s",
             spread(ours, 0),
             spread(theirs, 0)
         );
     }
-}
-
-fn rate(server: &Server, load: &str, flags: &[&str]) -> f64 {
-    let mut command = Command::new("redis-benchmark");
-    command
-        .args(["--csv", "-p", &server.redis.port().to_string()])
-        .args(load.split(' '))
-        .args(flags);
-    let output = command.stderr(Stdio::inherit()).output().expect("redis-benchmark is installed");
-    let text = String::from_utf8(output.stdout).unwrap();
-    let row =
-        text.lines().find(|line| line.starts_with("\"SET\"")).unwrap_or_else(|| panic!("{text}"));
-    row.split(',').nth(1).unwrap().trim_matches('"').parse().unwrap()
 }

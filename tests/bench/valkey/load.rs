@@ -1,0 +1,162 @@
+//! A pipelining client, the data sets that it writes, and a bystander that times its own requests.
+
+use std::io::Write;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use fastrand::Rng;
+
+use crate::common::{Client, PATIENCE, Reply};
+use crate::servers::Server;
+
+const CLIENTS: usize = 50;
+pub(crate) const PIPELINE: usize = 16;
+pub(crate) const SEED: u64 = 1;
+const VALUE: [u8; 100] = [b'x'; 100];
+const MEMBERS_PER_REQUEST: usize = 100;
+const ZIPF_EXPONENT: f64 = 0.99;
+const BYSTANDER_PAUSE: Duration = Duration::from_micros(500);
+
+/// Requests that are sent in one write.
+#[derive(Default)]
+pub(crate) struct Batch {
+    bytes: Vec<u8>,
+    requests: usize,
+}
+
+impl Batch {
+    pub(crate) fn set(&mut self, number: usize) {
+        self.push(&[b"SET", &name(b"key:", number), &VALUE]);
+    }
+
+    pub(crate) fn get(&mut self, number: usize) {
+        self.push(&[b"GET", &name(b"key:", number)]);
+    }
+
+    fn push(&mut self, words: &[&[u8]]) {
+        write!(self.bytes, "*{}\r\n", words.len()).unwrap();
+        for word in words {
+            write!(self.bytes, "${}\r\n", word.len()).unwrap();
+            self.bytes.extend_from_slice(word);
+            self.bytes.extend_from_slice(b"\r\n");
+        }
+        self.requests += 1;
+    }
+}
+
+/// A key, member or field value of 16 bytes.
+fn name(prefix: &[u8; 4], number: usize) -> [u8; 16] {
+    let mut name = [0; 16];
+    name[..4].copy_from_slice(prefix);
+    write!(&mut name[4..], "{number:012}").unwrap();
+    name
+}
+
+/// Keeps a batch in flight on each connection, until `fill` leaves one empty. Returns requests per second.
+pub(crate) fn drive(server: &Server, mut fill: impl FnMut(&mut Batch)) -> f64 {
+    let mut clients: Vec<_> =
+        (0..CLIENTS).map(|_| (Client::connect(server.redis), Batch::default())).collect();
+    let (start, mut answered, mut is_sending) = (Instant::now(), 0, true);
+    while is_sending || clients.iter().any(|(_, batch)| batch.requests > 0) {
+        for (client, batch) in &mut clients {
+            for _ in 0..batch.requests {
+                let reply = client.reply().expect("a reply");
+                assert!(!matches!(reply, Reply::Error(_)), "the load was refused: {reply:?}");
+            }
+            answered += std::mem::take(&mut batch.requests);
+            if is_sending {
+                batch.bytes.clear();
+                fill(batch);
+                client.send(&batch.bytes);
+                is_sending = batch.requests > 0;
+            }
+        }
+    }
+    answered as f64 / start.elapsed().as_secs_f64()
+}
+
+/// Sends the requests that `add` makes for the numbers below `count`. Returns requests per second.
+pub(crate) fn send(server: &Server, count: usize, mut add: impl FnMut(&mut Batch, usize)) -> f64 {
+    let mut numbers = 0..count;
+    drive(server, |batch| numbers.by_ref().take(PIPELINE).for_each(|number| add(batch, number)))
+}
+
+/// Maps the numbers below `count` onto themselves out of order, so that no index is filled in sorted order.
+fn scatter(number: usize, count: usize) -> usize {
+    const PRIME: u64 = 2_654_435_761;
+    (number as u64 * PRIME % count as u64) as usize
+}
+
+/// Writes strings with 16-byte keys and 100-byte values.
+pub(crate) fn strings(server: &Server, count: usize) -> f64 {
+    send(server, count, |batch, number| batch.set(scatter(number, count)))
+}
+
+/// Writes hashes of five fields with 16-byte values, one hash per request.
+pub(crate) fn hashes(server: &Server, count: usize) -> f64 {
+    send(server, count, |batch, number| {
+        let (key, value) = (name(b"obj:", scatter(number, count)), name(b"val:", number));
+        let mut words: Vec<&[u8]> = vec![b"HSET", &key];
+        for field in ["name", "email", "city", "plan", "seen"] {
+            words.extend([field.as_bytes(), &value]);
+        }
+        batch.push(&words);
+    })
+}
+
+/// Writes 16-byte members to the key `set`.
+pub(crate) fn large_set(server: &Server, count: usize) -> f64 {
+    let mut numbers = 0..count;
+    drive(server, |batch| {
+        let next = numbers.by_ref().take(MEMBERS_PER_REQUEST);
+        let members: Vec<_> = next.map(|number| name(b"mem:", scatter(number, count))).collect();
+        if !members.is_empty() {
+            let mut words: Vec<&[u8]> = vec![b"SADD", b"set"];
+            words.extend(members.iter().map(|member| member.as_slice()));
+            batch.push(&words);
+        }
+    })
+}
+
+/// Draws `count` numbers below `range` with the Zipf distribution. The same arguments give the same numbers.
+pub(crate) fn zipf(range: usize, count: usize) -> Vec<usize> {
+    let mut total = 0.0;
+    let add = |rank: usize| {
+        total += (rank as f64).powf(-ZIPF_EXPONENT);
+        total
+    };
+    let cumulative: Vec<f64> = (1..=range).map(add).collect();
+    let mut rng = Rng::with_seed(SEED);
+    let draw = |_| {
+        let point = rng.f64() * total;
+        scatter(cumulative.partition_point(|sum| *sum < point), range)
+    };
+    (0..count).map(draw).collect()
+}
+
+/// Runs `work` while another client alternates SET and GET, and returns that client's longest wait.
+/// A request that is refused is repeated, and its wait goes on.
+pub(crate) fn longest_wait<T: Send>(
+    server: &Server,
+    work: impl FnOnce() -> T + Send,
+) -> (T, Duration) {
+    let mut client = Client::connect(server.redis);
+    client.ask(&["PING"]);
+    let requests: [&[&str]; 2] = [&["SET", "bystander", "1"], &["GET", "bystander"]];
+    thread::scope(|scope| {
+        let (worker, mut longest) = (scope.spawn(work), Duration::ZERO);
+        for request in requests.into_iter().cycle() {
+            let start = Instant::now();
+            while let Reply::Error(error) = client.ask(request) {
+                assert!(start.elapsed() < PATIENCE, "{request:?}: {error}");
+                thread::sleep(BYSTANDER_PAUSE);
+            }
+            longest = longest.max(start.elapsed());
+            if worker.is_finished() {
+                break;
+            }
+            thread::sleep(BYSTANDER_PAUSE);
+        }
+        (worker.join().unwrap(), longest)
+    })
+}
