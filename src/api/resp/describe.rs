@@ -88,6 +88,24 @@ pub fn reply_keys(arguments: Arguments<'_>, replies: &mut Replies) {
     }
 }
 
+/// The group that `COMMAND DOCS` puts a command in.
+pub(super) fn chapter(command: &Command) -> &'static str {
+command.chapter.unwrap_or(match command.group {
+            Group::Bits => "bitmap",
+            Group::Connection => "connection",
+            Group::Generic => "generic",
+            Group::Server => "server",
+            Group::Text => "string",
+            Group::Hash => "hash",
+            Group::List => "list",
+            Group::Own => "quorumor",
+            Group::Pubsub => "pubsub",
+            Group::Set => "set",
+            Group::Sorted => "sorted-set",
+            Group::Together => "transactions",
+        })
+}
+
 /// Answers the `HELP` of a container from what the table says about its subcommands.
 pub fn reply_help(container: &str, replies: &mut Replies) {
     let subcommands = served(container.as_bytes()).map_or(&[][..], |command| command.subcommands);
@@ -209,20 +227,7 @@ fn reply_docs_of<'a>(commands: impl Iterator<Item = &'a Command> + Clone, replie
         replies.bulk("since");
         replies.bulk(command.since);
         replies.bulk("group");
-        replies.bulk(command.chapter.unwrap_or(match command.group {
-            Group::Bits => "bitmap",
-            Group::Connection => "connection",
-            Group::Generic => "generic",
-            Group::Server => "server",
-            Group::Text => "string",
-            Group::Hash => "hash",
-            Group::List => "list",
-            Group::Own => "quorumor",
-            Group::Pubsub => "pubsub",
-            Group::Set => "set",
-            Group::Sorted => "sorted-set",
-            Group::Together => "transactions",
-        }));
+        replies.bulk(chapter(command));
         if !arguments.is_empty() {
             replies.bulk("arguments");
             replies.array(arguments.len());
