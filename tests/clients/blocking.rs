@@ -128,3 +128,27 @@ fn a_partitioned_cluster_serves_databases_scripts_and_waits_at_any_node() {
         [Reply::Integer(0), Reply::Integer(2)]
     );
 }
+
+#[test]
+fn a_pop_behind_an_aborted_select_stays_in_its_database() {
+    let nodes = strong_cluster();
+    let mut client = nodes[1].client();
+    client.send(b"SELECT 1\r\nRPUSH q one\r\nSELECT 0\r\nRPUSH q zero\r\nWATCH w\r\n");
+    (0..5).for_each(|_| drop(client.reply().unwrap()));
+    nodes[0].ask(&["SET", "w", "changed"]);
+    client.send(b"MULTI\r\nSELECT 1\r\nEXEC\r\nBLPOP q 1\r\n");
+    (0..3).for_each(|_| drop(client.reply().unwrap()));
+    assert_eq!(client.reply().unwrap(), words(&["q", "zero"]));
+}
+
+#[test]
+fn idle_times_grow_in_a_cluster_without_writes() {
+    let nodes = strong_cluster();
+    nodes[0].ask(&["XADD", "s", "1", "job", "1"]);
+    nodes[0].ask(&["XGROUP", "CREATE", "s", "g", "0"]);
+    nodes[0].ask(&["XREADGROUP", "GROUP", "g", "w", "STREAMS", "s", ">"]);
+    eventually("the job to be idle", || {
+        let idle = nodes[1].ask(&["XPENDING", "s", "g", "IDLE", "300", "-", "+", "10"]);
+        matches!(idle, Reply::List(jobs) if jobs.len() == 1).then_some(())
+    });
+}

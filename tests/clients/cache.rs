@@ -1,7 +1,9 @@
 //! Eviction at the memory limit, and databases and streams across a restart.
 
+use std::process::Command;
+
 use super::await_strong;
-use super::common::{Client, NodeProcess, Reply, eventually};
+use super::common::{Client, NodeProcess, Reply, eventually, succeed};
 
 fn info(node: &NodeProcess, name: &str) -> u64 {
     let Reply::Bulk(text) = node.ask(&["INFO"]) else { panic!("INFO is text") };
@@ -54,6 +56,27 @@ fn lru_keeps_hot_keys_and_replicas_equal_in_both_modes() {
             (first.status()["fingerprint"] == second.status()["fingerprint"]).then_some(())
         });
     }
+}
+
+#[test]
+fn slow_commits_do_not_evict_more_keys() {
+    let flags = ["--max-memory", "1MiB", "--consistency", "strong", "--voters", "2"];
+    let first = NodeProcess::start_with("first", &[], &flags);
+    let second = NodeProcess::start_with("second", &[first.listen], &flags);
+    await_strong(&first);
+    let mut client = first.client();
+    let mut round = 0..;
+    while info(&first, "used_memory") < 950_000 {
+        fill(&mut client, round.next().unwrap(), "");
+    }
+    let signal = |name: &str| succeed(Command::new("kill").args([name, &second.id().to_string()]));
+    signal("-STOP");
+    client.ask(&["CONFIG", "SET", "maxmemory-policy", "allkeys-random"]);
+    let chosen = eventually("victims", || Some(info(&first, "evicted_keys")).filter(|it| *it > 0));
+    std::thread::sleep(std::time::Duration::from_millis(2_200));
+    let later = info(&first, "evicted_keys");
+    signal("-CONT");
+    assert_eq!(later, chosen);
 }
 
 #[test]

@@ -90,20 +90,20 @@ pub fn reply_keys(arguments: Arguments<'_>, replies: &mut Replies) {
 
 /// The group that `COMMAND DOCS` puts a command in.
 pub(super) fn chapter(command: &Command) -> &'static str {
-command.chapter.unwrap_or(match command.group {
-            Group::Bits => "bitmap",
-            Group::Connection => "connection",
-            Group::Generic => "generic",
-            Group::Server => "server",
-            Group::Text => "string",
-            Group::Hash => "hash",
-            Group::List => "list",
-            Group::Own => "quorumor",
-            Group::Pubsub => "pubsub",
-            Group::Set => "set",
-            Group::Sorted => "sorted-set",
-            Group::Together => "transactions",
-        })
+    command.chapter.unwrap_or(match command.group {
+        Group::Bits => "bitmap",
+        Group::Connection => "connection",
+        Group::Generic => "generic",
+        Group::Server => "server",
+        Group::Text => "string",
+        Group::Hash => "hash",
+        Group::List => "list",
+        Group::Own => "quorumor",
+        Group::Pubsub => "pubsub",
+        Group::Set => "set",
+        Group::Sorted => "sorted-set",
+        Group::Together => "transactions",
+    })
 }
 
 /// Answers the `HELP` of a container from what the table says about its subcommands.

@@ -374,13 +374,14 @@ impl Session {
             self.transaction.queue(batch, command, arguments, replies);
             return Next::Go;
         }
-        if blocking::may_wait(command, arguments) {
+        let may_wait = blocking::may_wait(command, arguments);
+        // A transaction that selects a database may still abort.
+        if self.gathered == Gathered::Transaction && (may_wait || command.verb == Verb::Select) {
+            return Next::NotYet;
+        }
+        if may_wait {
             self.block(shared, batch, Call { command, arguments }, replies);
             return if self.blocking.is_some() { Next::Block } else { Next::Go };
-        }
-        // A transaction that selects a database may still abort.
-        if command.verb == Verb::Select && self.gathered == Gathered::Transaction {
-            return Next::NotYet;
         }
         let is_routed = command.is_operation() || matches!(command.verb, Verb::Exec | Verb::Watch);
         if is_routed && batch.routed.is_some() {

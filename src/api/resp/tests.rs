@@ -149,7 +149,7 @@ fn set_has_options() {
         format!(
             "-NEEDSSTRONG '{what}' depends on the key's current value, and two peers could decide \
              differently at the same time. It needs strong mode: run `quorumor mode \
-             strong`\r\n"
+             strong`, or accept that risk with `--conditional-writes local`\r\n"
         )
     };
     let syntax = "-ERR syntax error\r\n";
@@ -215,7 +215,7 @@ fn small_talk() {
         .says("PING a b", "-ERR wrong number of arguments for 'ping' command\r\n")
         .says("ECHO x", "$1\r\nx\r\n")
         .says("SELECT 0", "+OK\r\n")
-        .says("SELECT 1", "-ERR DB index is out of range\r\n")
+        .says("SELECT 16", "-ERR DB index is out of range\r\n")
         .says("SELECT x", "-ERR value is not an integer or out of range\r\n")
         .says("ROLE", "*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n")
         .says("MODULE LIST", "*0\r\n")

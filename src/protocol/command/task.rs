@@ -184,6 +184,14 @@ impl<'a> Step<'a> {
         self.any(|step| matches!(step, Self::Script(_)))
     }
 
+    /// Whether its answer may contain the time or an idle time. The log's clock advances only with entries.
+    pub(crate) fn reads_clock(&self) -> bool {
+        self.any(|step| match step {
+            Self::Command(words) => words.reads_clock(),
+            step => matches!(step, Self::Script(_)),
+        })
+    }
+
     /// Whether it may read other keys than those that it names.
     #[inline]
     pub(crate) fn needs_store(&self) -> bool {

@@ -14,6 +14,7 @@ use std::time::Duration;
 use crate::protocol::model::cell::Key;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
+use crate::protocol::store::Version;
 use crate::protocol::store::usage::Candidate;
 
 /// Keys are evicted while those that exist take more than this share of the limit.
@@ -27,8 +28,9 @@ const TRIES_MAX: usize = 128;
 const BATCH_KEYS_MAX: usize = 1_024;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// How long a chosen key counts as freed although its delete has not been applied.
-const PENDING_TIME: Duration = Duration::from_secs(1);
+/// After how long the delete of a chosen key is proposed again. Choosing other keys instead would delete too many
+/// once the slow proposals commit.
+const RETRY_TIME: Duration = Duration::from_secs(1);
 
 /// When to look again while there is more to evict, and when after finding nothing to evict.
 const BUSY_PAUSE: Duration = Duration::from_millis(1);
@@ -59,11 +61,18 @@ const NAMES: [(EvictionPolicy, &str); 6] = [
 #[derive(Debug, Default)]
 pub(crate) struct Eviction {
     policy: EvictionPolicy,
-    /// Chosen keys that still exist, with their size and when they were chosen.
-    pending: BTreeMap<Key, (usize, Time)>,
+    /// Chosen keys that have not changed since. They count as freed.
+    pending: BTreeMap<Key, Victim>,
     next_look: Option<Time>,
     /// How many keys this replica has chosen.
     evicted: u64,
+}
+
+#[derive(Debug)]
+struct Victim {
+    bytes: usize,
+    version: Version,
+    proposed: Time,
 }
 
 impl EvictionPolicy {
@@ -135,12 +144,19 @@ impl Eviction {
         // A resync may have replaced the store.
         state.store.track_usage(self.policy.is_lru());
         let (reader, wall) = (state.store.reader(), state.wall());
-        self.pending
-            .retain(|key, (_, at)| now.since(*at) < PENDING_TIME && reader.contains(key, wall));
-        let target = state.config.memory_bytes_max.unwrap_or(usize::MAX) / 100 * TARGET_PERCENT;
-        let pending: usize = self.pending.values().map(|(bytes, _)| bytes).sum();
-        let mut excess = state.store.live_bytes(wall).saturating_sub(target + pending);
+        self.pending.retain(|key, victim| reader.version(key, wall) == victim.version);
+        let overdue =
+            self.pending.iter_mut().filter(|(_, it)| now.since(it.proposed) >= RETRY_TIME);
         let (mut victims, mut key_bytes) = (Vec::new(), 0);
+        for (key, victim) in overdue.take(BATCH_KEYS_MAX) {
+            if key_bytes < BATCH_BYTES_MAX {
+                (victim.proposed, key_bytes) = (now, key_bytes + key.len());
+                victims.push(key.clone());
+            }
+        }
+        let target = state.config.memory_bytes_max.unwrap_or(usize::MAX) / 100 * TARGET_PERCENT;
+        let pending: usize = self.pending.values().map(|victim| victim.bytes).sum();
+        let mut excess = state.store.live_bytes(wall).saturating_sub(target + pending);
         let mut by_deadline = None;
         while excess > 0 && victims.len() < BATCH_KEYS_MAX && key_bytes < BATCH_BYTES_MAX {
             let sampled = self.sample(state);
@@ -150,12 +166,14 @@ impl Eviction {
                 break;
             };
             let bytes = state.store.bytes_at(&key, wall);
-            if self.pending.insert(key.clone(), (bytes, now)).is_none() {
+            let version = state.store.reader().version(&key, wall);
+            if self.pending.insert(key.clone(), Victim { bytes, version, proposed: now }).is_none()
+            {
+                self.evicted += 1;
                 (excess, key_bytes) = (excess.saturating_sub(bytes), key_bytes + key.len());
                 victims.push(key);
             }
         }
-        self.evicted += victims.len() as u64;
         state.can_evict = excess == 0 || !self.pending.is_empty();
         let pause = if victims.is_empty() { IDLE_PAUSE } else { BUSY_PAUSE };
         self.next_look = (excess > 0 || !self.pending.is_empty()).then(|| now + pause);

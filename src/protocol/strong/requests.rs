@@ -636,6 +636,7 @@ fn goes_through_the_log(state: &Replicated, call: &Call) -> bool {
     };
     call.in_order
         || step.is_write()
+        || step.reads_clock()
         || step.needs_store() && state.store.first_deadline().is_some()
         || step.keys().iter().any(ends)
 }

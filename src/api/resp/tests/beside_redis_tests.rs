@@ -245,15 +245,26 @@ fn commands_are_described_as_in_redis() {
     ours.get_mut().write_all(&request("COMMAND")).unwrap();
     let (ours, theirs) =
         (described(Told::read(&mut ours)), described(redis.ask(&request("COMMAND"))));
-    let mut compared = 0;
+    let (mut compared, mut differences) = (0, Vec::new());
     for (name, ours) in &ours {
         let Some(theirs) = theirs.get(name) else { continue };
         compared += 1;
-        assert!(NEWER.contains(&name.as_str()) || ours.arity == theirs.arity, "{name}: arity");
-        assert_eq!(ours.flags, theirs.flags, "{name}: flags, ours and Redis'");
-        assert_eq!(ours.categories, theirs.categories, "{name}: categories, ours and Redis'");
-        assert_eq!(ours.keys, theirs.keys, "{name}: keys, ours and Redis'");
+        let mut flags = theirs.flags.clone();
+        // Scripts may call blocking commands, which do not wait there, as in Redis 7.2.
+        flags.retain(|it| it != "noscript" || !theirs.categories.contains(&"@blocking".to_owned()));
+        let mut compare = |ours: String, theirs: String| {
+            if ours != theirs {
+                differences.push(format!("{name}: ours {ours}, Redis' {theirs}"));
+            }
+        };
+        if !NEWER.contains(&name.as_str()) {
+            compare(format!("{:?}", ours.arity), format!("{:?}", theirs.arity));
+        }
+        compare(ours.flags.join(" "), flags.join(" "));
+        compare(ours.categories.join(" "), theirs.categories.join(" "));
+        compare(format!("{:?}", ours.keys), format!("{:?}", theirs.keys));
     }
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
     assert!(compared > 150, "{compared}");
 }
 

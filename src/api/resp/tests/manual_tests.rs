@@ -31,7 +31,10 @@ fn classify(command: &Command) -> (usize, Vec<String>) {
     let required = command.usage.split('[').next().unwrap_or_default().split_whitespace();
     let mut plain = vec![command.name];
     plain.extend(required.map(|word| if word.starts_with("LEFT") { "left" } else { "1" }));
-    plain.resize(command.arity.unsigned_abs().into(), if command.name == "lmpop" { "left" } else { "1" });
+    plain.resize(
+        command.arity.unsigned_abs().into(),
+        if command.name == "lmpop" { "left" } else { "1" },
+    );
     match command.name {
         "linsert" => plain[2] = "before",
         "lrem" => return (0, vec!["`LREM` with a count other than 0".to_owned()]),
@@ -41,30 +44,46 @@ fn classify(command: &Command) -> (usize, Vec<String>) {
     if is_refused(&plain) == Some(true) {
         return (1, Vec::new());
     }
-    let options = command.usage.split([' ', '[', ']', '|']).filter(|it| it.starts_with(char::is_uppercase));
+    let options =
+        command.usage.split([' ', '[', ']', '|']).filter(|it| it.starts_with(char::is_uppercase));
     let is_conditional = |option: &&str| {
-        (2..=plain.len()).any(|at| is_refused(&[&plain[..at], &[*option], &plain[at..]].concat()) == Some(true))
+        (2..=plain.len())
+            .any(|at| is_refused(&[&plain[..at], &[*option], &plain[at..]].concat()) == Some(true))
     };
     let conditional: Vec<_> = options.filter(is_conditional).collect();
     let name = command.name.to_ascii_uppercase();
-    (0, (!conditional.is_empty()).then(|| format!("`{name}` with {}", conditional.join(", "))).into_iter().collect())
+    (
+        0,
+        (!conditional.is_empty())
+            .then(|| format!("`{name}` with {}", conditional.join(", ")))
+            .into_iter()
+            .collect(),
+    )
 }
 
 #[test]
 fn the_manual_lists_every_command() {
     let mut groups: BTreeMap<&str, [BTreeSet<String>; 3]> = BTreeMap::new();
     for command in SERVED {
-        let (columns, (column, forms)) = (groups.entry(chapter(command)).or_default(), classify(command));
+        let (columns, (column, forms)) =
+            (groups.entry(chapter(command)).or_default(), classify(command));
         columns[column].insert(format!("`{}`", command.name.to_ascii_uppercase()));
         columns[1].extend(forms);
     }
     let row = |(group, columns): (&str, [BTreeSet<String>; 3])| {
-        format!("| {group} | {} |\n", columns.map(|it| Vec::from_iter(it).join("; ").replace("`; `", "`, `")).join(" | "))
+        format!(
+            "| {group} | {} |\n",
+            columns.map(|it| Vec::from_iter(it).join("; ").replace("`; `", "`, `")).join(" | ")
+        )
     };
     let page = HEAD.to_owned() + &groups.into_iter().map(row).collect::<String>();
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/commands.md");
     if std::env::var_os("QUORUMOR_TEST_WRITE").is_some() {
         std::fs::write(path, &page).unwrap();
     }
-    assert_eq!(std::fs::read_to_string(path).unwrap(), page, "the page's first lines say how to update it");
+    assert_eq!(
+        std::fs::read_to_string(path).unwrap(),
+        page,
+        "the page's first lines say how to update it"
+    );
 }

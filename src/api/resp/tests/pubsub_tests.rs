@@ -141,9 +141,9 @@ fn messages_leave_with_their_transaction() {
     client
         .says("MULTI\r\nPUBLISH c dropped\r\nDISCARD", &format!("{}+OK\r\n", queued(1)))
         .says(
-            "MULTI\r\nPUBLISH c refused\r\nTIME\r\nEXEC",
+            "MULTI\r\nPUBLISH c refused\r\nSAVE\r\nEXEC",
             &format!(
-                "{}-ERR 'TIME' cannot be part of a transaction here: only commands on keys can\r\n\
+                "{}-ERR 'SAVE' cannot be part of a transaction here: only commands on keys can\r\n\
                  -EXECABORT Transaction discarded because of previous errors.\r\n",
                 queued(1)
             ),
@@ -218,10 +218,10 @@ pub(super) fn strong_pair() -> ([Node; 2], [Door; 2]) {
 fn changes_of_keys_are_told_in_strong_mode() {
     let (_nodes, doors) = strong_pair();
     let ordered = [
-        ("INCRBY n 5", ":5\r\n", "n", &["set"][..]),
+        ("INCRBY n 5", ":5\r\n", "n", &["incrby"][..]),
         ("RPUSH m a b", ":2\r\n", "m", &["rpush"]),
-        ("LINSERT m BEFORE b x", ":3\r\n", "m", &["lrem", "rpush"]),
-        ("LPOP m", "$1\r\na\r\n", "m", &["lrem"]),
+        ("LINSERT m BEFORE b x", ":3\r\n", "m", &["linsert"]),
+        ("LPOP m", "$1\r\na\r\n", "m", &["lpop"]),
     ];
     changes_are_told(&doors, &ordered);
 }

@@ -11,7 +11,7 @@ fn transactions_are_one_write() {
     let strong = |what: &str, why: &str| {
         format!(
             "-NEEDSSTRONG '{what}' {why}. It needs strong mode: run `quorumor mode \
-             strong`\r\n"
+             strong`, or accept that risk with `--conditional-writes local`\r\n"
         )
     };
     let take = "gives an element to one client only, and two peers could pop it at the same time";
@@ -24,8 +24,8 @@ fn transactions_are_one_write() {
         .says("MULTI\r\nGET\r\nSET k w\r\nEXEC", &format!("+OK\r\n-ERR wrong number of arguments for 'get' command\r\n+QUEUED\r\n{abort}"))
         .says("MULTI\r\nLPOP l\r\nEXEC\r\nGET k", &format!("+OK\r\n{}{abort}$1\r\nv\r\n", strong("LPOP", take)))
         .says("MULTI\r\nMULTI\r\nEXEC", "+OK\r\n-ERR MULTI calls can not be nested\r\n*0\r\n")
-        .says("MULTI\r\nTIME\r\nEXEC", &format!("+OK\r\n-ERR 'TIME' cannot be part of a transaction here: only commands on keys can\r\n{abort}"))
-        .says("MULTI\r\nSET y 1\r\nINCRBY y abc\r\nSET z 1 EX 0\r\nSELECT 1\r\nSET z 1\r\nEXEC", &format!("+OK\r\n{}*5\r\n+OK\r\n-ERR value is not an integer or out of range\r\n-ERR invalid expire time in 'set' command\r\n-ERR DB index is out of range\r\n+OK\r\n", "+QUEUED\r\n".repeat(5)))
+        .says("MULTI\r\nSAVE\r\nEXEC", &format!("+OK\r\n-ERR 'SAVE' cannot be part of a transaction here: only commands on keys can\r\n{abort}"))
+        .says("MULTI\r\nSET y 1\r\nINCRBY y abc\r\nSET z 1 EX 0\r\nSELECT 16\r\nSET z 1\r\nEXEC", &format!("+OK\r\n{}*5\r\n+OK\r\n-ERR value is not an integer or out of range\r\n-ERR invalid expire time in 'set' command\r\n-ERR DB index is out of range\r\n+OK\r\n", "+QUEUED\r\n".repeat(5)))
         .says("MULTI\r\nEXPIRE y abc\r\nEXEC\r\nMGET y z", "+OK\r\n+QUEUED\r\n*1\r\n-ERR value is not an integer or out of range\r\n*2\r\n$1\r\n1\r\n$1\r\n1\r\n")
         .says("EXEC", "-ERR EXEC without MULTI\r\n")
         .says("DISCARD", "-ERR DISCARD without MULTI\r\n")

@@ -40,6 +40,11 @@ impl<'a> Words<'a> {
         self.command().is_some_and(|command| command.flags.has(flags))
     }
 
+    pub(crate) fn reads_clock(&self) -> bool {
+        let is = |name: &[u8]| self.0.first().is_some_and(|word| word.eq_ignore_ascii_case(name));
+        is(b"xpending") || is(b"xinfo") || is(b"time")
+    }
+
     pub(crate) fn is_flush(&self) -> bool {
         let is_option = |word: &Word<'_>| {
             word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async")

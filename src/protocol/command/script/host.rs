@@ -8,7 +8,7 @@ use mlua::{Error, Lua, LuaString, MultiValue, Table, Value};
 use super::budget::{Abort, BYTES_PER_UNIT, Budget, Fault, MEMORY_BYTES_MAX, fault};
 use super::{Invocation, convert, sha1_hex};
 use crate::protocol::command::direct::keys::database_at;
-use crate::protocol::command::operation::{Answer, Desk, Keys, Mode, Operation, Sequence};
+use crate::protocol::command::operation::{Answer, Desk, Keys, Mode, Operation, Refused, Sequence};
 use crate::protocol::command::parse::{Asked, Call, Flags, Kept, Misread, Refusal, Verb};
 use crate::protocol::command::task::Step;
 use crate::protocol::model::slot::slot_of;
@@ -171,7 +171,9 @@ impl<'h, 'd> Host<'h, 'd> {
         };
         let cells = self.desk.written() - written;
         self.has_written |= command.flags.has(Flags::WRITE);
-        if self.desk.is_full() || self.bytes > MEMORY_BYTES_MAX {
+        // A stream read may find its reply too long only after it has marked entries as delivered.
+        let is_half_done = cells > 0 && answer == Answer::Refused(Refused::TooMuch);
+        if is_half_done || self.desk.is_full() || self.bytes > MEMORY_BYTES_MAX {
             return Err(self.budget.abort(Abort::Memory));
         }
         self.budget.charge(CELL_WORK * cells as u64)?;

@@ -51,6 +51,14 @@ local function length(list)
   return type(list) == "table" and #list or 0
 end
 
+-- Charges for a text that a C function has read or built byte by byte.
+local function charged(text)
+  if type(text) == "string" and #text > 64 then
+    charge(#text)
+  end
+  return text
+end
+
 local function ascending(one, other)
   return one < other
 end
@@ -73,7 +81,7 @@ end
 
 function table.concat(list, ...)
   charge(length(list))
-  return concat(list, ...)
+  return charged(concat(list, ...))
 end
 
 function table.sort(list, less)
@@ -94,7 +102,28 @@ table.foreach, table.foreachi, table.setn = nil, nil, nil
 
 function string.rep(text, times)
   charge(native.int(times))
-  return rep(text, times)
+  return charged(rep(text, times))
+end
+
+for _, name in ipairs({ "format", "lower", "reverse", "sub", "upper" }) do
+  local build = string[name]
+  string[name] = function(...)
+    return (charged(build(...)))
+  end
+end
+
+local byte = string.byte
+
+local function counted(...)
+  charge(select("#", ...))
+  return ...
+end
+
+function string.byte(text, first, last)
+  if last then
+    return counted(byte(text, first, last))
+  end
+  return byte(text, first)
 end
 
 string.find, string.match, string.gsub = native.find, native.match, native.gsub
@@ -126,7 +155,6 @@ local globals = {
   rawget = rawget,
   select = select,
   setmetatable = setmetatable,
-  tonumber = tonumber,
   type = type,
   bit = read_only(native.bit),
   cjson = read_only(native.cjson),
@@ -136,6 +164,10 @@ local globals = {
   string = read_only(string),
   table = read_only(table),
 }
+
+function globals.tonumber(value, ...)
+  return tonumber(charged(value), ...)
+end
 
 function globals.collectgarbage()
   return 0

@@ -11,7 +11,9 @@ use std::rc::Rc;
 use miniz_oxide::inflate::decompress_to_vec_with_limit;
 use mlua::chunk::ChunkMode;
 use mlua::debug::HookTriggers;
-use mlua::{Error, Function, Lua, LuaOptions, MultiValue, StdLib, Table, Value, VmState};
+use mlua::{
+    Error, Function, Lua, LuaOptions, MultiValue, RegistryKey, StdLib, Table, Value, VmState,
+};
 
 use super::budget::{
     self, Abort, Budget, Fault, MEMORY_BYTES_MAX, REUSED_BYTES_MAX, TICK_INSTRUCTIONS,
@@ -43,7 +45,8 @@ struct Runtime {
     error_line: Rc<Cell<Option<usize>>>,
     redis: Table,
     launch: Function,
-    compiled: BTreeMap<String, Function>,
+    /// In the registry: a `Function` would hold one of the few thousand slots that arguments need too.
+    compiled: BTreeMap<String, RegistryKey>,
     /// What it held after its last collection.
     live_bytes: usize,
 }
@@ -134,7 +137,9 @@ fn text_of(error: &Error) -> (Vec<u8>, bool) {
 
 fn is_out_of_memory(error: &Value) -> bool {
     match error {
-        Value::Error(error) => matches!(root(error), Error::MemoryError(_)),
+        Value::Error(error) => {
+            matches!(root(error), Error::MemoryError(_) | Error::StackError | Error::BindError)
+        }
         Value::String(text) => *text == "not enough memory" || *text == "error in error handling",
         _ => false,
     }
@@ -208,15 +213,15 @@ impl Runtime {
     }
 
     fn function(&mut self, invocation: &Invocation<'_>) -> mlua::Result<Function> {
-        if let Some(function) = self.compiled.get(invocation.sha) {
-            return Ok(function.clone());
+        if let Some(key) = self.compiled.get(invocation.sha) {
+            return self.lua.registry_value(key);
         }
         let source = decompress_to_vec_with_limit(&invocation.code, PREPARED_BYTES_MAX);
         let function = compile(
             &self.lua,
             &source.map_err(|_| Error::runtime("the script cannot be unpacked"))?,
         )?;
-        self.compiled.insert(invocation.sha.to_owned(), function.clone());
+        self.compiled.insert(invocation.sha.to_owned(), self.lua.create_registry_value(&function)?);
         Ok(function)
     }
 

@@ -81,6 +81,9 @@ fn a_runaway_script_is_aborted_and_writes_nothing() {
         ("return (('a'):rep(300) .. 'b'):find(('.-'):rep(20) .. 'c')", "steps"),
         ("return (''):rep(1e9)", "steps"),
         ("table.insert({}, -1e9, 1)", "steps"),
+        ("local s = ('a'):rep(1e5) while true do s:upper() end", "steps"),
+        ("local s = (' '):rep(1e5) while true do tonumber(s) end", "steps"),
+        ("local s = ('a'):rep(1e5) while true do s:sub(2) end", "steps"),
         ("local s = 'x' while true do pcall(function() s = s .. s end) end", "memory"),
         ("local t = {('x'):rep(1e6)} for i = 1, 12 do t = {t, t} end return t", "memory"),
         (
@@ -147,8 +150,18 @@ fn a_run_that_outgrows_the_reused_interpreter_takes_effect_once() {
              return {{first, math.random(1e9), redis.call('incr', 'n'), tostring(t)}}"
         )
     };
-    assert_eq!(small.eval(&script(1)), large.eval(&script(300_000)));
+    assert_eq!(small.eval(&script(1)), large.eval(&script(50_000)));
     assert_eq!(large.ask(&["get", "n"]), Answer::bulk("2"));
+}
+
+#[test]
+fn cached_scripts_do_not_change_how_many_arguments_a_call_takes() {
+    let mut replica = Replica::new(Mode::Strong);
+    let script =
+        "local t = {} for i = 1, 7500 do t[i] = 'x' end return redis.call('exists', unpack(t))";
+    let cold = replica.eval(script);
+    (0..1_000).for_each(|number| drop(replica.eval(&format!("return {number}"))));
+    assert_eq!([cold, replica.eval(script)], [Answer::count(0), Answer::count(0)]);
 }
 
 fn command() -> impl Strategy<Value = String> {
