@@ -320,7 +320,9 @@ fn is_deterministic(file: &str, text: &str) -> Vec<String> {
         // A generator made from a seed is a value; everything else in that crate is dice.
         let dice =
             path.starts_with("fastrand") && path.names.get(1).is_none_or(|name| name != "Rng");
-        let waits = matches!(spelled.as_str(), "async" | "await" | "thread_local");
+        // A Lua interpreter cannot move between threads. The cached one changes no result, which its tests check.
+        let is_state = spelled == "thread_local" && !file.ends_with("command/script/runtime.rs");
+        let waits = is_state || matches!(spelled.as_str(), "async" | "await");
         let line = path.line;
         (forbidden || dice || waits)
             .then(|| format!("{file}:{line}: `{spelled}` is not for the protocol"))

@@ -80,6 +80,36 @@ fn slow_commits_do_not_evict_more_keys() {
 }
 
 #[test]
+fn an_asynchronous_flush_leaves_no_key_of_its_databases() {
+    for flags in [
+        &[][..],
+        &["--consistency", "strong", "--voters", "1"],
+        &["--shards", "4", "--replicas", "1"],
+    ] {
+        let node = NodeProcess::start_with("alone", &[], flags);
+        let mut client = node.client();
+        let ok = Reply::Simple("OK".into());
+        eventually("a write", || (client.ask(&["SET", "k", "1"]) == ok).then_some(()));
+        for database in ["3", "7"] {
+            client.ask(&["SELECT", database]);
+            (0..12).for_each(|round| assert_eq!(fill(&mut client, round, ""), []));
+        }
+        client.send(b"FLUSHDB ASYNC\r\nDBSIZE\r\nSET after 1\r\nSELECT 3\r\nDBSIZE\r\n");
+        let expected =
+            [ok.clone(), Reply::Integer(0), ok.clone(), ok.clone(), Reply::Integer(1_200)];
+        assert_eq!([(); 5].map(|()| client.reply().unwrap()), expected);
+        assert!(matches!(client.ask(&["FLUSHALL", "ASYNC", "NOW"]), Reply::Error(_)));
+        assert!(matches!(client.ask(&["FLUSHDB", "ASYNC", "NOW"]), Reply::Error(_)));
+        assert_eq!(client.ask(&["DBSIZE"]), Reply::Integer(1_200));
+        assert_eq!(client.ask(&["FLUSHALL", "ASYNC"]), ok);
+        for database in ["0", "3", "7"] {
+            client.ask(&["SELECT", database]);
+            assert_eq!(client.ask(&["DBSIZE"]), Reply::Integer(0), "{flags:?}");
+        }
+    }
+}
+
+#[test]
 fn volatile_policies_spare_keys_without_a_ttl() {
     for policy in ["volatile-ttl", "volatile-lru", "volatile-random"] {
         let node = NodeProcess::start_with("alone", &[], &["--max-memory", "1MiB"]);

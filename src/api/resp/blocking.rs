@@ -12,6 +12,7 @@ use futures_lite::future;
 use super::clients::Card;
 use super::command::{Command, Flags};
 use super::door::Shared;
+use super::flush;
 use super::keys::Batch;
 use super::parse::Arguments;
 use super::reply::Replies;
@@ -19,7 +20,7 @@ use super::session::Session;
 use crate::protocol::boundary::Reply;
 use crate::protocol::command::direct::Words;
 use crate::protocol::command::parse::Call;
-use crate::protocol::command::task::{Context, Effects, Step, Task, Wait};
+use crate::protocol::command::task::{Context, Effects, Flush, Step, Task, Wait};
 use crate::protocol::operation::{Answer, Word};
 use crate::server::Node;
 use crate::server::partition::{Sender, Writes};
@@ -36,14 +37,17 @@ pub(super) struct Blocking {
     context: Context,
     card: Arc<Card>,
     writes: Arc<Writes>,
+    /// What it deletes, if it is a flush.
+    flush: Option<Flush>,
 }
 
 /// Whether a call may wait. `XREAD` does only with `BLOCK`; without, it is pipelined like any other command.
 #[inline]
 pub(super) fn may_wait(command: &Command, arguments: Arguments<'_>) -> bool {
-    command.flags.has(Flags::BLOCKING)
-        && (command.name.starts_with('b')
-            || arguments.iter().any(|word| word.eq_ignore_ascii_case(b"block")))
+    flush::is_async(command, arguments)
+        || command.flags.has(Flags::BLOCKING)
+            && (command.name.starts_with('b')
+                || arguments.iter().any(|word| word.eq_ignore_ascii_case(b"block")))
 }
 
 impl Session {
@@ -55,13 +59,15 @@ impl Session {
         call: Call<'_, '_>,
         replies: &mut Replies,
     ) {
-        let context = self.with_task((shared, batch), call, replies, |_, task, _| task.context);
-        self.blocking = context.map(|context| {
+        let parsed = self
+            .with_task((shared, batch), call, replies, |_, task, _| (task.context, task.flush()));
+        self.blocking = parsed.map(|(context, flush)| {
             Box::new(Blocking {
                 arguments: call.arguments.iter().map(<[u8]>::to_vec).collect(),
                 context: Context { may_block: true, ..context },
                 card: Arc::clone(&self.card),
                 writes: Arc::clone(&self.writes),
+                flush,
             })
         });
     }
@@ -70,12 +76,15 @@ impl Session {
 impl Blocking {
     /// Runs the command to its end.
     pub(super) async fn finish(mut self, node: Node) -> Reply {
+        if let Some(which) = self.flush {
+            return flush::finish(&self, &node, which).await;
+        }
         let (began, since) =
             (Instant::now(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
         let mut released = self.card.released();
         let mut is_hasty = false;
         loop {
-            let mut reply = self.ask(&node, Step::Command(self.words())).await;
+            let mut reply = self.ask(&node, self.context, Step::Command(self.words())).await;
             let Reply::Operated { answer, .. } = &mut reply else { return reply };
             let Some(blocked) = Effects::detach(answer).blocked else { return reply };
             for (at, id) in blocked.resolved {
@@ -117,7 +126,10 @@ impl Blocking {
             if lease.is_zero() {
                 return false;
             }
-            match self.ask(node, Step::Wait(Wait { command: self.words(), since, lease })).await {
+            match self
+                .ask(node, self.context, Step::Wait(Wait { command: self.words(), since, lease }))
+                .await
+            {
                 Reply::Operated { answer: Answer::Integer(0), .. } => {}
                 Reply::Operated { answer: Answer::Integer(_), .. } => return true,
                 // The attempt reports what is wrong, if it lasts.
@@ -133,9 +145,9 @@ impl Blocking {
         Words(self.arguments.iter().map(|argument| Word(argument)).collect())
     }
 
-    async fn ask(&self, node: &Node, step: Step<'_>) -> Reply {
+    pub(super) async fn ask(&self, node: &Node, context: Context, step: Step<'_>) -> Reply {
         let sender =
             Sender { id: self.card.id(), writes: Some(&self.writes), accepts_stale: false };
-        node.submit(sender, &Task::new(self.context, step)).await
+        node.submit(sender, &Task::new(context, step)).await
     }
 }

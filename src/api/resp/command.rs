@@ -60,6 +60,7 @@ impl Command {
         // As in Redis, where they do not follow from the chapter of the manual.
         let is_about_all = ["flushall", "flushdb", "swapdb"].contains(&self.name);
         let is_dangerous = is_about_all || ["info", "keys", "role"].contains(&self.name);
+        let is_sort = matches!(self.name, "sort" | "sort_ro");
         let group = match self.group {
             _ if !self.subcommands.is_empty() && self.container() != "command" => None,
             _ if self.chapter == Some("stream") => Some("@stream"),
@@ -69,6 +70,7 @@ impl Command {
             _ if self.name == "wait" || self.container() == "command" => Some("@connection"),
             Group::Bits => Some("@bitmap"),
             Group::Connection => Some("@connection"),
+            Group::Generic if is_sort => None,
             Group::Generic => Some("@keyspace"),
             Group::Text => Some("@string"),
             Group::Hash => Some("@hash"),
@@ -83,15 +85,16 @@ impl Command {
         let speed = if self.flags.has(Flags::FAST) { "@fast" } else { "@slow" };
         [
             group,
-            among(Flags::READONLY, "@read"),
+            among(Flags::READONLY, "@read").filter(|_| group != Some("@scripting")),
             among(Flags::WRITE, "@write"),
             (self.name == "role" || self.flags.has(Flags::ADMIN)).then_some("@admin"),
             Some(speed),
             among(Flags::BLOCKING, "@blocking"),
-            (is_dangerous || self.flags.has(Flags::ADMIN)).then_some("@dangerous"),
+            (is_dangerous || is_sort || self.flags.has(Flags::ADMIN)).then_some("@dangerous"),
         ]
         .into_iter()
         .flatten()
+        .chain(["@list", "@set", "@sortedset"].into_iter().filter(move |_| is_sort))
     }
 }
 

@@ -240,8 +240,8 @@ fn small_talk() {
              config; settings are given when the node starts\r\n",
         )
         .says(
-            "XADD a b",
-            "-ERR 'XADD' is not supported by Quorumor; COMMAND LIST lists the supported commands\r\n",
+            "LCS a b",
+            "-ERR 'LCS' is not supported yet by Quorumor; COMMAND LIST lists the supported commands\r\n",
         )
         .says("FOO a", "-ERR unknown command 'FOO', with args beginning with: 'a' \r\n")
         .says("COMMAND GETKEYS GET k", "*1\r\n$1\r\nk\r\n")

@@ -57,9 +57,9 @@ pub const COVERS_MAX: u32 = 65_536;
 /// smallest dots are forgotten, and a write may be called concurrent that was not.
 pub const SEEN_DOTS_MAX: usize = 64;
 
-/// The name of a key: shared bytes, cheap to clone.
+/// The name of a key: cheap to clone. Like a [`Field`], a short one needs no allocation.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Key(Arc<[u8]>);
+pub struct Key(Field);
 
 /// The name of a cell within its key; the empty one speaks for the whole key.
 ///
@@ -268,7 +268,7 @@ impl CellWrite {
 impl Key {
     /// Whether it belongs to the store itself and to no client.
     pub fn is_reserved(&self) -> bool {
-        is_reserved(&self.0)
+        is_reserved(self)
     }
 }
 
@@ -279,6 +279,7 @@ impl Field {
     }
 
     /// The field named `bytes`; empty bytes name the whole key.
+    #[inline]
     pub fn new(bytes: &[u8]) -> Self {
         let mut short = [0; SHORT_BYTES];
         Self(match short.get_mut(..bytes.len()) {
@@ -296,6 +297,7 @@ impl Field {
     }
 
     /// The bytes of the name.
+    #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
             Name::Short { length, bytes } => bytes.get(..usize::from(*length)).unwrap_or_default(),
@@ -472,40 +474,44 @@ impl From<Vec<u8>> for Content {
 }
 
 impl From<&[u8]> for Key {
+    #[inline]
     fn from(bytes: &[u8]) -> Self {
-        Self(bytes.into())
+        Self(Field::new(bytes))
     }
 }
 
 impl From<&str> for Key {
     fn from(text: &str) -> Self {
-        Self(text.as_bytes().into())
+        text.as_bytes().into()
     }
 }
 
 impl Deref for Key {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
-        &self.0
+        self.0.as_bytes()
     }
 }
 
 impl Borrow<[u8]> for Key {
     fn borrow(&self) -> &[u8] {
-        &self.0
+        self
     }
 }
 
 impl From<&[u8]> for Content {
+    #[inline]
     fn from(bytes: &[u8]) -> Self {
-        Self::Value(bytes.into())
+        // Members of sets have no value, and share one static empty slice.
+        Self::Value(if bytes.is_empty() { Arc::default() } else { bytes.into() })
     }
 }
 
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0.escape_ascii())
+        write!(f, "{}", self.escape_ascii())
     }
 }
 
@@ -542,13 +548,13 @@ impl fmt::Debug for Seen {
 
 impl Serialize for Key {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.0)
+        serializer.serialize_bytes(self)
     }
 }
 
 impl<'de> Deserialize<'de> for Key {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Ok(Self(<&serde_bytes::Bytes>::deserialize(deserializer)?.as_ref().into()))
+        Field::deserialize(deserializer).map(Self)
     }
 }
 
@@ -574,7 +580,7 @@ impl Serialize for Content {
 impl<'de> Deserialize<'de> for Content {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let bytes = <Option<&serde_bytes::Bytes>>::deserialize(deserializer)?;
-        Ok(bytes.map_or(Self::Tombstone, |bytes| Self::Value(bytes.as_ref().into())))
+        Ok(bytes.map_or(Self::Tombstone, |bytes| Self::from(&bytes[..])))
     }
 }
 

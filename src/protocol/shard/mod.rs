@@ -216,6 +216,7 @@ impl Shard {
         }
         self.settle_strong(now, output);
         self.evict(now, output);
+        self.state.store.free_garbage();
         self.settle_waiters(now, output);
         self.gossip.advance_backlog(&self.state, now);
         self.publish_availability();
@@ -244,6 +245,7 @@ impl Shard {
             self.collection.deadline(),
             self.expiry.deadline(),
             self.eviction.deadline(),
+            self.state.store.has_garbage().then(|| self.state.now() + Duration::from_millis(1)),
             self.waiters.deadline(),
             self.strong.deadline(&self.state),
         ];

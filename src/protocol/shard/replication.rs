@@ -11,8 +11,8 @@ use crate::protocol::model::time::Time;
 #[cfg(test)]
 use crate::protocol::state::Careless;
 use crate::protocol::state::Merge;
+use crate::protocol::store::Merged;
 use crate::protocol::store::claim::is_claim;
-use crate::protocol::store::{Cell, Merged};
 use crate::protocol::strong::log::Log;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::Chunk;
@@ -62,8 +62,8 @@ impl Shard {
             });
             self.waiters.note(&key);
             let reserved = key.is_reserved().then(|| content.clone());
-            let new = Cell::new(stamp, dot.seq, content, seen);
-            let merged = self.state.store.merge_cell(&key, &field, new);
+            let merged =
+                self.state.store.merge_cell((&key, &field), (stamp, dot.seq), content, seen);
             match (lost, &merged) {
                 (Some(seen), Merged::Ended { .. }) => {
                     append.take_back(mark);

@@ -1,29 +1,29 @@
-//! The cells of one key that have a field: found by name, by dot, and in the order of their names.
+//! The cells of one key that have a field: found by name, by dot, and in order.
 //!
-//! Few of them, as nearly all keys have, lie in one vector that is as long as it must be: a counter
-//! or a deadline is one cell. Of many, each lies in a place where it stays until it goes. A hash table
-//! knows the place by name, the index of dots (`index`) by dot, and `names` keeps the names in order; so
-//! the usual write, to a name that is there, does not look at their order at all. Two trees of cells, by name
-//! and by dot, took half of the time of such a write: each step down compares names in other places of
-//! memory. The elements of a list are in `names` alone: they are read in order, and hardly ever
-//! written twice.
+//! Most keys have few cells, which lie in one sorted list (`few`). Of many, each keeps
+//! its place until it goes. A hash table knows the place by name, and the index of dots (`index`) by dot. A write thus
+//! touches no order, unless a reader has asked for one (`orders`). The elements of a list are in a sorted list of
+//! names instead of the table: they are read in order, and hardly ever written twice.
 //!
 //! What must stay true: every cell is found by its name, and by its dot in the place that the index
-//! has; nothing depends on the order within the hash table, which nobody walks through.
+//! has; nothing depends on the order within the hash table, and no reply on that of the places.
 
 use std::hash::BuildHasher;
 use std::ops::Bound;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
+use smallvec::SmallVec;
 
-use super::entry::Cell;
+use super::few::Few;
 use super::names;
 use super::names::Names;
 use super::orders::{Order, Orders};
 use super::places::Places;
+use super::version::Cell;
 use crate::protocol::model::cell::Field;
-use crate::protocol::model::role::Role;
+use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::Dot;
 
 /// So many cells are few: one of them is looked for with six comparisons by name, and by dot in
@@ -32,6 +32,9 @@ const FEW_MAX: usize = if cfg!(test) { 2 } else { 64 };
 
 /// Of so many places one must be taken; else the cells are put into fewer.
 const PLACES_PER_CELL_MAX: usize = 4;
+
+/// Gives each arrangement of cells in places its own number.
+static LAYOUTS: AtomicU64 = AtomicU64::new(0);
 
 /// See the module's documentation.
 #[derive(Clone)]
@@ -42,15 +45,18 @@ type Named = (Field, Cell);
 #[derive(Clone)]
 enum Form {
     /// In the order of their names.
-    Few(Vec<Named>),
+    Few(Few<Named>),
     Many(Box<Many>),
 }
 
 #[derive(Clone)]
 struct Many {
     places: Places<Named>,
-    names: Names,
-    /// Where the names are that are no list's.
+    /// Changes when cells change places.
+    layout: u64,
+    /// Where the elements of a list are.
+    list: Names,
+    /// Where the other names are. All adds of one member of a set have the same hash.
     by_name: HashTable<Mark>,
     hasher: FixedState,
     orders: Orders,
@@ -85,9 +91,16 @@ impl At {
     }
 }
 
+/// The last cell of a key that a walk has passed.
+#[derive(Clone, Debug)]
+pub(super) enum Bookmark {
+    Name(Field),
+    Place { layout: u64, place: u32 },
+}
+
 impl Default for Cells {
     fn default() -> Self {
-        Self(Form::Few(Vec::new()))
+        Self(Form::Few(Few::default()))
     }
 }
 
@@ -95,7 +108,7 @@ impl Cells {
     pub(super) fn len(&self) -> usize {
         match &self.0 {
             Form::Few(few) => few.len(),
-            Form::Many(many) => many.names.len(),
+            Form::Many(many) => many.list.len() + many.by_name.len(),
         }
     }
 
@@ -106,15 +119,6 @@ impl Cells {
     /// Whether there are so many that each keeps its place while others come and go.
     pub(super) fn are_many(&self) -> bool {
         matches!(self.0, Form::Many(_))
-    }
-
-    /// One of the cells.
-    pub(super) fn one(&self) -> Option<&Cell> {
-        let named = match &self.0 {
-            Form::Few(few) => few.first(),
-            Form::Many(many) => many.places.get(many.names.one()?),
-        };
-        named.map(|(_, cell)| cell)
     }
 
     /// Where the cell of this name lies.
@@ -183,6 +187,71 @@ impl Cells {
         all.map(|(place, (field, cell))| (place, field, cell))
     }
 
+    /// All cells, in an order that may differ between replicas.
+    pub(super) fn unordered(&self) -> impl Iterator<Item = (&Field, &Cell)> {
+        self.placed().map(|(_, field, cell)| (field, cell))
+    }
+
+    /// The cells that follow a bookmark, each with its own. If cells have changed places since, it starts over.
+    pub(super) fn after(
+        &self,
+        bookmark: Option<&Bookmark>,
+    ) -> impl Iterator<Item = (Bookmark, &Field, &Cell)> {
+        let (few, many) = match (&self.0, bookmark) {
+            (Form::Few(few), Some(Bookmark::Name(name))) => {
+                (&few[few.partition_point(|(field, _)| field <= name)..], None)
+            }
+            (Form::Few(few), _) => (&few[..], None),
+            (Form::Many(many), Some(Bookmark::Place { layout, place }))
+                if *layout == many.layout =>
+            {
+                (&[][..], Some((many, place + 1)))
+            }
+            (Form::Many(many), _) => (&[][..], Some((many, 0))),
+        };
+        let many = many.into_iter().flat_map(|(many, first)| {
+            many.places.iter_from(first).map(|(place, (field, cell))| {
+                (Bookmark::Place { layout: many.layout, place }, field, cell)
+            })
+        });
+        few.iter().map(|(field, cell)| (Bookmark::Name(field.clone()), field, cell)).chain(many)
+    }
+
+    /// The adds and removals of the member of a set that has this prefix, in the order of their names.
+    pub(super) fn of_member(&self, prefix: &[u8]) -> SmallVec<[(&Field, &Cell); 2]> {
+        let is_own = |field: &Field| role::has_set_prefix(field.as_bytes(), prefix);
+        match &self.0 {
+            Form::Few(few) => {
+                let from = few[search(few, prefix).unwrap_or_else(|at| at)..].iter();
+                // Between the member's fields a peer may have put one that is none.
+                let near = from.take_while(|(field, _)| field.as_bytes().starts_with(prefix));
+                near.filter(|(field, _)| is_own(field)).map(|(field, cell)| (field, cell)).collect()
+            }
+            Form::Many(many) => {
+                let (mark, mut found) =
+                    (Mark::new(many.hasher.hash_one(prefix), 0), SmallVec::<[_; 2]>::new());
+                // A search that accepts nothing visits every entry with this hash.
+                many.by_name.find(mark.spread(), |other| {
+                    let named =
+                        (other.hash == mark.hash).then(|| many.places.get(other.place)).flatten();
+                    found.extend(
+                        named.filter(|(field, _)| is_own(field)).map(|(field, cell)| (field, cell)),
+                    );
+                    false
+                });
+                found.sort_unstable_by_key(|(field, _)| *field);
+                found.dedup_by_key(|(field, _)| *field);
+                found
+            }
+        }
+    }
+
+    /// Frees a few dozen cells, on the way to dropping all. False if none was left.
+    pub(super) fn shed(&mut self) -> bool {
+        let Form::Many(many) = &mut self.0 else { return false };
+        many.orders.shed() || many.list.shed() || many.places.shed()
+    }
+
     /// The cell that lies there.
     pub(super) fn placed_at(&self, place: u32) -> Option<(&Field, &Cell)> {
         let named = match &self.0 {
@@ -192,7 +261,7 @@ impl Cells {
         named.map(|(field, cell)| (field, cell))
     }
 
-    /// The cells that show in another order than that of their names, if they are many.
+    /// The cells that show in an order, if they are many.
     pub(super) fn order(&self, by: Order) -> Option<&Names> {
         match &self.0 {
             Form::Few(_) => None,
@@ -200,23 +269,14 @@ impl Cells {
         }
     }
 
-    /// The elements of a list that show, if the cells are many.
-    pub(super) fn elements(&self) -> Option<Range<'_>> {
-        let Form::Many(many) = &self.0 else { return None };
-        let order = many.orders.get(Order::Place, self.placed());
-        Some(Range::Many(order.range(Bound::Unbounded, Bound::Unbounded), &many.places))
-    }
-
-    /// The cells of a stream with names from `from` to `to`, inclusive. Of many cells, tombstones are skipped at no cost.
-    pub(super) fn stream_range(&self, from: &[u8], to: &[u8]) -> Range<'_> {
-        match &self.0 {
-            _ if from > to => Range::default(),
-            Form::Few(_) => self.range(Bound::Included(from), Bound::Included(to)),
-            Form::Many(many) => {
-                let order = many.orders.get(Order::Stream, self.placed());
-                Range::Many(order.range(Bound::Included(from), Bound::Included(to)), &many.places)
-            }
-        }
+    /// The `live` elements of a list that show, if no other cell lies between them.
+    pub(super) fn elements(&self, live: usize) -> Option<Range<'_>> {
+        let (order, places) = match &self.0 {
+            Form::Few(few) => return (few.len() == live).then(|| Range::Few(few.iter())),
+            Form::Many(many) if many.list.len() == live => (&many.list, &many.places),
+            Form::Many(many) => (many.orders.get(Order::Place, self.placed()), &many.places),
+        };
+        Some(Range::Many(order.range(Bound::Unbounded, Bound::Unbounded), places))
     }
 
     /// Adds a cell of a name that none has; `hasher` guards large keys against chosen names. Whether all
@@ -225,13 +285,10 @@ impl Cells {
         match &mut self.0 {
             Form::Few(few) => {
                 let at = search(few, field.as_bytes()).unwrap_or_else(|at| at);
-                if few.capacity() == 0 {
-                    few.reserve_exact(1);
-                }
                 few.insert(at, (field, cell));
                 let are_many = few.len() > FEW_MAX;
                 if are_many {
-                    let few = std::mem::take(few);
+                    let few = std::mem::take(few).into();
                     self.0 = Form::Many(Box::new(Many::of(few, hasher.clone())));
                 }
                 are_many
@@ -263,12 +320,12 @@ impl Cells {
         }
     }
 
-    /// Keeps the cells that `stays` names; it is asked once for each, in the order of their names.
+    /// Keeps the cells that `stays` names; it is asked once for each.
     pub(super) fn retain(&mut self, mut stays: impl FnMut(&Field, &Cell) -> bool) {
         match &mut self.0 {
             Form::Few(few) => few.retain(|(field, cell)| stays(field, cell)),
             Form::Many(_) => {
-                let goes = self.iter().filter(|(field, cell)| !stays(field, cell));
+                let goes = self.unordered().filter(|(field, cell)| !stays(field, cell));
                 let goes: Vec<Field> = goes.map(|(field, _)| field.clone()).collect();
                 if goes.len() == self.len() {
                     *self = Self::default();
@@ -280,12 +337,7 @@ impl Cells {
         }
     }
 
-    /// All cells, in the order of their names.
-    pub(super) fn iter(&self) -> Range<'_> {
-        self.range(Bound::Unbounded, Bound::Unbounded)
-    }
-
-    /// The cells with names between these, in order.
+    /// Cells with names between these, in order. Of many cells only those in [`Order::Name`].
     pub(super) fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Range<'_> {
         match &self.0 {
             Form::Few(few) => {
@@ -303,17 +355,22 @@ impl Cells {
                 };
                 Range::Few(few.get(from..to).unwrap_or_default().iter())
             }
-            Form::Many(many) => Range::Many(many.names.range(from, to), &many.places),
+            Form::Many(many) => Range::Many(
+                many.orders.get(Order::Name, self.placed()).range(from, to),
+                &many.places,
+            ),
         }
     }
 
     /// Gives memory back after cells have gone; whether all cells lie in other places now that the
     /// index must know.
     pub(super) fn tighten(&mut self) -> bool {
+        let cells = self.len();
         let Form::Many(many) = &mut self.0 else { return false };
-        let cells = many.names.len();
         if cells <= FEW_MAX / 2 {
-            self.0 = Form::Few(many.take());
+            let mut few = many.take();
+            few.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+            self.0 = Form::Few(few.into());
             return false;
         }
         let is_loose = cells * PLACES_PER_CELL_MAX < many.places.len();
@@ -331,22 +388,23 @@ fn search(few: &[Named], name: &[u8]) -> Result<usize, usize> {
 }
 
 impl Many {
-    /// Cells in the order of their names.
     fn of(cells: Vec<Named>, hasher: FixedState) -> Self {
-        let (places, names) = (Places::default(), Names::default());
+        let layout = LAYOUTS.fetch_add(1, Ordering::Relaxed);
+        let (places, list) = (Places::default(), Names::default());
         let (by_name, orders) = (HashTable::new(), Orders::default());
-        let mut many = Self { places, names, by_name, hasher, orders };
+        let mut many = Self { places, layout, list, by_name, hasher, orders };
         cells.into_iter().for_each(|(field, cell)| many.insert(field, cell));
         many
     }
 
     fn mark(&self, name: &[u8], place: u32) -> Mark {
-        Mark::new(self.hasher.hash_one(name), place)
+        let hashed = if Role::of(name) == Role::Set { role::set_prefix_of(name) } else { name };
+        Mark::new(self.hasher.hash_one(hashed), place)
     }
 
     fn place(&self, name: &[u8]) -> Option<u32> {
         if !is_hashed(name) {
-            return self.names.get(name);
+            return self.list.get(name);
         }
         let mark = self.mark(name, 0);
         let is_it = |other: &Mark| {
@@ -361,8 +419,9 @@ impl Many {
         if is_hashed(field.as_bytes()) {
             let mark = self.mark(field.as_bytes(), place);
             self.by_name.insert_unique(mark.spread(), mark, Mark::spread);
+        } else {
+            self.list.insert(field.clone(), place);
         }
-        self.names.insert(field.clone(), place);
         self.orders.insert(&field, &cell, place);
         self.places.put((field, cell));
     }
@@ -373,17 +432,18 @@ impl Many {
             let mark = self.mark(name, place);
             let listed = self.by_name.find_entry(mark.spread(), |other| other.place == place);
             listed.ok()?.remove();
+        } else {
+            self.list.remove(name);
         }
-        self.names.remove(name);
         let (field, cell) = self.places.take(place)?;
         self.orders.remove(&field, &cell);
         Some(cell)
     }
 
-    /// All cells, in the order of their names.
+    /// All cells; the elements of a list in their order, which makes them cheap to insert again.
     fn take(&mut self) -> Vec<Named> {
-        let names = std::mem::take(&mut self.names);
-        let places = names.range(Bound::Unbounded, Bound::Unbounded);
+        let (list, count) = (std::mem::take(&mut self.list), self.places.len() as u32);
+        let places = list.range(Bound::Unbounded, Bound::Unbounded).chain(0..count);
         places.filter_map(|place| self.places.take(place)).collect()
     }
 }
@@ -555,7 +615,9 @@ mod tests {
                     (Bound::Included(from.as_bytes()), Bound::Excluded(to.as_bytes())),
                     (Bound::Excluded(from.as_bytes()), Bound::Unbounded),
                 ];
-                for (from, to) in bounds {
+                let elements = cells.elements(model.len()).filter(|_| role == b'l');
+                prop_assert!(elements.is_none_or(|all| all.map(|it| it.0).eq(model.keys())));
+                for (from, to) in bounds.into_iter().filter(|_| role != b'l') {
                     let wanted: Vec<_> = model.range::<[u8], _>((from, to)).map(|it| it.0).collect();
                     let found: Vec<_> = cells.range(from, to).map(|it| it.0).collect();
                     prop_assert_eq!(&found, &wanted);
@@ -580,7 +642,10 @@ mod tests {
         let cells = &listed.cells;
         let Form::Many(many) = &cells.0 else { panic!("ten are many here") };
         assert!(many.places.len() <= 10 * PLACES_PER_CELL_MAX, "{}", many.places.len());
-        let left: Vec<u64> = cells.iter().map(|(_, cell)| cell.dot().seq).collect();
+        let left: Vec<u64> = cells
+            .range(Bound::Unbounded, Bound::Unbounded)
+            .map(|(_, cell)| cell.dot().seq)
+            .collect();
         assert_eq!(left, (991..=1_000).collect::<Vec<_>>());
     }
 }

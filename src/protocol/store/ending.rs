@@ -5,8 +5,9 @@
 
 use super::claim::{CLAIMS_KEY, Claim, Ripe};
 use super::deadlines::Ending;
-use super::entry::{Cell, Entry};
+use super::entry::Entry;
 use super::index::Slot;
+use super::version::Cell;
 use super::{Books, Fingerprint, Store, hash_cell};
 use crate::protocol::model::cell::{Content, Field, Key};
 use crate::protocol::model::database::Database;
@@ -64,7 +65,7 @@ impl Entry {
 
 impl Books {
     /// Brings up to date what is known of a key as a whole, after its cells have changed.
-    pub(super) fn settle(&mut self, key: &Key, entry: &mut Entry, slot: Slot, before: Before) {
+    pub(super) fn settle(&mut self, key: &Key, entry: &mut Entry, before: Before) {
         if key.is_reserved() {
             return;
         }
@@ -82,12 +83,12 @@ impl Books {
                 entry.fields.get_or_insert_default().sum = sum;
             }
         }
-        self.deadlines.change(slot, before.ending, entry.ending(key));
+        self.deadlines.change(entry.slot, before.ending, entry.ending(key));
     }
 
     /// Lists a key anew, whose sum has been made anew.
-    pub(super) fn relist(&mut self, key: &Key, entry: &Entry, slot: Slot, before: Before) {
-        self.deadlines.change(slot, before.ending, entry.ending(key));
+    pub(super) fn relist(&mut self, key: &Key, entry: &Entry, before: Before) {
+        self.deadlines.change(entry.slot, before.ending, entry.ending(key));
     }
 
     /// Takes note of what a member claims to have passed.
@@ -164,7 +165,7 @@ impl Store {
     }
 
     pub(in crate::protocol) fn key_at(&self, slot: Slot) -> Option<Key> {
-        self.keys.get(slot.0 as usize)?.clone()
+        self.entry_in(slot.0 as usize).map(|entry| entry.key.clone())
     }
 
     /// The greatest stamp of a key's cells, if it is ripe.
@@ -195,8 +196,7 @@ impl Store {
 
     /// Takes out the cells of a key with stamps up to `last`: they count as displaced.
     pub(in crate::protocol) fn forget(&mut self, key: &Key, last: Stamp) {
-        let Some(mut entry) = self.map.get_mut(&**key) else { return };
-        let Some(slot) = entry.slot() else { return };
+        let Some(mut entry) = self.map.get_mut(key) else { return };
         let before = Before::of(key, &entry, &self.books);
         let old = entry.cells().filter(|(_, cell)| cell.stamp() <= last);
         let old: Vec<Field> = old.map(|(field, _)| field.cloned().unwrap_or_default()).collect();
@@ -205,14 +205,8 @@ impl Store {
                 self.books.displace(key, &field, &cell);
             }
         }
-        self.books.settle(key, &mut entry, slot, before);
-        let is_empty = entry.cells().next().is_none();
-        drop(entry);
-        if is_empty {
-            self.map.remove(&**key);
-            self.keys[slot.0 as usize] = None;
-            self.free.push(slot);
-        }
+        self.books.settle(key, &mut entry, before);
+        self.map.close(&mut self.slots, entry);
     }
 
     /// What members claim about deadlines: the numbers of the cell, and what is in it.
@@ -222,6 +216,8 @@ impl Store {
             let node = <[u8; 16]>::try_from(field?.as_bytes()).ok().map(NodeId::from_bytes)?;
             Some((node, cell.stamp(), cell.dot(), Claim::decode(cell.content.value()?)?))
         };
-        entry.cells().filter_map(claim).collect()
+        let mut claims: Vec<_> = entry.cells().filter_map(claim).collect();
+        claims.sort_unstable_by_key(|(node, ..)| *node);
+        claims
     }
 }

@@ -23,7 +23,9 @@
 
 use std::ops::Bound;
 
-use super::entry::{Cell, Entry, Fields, Winner, role_of};
+use super::entry::{Entry, Fields, Winner, role_of};
+use super::index::Slot;
+use super::version::Cell;
 use super::{Books, Merged};
 use crate::protocol::model::cell::{Content, Field, Key};
 use crate::protocol::model::role;
@@ -52,12 +54,12 @@ impl Fields {
     }
 
     /// Takes the value of a cell away, which stays as a deletion.
-    fn delete(&mut self, key: &Key, field: &Field, books: &mut Books) {
+    fn delete(&mut self, (key, slot): (&Key, Slot), field: &Field, books: &mut Books) {
         let Some(at) = self.cells.place(field.as_bytes()) else { return };
-        let Some(cell) = self.cells.at_mut(at).map(|cell| cell.clone()) else { return };
+        let Some(mut cell) = self.cells.at_mut(at).map(|cell| cell.clone()) else { return };
         books.strike(key, field, &cell);
-        let cell = Cell { content: Content::Tombstone, ..cell };
-        books.keep(key, field, &cell, at.place());
+        cell.content = Content::Tombstone;
+        books.keep(key, field, &cell, slot.home(at.place()));
         self.replace(field, at, cell);
     }
 }
@@ -67,7 +69,7 @@ impl Cell {
     pub(super) fn knows_ends(&self, of_role: Role, field: &Field) -> WallTime {
         match of_role {
             Role::End => role::end(field.as_bytes()),
-            _ => self.seen.ends(),
+            _ => self.seen().ends(),
         }
     }
 }
@@ -167,7 +169,7 @@ impl Entry {
         });
         fields.tighten(&mut winner.books.index);
         for other in emptied {
-            fields.delete(winner.key, &other, winner.books);
+            fields.delete((winner.key, winner.slot), &other, winner.books);
         }
         let whole_key = Field::whole_key();
         if let Some(whole) = &mut self.whole
@@ -177,9 +179,14 @@ impl Entry {
             winner.beats(whole);
             winner.books.strike(winner.key, &whole_key, whole);
             whole.content = Content::Tombstone;
-            winner.books.keep(winner.key, &whole_key, whole, 0);
+            winner.books.keep(winner.key, &whole_key, whole, winner.slot.home(0));
         }
-        winner.books.keep(winner.key, field, &winner.new, fields.cells.next_place());
+        winner.books.keep(
+            winner.key,
+            field,
+            &winner.new,
+            winner.slot.home(fields.cells.next_place()),
+        );
         if fields.insert(field.clone(), winner.new, &winner.books.hasher) {
             fields.list(&mut winner.books.index);
         }

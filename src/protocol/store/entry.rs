@@ -3,14 +3,12 @@
 //! What must stay true: of two versions of a cell, and of a cell and what covers it, it depends on
 //! nothing but the two which one stays. `role` has the roles with rules of their own, and `ends` what an end covers.
 
-use std::num::NonZeroU64;
-use std::ops::Bound;
-
 use foldhash::fast::FixedState;
 
 use super::cells::{At, Cells};
 use super::index::{Index, Slot};
 use super::usage::LastUse;
+use super::version::Cell;
 use super::{Books, Fingerprint, Loser, Merged, ends};
 use crate::protocol::model::cell::{Content, Field, Key, Seen};
 use crate::protocol::model::id::Origin;
@@ -19,28 +17,12 @@ use crate::protocol::model::role::{ROLES, Role};
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::time::WallTime;
 
-/// A version of a cell as the store keeps it: the parts of [`Stamp`] and [`Dot`], packed.
-///
-/// 64 bytes, of an `Option` as well; that the slot lies here and not in [`Entry`] is for that.
-#[derive(Clone)]
-pub(in crate::protocol) struct Cell {
-    pub(super) lamport: Lamport,
-    pub(super) origin: Origin,
-    /// From 1, like all numbers of dots.
-    pub(super) seq: NonZeroU64,
-    pub(super) epoch: Epoch,
-    pub(super) slot: Slot,
-    pub(super) content: Content,
-    /// What its writer had seen.
-    pub(super) seen: Seen,
-    /// What this node has merged beyond that: losers, which the next write here will have seen.
-    pub(super) known: Seen,
-}
-
 /// All that is kept of one key: at least one cell. That of the whole key stands apart because most
 /// keys have no other.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(in crate::protocol) struct Entry {
+    pub(super) key: Key,
+    pub(super) slot: Slot,
     pub(super) whole: Option<Cell>,
     pub(super) fields: Option<Box<Fields>>,
     pub(super) last_use: LastUse,
@@ -62,7 +44,6 @@ pub(super) struct Fields {
 }
 
 impl Fields {
-    /// The cells, in the order of their names.
     pub(super) fn cells(&self) -> &Cells {
         &self.cells
     }
@@ -82,11 +63,7 @@ impl Fields {
         &'a self,
         prefix: &'p [u8],
     ) -> impl Iterator<Item = (&'a Field, &'a Cell)> + use<'a, 'p> {
-        let from = self.cells.range(Bound::Included(prefix), Bound::Unbounded);
-        // Between the member's fields a peer may have put one that is none.
-        let near = from.take_while(|(field, _)| field.as_bytes().starts_with(prefix));
-        let own = near.filter(|(field, _)| role::has_set_prefix(field.as_bytes(), prefix));
-        own.filter(|(_, cell)| cell.shows())
+        self.cells.of_member(prefix).into_iter().filter(|(_, cell)| cell.shows())
     }
 
     /// Whether a cell is counted.
@@ -116,7 +93,7 @@ impl Fields {
     /// Adds a cell of a name that none has; whether all cells lie in other places now.
     pub(super) fn insert(&mut self, field: Field, cell: Cell, hasher: &FixedState) -> bool {
         self.turn(&field, false, Self::counts(&field, &cell));
-        self.knows_ends |= cell.seen.ends() > WallTime(0);
+        self.knows_ends |= cell.seen().ends() > WallTime(0);
         self.cells.insert(field, cell, hasher)
     }
 
@@ -135,7 +112,7 @@ impl Fields {
     /// Puts a cell in the place of another of the same name.
     pub(super) fn replace(&mut self, field: &Field, at: At, cell: Cell) {
         let counts = Self::counts(field, &cell);
-        self.knows_ends |= cell.seen.ends() > WallTime(0);
+        self.knows_ends |= cell.seen().ends() > WallTime(0);
         if let Some(old) = self.cells.replace(at, cell) {
             self.turn(field, Self::counts(field, &old), counts);
         }
@@ -145,6 +122,14 @@ impl Fields {
         let old = self.cells.remove(field.as_bytes())?;
         self.turn(field, Self::counts(field, &old), false);
         Some(old)
+    }
+
+    /// Whether the cells are many, and a whole key with `stamp` covers them all.
+    fn are_many_below(&self, key: &Key, stamp: Stamp) -> bool {
+        // A count is covered from its floor, which is never above its stamp. Reserved keys keep no sum.
+        self.cells.are_many()
+            && !key.is_reserved()
+            && self.cells.unordered().all(|(_, cell)| cell.stamp() < stamp)
     }
 
     /// Takes out what `covered` names.
@@ -159,25 +144,33 @@ impl Fields {
         });
         // What goes may have been all adds of a member but one.
         if self.adds_again > 0 {
-            let (from, to) = Role::Set.range();
-            let adds = self.cells.range(Bound::Included(&from), Bound::Excluded(&to));
-            let is_add = |field: &Field| Role::of(field.as_bytes()) == Role::Set;
-            let adds = adds.filter(|(field, cell)| cell.shows() && is_add(field));
-            let (mut last, mut again) = (&[][..], 0);
-            for (field, _) in adds {
-                let member = role::set_prefix_of(field.as_bytes());
-                again += u32::from(std::mem::replace(&mut last, member) == member);
-            }
-            self.adds_again = again;
+            let is_again = |(field, cell): &(&Field, &Cell)| {
+                let first = || self.adds(role::set_prefix_of(field.as_bytes())).next();
+                cell.shows()
+                    && Role::of(field.as_bytes()) == Role::Set
+                    && first().is_some_and(|(first, _)| first != *field)
+            };
+            self.adds_again = self.cells.unordered().filter(is_again).count() as u32;
         }
     }
 }
 
+impl Default for Entry {
+    /// An entry outside any store.
+    fn default() -> Self {
+        Self::new(Key::from(""), Slot(0))
+    }
+}
+
 impl Entry {
+    pub(super) fn new(key: Key, slot: Slot) -> Self {
+        Self { key, slot, whole: None, fields: None, last_use: LastUse::default() }
+    }
+
     /// Whether anybody who wrote the key, as far as it is kept, knew that it had ended before.
     pub(super) fn has_ended_before(&self) -> bool {
         self.fields.as_ref().is_some_and(|fields| fields.knows_ends)
-            || self.whole.as_ref().is_some_and(|whole| whole.seen.ends() > WallTime(0))
+            || self.whole.as_ref().is_some_and(|whole| whole.seen().ends() > WallTime(0))
     }
 
     pub(super) fn seen(&self, field: &Field, origin: Origin) -> Seen {
@@ -188,7 +181,7 @@ impl Entry {
         match (role::begins(field), fields) {
             (_, None) => {}
             (true, Some(fields)) => {
-                fields.cells.iter().for_each(|(_, cell)| cell.tell(&mut seen, origin));
+                fields.cells.unordered().for_each(|(_, cell)| cell.tell(&mut seen, origin));
             }
             (false, Some(fields)) => {
                 let own = fields.cells.get(field.as_bytes());
@@ -211,7 +204,7 @@ impl Entry {
         books: &mut Books,
     ) -> Merged {
         let of_role = role_of(key, field);
-        let won = Winner { key, of_role, new, books, lost: Vec::new() };
+        let won = Winner { key, slot: self.slot, of_role, new, books, lost: Vec::new() };
         match field.is_whole_key() {
             true => self.merge_whole(field, won),
             false => self.merge_field(field, won),
@@ -249,7 +242,7 @@ impl Entry {
         let fields = self.fields.get_or_insert_default();
         let at = fields.cells.place(field.as_bytes());
         let Some((at, own)) = at.and_then(|at| Some((at, fields.cells.at_mut(at)?))) else {
-            winner.books.keep(winner.key, field, new, fields.cells.next_place());
+            winner.books.keep(winner.key, field, new, winner.slot.home(fields.cells.next_place()));
             if fields.insert(field.clone(), winner.new, &winner.books.hasher) {
                 fields.list(&mut winner.books.index);
             }
@@ -259,7 +252,7 @@ impl Entry {
             return stays;
         }
         winner.replaces(field, own);
-        winner.books.keep(winner.key, field, &winner.new, at.place());
+        winner.books.keep(winner.key, field, &winner.new, winner.slot.home(at.place()));
         let Winner { new, lost, .. } = winner;
         fields.replace(field, at, new);
         Merged::Won { lost }
@@ -273,6 +266,9 @@ impl Entry {
             return stays;
         }
         let stamp = winner.new.stamp();
+        if let Some(fields) = self.fields.take_if(|it| it.are_many_below(winner.key, stamp)) {
+            winner.replaces_all(*fields, self.whole.as_ref());
+        }
         if let Some(fields) = &mut self.fields {
             fields.remove_where(|field, old| {
                 let covered = old.floor(role_of(winner.key, field)) < stamp;
@@ -290,12 +286,12 @@ impl Entry {
             winner.replaces(field, old);
         }
         let shows = winner.new.shows();
-        let end = self.end_over(winner.new.seen.ends(), stamp).filter(|_| shows);
+        let end = self.end_over(winner.new.seen().ends(), stamp).filter(|_| shows);
         let ended = end.map(|end| end.absorb_loser(&winner.new));
         if ended.is_some() {
             winner.new.content = Content::Tombstone;
         }
-        winner.books.keep(winner.key, field, &winner.new, 0);
+        winner.books.keep(winner.key, field, &winner.new, winner.slot.home(0));
         self.whole = Some(winner.new);
         match ended {
             Some(concurrent_with) => Merged::Ended { concurrent_with },
@@ -338,21 +334,13 @@ impl Entry {
         cell
     }
 
+    /// All cells: that of the whole key first, the others in an order that may differ between replicas.
     pub(super) fn cells(&self) -> impl Iterator<Item = (Option<&Field>, &Cell)> {
-        self.cells_after(None)
-    }
-
-    /// The cells whose names follow this one, in their order; without one all of them.
-    pub(super) fn cells_after(
-        &self,
-        name: Option<&Field>,
-    ) -> impl Iterator<Item = (Option<&Field>, &Cell)> {
-        let from = name.map_or(Bound::Unbounded, |name| Bound::Excluded(name.as_bytes()));
-        let cells = self.fields.as_ref().map(|it| it.cells.range(from, Bound::Unbounded));
-        let fields = cells.unwrap_or_default();
-        let fields = fields.map(|(field, cell)| (Some(field), cell));
-        let whole = self.whole.iter().filter(move |_| name.is_none());
-        whole.map(|cell| (None, cell)).chain(fields)
+        let fields = self.fields.iter().flat_map(|fields| fields.cells.unordered());
+        self.whole
+            .iter()
+            .map(|cell| (None, cell))
+            .chain(fields.map(|(field, cell)| (Some(field), cell)))
     }
 
     /// The cell with this dot and the place that the index names, and its name unless it is the whole
@@ -385,11 +373,6 @@ impl Entry {
         }
     }
 
-    pub(super) fn slot(&self) -> Option<Slot> {
-        let one = || self.fields.as_ref()?.cells.one();
-        self.whole.as_ref().or_else(one).map(|cell| cell.slot)
-    }
-
     /// Whether any cell shows, but for a deadline: what it shows may have passed.
     pub(super) fn is_live(&self) -> bool {
         let whole = self.whole.as_ref().is_some_and(Cell::shows);
@@ -403,16 +386,8 @@ impl Entry {
 
     /// Changes a copy of an entry, as a command that is to be followed by others of the same write.
     pub(in crate::protocol) fn stage(&mut self, field: Field, content: Content, origin: Origin) {
-        let new = Cell {
-            lamport: Lamport(u64::MAX),
-            origin,
-            seq: NonZeroU64::MIN,
-            epoch: Epoch(u32::MAX),
-            slot: Slot(0),
-            content,
-            seen: Seen::default(),
-            known: Seen::default(),
-        };
+        let last = Stamp { epoch: Epoch(u32::MAX), lamport: Lamport(u64::MAX), origin };
+        let new = Cell::new(last, 1, content, Seen::default());
         if field.is_whole_key() {
             self.fields = None;
             self.whole = Some(new);
@@ -429,6 +404,7 @@ impl Entry {
 /// A version that takes its place, and what it replaces.
 pub(super) struct Winner<'a> {
     pub(super) key: &'a Key,
+    pub(super) slot: Slot,
     of_role: Role,
     pub(super) new: Cell,
     pub(super) books: &'a mut Books,
@@ -440,6 +416,15 @@ impl Winner<'_> {
         self.beats(old);
         self.books.displace(self.key, field, old);
         self.new.absorb(old);
+    }
+
+    /// As [`Winner::replaces`] for each of many cells, without reading their names and values or freeing them.
+    fn replaces_all(&mut self, fields: Fields, whole: Option<&Cell>) {
+        for (_, old) in fields.cells.unordered() {
+            self.beats(old);
+            self.new.absorb(old);
+        }
+        self.books.displace_all(self.key, fields, whole);
     }
 
     /// Tells what is lost with a version that no longer shows, if its writer had not seen it.
@@ -457,110 +442,6 @@ pub(super) fn role_of(key: &Key, field: &Field) -> Role {
     match field.is_whole_key() || key.is_reserved() {
         true => Role::Other,
         false => Role::of(field.as_bytes()),
-    }
-}
-
-impl Cell {
-    /// A version that is not kept anywhere yet.
-    pub(in crate::protocol) fn new(stamp: Stamp, seq: u64, content: Content, seen: Seen) -> Self {
-        Self {
-            lamport: stamp.lamport,
-            origin: stamp.origin,
-            seq: NonZeroU64::new(seq).expect("a write with number 0 is not well formed"),
-            epoch: stamp.epoch,
-            slot: Slot(0),
-            content,
-            seen,
-            known: Seen::default(),
-        }
-    }
-
-    pub(in crate::protocol) fn stamp(&self) -> Stamp {
-        Stamp { epoch: self.epoch, lamport: self.lamport, origin: self.origin }
-    }
-
-    /// Whether it has a value.
-    pub(super) fn shows(&self) -> bool {
-        self.content.value().is_some()
-    }
-
-    /// The stamp that the whole key's must be above to cover this cell.
-    pub(super) fn floor(&self, of_role: Role) -> Stamp {
-        match (of_role, &self.content) {
-            (Role::Count, Content::Value(value)) => role::count_from(value, self.stamp()),
-            _ => self.stamp(),
-        }
-    }
-
-    /// What becomes of `new` if this version of the cell stays; `None` if it is to go.
-    pub(super) fn stays(&mut self, new: &Self, of_role: Role, field: &Field) -> Option<Merged> {
-        if self.stamp() == new.stamp() {
-            return Some(Merged::Known);
-        }
-        self.prevails(new, of_role, field).then(|| {
-            let concurrent_with = self.absorb_loser(new);
-            Merged::Lost { concurrent_with: concurrent_with.filter(|_| of_role != Role::Set) }
-        })
-    }
-
-    /// Whether this version of a cell stays when `other` comes.
-    fn prevails(&self, other: &Self, of_role: Role, field: &Field) -> bool {
-        let owner = match of_role {
-            Role::Set => role::member(field.as_bytes()).map(|(_, owner)| owner),
-            _ => None,
-        };
-        match owner {
-            None => self.stamp() > other.stamp(),
-            Some(owner) => self.rank(owner) > other.rank(owner),
-        }
-    }
-
-    /// The order of the versions of a member of a set that `owner` added.
-    fn rank(&self, owner: Origin) -> (u64, bool, Stamp) {
-        let known = match self.origin == owner {
-            true => self.seq.get(),
-            false => self.seen.iter().find(|dot| dot.origin == owner).map_or(0, |dot| dot.seq),
-        };
-        (known, !self.shows(), self.stamp())
-    }
-
-    pub(in crate::protocol) fn dot(&self) -> Dot {
-        Dot { origin: self.origin, seq: self.seq.get() }
-    }
-
-    /// Whether the writer of this version had seen `other`: who writes in an epoch has all that counts
-    /// of earlier ones.
-    pub(super) fn has_seen(&self, other: &Self) -> bool {
-        let own = self.origin == other.origin && self.seq > other.seq;
-        own || self.epoch > other.epoch || self.seen.contains(other.dot())
-    }
-
-    /// Remembers that this node has seen `other`, which is not what the cell holds.
-    pub(super) fn absorb(&mut self, other: &Self) {
-        let (dot, seen) = (self.dot(), std::mem::take(&mut self.seen));
-        if self.origin != other.origin && !seen.contains(other.dot()) {
-            self.known.insert(other.dot());
-        }
-        self.known.merge(&other.seen);
-        self.known.merge(&other.known);
-        self.known.forget(dot, &seen);
-        self.seen = seen;
-    }
-
-    /// Takes note of a smaller version; the stamp of this one if neither writer had seen the other.
-    pub(super) fn absorb_loser(&mut self, loser: &Self) -> Option<Stamp> {
-        let concurrent = !self.has_seen(loser);
-        self.absorb(loser);
-        concurrent.then(|| self.stamp())
-    }
-
-    /// Adds this version, unless `origin` wrote it, and all that is known here to have gone before.
-    pub(super) fn tell(&self, seen: &mut Seen, origin: Origin) {
-        seen.merge(&self.seen);
-        seen.merge(&self.known);
-        if self.origin != origin {
-            seen.insert(self.dot());
-        }
     }
 }
 

@@ -29,6 +29,12 @@ const LEFT_MAX: usize = if cfg!(test) { 2 } else { 8 };
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub(crate) struct Slot(pub(crate) u32);
 
+impl Slot {
+    pub(super) fn home(self, place: u32) -> Home {
+        Home { slot: self, place }
+    }
+}
+
 /// Where a cell is kept.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Home {
@@ -102,11 +108,12 @@ impl Block {
         self.housed[word] |= bit;
     }
 
-    fn remove(&mut self, seq: u64) {
-        let (word, bit) = Self::bit(seq);
-        self.kept[word] &= !bit;
+    fn remove(&mut self, dots: &[Dot]) {
+        for (word, bit) in dots.iter().map(|dot| Self::bit(dot.seq)) {
+            self.kept[word] &= !bit;
+        }
         let kept: u32 = self.kept.iter().map(|word| word.count_ones()).sum();
-        if self.homes.len() >= LEFT_MAX && kept as usize * 2 <= self.homes.len() {
+        if kept > 0 && self.homes.len() >= LEFT_MAX && kept as usize * 2 <= self.homes.len() {
             self.tighten();
         }
     }
@@ -175,9 +182,23 @@ impl Index {
 
     /// Removes a dot, if it is listed.
     pub(crate) fn remove(&mut self, dot: Dot) {
+        self.remove_near(&[dot]);
+    }
+
+    /// Removes many dots; those that follow each other in one block share a lookup.
+    pub(super) fn remove_all(&mut self, dots: &[Dot]) {
+        let is_near = |one: &Dot, next: &Dot| {
+            one.origin == next.origin && one.seq / BLOCK == next.seq / BLOCK
+        };
+        dots.chunk_by(is_near).for_each(|dots| self.remove_near(dots));
+    }
+
+    /// Removes dots of one block.
+    fn remove_near(&mut self, dots: &[Dot]) {
+        let Some(dot) = dots.first() else { return };
         let Some(blocks) = self.origins.get_mut(&dot.origin) else { return };
         let Some(block) = blocks.get_mut(&(dot.seq / BLOCK)) else { return };
-        block.remove(dot.seq);
+        block.remove(dots);
         if block.is_empty() {
             blocks.remove(&(dot.seq / BLOCK));
             if blocks.is_empty() {

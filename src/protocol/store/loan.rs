@@ -6,7 +6,7 @@
 //! While a [`Loan`] exists the key's books are not kept, nothing may be merged, and
 //! [`Reader::undivided`] tells other threads to read again.
 
-use super::entry::Cell;
+use super::version::Cell;
 use super::{Entry, Reader};
 use crate::protocol::model::cell::{Content, Field, Key};
 use crate::protocol::model::id::Origin;
@@ -24,14 +24,14 @@ impl Reader {
     pub(in crate::protocol) fn lend(&self, key: &[u8]) -> Option<Loan<'_>> {
         let entry = self.map.get(key)?;
         let is_large = entry.fields.as_ref().is_some_and(|fields| fields.cells.are_many());
-        is_large.then(|| Loan { reader: self, key: entry.key().clone(), undo: Vec::new() })
+        is_large.then(|| Loan { reader: self, key: entry.key.clone(), undo: Vec::new() })
     }
 }
 
 impl Loan<'_> {
     /// Changes a field, which is not the whole key's.
     pub(in crate::protocol) fn stage(&mut self, field: Field, content: Content, origin: Origin) {
-        let Some(mut entry) = self.reader.map.get_mut(&*self.key) else { return };
+        let Some(mut entry) = self.reader.map.get_mut(&self.key) else { return };
         self.undo.push((field.clone(), entry.cell(&field).cloned()));
         Entry::stage(&mut entry, field, content, origin);
     }
@@ -39,7 +39,7 @@ impl Loan<'_> {
 
 impl Drop for Loan<'_> {
     fn drop(&mut self) {
-        let Some(mut entry) = self.reader.map.get_mut(&*self.key) else { return };
+        let Some(mut entry) = self.reader.map.get_mut(&self.key) else { return };
         let Some(fields) = entry.fields.as_mut() else { return };
         // Cells of a large key keep their places, so the index of dots stays right.
         for (field, before) in self.undo.drain(..).rev() {

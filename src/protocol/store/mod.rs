@@ -27,9 +27,11 @@ pub(super) mod deadlines;
 mod ending;
 mod ends;
 mod entry;
+mod few;
 pub(crate) mod headroom;
 pub(crate) mod index;
 mod loan;
+mod map;
 mod names;
 mod orders;
 mod places;
@@ -37,12 +39,12 @@ mod reader;
 mod removal;
 mod shown;
 pub(in crate::protocol) mod usage;
+mod version;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use dashmap::DashMap;
 use foldhash::fast::FixedState;
 use serde::{Deserialize, Serialize};
 use twox_hash::{XxHash3_64, XxHash3_128};
@@ -52,13 +54,17 @@ use crate::protocol::model::database::DATABASES;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
+use cells::{Bookmark, Cells};
 use claim::Ripe;
 use deadlines::Deadlines;
 use ending::Before;
+use entry::Fields;
 use headroom::Headroom;
 use index::{Home, Index, Slot};
+use map::{Guard, Map, Slots};
+use version::{Cell, Provenances};
 
-pub(super) use entry::{Cell, Entry};
+pub(super) use entry::Entry;
 pub(super) use loan::Loan;
 pub(super) use orders::{Edge, Order, Ordered, hash};
 pub(super) use reader::Several;
@@ -72,18 +78,26 @@ pub use shown::{Kind, Text};
 /// fraction of a millisecond.
 const PASSED_MAX: usize = 1_000;
 
-/// About how much memory a cell takes beside its key and value; measured by the bench `protocol`.
+/// How many blocks of a few dozen cells are freed in one go: a fraction of a millisecond.
+const GARBAGE_SLICE: usize = 64;
+
+/// How many displaced dots there is room for between writes.
+const DISPLACED_ROOM: usize = 4_096;
+
+/// How much memory a cell is counted with beside its key and value. That is about right for a key with one field, such
+/// as a counter, and too much for a string or a member of a large key.
 const CELL_BYTES_EXTRA: usize = 216;
 
 /// About how much memory the list of deadlines takes for a key.
 const DEADLINE_BYTES_EXTRA: usize = 48;
 
-/// A place among all cells that are kept: in the order of the slots, and of the fields of each key.
+/// A place among all cells that are kept: in the order of the slots.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Cursor {
     slot: u64,
-    /// The last cell of that slot's key that was handed out.
-    after: Option<Field>,
+    /// The last cell of that slot's key that was handed out. A cursor that cuts a key never leaves its node.
+    #[serde(skip)]
+    after: Option<Bookmark>,
 }
 
 /// A hash of all live cells of a shard that does not depend on the order of their arrival.
@@ -125,16 +139,12 @@ pub enum Merged {
     Known,
 }
 
-type Map = DashMap<Key, Box<Entry>, FixedState>;
-
 /// The cells of one shard. See the module's documentation.
 pub struct Store {
     map: Arc<Map>,
     reader: Reader,
-    /// The key of each slot, while anything is kept of it.
-    keys: Vec<Option<Key>>,
-    /// Slots without a key, to be given out again.
-    free: Vec<Slot>,
+    slots: Slots,
+    provenances: Provenances,
     books: Books,
     agreed: Ripe,
 }
@@ -163,18 +173,20 @@ struct Books {
     headroom: Headroom,
     /// Dots whose cells were replaced or covered lately.
     displaced: Vec<Dot>,
+    /// The cells of large keys that were replaced, until they are freed slice by slice.
+    garbage: Vec<Cells>,
 }
 
 impl Store {
     /// An empty store; `hash_seed` guards its map against chosen keys and changes nothing visible.
     pub fn new(hash_seed: u64) -> Self {
         let hasher = FixedState::with_seed(hash_seed);
-        let map = Arc::new(Map::with_hasher(hasher.clone()));
+        let map = Arc::new(Map::new(hasher.clone()));
         Self {
             reader: Reader::new(Arc::clone(&map)),
             map,
-            keys: Vec::new(),
-            free: Vec::new(),
+            slots: Slots::default(),
+            provenances: Provenances::default(),
             books: Books::new(hasher),
             agreed: Ripe::default(),
         }
@@ -262,31 +274,23 @@ impl Store {
     /// What it displaces is added to `Store::displaced`.
     pub fn merge(&mut self, stamp: Stamp, seq: u64, cell: CellWrite) -> Merged {
         let CellWrite { key, field, content, seen } = cell;
-        self.merge_cell(&key, &field, Cell::new(stamp, seq, content, seen))
+        self.merge_cell((&key, &field), (stamp, seq), content, seen)
     }
 
     /// The same for a cell whose name its caller has a use for.
-    pub(super) fn merge_cell(&mut self, key: &Key, field: &Field, mut new: Cell) -> Merged {
-        let Self { map, keys, free, books, reader, .. } = self;
-        let mut new_slot = Slot(0);
-        let mut guard = match map.get_mut(&**key) {
-            Some(guard) => guard,
-            None => {
-                new_slot = free.pop().unwrap_or_else(|| {
-                    keys.push(None);
-                    u32::try_from(keys.len() - 1).map(Slot).expect("4 billion keys in a shard")
-                });
-                keys[new_slot.0 as usize] = Some(key.clone());
-                map.entry(key.clone()).or_default()
-            }
-        };
-        let entry: &mut Entry = &mut guard;
+    pub(super) fn merge_cell(
+        &mut self,
+        (key, field): (&Key, &Field),
+        (stamp, seq): (Stamp, u64),
+        content: Content,
+        seen: Seen,
+    ) -> Merged {
+        let Self { map, slots, books, reader, provenances, .. } = self;
+        let entry = &mut *map.open(slots, key);
         reader.usage.advance(&entry.last_use);
-        new.slot = entry.slot().unwrap_or(new_slot);
-        let slot = new.slot;
         let before = Before::of(key, entry, books);
-        let merged = entry.merge(key, field, new, books);
-        books.settle(key, entry, slot, before);
+        let merged = entry.merge(key, field, provenances.cell(stamp, seq, content, seen), books);
+        books.settle(key, entry, before);
         if claim::is_claim(key) {
             let cell = entry.cell(field).and_then(|cell| cell.content.value());
             books.take_bound(field.clone(), cell);
@@ -303,7 +307,7 @@ impl Store {
 
     /// Whether something greater stands where this version of a cell is to go.
     pub(super) fn would_lose(&self, stamp: Stamp, seq: u64, cell: &CellWrite) -> bool {
-        let Some(entry) = self.map.get(&*cell.key) else { return false };
+        let Some(entry) = self.map.get(&cell.key) else { return false };
         let (content, seen) = (cell.content.clone(), cell.seen.clone());
         entry.beats(&cell.key, &cell.field, &Cell::new(stamp, seq, content, seen), |_| false)
     }
@@ -317,7 +321,7 @@ impl Store {
         cell: &CellWrite,
         but: impl Fn(Dot) -> bool,
     ) -> bool {
-        let Some(entry) = self.map.get(&*cell.key) else { return false };
+        let Some(entry) = self.map.get(&cell.key) else { return false };
         if cell.field.is_whole_key() {
             let mut others = entry.cells().map(|(_, other)| other);
             return others.any(|other| other.stamp() > stamp && !but(other.dot()));
@@ -334,10 +338,10 @@ impl Store {
         let name = (!known.is_empty()).then(|| (cell.key.clone(), cell.field.clone()));
         let merged = self.merge(stamp, seq, cell);
         if let (Some((key, field)), Merged::Won { .. }) = (name, merged)
-            && let Some(mut entry) = self.map.get_mut(&*key)
+            && let Some(mut entry) = self.map.get_mut(&key)
             && let Some(cell) = entry.cell_mut(&field)
         {
-            cell.known.merge(&known);
+            cell.learn(&known);
         }
     }
 
@@ -349,23 +353,35 @@ impl Store {
         bytes_max: usize,
         cuts_keys: bool,
     ) -> (Vec<KeptCell>, Option<Cursor>) {
-        let from = usize::try_from(cursor.slot).unwrap_or(usize::MAX).min(self.keys.len());
+        let from = usize::try_from(cursor.slot).unwrap_or(usize::MAX);
         let (mut cells, mut bytes) = (Vec::new(), 0);
-        for (slot, key) in (cursor.slot..).zip(&self.keys[from..]) {
-            let mut after = cursor.after.clone().filter(|_| slot == cursor.slot);
-            let Some(key) = key else { continue };
-            let Some(entry) = self.map.get(&**key) else { continue };
-            for (field, cell) in entry.cells_after(after.clone().as_ref()) {
+        for (slot, entry) in
+            (from..self.slots()).filter_map(|slot| Some((slot as u64, self.entry_in(slot)?)))
+        {
+            let resumed = cursor.after.as_ref().filter(|_| slot == cursor.slot);
+            let (mut after, first, whole_key) = (resumed.cloned(), cells.len(), Field::whole_key());
+            let whole = entry.whole.iter().filter(|_| resumed.is_none());
+            let whole = whole.map(|cell| (Bookmark::Name(Field::whole_key()), &whole_key, cell));
+            for (bookmark, field, cell) in
+                whole.chain(entry.fields.iter().flat_map(|it| it.cells.after(resumed)))
+            {
                 if bytes >= bytes_max && (cuts_keys || after.is_none()) {
                     return (cells, Some(Cursor { slot, after }));
                 }
-                let field = field.cloned().unwrap_or_default();
-                after = Some(field.clone());
-                let (content, seen) = (cell.content.clone(), cell.seen.clone());
-                let write = CellWrite { key: key.clone(), field, content, seen };
+                after = Some(bookmark);
+                let (content, seen) = (cell.content.clone(), cell.seen().clone());
+                let write =
+                    CellWrite { key: entry.key.clone(), field: field.clone(), content, seen };
                 bytes += write.bytes();
-                let (stamp, seq, known) = (cell.stamp(), cell.seq.get(), cell.known.clone());
-                cells.push(KeptCell { stamp, seq, cell: write, known });
+                cells.push(KeptCell {
+                    stamp: cell.stamp(),
+                    seq: cell.dot().seq,
+                    cell: write,
+                    known: cell.known().clone(),
+                });
+            }
+            if !cuts_keys {
+                cells[first..].sort_unstable_by(|one, other| one.cell.field.cmp(&other.cell.field));
             }
         }
         (cells, None)
@@ -379,6 +395,7 @@ impl Store {
     /// Forgets what was displaced so far.
     pub(crate) fn forget_displaced(&mut self) {
         self.books.displaced.clear();
+        self.books.displaced.shrink_to(DISPLACED_ROOM);
     }
 
     /// The first number at or after `from` of `origin` that a kept cell has.
@@ -422,7 +439,7 @@ impl Store {
     pub(super) fn cell(&self, dot: Dot) -> Option<(Stamp, CellWrite)> {
         self.find(dot, |key, field, cell| {
             let field = field.cloned().unwrap_or_default();
-            let (key, content, seen) = (key.clone(), cell.content.clone(), cell.seen.clone());
+            let (key, content, seen) = (key.clone(), cell.content.clone(), cell.seen().clone());
             (cell.stamp(), CellWrite { key, field, content, seen })
         })
     }
@@ -437,10 +454,10 @@ impl Store {
         read: impl FnOnce(&Key, &Entry, Option<&Field>, &Cell) -> T,
     ) -> Option<T> {
         let home = self.books.index.home(dot)?;
-        let key = self.keys[home.slot.0 as usize].as_ref().expect("the index names only kept keys");
-        let entry = self.map.get(&**key).expect("the index names only keys that are kept");
+        let entry =
+            self.entry_in(home.slot.0 as usize).expect("the index names only keys that are kept");
         let (field, cell) = entry.find(dot, home.place)?;
-        Some(read(key, &entry, field, cell))
+        Some(read(&entry.key, &entry, field, cell))
     }
 
     /// Of the cells of `key` whose fields `wanted` names, the one with the greatest stamp: its numbers,
@@ -459,13 +476,31 @@ impl Store {
 
     /// How many keys a scan over everything looks at.
     pub(super) fn slots(&self) -> usize {
-        self.keys.len()
+        self.slots.len()
+    }
+
+    fn entry_in(&self, slot: usize) -> Option<Guard<'_>> {
+        self.map.at(&self.slots, slot)
+    }
+
+    /// Every key of which anything is kept, in the order of the slots.
+    fn keys(&self) -> impl Iterator<Item = Key> {
+        (0..self.slots() as u32).filter_map(|slot| self.key_at(Slot(slot)))
+    }
+
+    /// Frees a slice of the cells that large keys have left behind.
+    pub(super) fn free_garbage(&mut self) {
+        self.books.free_garbage(GARBAGE_SLICE);
+    }
+
+    pub(super) fn has_garbage(&self) -> bool {
+        !self.books.garbage.is_empty()
     }
 
     /// The key in a slot and its kind, if it shows something at `now`.
-    pub(super) fn shown_in(&self, slot: usize, now: WallTime) -> Option<(&Key, Kind)> {
-        let key = self.keys.get(slot)?.as_ref().filter(|key| !key.is_reserved())?;
-        self.reader.kind(key, now).map(|kind| (key, kind))
+    pub(super) fn shown_in(&self, slot: usize, now: WallTime) -> Option<(Key, Kind)> {
+        let entry = self.entry_in(slot)?;
+        entry.kind(now).filter(|_| !entry.key.is_reserved()).map(|kind| (entry.key.clone(), kind))
     }
 
     /// Hands the stored names of keys that show something at `now` to `found`, from `cursor` on: `count` of them, or fewer if many
@@ -480,17 +515,17 @@ impl Store {
         now: WallTime,
         mut found: impl FnMut(&Key, Kind),
     ) -> u64 {
-        let from = usize::try_from(cursor).unwrap_or(usize::MAX).min(self.keys.len());
-        let most = from.saturating_add(count).saturating_add(PASSED_MAX).min(self.keys.len());
+        let from = usize::try_from(cursor).unwrap_or(usize::MAX).min(self.slots());
+        let most = from.saturating_add(count).saturating_add(PASSED_MAX).min(self.slots());
         let (mut at, mut left) = (from, count.max(1));
         while at < most && left > 0 {
             if let Some((key, kind)) = self.shown_in(at, now) {
-                found(key, kind);
+                found(&key, kind);
                 left -= 1;
             }
             at += 1;
         }
-        if at == self.keys.len() { 0 } else { at as u64 }
+        if at == self.slots() { 0 } else { at as u64 }
     }
 }
 
@@ -510,7 +545,7 @@ impl Books {
     }
 
     /// Enters a cell that is kept from now on, in this place among those of its key.
-    fn keep(&mut self, key: &Key, field: &Field, new: &Cell, place: u32) {
+    fn keep(&mut self, key: &Key, field: &Field, new: &Cell, home: Home) {
         if let Content::Value(value) = &new.content {
             let hash = hash_cell(key, field, new, value);
             self.fingerprint.add(hash);
@@ -522,10 +557,23 @@ impl Books {
             self.tombstones.insert(new.dot());
             self.tombstone_bytes += CELL_BYTES_EXTRA + bytes_of(key, field, new);
         }
-        self.index.insert(new.dot(), Home { slot: new.slot, place });
+        self.index.insert(new.dot(), home);
         self.cells += 1;
         self.bytes += bytes_of(key, field, new);
         self.headroom.grow_to(self.cells_bytes());
+        // Writes free faster than they allocate, so garbage cannot pile up.
+        self.free_garbage(1);
+    }
+
+    /// Frees so many blocks of a few dozen cells.
+    #[inline]
+    fn free_garbage(&mut self, blocks: usize) {
+        for _ in 0..blocks {
+            let Some(cells) = self.garbage.last_mut() else { return };
+            if !cells.shed() {
+                self.garbage.pop();
+            }
+        }
     }
 
     fn cells_bytes(&self) -> usize {
@@ -538,12 +586,36 @@ impl Books {
         self.displaced.push(old.dot());
     }
 
-    /// Strikes out a cell that is kept no longer.
-    fn strike(&mut self, key: &Key, field: &Field, old: &Cell) {
-        if old.content == Content::Tombstone {
+    /// The same for all cells of a client's key but `whole`. Their sum spares hashing them again.
+    fn displace_all(&mut self, key: &Key, fields: Fields, whole: Option<&Cell>) {
+        self.fingerprint.remove(fields.sum.0);
+        if let Some((whole, value)) = whole.and_then(|whole| Some((whole, whole.content.value()?)))
+        {
+            self.fingerprint.add(hash_cell(key, &Field::whole_key(), whole, value));
+        }
+        let first = self.displaced.len();
+        self.displaced.reserve(fields.cells.len());
+        for (field, old) in fields.cells.unordered() {
+            self.uncount(key, field, old);
+            self.displaced.push(old.dot());
+        }
+        self.index.remove_all(&self.displaced[first..]);
+        self.garbage.push(fields.cells);
+    }
+
+    #[inline]
+    fn uncount(&mut self, key: &Key, field: &Field, old: &Cell) {
+        if !old.shows() {
             self.tombstones.remove(&old.dot());
             self.tombstone_bytes -= CELL_BYTES_EXTRA + bytes_of(key, field, old);
         }
+        self.cells -= 1;
+        self.bytes -= bytes_of(key, field, old);
+    }
+
+    /// Strikes out a cell that is kept no longer.
+    fn strike(&mut self, key: &Key, field: &Field, old: &Cell) {
+        self.uncount(key, field, old);
         if let Content::Value(value) = &old.content {
             let hash = hash_cell(key, field, old, value);
             self.fingerprint.remove(hash);
@@ -552,8 +624,6 @@ impl Books {
             }
         }
         self.index.remove(old.dot());
-        self.cells -= 1;
-        self.bytes -= bytes_of(key, field, old);
     }
 }
 
@@ -568,9 +638,9 @@ fn hash_cell(key: &Key, field: &Field, cell: &Cell, value: &[u8]) -> u128 {
         true => XxHash3_64::oneshot(key),
         false => XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(key), field.as_bytes()),
     };
-    let epoch = u64::from(cell.epoch.0);
+    let stamp = cell.stamp();
     let mut numbers = [0; 32];
-    let parts = [epoch, cell.lamport.0, cell.origin.0, cell.seq.get()];
+    let parts = [u64::from(stamp.epoch.0), stamp.lamport.0, stamp.origin.0, cell.dot().seq];
     for (at, number) in numbers.chunks_exact_mut(8).zip(parts) {
         at.copy_from_slice(&number.to_le_bytes());
     }
@@ -604,5 +674,7 @@ impl fmt::Debug for Fingerprint {
     }
 }
 
+#[cfg(test)]
+mod large_tests;
 #[cfg(test)]
 pub(super) mod tests;

@@ -42,9 +42,9 @@ impl Names {
         self.runs.front()?.front().map(|(name, _)| name)
     }
 
-    /// The place of one of the cells.
-    pub(super) fn one(&self) -> Option<u32> {
-        self.runs.back()?.back().map(|(_, place)| *place)
+    /// Drops the last run, on the way to dropping everything. False if none was left.
+    pub(super) fn shed(&mut self) -> bool {
+        self.runs.pop_back().is_some()
     }
 
     fn last(&self) -> Option<&Field> {

@@ -1,4 +1,4 @@
-//! The cells of a key that show, in other orders than that of all their names: elements without those that were taken
+//! The cells of a key that show, in the orders that reads need: fields by name, elements without those that were taken
 //! out, members by score, and whatever a scan goes through by hash.
 //!
 //! Deleted cells stay until every member of the cluster has heard of them, so more and more of them would be passed by
@@ -18,9 +18,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use twox_hash::XxHash3_64;
 
 use super::cells::Cells;
-use super::entry::Cell;
 use super::names::Names;
 use super::shown::Kind;
+use super::version::Cell;
 use crate::protocol::model::cell::Field;
 use crate::protocol::model::role;
 use crate::protocol::model::role::Role;
@@ -34,11 +34,11 @@ pub(in crate::protocol) enum Order {
     Score,
     /// Fields of a hash and members of sets, by the hashes of their names.
     Hash,
-    /// The parts of a stream, by their names.
-    Stream,
+    /// Everything but the elements of a list, by name. It also has the cells that mark the ends of a key.
+    Name,
 }
 
-const ALL: [Order; 4] = [Order::Place, Order::Score, Order::Hash, Order::Stream];
+const ALL: [Order; 4] = [Order::Place, Order::Score, Order::Hash, Order::Name];
 
 /// How many cells may change without anybody reading by an order, beside as many as are in it, until it goes.
 const UNREAD_MAX: usize = 4_096;
@@ -84,6 +84,11 @@ impl Orders {
             }
             Some((by, &mut order.get_mut()?.names))
         })
+    }
+
+    /// Drops a part of one order, on the way to dropping everything. False if nothing was left.
+    pub(super) fn shed(&mut self) -> bool {
+        self.0.iter_mut().filter_map(OnceLock::get_mut).any(|made| made.names.shed())
     }
 
     pub(super) fn insert(&mut self, field: &Field, cell: &Cell, place: u32) {
@@ -132,13 +137,18 @@ fn make<'a>(by: Order, cells: impl Iterator<Item = (u32, &'a Field, &'a Cell)>) 
 
 /// By what name a cell stands in an order, unless it does not.
 fn rank(by: Order, field: &Field, cell: &Cell) -> Option<Field> {
-    let (value, name) = (cell.content.value()?, field.as_bytes());
-    match (by, Role::of(name)) {
-        (Order::Place, Role::List) | (Order::Stream, Role::Other) => Some(field.clone()),
+    let (name, of_role) = (field.as_bytes(), Role::of(field.as_bytes()));
+    if by == Order::Name {
+        return (of_role == Role::End || cell.shows() && of_role != Role::List)
+            .then(|| field.clone());
+    }
+    let value = cell.content.value()?;
+    match (by, of_role) {
+        (Order::Place, Role::List) => Some(field.clone()),
         (Order::Score, Role::Sorted) => {
             Some(Field::new(&Edge::At(role::name(name)).rank(role::score(value))))
         }
-        (Order::Hash, of_role @ (Role::Hash | Role::Set | Role::Sorted)) => {
+        (Order::Hash, Role::Hash | Role::Set | Role::Sorted) => {
             let member = role::member(name).filter(|_| of_role == Role::Set);
             let hash = hash(member.map_or_else(|| role::name(name), |(member, _)| member));
             Some(Field::new(&[&hash_rank(of_role, hash)[..], role::name(name)].concat()))
@@ -208,7 +218,7 @@ impl<'a> Ordered<'a> {
                 let (from, to) = of_role.range();
                 names.before(&from)..names.before(&to)
             }
-            Order::Place | Order::Score | Order::Stream => 0..names.len(),
+            Order::Place | Order::Score | Order::Name => 0..names.len(),
         };
         Self { names, cells, span }
     }

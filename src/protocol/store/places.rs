@@ -56,7 +56,8 @@ impl<T> Places<T> {
             return;
         }
         if self.len.is_multiple_of(BLOCK) {
-            self.blocks.push(Vec::with_capacity(BLOCK));
+            // The first block grows with its use: a small store has many of them.
+            self.blocks.push(Vec::with_capacity(if self.len == 0 { 1 } else { BLOCK }));
         }
         if let Some(block) = self.blocks.last_mut() {
             block.push(Some(thing));
@@ -71,9 +72,20 @@ impl<T> Places<T> {
         Some(thing)
     }
 
+    /// Drops the last block, on the way to dropping everything. False if none was left.
+    pub(super) fn shed(&mut self) -> bool {
+        self.blocks.pop().is_some()
+    }
+
     /// All things and their places, in the order of these.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
-        let places = (0..).zip(self.blocks.iter().flatten());
+        self.iter_from(0)
+    }
+
+    /// The same from a place on.
+    pub(super) fn iter_from(&self, first: u32) -> impl Iterator<Item = (u32, &T)> {
+        let blocks = self.blocks.get(first as usize / BLOCK..).unwrap_or_default();
+        let places = (first..).zip(blocks.iter().flatten().skip(first as usize % BLOCK));
         places.filter_map(|(place, thing)| Some((place, thing.as_ref()?)))
     }
 }

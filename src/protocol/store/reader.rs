@@ -146,7 +146,7 @@ impl Reader {
         origin: Origin,
     ) -> (Key, Seen) {
         match self.map.get(key) {
-            Some(entry) => (entry.key().clone(), entry.seen(field, origin)),
+            Some(entry) => (entry.key.clone(), entry.seen(field, origin)),
             None => (Key::from(key), Seen::default()),
         }
     }
@@ -169,7 +169,7 @@ impl Reader {
         if entry.has_ended_before() || entry.deadline().is_some_and(ended) {
             seen.insert_ends(now);
         }
-        (entry.key().clone(), seen)
+        (entry.key.clone(), seen)
     }
 
     /// The stamp of the string or tombstone at `key`, and whether it is a string.

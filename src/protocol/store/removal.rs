@@ -6,6 +6,7 @@ use twox_hash::XxHash3_64;
 use super::claim::Ripe;
 use super::ending::Before;
 use super::entry::role_of;
+use super::index::Slot;
 use super::{Books, Fingerprint, Merged, Store};
 use crate::protocol::model::cell::{CellWrite, Seen};
 #[cfg(test)]
@@ -17,9 +18,7 @@ use crate::protocol::model::version::VersionVector;
 impl Store {
     /// Forgets every cell, in place: readers see the empty store.
     pub(in crate::protocol) fn clear(&mut self) {
-        self.map.clear();
-        self.keys.clear();
-        self.free.clear();
+        self.map.clear(&mut self.slots);
         self.books = Books::new(self.books.hasher.clone());
         self.agreed = Ripe::default();
     }
@@ -36,26 +35,19 @@ impl Store {
         }
         let mut beaten = Seen::default();
         let home = self.books.index.home(dot).expect("a tombstone that is kept is in the index");
-        let slot = home.slot;
-        let key = self.keys[slot.0 as usize].clone().expect("the index names only kept keys");
-        let mut entry = self.map.get_mut(&*key).expect("the index names only keys that are kept");
+        let key = self.key_at(home.slot).expect("the index names only kept keys");
+        let mut entry = self.map.get_mut(&key).expect("the index names only keys that are kept");
         let field = entry.find(dot, home.place).map(|(field, _)| field);
         let field = field.map(|field| field.cloned().unwrap_or_default());
         let field = field.expect("the index names only cells that are kept");
         if let Some(old) = entry.take(&field, &mut self.books.index) {
             self.books.strike(&key, &field, &old);
             if field.is_whole_key() || role_of(&key, &field) == Role::End {
-                beaten.merge(&old.seen);
-                beaten.merge(&old.known);
+                beaten.merge(old.seen());
+                beaten.merge(old.known());
             }
         }
-        let is_empty = entry.cells().next().is_none();
-        drop(entry);
-        if is_empty {
-            self.map.remove(&*key);
-            self.keys[slot.0 as usize] = None;
-            self.free.push(slot);
-        }
+        self.map.close(&mut self.slots, entry);
         Some(beaten)
     }
 
@@ -73,7 +65,7 @@ impl Store {
             return false;
         }
         if self.find(dot, |_, _, own| own.stamp()) == Some(stamp) {
-            let Some(mut entry) = self.map.get_mut(&*cell.key) else { return false };
+            let Some(mut entry) = self.map.get_mut(&cell.key) else { return false };
             let Some(own) = entry.cell_mut(&cell.field) else { return false };
             let theirs = cell.content.value().unwrap_or_default();
             let ours = own.content.value().unwrap_or_default();
@@ -83,14 +75,8 @@ impl Store {
             let before = Before::of(&cell.key, &entry, &self.books);
             let Some(old) = entry.take(&cell.field, &mut self.books.index) else { return false };
             self.books.strike(&cell.key, &cell.field, &old);
-            self.books.settle(&cell.key, &mut entry, old.slot, before);
-            let is_empty = entry.cells().next().is_none();
-            drop(entry);
-            if is_empty {
-                self.map.remove(&*cell.key);
-                self.keys[old.slot.0 as usize] = None;
-                self.free.push(old.slot);
-            }
+            self.books.settle(&cell.key, &mut entry, before);
+            self.map.close(&mut self.slots, entry);
         }
         let merged = self.merge(stamp, seq, cell.clone());
         matches!(merged, Merged::Won { .. } | Merged::Ended { .. })
@@ -99,20 +85,20 @@ impl Store {
     /// Makes the fingerprint anew, from the cells as they are.
     pub(in crate::protocol) fn fingerprint_anew(&mut self) {
         let (mut fingerprint, mut reserved) = (Fingerprint::default(), Fingerprint::default());
-        for key in self.keys.iter().flatten() {
-            let mut entry = self.map.get_mut(&**key).expect("a slot's key is kept");
+        for slot in 0..self.slots() {
+            let Some(key) = &self.key_at(Slot(slot as u32)) else { continue };
+            let mut entry = self.map.get_mut(key).expect("a slot's key is kept");
             let sum = entry.sum_anew(key);
             fingerprint.add(sum.0);
             if key.is_reserved() {
                 reserved.add(sum.0);
                 continue;
             }
-            let slot = entry.slot().expect("a key that is kept has a cell");
             let before = Before::of(key, &entry, &self.books);
             if let Some(fields) = &mut entry.fields {
                 fields.sum = sum;
             }
-            self.books.relist(&key, &entry, slot, before);
+            self.books.relist(key, &entry, before);
         }
         (self.books.fingerprint, self.books.reserved) = (fingerprint, reserved);
     }
@@ -137,10 +123,7 @@ impl Store {
                 let old = entry.take(&Field::whole_key(), &mut self.books.index).unwrap();
                 self.books.strike(&Key::from(key), &Field::whole_key(), &old);
                 self.books.keys_live[0] -= 1;
-                drop(entry);
-                self.map.remove(key);
-                self.keys[old.slot.0 as usize] = None;
-                self.free.push(old.slot);
+                self.map.close(&mut self.slots, entry);
             }
         }
         self.fingerprint_anew();
@@ -155,18 +138,20 @@ impl Store {
 
     /// Every cell that is kept, in the order of the slots and fields.
     pub(crate) fn all(&self) -> impl Iterator<Item = (Stamp, Dot, CellWrite)> {
-        self.keys.iter().flatten().flat_map(|key| self.cells_of(key))
+        self.keys().flat_map(|key| self.cells_of(&key))
     }
 
     /// The cells that are kept of a key, in the order of the fields.
     pub(in crate::protocol) fn cells_of(&self, key: &[u8]) -> Vec<(Stamp, Dot, CellWrite)> {
         let Some(entry) = self.map.get(key) else { return Vec::new() };
         let cells = entry.cells().map(|(field, cell)| {
-            let (key, field) = (entry.key().clone(), field.cloned().unwrap_or_default());
-            let (content, seen) = (cell.content.clone(), cell.seen.clone());
+            let (key, field) = (entry.key.clone(), field.cloned().unwrap_or_default());
+            let (content, seen) = (cell.content.clone(), cell.seen().clone());
             (cell.stamp(), cell.dot(), CellWrite { key, field, content, seen })
         });
-        cells.collect()
+        let mut cells: Vec<_> = cells.collect();
+        cells.sort_unstable_by(|one, other| one.2.field.cmp(&other.2.field));
+        cells
     }
 }
 

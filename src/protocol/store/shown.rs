@@ -11,8 +11,9 @@ use twox_hash::XxHash3_64;
 
 use super::CELL_BYTES_EXTRA;
 use super::cells::Range;
-use super::entry::{Cell, Entry};
+use super::entry::Entry;
 use super::orders::{Order, Ordered};
+use super::version::Cell;
 use crate::protocol::model::cell::Field;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::role::{Place, Role};
@@ -134,7 +135,7 @@ impl Entry {
     /// The greatest stamp of the cells of a kind that show.
     fn greatest(&self, kind: Kind) -> Option<Stamp> {
         let whole = self.whole.iter().filter(|_| kind == Kind::Text);
-        let fields = self.fields.iter().flat_map(|fields| fields.cells().iter());
+        let fields = self.fields.iter().flat_map(|fields| fields.cells().unordered());
         let of_role = |it: &(&Field, &Cell)| Role::of(it.0.as_bytes()) == kind.role();
         let cells = fields.filter(of_role).map(|(_, cell)| cell);
         whole.chain(cells).filter(|cell| cell.shows()).map(Cell::stamp).max()
@@ -143,12 +144,12 @@ impl Entry {
     /// The cells of a role that show, in the order of their names.
     fn live(&self, role: Role) -> impl DoubleEndedIterator<Item = (&Field, &Cell)> {
         let (from, to) = role.range();
-        let cells =
-            self.fields.as_ref().map(|fields| match fields.live(role) == fields.cells().len() {
-                // As a rule: nothing has to be looked for.
-                true => fields.cells().iter(),
-                false => fields.cells().range(Bound::Included(&from[..]), Bound::Excluded(&to[..])),
-            });
+        let cells = self.fields.as_ref().filter(|fields| fields.live(role) > 0).map(|fields| {
+            let elements = (role == Role::List).then(|| fields.cells().elements(fields.live(role)));
+            let named =
+                || fields.cells().range(Bound::Included(&from[..]), Bound::Excluded(&to[..]));
+            elements.flatten().unwrap_or_else(named)
+        });
         cells.unwrap_or_default().filter(|(_, cell)| cell.shows())
     }
 }
@@ -174,7 +175,7 @@ impl<'a> Shown<'a> {
     /// who wrote it, whose clock may have been ahead.
     pub(in crate::protocol) fn end(&self) -> WallTime {
         let cells = self.left.into_iter().flat_map(Entry::cells);
-        let known = cells.map(|(_, cell)| cell.seen.ends()).max().filter(|known| known.0 > 0);
+        let known = cells.map(|(_, cell)| cell.seen().ends()).max().filter(|known| known.0 > 0);
         let after = known.map(|known| WallTime(known.0.saturating_add(1)));
         after.max(self.left_deadline()).unwrap_or_default()
     }
@@ -351,7 +352,10 @@ impl<'a> Shown<'a> {
         to: &[u8],
     ) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
         let fields = self.entry.and_then(|entry| entry.fields.as_ref());
-        let cells = fields.map(|fields| fields.cells().stream_range(from, to)).unwrap_or_default();
+        let (within, bounds) =
+            (fields.filter(|_| from <= to), (Bound::Included(from), Bound::Included(to)));
+        let cells =
+            within.map(|fields| fields.cells().range(bounds.0, bounds.1)).unwrap_or_default();
         cells.filter_map(|(field, cell)| Some((field.as_bytes(), cell.content.value()?)))
     }
 
@@ -367,16 +371,12 @@ impl<'a> Shown<'a> {
     pub(in crate::protocol) fn elements(&self) -> Elements<'a> {
         let fields = self.entry.and_then(|entry| entry.fields.as_ref());
         let all = |cells| Elements { cells, has_others: false };
-        fields.map_or_else(
-            || all(Range::default()),
-            |fields| match fields.live(Role::List) == fields.cells().len() {
-                true => all(fields.cells().iter()),
-                false => match fields.cells().elements() {
-                    Some(elements) => all(elements),
-                    None => Elements { cells: fields.cells().iter(), has_others: true },
-                },
-            },
-        )
+        let Some(fields) = fields else { return all(Range::default()) };
+        let mixed = || Elements {
+            cells: fields.cells().range(Bound::Unbounded, Bound::Unbounded),
+            has_others: true,
+        };
+        fields.cells().elements(fields.live(Role::List)).map_or_else(mixed, all)
     }
 }
 

@@ -11,8 +11,8 @@ impl Store {
     /// Every cell that is kept, by name.
     pub(in crate::protocol) fn dump(&self) -> Cells {
         let mut cells = Cells::new();
-        for key in self.keys.iter().flatten() {
-            let entry = self.map.get(&**key).expect("a slot's key is kept");
+        for key in self.keys() {
+            let entry = self.map.get(&key).expect("a slot's key is kept");
             for (field, cell) in entry.cells() {
                 let name = (key.clone(), field.cloned().unwrap_or_default());
                 cells.insert(name, (cell.stamp(), cell.dot(), cell.content.clone()));
@@ -267,9 +267,8 @@ proptest! {
             prop_assert_eq!(store.keys_live(), live(&model).len());
             prop_assert_eq!(store.fingerprint(), from_scratch(&store));
             let keys: BTreeSet<_> = model.keys().map(|(key, _)| key).collect();
-            prop_assert_eq!(store.keys.iter().flatten().count(), keys.len());
-            prop_assert_eq!(store.free.len() + keys.len(), store.keys.len());
-            prop_assert!(store.keys.len() <= 3, "slots are given out again");
+            prop_assert_eq!(store.keys().count(), keys.len());
+            prop_assert!(store.slots() <= 3, "slots are given out again");
             let mut scanned = BTreeSet::new();
             store.scan(0, 100, WallTime(0), |key, _| assert!(scanned.insert(key.clone())));
             prop_assert_eq!(scanned, live(&model));
@@ -306,12 +305,12 @@ proptest! {
 
 pub(super) fn from_scratch(store: &Store) -> Fingerprint {
     let mut fingerprint = Fingerprint::default();
-    for key in store.keys.iter().flatten() {
-        let entry = store.map.get(&**key).unwrap();
+    for key in store.keys() {
+        let entry = store.map.get(&key).unwrap();
         for (field, cell) in entry.cells() {
             if let Content::Value(value) = &cell.content {
                 let field = field.cloned().unwrap_or_default();
-                fingerprint.add(hash_cell(key, &field, cell, value));
+                fingerprint.add(hash_cell(&key, &field, cell, value));
             }
         }
     }

@@ -61,10 +61,10 @@ impl Store {
 
     /// The client's key in a slot, if it exists at `now`.
     pub(in crate::protocol) fn candidate(&self, slot: usize, now: WallTime) -> Option<Candidate> {
-        let key = self.keys.get(slot)?.as_ref().filter(|key| !key.is_reserved())?;
-        let entry = self.map.get(&**key).filter(|entry| entry.kind(now).is_some())?;
+        let entry =
+            self.entry_in(slot).filter(|it| !it.key.is_reserved() && it.kind(now).is_some())?;
         let idle = self.reader.usage.0.load(Relaxed).wrapping_sub(entry.last_use.0.load(Relaxed));
-        Some(Candidate { key: key.clone(), idle, has_deadline: entry.deadline().is_some() })
+        Some(Candidate { key: entry.key.clone(), idle, has_deadline: entry.deadline().is_some() })
     }
 
     /// The slots of the keys that expire after `now`, the next one first.

@@ -10,7 +10,7 @@ const HEAD: &str = "# Commands
 
 Generated from the command table by `QUORUMOR_TEST_WRITE=1 cargo test --lib manual_tests`. Strong mode supports every
 command below. In eventual mode, *conditional* ones need [`--conditional-writes local`](redis.md#conditional-writes).
-`COMMAND DOCS` has the arguments and subcommands.
+`COMMAND DOCS` has the arguments and subcommands. `SWAPDB` accepts only the same database twice.
 
 | Group | Both modes | Conditional | Strong mode only |
 |---|---|---|---|

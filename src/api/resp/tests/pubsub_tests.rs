@@ -141,9 +141,9 @@ fn messages_leave_with_their_transaction() {
     client
         .says("MULTI\r\nPUBLISH c dropped\r\nDISCARD", &format!("{}+OK\r\n", queued(1)))
         .says(
-            "MULTI\r\nPUBLISH c refused\r\nSAVE\r\nEXEC",
+            "MULTI\r\nPUBLISH c refused\r\nSUBSCRIBE c\r\nEXEC",
             &format!(
-                "{}-ERR 'SAVE' cannot be part of a transaction here: only commands on keys can\r\n\
+                "{}-ERR 'SUBSCRIBE' cannot be part of a transaction here: send it outside MULTI\r\n\
                  -EXECABORT Transaction discarded because of previous errors.\r\n",
                 queued(1)
             ),

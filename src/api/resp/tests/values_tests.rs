@@ -24,7 +24,7 @@ fn transactions_are_one_write() {
         .says("MULTI\r\nGET\r\nSET k w\r\nEXEC", &format!("+OK\r\n-ERR wrong number of arguments for 'get' command\r\n+QUEUED\r\n{abort}"))
         .says("MULTI\r\nLPOP l\r\nEXEC\r\nGET k", &format!("+OK\r\n{}{abort}$1\r\nv\r\n", strong("LPOP", take)))
         .says("MULTI\r\nMULTI\r\nEXEC", "+OK\r\n-ERR MULTI calls can not be nested\r\n*0\r\n")
-        .says("MULTI\r\nSAVE\r\nEXEC", &format!("+OK\r\n-ERR 'SAVE' cannot be part of a transaction here: only commands on keys can\r\n{abort}"))
+        .says("MULTI\r\nSUBSCRIBE c\r\nEXEC", &format!("+OK\r\n-ERR 'SUBSCRIBE' cannot be part of a transaction here: send it outside MULTI\r\n{abort}"))
         .says("MULTI\r\nSET y 1\r\nINCRBY y abc\r\nSET z 1 EX 0\r\nSELECT 16\r\nSET z 1\r\nEXEC", &format!("+OK\r\n{}*5\r\n+OK\r\n-ERR value is not an integer or out of range\r\n-ERR invalid expire time in 'set' command\r\n-ERR DB index is out of range\r\n+OK\r\n", "+QUEUED\r\n".repeat(5)))
         .says("MULTI\r\nEXPIRE y abc\r\nEXEC\r\nMGET y z", "+OK\r\n+QUEUED\r\n*1\r\n-ERR value is not an integer or out of range\r\n*2\r\n$1\r\n1\r\n$1\r\n1\r\n")
         .says("EXEC", "-ERR EXEC without MULTI\r\n")

@@ -378,8 +378,9 @@ fn random(desk: &mut Desk<'_>) -> Answer {
         }
         let (database, now) = (desk.context.database, desk.now());
         let name_in = |slot| {
-            let (of, name) = Database::split(store.shown_in(slot, now)?.0);
-            (of == database).then_some(name)
+            let (stored, _) = store.shown_in(slot, now)?;
+            let (of, name) = Database::split(&stored);
+            (of == database).then(|| name.to_vec())
         };
         for _ in 0..TRIES_MAX {
             if let Some(name) = name_in(desk.below(store.slots())) {

@@ -150,7 +150,8 @@ impl Reply<'_> {
             return Ok(Answer::Double(number));
         } else if let Value::Table(map) = table.raw_get("map")? {
             map.for_each(|key: Value, value: Value| {
-                Ok(all.extend([self.of(&key, depth)?, self.of(&value, depth)?]))
+                all.extend([self.of(&key, depth)?, self.of(&value, depth)?]);
+                Ok(())
             })?;
             return Ok(Answer::Map(all));
         } else if let Value::Table(set) = table.raw_get("set")? {

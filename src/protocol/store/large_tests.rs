@@ -1,0 +1,94 @@
+//! Keys with many cells: walking them while they change, and replacing them at once.
+
+use std::collections::BTreeSet;
+
+use proptest::prelude::*;
+
+use super::tests::from_scratch;
+use super::*;
+use crate::protocol::model::role;
+use crate::protocol::model::stamp::{Epoch, Lamport};
+
+struct Writer {
+    store: Store,
+    seq: u64,
+}
+
+impl Writer {
+    fn new() -> Self {
+        Self { store: Store::new(1), seq: 0 }
+    }
+
+    fn put(&mut self, origin: u64, field: Field, value: Option<&[u8]>) {
+        self.seq += 1;
+        let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(self.seq), origin: Origin(origin) };
+        let (key, content) = (Key::from("k"), value.map_or(Content::Tombstone, Content::from));
+        self.store.merge(stamp, self.seq, CellWrite { key, field, content, seen: Seen::default() });
+    }
+}
+
+fn field(number: u32) -> Field {
+    role::hash_field(&number.to_be_bytes())
+}
+
+#[test]
+fn a_large_key_is_replaced_at_once_and_freed_in_slices() {
+    let mut writer = Writer::new();
+    writer.put(1, Field::whole_key(), Some(b"before"));
+    (0..20_000).for_each(|at| writer.put((at % 3).into(), field(at), (at % 7 > 0).then_some(b"v")));
+    writer.store.forget_displaced();
+    writer.put(1, Field::whole_key(), Some(b"after"));
+    let store = &mut writer.store;
+    assert_eq!((store.cells(), store.tombstones(), store.bytes()), (1, 0, 6));
+    assert_eq!((store.fingerprint(), store.displaced().len()), (from_scratch(store), 20_001));
+    assert_eq!([0, 1, 2].map(|it| store.next_seq(Origin(it), 1)), [None, Some(20_002), None]);
+    store.free_garbage();
+    assert!(store.has_garbage());
+    (0..10).for_each(|_| store.free_garbage());
+    assert!(!store.has_garbage());
+}
+
+#[test]
+fn the_layout_stays_small() {
+    assert_eq!(
+        [size_of::<Option<Cell>>(), size_of::<Option<Entry>>(), size_of::<Fields>()],
+        [32, 72, 112]
+    );
+}
+
+#[test]
+fn a_member_that_several_origins_added_counts_once() {
+    let mut writer = Writer::new();
+    for (origin, member) in (1..4).flat_map(|origin| (0..200u8).map(move |it| (origin, it))) {
+        writer.put(origin, role::set_field(&[member], Origin(origin)), Some(b""));
+    }
+    writer.store.reader().look(b"k", WallTime(0), |shown| {
+        assert_eq!((shown.set_size(), shown.members().count()), (200, 200));
+        assert_eq!(shown.adds(&role::set_prefix(&[7])).count(), 3);
+    });
+}
+
+proptest! {
+    /// A snapshot needs every cell that did not change while it was taken.
+    #[test]
+    fn a_walk_misses_no_cell_that_stays(
+        size in 1..200u32,
+        changes in proptest::collection::vec((any::<bool>(), 0..200u32, 0..200u32), 0..30),
+    ) {
+        let mut writer = Writer::new();
+        (0..size).rev().for_each(|at| writer.put(1, field(at), Some(b"v")));
+        let (before, mut changes) = (writer.seq, changes.into_iter());
+        let (mut cursor, mut walked) = (Some(Cursor::default()), BTreeSet::new());
+        while let Some(from) = cursor {
+            let (cells, next) = writer.store.kept(&from, 60, true);
+            walked.extend(cells.iter().map(|it| it.seq));
+            cursor = next;
+            if let Some((adds, first, count)) = changes.next() {
+                (first..first + count).for_each(|at| writer.put(1, field(at), adds.then_some(b"w")));
+                writer.store.collect_everything();
+            }
+        }
+        let mut stayed = writer.store.all().map(|(_, dot, _)| dot.seq).filter(|seq| *seq <= before);
+        prop_assert!(stayed.all(|seq| walked.contains(&seq)));
+    }
+}

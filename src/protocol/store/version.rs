@@ -1,0 +1,230 @@
+//! One version of a cell as the store keeps it, and which of two versions prevails.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::Merged;
+use crate::protocol::model::cell::{Content, Field, Seen};
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::role::{self, Role};
+use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
+
+/// So many shared provenances are remembered; more than a cluster has writers at one time.
+const SHARED_MAX: usize = 1_024;
+
+/// A version of a cell: 32 bytes, of an `Option` as well.
+#[derive(Clone)]
+pub(super) struct Cell {
+    /// The low halves of its Lamport time and its sequence number.
+    low: (u32, u32),
+    pub(super) content: Content,
+    provenance: Arc<Provenance>,
+}
+
+/// Who wrote a version, and what went before it. Cells that only one origin has written share it.
+#[derive(Clone)]
+struct Provenance {
+    origin: Origin,
+    epoch: Epoch,
+    /// The high halves of the Lamport time and the sequence number.
+    high: (u32, u32),
+    /// What its writer had seen.
+    seen: Seen,
+    /// What this node has merged beyond that: losers, which the next write here will have seen.
+    known: Seen,
+}
+
+/// Makes cells that share their provenance where they can.
+#[derive(Default)]
+pub(super) struct Provenances(BTreeMap<(Origin, Epoch, (u32, u32)), Arc<Provenance>>);
+
+fn high(stamp: Stamp, seq: u64) -> (u32, u32) {
+    ((stamp.lamport.0 >> 32) as u32, (seq >> 32) as u32)
+}
+
+fn joined(high: u32, low: u32) -> u64 {
+    u64::from(high) << 32 | u64::from(low)
+}
+
+impl Provenance {
+    fn new(stamp: Stamp, seq: u64, seen: Seen) -> Arc<Self> {
+        Arc::new(Self {
+            origin: stamp.origin,
+            epoch: stamp.epoch,
+            high: high(stamp, seq),
+            seen,
+            known: Seen::default(),
+        })
+    }
+}
+
+impl Provenances {
+    #[inline]
+    pub(super) fn cell(&mut self, stamp: Stamp, seq: u64, content: Content, seen: Seen) -> Cell {
+        if !seen.entries().is_empty() {
+            return Cell::new(stamp, seq, content, seen);
+        }
+        if self.0.len() > SHARED_MAX {
+            self.0.clear();
+        }
+        let shared = self.0.entry((stamp.origin, stamp.epoch, high(stamp, seq)));
+        Cell::of(
+            stamp,
+            seq,
+            content,
+            Arc::clone(shared.or_insert_with(|| Provenance::new(stamp, seq, seen))),
+        )
+    }
+}
+
+impl Cell {
+    /// A version that is not kept anywhere yet.
+    pub(super) fn new(stamp: Stamp, seq: u64, content: Content, seen: Seen) -> Self {
+        Self::of(stamp, seq, content, Provenance::new(stamp, seq, seen))
+    }
+
+    fn of(stamp: Stamp, seq: u64, content: Content, provenance: Arc<Provenance>) -> Self {
+        Self { low: (stamp.lamport.0 as u32, seq as u32), content, provenance }
+    }
+
+    fn seq(&self) -> u64 {
+        joined(self.provenance.high.1, self.low.1)
+    }
+
+    fn origin(&self) -> Origin {
+        self.provenance.origin
+    }
+
+    pub(super) fn stamp(&self) -> Stamp {
+        Stamp {
+            epoch: self.provenance.epoch,
+            lamport: Lamport(joined(self.provenance.high.0, self.low.0)),
+            origin: self.origin(),
+        }
+    }
+
+    pub(super) fn dot(&self) -> Dot {
+        Dot { origin: self.origin(), seq: self.seq() }
+    }
+
+    /// What its writer had seen.
+    pub(super) fn seen(&self) -> &Seen {
+        &self.provenance.seen
+    }
+
+    /// What this node has merged beyond that.
+    pub(super) fn known(&self) -> &Seen {
+        &self.provenance.known
+    }
+
+    /// Adds to [`Cell::known`].
+    pub(super) fn learn(&mut self, known: &Seen) {
+        Arc::make_mut(&mut self.provenance).known.merge(known);
+    }
+
+    /// Whether it has a value.
+    pub(super) fn shows(&self) -> bool {
+        self.content.value().is_some()
+    }
+
+    /// The stamp that the whole key's must be above to cover this cell.
+    pub(super) fn floor(&self, of_role: Role) -> Stamp {
+        match (of_role, &self.content) {
+            (Role::Count, Content::Value(value)) => role::count_from(value, self.stamp()),
+            _ => self.stamp(),
+        }
+    }
+
+    /// What becomes of `new` if this version of the cell stays; `None` if it is to go.
+    pub(super) fn stays(&mut self, new: &Self, of_role: Role, field: &Field) -> Option<Merged> {
+        if self.stamp() == new.stamp() {
+            return Some(Merged::Known);
+        }
+        self.prevails(new, of_role, field).then(|| {
+            let concurrent_with = self.absorb_loser(new);
+            Merged::Lost { concurrent_with: concurrent_with.filter(|_| of_role != Role::Set) }
+        })
+    }
+
+    /// Whether this version of a cell stays when `other` comes.
+    pub(super) fn prevails(&self, other: &Self, of_role: Role, field: &Field) -> bool {
+        let owner = match of_role {
+            Role::Set => role::member(field.as_bytes()).map(|(_, owner)| owner),
+            _ => None,
+        };
+        match owner {
+            None => self.stamp() > other.stamp(),
+            Some(owner) => self.rank(owner) > other.rank(owner),
+        }
+    }
+
+    /// The order of the versions of a member of a set that `owner` added.
+    fn rank(&self, owner: Origin) -> (u64, bool, Stamp) {
+        let known = match self.origin() == owner {
+            true => self.seq(),
+            false => self.seen().iter().find(|dot| dot.origin == owner).map_or(0, |dot| dot.seq),
+        };
+        (known, !self.shows(), self.stamp())
+    }
+
+    /// Whether the writer of this version had seen `other`: who writes in an epoch has all that counts
+    /// of earlier ones.
+    pub(super) fn has_seen(&self, other: &Self) -> bool {
+        let own = self.origin() == other.origin() && self.seq() > other.seq();
+        own || self.provenance.epoch > other.provenance.epoch || self.seen().contains(other.dot())
+    }
+
+    /// Remembers that this node has seen `other`, which is not what the cell holds.
+    pub(super) fn absorb(&mut self, other: &Self) {
+        let is_news = |dot: &Dot| dot.origin != self.origin() && !self.seen().contains(*dot);
+        let (dot, earlier) =
+            (other.dot(), other.seen().entries().iter().chain(other.known().entries()));
+        if !is_news(&dot) && !earlier.into_iter().any(is_news) {
+            return;
+        }
+        let own = self.dot();
+        let Provenance { seen, known, .. } = Arc::make_mut(&mut self.provenance);
+        known.insert(dot);
+        known.merge(other.seen());
+        known.merge(other.known());
+        known.forget(own, seen);
+    }
+
+    /// Takes note of a smaller version; the stamp of this one if neither writer had seen the other.
+    pub(super) fn absorb_loser(&mut self, loser: &Self) -> Option<Stamp> {
+        let concurrent = !self.has_seen(loser);
+        self.absorb(loser);
+        concurrent.then(|| self.stamp())
+    }
+
+    /// Adds this version, unless `origin` wrote it, and all that is known here to have gone before.
+    pub(super) fn tell(&self, seen: &mut Seen, origin: Origin) {
+        seen.merge(self.seen());
+        seen.merge(self.known());
+        if self.origin() != origin {
+            seen.insert(self.dot());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn cells_that_share_a_provenance_keep_their_numbers(
+            numbers in proptest::collection::vec((0..2u32, any::<u32>(), 0..2u32, any::<u32>(), 0..2u64), 1..20),
+        ) {
+            let mut provenances = Provenances::default();
+            for (high, low, seq_high, seq_low, origin) in numbers {
+                let (lamport, seq, origin) = (Lamport(joined(high, low)), joined(seq_high, seq_low), Origin(origin));
+                let stamp = Stamp { epoch: Epoch(low % 2), lamport, origin };
+                let cell = provenances.cell(stamp, seq, Content::Tombstone, Seen::default());
+                prop_assert_eq!((cell.stamp(), cell.dot()), (stamp, Dot { origin, seq }));
+            }
+        }
+    }
+}
