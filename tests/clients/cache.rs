@@ -1,5 +1,7 @@
 //! Eviction at the memory limit, and databases and streams across a restart.
 
+#![allow(clippy::unwrap_used, reason = "a helper that fails ends its test")]
+
 use std::process::Command;
 
 use super::await_strong;

@@ -1,5 +1,7 @@
 //! Streams, databases, blocking pops that need not wait, and the other commands beyond plain operations, beside Redis.
 
+#![allow(clippy::unwrap_used, reason = "a helper that fails ends its test")]
+
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

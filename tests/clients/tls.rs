@@ -1,5 +1,7 @@
 //! The Redis listener with TLS: real clients, client certificates, and files that cannot be used.
 
+#![allow(clippy::unwrap_used, reason = "a helper that fails ends its test")]
+
 use std::fs;
 use std::process::Command;
 
