@@ -77,11 +77,13 @@ fn import(url: &str, node: &NodeProcess, flags: &[&str], code: i32) -> (serde_js
     (serde_json::from_str(&finished.stdout).unwrap(), finished.stderr)
 }
 
+type Elements = Vec<(Vec<u8>, Vec<u8>)>;
+
 /// A key's type and elements, sorted where they have no order, with scores as numbers.
-fn content(server: &mut Connection, key: &[u8]) -> (String, Vec<(Vec<u8>, Vec<u8>)>) {
+fn content(server: &mut Connection, key: &[u8]) -> (String, Elements) {
     let kind: String = cmd("TYPE").arg(key).query(server).unwrap();
     let single = |items: Vec<Vec<u8>>| items.into_iter().map(|it| (it, Vec::new())).collect();
-    let mut elements: Vec<(Vec<u8>, Vec<u8>)> = match kind.as_str() {
+    let mut elements: Elements = match kind.as_str() {
         "string" => single(vec![cmd("GET").arg(key).query(server).unwrap()]),
         "list" => single(cmd("LRANGE").arg((key, 0, -1)).query(server).unwrap()),
         "set" => single(cmd("SMEMBERS").arg(key).query(server).unwrap()),

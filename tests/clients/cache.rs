@@ -112,6 +112,16 @@ fn an_asynchronous_flush_leaves_no_key_of_its_databases() {
 }
 
 #[test]
+fn an_asynchronous_flush_ends_after_its_client_has_left() {
+    let node = NodeProcess::start_with("alone", &[], &[]);
+    let fill = "for i = 1, 20000 do redis.call('set', ARGV[1] .. ':' .. i, 1) end";
+    (0..15).for_each(|round| drop(node.ask(&["EVAL", fill, "0", &round.to_string()])));
+    assert_eq!(node.ask(&["DBSIZE"]), Reply::Integer(300_000));
+    node.client().send(b"FLUSHALL ASYNC\r\n");
+    eventually("no keys", || (node.ask(&["DBSIZE"]) == Reply::Integer(0)).then_some(()));
+}
+
+#[test]
 fn volatile_policies_spare_keys_without_a_ttl() {
     for policy in ["volatile-ttl", "volatile-lru", "volatile-random"] {
         let node = NodeProcess::start_with("alone", &[], &["--max-memory", "1MiB"]);

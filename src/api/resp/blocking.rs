@@ -44,10 +44,9 @@ pub(super) struct Blocking {
 /// Whether a call may wait. `XREAD` does only with `BLOCK`; without, it is pipelined like any other command.
 #[inline]
 pub(super) fn may_wait(command: &Command, arguments: Arguments<'_>) -> bool {
-    flush::is_async(command, arguments)
-        || command.flags.has(Flags::BLOCKING)
-            && (command.name.starts_with('b')
-                || arguments.iter().any(|word| word.eq_ignore_ascii_case(b"block")))
+    command.flags.has(Flags::BLOCKING)
+        && (command.name.starts_with('b')
+            || arguments.iter().any(|word| word.eq_ignore_ascii_case(b"block")))
 }
 
 impl Session {
@@ -77,7 +76,7 @@ impl Blocking {
     /// Runs the command to its end.
     pub(super) async fn finish(mut self, node: Node) -> Reply {
         if let Some(which) = self.flush {
-            return flush::finish(&self, &node, which).await;
+            return flush::finish(self, node, which).await;
         }
         let (began, since) =
             (Instant::now(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());

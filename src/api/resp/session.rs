@@ -17,6 +17,7 @@ use super::clients::{Card, NAME_BYTES_MAX, valid_name};
 use super::command::{Command, Flags, Recent, Refusal, Variant, Verb};
 use super::completions::Key;
 use super::door::Shared;
+use super::flush;
 use super::keys::{self, Batch};
 use super::loading::{Admission, LOADING, LoadingGate};
 use super::ordered::{Ahead, Gathered};
@@ -33,6 +34,7 @@ use crate::protocol::boundary::{Reply, Token};
 use crate::protocol::command::parse::{Call, Run};
 use crate::protocol::id::ShardId;
 use crate::protocol::model::database::Database;
+use crate::protocol::operation::Mode;
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::server::partition::Writes;
 use crate::server::{CommandClass, Holder};
@@ -374,7 +376,8 @@ impl Session {
             self.transaction.queue(batch, command, arguments, replies);
             return Next::Go;
         }
-        let may_wait = blocking::may_wait(command, arguments);
+        let may_wait = blocking::may_wait(command, arguments)
+            || flush::is_async(command, arguments) && batch.mode() == Mode::Eventual;
         // A transaction that selects a database may still abort.
         if self.gathered == Gathered::Transaction && (may_wait || command.verb == Verb::Select) {
             return Next::NotYet;

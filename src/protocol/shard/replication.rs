@@ -19,6 +19,9 @@ use crate::protocol::wire::chunk::Chunk;
 use crate::protocol::wire::event::{Event, Misdeed};
 use crate::protocol::wire::message::{RoundId, Span, Wish};
 
+/// How many writes of a message are prefetched at a time: few enough to stay in the cache.
+const PREFETCHED_WRITES: usize = 64;
+
 impl Shard {
     /// Marks and merges the cells of a write that are missing.
     pub(crate) fn merge(&mut self, write: Write, output: &mut Output) -> Merge {
@@ -142,7 +145,13 @@ impl Shard {
             return None;
         }
         let mut merged = Vec::with_capacity(writes.len());
-        for write in writes {
+        let mut writes = writes.into_iter();
+        while writes.len() > 0 {
+            if merged.len().is_multiple_of(PREFETCHED_WRITES) {
+                let next = writes.as_slice().iter().take(PREFETCHED_WRITES);
+                self.state.store.prefetch(next.flat_map(|write| &write.cells));
+            }
+            let Some(write) = writes.next() else { break };
             self.state.lamport = self.state.lamport.max(write.stamp.lamport);
             let requests = write.requests() as u64;
             let merge = self.merge(write, output);

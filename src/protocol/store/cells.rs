@@ -129,6 +129,14 @@ impl Cells {
         }
     }
 
+    /// The place that the cell of this name probably has, found without comparing the names of many.
+    #[inline]
+    pub(super) fn guess(&self, name: &[u8]) -> Option<u32> {
+        let Form::Many(many) = &self.0 else { return self.place(name).map(At::place) };
+        let mark = many.mark(name, 0);
+        many.by_name.find(mark.spread(), |other| other.hash == mark.hash).map(|found| found.place)
+    }
+
     pub(super) fn at_mut(&mut self, At(place): At) -> Option<&mut Cell> {
         let named = match &mut self.0 {
             Form::Few(few) => few.get_mut(place),

@@ -8,7 +8,7 @@ use std::hash::BuildHasher;
 use std::num::NonZeroU32;
 
 use dashmap::DashMap;
-use dashmap::mapref::one::{MappedRef, MappedRefMut};
+use dashmap::mapref::one::{MappedRef, MappedRefMut, Ref};
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 
@@ -77,6 +77,12 @@ impl Slots {
 }
 
 impl Partition {
+    /// The entry that a key with this hash probably has, found without comparing keys.
+    #[inline]
+    pub(super) fn guess(&self, hash: u64) -> Option<&Entry> {
+        self.entries.get(*self.by_key.find(hash, |_| true)?)
+    }
+
     #[inline]
     fn place(&self, hash: u64, key: &[u8]) -> Option<u32> {
         let is_it = |place: &u32| self.entries.get(*place).is_some_and(|it| *it.key == *key);
@@ -100,6 +106,12 @@ impl Map {
     pub(super) fn get(&self, key: &[u8]) -> Option<Guard<'_>> {
         let (number, hash) = self.locate(key);
         self.partitions.get(&number)?.try_map(|it| it.entries.get(it.place(hash, key)?)).ok()
+    }
+
+    /// A key's partition, locked for reading, and its hash.
+    pub(super) fn partition(&self, key: &[u8]) -> Option<(Ref<'_, u8, Partition>, u64)> {
+        let (number, hash) = self.locate(key);
+        Some((self.partitions.get(&number)?, hash))
     }
 
     pub(super) fn get_mut(&self, key: &[u8]) -> Option<GuardMut<'_>> {

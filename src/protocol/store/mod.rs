@@ -35,6 +35,7 @@ mod map;
 mod names;
 mod orders;
 mod places;
+mod prefetch;
 mod reader;
 mod removal;
 mod shown;
@@ -470,7 +471,7 @@ impl Store {
         let entry = self.map.get(key)?;
         let whole = Field::whole_key();
         let cells = entry.cells().filter(|(field, _)| wanted(field.unwrap_or(&whole)));
-        let cell = cells.map(|(_, cell)| cell).max_by_key(|cell| cell.stamp())?;
+        let cell = cells.map(|(_, cell)| cell).max_by_key(|cell| (cell.stamp(), cell.dot()))?;
         Some((cell.stamp(), cell.dot(), cell.content.value().map(<[u8]>::len)))
     }
 

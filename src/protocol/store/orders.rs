@@ -47,6 +47,8 @@ const UNREAD_MAX: usize = 4_096;
 struct Made {
     names: Names,
     unread: AtomicUsize,
+    /// How many cells were walked to make it, deleted ones too.
+    walked: usize,
 }
 
 /// The orders of a key with many cells. A copy of it begins without any.
@@ -66,7 +68,11 @@ impl Orders {
         by: Order,
         cells: impl Iterator<Item = (u32, &'a Field, &'a Cell)>,
     ) -> &Names {
-        let make = || Made { names: make(by, cells), unread: AtomicUsize::new(0) };
+        let make = || {
+            let mut walked = 0;
+            let names = make(by, cells.inspect(|_| walked += 1));
+            Made { names, unread: AtomicUsize::new(0), walked }
+        };
         let made = self.0[by as usize].get_or_init(make);
         made.unread.store(0, Relaxed);
         &made.names
@@ -79,7 +85,7 @@ impl Orders {
             let made = order.get_mut()?;
             let unread = made.unread.get_mut();
             *unread += 1;
-            if *unread > made.names.len() + UNREAD_MAX {
+            if *unread > made.names.len().max(made.walked) + UNREAD_MAX {
                 order.take();
             }
             Some((by, &mut order.get_mut()?.names))
