@@ -1,7 +1,8 @@
 //! Memory for what grows bit by bit, asked of the system in one go.
 //!
-//! The allocator of glibc asks page by page in all threads but the first: 23,000 times for 400,000 elements of a list. What
-//! is allocated and given back at once stays with it, for what this thread needs next.
+//! This is for programs that embed a node and keep glibc's allocator. It asks page by page in all threads but the first:
+//! 23,000 times for 400,000 elements of a list. What is allocated and given back at once stays with it, for what this
+//! thread needs next.
 
 /// Each time that so much more memory is used than ever before, headroom is made for as much and half of it. That must stay
 /// below 128 KiB: glibc gives back at once what is larger.

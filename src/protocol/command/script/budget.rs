@@ -26,6 +26,9 @@ pub(super) const BYTES_PER_UNIT: usize = 16;
 /// An instruction weighs one more for each so many bytes of the largest allocation.
 const WEIGHT_BYTES: usize = 32 << 10;
 
+/// Values made from so many bytes take less than 1 MB.
+const UNGUARDED_BYTES_MAX: usize = 4 << 10;
+
 /// What a run in a reused interpreter may use, which holds at most [`REUSED_BYTES_MAX`]. A run within these stays
 /// below every limit of a fresh interpreter and below its first collection, so both give the same result.
 pub(super) const TRIAL_BYTES_MAX: usize = 512 << 10;
@@ -71,6 +74,27 @@ pub(super) fn script_line(lua: &Lua) -> Option<usize> {
         it.current_line().filter(|_| it.source().source.is_some_and(|name| name == "@user_script"))
     };
     (0..8).map_while(|level| lua.inspect_stack(level, line)).flatten().next()
+}
+
+/// Runs `build`, which makes values from `bytes` bytes and runs no script.
+///
+/// Under a memory limit mlua guards each string and table write with a protected call, which makes more garbage than
+/// the value itself. A little input cannot take much memory, so the limit is checked once, afterwards.
+pub(super) fn bounded<T>(
+    lua: &Lua,
+    bytes: usize,
+    build: impl FnOnce() -> mlua::Result<T>,
+) -> mlua::Result<T> {
+    if bytes > UNGUARDED_BYTES_MAX {
+        return build();
+    }
+    let limit = lua.set_memory_limit(0)?;
+    let built = build();
+    lua.set_memory_limit(limit)?;
+    match (1..lua.used_memory()).contains(&limit) {
+        true => Err(Error::MemoryError("not enough memory".to_owned())),
+        false => built,
+    }
 }
 
 /// The accounts of the current run.
@@ -135,10 +159,15 @@ impl Budget {
         self.charge((bytes / BYTES_PER_UNIT) as u64)
     }
 
-    /// Runs `build`, which makes values whose longest string has `longest` bytes: its tables add no weight.
-    pub(super) fn building<T>(&self, lua: &Lua, longest: usize, build: impl FnOnce() -> T) -> T {
+    /// Runs `build`, which makes values from `bytes` bytes, the longest string of `longest`: its tables add no weight.
+    pub(super) fn building<T>(
+        &self,
+        lua: &Lua,
+        (bytes, longest): (usize, usize),
+        build: impl FnOnce() -> mlua::Result<T>,
+    ) -> mlua::Result<T> {
         let before = lua.used_memory();
-        let built = build();
+        let built = bounded(lua, bytes, build);
         self.last_used.set(self.last_used.get() + lua.used_memory().saturating_sub(before));
         self.largest.set(self.largest.get().max(longest));
         built

@@ -39,12 +39,17 @@ pub(super) fn format(number: f64, digits: i32) -> String {
     }
 }
 
-/// A value as an argument of a command.
-pub(super) fn argument(value: &Value) -> Option<Vec<u8>> {
-    match value {
-        Value::String(text) => Some(text.as_bytes().to_vec()),
-        other => number(other).map(|number| format(number, 17).into_bytes()),
+/// Appends a value as an argument of a command. False if it cannot be one.
+pub(super) fn argument(value: &Value, bytes: &mut Vec<u8>) -> bool {
+    match (value, number(value)) {
+        (Value::String(text), _) => bytes.extend_from_slice(&text.as_bytes()),
+        (Value::Integer(number), _) if number.unsigned_abs() < 1 << 46 => {
+            bytes.extend_from_slice(itoa::Buffer::new().format(*number).as_bytes());
+        }
+        (_, Some(number)) => bytes.extend_from_slice(format(number, 17).as_bytes()),
+        (_, None) => return false,
     }
+    true
 }
 
 /// The length of the longest string in a reply.

@@ -7,9 +7,11 @@ use mlua::{Error, Lua, LuaString, MultiValue, Table, Value};
 
 use super::budget::{Abort, BYTES_PER_UNIT, Budget, Fault, MEMORY_BYTES_MAX, fault};
 use super::{Invocation, convert, sha1_hex};
-use crate::protocol::command::direct::keys::database_at;
+use crate::protocol::command::direct::{self, keys::database_at};
 use crate::protocol::command::operation::{Answer, Desk, Keys, Mode, Operation, Refused, Sequence};
-use crate::protocol::command::parse::{Asked, Call, Flags, Kept, Misread, Refusal, Verb};
+use crate::protocol::command::parse::{
+    Arguments, Asked, Call, Flags, Misread, Refusal, Span, Verb,
+};
 use crate::protocol::command::task::Step;
 use crate::protocol::model::slot::slot_of;
 use crate::protocol::store::Kind;
@@ -21,7 +23,7 @@ const CELL_WORK: u64 = 100;
 /// The longest message that a script may publish, as for `PUBLISH`.
 const MESSAGE_BYTES_MAX: usize = 1_000_000;
 
-/// Commands whose time grows with their keys' sizes although their replies may be short.
+/// Commands whose time grows with their keys' sizes although their replies may be short. Sorted.
 const LINEAR: &[&str] = &[
     "append",
     "bitcount",
@@ -68,6 +70,8 @@ pub(super) struct Host<'h, 'd> {
     has_written: bool,
     /// What its writes and messages take outside the interpreter.
     bytes: usize,
+    /// The buffers for the arguments of a command.
+    request: (Vec<u8>, Vec<Span>),
 }
 
 /// The generator behind `math.random`.
@@ -96,7 +100,14 @@ impl<'h, 'd> Host<'h, 'd> {
         budget: &'h Budget,
     ) -> Self {
         (desk.context.is_resp3, desk.context.may_block) = (false, false);
-        Self { desk, invocation, budget, has_written: false, bytes: 0 }
+        Self {
+            desk,
+            invocation,
+            budget,
+            has_written: false,
+            bytes: 0,
+            request: (Vec::with_capacity(512), Vec::with_capacity(16)),
+        }
     }
 
     /// `redis.setresp`.
@@ -115,21 +126,27 @@ impl<'h, 'd> Host<'h, 'd> {
         values: &MultiValue,
         is_protected: bool,
     ) -> mlua::Result<Value> {
-        let mut bytes = 0;
-        let words = values.iter().map(|value| {
-            let word = convert::argument(value).filter(|_| bytes <= MEMORY_BYTES_MAX)?;
-            bytes += word.len();
-            Some(word)
+        let (mut source, mut spans) = std::mem::take(&mut self.request);
+        source.clear();
+        spans.clear();
+        let are_words = values.iter().all(|value| {
+            let start = source.len() as u32;
+            let is_word = source.len() <= MEMORY_BYTES_MAX && convert::argument(value, &mut source);
+            spans.push(Span { start, end: source.len() as u32 });
+            is_word
         });
-        let answer = match words.collect::<Option<Vec<_>>>() {
-            _ if bytes > MEMORY_BYTES_MAX => return Err(self.budget.abort(Abort::Memory)),
-            None => error("ERR Lua redis lib command arguments must be strings or integers"),
-            Some(words) if words.is_empty() => {
-                error("ERR Please specify at least one argument for this redis lib call")
-            }
-            Some(words) => self.execute(&words.iter().map(Vec::as_slice).collect())?,
+        let answer = if source.len() > MEMORY_BYTES_MAX {
+            return Err(self.budget.abort(Abort::Memory));
+        } else if !are_words {
+            error("ERR Lua redis lib command arguments must be strings or integers")
+        } else if spans.is_empty() {
+            error("ERR Please specify at least one argument for this redis lib call")
+        } else {
+            self.execute(Arguments { source: &source, spans: &spans })?
         };
-        self.budget.charge_bytes(bytes + answer.bytes())?;
+        let bytes = answer.bytes();
+        self.budget.charge_bytes(source.len() + bytes)?;
+        self.request = (source, spans);
         let answer = if let Answer::Refused(refused) = answer {
             error(&refused.to_string())
         } else {
@@ -137,15 +154,15 @@ impl<'h, 'd> Host<'h, 'd> {
         };
         match answer {
             Answer::Misread(text) if !is_protected => Err(Error::external(Fault(text))),
-            answer => self.budget.building(lua, convert::longest(&answer), || {
+            answer => self.budget.building(lua, (bytes, convert::longest(&answer)), || {
                 convert::to_lua(lua, &answer, self.desk.context.is_resp3)
             }),
         }
     }
 
-    fn execute(&mut self, kept: &Kept) -> mlua::Result<Answer> {
+    fn execute(&mut self, arguments: Arguments<'_>) -> mlua::Result<Answer> {
         self.budget.charge(COMMAND_WORK)?;
-        let call = match Call::new(kept.arguments()) {
+        let call = match Call::new(arguments) {
             Ok(call) => call,
             Err(Refusal::Arity(_)) => {
                 return Ok(error("ERR Wrong number of args calling Redis command from script"));
@@ -205,9 +222,8 @@ impl<'h, 'd> Host<'h, 'd> {
     fn perform(&mut self, call: &Call<'_, '_>, step: &Step<'_>) -> mlua::Result<Answer> {
         let (desk, name) = (&mut *self.desk, call.command.name);
         let what = || format!("'{}' in a script", name.to_ascii_uppercase().replace('|', " "));
-        if let Some(text) = step
-            .refusal(desk.context.decides_locally, what)
-            .filter(|_| desk.mode() == Mode::Eventual)
+        if desk.mode() == Mode::Eventual
+            && let Some(text) = step.refusal(desk.context.decides_locally, what)
         {
             return Ok(error(&text));
         } else if step.spans_database() {
@@ -218,7 +234,7 @@ impl<'h, 'd> Host<'h, 'd> {
             } else if name != "dbsize" {
                 self.budget.charge(10 * desk.keys_in_all_databases() as u64)?;
             }
-        } else if LINEAR.contains(&name) {
+        } else if LINEAR.binary_search(&name).is_ok() {
             let size = |key: &[u8]| {
                 desk.look(key, |shown| match shown.kind() {
                     Some(Kind::Text) => shown.text().map_or(0, |text| text.len() / BYTES_PER_UNIT),
@@ -238,6 +254,8 @@ impl<'h, 'd> Host<'h, 'd> {
                     sorted_keys(desk, pattern.as_deref(), kind.as_deref()),
                 ])
             }
+            // This spares copying the arguments again.
+            Step::Command(_) => direct::perform(desk, call.arguments),
             step => step.perform(desk),
         })
     }
@@ -372,4 +390,12 @@ pub(super) fn register_random(lua: &Lua, random: &Rc<Random>) -> mlua::Result<()
         Ok(())
     };
     math.set("randomseed", lua.create_function(seed)?)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_linear_commands_can_be_searched() {
+        assert!(super::LINEAR.is_sorted());
+    }
 }

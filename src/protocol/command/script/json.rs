@@ -39,7 +39,7 @@ fn decode(lua: &Lua, budget: &Budget, bytes: &[u8]) -> mlua::Result<Value> {
         Err(_) => (Cow::Owned(escape(bytes)), Decoder::new(lua, budget, Value::NULL, unescape)),
     };
     let mut source = serde_json::Deserializer::from_str(&text);
-    let value = budget.building(lua, bytes.len(), || decoder.decode(&mut source))?;
+    let value = budget.building(lua, (bytes.len(), bytes.len()), || decoder.decode(&mut source))?;
     source.end().map(|()| value).map_err(|error| fault(lua, error.to_string()))
 }
 

@@ -66,7 +66,9 @@ fn unpack(
                 "too many return values at once; use unpack_one or unpack_limit instead.",
             ));
         }
-        values.push_back(budget.building(lua, rest.len(), || decoder.decode(&mut source))?);
+        values.push_back(
+            budget.building(lua, (rest.len(), rest.len()), || decoder.decode(&mut source))?,
+        );
     }
     let read = source.position() as usize;
     budget.charge_bytes(read)?;

@@ -27,8 +27,9 @@ use crate::protocol::command::parse::Misread;
 /// A transaction starts no further script after this much work.
 const TRANSACTION_WORK_MAX: u64 = WORK_MAX;
 
-/// A reused interpreter collects its garbage between runs, once it has grown by this much.
-const GARBAGE_BYTES_MAX: usize = 1 << 20;
+/// A reused interpreter collects its garbage between runs, once it has grown by half, and by this much. With
+/// little garbage, the heap stays in the processor's cache.
+const GARBAGE_BYTES_MIN: usize = 128 << 10;
 
 /// Guards add to a source, but no more than this.
 const PREPARED_BYTES_MAX: usize = 8 * SOURCE_BYTES_MAX;
@@ -280,7 +281,9 @@ impl Runtime {
             lua.set_memory_limit(REUSED_BYTES_MAX.min(lua.used_memory() + TRIAL_BYTES_MAX))?;
         }
         let list = |words: &[Word<'_>]| {
-            lua.create_sequence_from(words.iter().map(|word| mlua::LuaString::wrap(word.0)))
+            let strings = words.iter().map(|word| mlua::LuaString::wrap(word.0));
+            let bytes = words.iter().map(|word| 1 + word.len()).sum();
+            budget::bounded(lua, bytes, || lua.create_sequence_from(strings))
         };
         let (keys, arguments) = (list(&invocation.keys)?, list(&invocation.arguments)?);
         self.random.seed(desk.below(1 << 31) as u64);
@@ -293,15 +296,17 @@ impl Runtime {
                     host.borrow_mut().call(lua, &words, is_protected)
                 }
             };
-            self.redis.raw_set("call", scope.create_function(call(false))?)?;
-            self.redis.raw_set("pcall", scope.create_function(call(true))?)?;
-            self.redis.raw_set(
-                "setresp",
-                scope.create_function(|_, version| host.borrow_mut().set_protocol(version))?,
-            )?;
-            let budget = Rc::clone(&self.budget);
-            let every_tick = HookTriggers::new().every_nth_instruction(TICK_INSTRUCTIONS);
-            lua.set_hook(every_tick, move |lua, _| budget.tick(lua).map(|()| VmState::Continue))?;
+            budget::bounded(lua, 0, || {
+                self.redis.raw_set("call", scope.create_function(call(false))?)?;
+                self.redis.raw_set("pcall", scope.create_function(call(true))?)?;
+                self.redis.raw_set(
+                    "setresp",
+                    scope.create_function(|_, version| host.borrow_mut().set_protocol(version))?,
+                )?;
+                let budget = Rc::clone(&self.budget);
+                let every_tick = HookTriggers::new().every_nth_instruction(TICK_INSTRUCTIONS);
+                lua.set_hook(every_tick, move |lua, _| budget.tick(lua).map(|()| VmState::Continue))
+            })?;
             match self.launch.call((function, keys, arguments))? {
                 (true, value) => convert::to_answer(&value, &self.budget).map(Ok),
                 (false, error) => Ok(Err(error)),
@@ -340,7 +345,7 @@ impl Runtime {
         if self.budget.aborted().is_some() {
             return None;
         }
-        if self.lua.used_memory() > self.live_bytes + GARBAGE_BYTES_MAX {
+        if self.lua.used_memory() > self.live_bytes + GARBAGE_BYTES_MIN.max(self.live_bytes / 2) {
             self.lua.gc_collect().ok()?;
             self.lua.gc_stop();
             self.live_bytes = self.lua.used_memory();

@@ -155,6 +155,14 @@ fn a_run_that_outgrows_the_reused_interpreter_takes_effect_once() {
 }
 
 #[test]
+fn many_small_replies_reach_the_memory_limit() {
+    let mut replica = Replica::new(Mode::Strong);
+    let script = "local tables = cmsgpack.pack(cjson.decode('[' .. string.rep('[],', 2000) .. '[]]')) \
+                  local kept = {} for i = 1, 1e6 do kept[i] = select(2, pcall(cmsgpack.unpack, tables)) end";
+    replica.fails(script, "64 MiB of memory");
+}
+
+#[test]
 fn cached_scripts_do_not_change_how_many_arguments_a_call_takes() {
     let mut replica = Replica::new(Mode::Strong);
     let script =
