@@ -54,10 +54,10 @@ use crate::protocol::wire::message::Message;
 mod pressure;
 
 /// How many tombstones are looked at in one waking: about a millisecond's work.
-const SLICE_MAX: usize = 4_096;
+const SLICE_MAX: usize = 1_024;
 
-/// How long clients and peers have the node for themselves between two slices.
-const SLICE_PAUSE: Duration = Duration::from_millis(2);
+/// From the start of one slice to that of the next. It must be well above a slice's own time, or clients get no turn.
+const SLICE_PERIOD: Duration = Duration::from_millis(4);
 
 /// What a member has reported.
 #[derive(Debug)]
@@ -311,7 +311,7 @@ impl Collection {
         if let Some(last) = slice.get(SLICE_MAX - 1) {
             let next = Dot { seq: last.seq.saturating_add(1), ..*last };
             self.slice = Some(Slice { stable, from: next, told });
-            self.next = Some(now + SLICE_PAUSE);
+            self.next = Some(now + SLICE_PERIOD);
         }
     }
 
