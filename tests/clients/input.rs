@@ -11,7 +11,7 @@ use super::strong;
 /// How many connections are opened where the system lets a process have so many.
 const CONNECTIONS: usize = 3_000;
 
-/// What a node may take for each of them: a small part of a buffer of the usual size, 64 KiB.
+/// What a node may take for each of them: a small part of a buffer of the usual size, 32 KiB.
 const BYTES_EACH_MAX: usize = 8 * 1024;
 
 /// What else it may take meanwhile: buffers that are lent and given back.

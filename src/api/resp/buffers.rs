@@ -15,9 +15,9 @@ use crate::lock::Mutex;
 ///
 /// Larger reads save few system calls more (a pipeline of sixteen SETs of 100 bytes is 2.3 kB), and
 /// a batch of this size executes in well under a millisecond.
-pub const BUFFER_BYTES: usize = 64 * 1024;
+pub const BUFFER_BYTES: usize = 32 * 1024;
 
-/// How many buffers the pool keeps: 4 MiB at most. As many as one turn of the door serves.
+/// How many buffers the pool keeps: 2 MiB at most. As many as one turn of the door serves.
 const BUFFERS_KEPT_MAX: usize = 64;
 
 /// How many bytes the buffers of all connections together may take beyond the usual size: 1 GiB, what

@@ -76,7 +76,7 @@ const REST_FROM: usize = 8;
 const REST_MAX: Duration = Duration::from_millis(1);
 
 /// How many connections one turn serves: more would not make a batch cheaper, and each has a buffer of
-/// 64 KiB in hand meanwhile.
+/// 32 KiB in hand meanwhile.
 const SERVED_MAX: usize = 64;
 
 /// What the poll calls the listener and the queue of completions; connections have their place.
