@@ -14,6 +14,7 @@ use crate::protocol::operation::{
 };
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::store::Reader;
+use crate::protocol::store::prefetch::Glimpse;
 use crate::protocol::strong::{Posture, Refusal};
 use crate::protocol::time::WallTime;
 
@@ -64,6 +65,12 @@ impl Node {
         }
         let _inside = self.replica().inside();
         read(reader)
+    }
+
+    /// Loads what these requests will read into the processor's cache.
+    #[inline]
+    pub(crate) fn prefetch(&self, group: &[Glimpse<'_>]) {
+        self.replica().reader.prefetch(group);
     }
 
     /// The string at `key` in this node's memory.

@@ -122,6 +122,27 @@ fn an_asynchronous_flush_ends_after_its_client_has_left() {
 }
 
 #[test]
+fn an_asynchronous_flush_becomes_one_step_when_the_mode_turns_strong() {
+    let node = NodeProcess::start_with("alone", &[], &["--voters", "1"]);
+    let fill = "for i = 1, 20000 do redis.call('set', ARGV[1] .. ':' .. i, 1) end";
+    (0..15).for_each(|round| drop(node.ask(&["EVAL", fill, "0", &round.to_string()])));
+    let (mut flushing, mut watching) = (node.client(), node.client());
+    flushing.send(b"FLUSHALL ASYNC\r\n");
+    succeed(Command::new(env!("CARGO_BIN_EXE_quorumor")).args([
+        "mode",
+        "strong",
+        &node.http.to_string(),
+    ]));
+    await_strong(&node);
+    let mut sizes: Vec<_> = (0..2_000).map(|_| watching.ask(&["DBSIZE"])).collect();
+    sizes.dedup();
+    // One slice may have been on its way.
+    assert!(sizes.len() <= 3, "{sizes:?}");
+    assert_eq!(flushing.reply().unwrap(), Reply::Simple("OK".into()));
+    assert_eq!(watching.ask(&["DBSIZE"]), Reply::Integer(0));
+}
+
+#[test]
 fn volatile_policies_spare_keys_without_a_ttl() {
     for policy in ["volatile-ttl", "volatile-lru", "volatile-random"] {
         let node = NodeProcess::start_with("alone", &[], &["--max-memory", "1MiB"]);

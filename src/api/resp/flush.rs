@@ -1,19 +1,18 @@
 //! `FLUSHALL ASYNC` and `FLUSHDB ASYNC` in eventual mode: delete in slices, so that other clients are served meanwhile.
 //!
-//! Strong mode does not use this. There a flush is one log entry, because slices would not be linearizable.
+//! Strong mode does not use this. There one log entry hides all keys, because slices would not be linearizable.
 
 use std::time::Duration;
 
 use async_std::task;
 
 use super::blocking::Blocking;
-use super::command::Command;
-use super::parse::Arguments;
 use crate::protocol::boundary::Reply;
-use crate::protocol::command::task::{Context, Flush, Step};
+use crate::protocol::command::flush::Flush;
+use crate::protocol::command::task::{Context, Step};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::stamp::{Dot, Stamp};
-use crate::protocol::operation::{Answer, Keys, Operation, Word};
+use crate::protocol::operation::{Answer, Keys, Mode, Operation, Word};
 use crate::server::Node;
 
 /// The keys of one slice: under a millisecond of work.
@@ -29,62 +28,64 @@ const INTERRUPTED: &str =
 struct Slices {
     client: Blocking,
     node: Node,
-    /// Whether a delete has been sent. A refusal must not say then that nothing was changed.
-    has_begun: bool,
+    /// The last delete. After one, a refusal must not say that nothing was changed.
     written: Option<(Stamp, Dot)>,
-}
-
-#[inline]
-pub(super) fn is_async(command: &Command, arguments: Arguments<'_>) -> bool {
-    matches!(command.name, "flushall" | "flushdb")
-        && arguments.iter().count() == 2
-        && arguments.at(1).eq_ignore_ascii_case(b"async")
 }
 
 /// Runs a flush to its end, even if the client leaves and this future is dropped.
 pub(super) async fn finish(client: Blocking, node: Node, which: Flush) -> Reply {
-    let mut slices = Slices { client, node, has_begun: false, written: None };
+    let mut slices = Slices { client, node, written: None };
     task::spawn(async move {
-        for database in
-            Database::all().filter(|it| which == Flush::All || which == Flush::Only(*it))
-        {
-            match slices.empty(database).await {
-                Ok(()) => {}
-                Err(_) if slices.has_begun => {
-                    return slices.reply(Answer::Misread(INTERRUPTED.into()));
-                }
-                Err(refusal) => return *refusal,
-            }
+        match slices.run(which).await {
+            Ok(()) => slices.reply(Answer::Ok),
+            Err(_) if slices.written.is_some() => slices.reply(Answer::Misread(INTERRUPTED.into())),
+            Err(refusal) => *refusal,
         }
-        slices.reply(Answer::Ok)
     })
     .await
 }
 
 impl Slices {
-    async fn empty(&mut self, database: Database) -> Result<(), Box<Reply>> {
-        let mut cursor = (self.ask(database, Keys::Size).await? != Answer::Integer(0)).then_some(0);
-        while let Some(from) = cursor {
-            let scan = Keys::Scan { cursor: from, count: SLICE_KEYS, pattern: None, kind: None };
-            let page = self.ask(database, scan).await?;
-            let (next, names) =
-                parse_page(&page).ok_or_else(|| Box::new(self.reply(page.clone())))?;
-            if !names.is_empty() {
-                self.has_begun = true;
-                self.ask(database, Keys::Delete(names)).await?;
+    async fn run(&mut self, which: Flush) -> Result<(), Box<Reply>> {
+        for database in which.databases() {
+            let size = self.ask(database, Keys::Size).await?;
+            let mut cursor = (size != Answer::Integer(0)).then_some(0);
+            while let Some(from) = cursor {
+                if self.node.mode() == Mode::Strong {
+                    // The mode was switched meanwhile, so the rest goes in one step.
+                    let rest = Step::Flush { is_all: which == Flush::All };
+                    return self.submit(database, rest).await.map(drop);
+                }
+                cursor = self.delete_slice(database, from).await?;
+                task::sleep(SLICE_PAUSE).await;
             }
-            cursor = Some(next).filter(|next| *next != 0);
-            task::sleep(SLICE_PAUSE).await;
         }
         Ok(())
     }
 
+    /// Returns the cursor of the next slice.
+    async fn delete_slice(
+        &mut self,
+        database: Database,
+        cursor: u64,
+    ) -> Result<Option<u64>, Box<Reply>> {
+        let scan = Keys::Scan { cursor, count: SLICE_KEYS, pattern: None, kind: None };
+        let page = self.ask(database, scan).await?;
+        let (next, names) = parse_page(&page).ok_or_else(|| Box::new(self.reply(page.clone())))?;
+        if !names.is_empty() {
+            self.ask(database, Keys::Delete(names)).await?;
+        }
+        Ok(Some(next).filter(|next| *next != 0))
+    }
+
     async fn ask(&mut self, database: Database, keys: Keys<'_>) -> Result<Answer, Box<Reply>> {
-        let (context, step) =
-            (Context { database, ..Context::default() }, Step::Operation(Operation::Keys(keys)));
-        match self.client.ask(&self.node, context, step).await {
+        self.submit(database, Step::Operation(Operation::Keys(keys))).await
+    }
+
+    async fn submit(&mut self, database: Database, step: Step<'_>) -> Result<Answer, Box<Reply>> {
+        match self.client.ask(&self.node, Context { database, ..Context::default() }, step).await {
             Reply::Operated {
-                answer: answer @ (Answer::Integer(_) | Answer::Array(_)),
+                answer: answer @ (Answer::Ok | Answer::Integer(_) | Answer::Array(_)),
                 written,
             } => {
                 self.written = written.or(self.written);

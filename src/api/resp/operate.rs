@@ -11,9 +11,10 @@ use super::reply::{Protocol, Replies};
 use super::session::Session;
 use super::{ordered, scripts};
 use crate::protocol::boundary::Reply;
+use crate::protocol::command::flush::Flush;
 use crate::protocol::command::parse::{Call, Misread};
 use crate::protocol::command::script::Script;
-use crate::protocol::command::task::{Context, Flush, Step, Task};
+use crate::protocol::command::task::{Context, Step, Task};
 use crate::protocol::operation::{
     Answer, Keys, Mode, Moment, Operation, SCANNED_MAX, Text, When, Word,
 };

@@ -31,6 +31,7 @@ use crate::protocol::cell::VALUE_BYTES_MAX;
 pub(super) use crate::protocol::command::parse::Kept;
 use crate::protocol::command::parse::Span;
 pub use crate::protocol::command::parse::{Arguments, integer};
+use crate::protocol::store::prefetch::Glimpse;
 
 /// Longest inline request, and longest line that states a length: 64 KiB, as in Redis.
 pub const LINE_BYTES_MAX: usize = 64 * 1024;
@@ -57,12 +58,15 @@ const REQUEST_BYTES_SLACK: usize = 2 * LINE_BYTES_MAX;
 const SPACE_BYTES_MIN: usize = 4 * 1024;
 
 /// A request that is half there and shorter than this moves to a buffer of its own size while the
-/// connection waits for the rest, so that ten thousand slow clients do not hold 64 KiB each.
+/// connection waits for the rest, so that ten thousand slow clients do not hold 32 KiB each.
 const PARKED_BYTES_MAX: usize = BUFFER_BYTES / 4;
 
 /// What an idle connection may keep of the reused vectors: 512 bytes of ranges, 512 of unquoted text.
 const SPANS_KEPT_MAX: usize = 64;
 const SCRATCH_KEPT_BYTES_MAX: usize = 512;
+
+/// A request with more arguments is not worth reading twice.
+const GLIMPSED_ARGUMENTS_MAX: u32 = 32;
 
 /// Says why a client's bytes are not a request; texts as Redis words them.
 ///
@@ -244,6 +248,30 @@ impl Requests {
         let source =
             if self.inline { &self.scratch[..] } else { &self.buffer[self.start..self.at] };
         Ok(Some(Arguments { source, spans: &self.spans }))
+    }
+
+    /// A glimpse of each complete request that [`Requests::next`] has yet to answer, up to an inline one.
+    #[inline]
+    pub(super) fn upcoming(&self) -> impl Iterator<Item = Glimpse<'_>> {
+        let input = &self.buffer[..self.end];
+        let mut at = if self.complete { self.at } else { self.start };
+        std::iter::from_fn(move || {
+            let (count, mut next) = short_number_line(input, at + 1)
+                .filter(|(count, _)| input[at] == b'*' && *count <= GLIMPSED_ARGUMENTS_MAX)?;
+            let mut glimpse = Glimpse::default();
+            for place in 0..count {
+                let (length, body) = short_number_line(input, next + 1)?;
+                glimpse.last = input.get(body..body + length as usize)?;
+                match place {
+                    1 => glimpse.key = glimpse.last,
+                    2 => glimpse.next = glimpse.last,
+                    _ => {}
+                }
+                next = body + length as usize + 2;
+            }
+            at = next;
+            Some(glimpse)
+        })
     }
 
     /// Has [`Requests::next`] answer the last request once more.

@@ -12,12 +12,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use smallvec::SmallVec;
+
 use super::blocking::{self, Blocking};
 use super::clients::{Card, NAME_BYTES_MAX, valid_name};
 use super::command::{Command, Flags, Recent, Refusal, Variant, Verb};
 use super::completions::Key;
 use super::door::Shared;
-use super::flush;
 use super::keys::{self, Batch};
 use super::loading::{Admission, LOADING, LoadingGate};
 use super::ordered::{Ahead, Gathered};
@@ -36,6 +37,7 @@ use crate::protocol::id::ShardId;
 use crate::protocol::model::database::Database;
 use crate::protocol::operation::Mode;
 use crate::protocol::stamp::{Dot, Stamp};
+use crate::protocol::store::prefetch::GROUP;
 use crate::server::partition::Writes;
 use crate::server::{CommandClass, Holder};
 
@@ -199,9 +201,13 @@ impl Session {
         let mut last = None;
         self.gathered = Gathered::Nothing;
         self.recorder.begin_turn();
+        let mut foreseen = 0;
         let pause = loop {
             if replies.len() >= REPLIES_BYTES_MAX || replies.awaited() >= self.ahead.most() {
                 break Pause::Full;
+            }
+            if executed >= foreseen {
+                foreseen = executed + self.prefetch(batch, requests).max(1);
             }
             let arguments = match requests.next(self.trust()) {
                 Ok(Some(arguments)) => arguments,
@@ -233,6 +239,22 @@ impl Session {
             self.card.active(command, self.protocol, self.recorder.now());
         }
         pause
+    }
+
+    /// Loads the keys of the next pipelined requests into the processor's cache. Returns for how many.
+    #[inline]
+    fn prefetch(&self, batch: &Batch<'_>, requests: &Requests) -> u64 {
+        // In the other cases the keys are not read by this thread, or not under the names in the request.
+        if !self.authenticated
+            || batch.routed.is_some()
+            || !batch.is_direct()
+            || self.card.database() != Database::DEFAULT
+        {
+            return 0;
+        }
+        let group: SmallVec<[_; GROUP]> = requests.upcoming().take(GROUP).collect();
+        batch.node.prefetch(&group);
+        group.len() as u64
     }
 
     /// Answers what the client waited for when `Session::run` stopped.
@@ -377,7 +399,7 @@ impl Session {
             return Next::Go;
         }
         let may_wait = blocking::may_wait(command, arguments)
-            || flush::is_async(command, arguments) && batch.mode() == Mode::Eventual;
+            || Call { command, arguments }.is_async_flush() && batch.mode() == Mode::Eventual;
         // A transaction that selects a database may still abort.
         if self.gathered == Gathered::Transaction && (may_wait || command.verb == Verb::Select) {
             return Next::NotYet;

@@ -7,10 +7,11 @@ use super::layout::Layout;
 use super::message::{Batch, Call, CallKind, Decline, Message, Outgoing};
 use super::replica::Step;
 use super::split::CURSOR_SHARD_BITS;
+use crate::protocol::command::flush::Flush;
 use crate::protocol::command::operation::{
     self, Answer, Keys, Moment, Operation, Refused, SCANNED_MAX, Word,
 };
-use crate::protocol::command::task::{self, Context, Flush, Task};
+use crate::protocol::command::task::{self, Context, Task};
 use crate::protocol::model::cell::VALUE_BYTES_MAX;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Dot;

@@ -2,6 +2,7 @@
 
 pub mod change;
 pub(crate) mod direct;
+pub(crate) mod flush;
 pub mod operation;
 pub(crate) mod parse;
 pub(crate) mod script;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::change::EVICTED;
 use super::direct::{self, Words};
+use super::flush::{self, Flush};
 use super::operation::{
     self, Answer, BATCH_MAX, Desk, Keys, Mode, Moment, Operation, Refused, Version, Why, Word,
 };
@@ -55,7 +56,13 @@ pub(crate) enum Step<'a> {
     Script(#[serde(borrow)] Invocation<'a>),
     /// `SELECT` inside a transaction.
     Select(Database),
-    /// Deletes keys by their stored names: a slice of a flush.
+    /// `FLUSHALL ASYNC`, or `FLUSHDB ASYNC` for the selected database.
+    Flush {
+        is_all: bool,
+    },
+    /// Deletes keys that such a flush has hidden, by their stored names.
+    Sweep(#[serde(borrow)] Vec<Word<'a>>),
+    /// Deletes keys by their stored names: a slice of a flush in eventual mode.
     Remove(#[serde(borrow)] Vec<Word<'a>>),
     /// The same to free memory. With `is_volatile`, a key that has lost its TTL meanwhile stays.
     Evict {
@@ -109,19 +116,6 @@ pub(crate) struct Performed {
     pub(crate) work: u64,
 }
 
-/// Which keys a flush deletes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Flush {
-    All,
-    Only(Database),
-}
-
-impl Flush {
-    pub(crate) fn covers(self, stored: &[u8]) -> bool {
-        self == Self::All || self == Self::Only(Database::of(stored))
-    }
-}
-
 impl Effects {
     /// No command or script answers pairs that begin with an error.
     fn attach(self, answer: Answer) -> Answer {
@@ -165,7 +159,7 @@ impl<'a> Step<'a> {
             Self::Operation(operation) => operation.is_write(),
             Self::Command(words) => words.has(Flags::WRITE),
             Self::Script(invocation) => !invocation.is_read_only,
-            Self::Remove(_) | Self::Evict { .. } => true,
+            Self::Flush { .. } | Self::Sweep(_) | Self::Remove(_) | Self::Evict { .. } => true,
             Self::Select(_) | Self::Batch { .. } | Self::Wait(_) => false,
         })
     }
@@ -209,7 +203,7 @@ impl<'a> Step<'a> {
                 operation.needs_store() || *operation == Operation::Keys(Keys::Flush)
             }
             Self::Command(words) => words.is_flush(),
-            _ => false,
+            step => matches!(step, Self::Flush { .. }),
         })
     }
 
@@ -238,8 +232,8 @@ impl<'a> Step<'a> {
             Self::Operation(operation) => operation.keys(),
             Self::Command(command) | Self::Wait(Wait { command, .. }) => command.keys(),
             Self::Script(invocation) => invocation.keys.clone(),
-            Self::Select(_) => Vec::new(),
-            Self::Remove(keys) | Self::Evict { keys, .. } => keys.clone(),
+            Self::Select(_) | Self::Flush { .. } => Vec::new(),
+            Self::Sweep(keys) | Self::Remove(keys) | Self::Evict { keys, .. } => keys.clone(),
             Self::Batch { watched, steps } => watched
                 .iter()
                 .map(|(_, key, _)| *key)
@@ -272,6 +266,9 @@ impl<'a> Step<'a> {
                 desk.context.database = *database;
                 Answer::Ok
             }
+            Self::Flush { is_all: true } => Flush::All.begin(desk),
+            Self::Flush { is_all: false } => Flush::Only(desk.context.database).begin(desk),
+            Self::Sweep(keys) => flush::sweep(desk, keys),
             Self::Remove(keys) => remove(desk, keys, false),
             Self::Evict { keys, is_volatile } => {
                 desk.name_events("", EVICTED);
@@ -326,7 +323,10 @@ impl<'a> Task<'a> {
     /// What it deletes, if it is `FLUSHALL` or `FLUSHDB`.
     pub(crate) fn flush(&self) -> Option<Flush> {
         match &self.step {
-            Step::Operation(Operation::Keys(Keys::Flush)) => Some(Flush::All),
+            Step::Operation(Operation::Keys(Keys::Flush)) | Step::Flush { is_all: true } => {
+                Some(Flush::All)
+            }
+            Step::Flush { is_all: false } => Some(Flush::Only(self.context.database)),
             Step::Command(words) if words.is_flush() => Some(Flush::Only(self.context.database)),
             _ => None,
         }
@@ -345,6 +345,11 @@ impl<'a> Task<'a> {
         rmp_serde::encode::write(&mut bytes, &(context, &self.step))
             .expect("a task in memory can be encoded");
         bytes
+    }
+
+    /// Whether an encoded task is more than a plain operation.
+    pub(super) fn is_tagged(bytes: &[u8]) -> bool {
+        bytes.first() == Some(&TAG)
     }
 
     /// The task that `bytes` are, or what is wrong with them.

@@ -8,3 +8,4 @@ pub mod restore;
 pub mod roster;
 pub mod stability;
 pub(crate) mod startup;
+pub(crate) mod sweep;

@@ -276,7 +276,7 @@ impl Resync {
     ) {
         let origin = state.config.origin;
         let own = self.fill.as_ref().into_iter().flat_map(|fill| fill.own.values().cloned());
-        let roster = state.store.all().filter(|(_, _, cell)| cell.key.is_reserved());
+        let roster = state.store.of_members();
         let stays: Vec<_> = roster.chain(own).collect();
         state.store.clear();
         // Nobody else has any of these, nor ever will: what is not kept was replaced by what is.
@@ -312,8 +312,7 @@ impl Resync {
     /// that had it.
     fn fill_again(&mut self, state: &mut Replicated, gossip: &mut Gossip, output: &mut Output) {
         let origin = state.config.origin;
-        let came = |dot: &Dot, cell: &CellWrite| dot.origin != origin && !cell.key.is_reserved();
-        let brought = state.store.all().filter(|(_, dot, cell)| came(dot, cell)).collect();
+        let brought = state.store.of_clients().filter(|(_, dot, _)| dot.origin != origin).collect();
         if let Some(fill) = &mut self.fill {
             fill.put_away(brought);
         }
@@ -408,8 +407,7 @@ impl Resync {
     ) -> bool {
         self.kept_all = false;
         state.counters.rebuilds += 1;
-        let cells: Vec<_> =
-            state.store.all().filter(|(_, _, cell)| !cell.key.is_reserved()).collect();
+        let cells: Vec<_> = state.store.of_clients().collect();
         // Of what nobody was given anything, nobody knows: no new origin is needed for that.
         let origin = state.config.origin;
         let keeps_origin = why == Distrust::Behind

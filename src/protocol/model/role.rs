@@ -203,12 +203,22 @@ pub(crate) fn count_field(origin: Origin) -> Field {
 
 /// The field of a hash with this name.
 pub(crate) fn hash_field(name: &[u8]) -> Field {
-    joined(HASH, [name])
+    hash_name(name).field()
+}
+
+/// The name of that field.
+pub(crate) fn hash_name(name: &[u8]) -> Sought {
+    Sought::joined(HASH, [name])
 }
 
 /// The member of a sorted set with this name.
 pub(crate) fn sorted_field(member: &[u8]) -> Field {
-    joined(SORTED, [member])
+    sorted_name(member).field()
+}
+
+/// The name of that field.
+pub(crate) fn sorted_name(member: &[u8]) -> Sought {
+    Sought::joined(SORTED, [member])
 }
 
 /// The name in a field of a hash or a sorted set.

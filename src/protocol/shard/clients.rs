@@ -16,6 +16,7 @@ use crate::protocol::lifecycle::eviction::EvictionPolicy;
 use crate::protocol::lifecycle::restore::{
     BackedUp, RestoreRefused, Restored, missing, next_write,
 };
+use crate::protocol::lifecycle::sweep::Sweep;
 use crate::protocol::model::cell::{CellWrite, Cells, Content, KeptCell, RESERVED_PREFIX, Write};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::{Dot, Stamp};
@@ -23,6 +24,7 @@ use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::why::{Why, Writer};
 use crate::protocol::store::Cursor;
 use crate::protocol::store::availability::Availability;
+use crate::protocol::store::flushed::is_mark;
 use crate::protocol::strong::requests::{Asker, Intake, RequestContext, Requests, Shape};
 use crate::protocol::strong::{Batch, Posture, Strong};
 use crate::protocol::wire::boundary::{Output, Reply, Request, Token};
@@ -175,10 +177,28 @@ impl Shard {
         if !victims.is_empty() {
             let keys = victims.iter().map(|key| Word(key)).collect();
             let step = Step::Evict { keys, is_volatile: self.eviction.policy().is_volatile() };
-            let operation = Task::new(Context::default(), step).encode(false);
-            let moment = Moment { wall: self.state.wall(), dice: 0 };
-            self.dispatch(now, Asker::Nobody, Call { operation, moment, in_order: false }, output);
+            self.dispatch_own(now, step, output);
         }
+    }
+
+    /// Deletes a slice of the keys that a flush has hidden. That is the primary's job.
+    #[inline]
+    pub(super) fn sweep(&mut self, now: Time, output: &mut Output) {
+        if !self.state.store.is_flushing() || self.posture() != Posture::Log || !self.is_primary() {
+            self.sweep = Sweep::default();
+            return;
+        }
+        let wall = self.strong.ledger().wall;
+        if let Some(keys) = self.sweep.next(&self.state.store, now, wall) {
+            self.dispatch_own(now, Step::Sweep(keys.iter().map(|key| Word(key)).collect()), output);
+        }
+    }
+
+    /// Sends a step on its way that no client waits for.
+    fn dispatch_own(&mut self, now: Time, step: Step<'_>, output: &mut Output) {
+        let operation = Task::new(Context::default(), step).encode(false);
+        let moment = Moment { wall: self.state.wall(), dice: 0 };
+        self.dispatch(now, Asker::Nobody, Call { operation, moment, in_order: false }, output);
     }
 
     pub(crate) fn cell_write(&self, key: &[u8], content: Content) -> CellWrite {
@@ -318,7 +338,9 @@ impl Shard {
     /// restored.
     pub fn back_up(&self, cursor: &Cursor, bytes_max: usize) -> (Vec<BackedUp>, Option<Cursor>) {
         let (cells, next) = self.state.store.kept(cursor, bytes_max, false);
-        (cells.into_iter().map(BackedUp).collect(), next)
+        let is_flushed = |key: &[u8]| is_mark(key) || self.state.store.is_flushed(key);
+        let cells = cells.into_iter().filter(|kept| !is_flushed(&kept.cell.key));
+        (cells.map(BackedUp).collect(), next)
     }
 
     /// Restores the first cells of a backup, which stand in the order of [`cells`](crate::protocol::restore::cells), key by key until

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::Shard;
+use crate::protocol::command::flush;
 use crate::protocol::command::operation::{Answer, Mode, Moment, Refused};
 use crate::protocol::lifecycle::restore::Restored;
 use crate::protocol::model::cell::{CellWrite, Cells, Seen};
@@ -591,11 +592,7 @@ impl Shard {
                 self.apply_open(now, epoch, (base, lamport), fingerprint, output);
             }
             Entry::Abort { epoch } => self.apply_abort(now, epoch, output),
-            Entry::Relax { epoch } => {
-                if Log::relax(&mut self.strong.standing, epoch) {
-                    self.enter(now, output);
-                }
-            }
+            Entry::Relax { epoch } => self.apply_relax(now, epoch, output),
             Entry::Seats { changes, after } => self.apply_seats(now, &changes, after, output),
             Entry::Adopt { stamp, dot, cell } => {
                 self.apply_adopt((stamp, dot), cell, output);
@@ -631,7 +628,7 @@ impl Shard {
                 self.strong.requests.answer(asker, outcome, output);
             }
         }
-        self.go_on_anew(now, askers.zip(calls.map(|(call, _)| Call::from(call))), output);
+        self.go_on_anew(now, askers.zip(calls.map(|(call, action)| action.alone(call))), output);
     }
 
     /// Does what a call asks for. Of one that only reads all voters take the time, and only the one whose
@@ -709,6 +706,18 @@ impl Shard {
             self.begin_as_the_others(now, None, output);
         }
         self.retire_left_out(now, &without, output);
+    }
+
+    fn apply_relax(&mut self, now: Time, epoch: Epoch, output: &mut Output) {
+        if !Log::relaxes(&self.strong.standing, epoch) {
+            return;
+        }
+        // In eventual mode, deleting a hidden key could undo another node's new write to it.
+        for cells in flush::remainder(&self.state.store, self.strong.ledger().wall) {
+            self.write_log(cells, output);
+        }
+        self.strong.standing.ledger.epoch = epoch;
+        self.enter(now, output);
     }
 
     fn apply_abort(&mut self, now: Time, epoch: Epoch, output: &mut Output) {

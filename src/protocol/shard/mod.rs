@@ -35,6 +35,7 @@ use crate::protocol::lifecycle::rebuild::{Attic, Resync};
 use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::lifecycle::stability::Collection;
 use crate::protocol::lifecycle::startup::Startup;
+use crate::protocol::lifecycle::sweep::Sweep;
 use crate::protocol::model::config::{Config, Strategy};
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::NodeId;
@@ -77,6 +78,7 @@ pub struct Shard {
     pub(super) resync: Resync,
     pub(super) strong: Strong,
     pub(super) eviction: Eviction,
+    pub(super) sweep: Sweep,
     pub(super) waiters: Waiters,
     startup: Option<Startup>,
     level: ClusterLevel,
@@ -100,6 +102,7 @@ impl Shard {
             resync: Resync::resumed(attic),
             strong,
             eviction: Eviction::default(),
+            sweep: Sweep::default(),
             waiters: Waiters::default(),
             startup: None,
             level: ClusterLevel::new(Levels::BUILD),
@@ -216,6 +219,7 @@ impl Shard {
         }
         self.settle_strong(now, output);
         self.evict(now, output);
+        self.sweep(now, output);
         self.state.store.free_garbage();
         self.settle_waiters(now, output);
         self.gossip.advance_backlog(&self.state, now);
@@ -245,6 +249,7 @@ impl Shard {
             self.collection.deadline(),
             self.expiry.deadline(),
             self.eviction.deadline(),
+            self.sweep.deadline(),
             self.state.store.has_garbage().then(|| self.state.now() + Duration::from_millis(1)),
             self.waiters.deadline(),
             self.strong.deadline(&self.state),

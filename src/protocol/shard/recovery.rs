@@ -199,8 +199,7 @@ impl Recovery {
 
     /// Puts what is here into the attic, but for the roster.
     fn put_away(&mut self) {
-        let cells: Vec<_> =
-            self.store.all().filter(|(_, _, cell)| !cell.key.is_reserved()).collect();
+        let cells: Vec<_> = self.store.of_clients().collect();
         self.store.clear();
         let vector = std::mem::take(&mut self.vector);
         let horizon = std::mem::take(&mut self.horizon);
@@ -249,8 +248,7 @@ impl Recovery {
         let mut recording = Recording::default();
         recording.reserve(self.lamport, &mut append);
         if fills {
-            let roster: Vec<_> =
-                self.store.all().filter(|(_, _, cell)| cell.key.is_reserved()).collect();
+            let roster: Vec<_> = self.store.of_members().collect();
             self.put_away();
             append.emptied();
             for (stamp, dot, cell) in roster {

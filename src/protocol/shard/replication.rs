@@ -13,6 +13,7 @@ use crate::protocol::state::Careless;
 use crate::protocol::state::Merge;
 use crate::protocol::store::Merged;
 use crate::protocol::store::claim::is_claim;
+use crate::protocol::store::flushed::is_mark;
 use crate::protocol::strong::log::Log;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::Chunk;
@@ -33,7 +34,8 @@ impl Shard {
             self.state.vector.insert_all(stamp.origin, covered_first, first - 1);
         }
         let (mut missing, mut stands) = (false, true);
-        let whole = (2..=WHOLE_CELLS_MAX).contains(&cells.len()) && !apart;
+        let whole = (2..=WHOLE_CELLS_MAX).contains(&cells.len()) && !apart
+            || cells.first().is_some_and(|cell| is_mark(&cell.key));
         let several = whole.then(|| self.state.store.reader().several());
         output.append.hold();
         let mut cells = (0..).zip(cells).peekable();
@@ -86,6 +88,7 @@ impl Shard {
                     Merged::Won { .. } if is_claim(&key) => {
                         self.expiry.hear_claim(&self.state, &content)
                     }
+                    Merged::Won { .. } if is_mark(&key) => {}
                     Merged::Won { .. } => self.roster.note(&field, stamp, &content),
                     Merged::Ended { .. } | Merged::Lost { .. } | Merged::Known => stands = false,
                 }

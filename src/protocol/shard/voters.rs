@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Shard;
+use crate::protocol::command::flush;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::{Epoch, Lamport};
@@ -441,6 +442,12 @@ impl Shard {
         let Some(mode) = merged else { return };
         output.append.hold();
         self.end_merging();
+        // Only a log can delete hidden keys while clients write.
+        for cells in flush::remainder(&self.state.store, self.strong.ledger().wall) {
+            for slice in cells.chunks(flush::AT_ONCE_MAX) {
+                self.write_own(now, slice, output);
+            }
+        }
         for node in self.strong.generations.left_behind(self.view()) {
             self.retire(now, node, output);
         }

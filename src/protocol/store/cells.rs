@@ -129,12 +129,19 @@ impl Cells {
         }
     }
 
-    /// The place that the cell of this name probably has, found without comparing the names of many.
+    /// The hash by which a name is found among many cells.
     #[inline]
-    pub(super) fn guess(&self, name: &[u8]) -> Option<u32> {
-        let Form::Many(many) = &self.0 else { return self.place(name).map(At::place) };
-        let mark = many.mark(name, 0);
-        many.by_name.find(mark.spread(), |other| other.hash == mark.hash).map(|found| found.place)
+    pub(super) fn hash(&self, name: &[u8]) -> Option<u32> {
+        let Form::Many(many) = &self.0 else { return None };
+        Some(many.mark(name, 0).hash)
+    }
+
+    /// The place that a name with this hash probably has among many cells, found without comparing names.
+    #[inline]
+    pub(super) fn guess(&self, hash: u32) -> Option<u32> {
+        let Form::Many(many) = &self.0 else { return None };
+        let spread = Mark { hash, place: 0 }.spread();
+        many.by_name.find(spread, |other| other.hash == hash).map(|found| found.place)
     }
 
     pub(super) fn at_mut(&mut self, At(place): At) -> Option<&mut Cell> {
@@ -197,7 +204,13 @@ impl Cells {
 
     /// All cells, in an order that may differ between replicas.
     pub(super) fn unordered(&self) -> impl Iterator<Item = (&Field, &Cell)> {
-        self.placed().map(|(_, field, cell)| (field, cell))
+        let (few, many) = match &self.0 {
+            Form::Few(few) => (&few[..], None),
+            Form::Many(many) => (&[][..], Some(&many.places)),
+        };
+        few.iter()
+            .chain(many.into_iter().flat_map(Places::values))
+            .map(|(field, cell)| (field, cell))
     }
 
     /// The cells that follow a bookmark, each with its own. If cells have changed places since, it starts over.

@@ -6,6 +6,7 @@
 use super::claim::{CLAIMS_KEY, Claim, Ripe};
 use super::deadlines::Ending;
 use super::entry::Entry;
+use super::flushed::Newer;
 use super::index::Slot;
 use super::version::Cell;
 use super::{Books, Fingerprint, Store, hash_cell};
@@ -23,24 +24,31 @@ pub(super) struct Before {
     /// The sum of the hashes of its live cells; none if it has but the whole key's.
     sum: Option<Fingerprint>,
     fingerprint: Fingerprint,
+    newer: Option<Newer>,
 }
 
 impl Before {
-    pub(super) fn of(key: &Key, entry: &Entry, books: &Books) -> Self {
-        let ending = if key.is_reserved() { None } else { entry.ending(key) };
+    pub(super) fn of(entry: &Entry, books: &Books) -> Self {
+        let ending = entry.ending();
         let sum = entry.fields.as_ref().map(|fields| fields.sum);
-        Self { is_live: entry.is_live(), ending, sum, fingerprint: books.fingerprint }
+        Self {
+            is_live: entry.is_live(),
+            ending,
+            sum,
+            fingerprint: books.fingerprint,
+            newer: books.marks.newer(entry),
+        }
     }
 }
 
 impl Entry {
-    fn ending(&self, key: &[u8]) -> Option<Ending> {
+    fn ending(&self) -> Option<Ending> {
         let sum = self.fields.as_ref()?.sum;
         Some(Ending {
-            deadline: self.deadline()?,
+            deadline: self.deadline().filter(|_| !self.key.is_reserved())?,
             is_live: self.is_live(),
             sum,
-            database: Database::of(key),
+            database: Database::of(&self.key),
         })
     }
 
@@ -52,11 +60,11 @@ impl Entry {
     }
 
     /// The sum of the hashes of the live cells, from the cells.
-    pub(super) fn sum_anew(&self, key: &Key) -> Fingerprint {
+    pub(super) fn sum_anew(&self) -> Fingerprint {
         let mut sum = Fingerprint::default();
         for (field, cell) in self.cells() {
             if let Content::Value(value) = &cell.content {
-                sum.add(hash_cell(key, &field.cloned().unwrap_or_default(), cell, value));
+                sum.add(hash_cell(&self.key, &field.cloned().unwrap_or_default(), cell, value));
             }
         }
         sum
@@ -65,12 +73,12 @@ impl Entry {
 
 impl Books {
     /// Brings up to date what is known of a key as a whole, after its cells have changed.
-    pub(super) fn settle(&mut self, key: &Key, entry: &mut Entry, before: Before) {
-        if key.is_reserved() {
+    pub(super) fn settle(&mut self, entry: &mut Entry, before: Before) {
+        if entry.key.is_reserved() {
             return;
         }
         let is_live = usize::from(entry.is_live());
-        let keys_live = &mut self.keys_live[Database::of(key).index()];
+        let keys_live = &mut self.keys_live[Database::of(&entry.key).index()];
         *keys_live = *keys_live + is_live - usize::from(before.is_live);
         match (before.sum, &mut entry.fields) {
             (_, None) => {}
@@ -79,16 +87,17 @@ impl Books {
                 fields.sum = sum;
             }
             (None, Some(_)) => {
-                let sum = entry.sum_anew(key);
+                let sum = entry.sum_anew();
                 entry.fields.get_or_insert_default().sum = sum;
             }
         }
-        self.deadlines.change(entry.slot, before.ending, entry.ending(key));
+        self.deadlines.change(entry.slot, before.ending, entry.ending());
+        self.marks.recount(before.newer, entry);
     }
 
     /// Lists a key anew, whose sum has been made anew.
-    pub(super) fn relist(&mut self, key: &Key, entry: &Entry, before: Before) {
-        self.deadlines.change(entry.slot, before.ending, entry.ending(key));
+    pub(super) fn relist(&mut self, entry: &Entry, before: Before) {
+        self.deadlines.change(entry.slot, before.ending, entry.ending());
     }
 
     /// Takes note of what a member claims to have passed.
@@ -119,13 +128,10 @@ impl Store {
 
     /// How many keys show something at `now`.
     pub fn keys_shown(&self, now: WallTime) -> usize {
-        self.keys_live().saturating_sub(self.books.deadlines.expired(now))
-    }
-
-    /// How many keys of a database exist at `now`, and how many of those have a deadline.
-    pub(crate) fn keys_in(&self, database: Database, now: WallTime) -> (usize, usize) {
-        let (ending, expired) = self.books.deadlines.count_in(database, now);
-        (self.books.keys_live[database.index()].saturating_sub(expired), ending - expired)
+        match self.is_flushing() {
+            true => Database::all().map(|database| self.keys_in(database, now).0).sum(),
+            false => self.keys_live().saturating_sub(self.books.deadlines.expired(now)),
+        }
     }
 
     /// How many keys are kept that have a deadline, passed or not.
@@ -136,7 +142,10 @@ impl Store {
     /// How many keys show something at `now` and have a deadline.
     pub fn keys_ending(&self, now: WallTime) -> usize {
         let deadlines = &self.books.deadlines;
-        deadlines.live().saturating_sub(deadlines.expired(now))
+        match self.is_flushing() {
+            true => Database::all().map(|database| self.keys_in(database, now).1).sum(),
+            false => deadlines.live().saturating_sub(deadlines.expired(now)),
+        }
     }
 
     /// Up to where deadlines have passed for everybody: what ends before shows nowhere.
@@ -197,7 +206,7 @@ impl Store {
     /// Takes out the cells of a key with stamps up to `last`: they count as displaced.
     pub(in crate::protocol) fn forget(&mut self, key: &Key, last: Stamp) {
         let Some(mut entry) = self.map.get_mut(key) else { return };
-        let before = Before::of(key, &entry, &self.books);
+        let before = Before::of(&entry, &self.books);
         let old = entry.cells().filter(|(_, cell)| cell.stamp() <= last);
         let old: Vec<Field> = old.map(|(field, _)| field.cloned().unwrap_or_default()).collect();
         for field in old {
@@ -205,7 +214,7 @@ impl Store {
                 self.books.displace(key, &field, &cell);
             }
         }
-        self.books.settle(key, &mut entry, before);
+        self.books.settle(&mut entry, before);
         self.map.close(&mut self.slots, entry);
     }
 

@@ -125,11 +125,12 @@ impl Fields {
     }
 
     /// Whether the cells are many, and a whole key with `stamp` covers them all.
-    fn are_many_below(&self, key: &Key, stamp: Stamp) -> bool {
+    fn are_many_below(&self, key: &Key, stamp: Stamp, books: &Books) -> bool {
         // A count is covered from its floor, which is never above its stamp. Reserved keys keep no sum.
         self.cells.are_many()
             && !key.is_reserved()
-            && self.cells.unordered().all(|(_, cell)| cell.stamp() < stamp)
+            && (books.newest < Some(stamp)
+                || self.cells.unordered().all(|(_, cell)| cell.stamp() < stamp))
     }
 
     /// Takes out what `covered` names.
@@ -266,7 +267,9 @@ impl Entry {
             return stays;
         }
         let stamp = winner.new.stamp();
-        if let Some(fields) = self.fields.take_if(|it| it.are_many_below(winner.key, stamp)) {
+        if let Some(fields) =
+            self.fields.take_if(|it| it.are_many_below(winner.key, stamp, winner.books))
+        {
             winner.replaces_all(*fields, self.whole.as_ref());
         }
         if let Some(fields) = &mut self.fields {
@@ -420,19 +423,18 @@ impl Winner<'_> {
 
     /// As [`Winner::replaces`] for each of many cells, without reading their names and values or freeing them.
     fn replaces_all(&mut self, fields: Fields, whole: Option<&Cell>) {
-        for (_, old) in fields.cells.unordered() {
-            self.beats(old);
-            self.new.absorb(old);
-        }
-        self.books.displace_all(self.key, fields, whole);
+        let Self { key, new, books, lost, .. } = self;
+        books.displace_all(key, fields, whole, |old| {
+            lost.extend(new.unseen(old));
+            new.absorb(old);
+        });
     }
 
     /// Tells what is lost with a version that no longer shows, if its writer had not seen it.
     pub(super) fn beats(&mut self, old: &Cell) {
         // A removal that an add outlives took what it had seen: nothing is lost.
-        if !self.new.has_seen(old) && self.of_role != Role::Set {
-            let is_deletion = old.content == Content::Tombstone;
-            self.lost.push(Loser { stamp: old.stamp(), dot: old.dot(), is_deletion });
+        if self.of_role != Role::Set {
+            self.lost.extend(self.new.unseen(old));
         }
     }
 }

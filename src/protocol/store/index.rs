@@ -9,12 +9,15 @@
 //! A number that is taken out leaves its home behind until half of them are left: the dots of keys that are
 //! overwritten lie all over the index, and to move what comes after each was a tenth of a merge.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hint::black_box;
+
+use hashbrown::HashTable;
 
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::Dot;
 
-/// How many numbers share a block: enough that the tree of blocks is small, few enough that their bits are found
+/// How many numbers share a block: enough that the table of blocks is small, few enough that their bits are found
 /// in one place in memory.
 const BLOCK: u64 = 256;
 
@@ -50,8 +53,13 @@ pub(crate) struct Index {
     origins: BTreeMap<Origin, Blocks>,
 }
 
-/// By `seq / BLOCK`.
-type Blocks = BTreeMap<u64, Block>;
+/// The blocks of one origin, by `seq / BLOCK`. Overwriting a key looks up a random one, which in a tree would take
+/// several cache misses.
+#[derive(Debug, Default)]
+struct Blocks {
+    numbers: BTreeSet<u64>,
+    by_number: HashTable<(u64, Block)>,
+}
 
 /// [`BLOCK`] numbers in a row, of which some are kept.
 #[derive(Debug, Default)]
@@ -159,22 +167,61 @@ impl Block {
     }
 }
 
+/// Numbers in a row are spread evenly by the golden ratio.
+fn hash(number: u64) -> u64 {
+    number.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32)
+}
+
+impl Blocks {
+    #[inline]
+    fn get(&self, number: u64) -> Option<&Block> {
+        self.by_number.find(hash(number), |it| it.0 == number).map(|it| &it.1)
+    }
+
+    #[inline]
+    fn get_mut(&mut self, number: u64) -> Option<&mut Block> {
+        self.by_number.find_mut(hash(number), |it| it.0 == number).map(|it| &mut it.1)
+    }
+
+    #[inline]
+    fn open(&mut self, number: u64) -> &mut Block {
+        let entry = self.by_number.entry(hash(number), |it| it.0 == number, |it| hash(it.0));
+        let new = || {
+            self.numbers.insert(number);
+            (number, Block::default())
+        };
+        &mut entry.or_insert_with(new).into_mut().1
+    }
+
+    fn remove(&mut self, number: u64) {
+        self.numbers.remove(&number);
+        if let Ok(entry) = self.by_number.find_entry(hash(number), |it| it.0 == number) {
+            entry.remove();
+        }
+        if self.by_number.len() < self.by_number.capacity() / 8 {
+            self.by_number.shrink_to_fit(|it| hash(it.0));
+        }
+    }
+}
+
 impl Index {
     /// Adds a dot that is not listed.
     pub(crate) fn insert(&mut self, dot: Dot, home: Home) {
-        let blocks = self.origins.entry(dot.origin).or_default();
-        let number = dot.seq / BLOCK;
-        // Nearly always: the last block is found without a look at the others.
-        match blocks.last_entry().filter(|last| *last.key() == number) {
-            Some(last) => last.into_mut().insert(dot.seq, home),
-            None => blocks.entry(number).or_default().insert(dot.seq, home),
+        self.origins.entry(dot.origin).or_default().open(dot.seq / BLOCK).insert(dot.seq, home);
+    }
+
+    /// Loads into the processor's cache what removing a dot will touch.
+    #[inline]
+    pub(super) fn prefetch(&self, dot: Dot) {
+        if let Some(block) = self.origins.get(&dot.origin).and_then(|it| it.get(dot.seq / BLOCK)) {
+            black_box((block.kept, block.homes.len()));
         }
     }
 
     /// Takes note that the cell of a dot has another place in its key, if the dot is listed.
     pub(crate) fn place(&mut self, dot: Dot, place: u32) {
         let blocks = self.origins.get_mut(&dot.origin);
-        let block = blocks.and_then(|blocks| blocks.get_mut(&(dot.seq / BLOCK)));
+        let block = blocks.and_then(|blocks| blocks.get_mut(dot.seq / BLOCK));
         if let Some(home) = block.and_then(|block| block.home_mut(dot.seq)) {
             home.place = place;
         }
@@ -197,11 +244,11 @@ impl Index {
     fn remove_near(&mut self, dots: &[Dot]) {
         let Some(dot) = dots.first() else { return };
         let Some(blocks) = self.origins.get_mut(&dot.origin) else { return };
-        let Some(block) = blocks.get_mut(&(dot.seq / BLOCK)) else { return };
+        let Some(block) = blocks.get_mut(dot.seq / BLOCK) else { return };
         block.remove(dots);
         if block.is_empty() {
-            blocks.remove(&(dot.seq / BLOCK));
-            if blocks.is_empty() {
+            blocks.remove(dot.seq / BLOCK);
+            if blocks.numbers.is_empty() {
                 self.origins.remove(&dot.origin);
             }
         }
@@ -209,15 +256,20 @@ impl Index {
 
     /// Where the cell of a dot is kept.
     pub(crate) fn home(&self, dot: Dot) -> Option<Home> {
-        self.origins.get(&dot.origin)?.get(&(dot.seq / BLOCK))?.home(dot.seq)
+        self.origins.get(&dot.origin)?.get(dot.seq / BLOCK)?.home(dot.seq)
     }
 
     /// The last number before `before` of an origin that is listed.
     pub(crate) fn previous(&self, origin: Origin, before: u64) -> Option<u64> {
         let last = before / BLOCK;
         // Only the first block looked at can have nothing: none is empty.
-        self.origins.get(&origin)?.range(..=last).rev().find_map(|(number, block)| {
-            let within = block.previous(if *number == last { before % BLOCK } else { BLOCK })?;
+        let blocks = self.origins.get(&origin)?;
+        blocks.numbers.range(..=last).rev().find_map(|number| {
+            let within = blocks.get(*number)?.previous(if *number == last {
+                before % BLOCK
+            } else {
+                BLOCK
+            })?;
             Some(number * BLOCK + within)
         })
     }
@@ -226,8 +278,10 @@ impl Index {
     pub(crate) fn next(&self, origin: Origin, from: u64) -> Option<u64> {
         let first = from / BLOCK;
         // Only the first block can have nothing more: none is empty.
-        self.origins.get(&origin)?.range(first..).find_map(|(number, block)| {
-            let within = block.next(if *number == first { from % BLOCK } else { 0 })?;
+        let blocks = self.origins.get(&origin)?;
+        blocks.numbers.range(first..).find_map(|number| {
+            let within =
+                blocks.get(*number)?.next(if *number == first { from % BLOCK } else { 0 })?;
             Some(number * BLOCK + within)
         })
     }
@@ -272,7 +326,7 @@ mod tests {
                     }
                 }
             }
-            for block in index.origins.values().flat_map(BTreeMap::values) {
+            for (_, block) in index.origins.values().flat_map(|it| &it.by_number) {
                 let kept: u32 = block.kept.iter().map(|word| word.count_ones()).sum();
                 prop_assert!(block.homes.len() <= LEFT_MAX.max(2 * kept as usize));
             }

@@ -22,7 +22,7 @@ pub(in crate::protocol) struct Loan<'a> {
 impl Reader {
     /// Lends a key if it is too large to copy. The caller holds [`Reader::several`] for as long as the loan.
     pub(in crate::protocol) fn lend(&self, key: &[u8]) -> Option<Loan<'_>> {
-        let entry = self.map.get(key)?;
+        let entry = self.map.unflushed(key)?;
         let is_large = entry.fields.as_ref().is_some_and(|fields| fields.cells.are_many());
         is_large.then(|| Loan { reader: self, key: entry.key.clone(), undo: Vec::new() })
     }

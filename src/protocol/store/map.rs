@@ -6,6 +6,7 @@
 
 use std::hash::BuildHasher;
 use std::num::NonZeroU32;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use dashmap::DashMap;
 use dashmap::mapref::one::{MappedRef, MappedRefMut, Ref};
@@ -26,6 +27,8 @@ pub(super) type GuardMut<'a> = MappedRefMut<'a, u8, Partition, Entry>;
 pub(super) struct Map {
     partitions: DashMap<u8, Partition, FixedState>,
     hasher: FixedState,
+    /// Whether a flush hides keys; see `flushed`.
+    has_marks: AtomicBool,
 }
 
 #[derive(Default)]
@@ -92,7 +95,16 @@ impl Partition {
 
 impl Map {
     pub(super) fn new(hasher: FixedState) -> Self {
-        Self { partitions: DashMap::with_hasher(hasher.clone()), hasher }
+        Self { partitions: DashMap::with_hasher(hasher.clone()), hasher, has_marks: false.into() }
+    }
+
+    #[inline]
+    pub(super) fn has_marks(&self) -> bool {
+        self.has_marks.load(Ordering::Acquire)
+    }
+
+    pub(super) fn note_marks(&self, has_marks: bool) {
+        self.has_marks.store(has_marks, Ordering::Release);
     }
 
     /// A key's partition and hash. The partition comes from bits that the table does not use.
@@ -108,10 +120,10 @@ impl Map {
         self.partitions.get(&number)?.try_map(|it| it.entries.get(it.place(hash, key)?)).ok()
     }
 
-    /// A key's partition, locked for reading, and its hash.
+    /// A key's partition, locked for reading, and its hash; `None` if that would wait.
     pub(super) fn partition(&self, key: &[u8]) -> Option<(Ref<'_, u8, Partition>, u64)> {
         let (number, hash) = self.locate(key);
-        Some((self.partitions.get(&number)?, hash))
+        Some((self.partitions.try_get(&number).try_unwrap()?, hash))
     }
 
     pub(super) fn get_mut(&self, key: &[u8]) -> Option<GuardMut<'_>> {
@@ -168,6 +180,7 @@ impl Map {
 
     pub(super) fn clear(&self, slots: &mut Slots) {
         self.partitions.clear();
+        self.note_marks(false);
         *slots = Slots::default();
     }
 }

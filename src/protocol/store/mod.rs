@@ -28,6 +28,7 @@ mod ending;
 mod ends;
 mod entry;
 mod few;
+pub(in crate::protocol) mod flushed;
 pub(crate) mod headroom;
 pub(crate) mod index;
 mod loan;
@@ -35,7 +36,7 @@ mod map;
 mod names;
 mod orders;
 mod places;
-mod prefetch;
+pub(crate) mod prefetch;
 mod reader;
 mod removal;
 mod shown;
@@ -60,6 +61,7 @@ use claim::Ripe;
 use deadlines::Deadlines;
 use ending::Before;
 use entry::Fields;
+use flushed::Marks;
 use headroom::Headroom;
 use index::{Home, Index, Slot};
 use map::{Guard, Map, Slots};
@@ -166,6 +168,9 @@ struct Books {
     deadlines: Deadlines,
     /// Up to where deadlines have passed for everybody, by each member that says so.
     bounds: BTreeMap<Field, WallTime>,
+    marks: Marks,
+    /// The greatest stamp of a client's cell that was merged.
+    newest: Option<Stamp>,
     /// By database.
     keys_live: [usize; DATABASES],
     tombstone_bytes: usize,
@@ -287,14 +292,20 @@ impl Store {
         seen: Seen,
     ) -> Merged {
         let Self { map, slots, books, reader, provenances, .. } = self;
-        let entry = &mut *map.open(slots, key);
+        let mut entry = map.open(slots, key);
         reader.usage.advance(&entry.last_use);
-        let before = Before::of(key, entry, books);
+        let before = Before::of(&entry, books);
         let merged = entry.merge(key, field, provenances.cell(stamp, seq, content, seen), books);
-        books.settle(key, entry, before);
-        if claim::is_claim(key) {
+        books.settle(&mut entry, before);
+        if !key.is_reserved() {
+            books.newest = books.newest.max(Some(stamp));
+        } else if claim::is_claim(key) {
             let cell = entry.cell(field).and_then(|cell| cell.content.value());
             books.take_bound(field.clone(), cell);
+        }
+        drop(entry);
+        if flushed::is_mark(key) {
+            self.read_marks();
         }
         merged
     }
@@ -468,7 +479,7 @@ impl Store {
         key: &[u8],
         wanted: impl Fn(&Field) -> bool,
     ) -> Option<(Stamp, Dot, Option<usize>)> {
-        let entry = self.map.get(key)?;
+        let entry = self.map.unflushed(key)?;
         let whole = Field::whole_key();
         let cells = entry.cells().filter(|(field, _)| wanted(field.unwrap_or(&whole)));
         let cell = cells.map(|(_, cell)| cell).max_by_key(|cell| (cell.stamp(), cell.dot()))?;
@@ -501,7 +512,12 @@ impl Store {
     /// The key in a slot and its kind, if it shows something at `now`.
     pub(super) fn shown_in(&self, slot: usize, now: WallTime) -> Option<(Key, Kind)> {
         let entry = self.entry_in(slot)?;
-        entry.kind(now).filter(|_| !entry.key.is_reserved()).map(|kind| (entry.key.clone(), kind))
+        self.kind_of(&entry, now).map(|kind| (entry.key.clone(), kind))
+    }
+
+    /// What an entry shows to clients at `now`.
+    fn kind_of(&self, entry: &Entry, now: WallTime) -> Option<Kind> {
+        entry.kind(now).filter(|_| !entry.key.is_reserved() && !self.books.marks.hide(entry))
     }
 
     /// Hands the stored names of keys that show something at `now` to `found`, from `cursor` on: `count` of them, or fewer if many
@@ -587,8 +603,14 @@ impl Books {
         self.displaced.push(old.dot());
     }
 
-    /// The same for all cells of a client's key but `whole`. Their sum spares hashing them again.
-    fn displace_all(&mut self, key: &Key, fields: Fields, whole: Option<&Cell>) {
+    /// The same for all cells of a client's key but `whole`. Their sum spares hashing them again. `meet` sees each.
+    fn displace_all(
+        &mut self,
+        key: &Key,
+        fields: Fields,
+        whole: Option<&Cell>,
+        mut meet: impl FnMut(&Cell),
+    ) {
         self.fingerprint.remove(fields.sum.0);
         if let Some((whole, value)) = whole.and_then(|whole| Some((whole, whole.content.value()?)))
         {
@@ -596,10 +618,11 @@ impl Books {
         }
         let first = self.displaced.len();
         self.displaced.reserve(fields.cells.len());
-        for (field, old) in fields.cells.unordered() {
+        fields.cells.unordered().for_each(|(field, old)| {
+            meet(old);
             self.uncount(key, field, old);
             self.displaced.push(old.dot());
-        }
+        });
         self.index.remove_all(&self.displaced[first..]);
         self.garbage.push(fields.cells);
     }

@@ -77,6 +77,11 @@ impl<T> Places<T> {
         self.blocks.pop().is_some()
     }
 
+    /// All things, in the order of their places.
+    pub(super) fn values(&self) -> impl Iterator<Item = &T> {
+        self.blocks.iter().flatten().flatten()
+    }
+
     /// All things and their places, in the order of these.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
         self.iter_from(0)

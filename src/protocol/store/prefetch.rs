@@ -1,67 +1,140 @@
-//! Loads into the processor's cache what the next merges will touch.
+//! Loads into the processor's cache what the next merges or commands will touch.
 //!
-//! A merge follows up to six pointers, each a cache miss that waits for the one before. Here a group of cells takes
+//! Finding a cell follows up to six pointers, each a cache miss that waits for the one before. Here a group takes
 //! each step together, so that their misses overlap. Nothing changes, and a wrong guess costs only time.
 
 use std::hint::black_box;
 
 use smallvec::SmallVec;
 
-use super::Store;
-use crate::protocol::model::cell::CellWrite;
+use super::entry::Fields;
+use super::map::Map;
+use super::version::Cell;
+use super::{Reader, Store};
+use crate::protocol::model::cell::{CellWrite, Field};
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::role::{self, Role};
 
-/// How many cells take their steps together: about as many misses as a core can have outstanding.
-const GROUP: usize = 32;
+/// How many take their steps together: about as many misses as a core can have outstanding.
+pub(crate) const GROUP: usize = 32;
 
-/// Fewer cells have too little to overlap.
+/// Fewer have too little to overlap.
 const GROUP_MIN: usize = 4;
 
 type Group<T> = SmallVec<[T; GROUP]>;
 
+/// The words of a request that may name a key and a part of it.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) struct Glimpse<'a> {
+    pub(crate) key: &'a [u8],
+    /// The word after the key: a field of a hash or a member of a set.
+    pub(crate) next: &'a [u8],
+    /// The last word: a member of a sorted set.
+    pub(crate) last: &'a [u8],
+}
+
+/// Something that names a cell.
+trait Wanted: Copy {
+    fn key(&self) -> &[u8];
+
+    /// The hash of its name among the cells of a large key.
+    fn hash(&self, fields: &Fields) -> Option<u32>;
+}
+
+impl Wanted for &CellWrite {
+    fn key(&self) -> &[u8] {
+        &self.key
+    }
+
+    fn hash(&self, fields: &Fields) -> Option<u32> {
+        fields.cells.hash(self.field.as_bytes())
+    }
+}
+
+impl Wanted for Glimpse<'_> {
+    fn key(&self) -> &[u8] {
+        self.key
+    }
+
+    fn hash(&self, fields: &Fields) -> Option<u32> {
+        let name = if fields.live(Role::Hash) > 0 {
+            role::hash_name(self.next)
+        } else if fields.live(Role::Sorted) > 0 {
+            role::sorted_name(self.last)
+        } else {
+            // All adds of a member are found by one hash.
+            role::set_name(self.next, Origin(0))
+        };
+        fields.cells.hash(name.as_bytes())
+    }
+}
+
 impl Store {
+    /// Prepares for merging these cells.
     pub(in crate::protocol) fn prefetch<'a>(&self, mut cells: impl Iterator<Item = &'a CellWrite>) {
         loop {
             let group: Group<_> = cells.by_ref().take(GROUP).collect();
             if group.len() < GROUP_MIN {
                 return;
             }
-            self.prefetch_group(&group);
+            load(&self.map, &group, |old| self.books.index.prefetch(old.dot()));
         }
     }
+}
 
-    fn prefetch_group(&self, group: &[&CellWrite]) {
-        // Taking a lock ends the overlap, so all are taken first. Only the caller writes, so none of them waits.
-        let locked: Group<_> =
-            group.iter().filter_map(|cell| Some((self.map.partition(&cell.key)?, *cell))).collect();
-        let entries: Group<_> = locked
-            .iter()
-            .filter_map(|((partition, hash), cell)| Some((partition.guess(*hash)?, *cell)))
-            .collect();
-        let (mut olds, mut keys) = (Group::new(), Group::new());
-        for (entry, cell) in entries {
-            black_box(entry.key.len());
-            match entry.fields.as_deref().filter(|_| !cell.field.is_whole_key()) {
-                Some(fields) => keys.push((fields, cell)),
-                None => olds.extend(entry.whole.as_ref()),
-            }
-        }
-        keys.iter().for_each(|(fields, _)| {
-            _ = black_box((fields.sum, fields.members(), fields.cells.are_many()))
-        });
-        let places: Group<_> = keys
-            .iter()
-            .filter_map(|(fields, cell)| {
-                Some((*fields, fields.cells.guess(cell.field.as_bytes())?))
-            })
-            .collect();
-        let named: Group<_> =
-            places.iter().filter_map(|(fields, place)| fields.cells.placed_at(*place)).collect();
-        for (field, old) in named {
-            black_box(field.as_bytes().last().copied());
-            olds.push(old);
-        }
-        for value in olds.iter().filter_map(|old| old.content.value()) {
-            black_box((value.first().copied(), value.last().copied()));
+impl Reader {
+    /// Prepares for up to [`GROUP`] requests.
+    pub(crate) fn prefetch(&self, group: &[Glimpse<'_>]) {
+        if group.len() >= GROUP_MIN {
+            load(&self.map, group, |_| ());
         }
     }
+}
+
+/// Loads the cells that `group` names, and hands each to `also`.
+fn load(map: &Map, group: &[impl Wanted], also: impl Fn(&Cell)) {
+    // Taking a lock ends the overlap, so all are taken first. One that a writer holds is passed over.
+    let locked: Group<_> =
+        group.iter().filter_map(|wanted| Some((map.partition(wanted.key())?, *wanted))).collect();
+    let entries: Group<_> = locked
+        .iter()
+        .filter_map(|((partition, hash), wanted)| Some((partition.guess(*hash)?, *wanted)))
+        .collect();
+    let (mut cells, mut keys) = (Group::new(), Group::new());
+    for (entry, wanted) in entries {
+        touch(&entry.key);
+        cells.extend(entry.whole.as_ref());
+        keys.extend(entry.fields.as_deref().map(|fields| (fields, wanted)));
+    }
+    for (fields, _) in &keys {
+        black_box((fields.sum, fields.members(), fields.cells.are_many()));
+    }
+    // The processor looks only some 200 instructions ahead, so a step that misses does no other work.
+    let hashes: Group<_> = keys
+        .iter()
+        .map(|(fields, wanted)| {
+            (*fields, fields.cells.are_many().then(|| wanted.hash(fields)).flatten())
+        })
+        .collect();
+    let places: Group<_> = hashes
+        .iter()
+        .filter_map(|(fields, hash)| match hash {
+            Some(hash) => Some((*fields, fields.cells.guess(*hash)?)),
+            None => Some((*fields, fields.cells.len() as u32 / 2)),
+        })
+        .collect();
+    let named: Group<(&Field, &Cell)> =
+        places.iter().filter_map(|(fields, place)| fields.cells.placed_at(*place)).collect();
+    for (field, cell) in named {
+        touch(field.as_bytes());
+        cells.push(cell);
+    }
+    cells.iter().filter_map(|cell| cell.content.value()).for_each(touch);
+    cells.into_iter().for_each(also);
+}
+
+/// Loads all of a short name or value.
+#[inline]
+fn touch(bytes: &[u8]) {
+    black_box((bytes.first().copied(), bytes.get(bytes.len() / 2).copied(), bytes.last().copied()));
 }

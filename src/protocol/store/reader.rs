@@ -78,7 +78,7 @@ impl Reader {
     /// come back to the store. Who asks twice may be answered from before and after a write.
     #[inline]
     pub fn text<T>(&self, key: &[u8], now: WallTime, read: impl FnOnce(Text<'_>) -> T) -> T {
-        match self.map.get(key) {
+        match self.map.unflushed(key) {
             Some(entry) => {
                 self.usage.touch(&entry.last_use);
                 entry.text(now, read)
@@ -101,14 +101,14 @@ impl Reader {
         self.kind(key, now).is_some()
     }
 
-    /// Whether `key` has any value, be it past its deadline.
+    /// Whether `key` has any value, be it past its deadline or hidden by a flush.
     pub(crate) fn remains(&self, key: &[u8]) -> bool {
         self.map.get(key).is_some_and(|entry| entry.is_live())
     }
 
     /// What kind of value `key` shows.
     pub fn kind(&self, key: &[u8], now: WallTime) -> Option<Kind> {
-        self.map.get(key)?.kind(now)
+        self.map.unflushed(key)?.kind(now)
     }
 
     /// Names what `key` shows here: other cells, another version. What the log has it at is told by
@@ -124,7 +124,7 @@ impl Reader {
         now: WallTime,
         read: impl FnOnce(Shown<'_>) -> T,
     ) -> T {
-        match self.map.get(key) {
+        match self.map.unflushed(key) {
             Some(entry) => {
                 self.usage.touch(&entry.last_use);
                 read(Shown::of(Some(&entry), now))
@@ -135,7 +135,7 @@ impl Reader {
 
     /// A copy of all that is kept of a key.
     pub(in crate::protocol) fn copy(&self, key: &[u8]) -> Entry {
-        self.map.get(key).map_or_else(Entry::default, |entry| Entry::clone(&entry))
+        self.map.unflushed(key).map_or_else(Entry::default, |entry| Entry::clone(&entry))
     }
 
     /// The key of a cell as it is kept, if it is, and what a writer here would have seen of the cell.

@@ -6,6 +6,7 @@ use twox_hash::XxHash3_64;
 use super::claim::Ripe;
 use super::ending::Before;
 use super::entry::role_of;
+use super::flushed::is_mark;
 use super::index::Slot;
 use super::{Books, Fingerprint, Merged, Store};
 use crate::protocol::model::cell::{CellWrite, Seen};
@@ -40,8 +41,10 @@ impl Store {
         let field = entry.find(dot, home.place).map(|(field, _)| field);
         let field = field.map(|field| field.cloned().unwrap_or_default());
         let field = field.expect("the index names only cells that are kept");
+        let newer = self.books.marks.newer(&entry);
         if let Some(old) = entry.take(&field, &mut self.books.index) {
             self.books.strike(&key, &field, &old);
+            self.books.marks.recount(newer, &entry);
             if field.is_whole_key() || role_of(&key, &field) == Role::End {
                 beaten.merge(old.seen());
                 beaten.merge(old.known());
@@ -72,10 +75,10 @@ impl Store {
             if own.content == cell.content || !prevails(theirs, ours) {
                 return false;
             }
-            let before = Before::of(&cell.key, &entry, &self.books);
+            let before = Before::of(&entry, &self.books);
             let Some(old) = entry.take(&cell.field, &mut self.books.index) else { return false };
             self.books.strike(&cell.key, &cell.field, &old);
-            self.books.settle(&cell.key, &mut entry, before);
+            self.books.settle(&mut entry, before);
             self.map.close(&mut self.slots, entry);
         }
         let merged = self.merge(stamp, seq, cell.clone());
@@ -88,17 +91,17 @@ impl Store {
         for slot in 0..self.slots() {
             let Some(key) = &self.key_at(Slot(slot as u32)) else { continue };
             let mut entry = self.map.get_mut(key).expect("a slot's key is kept");
-            let sum = entry.sum_anew(key);
+            let sum = entry.sum_anew();
             fingerprint.add(sum.0);
             if key.is_reserved() {
                 reserved.add(sum.0);
                 continue;
             }
-            let before = Before::of(key, &entry, &self.books);
+            let before = Before::of(&entry, &self.books);
             if let Some(fields) = &mut entry.fields {
                 fields.sum = sum;
             }
-            self.books.relist(key, &entry, before);
+            self.books.relist(&entry, before);
         }
         (self.books.fingerprint, self.books.reserved) = (fingerprint, reserved);
     }
@@ -139,6 +142,20 @@ impl Store {
     /// Every cell that is kept, in the order of the slots and fields.
     pub(crate) fn all(&self) -> impl Iterator<Item = (Stamp, Dot, CellWrite)> {
         self.keys().flat_map(|key| self.cells_of(&key))
+    }
+
+    /// The cells that are about members rather than clients' keys. They stay when a node fills itself anew.
+    pub(in crate::protocol) fn of_members(&self) -> impl Iterator<Item = (Stamp, Dot, CellWrite)> {
+        self.keys()
+            .filter(|key| key.is_reserved() && !is_mark(key))
+            .flat_map(|key| self.cells_of(&key))
+    }
+
+    /// The cells of clients' keys. Keys that a flush hides count as deleted.
+    pub(in crate::protocol) fn of_clients(&self) -> impl Iterator<Item = (Stamp, Dot, CellWrite)> {
+        self.keys()
+            .filter(|key| !key.is_reserved() && !self.is_flushed(key))
+            .flat_map(|key| self.cells_of(&key))
     }
 
     /// The cells that are kept of a key, in the order of the fields.

@@ -61,8 +61,7 @@ impl Store {
 
     /// The client's key in a slot, if it exists at `now`.
     pub(in crate::protocol) fn candidate(&self, slot: usize, now: WallTime) -> Option<Candidate> {
-        let entry =
-            self.entry_in(slot).filter(|it| !it.key.is_reserved() && it.kind(now).is_some())?;
+        let entry = self.entry_in(slot).filter(|it| self.kind_of(it, now).is_some())?;
         let idle = self.reader.usage.0.load(Relaxed).wrapping_sub(entry.last_use.0.load(Relaxed));
         Some(Candidate { key: entry.key.clone(), idle, has_deadline: entry.deadline().is_some() })
     }

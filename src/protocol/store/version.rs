@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::Merged;
+use super::{Loser, Merged};
 use crate::protocol::model::cell::{Content, Field, Seen};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::role::{self, Role};
@@ -172,6 +172,14 @@ impl Cell {
     pub(super) fn has_seen(&self, other: &Self) -> bool {
         let own = self.origin() == other.origin() && self.seq() > other.seq();
         own || self.provenance.epoch > other.provenance.epoch || self.seen().contains(other.dot())
+    }
+
+    /// `other` as a loser, unless the writer of this version had seen it.
+    #[inline]
+    pub(super) fn unseen(&self, other: &Self) -> Option<Loser> {
+        let loser =
+            || Loser { stamp: other.stamp(), dot: other.dot(), is_deletion: !other.shows() };
+        (!self.has_seen(other)).then(loser)
     }
 
     /// Remembers that this node has seen `other`, which is not what the cell holds.

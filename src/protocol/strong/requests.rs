@@ -22,6 +22,7 @@ use crate::protocol::command::operation;
 use crate::protocol::command::operation::{
     Answer, Expiry, Keys, Moment, Operation, Refused as Declined, Text, When, Word,
 };
+use crate::protocol::command::script::SharedCode;
 use crate::protocol::command::task::Task;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::{NodeId, Origin};
@@ -486,11 +487,17 @@ impl Requests {
         self.next_entry += 1;
         let calls = cx.log.timed(cx.state, cx.standing, now, calls);
         let (by, epoch) = (cx.log.life(), cx.standing.ledger.epoch);
+        let mut code = SharedCode::default();
+        let shortened: Vec<_> = calls.iter().map(|call| code.omit(&call.operation)).collect();
+        let refs = calls.iter().zip(&shortened).map(|(call, shortened)| CallRef {
+            operation: shortened.as_ref().unwrap_or(&call.operation),
+            ..call.into()
+        });
         let entry = Entry::Calls {
             by,
             number,
             epoch,
-            calls: calls.iter().map(CallRef::from).collect(),
+            calls: refs.collect(),
             rewinds: cx.standing.ledger.rewinds,
         };
         let entry = entry.encode();

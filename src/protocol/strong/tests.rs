@@ -3,9 +3,11 @@
 mod anew_tests;
 mod clock_tests;
 mod cluster_tests;
+mod command_tests;
 mod damage_tests;
 mod faults_tests;
 mod flag_tests;
+mod flush_tests;
 mod halt_tests;
 mod holes_tests;
 mod knowing_tests;

@@ -96,6 +96,24 @@ proptest! {
         prop_assert_eq!(rest.outstanding(), 0);
     }
 
+    /// Law: looking ahead names the keys of the requests that are complete, and consumes nothing.
+    #[test]
+    fn upcoming_requests_are_those_that_follow(
+        sent in vec(vec(vec(any::<u8>(), 0..40), 2..6), 1..8),
+        rest in soup(),
+    ) {
+        let bytes: Vec<u8> = sent.iter().flat_map(|request| encode(request)).chain(rest).collect();
+        let mut requests = Requests::new(BULK_BYTES_MAX);
+        requests.space(&Buffers::new()).unwrap()[..bytes.len()].copy_from_slice(&bytes);
+        requests.filled(bytes.len());
+        for done in 0..sent.len() {
+            let glimpsed: Vec<_> = requests.upcoming().map(|it| (it.key, it.last)).collect();
+            let expected = sent[done..].iter().map(|it| (&it[1][..], &it[it.len() - 1][..]));
+            prop_assert!(glimpsed.starts_with(&expected.collect::<Vec<_>>()));
+            prop_assert_eq!(requests.next(Trust::Authenticated).unwrap().unwrap().at(1), &sent[done][1]);
+        }
+    }
+
     /// Law: where reads cut the bytes changes neither the requests nor the error.
     #[test]
     fn cuts_change_nothing(

@@ -359,7 +359,14 @@ impl<'a> Desk<'a> {
         self.put_stored(&self.stored(key), field, content, over);
     }
 
-    fn put_stored(&mut self, key: &[u8], field: Field, content: Content, over: Option<Dot>) {
+    /// Writes one cell under a stored name, which may be reserved.
+    pub(in crate::protocol::command) fn put_stored(
+        &mut self,
+        key: &[u8],
+        field: Field,
+        content: Content,
+        over: Option<Dot>,
+    ) {
         let at = self.cells.len();
         let (key, mut seen) = match self.mode {
             Mode::Eventual if !self.is_staged() => self.prepare(key, &field, &content, self.end),

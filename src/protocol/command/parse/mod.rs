@@ -71,6 +71,14 @@ impl<'a> Call<'_, 'a> {
         Some(fixed.step_by(step.into()).chain(movable).collect())
     }
 
+    /// Whether it is `FLUSHALL ASYNC` or `FLUSHDB ASYNC`.
+    #[inline]
+    pub(crate) fn is_async_flush(&self) -> bool {
+        self.arguments.len() == 2
+            && self.arguments.at(1).eq_ignore_ascii_case(b"async")
+            && matches!(self.command.name, "flushall" | "flushdb")
+    }
+
     /// What a shard is to do; `None` for a command that is not about keys. `script` is the one that an `EVAL` names.
     #[inline]
     pub(crate) fn step(
@@ -79,6 +87,9 @@ impl<'a> Call<'_, 'a> {
         script: Option<&'a Script>,
     ) -> Option<Result<Step<'a>, Misread>> {
         match self.command.run {
+            _ if self.is_async_flush() => {
+                Some(Ok(Step::Flush { is_all: self.command.name == "flushall" }))
+            }
             None => self.operation(now).map(|parsed| parsed.map(Step::Operation)),
             Some(Run::Direct(_)) => Some(Ok(Step::Command(self.arguments.into()))),
             Some(Run::Eval { .. }) => Some(

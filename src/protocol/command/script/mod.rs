@@ -22,6 +22,7 @@ mod json;
 mod msgpack;
 mod pattern;
 mod runtime;
+mod shared;
 mod source;
 mod strings;
 #[cfg(test)]
@@ -30,6 +31,8 @@ mod tests;
 use data_encoding::HEXLOWER;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use serde::{Deserialize, Serialize};
+
+pub(crate) use shared::SharedCode;
 
 use super::operation::{Answer, Desk, Word};
 use super::parse::{Arguments, Misread, integer};
@@ -41,7 +44,7 @@ const SOURCE_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug)]
 pub(crate) struct Script {
     sha: String,
-    /// The prepared source, deflated: every call carries it through the log.
+    /// The prepared source, deflated: calls carry it through the log.
     code: Vec<u8>,
     is_read_only: bool,
     allows_oom: bool,

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::Log;
 use super::rewind::LogTime;
 use crate::protocol::command::operation::{Answer, Mode, Moment, Refused};
+use crate::protocol::command::script::SharedCode;
 use crate::protocol::command::task::{Performed, Task};
 use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::model::cell::{CellWrite, Cells, KEY_BYTES_MAX, VALUE_BYTES_MAX, Write};
@@ -23,7 +24,7 @@ use crate::protocol::state::Replicated;
 use crate::protocol::store::Fingerprint;
 use crate::protocol::strong::restoring::Batch;
 use crate::protocol::wire::boundary::Output;
-use crate::protocol::wire::ledger::{CallRef, Entry, Opened, Phase, log_origin};
+use crate::protocol::wire::ledger::{Call, CallRef, Entry, Opened, Phase, log_origin};
 use crate::protocol::wire::standing::Standing;
 
 /// How many decided slots a voter that does not follow keeps until it can go on with them.
@@ -60,6 +61,18 @@ pub(crate) enum Base {
 pub(crate) enum Action<'a> {
     Operate(Task<'a>),
     Restore(Batch),
+}
+
+impl Action<'_> {
+    /// Its call, complete without the rest of its entry.
+    pub(crate) fn alone(&self, call: CallRef<'_>) -> Call {
+        match self {
+            Self::Operate(task) if task.step.has_script() => {
+                CallRef { operation: &task.encode(task.context.is_full), ..call }.into()
+            }
+            _ => call.into(),
+        }
+    }
 }
 
 /// The slots that are being applied, or wait to be.
@@ -163,7 +176,7 @@ impl Log {
     ) -> Option<Write> {
         let epoch = standing.ledger.epoch;
         cells.peek()?;
-        let (mut some, mut bytes) = (Cells::new(), 0);
+        let (mut some, mut bytes) = (Cells::with_capacity(cells.size_hint().0), 0);
         while let Some(cell) =
             cells.next_if(|cell| bytes == 0 || bytes + cell.bytes() <= VALUE_BYTES_MAX)
         {
@@ -241,14 +254,10 @@ impl Log {
         epoch.0.checked_add(1).map(Epoch)
     }
 
-    /// Applies [`Entry::Relax`]. Returns whether an eventual epoch has begun.
-    pub(crate) fn relax(standing: &mut Standing, epoch: Epoch) -> bool {
-        let ledger = &mut standing.ledger;
-        if ledger.mode() != Mode::Strong || ledger.epoch.0.checked_add(1) != Some(epoch.0) {
-            return false;
-        }
-        ledger.epoch = epoch;
-        true
+    /// Whether [`Entry::Relax`] begins this eventual epoch.
+    pub(crate) fn relaxes(standing: &Standing, epoch: Epoch) -> bool {
+        let ledger = &standing.ledger;
+        ledger.mode() == Mode::Strong && ledger.epoch.0.checked_add(1) == Some(epoch.0)
     }
 
     /// Whether an orphan is adopted; `None` outside a strong epoch.
@@ -360,12 +369,18 @@ impl Log {
 fn decode(bytes: &[u8]) -> Result<(Entry<'_>, Vec<Action<'_>>), String> {
     let entry = Entry::decode(bytes).ok_or("an entry that this version cannot decode")?;
     let calls = if let Entry::Calls { calls, .. } = &entry { &calls[..] } else { &[] };
-    let actions = calls.iter().map(|call| match Batch::decode(call.operation) {
-        Some(batch) => Ok(Action::Restore(batch)),
-        None => Task::decode(call.operation).map(Action::Operate),
+    let mut code = SharedCode::default();
+    let actions = calls.iter().map(|call| {
+        if let Some(batch) = Batch::decode(call.operation) {
+            return Ok(Action::Restore(batch));
+        }
+        let mut task = Task::decode(call.operation)
+            .map_err(|error| format!("an operation that this version cannot decode ({error})"))?;
+        match code.restore(&mut task) {
+            true => Ok(Action::Operate(task)),
+            false => Err("a call of a script without its code".to_owned()),
+        }
     });
-    match actions.collect() {
-        Ok(operations) => Ok((entry, operations)),
-        Err(error) => Err(format!("an operation that this version cannot decode ({error})")),
-    }
+    let actions = actions.collect::<Result<_, _>>()?;
+    Ok((entry, actions))
 }

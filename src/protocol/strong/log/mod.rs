@@ -223,6 +223,8 @@ impl Log {
             // Eventual mode is about to end, and a write of a member without a fence would not count.
             Mode::Eventual if ledger.phase != Phase::Settled => Posture::Held,
             Mode::Eventual if !self.catch_up.ready => Posture::Held,
+            // The deletes that finish a flush are on their way, and could undo a write made now.
+            Mode::Eventual if state.store.is_flushing() => Posture::Held,
             // Which mode holds it may have forgotten.
             Mode::Eventual
                 if state.doubted && standing.charter.is_some() && !self.follows(standing) =>

@@ -138,7 +138,7 @@ impl Log {
         let adjust = |(deadline, slot): (u64, Slot)| {
             let key = state.store.key_at(slot)?;
             let stamp = state.store.deadline_stamp(&key)?;
-            let (field, content) = if deadline <= old.0 {
+            let (field, content) = if deadline <= old.0 || state.store.is_flushed(&key) {
                 (Field::whole_key(), Content::Tombstone)
             } else if (stamp.epoch, stamp.lamport) > (rewind.epoch, rewind.since) {
                 (role::deadline_field(), Content::from(&role::deadline_value(deadline - step)[..]))

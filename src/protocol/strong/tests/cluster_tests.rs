@@ -102,7 +102,7 @@ impl Cluster {
         cluster
     }
 
-    fn wall(&self, at: usize) -> WallTime {
+    pub(super) fn wall(&self, at: usize) -> WallTime {
         let since = self.now.as_nanos() / 1_000_000;
         WallTime(self.ahead.get(at).map_or(0, |ahead| 1_000_000_000 + since + ahead))
     }

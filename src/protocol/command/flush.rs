@@ -1,0 +1,79 @@
+//! `FLUSHALL ASYNC` and `FLUSHDB ASYNC` as steps of the log: hiding keys at once, and deleting them later.
+//!
+//! `store::flushed` explains the marks.
+
+use serde::{Deserialize, Serialize};
+
+use super::operation::{Answer, Desk, Mode, Word};
+use crate::protocol::model::cell::{CellWrite, Content, Field, Key, Seen};
+use crate::protocol::model::database::Database;
+use crate::protocol::model::time::WallTime;
+use crate::protocol::store::Store;
+use crate::protocol::store::flushed::{MARKS_KEY, mark_field};
+
+/// So many keys are deleted at once: about a millisecond of work.
+pub(crate) const AT_ONCE_MAX: usize = if cfg!(test) { 2 } else { 512 };
+
+/// Which keys a flush deletes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Flush {
+    All,
+    Only(Database),
+}
+
+impl Flush {
+    pub(crate) fn covers(self, stored: &[u8]) -> bool {
+        self == Self::All || self == Self::Only(Database::of(stored))
+    }
+
+    pub(crate) fn databases(self) -> impl Iterator<Item = Database> {
+        Database::all().filter(move |it| self == Self::All || self == Self::Only(*it))
+    }
+
+    /// Hides the keys. In a transaction or script it deletes them: their other writes have the same stamp as a mark
+    /// would.
+    pub(super) fn begin(self, desk: &mut Desk<'_>) -> Answer {
+        let sizes = self.databases().map(|it| (it, desk.within(it, |desk| desk.keys_shown())));
+        let filled: Vec<_> = sizes.filter(|(_, keys)| *keys > 0).collect();
+        let keys: usize = filled.iter().map(|(_, keys)| keys).sum();
+        if keys > AT_ONCE_MAX && desk.mode() == Mode::Strong && !desk.is_staged() {
+            for (database, _) in filled {
+                desk.put_stored(MARKS_KEY, mark_field(database), Content::from(&b""[..]), None);
+            }
+        } else if keys > 0 {
+            desk.flush(|key| self.covers(key));
+        }
+        Answer::Ok
+    }
+}
+
+/// Deletes those of the keys that are still hidden. Without keys, it deletes the marks that hide none.
+pub(super) fn sweep(desk: &mut Desk<'_>, stored: &[Word<'_>]) -> Answer {
+    let (Some(store), now) = (desk.store(), desk.now()) else { return Answer::Ok };
+    let mut hidden: Vec<_> = stored.iter().filter(|key| store.awaits_sweep(key, now)).collect();
+    hidden.sort_unstable();
+    hidden.dedup();
+    for key in hidden {
+        desk.put_stored(key, Field::whole_key(), Content::Tombstone, None);
+    }
+    if stored.is_empty() {
+        for (database, _) in store.unswept(now).filter(|(_, keys)| *keys == 0) {
+            desk.put_stored(MARKS_KEY, mark_field(database), Content::Tombstone, None);
+        }
+    }
+    Answer::Ok
+}
+
+/// The writes that finish all flushes at once: of the hidden keys, and of the marks.
+pub(crate) fn remainder(store: &Store, now: WallTime) -> [Vec<CellWrite>; 2] {
+    let tombstone =
+        |key, field| CellWrite { key, field, content: Content::Tombstone, seen: Seen::default() };
+    let slots = if store.is_flushing() { store.slots() } else { 0 };
+    let mut keys: Vec<_> = (0..slots).filter_map(|slot| store.unswept_in(slot, now)).collect();
+    // The order of the slots differs between replicas.
+    keys.sort_unstable();
+    [
+        keys.into_iter().map(|(key, _)| tombstone(key, Field::whole_key())).collect(),
+        store.unswept(now).map(|(it, _)| tombstone(Key::from(MARKS_KEY), mark_field(it))).collect(),
+    ]
+}

@@ -1,0 +1,74 @@
+//! Choosing the slices in which the keys are deleted that a flush has hidden (`store::flushed`).
+//!
+//! A slice is only a proposal: applying it deletes the keys that are still hidden then. A lost or repeated slice, or
+//! a new primary that starts over, therefore does no harm.
+
+use std::time::Duration;
+
+use crate::protocol::model::cell::Key;
+use crate::protocol::model::time::{Time, WallTime};
+use crate::protocol::store::Store;
+
+/// A slice ends at so many cells, bytes of keys or slots: about a millisecond of work.
+const SLICE_CELLS_MAX: usize = if cfg!(test) { 4 } else { 1_024 };
+const SLICE_BYTES_MAX: usize = 256 << 10;
+const SLICE_SLOTS_MAX: usize = 8_192;
+
+/// The pause between two slices.
+const PAUSE: Duration = Duration::from_millis(1);
+
+/// How long a proposed slice is waited for.
+const RETRY_TIME: Duration = Duration::from_secs(1);
+
+/// One replica's walk through the hidden keys.
+#[derive(Debug, Default)]
+pub(crate) struct Sweep {
+    cursor: usize,
+    /// When the last slice was proposed, and one of its keys.
+    proposed: Option<(Time, Option<Key>)>,
+    next_look: Option<Time>,
+}
+
+impl Sweep {
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        self.next_look
+    }
+
+    /// The slice to propose now, if any; an empty one ends a flush. `wall` is not after the time at which it is
+    /// applied.
+    pub(crate) fn next(&mut self, store: &Store, now: Time, wall: WallTime) -> Option<Vec<Key>> {
+        if self.next_look.is_some_and(|at| now < at) {
+            return None;
+        }
+        self.next_look = Some(now + PAUSE);
+        let has_ended = store.unswept(wall).any(|(_, keys)| keys == 0);
+        let is_awaited = |(at, key): &(Time, Option<Key>)| {
+            now.since(*at) < RETRY_TIME
+                && key.as_ref().map_or(has_ended, |key| store.awaits_sweep(key, wall))
+        };
+        if self.proposed.as_ref().is_some_and(is_awaited) {
+            return None;
+        }
+        let keys = if has_ended { Vec::new() } else { self.gather(store, wall) };
+        (has_ended || !keys.is_empty()).then(|| {
+            self.proposed = Some((now, keys.first().cloned()));
+            keys
+        })
+    }
+
+    fn gather(&mut self, store: &Store, wall: WallTime) -> Vec<Key> {
+        if self.cursor >= store.slots() {
+            self.cursor = 0;
+        }
+        let end = store.slots().min(self.cursor + SLICE_SLOTS_MAX);
+        let (mut keys, mut cells, mut bytes) = (Vec::new(), 0, 0);
+        while self.cursor < end && cells < SLICE_CELLS_MAX && bytes < SLICE_BYTES_MAX {
+            if let Some((key, count)) = store.unswept_in(self.cursor, wall) {
+                (cells, bytes) = (cells + count, bytes + key.len());
+                keys.push(key);
+            }
+            self.cursor += 1;
+        }
+        keys
+    }
+}

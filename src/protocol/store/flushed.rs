@@ -1,0 +1,200 @@
+//! Keys that a flush has hidden and that are not deleted yet.
+//!
+//! Deleting a million keys takes seconds. An asynchronous flush in strong mode therefore writes one *mark* for each
+//! database, a cell of [`MARKS_KEY`]. From then on a key of that database whose cells are older than the mark shows
+//! nothing and is not counted. `lifecycle::sweep` deletes those keys in slices, and then the mark.
+//!
+//! Whoever writes a hidden key first replaces all of it, so any one cell tells the age of a key. Marks do not outlast
+//! strong mode: a switch or a recovery deletes the remaining keys at once.
+
+use std::collections::BTreeSet;
+
+use super::entry::Entry;
+use super::index::Slot;
+use super::map::{Guard, Map};
+use super::version::Cell;
+use super::{Books, Store};
+use crate::protocol::model::cell::{Field, Key};
+use crate::protocol::model::database::{DATABASES, Database};
+use crate::protocol::model::stamp::Stamp;
+use crate::protocol::model::time::WallTime;
+
+/// The key of the marks.
+pub(in crate::protocol) const MARKS_KEY: &[u8] = b"\0quorumor/flushed";
+
+/// The name of a database's mark.
+pub(in crate::protocol) fn mark_field(database: Database) -> Field {
+    Field::new(&[database.index() as u8])
+}
+
+/// Whether a key is that of the marks.
+pub(in crate::protocol) fn is_mark(key: &[u8]) -> bool {
+    key == MARKS_KEY
+}
+
+/// The marks that stand, by database.
+#[derive(Default)]
+pub(super) struct Marks {
+    /// `None` without any.
+    all: Option<Box<[Option<Mark>; DATABASES]>>,
+}
+
+/// A mark, and the live keys that are newer than it.
+struct Mark {
+    stamp: Stamp,
+    live: usize,
+    deadlines: BTreeSet<(u64, Slot)>,
+}
+
+/// A live key that is newer than its database's mark.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Newer {
+    database: Database,
+    deadline: Option<(u64, Slot)>,
+}
+
+impl Entry {
+    fn is_older_than(&self, mark: Stamp) -> bool {
+        !self.key.is_reserved() && self.cells().next().is_some_and(|(_, cell)| cell.stamp() < mark)
+    }
+}
+
+impl Map {
+    /// The entry of a key, unless a flush hides it.
+    #[inline]
+    pub(super) fn unflushed(&self, key: &[u8]) -> Option<Guard<'_>> {
+        let mark = if self.has_marks() { self.mark(Database::of(key)) } else { None };
+        self.get(key).filter(|entry| mark.is_none_or(|mark| !entry.is_older_than(mark)))
+    }
+
+    #[cold]
+    fn mark(&self, database: Database) -> Option<Stamp> {
+        self.get(MARKS_KEY)?.cell(&mark_field(database)).filter(|it| it.shows()).map(Cell::stamp)
+    }
+}
+
+impl Marks {
+    fn of(&self, database: Database) -> Option<&Mark> {
+        self.all.as_ref()?[database.index()].as_ref()
+    }
+
+    #[inline]
+    pub(super) fn hide(&self, entry: &Entry) -> bool {
+        self.all.is_some()
+            && self.of(Database::of(&entry.key)).is_some_and(|mark| entry.is_older_than(mark.stamp))
+    }
+
+    /// How an entry is counted.
+    #[inline]
+    pub(super) fn newer(&self, entry: &Entry) -> Option<Newer> {
+        self.all.as_ref()?;
+        let database = Database::of(&entry.key);
+        let is_newer = !entry.is_older_than(self.of(database)?.stamp);
+        (is_newer && entry.is_live() && !entry.key.is_reserved())
+            .then(|| Newer { database, deadline: entry.deadline().map(|at| (at, entry.slot)) })
+    }
+
+    /// Counts an entry anew that has changed.
+    #[inline]
+    pub(super) fn recount(&mut self, before: Option<Newer>, entry: &Entry) {
+        let now = self.newer(entry);
+        let Some(all) = self.all.as_mut().filter(|_| before != now) else { return };
+        if let Some(Newer { database, deadline }) = before
+            && let Some(mark) = &mut all[database.index()]
+        {
+            mark.live -= 1;
+            deadline.iter().for_each(|it| _ = mark.deadlines.remove(it));
+        }
+        if let Some(Newer { database, deadline }) = now
+            && let Some(mark) = &mut all[database.index()]
+        {
+            mark.live += 1;
+            mark.deadlines.extend(deadline);
+        }
+    }
+
+    fn set(&mut self, database: Database, stamp: Option<Stamp>) {
+        let mark = stamp.map(|stamp| Mark { stamp, live: 0, deadlines: BTreeSet::new() });
+        self.all.get_or_insert_default()[database.index()] = mark;
+        self.all.take_if(|all| all.iter().all(Option::is_none));
+    }
+}
+
+impl Books {
+    /// How many keys of a database are not past their deadline at `now`, hidden ones too, and how many of those have
+    /// a deadline.
+    fn unexpired_in(&self, database: Database, now: WallTime) -> (usize, usize) {
+        let (ending, expired) = self.deadlines.count_in(database, now);
+        (self.keys_live[database.index()].saturating_sub(expired), ending - expired)
+    }
+}
+
+impl Store {
+    /// Takes note of the marks, after one has been merged.
+    pub(super) fn read_marks(&mut self) {
+        for database in Database::all() {
+            let stamp = self.map.mark(database);
+            if stamp == self.books.marks.of(database).map(|mark| mark.stamp) {
+                continue;
+            }
+            self.books.marks.set(database, stamp);
+            // In the log's order a mark is newer than every key. In a snapshot or a full sync it is not.
+            if stamp.is_some_and(|stamp| Some(stamp) <= self.books.newest) {
+                let entries = (0..self.slots()).filter_map(|slot| self.map.at(&self.slots, slot));
+                for entry in entries.filter(|entry| Database::of(&entry.key) == database) {
+                    self.books.marks.recount(None, &entry);
+                }
+            }
+        }
+        self.map.note_marks(self.is_flushing());
+    }
+
+    /// Whether any mark stands.
+    #[inline]
+    pub(in crate::protocol) fn is_flushing(&self) -> bool {
+        self.books.marks.all.is_some()
+    }
+
+    /// Whether a flush hides a key.
+    pub(in crate::protocol) fn is_flushed(&self, key: &[u8]) -> bool {
+        self.is_flushing() && self.map.get(key).is_some_and(|entry| self.books.marks.hide(&entry))
+    }
+
+    /// Whether a key would show at `now` but for a flush. Replicas agree on that, although one may have forgotten an
+    /// expired key that another keeps.
+    pub(in crate::protocol) fn awaits_sweep(&self, key: &[u8], now: WallTime) -> bool {
+        self.map.get(key).is_some_and(|it| self.books.marks.hide(&it) && it.kind(now).is_some())
+    }
+
+    /// The key in a slot and the number of its cells, if it awaits the sweep.
+    pub(in crate::protocol) fn unswept_in(
+        &self,
+        slot: usize,
+        now: WallTime,
+    ) -> Option<(Key, usize)> {
+        let entry = self.entry_in(slot)?;
+        let cells = 1 + entry.fields.as_ref().map_or(0, |fields| fields.cells.len());
+        (self.books.marks.hide(&entry) && entry.kind(now).is_some())
+            .then(|| (entry.key.clone(), cells))
+    }
+
+    /// The databases that have a mark, each with how many of its keys await the sweep.
+    pub(in crate::protocol) fn unswept(
+        &self,
+        now: WallTime,
+    ) -> impl Iterator<Item = (Database, usize)> {
+        Database::all().filter(|it| self.books.marks.of(*it).is_some()).map(move |database| {
+            let all = self.books.unexpired_in(database, now).0;
+            (database, all.saturating_sub(self.keys_in(database, now).0))
+        })
+    }
+
+    /// How many keys of a database exist at `now`, and how many of those have a deadline.
+    pub(crate) fn keys_in(&self, database: Database, now: WallTime) -> (usize, usize) {
+        let Some(mark) = self.books.marks.of(database) else {
+            return self.books.unexpired_in(database, now);
+        };
+        let expired = mark.deadlines.range(..=(now.0, Slot(u32::MAX))).count();
+        (mark.live - expired, mark.deadlines.len() - expired)
+    }
+}

@@ -1,0 +1,67 @@
+//! Redis commands and scripts through the log.
+
+use super::*;
+use crate::protocol::command::parse::{Call, Kept};
+use crate::protocol::command::script::Script;
+use crate::protocol::command::task::{Context, Task};
+use crate::protocol::model::database::Database;
+use crate::protocol::wire::boundary::{Output, Token};
+
+impl Cluster {
+    /// Runs commands that arrive together. Their words are separated by `|`.
+    fn run_all(&mut self, at: usize, database: i64, lines: &[&str]) -> Vec<Answer> {
+        let (mut output, first) = (Output::default(), 1000 + self.next);
+        let context =
+            Context { database: Database::try_from(database).unwrap(), ..Context::default() };
+        let moment = Moment { wall: self.wall(at), dice: 1 };
+        for (token, line) in (first..).zip(lines) {
+            let kept: Kept = line.split('|').map(str::as_bytes).collect();
+            let arguments = kept.arguments();
+            let script =
+                line.starts_with("eval").then(|| Script::compile(arguments.at(1)).unwrap());
+            let step = Call::new(arguments).unwrap().step(moment.wall, script.as_ref());
+            let (task, shard) =
+                (Task::new(context, step.unwrap().unwrap()), self.shards[at].as_mut().unwrap());
+            shard.submit(self.now, Token(token), &task, (moment, false), &mut output);
+            self.next += 1;
+        }
+        self.carry_out(at, output);
+        let answer = |(token, line)| match self.answer(Token(token)) {
+            Reply::Operated { answer, .. } => answer,
+            other => panic!("{line}: {other:?}"),
+        };
+        (first..).zip(lines).map(answer).collect()
+    }
+
+    pub(super) fn run(&mut self, at: usize, database: i64, line: &str) -> Answer {
+        self.run_all(at, database, &[line]).remove(0)
+    }
+}
+
+#[test]
+fn calls_that_share_an_entry_share_their_script() {
+    let mut cluster = Cluster::new(3, strong);
+    cluster.write(0, "n", "0");
+    let mut random = fastrand::Rng::with_seed(1);
+    let scripts = [1, 100].map(|step| {
+        let noise: String = (0..8_000).map(|_| random.alphanumeric()).collect();
+        format!("eval|local noise = '{noise}' return redis.call('incrby', 'n', {step})|0")
+    });
+    let lines: Vec<_> = (0..40).map(|at| &scripts[at % 2][..]).collect();
+    let journal = |cluster: &Cluster| cluster.disks[0].iter().map(Vec::len).sum::<usize>();
+    let before = journal(&cluster);
+    assert_eq!(cluster.run_all(1, 0, &lines).last(), Some(&Answer::Integer(2_020)));
+    cluster.converge();
+    assert!(journal(&cluster) - before < 100_000, "{}", journal(&cluster) - before);
+}
+
+/// The second call is left out of its slot, and is proposed again without the call that carried its code.
+#[test]
+fn a_call_that_waits_for_another_slot_keeps_its_script() {
+    let mut cluster = Cluster::new(1, |config| (config.starts_strong, config.voters) = (true, 1));
+    cluster.write(0, "a", "1");
+    let count = "eval|return redis.call('incr', 'a')|0";
+    let answers =
+        cluster.run_all(0, 0, &[count, "setrange|b|40000000|v", "setrange|c|40000000|v", count]);
+    assert_eq!([&answers[0], &answers[3]], [&Answer::Integer(2), &Answer::Integer(3)]);
+}

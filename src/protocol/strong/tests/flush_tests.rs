@@ -1,0 +1,192 @@
+//! An asynchronous flush takes effect at once, although its keys are deleted later.
+
+use super::*;
+use crate::protocol::model::database::Database;
+use crate::protocol::store::Cursor;
+
+impl Cluster {
+    fn is_flushing(&self) -> bool {
+        self.shards.iter().flatten().any(|shard| shard.store().is_flushing())
+    }
+
+    /// The keys of clients that a node keeps a value of.
+    fn kept_keys(&self, at: usize) -> usize {
+        self.shard(at).store().keys_live()
+    }
+}
+
+/// Three voters and a fourth member, with clocks and 200 hashes.
+fn filled() -> Cluster {
+    let mut cluster = Cluster::new(4, strong);
+    cluster.ahead = vec![0; 4];
+    cluster.pass(Duration::from_secs(3));
+    let fill = "for i = 1, 200 do redis.call('hset', 'h' .. i, 'a', 1, 'b', 2, 'c', 3) \
+                if i % 3 == 0 then redis.call('expire', 'h' .. i, 500) end end";
+    cluster.run(0, 0, &format!("eval|{fill}|0"));
+    cluster
+}
+
+/// A command, in which `MODE` stands for `sync` or `async`.
+fn command(random: &mut fastrand::Rng) -> String {
+    const LINES: [&str; 20] = [
+        "flushall|MODE",
+        "flushdb|MODE",
+        "eval|redis.call('set', 'K', 1) redis.call('flushdb', 'MODE') return redis.call('incr', 'K')|0",
+        "eval|redis.call('hset', 'K', 'e', 5) return redis.call('hlen', 'K')|0",
+        "eval|return redis.call('keys', '*')|0",
+        "set|K|1",
+        "set|K|2|nx|ex|500",
+        "incr|K",
+        "hset|K|d|4",
+        "hset|K|a|4",
+        "hgetall|K",
+        "sadd|K|m",
+        "rpush|K|e",
+        "expire|K|500",
+        "persist|K",
+        "del|K",
+        "rename|K|h200",
+        "move|K|1",
+        "type|K",
+        "dbsize",
+    ];
+    LINES[random.usize(..LINES.len())].replace('K', &format!("h{}", random.u8(190..=200)))
+}
+
+#[test]
+fn clients_cannot_tell_it_from_a_synchronous_flush() {
+    for seed in 0..12 {
+        let (mut random, mut during) = (fastrand::Rng::with_seed(seed), 0);
+        let mut pair = [(filled(), "sync"), (filled(), "async")];
+        for step in 0..80 {
+            let line = if step == 3 { "flushall|MODE".to_owned() } else { command(&mut random) };
+            let (at, database) = (random.usize(..4), i64::from(random.u8(..4) == 0));
+            let answers = pair.each_mut().map(|(cluster, mode)| {
+                [&line.replace("MODE", mode), "dbsize"].map(|line| cluster.run(at, database, line))
+            });
+            assert_eq!(answers[0], answers[1], "seed {seed}, step {step}: {line}");
+            during += usize::from(pair[1].0.is_flushing());
+            if random.u8(..25) == 0 {
+                for (cluster, _) in &mut pair {
+                    cluster.stop(at);
+                    cluster.start(at);
+                    cluster.until("caught up", |it| it.shard(at).reaches_voters());
+                    cluster.pass(Duration::from_millis(50));
+                }
+            }
+        }
+        let [(expected, _), (cluster, _)] = &mut pair;
+        cluster.until("swept", |it| !it.is_flushing());
+        cluster.converge();
+        expected.converge();
+        assert!(during > 0, "seed {seed}");
+        assert!((0..4).all(|at| cluster.kept_keys(at) == expected.kept_keys(0)), "seed {seed}");
+    }
+}
+
+#[test]
+fn it_writes_one_cell_and_hides_its_keys_from_backups() {
+    let mut cluster = filled();
+    let written = cluster.status()[0].written;
+    assert_eq!(cluster.run(0, 0, "flushall|async"), Answer::Ok);
+    assert!(cluster.status()[0].written < written + 20 && cluster.kept_keys(0) > 180);
+    cluster.run(0, 0, "hset|h200|new|1");
+    let (cells, _) = cluster.shard(0).back_up(&Cursor::default(), usize::MAX);
+    let live = cells.iter().filter(|it| !it.0.cell.key.is_reserved() && !it.is_deletion());
+    assert_eq!(live.map(|it| &it.0.cell.key[..]).collect::<Vec<_>>(), [b"h200"]);
+}
+
+#[test]
+fn no_key_comes_back_whatever_interrupts_the_sweep() {
+    let interruptions: [fn(&mut Cluster); 7] = [
+        |cluster| {
+            let primary = (0..4).find(|at| cluster.shard(*at).is_primary()).unwrap();
+            cluster.stop(primary);
+            cluster.until("swept by another", |it| !it.is_flushing());
+            cluster.start(primary);
+        },
+        |cluster| {
+            (0..4).for_each(|at| cluster.stop(at));
+            (0..4).for_each(|at| cluster.start(at));
+        },
+        |cluster| {
+            cluster.stop(1);
+            cluster.disks[1].clear();
+            cluster.start(1);
+        },
+        |cluster| {
+            cluster.switch(0, Mode::Eventual, &[]);
+            assert!(!cluster.shard(0).store().is_flushing());
+        },
+        |cluster| {
+            (1..4).for_each(|at| cluster.stop(at));
+            cluster.recover_to(0, Mode::Eventual);
+        },
+        |cluster| {
+            (0..4).for_each(|at| cluster.stop(at));
+            cluster.rise(0, true);
+            cluster.recover_to(0, Mode::Strong);
+        },
+        |cluster| {
+            (1..4).for_each(|at| cluster.stop(at));
+            cluster.recover_to(0, Mode::Strong);
+        },
+    ];
+    for (number, interrupt) in interruptions.into_iter().enumerate() {
+        let mut cluster = filled();
+        cluster.run(0, 0, "flushall|async");
+        cluster.run(0, 0, "hset|h200|before|1");
+        assert!(cluster.kept_keys(0) > 150);
+        interrupt(&mut cluster);
+        cluster.until("serving", |it| it.shard(0).reaches_voters());
+        assert_eq!(cluster.run(0, 0, "hset|h199|a|1"), Answer::Integer(1), "{number}");
+        assert_eq!(cluster.run(0, 0, "dbsize"), Answer::Integer(2), "{number}");
+        cluster.until("swept", |it| !it.is_flushing());
+        cluster.converge();
+        assert_eq!(cluster.kept_keys(0), 2, "{number}");
+        for key in ["h199", "h200"] {
+            assert_eq!(cluster.run(0, 0, &format!("hlen|{key}")), Answer::Integer(1), "{number}");
+        }
+    }
+}
+
+#[test]
+fn survivors_of_a_recovery_keep_what_they_write_to_flushed_keys() {
+    let mut cluster = filled();
+    cluster.run(0, 0, "flushall|async");
+    cluster.pass(Duration::from_millis(10));
+    let voters: Vec<_> = (0..4).filter(|at| cluster.shard(0).votes(Cluster::id(*at))).collect();
+    let survivors = [voters[0], (0..4).find(|at| !voters.contains(at)).unwrap()];
+    voters[1..].iter().for_each(|at| cluster.stop(*at));
+    assert!(survivors.iter().all(|at| cluster.shard(*at).store().is_flushing()));
+    cluster.recover_to(survivors[0], Mode::Eventual);
+    for key in (150..200).rev() {
+        for at in survivors {
+            cluster.run(at, 0, &format!("hset|h{key}|by{at}|1"));
+        }
+    }
+    cluster.converge();
+    assert_eq!(cluster.run(survivors[1], 0, "dbsize"), Answer::Integer(50));
+    for key in 150..200 {
+        assert_eq!(cluster.run(survivors[1], 0, &format!("hlen|h{key}")), Answer::Integer(2));
+    }
+}
+
+/// A snapshot lists cells by key, so a mark can come before or after the keys that are newer.
+#[test]
+fn the_counts_do_not_depend_on_the_order_of_the_cells() {
+    let mut cluster = filled();
+    for line in ["flushall|async", "hset|h200|a|1", "set|h199|v|px|100", "set|new|v|ex|9"] {
+        cluster.run(0, 0, line);
+    }
+    let (mut cells, now) = (cluster.shard(0).store().all().collect::<Vec<_>>(), cluster.wall(0));
+    for seed in 0..20 {
+        fastrand::Rng::with_seed(seed).shuffle(&mut cells);
+        let mut store = crate::protocol::store::Store::new(seed);
+        cells.iter().for_each(|(stamp, dot, cell)| _ = store.merge(*stamp, dot.seq, cell.clone()));
+        store.collect_everything();
+        assert!(store.is_flushing() && store.keys_live() > 100);
+        let counts = [now, WallTime(now.0 + 200)].map(|at| store.keys_in(Database::DEFAULT, at));
+        assert_eq!(counts, [(3, 2), (2, 1)], "seed {seed}");
+    }
+}
