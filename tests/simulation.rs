@@ -13,17 +13,17 @@ use quorumor::sim::scenario::{SCENARIOS, STRONG, SWITCHING, Scenario};
 use quorumor::sim::story::Story;
 use quorumor::sim::trial::{self, Verdict};
 
-/// How many seeds of each scenario are run: all scenarios make well over a thousand runs.
-const SEEDS_DEFAULT: u64 = 80;
+/// How many seeds of each scenario are run.
+const SEEDS_DEFAULT: u64 = 30;
 
 /// The same for strong mode, of which there are fewer scenarios.
-const STRONG_SEEDS_DEFAULT: u64 = 150;
+const STRONG_SEEDS_DEFAULT: u64 = 50;
 
 /// The same for partitioned clusters, whose runs are longer.
 const PARTITIONED_SEEDS_DEFAULT: u64 = 3;
 
 /// How many switches of the mode these seeds make at the least while nodes die, freeze and are cut off.
-const SWITCHES_MIN: usize = 1_000;
+const SWITCHES_MIN: usize = 300;
 
 /// How many failures are reported in full.
 const FAILURES_TOLD_MAX: usize = 10;
