@@ -133,7 +133,6 @@ fn an_asynchronous_flush_becomes_one_step_when_the_mode_turns_strong() {
         "strong",
         &node.http.to_string(),
     ]));
-    await_strong(&node);
     let mut sizes: Vec<_> = (0..2_000).map(|_| watching.ask(&["DBSIZE"])).collect();
     sizes.dedup();
     // One slice may have been on its way.
