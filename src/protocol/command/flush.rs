@@ -2,8 +2,6 @@
 //!
 //! `store::flushed` explains the marks.
 
-use serde::{Deserialize, Serialize};
-
 use super::operation::{Answer, Desk, Mode, Word};
 use crate::protocol::model::cell::{CellWrite, Content, Field, Key, Seen};
 use crate::protocol::model::database::Database;
@@ -15,7 +13,7 @@ use crate::protocol::store::flushed::{MARKS_KEY, mark_field};
 pub(crate) const AT_ONCE_MAX: usize = if cfg!(test) { 2 } else { 512 };
 
 /// Which keys a flush deletes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Flush {
     All,
     Only(Database),
@@ -23,11 +21,15 @@ pub(crate) enum Flush {
 
 impl Flush {
     pub(crate) fn covers(self, stored: &[u8]) -> bool {
-        self == Self::All || self == Self::Only(Database::of(stored))
+        self.includes(Database::of(stored))
     }
 
     pub(crate) fn databases(self) -> impl Iterator<Item = Database> {
-        Database::all().filter(move |it| self == Self::All || self == Self::Only(*it))
+        Database::all().filter(move |it| self.includes(*it))
+    }
+
+    fn includes(self, database: Database) -> bool {
+        self == Self::All || self == Self::Only(database)
     }
 
     /// Hides the keys. In a transaction or script it deletes them: their other writes have the same stamp as a mark

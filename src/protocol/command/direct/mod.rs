@@ -75,7 +75,7 @@ impl<'a> Words<'a> {
 }
 
 /// Performs a command whatever the mode says about it.
-pub(super) fn perform(desk: &mut Desk<'_>, arguments: Arguments<'_>) -> Answer {
+fn perform(desk: &mut Desk<'_>, arguments: Arguments<'_>) -> Answer {
     let Ok(Call { command: command @ Command { run: Some(Run::Direct(run)), .. }, .. }) =
         Call::new(arguments)
     else {

@@ -43,9 +43,6 @@ pub(super) fn format(number: f64, digits: i32) -> String {
 pub(super) fn argument(value: &Value, bytes: &mut Vec<u8>) -> bool {
     match (value, number(value)) {
         (Value::String(text), _) => bytes.extend_from_slice(&text.as_bytes()),
-        (Value::Integer(number), _) if number.unsigned_abs() < 1 << 46 => {
-            bytes.extend_from_slice(itoa::Buffer::new().format(*number).as_bytes());
-        }
         (_, Some(number)) => bytes.extend_from_slice(format(number, 17).as_bytes()),
         (_, None) => return false,
     }

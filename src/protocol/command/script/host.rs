@@ -7,7 +7,7 @@ use mlua::{Error, Lua, LuaString, MultiValue, Table, Value};
 
 use super::budget::{Abort, BYTES_PER_UNIT, Budget, Fault, MEMORY_BYTES_MAX, fault};
 use super::{Invocation, convert, sha1_hex};
-use crate::protocol::command::direct::{self, keys::database_at};
+use crate::protocol::command::direct::keys::database_at;
 use crate::protocol::command::operation::{Answer, Desk, Keys, Mode, Operation, Refused, Sequence};
 use crate::protocol::command::parse::{
     Arguments, Asked, Call, Flags, Misread, Refusal, Span, Verb,
@@ -254,8 +254,6 @@ impl<'h, 'd> Host<'h, 'd> {
                     sorted_keys(desk, pattern.as_deref(), kind.as_deref()),
                 ])
             }
-            // This spares copying the arguments again.
-            Step::Command(_) => direct::perform(desk, call.arguments),
             step => step.perform(desk),
         })
     }
