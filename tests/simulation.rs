@@ -23,7 +23,7 @@ const STRONG_SEEDS_DEFAULT: u64 = 50;
 const PARTITIONED_SEEDS_DEFAULT: u64 = 3;
 
 /// How many switches of the mode these seeds make at the least while nodes die, freeze and are cut off.
-const SWITCHES_MIN: usize = 300;
+const SWITCHES_MIN: usize = 334;
 
 /// How many failures are reported in full.
 const FAILURES_TOLD_MAX: usize = 10;
