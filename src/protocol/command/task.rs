@@ -19,6 +19,7 @@ use super::script::Invocation;
 use crate::protocol::model::cell::Cells;
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::Origin;
+use crate::protocol::model::level::{LEVEL_0_3, LEVEL_MAX};
 use crate::protocol::model::packed::DEPTH_MAX;
 use crate::protocol::store::{Reader, Store};
 
@@ -39,6 +40,9 @@ pub(crate) struct Context {
     pub(crate) is_full: bool,
     /// In a partitioned cluster, the first and last hash slot that the task may touch.
     pub(crate) slots: Option<(u16, u16)>,
+    /// The wire level at which the task entered the log; `None` for 21. Commands and scripts behave as at that level.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) level: Option<u8>,
 }
 
 /// A request to a shard.
@@ -334,6 +338,11 @@ impl<'a> Task<'a> {
 
     /// The bytes for a log entry or another node. `is_full`: whether this node is out of memory.
     pub(crate) fn encode(&self, is_full: bool) -> Vec<u8> {
+        self.encode_at(self.context.level.unwrap_or_default(), is_full)
+    }
+
+    /// The same for a log of this wire level. A plain operation means the same at every level, and carries none.
+    pub(crate) fn encode_at(&self, level: u8, is_full: bool) -> Vec<u8> {
         if let Step::Operation(operation) = &self.step
             && self.context == Context::default()
         {
@@ -341,7 +350,8 @@ impl<'a> Task<'a> {
         }
         let mut bytes = Vec::with_capacity(256);
         bytes.push(TAG);
-        let context = Context { is_full, ..self.context };
+        let level = Some(level).filter(|level| *level >= LEVEL_0_3);
+        let context = Context { is_full, level, ..self.context };
         rmp_serde::encode::write(&mut bytes, &(context, &self.step))
             .expect("a task in memory can be encoded");
         bytes
@@ -360,7 +370,10 @@ impl<'a> Task<'a> {
         let mut deserializer = rmp_serde::Deserializer::from_read_ref(rest);
         deserializer.set_max_depth(DEPTH_MAX);
         let (context, step) = <(Context, Step<'a>)>::deserialize(&mut deserializer)?;
-        if step.is_well_formed() {
+        if let Some(level) = context.level.filter(|level| *level > LEVEL_MAX) {
+            let problem = format!("the task needs wire level {level}");
+            Err(rmp_serde::decode::Error::Syntax(problem).into())
+        } else if step.is_well_formed() {
             Ok(Self { context, step })
         } else {
             Err(operation::DecodeError::Batch)
@@ -422,4 +435,22 @@ fn remove(desk: &mut Desk<'_>, stored: &[Word<'_>], is_volatile: bool) -> Answer
         })
     });
     Answer::count(removed.count())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// At level 21 a task has the bytes that 0.2.0 reads. Above, it keeps its level, and a later one is refused.
+    #[test]
+    fn a_task_carries_its_level() {
+        let task = Task::new(Context::default(), Step::Flush { is_all: true });
+        let released = b"\xc2\x92\x96\x00\xc2\xc2\xc2\xc2\xc0\x81\xa5Flush\x91\xc3";
+        assert_eq!(task.encode_at(21, false), released);
+        assert_eq!(Task::decode(released).unwrap(), task);
+        let bytes = task.encode_at(LEVEL_MAX, false);
+        let decoded = Task::decode(&bytes).unwrap();
+        assert_eq!((decoded.context.level, &decoded.encode(false)), (Some(LEVEL_MAX), &bytes));
+        assert!(Task::decode(&task.encode_at(LEVEL_MAX + 1, false)).is_err());
+    }
 }

@@ -6,6 +6,7 @@ pub(crate) mod database;
 pub mod digest;
 pub mod glob;
 pub mod id;
+pub(crate) mod level;
 pub(crate) mod number;
 pub(crate) mod packed;
 pub(crate) mod role;

@@ -325,7 +325,7 @@ impl Requests {
             self.answer(asker, Outcome::Refused(Refusal::OutOfMemory), output);
             return None;
         }
-        Some(Call { operation: task.encode(is_full), moment, in_order })
+        Some(Call { operation: task.encode_at(state.level.get(), is_full), moment, in_order })
     }
 
     /// Counts a call as waiting and returns it, unless it is refused or given back.

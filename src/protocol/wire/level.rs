@@ -6,10 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::message::WIRE_VERSION;
-
-/// The first negotiated level. A member that has declared nothing is taken to speak only this.
-const LEVEL_FIRST: u8 = 21;
+use crate::protocol::model::level::{LEVEL_FIRST, LEVEL_MAX};
 
 /// An inclusive range of levels.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,7 +17,7 @@ pub(crate) struct Levels {
 
 impl Levels {
     /// What this build speaks.
-    pub(crate) const BUILD: Self = Self { min: LEVEL_FIRST, max: WIRE_VERSION };
+    pub(crate) const BUILD: Self = Self { min: LEVEL_FIRST, max: LEVEL_MAX };
 
     pub(crate) fn contains(self, level: u8) -> bool {
         (self.min..=self.max).contains(&level)

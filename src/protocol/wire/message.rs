@@ -19,7 +19,7 @@ use crate::protocol::store::Fingerprint;
 
 /// The highest wire level of this build. A level covers the message format and what voters make of a
 /// log entry; `docs/formats.md` says when it changes.
-pub const WIRE_VERSION: u8 = 21;
+pub const WIRE_VERSION: u8 = crate::protocol::model::level::LEVEL_MAX;
 
 /// Names one round, or one question; drawn at random by whoever opens it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]

@@ -1,0 +1,10 @@
+//! The wire levels of the releases. `docs/formats.md` has the rules for adding one.
+
+/// The level of 0.2.0, the first that was negotiated. A member that has declared nothing speaks only this.
+pub(crate) const LEVEL_FIRST: u8 = 21;
+
+/// The level of 0.3.0.
+pub(crate) const LEVEL_0_3: u8 = 22;
+
+/// The highest level of this build.
+pub(crate) const LEVEL_MAX: u8 = LEVEL_0_3;
