@@ -17,8 +17,7 @@ use super::{bulk, dashboard, faults, metrics};
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::VOTERS_MAX;
 use crate::server::{
-    Agreement, Layout, LeaveError, MemberError, MemberState, MemberStatus, Node, Status,
-    SwitchOptions, WireStatus,
+    Agreement, Layout, LeaveError, MemberError, MemberState, MemberStatus, Node, SwitchOptions,
 };
 
 /// The header that a POST needs, with any value.
@@ -159,10 +158,7 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
             None => text(StatusCode::OK, ready(node)),
             Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
         },
-        "/status" => {
-            let (status, wire, layout) = (node.status(), node.wire_status(), node.layout());
-            json(StatusCode::OK, &FullStatus { status, wire, layout })
-        }
+        "/status" => super::status::answer(node),
         "/members" => json(StatusCode::OK, &node.members()),
         "/shards" => match within(query.or(Some("within=0s"))) {
             Ok(within) => super::shards::answer(node, within).await,
@@ -194,16 +190,6 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
         "/stay" => super::shards::stay(node).await,
         _ => text(StatusCode::NOT_FOUND, format!("no such page; available pages:\n\n{INDEX}")),
     }
-}
-
-/// The body of `/status`. [`Status`] is exhaustive, so later additions stand beside it.
-#[derive(serde::Serialize)]
-struct FullStatus {
-    #[serde(flatten)]
-    status: Status,
-    wire: WireStatus,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    layout: Option<Layout>,
 }
 
 /// Who waits for others to begin with is ready: some start the next machine only then.

@@ -43,6 +43,7 @@ mod metrics;
 mod probe;
 mod recover;
 mod shards;
+mod status;
 
 use std::io;
 use std::net::SocketAddr;
