@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use async_std::task::{block_on, sleep, spawn};
 use quorumor::net::NodeIdentity;
 use quorumor::protocol::operation::Mode;
-use quorumor::server::{Node, NodeConfig, StartError, StartOptions, StorageConfig};
+use quorumor::server::{Layout, Node, NodeConfig, StartError, StartOptions, StorageConfig};
 use tempfile::TempDir;
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -246,5 +246,35 @@ fn a_newer_node_joins_at_the_level_in_use() {
         assert_eq!((joiner.wire_status().level, cluster.levels()), (21, vec![21; 3]));
         joiner.close().await;
         cluster.close().await;
+    });
+}
+
+/// Shards that only upgraded nodes hold must not rise before the cluster, or they could never move to an older node.
+#[test]
+fn data_shards_follow_the_level_of_the_cluster() {
+    block_on(async {
+        let mut nodes: Vec<Node> = Vec::new();
+        for (at, levels) in [OLD, NEW, NEW, NEW].into_iter().enumerate() {
+            let mut config = NodeConfig::new(format!("node-{at}"), NodeIdentity::fresh().unwrap());
+            (config.peers, config.expects_peers) =
+                (nodes.iter().map(Node::address).collect(), true);
+            let mut options = release(levels, None);
+            options.layout = Some(Layout::new(12, 2).unwrap());
+            nodes.push(Node::start_with(config, options).await.unwrap());
+        }
+        let levels = |nodes: &[Node]| -> Vec<u8> {
+            nodes.iter().flat_map(|node| node.wire_status().shards).map(|it| it.level).collect()
+        };
+        for node in &nodes {
+            until("six replicas each", async || node.wire_status().shards.len() == 6).await;
+            until("readiness", async || node.unready().await.is_none()).await;
+        }
+        assert_eq!(levels(&nodes), [21; 24]);
+        nodes[0].leave(DEADLINE).await.unwrap();
+        nodes.remove(0).close().await;
+        until("level 22 in every shard", async || levels(&nodes) == [22; 24]).await;
+        for node in nodes {
+            node.close().await;
+        }
     });
 }

@@ -20,6 +20,19 @@ pub struct WireStatus {
     pub max: u8,
     /// The other active members, including those that are down.
     pub members: Vec<MemberLevel>,
+    /// This node's replicas in a partitioned cluster. They follow `level`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub shards: Vec<ShardLevel>,
+}
+
+/// The wire level that a data shard uses.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[non_exhaustive]
+pub struct ShardLevel {
+    /// The shard's id.
+    pub shard: u16,
+    /// Its level at this node.
+    pub level: u8,
 }
 
 /// The highest wire level of another member.
@@ -39,6 +52,11 @@ pub struct MemberLevel {
 impl Node {
     /// The wire levels of this node, the other members and the cluster.
     pub fn wire_status(&self) -> WireStatus {
+        let replicas = self.partition().map(|it| it.replicas()).unwrap_or_default();
+        let shards = replicas
+            .iter()
+            .map(|it| ShardLevel { shard: it.id.0, level: it.inside().shard.wire_level() })
+            .collect();
         let (Levels { min, max }, entered) = (self.host().levels, self.enter());
         let shard = entered.shard();
         let members = shard.member_levels().map(|(node, max)| {
@@ -46,7 +64,7 @@ impl Node {
             let (name, link) = (name.unwrap_or_default(), self.net().level(node));
             MemberLevel { node: node.to_string(), name, max, link }
         });
-        WireStatus { level: shard.wire_level(), min, max, members: members.collect() }
+        WireStatus { level: shard.wire_level(), min, max, members: members.collect(), shards }
     }
 }
 

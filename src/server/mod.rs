@@ -84,7 +84,7 @@ pub use faults::FaultError;
 pub use host::detect::Liveness;
 pub use identity::examine;
 pub(crate) use latency::{CommandClass, CommandLatency};
-pub use levels::{MemberLevel, WireStatus};
+pub use levels::{MemberLevel, ShardLevel, WireStatus};
 pub use members::{LeaveError, MemberError, MemberState, MemberStatus};
 pub use mode::{StrongStatus, SwitchOptions, SwitchReport, VoterStatus};
 pub use node::{Node, StartError};

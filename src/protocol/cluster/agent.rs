@@ -36,6 +36,8 @@ const BACKOFF_MILLISECONDS_MAX: u64 = 60;
 #[derive(Debug)]
 pub(crate) struct Draft {
     pub(super) table: Table,
+    /// The cluster's wire level.
+    pub(super) level: u8,
     is_current: bool,
     wants_proof: bool,
 }
@@ -47,6 +49,7 @@ pub(crate) struct NodeAgent {
     layout: Layout,
     flag: Option<Mode>,
     is_volatile: bool,
+    level: u8,
     /// Where this node's Redis listener is bound.
     pub(crate) redis: Option<SocketAddr>,
     stored: Arc<Stored>,
@@ -83,6 +86,7 @@ impl NodeAgent {
             layout,
             flag,
             is_volatile: false,
+            level: 0,
             redis: None,
             stored: Arc::default(),
             up: BTreeSet::new(),
@@ -108,6 +112,7 @@ impl NodeAgent {
     /// Reads the table and the members from the control shard. Returns whether the table has changed.
     pub(crate) fn observe(&mut self, now: Time, control: &Shard) -> bool {
         self.is_volatile = !control.state.keeps_records();
+        self.level = control.wire_level();
         self.up = control.peers().chain([self.me]).collect();
         let gone = control.members().filter(|(_, member)| member.state != State::Active);
         self.gone = gone.map(|(node, _)| node).collect();
@@ -146,7 +151,7 @@ impl NodeAgent {
         let is_current = self
             .committed
             .is_some_and(|(version, at)| version == table.version && now.since(at) < CURRENT_TIME);
-        Draft { table, is_current, wants_proof: false }
+        Draft { table, level: self.level, is_current, wants_proof: false }
     }
 
     /// Adds this node's own edits. Report the outcome of the proposal with [`Self::proposed`].

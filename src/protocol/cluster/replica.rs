@@ -126,6 +126,7 @@ impl ReplicaAgent {
     /// Follows the table, and notes in `draft` what this replica has achieved.
     pub(crate) fn tend(&mut self, step: &mut Step<'_>, draft: &mut Draft) -> Fate {
         let me = step.shard.config().node;
+        step.shard.follow_level(draft.level);
         let Some(placement) = draft.table.placement(step.shard.config().shard) else {
             return Fate::Keep;
         };

@@ -72,7 +72,7 @@ impl Shard {
         let is_own = node == self.state.config.node;
         let declaration =
             if is_own { self.declaration() } else { self.roster.declaration(node).cloned() };
-        let levels = if is_own { self.level.declared() } else { self.roster.levels(node) };
+        let levels = if is_own { self.state.level.declared() } else { self.roster.levels(node) };
         let cell = entry_cell(&self.state, node, &member, declaration.as_ref().zip(Some(levels)));
         let Some((stamp, dot)) = self.write_own(now, [cell], output) else {
             return Reply::Exhausted;
@@ -382,14 +382,14 @@ impl Shard {
 
     /// Sets the wire levels that this node speaks, before its first input.
     pub(crate) fn support_levels(&mut self, levels: Levels) {
-        self.level = ClusterLevel::new(levels);
-        self.level.raise(self.roster.level_in_use());
+        self.state.level = ClusterLevel::new(levels);
+        self.state.level.raise(self.roster.level_in_use());
     }
 
     /// The cluster's wire level. Use a message or log operation of level N only if this is at least N.
     #[inline]
     pub(crate) fn wire_level(&self) -> u8 {
-        self.level.get()
+        self.state.level.get()
     }
 
     /// The highest wire level of each other active member, whether it is up or down.
@@ -400,17 +400,29 @@ impl Shard {
 
     /// Follows a level that another member has raised, or raises it once all members speak a higher one.
     pub(super) fn settle_level(&mut self, now: Time, output: &mut Output) {
-        let mut has_risen = self.level.raise(self.roster.level_in_use());
-        if let Some(next) = self.level.next(self.member_levels().map(|(_, max)| max))
+        // A data shard may move to any node, so its own members do not decide.
+        if self.launched().is_some_and(|launch| launch.is_placed) {
+            return;
+        }
+        let mut has_risen = self.state.level.raise(self.roster.level_in_use());
+        // A peer that is leaving the roster still has to hand over its vote.
+        let linked = self.peers().map(|peer| self.roster.levels(peer).max);
+        let others = self.member_levels().map(|(_, max)| max).chain(linked);
+        if let Some(next) = self.state.level.next(others)
             && self.knows_all_members(now)
         {
-            has_risen |= self.level.raise(next);
+            has_risen |= self.state.level.raise(next);
             self.enroll_self(now, output);
         }
         if has_risen {
             let level = self.wire_level();
             self.state.notify(Notice::Info(format!("the cluster now uses wire level {level}")));
         }
+    }
+
+    /// Has a data shard rise to the level of the control shard.
+    pub(crate) fn follow_level(&mut self, level: u8) {
+        self.state.level.raise(level);
     }
 
     /// Whether the roster is complete: this node has caught up with its cluster, or expects none.

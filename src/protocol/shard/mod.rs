@@ -51,7 +51,6 @@ use crate::protocol::strong::Strong;
 use crate::protocol::wire::boundary::{Counters, Input, Output, Reply};
 use crate::protocol::wire::chunk::Progress;
 use crate::protocol::wire::event::{Conflict, Distrust};
-use crate::protocol::wire::level::{ClusterLevel, Levels};
 use crate::protocol::wire::message::{Envelope, Message, Scope};
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::record::Append;
@@ -81,7 +80,6 @@ pub struct Shard {
     pub(super) sweep: Sweep,
     pub(super) waiters: Waiters,
     startup: Option<Startup>,
-    level: ClusterLevel,
     /// Whether something is to be seen to by [`Shard::settle`].
     pub(super) is_unsettled: bool,
 }
@@ -105,7 +103,6 @@ impl Shard {
             sweep: Sweep::default(),
             waiters: Waiters::default(),
             startup: None,
-            level: ClusterLevel::new(Levels::BUILD),
             is_unsettled: false,
         };
         shard.strong.log.settle_ready(&shard.state, &shard.strong.standing);
@@ -280,7 +277,7 @@ impl Shard {
     fn receive(&mut self, now: Time, peer: NodeId, envelope: Envelope, output: &mut Output) {
         let ours = (self.state.config.shard, Scope::default());
         let theirs = (envelope.shard, envelope.scope);
-        let is_spoken = self.level.supported().contains(envelope.version);
+        let is_spoken = self.state.level.supported().contains(envelope.version);
         if ours != theirs || !is_spoken || self.gossip.is_quarantined(peer) {
             self.state.counters.messages_refused += 1;
             return;

@@ -28,6 +28,7 @@ use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::model::version::{Intervals, VersionVector};
 use crate::protocol::store::{Fingerprint, Store};
 use crate::protocol::wire::boundary::{Counters, Output, Sender};
+use crate::protocol::wire::level::{ClusterLevel, Levels};
 use crate::protocol::wire::notice::Notice;
 use arrivals::Arrivals;
 use clock::Hybrid;
@@ -37,6 +38,8 @@ use why::Conflicts;
 /// One replica's data and clocks. The public fields are shared by all parts above.
 pub(crate) struct Replicated {
     pub(crate) config: Config,
+    /// The cluster's wire level.
+    pub(crate) level: ClusterLevel,
     pub(crate) epoch: Epoch,
     pub(crate) lamport: Lamport,
     /// How many cells this origin has written here.
@@ -92,6 +95,7 @@ impl Replicated {
             store,
             vector,
             recording,
+            level: ClusterLevel::new(Levels::BUILD),
             epoch: Epoch::default(),
             lamport: Lamport(0),
             horizon: VersionVector::default(),
