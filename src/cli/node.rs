@@ -7,9 +7,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
+use async_signal::Signals;
 use bytesize::ByteSize;
 use clap::Args;
-use futures_lite::future;
+use futures_lite::{StreamExt, future};
 use serde::Serialize;
 
 use super::Exit;
@@ -39,7 +40,7 @@ pub(super) const DATA_DIRECTORY: &str = "quorumor-data";
 /// Runs one node until Ctrl-C or SIGTERM.
 ///
 /// Without a secret it serves only this machine. It stores data in its data directory and catches
-/// up from its peers after a restart.
+/// up from its peers after a restart. SIGHUP reloads the TLS files.
 #[derive(Debug, Args)]
 pub struct NodeArgs {
     #[command(flatten)]
@@ -86,6 +87,7 @@ struct Opened {
     node: Node,
     resp: RespDoor,
     http: HttpDoor,
+    tls: Option<Tls>,
 }
 
 /// Runs a node until it is told to end.
@@ -98,8 +100,8 @@ pub async fn run(args: NodeArgs) -> Exit {
         None => Settings::default(),
     };
     let settings = args.settings.or(file);
-    let shutdown = match Shutdown::listen() {
-        Ok(shutdown) => shutdown,
+    let (shutdown, reloads) = match Shutdown::listen_with_reloads() {
+        Ok(signals) => signals,
         Err(error) => return Exit::Failed.because(error),
     };
     let opened = match open(&settings).await {
@@ -113,7 +115,8 @@ pub async fn run(args: NodeArgs) -> Exit {
     {
         return Exit::Failed.because(format!("cannot write {}: {error}", path.display()));
     }
-    let exit = wait_for_end(&opened.node, shutdown.requested()).await;
+    let stop = future::or(shutdown.requested(), reload_tls(reloads, &opened, &settings));
+    let exit = wait_for_end(&opened.node, stop).await;
     if let Some(path) = &settings.ready_file {
         // Not ready any more; a file that somebody else removed is as good.
         let _ = fs::remove_file(path);
@@ -125,6 +128,23 @@ pub async fn run(args: NodeArgs) -> Exit {
     }
     opened.node.close().await;
     exit
+}
+
+/// Reads the TLS files again on each signal. Never completes.
+async fn reload_tls(mut signals: Signals, opened: &Opened, settings: &Settings) {
+    while signals.next().await.is_some() {
+        match (&opened.tls, client_tls(settings)) {
+            (Some(tls), Ok(Some(fresh))) => {
+                tls.replace(&fresh);
+                log::info!("SIGHUP: new connections use the reloaded TLS files");
+            }
+            (_, Err(invalid)) => {
+                log::error!("SIGHUP: {}; the previous TLS files stay in use", invalid.message);
+            }
+            _ => log::info!("SIGHUP: no TLS files to reload; SIGTERM stops the node"),
+        }
+    }
+    future::pending().await
 }
 
 /// Waits until `stop` completes, or the node leaves the cluster or stops by itself.
@@ -172,7 +192,7 @@ async fn open(settings: &Settings) -> Result<Opened, Exit> {
         ..RespSettings::default()
     };
     let address = settings.resp.unwrap_or_else(|| local(RESP_PORT));
-    let resp = RespDoor::open_with_tls(node.clone(), address, guard, tls)
+    let resp = RespDoor::open_with_tls(node.clone(), address, guard, tls.clone())
         .map_err(|error| taken("--resp", &with_sources(&error)))?;
     let address = settings.http.unwrap_or_else(|| local(HTTP_PORT));
     let http =
@@ -180,7 +200,7 @@ async fn open(settings: &Settings) -> Result<Opened, Exit> {
             taken("--http", &format!("cannot listen for HTTP on {address}: {error}"))
         })?;
     http.offer_comparison(super::compare::dashboard::compare);
-    Ok(Opened { node, resp, http })
+    Ok(Opened { node, resp, http, tls })
 }
 
 /// Whether `--salvage` would get past an error: files of the directory are damaged or missing, nothing
@@ -396,7 +416,7 @@ fn write_ready(path: &Path, opened: &Opened) -> std::io::Result<()> {
 }
 
 fn banner(opened: &Opened, settings: &Settings) -> String {
-    let Opened { node, resp, http } = opened;
+    let Opened { node, resp, http, .. } = opened;
     let config = node.config();
     let id = node.id().to_string();
     let security = match config.secret {
@@ -442,14 +462,14 @@ fn banner(opened: &Opened, settings: &Settings) -> String {
         tls::redis_cli(settings.tls_cert_file.as_deref(), settings.tls_ca_cert_file.as_deref());
     let faults = if settings.allow_faults { "; link faults are allowed" } else { "" };
     format!(
-        "quorumor {} · {} ({}) in cluster {} · {} consistency\n  data   {}\n{shards}  \
+        "quorumor {} · {} ({}) in cluster {} · {}\n  data   {}\n{shards}  \
          peers  {}  (QUIC; {security}; {discovery})\n  redis  {}  ({redis_cli} -p {}; {guard})\n  \
          http   http://{http}/status  ({seen})\n  watch  http://{http}/  (the dashboard{faults})\n{}\n",
         env!("CARGO_PKG_VERSION"),
         config.name,
         &id[..8],
         config.cluster,
-        node.status().consistency,
+        consistency(node, settings),
         data(node),
         node.address(),
         resp.address(),
@@ -457,6 +477,18 @@ fn banner(opened: &Opened, settings: &Settings) -> String {
         next_peer(node, settings),
         http = http.address(),
     )
+}
+
+/// The mode, and what it takes for the flag to apply if that differs.
+fn consistency(node: &Node, settings: &Settings) -> String {
+    let mode = node.status().consistency;
+    match settings.consistency.filter(|flag| flag.to_string() != mode) {
+        Some(flag) => format!(
+            "{mode} consistency\n  mode   {flag} once a majority of the members have restarted with \
+             a changed --consistency {flag}, or after `quorumor mode {flag}`"
+        ),
+        None => format!("{mode} consistency"),
+    }
 }
 
 /// Where the data is and how safe.

@@ -1,4 +1,4 @@
-//! Waiting for the end: SIGINT or SIGTERM.
+//! Signals: SIGINT and SIGTERM end the program in order, and so does SIGHUP unless it reloads something.
 
 use std::io;
 
@@ -20,7 +20,12 @@ impl Shutdown {
     /// # Errors
     /// When the system does not let it.
     pub fn listen() -> Result<Self, ListenError> {
-        Ok(Self(Signals::new([Signal::Int, Signal::Term])?))
+        Ok(Self(Signals::new([Signal::Int, Signal::Term, Signal::Hup])?))
+    }
+
+    /// Begins to listen, and returns SIGHUP as a stream of its own.
+    pub(super) fn listen_with_reloads() -> Result<(Self, Signals), ListenError> {
+        Ok((Self(Signals::new([Signal::Int, Signal::Term])?), Signals::new([Signal::Hup])?))
     }
 
     /// Waits until somebody asks the program to end. A second request ends it at once.
@@ -30,7 +35,8 @@ impl Shutdown {
             log::info!("shutting down on signal {signal:?}; send it again to exit immediately");
         }
         async_std::task::spawn(async move {
-            if signals.next().await.is_some() {
+            // A closing terminal sends SIGHUP more than once.
+            if signals.any(|signal| !matches!(signal, Ok(Signal::Hup))).await {
                 std::process::exit(1);
             }
         });

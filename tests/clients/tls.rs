@@ -8,7 +8,9 @@ use std::process::Command;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 use tempfile::TempDir;
 
-use super::common::{Launch, NodeProcess, Reply, finish, quorumor, skip, succeed};
+use super::common::{
+    Launch, NodeProcess, Reply, eventually, finish, installed, quorumor, skip, succeed,
+};
 
 /// Arguments: the folder of the files, a port with TLS, and one that also requires a client certificate.
 const REDIS_PY: &str = r#"
@@ -165,4 +167,35 @@ fn unusable_files_are_named_by_node_dev_and_doctor() {
             );
         }
     }
+}
+
+/// SIGHUP never stops a node. It loads renewed files, and keeps the old ones if the new are broken.
+#[test]
+fn sighup_reloads_the_files() {
+    if !installed("redis-cli") {
+        return skip("sighup_reloads_the_files", "redis-cli is not installed");
+    }
+    let (old, new) = (certificates(), certificates());
+    let file = |name: &str| old.path().join(name).display().to_string();
+    let flags = ["--tls-cert-file", &file("server.crt"), "--tls-key-file", &file("server.key")];
+    let node = NodeProcess::start_with("tls", &[], &flags);
+    let hang_up = |node: &NodeProcess, said: &str| {
+        succeed(Command::new("kill").args(["-HUP", &node.id().to_string()]));
+        eventually(said, || node.output().contains(said).then_some(()));
+    };
+    let is_trusted_by = |authority: &TempDir| {
+        let mut ping = Command::new("redis-cli");
+        ping.args(["--tls", "-p", &node.resp.port().to_string(), "--cacert"]);
+        finish(ping.arg(authority.path().join("ca.crt")).arg("ping")).stdout.contains("PONG")
+    };
+    for (name, said, is_renewed) in
+        [("server.crt", "previous TLS files stay", false), ("server.key", "reloaded", true)]
+    {
+        fs::copy(new.path().join(name), file(name)).unwrap();
+        hang_up(&node, said);
+        assert_eq!((is_trusted_by(&old), is_trusted_by(&new)), (!is_renewed, is_renewed));
+    }
+    let plain = NodeProcess::start("plain", &[]);
+    hang_up(&plain, "no TLS files");
+    assert_eq!(plain.ask(&["PING"]), Reply::Simple("PONG".into()));
 }

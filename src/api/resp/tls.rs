@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mio::net::TcpStream;
+use parking_lot::RwLock;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -40,9 +41,9 @@ impl TlsError {
     }
 }
 
-/// A listener's certificate and key, and the authorities that it requires of clients.
+/// A listener's certificate and key, and the authorities that it requires of clients. Clones share them.
 #[derive(Debug, Clone)]
-pub(crate) struct Tls(Arc<ServerConfig>);
+pub(crate) struct Tls(Arc<RwLock<Arc<ServerConfig>>>);
 
 impl Tls {
     /// Reads PEM files. With `client_ca`, every client needs a certificate from one of its authorities.
@@ -71,23 +72,33 @@ impl Tls {
             .expect("ring supports the default versions")
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain, private);
-        config.map(|config| Self(Arc::new(config))).map_err(|error| match error {
-            rustls::Error::InconsistentKeys(_) => {
-                let problem =
-                    format!("it does not match the first certificate in {}", certificate.display());
-                TlsError::new("key", key, problem)
+        config.map(|config| Self(Arc::new(RwLock::new(Arc::new(config))))).map_err(|error| {
+            match error {
+                rustls::Error::InconsistentKeys(_) => {
+                    let problem = format!(
+                        "it does not match the first certificate in {}",
+                        certificate.display()
+                    );
+                    TlsError::new("key", key, problem)
+                }
+                rustls::Error::InvalidCertificate(_) => {
+                    let problem = format!("{error}; an X.509 version 3 certificate is required");
+                    TlsError::new("certificate", certificate, problem)
+                }
+                error => TlsError::new("key", key, error),
             }
-            rustls::Error::InvalidCertificate(_) => {
-                let problem = format!("{error}; an X.509 version 3 certificate is required");
-                TlsError::new("certificate", certificate, problem)
-            }
-            error => TlsError::new("key", key, error),
         })
+    }
+
+    /// Has new connections use the files that `fresh` was loaded from.
+    pub(crate) fn replace(&self, fresh: &Self) {
+        let config = Arc::clone(&fresh.0.read());
+        *self.0.write() = config;
     }
 
     /// Begins the server side of a connection.
     pub(super) fn accept(&self) -> Result<Box<TlsSession>, rustls::Error> {
-        let connection = ServerConnection::new(Arc::clone(&self.0))?;
+        let connection = ServerConnection::new(Arc::clone(&self.0.read()))?;
         Ok(Box::new(TlsSession { connection, has_begun: false, is_drained: false }))
     }
 }

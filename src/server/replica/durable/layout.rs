@@ -113,8 +113,8 @@ fn read(path: &Path, wanted: Option<Layout>, salvage: bool) -> Result<Settled, S
         (Some(found), Some(wanted)) if found != wanted => Err(refusal(
             "data directory created with",
             found,
-            "the node was given other numbers. Start it with these; to change them, take a `quorumor backup` \
-             and `quorumor restore` it into a new cluster",
+            "the node was given other numbers. Start it with these, or give a new cluster a directory of its own \
+             with --data DIR; `quorumor backup` and `quorumor restore` copy the old data into it",
         )),
         (None, Some(wanted)) if !salvage && storage::has_journal(path)? => {
             Err(unpartitioned(wanted))
@@ -127,8 +127,8 @@ fn unpartitioned(wanted: Layout) -> StartError {
     refusal(
         "flags",
         wanted,
-        "the data directory was created without them. Start the node as before; to partition its data, take a \
-         `quorumor backup` and `quorumor restore` it into a new cluster. If it was partitioned and has lost \
+        "the data directory was created without them. Give a new, partitioned cluster a directory of its own with \
+         --data DIR; `quorumor backup` and `quorumor restore` copy the old data into it. If it was partitioned and has lost \
          its layout.blob, add --salvage",
     )
 }
