@@ -385,6 +385,7 @@ impl Shard {
         self.look_at_orphans(now, output);
         self.look_at_what_was_left_out(now, output);
         self.strong.log.refresh_primary();
+        self.strong.log.take_over(&self.state, self.gossip.peers(), &self.strong.standing, now);
         self.with_requests(|requests, cx| requests.send_forwarded(cx, output));
     }
 

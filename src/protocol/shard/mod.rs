@@ -272,6 +272,7 @@ impl Shard {
         self.roster.unlinked(peer, now);
         self.gossip.link_down(&mut self.state, now, peer, output);
         self.strong.requests.lost_voter(peer, output);
+        self.strong_round(now);
     }
 
     fn receive(&mut self, now: Time, peer: NodeId, envelope: Envelope, output: &mut Output) {

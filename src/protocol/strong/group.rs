@@ -95,6 +95,7 @@ struct Unsynced {
 /// One voter's part of the log.
 pub(crate) struct Group {
     replica: Replica,
+    /// The links at the start, which fix the depth of the pipeline.
     pub(crate) timing: Timing,
     /// How much later than it asks the library is woken, because the links are slow.
     lag: Duration,
@@ -154,7 +155,6 @@ impl Group {
         let bytes_max = ENTRY_BYTES_MAX + ENTRY_BYTES_EXTRA;
         config.max_batch_bytes = u32::try_from(bytes_max).expect("a few megabytes");
         config.max_message_bytes = 2 * config.max_batch_bytes + 64 * 1024;
-        let (timing, lag) = (timing.fixed(), timing.fixed().lag(timing));
         timing.configure(&mut config);
         let records: Vec<_> =
             (0..).zip(&records).map(|(at, it)| unabridge(it, &records[..at])).collect();
@@ -169,7 +169,7 @@ impl Group {
         Ok(Self {
             replica,
             timing,
-            lag,
+            lag: timing.lag(),
             voter,
             actions,
             early: None,
@@ -294,13 +294,13 @@ impl Group {
         if self.is_needed {
             deadline
         } else {
-            deadline.map(|deadline| deadline + self.timing.outsider_pause() + 5 * self.lag)
+            deadline.map(|deadline| deadline + timing::OUTSIDER_PAUSE + 5 * self.lag)
         }
     }
 
     /// Adapts the timers to the links as they are now.
     pub(crate) fn retime(&mut self, current: Timing) {
-        self.lag = self.timing.lag(current);
+        self.lag = current.lag();
     }
 
     /// Lets time pass.

@@ -1,11 +1,10 @@
 //! The log's timers and pipeline depth, scaled to the links between voters.
 //!
-//! None of these affects safety (quepaxa's tuning guide). The library fixes them when a voter
-//! starts, so what slower links need beyond that is a [lag](Timing::lag) with which its timers are served.
+//! None of these affects safety (quepaxa's tuning guide). The library fixes them when a voter starts, and
+//! fires a timer only when it is woken. So it always gets the timers of a LAN, and on slower links it is woken
+//! with a [lag](Timing::lag) that follows the round trip up and down.
 
 use std::time::Duration;
-
-use crate::protocol::model::slack::ROUND_TRIP_COVERED;
 
 /// How long a request waits for its answer before it is resent, on a LAN: longer than a slow disk's sync.
 const RETRANSMIT: Duration = Duration::from_millis(250);
@@ -15,6 +14,10 @@ const HEDGE_MIN: Duration = Duration::from_millis(25);
 
 /// The longest such time on a LAN.
 const HEDGE_MAX: Duration = Duration::from_millis(200);
+
+/// How much later a voter acts that the log has not taken in yet, on a LAN. At most four of nine voters are down,
+/// and each waits one hedge longer than the one before, so by then one has driven what stalled.
+pub(super) const OUTSIDER_PAUSE: Duration = HEDGE_MAX.saturating_mul(5);
 
 /// From this round trip on, slots are pipelined. On a LAN that is no faster and takes a third more CPU.
 const PIPELINE_FROM: Duration = Duration::from_millis(50);
@@ -38,40 +41,27 @@ impl Timing {
         Self { round_trip: round_trips.get(round_trips.len() / 2).copied().unwrap_or_default() }
     }
 
-    /// The part that is fixed at a voter's start. It is capped so that failover is quick again when
-    /// very slow links recover.
-    pub(super) fn fixed(self) -> Self {
-        Self { round_trip: self.round_trip.min(ROUND_TRIP_COVERED) }
-    }
-
-    /// How late timers with this timing must fire on links that call for `current`. A write at a backup
-    /// takes up to three round trips if it waits for a slot, and more must pass before a takeover.
-    pub(super) fn lag(self, current: Self) -> Duration {
-        4 * current.round_trip.saturating_sub(self.round_trip.max(HEDGE_MIN / 3))
+    /// How late the timers must fire. A write at a backup takes up to three round trips if it waits for a
+    /// slot, and more must pass before a takeover.
+    pub(super) fn lag(self) -> Duration {
+        4 * self.round_trip.saturating_sub(HEDGE_MIN / 3)
     }
 
     pub(super) fn configure(self, config: &mut quepaxa::Config) {
         let nanoseconds = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         config.max_in_flight_slots = self.slots_in_flight();
-        config.retransmit_interval = nanoseconds(RETRANSMIT.max(2 * self.round_trip));
-        // A write at a backup takes two round trips when all is well.
-        config.hedge_min = nanoseconds(HEDGE_MIN.max(3 * self.round_trip));
-        config.hedge_max = nanoseconds(self.hedge_max());
+        config.retransmit_interval = nanoseconds(RETRANSMIT);
+        (config.hedge_min, config.hedge_max) = (nanoseconds(HEDGE_MIN), nanoseconds(HEDGE_MAX));
+    }
+
+    /// About how often a backup can decide a slot on links with the `current` timing.
+    pub(crate) fn slot_interval(self, current: Self) -> Duration {
+        SLOT_INTERVAL.max(2 * current.round_trip / self.slots_in_flight())
     }
 
     /// For how many slots beyond the decided ones the library takes requests.
     pub(super) fn slots_recorded(self) -> u64 {
         4 * u64::from(self.slots_in_flight())
-    }
-
-    /// How much later a voter acts that the log has not taken in yet. At most four of nine voters are down,
-    /// and each waits one hedge longer than the one before, so by then one has driven what stalled.
-    pub(super) fn outsider_pause(self) -> Duration {
-        5 * self.hedge_max()
-    }
-
-    fn hedge_max(self) -> Duration {
-        HEDGE_MAX.max(3 * self.round_trip)
     }
 
     pub(crate) fn slots_in_flight(self) -> u32 {

@@ -6,6 +6,7 @@
 //! - `role`, `halt`: whether this member votes.
 //! - `driving`, `recording`: timers, syncs and compaction.
 //! - `messages`, `large`, `progress`: what voters tell each other.
+//! - `takeover`: replacing a primary that is down.
 //! - `apply`, `catching_up`: applying slots, or going on from another voter's state.
 //! - `clock`, `rewind`: the time by which keys expire.
 
@@ -21,6 +22,7 @@ mod recording;
 mod rewind;
 mod role;
 mod status;
+mod takeover;
 #[cfg(test)]
 mod tests;
 
@@ -58,6 +60,7 @@ use large::Still;
 use progress::Progress;
 use rewind::LogTime;
 use role::Role;
+use takeover::Takeover;
 
 /// One member's part in the replicated log.
 #[derive(Debug, Default)]
@@ -77,6 +80,7 @@ pub(crate) struct Log {
     clocks: Clocks,
     log_time: LogTime,
     thrift: Thrift,
+    takeover: Option<Takeover>,
     /// While a large message of the log is on its way.
     still: Option<Still>,
 }

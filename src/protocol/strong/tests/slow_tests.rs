@@ -84,6 +84,27 @@ fn a_write_survives_the_loss_of_the_primary_on_slow_links() {
     write_within(&mut cluster, (lost + 1) % 3, "slow", 20 * LATENCY);
 }
 
+/// Whether the log began before or after the links slowed down, and however few writes there are.
+#[test]
+fn a_dead_primary_is_replaced_within_seconds_after_the_links_have_healed() {
+    for begins_slow in [true, false] {
+        let mut cluster = Cluster::new(3, if begins_slow { plain } else { strong });
+        cluster.write(0, "key", "fast");
+        set_latency(&mut cluster, 100 * LAN);
+        cluster.switch(0, Mode::Strong, &[]);
+        (0..30).for_each(|at| cluster.write(at % 3, "key", "slow"));
+        set_latency(&mut cluster, LAN);
+        cluster.pass(LATENCY);
+        let lost = primary(&cluster);
+        cluster.stop(lost);
+        write_within(&mut cluster, (lost + 1) % 3, "at once", 300 * LAN);
+        cluster.pass(LATENCY);
+        for at in [1, 2] {
+            write_within(&mut cluster, (lost + at) % 3, "later", 10 * LAN);
+        }
+    }
+}
+
 #[test]
 fn failover_is_quick_again_for_a_log_that_began_on_slow_links() {
     let mut cluster = Cluster::new(3, plain);

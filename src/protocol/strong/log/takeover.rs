@@ -1,0 +1,80 @@
+//! Replacing a primary that is down, whatever the write rate.
+//!
+//! The library demotes a primary after 8 slots without it, with effect 64 slots later. Until then every write
+//! waits for it in vain. One backup therefore fills those slots with empty entries.
+
+use std::time::Duration;
+
+use super::Log;
+use crate::protocol::gossip::Peers;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+use crate::protocol::state::Replicated;
+use crate::protocol::wire::ledger::Entry;
+use crate::protocol::wire::standing::Standing;
+
+/// The slots of one attempt: enough to pass over four voters that are down.
+const SLOTS_MAX: u64 = 4 * 80;
+
+/// The pause after an attempt that found no primary, as when each voter misses a different link.
+const PAUSE: Duration = Duration::from_secs(30);
+
+/// How many entries may be proposed while no slot is decided.
+const UNDECIDED_MAX: u32 = 100;
+
+/// An attempt to get past a primary.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Takeover {
+    first_slot: u64,
+    /// The slot when the last entry was proposed, and how many were proposed at it.
+    last: (u64, u32),
+    next_at: Time,
+}
+
+impl Log {
+    /// Proposes the next empty entry, if the primary is down and this is the first voter that is up.
+    pub(crate) fn take_over(
+        &mut self,
+        state: &Replicated,
+        peers: &Peers,
+        standing: &Standing,
+        now: Time,
+    ) {
+        let (own, ledger) = (state.config.node, &standing.ledger);
+        let is_up = |node: &NodeId| *node == own || peers.live(*node).is_some();
+        let is_due = standing.has_log()
+            && self.primary_node(standing).is_some_and(|primary| !is_up(&primary))
+            && ledger.seats.values().find(|node| is_up(node)) == Some(&own)
+            && self.follows(standing)
+            && self.hears_what_it_puts(standing)
+            && self.has_quorum(state, peers, standing);
+        let Some(timing) = self.group().map(|group| group.timing).filter(|_| is_due) else {
+            return self.takeover = None;
+        };
+        let fresh = Takeover { first_slot: ledger.slot, last: (ledger.slot, 0), next_at: now };
+        let takeover = self.takeover.get_or_insert(fresh);
+        if ledger.slot >= takeover.first_slot + SLOTS_MAX {
+            *takeover = Takeover { next_at: now + PAUSE, ..fresh };
+        }
+        let undecided = if takeover.last.0 == ledger.slot { takeover.last.1 } else { 0 };
+        if undecided >= UNDECIDED_MAX {
+            return;
+        }
+        let is_time = takeover.next_at <= now;
+        if is_time {
+            takeover.last = (ledger.slot, undecided + 1);
+            takeover.next_at = now + timing.slot_interval(Self::link_timing(peers, standing));
+        }
+        let next_at = takeover.next_at;
+        self.poll_later(now);
+        self.next = self.next.min(Some(next_at));
+        if is_time {
+            // Not under this voter's name, since no request waits for it.
+            let (by, epoch, rewinds) = (!self.life, ledger.epoch, ledger.rewinds);
+            self.propose_entry(
+                now,
+                &Entry::Calls { by, number: 0, epoch, calls: Vec::new(), rewinds },
+            );
+        }
+    }
+}
