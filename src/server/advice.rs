@@ -27,11 +27,12 @@ pub(super) fn waits(shard: &Shard) -> Option<String> {
         true => "",
         false => "; `quorumor retire` removes a lost member",
     };
-    let begins = match status.is_awaited {
+    let begins = match status.is_awaited && status.waiting_for.is_empty() {
         true => TO_BEGIN,
         false => "",
     };
-    (!who.is_empty()).then(|| format!("{who}{begins}{retire}")).or_else(|| shard.flag_waits_for())
+    let switch = (!who.is_empty()).then(|| format!("{who}{begins}{retire}"));
+    if status.switching { switch } else { shard.flag_waits_for().or(switch) }
 }
 
 /// What somebody should know who relies on the voters.

@@ -110,6 +110,13 @@ impl<'a> Entered<'a> {
         shard.dismiss_orphans(count, output)
     }
 
+    /// Writes that this node stops in order.
+    pub(super) fn rest(&mut self) {
+        self.touched = true;
+        let Slot { shard, output, .. } = &mut *self.slot;
+        shard.rest(self.now, output);
+    }
+
     /// Lets pushes wait for others: whoever enters looks after [`Node::speak`](super::Node::speak).
     pub(crate) fn comes_back(&mut self) {
         self.comes_back = true;

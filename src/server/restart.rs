@@ -67,6 +67,8 @@ impl Node {
     /// A node with a data directory only finishes running transfers. An in-memory node also waits for one
     /// to begin, and passes its vote on if the others cannot decide without it.
     /// In a partitioned cluster it moves a shard's only copy to another node, if there is one.
+    ///
+    /// A node that has handed everything over tells the others, who then leave it out of their majorities.
     pub async fn drain(&self, within: Duration) {
         let deadline = Instant::now() + within;
         let is_volatile = self.replica().durable.is_none();
@@ -75,8 +77,13 @@ impl Node {
             if is_volatile {
                 self.evacuate(deadline).await;
             }
-            let spawn =
-                |replica: Self| task::spawn(async move { replica.copy_out(deadline).await });
+            self.replace_resting(deadline).await;
+            let spawn = |replica: Self| {
+                task::spawn(async move {
+                    replica.copy_out(deadline).await;
+                    replica.rest().await;
+                })
+            };
             for copy in self.data_replicas().into_iter().map(spawn).collect::<Vec<_>>() {
                 copy.await;
             }
@@ -92,6 +99,22 @@ impl Node {
             && let Err(error) = self.leave_roster(patience()).await
         {
             log::warn!("stopping without passing the vote on: {error}");
+        }
+        self.home().rest().await;
+    }
+
+    /// Tells this replica's peers that it stops in order, if they confirm all its writes.
+    async fn rest(&self) {
+        for is_told in [false, true] {
+            let (vector, has_peer) = {
+                let entered = self.enter();
+                (entered.shard().vector().clone(), entered.shard().peers().next().is_some())
+            };
+            let deadline = Instant::now() + 2 * CONFIRM_TIME;
+            if !has_peer || !self.is_copied(&vector, || deadline).await || is_told {
+                return;
+            }
+            self.enter().rest();
         }
     }
 

@@ -4,7 +4,7 @@
 //! lets every replica edit a [`Draft`], and ends with [`NodeAgent::propose`]. A proposal that loses is not
 //! repeated as such: the next pass derives it again from the newer table.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
+use crate::protocol::strong::mode::LEAVE_OUT_AFTER;
 use crate::protocol::wire::member::State;
 
 /// The time between passes while something is under way, and otherwise.
@@ -25,6 +26,9 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the set of nodes must be unchanged before moves begin, so that nodes started together are
 /// planned together.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
+
+/// How long a node that stopped in order keeps its replicas: long enough for a reboot.
+const RELIEVE_AFTER: Duration = Duration::from_secs(60);
 
 /// How long a committed proposal proves that the table is current.
 const CURRENT_TIME: Duration = Duration::from_secs(1);
@@ -38,6 +42,8 @@ pub(crate) struct Draft {
     pub(super) table: Table,
     /// The cluster's wire level.
     pub(super) level: u8,
+    /// The shards that lack a copy which a node that is up could take.
+    pub(super) repairable: BTreeSet<ShardId>,
     is_current: bool,
     wants_proof: bool,
 }
@@ -56,6 +62,9 @@ pub(crate) struct NodeAgent {
     /// This node and its peers; and the members that have left or were retired.
     up: BTreeSet<NodeId>,
     gone: BTreeSet<NodeId>,
+    /// Since when the table's other nodes are away, and which of them stopped in order.
+    away: BTreeMap<NodeId, Time>,
+    resting: BTreeSet<NodeId>,
     nodes_changed_at: Time,
     is_proposing: bool,
     propose_at: Time,
@@ -91,6 +100,8 @@ impl NodeAgent {
             stored: Arc::default(),
             up: BTreeSet::new(),
             gone: BTreeSet::new(),
+            away: BTreeMap::new(),
+            resting: BTreeSet::new(),
             nodes_changed_at: Time::START,
             is_proposing: false,
             propose_at: Time::START,
@@ -116,6 +127,9 @@ impl NodeAgent {
         self.up = control.peers().chain([self.me]).collect();
         let gone = control.members().filter(|(_, member)| member.state != State::Active);
         self.gone = gone.map(|(node, _)| node).collect();
+        self.resting = control.resting().collect();
+        let away = self.stored.table.nodes.keys().filter(|node| !self.up.contains(node));
+        self.away = away.map(|node| (*node, self.away.get(node).copied().unwrap_or(now))).collect();
         if control.is_superseded() {
             // The cluster was recovered without this node. No shard is open to it, so its replicas keep their
             // data and serve nobody.
@@ -151,7 +165,11 @@ impl NodeAgent {
         let is_current = self
             .committed
             .is_some_and(|(version, at)| version == table.version && now.since(at) < CURRENT_TIME);
-        Draft { table, level: self.level, is_current, wants_proof: false }
+        let has_spare = |it| table.spare_nodes(it).any(|node| self.up.contains(&node));
+        let short =
+            table.placements().filter(|(_, it)| it.lacks_copies(self.layout) && has_spare(it));
+        let repairable = short.map(|(shard, _)| shard).collect();
+        Draft { table, level: self.level, repairable, is_current, wants_proof: false }
     }
 
     /// Adds this node's own edits. Report the outcome of the proposal with [`Self::proposed`].
@@ -172,8 +190,11 @@ impl NodeAgent {
         self.report(&mut table, held);
         if self.is_planner(&table) {
             planner::forget(&mut table, &self.gone);
+            planner::leave_out(&mut table, &self.away_for(now, LEAVE_OUT_AFTER), &self.up);
+            let resting = &self.away_for(now, RELIEVE_AFTER) & &self.resting;
+            planner::relieve(&mut table, self.layout, &resting, &self.up);
             planner::keep_copies(&mut table, self.layout);
-            planner::follow_flags(&mut table);
+            planner::follow_flags(&mut table, &self.resting);
             let is_settled = table.nodes.keys().eq(self.stored.table.nodes.keys())
                 && now.since(self.nodes_changed_at) >= SETTLE_TIME;
             if is_settled {
@@ -199,6 +220,11 @@ impl NodeAgent {
     /// How long until the next pass.
     pub(crate) fn interval(&self) -> Duration {
         if self.stored.table.is_at_rest() { IDLE_INTERVAL } else { BUSY_INTERVAL }
+    }
+
+    fn away_for(&self, now: Time, time: Duration) -> BTreeSet<NodeId> {
+        let away = self.away.iter().filter(|(_, since)| now.since(**since) >= time);
+        away.map(|(node, _)| *node).collect()
     }
 
     /// Registers this node, and corrects what the table says of replicas that it does not hold.

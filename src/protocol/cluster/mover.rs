@@ -144,6 +144,7 @@ impl Mover {
 
     fn follow_mode(&mut self, step: &mut Step<'_>, draft: &mut Draft) {
         let (mode, is_switching) = (draft.table.mode, step.shard.is_switching());
+        let awaits_copy = draft.repairable.contains(&step.shard.config().shard);
         let placement = draft.placement(step.shard);
         if step.shard.mode() == mode {
             if !placement.is_settled && !is_switching {
@@ -153,7 +154,9 @@ impl Mover {
         }
         // Strong mode begins only with all members, and a move changes who they are.
         let is_possible = mode == Mode::Eventual
-            || !placement.is_moving() && placement.nodes().all(|node| step.shard.is_open_to(node));
+            || !awaits_copy
+                && !placement.is_moving()
+                && placement.nodes().all(|node| step.shard.is_open_to(node));
         if is_possible && !is_switching && self.switch_at <= step.now && draft.is_current() {
             self.switch_at = step.now + SWITCH_INTERVAL;
             step.request(Request::Switch(&SwitchOrder::to(mode)));

@@ -2,7 +2,7 @@
 //!
 //! A balancing move goes from a fullest node to an emptiest one that holds at least two replicas fewer.
 //! So no node both gives and takes, and a join moves no more replicas than it must. A node that is merely
-//! down keeps its replicas.
+//! down keeps its replicas, unless it holds up a switch ([`leave_out`]) or has stopped in order ([`relieve`]).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,6 +12,7 @@ use super::layout::Layout;
 use super::table::{Placement, Role, Table};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::strong::mode::STAYING_MIN;
 
 /// How many replicas a node catches up at once, so that its clients are still served.
 const JOINS_PER_NODE_MAX: usize = 2;
@@ -24,6 +25,34 @@ pub(crate) fn forget(table: &mut Table, gone: &BTreeSet<NodeId>) {
         placement
             .members
             .retain(|(node, role)| !gone.contains(node) || is_lost && *role == Role::Serving);
+    }
+}
+
+/// Takes `absent` nodes out of the shards that wait for them to begin strong mode.
+pub(crate) fn leave_out(table: &mut Table, absent: &BTreeSet<NodeId>, up: &BTreeSet<NodeId>) {
+    for placement in table.shards.iter_mut().filter(|it| it.is_open && !it.is_settled) {
+        if table.mode == Mode::Strong && placement.serving().any(|node| up.contains(&node)) {
+            placement.members.retain(|(node, _)| !absent.contains(node));
+        }
+    }
+}
+
+/// Takes `resting` nodes out of the shards that can copy a new replica to a node that is `up`.
+pub(crate) fn relieve(
+    table: &mut Table,
+    layout: Layout,
+    resting: &BTreeSet<NodeId>,
+    up: &BTreeSet<NodeId>,
+) {
+    for at in 0..table.shards.len() {
+        let placement = &table.shards[at];
+        let missing = layout.replicas().saturating_sub(placement.members.len());
+        let node = placement.nodes().find(|node| resting.contains(node)).filter(|_| {
+            table.spare_nodes(placement).filter(|node| up.contains(node)).count() > missing
+                && placement.is_at_rest()
+                && placement.is_served_by(up, table.mode, layout)
+        });
+        node.into_iter().for_each(|node| table.shards[at].remove(node));
     }
 }
 
@@ -48,14 +77,17 @@ pub(crate) fn keep_copies(table: &mut Table, layout: Layout) {
 }
 
 /// Follows `--consistency` once a majority of the nodes run with a flag other than the last one followed.
-/// Before the cluster has formed, one node's `strong` is enough.
-pub(crate) fn follow_flags(table: &mut Table) {
+/// Before the cluster has formed, one node's `strong` is enough. `resting` nodes need not be counted.
+pub(crate) fn follow_flags(table: &mut Table, resting: &BTreeSet<NodeId>) {
     for mode in [Mode::Eventual, Mode::Strong] {
         let count = table.nodes.values().filter(|entry| entry.flag == Some(mode)).count();
         let is_asked = if table.shards.is_empty() {
             count > 0 && table.flag != Some(Mode::Strong)
         } else {
-            2 * count > table.nodes.len() && table.flag != Some(mode)
+            let staying = || table.nodes.iter().filter(|(node, _)| !resting.contains(node));
+            let asking = staying().filter(|(_, entry)| entry.flag == Some(mode)).count();
+            let are_most_staying = asking >= STAYING_MIN && 2 * asking > staying().count();
+            (2 * count > table.nodes.len() || are_most_staying) && table.flag != Some(mode)
         };
         if is_asked && table.switch_to(mode) {
             table.flag = Some(mode);
@@ -75,7 +107,7 @@ pub(crate) fn plan(table: &mut Table, layout: Layout, up: &BTreeSet<NodeId>) {
     for (at, placement) in table.shards.iter_mut().enumerate() {
         if placement.members.is_empty() && !placement.is_open {
             planner.assign(at, placement);
-        } else if placement.is_at_rest() {
+        } else if placement.is_at_rest() || placement.lacks_copies(layout) {
             has_backlog |= !planner.repair(at, placement);
         }
     }

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use super::layout::Layout;
 use crate::protocol::command::operation::{Answer, Expiry, Mode, Operation, Text, When, Word};
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::stamp::Epoch;
@@ -87,6 +88,12 @@ impl Table {
             .is_some_and(|it| !(it.is_draining || self.is_durable && it.is_volatile))
     }
 
+    /// The nodes that could take another replica of a shard.
+    pub(crate) fn spare_nodes(&self, placement: &Placement) -> impl Iterator<Item = NodeId> {
+        let nodes = self.nodes.keys().copied();
+        nodes.filter(|node| self.takes_replicas(*node) && placement.role(*node).is_none())
+    }
+
     /// Whether all shards have been assigned and opened.
     pub(crate) fn is_formed(&self) -> bool {
         !self.shards.is_empty() && self.shards.iter().all(|it| it.is_open)
@@ -153,6 +160,17 @@ impl Placement {
     /// Whether the shard is open and all its serving replicas are on nodes that are `gone`.
     pub(crate) fn is_lost(&self, gone: &BTreeSet<NodeId>) -> bool {
         self.is_open && self.serving().all(|node| gone.contains(&node))
+    }
+
+    /// Whether the shard can serve in `mode` with only the nodes that are `up`.
+    pub(crate) fn is_served_by(&self, up: &BTreeSet<NodeId>, mode: Mode, layout: Layout) -> bool {
+        let needed = if mode == Mode::Strong { layout.replicas().div_ceil(2) } else { 1 };
+        self.serving().filter(|node| up.contains(node)).count() >= needed
+    }
+
+    /// Whether the shard has too few replicas, and none is being added.
+    pub(crate) fn lacks_copies(&self, layout: Layout) -> bool {
+        self.is_open && !self.is_moving() && self.members.len() < layout.replicas()
     }
 
     pub(crate) fn is_moving(&self) -> bool {

@@ -31,10 +31,12 @@ pub use crate::protocol::wire::member::{
 };
 
 mod gate;
+mod majority;
 mod replacement;
 
 pub(crate) use crate::protocol::wire::declaration::{Declaration, Site};
 use crate::protocol::wire::level::DeclaredLevels;
+use majority::Rest;
 
 /// The key of the roster.
 const ROSTER_KEY: &[u8] = cell::RESERVED_PREFIX;
@@ -78,6 +80,9 @@ pub(crate) struct Roster {
     greetings: u32,
     /// Whether this node was told to leave, and so must not come back by itself.
     leaving: bool,
+    rest: Rest,
+    /// See [`Declaration::fixes_voters`].
+    fixes_voters: bool,
     /// The active members that give up their votes, as the placement table says.
     pub(crate) abstaining: BTreeSet<NodeId>,
     /// Since when members are away.
@@ -178,6 +183,10 @@ impl Roster {
             if own && roster.active(config.node) == Some(config.origin) {
                 roster.own = Some(dot);
             }
+        }
+        if let Some(own) = roster.declarations.get(&config.node) {
+            roster.rest = if own.is_resting { Rest::Returned } else { Rest::Counts };
+            roster.fixes_voters = own.fixes_voters;
         }
         roster
     }
@@ -389,12 +398,31 @@ impl Roster {
         None
     }
 
-    /// Whether more than half of the members are linked, this node included.
-    pub(crate) fn is_with_most(&self, state: &Replicated, gossip: &Gossip) -> bool {
-        let is_here =
-            |node: NodeId| node == state.config.node || gossip.peers().live(node).is_some();
-        let here = self.actives().filter(|(node, _)| is_here(*node)).count();
-        2 * here > self.actives().count()
+    /// Completes this node's declaration with what outlives a restart in its entry.
+    pub(crate) fn declare(&self, declaration: Declaration) -> Declaration {
+        let is_resting = self.rest != Rest::Counts;
+        Declaration { is_resting, fixes_voters: self.fixes_voters, ..declaration }
+    }
+
+    /// The operator has asked this node for a number of voters.
+    pub(crate) fn fix_voters(&mut self) {
+        self.fixes_voters = true;
+    }
+
+    /// Whether the operator has asked any member for a number of voters.
+    pub(crate) fn are_voters_fixed(&self) -> bool {
+        self.declarations().any(|it| it.fixes_voters)
+    }
+
+    /// How a command line names a member: by its name if that is plain and its own, else by an id prefix.
+    pub(crate) fn argument(&self, node: NodeId) -> String {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+        let name = self.member(node).map(|member| &member.name).filter(|name| {
+            name.starts_with(|first: char| first.is_ascii_alphanumeric())
+                && name.bytes().all(is_plain)
+                && self.members().filter(|(_, other)| other.name == **name).count() == 1
+        });
+        name.cloned().unwrap_or_else(|| format!("{:.12}", node.to_string()))
     }
 
     pub(crate) fn describe_member(&self, node: NodeId) -> String {

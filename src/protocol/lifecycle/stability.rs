@@ -143,7 +143,7 @@ impl Collection {
         ended: bool,
     ) -> CollectionStatus {
         let tombstones = state.store.tombstones();
-        let retires = roster.is_with_most(state, gossip);
+        let retires = roster.is_with_most(state, gossip, &[]);
         let mut status = CollectionStatus { tombstones, blocked_by: Vec::new(), retires };
         if !state.config.roster {
             return status;

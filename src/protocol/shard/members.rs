@@ -7,6 +7,7 @@ use crate::protocol::lifecycle::startup::{Launch, Startup, StartupView, Unready}
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::{NodeId, Origin, ShardId};
+use crate::protocol::model::level::LEVEL_0_3;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::Posture;
@@ -157,6 +158,29 @@ impl Shard {
         if refused {
             self.roster.review(self.state.config.node);
         }
+        if self.roster.end_rest(&self.state, &self.gossip) {
+            self.enroll_self(now, output);
+        }
+    }
+
+    /// Tells the members that this node stops in order, so that majorities no longer count it. Call it once
+    /// a peer has all that this node holds.
+    pub(crate) fn rest(&mut self, now: Time, output: &mut Output) {
+        self.state.set_now(now);
+        self.gossip.take_up_pushes(output);
+        if self.wire_level() >= LEVEL_0_3
+            && !self.state.is_resyncing
+            && !self.roster.is_leaving()
+            && self.roster.begin_rest(&self.state, &self.gossip)
+        {
+            self.enroll_self(now, output);
+        }
+    }
+
+    /// The active members that stopped in order and are not linked.
+    pub(crate) fn resting(&self) -> impl Iterator<Item = NodeId> {
+        let members = self.roster.actives().map(|(node, _)| node);
+        members.filter(|it| self.roster.rests(*it) && !self.gossip.is_linked(&self.state, *it))
     }
 
     /// Meets a peer with which a link has come up.
@@ -436,7 +460,8 @@ impl Shard {
 
     /// What this node's roster entry declares.
     pub(crate) fn declaration(&self) -> Option<Declaration> {
-        Some(Declaration { site: Some(self.launched()?.site), ..self.flag_declaration() })
+        let site = Some(self.launched()?.site);
+        Some(self.roster.declare(Declaration { site, ..self.flag_declaration() }))
     }
 
     /// Tells a shard how it was started, before its first input. Without this call it follows no flag,

@@ -12,6 +12,7 @@ use crate::protocol::strong::mode::{self, Switch};
 use crate::protocol::strong::voters::Voters;
 use crate::protocol::wire::boundary::{Output, Token};
 use crate::protocol::wire::declaration::Declaration;
+use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::switch::{Start, SwitchOrder, Switched};
 
 impl Shard {
@@ -61,7 +62,7 @@ impl Shard {
         if is_enrolled && self.roster.declaration(own) != self.declaration().as_ref() {
             self.enroll_self(now, output);
         }
-        self.with_switch(now, output, |switch, cx, voters| switch.request_switch(cx, voters));
+        self.with_switch(now, output, |switch, cx, _| switch.request_switch(cx));
     }
 
     pub(in crate::protocol) fn prepare_begins(&mut self, now: Time) {
@@ -105,6 +106,14 @@ impl Shard {
     ) {
         if self.state.is_resyncing {
             return;
+        }
+        if !without.is_empty() {
+            let names = without.iter().map(|(node, _)| self.roster.describe_member(*node));
+            self.state.notify(Notice::Warning(format!(
+                "strong mode began without {}. A member that was left out rejoins by itself; \
+                 `quorumor orphans` there lists the writes that only it held",
+                names.collect::<Vec<_>>().join(", ")
+            )));
         }
         for (node, life) in without {
             let member = self.roster.member(*node);
@@ -175,6 +184,10 @@ impl Shard {
         order: &SwitchOrder,
         output: &mut Output,
     ) {
+        if order.voters.is_some() && !order.dry_run {
+            self.roster.fix_voters();
+            self.strong.log.poll_now(now);
+        }
         self.with_switch(now, output, |switch, cx, _| switch.wish(cx, token, order));
     }
 
@@ -236,7 +249,7 @@ impl Shard {
 
     /// Whether this node holds requests for a switch that restarting more members would not bring about.
     pub(crate) fn is_flag_blocked(&self) -> bool {
-        mode::is_flag_blocked(self.view())
+        self.strong.switch.is_flag_blocked(self.view())
     }
 
     /// Warns of a flag that disagrees with the cluster and will not switch it.

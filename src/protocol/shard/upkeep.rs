@@ -92,14 +92,14 @@ impl Shard {
 
     /// Retires members that have been away too long.
     ///
-    /// Only where more than half of the members are linked: of two sides of a partition that retired
+    /// Only where a majority is linked (`roster/majority`): of two sides of a partition that retired
     /// each other, one has to begin anew, and deletions that it has collected meanwhile are lost. So
     /// at the most one side does it by itself; where neither can, a person decides.
     ///
     /// For how long somebody has been away is not recorded: it counts anew after a start, and whichever
     /// member has counted long enough retires it for all.
     pub(crate) fn retire_the_lost(&mut self, now: Time, output: &mut Output) {
-        let retires = self.roster.is_with_most(&self.state, &self.gossip);
+        let retires = self.roster.is_with_most(&self.state, &self.gossip, &[]);
         let others = self.roster.actives().map(|(node, _)| node);
         let others: Vec<_> = others.filter(|node| *node != self.state.config.node).collect();
         for node in others {

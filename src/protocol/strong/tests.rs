@@ -1,5 +1,6 @@
 //! Stories of the replicated log and the switch, with shards in memory.
 
+mod absence_tests;
 mod anew_tests;
 mod clock_tests;
 mod cluster_tests;

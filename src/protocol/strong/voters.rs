@@ -3,11 +3,13 @@
 //! The voters themselves are in the ledger, which is durable. [`Voters`] keeps what is under way.
 //!
 //! - `founding`: bootstrap of the first voter set.
+//! - `replacement`: a new voter set in eventual mode, when most of the old one is gone.
 //! - `seats`: adding, replacing and removing voters.
 //! - `succession`: recovery when the only voter has lost its records.
 //! - `telling`: the voter set and the ledger in handshakes.
 
 mod founding;
+mod replacement;
 mod seats;
 mod succession;
 mod telling;
@@ -21,6 +23,7 @@ use crate::protocol::wire::ledger::Voter;
 use founding::Founding;
 use succession::Succession;
 
+pub(crate) use replacement::{is_growing, is_replaceable, needs_quorum};
 pub(crate) use seats::{
     claim_primary, has_two_voters, has_vote, links_most_voters, voters_missed, votes_of_gone,
 };
@@ -37,6 +40,8 @@ pub(crate) struct Voters {
     /// For whom the only voter waits, as it was told last.
     lacking: Vec<NodeId>,
     asked_seat: Option<Time>,
+    /// Since when all members are here and the voters have no quorum.
+    lost_since: Option<Time>,
     /// The voters that cannot be reached, and since when.
     away: BTreeMap<NodeId, Time>,
     /// When a voter last gave up its seat.

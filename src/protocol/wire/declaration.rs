@@ -4,6 +4,7 @@
 //! it. The member's wire levels follow it. Cells written by 0.1.0 have neither.
 
 use std::net::SocketAddr;
+use std::ops::Not;
 
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +34,12 @@ pub(crate) struct Declaration {
     pub(crate) request: Option<ModeRequest>,
     /// The ids of requests that `quorumor mode` cancelled at this member.
     pub(crate) cancelled: Vec<u64>,
+    /// Whether it stopped in order, and has not been linked with a majority since.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(crate) is_resting: bool,
+    /// Whether `quorumor mode strong --voters N` was given at this member.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(crate) fixes_voters: bool,
 }
 
 /// Encodes the value of a roster cell.

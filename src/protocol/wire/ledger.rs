@@ -100,6 +100,9 @@ pub(crate) struct Ledger {
     /// How often the time was set back.
     #[serde(default)]
     pub(crate) rewinds: u32,
+    /// The groups that this one replaced in eventual mode, oldest first, each with the epoch then. Level 22.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) replaced: Vec<([u8; 16], Epoch)>,
 }
 
 /// A client's operation on its way to the log.

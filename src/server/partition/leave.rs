@@ -10,6 +10,8 @@ use async_std::future::timeout;
 
 use super::TableError;
 use super::notices::listed;
+use super::overview::Overview;
+use crate::protocol::cluster::planner;
 use crate::protocol::cluster::table::{Placement, Role, Table};
 use crate::protocol::id::NodeId;
 use crate::server::members::LeaveError;
@@ -43,6 +45,33 @@ pub(crate) enum DrainError {
     Unfinished,
     #[error(transparent)]
     Table(#[from] TableError),
+}
+
+/// Tells a stopping node whether its hand-over still advances.
+struct Progress {
+    deadline: Instant,
+    version: u64,
+    stalls_at: Instant,
+}
+
+impl Progress {
+    fn new(deadline: Instant) -> Self {
+        Self { deadline, version: 0, stalls_at: Instant::now() + STALL_TIME }
+    }
+
+    /// How long one step may take.
+    fn patience(&self) -> Duration {
+        STALL_TIME.min(self.deadline.saturating_duration_since(Instant::now()))
+    }
+
+    fn goes_on(&mut self, node: &Node, overview: &Overview) -> bool {
+        let version = overview.table().version;
+        let is_sending = node.data_replicas().iter().any(|it| it.enter().shard().exchanges().0 > 0);
+        if std::mem::replace(&mut self.version, version) != version || is_sending {
+            self.stalls_at = Instant::now() + STALL_TIME;
+        }
+        overview.has_quorum && Instant::now() < self.stalls_at.min(self.deadline)
+    }
 }
 
 impl Node {
@@ -161,12 +190,12 @@ impl Node {
             }
             true
         };
-        let patience = STALL_TIME.min(deadline.saturating_duration_since(Instant::now()));
+        let mut progress = Progress::new(deadline);
+        let patience = progress.patience();
         let Ok(Ok((true, version))) = timeout(patience, self.edit_placement(begin)).await else {
             return log::warn!("stopping although no other node takes this node's replicas");
         };
         log::info!("handing replicas over to other nodes before stopping");
-        let (mut seen, mut stalls_at) = (version, Instant::now() + STALL_TIME);
         while let Some(latest) = self.overview() {
             let table = latest.table();
             let left =
@@ -178,17 +207,56 @@ impl Node {
                 }
                 return;
             }
-            let is_sending =
-                self.data_replicas().iter().any(|it| it.enter().shard().exchanges().0 > 0);
-            if std::mem::replace(&mut seen, table.version) != table.version || is_sending {
-                stalls_at = Instant::now() + STALL_TIME;
-            }
-            let is_hopeless = !latest.has_quorum || latest.takers(table).next().is_none();
-            if is_hopeless || Instant::now() >= stalls_at.min(deadline) {
+            if !progress.goes_on(self, &latest) || latest.takers(table).next().is_none() {
                 return log::warn!("stopping without having handed over {}", listed(&left));
             }
             Timer::after(POLL_INTERVAL / 4).await;
         }
+    }
+
+    /// Before a stop: has the replicas of resting nodes copied elsewhere, for the shards that could not serve
+    /// without both them and this node.
+    pub(in crate::server) async fn replace_resting(&self, deadline: Instant) {
+        let Some(overview) = self.overview().filter(|it| it.has_quorum) else { return };
+        let (table, layout, resting) = (overview.table(), overview.layout, &overview.resting);
+        let mut others = overview.up.clone();
+        others.remove(&overview.me);
+        let needs_this = |it: &Placement| {
+            it.is_served_by(&overview.up, table.mode, layout)
+                && !it.is_served_by(&others, table.mode, layout)
+        };
+        let mut left = overview.shards_where(|_, placement| {
+            needs_this(placement)
+                && placement.nodes().any(|node| resting.contains(&node))
+                && table.spare_nodes(placement).any(|node| others.contains(&node))
+        });
+        if left.is_empty() {
+            return;
+        }
+        log::info!("copying {} to other nodes before stopping", listed(&left));
+        let edit =
+            self.edit_placement(|table| planner::relieve(table, layout, resting, &overview.up));
+        let mut progress = Progress::new(deadline);
+        if timeout(progress.patience(), edit).await.is_ok() {
+            while let Some(latest) = self.overview().filter(|it| progress.goes_on(self, it)) {
+                left.retain(|shard| {
+                    let is_voting = self.at_shard(*shard).is_some_and(|replica| {
+                        let entered = replica.enter();
+                        entered.shard().owes_vote() || !entered.shard().voters_missed().is_empty()
+                    });
+                    is_voting
+                        || latest
+                            .table()
+                            .placement(*shard)
+                            .is_some_and(|it| !it.is_served_by(&others, table.mode, layout))
+                });
+                if left.is_empty() {
+                    return;
+                }
+                Timer::after(POLL_INTERVAL / 4).await;
+            }
+        }
+        log::warn!("stopping although {} cannot serve without this node", listed(&left));
     }
 
     /// Leaves the control shard, if the latest table still asks for that.

@@ -26,6 +26,8 @@ pub(super) struct Overview {
     pub(super) has_quorum: bool,
     /// How many more nodes must start before the cluster forms.
     pub(super) missing: usize,
+    /// The absent members that stopped in order.
+    pub(super) resting: BTreeSet<NodeId>,
     flag: Mode,
 }
 
@@ -55,6 +57,7 @@ impl Node {
             names: names.chain([(me, self.name().to_owned())]).collect(),
             has_quorum: control.has_working_majority() || links_most && !control.is_superseded(),
             missing,
+            resting: control.resting().collect(),
             flag: self.config().consistency,
         })
     }
@@ -122,7 +125,7 @@ impl Overview {
     pub(super) fn planned(&self, up: &BTreeSet<NodeId>) -> Table {
         let mut table = self.table().clone();
         planner::forget(&mut table, &self.gone);
-        planner::follow_flags(&mut table);
+        planner::follow_flags(&mut table, &self.resting);
         planner::plan(&mut table, self.layout, up);
         table
     }

@@ -22,6 +22,7 @@ use crate::protocol::operation::Mode;
 use crate::protocol::recovery::Recovery;
 use crate::protocol::shard::Shard;
 use crate::protocol::strong::Refusal;
+use crate::server::mode::called;
 use crate::server::node::setup::{entropy, random, shard_config};
 use crate::server::node::{Node, StartError, WeakNode};
 use crate::server::replica::{Placed, Replica, Slot};
@@ -173,9 +174,25 @@ impl Partition {
                 _ => {}
             }
         }
+        self.log_left_out(before, table);
         let state = |table: &Table| table.settled_mode().filter(|_| table.is_formed());
         if let Some(mode) = state(table).filter(|_| state(table) != state(before)) {
             log::info!("all {} shards are open, in {mode} mode", table.shards.len());
+        }
+    }
+
+    /// Names the absent members that a switch to strong mode has stopped waiting for.
+    fn log_left_out(&self, before: &Table, table: &Table) {
+        let pairs = before.shards.iter().zip(&table.shards).filter(|(old, _)| !old.is_settled);
+        let dropped = pairs.flat_map(|(old, new)| old.nodes().filter(|it| new.role(*it).is_none()));
+        let mut nodes: BTreeSet<_> = dropped.filter(|it| table.nodes.contains_key(it)).collect();
+        nodes.retain(|node| *node != self.host.id && !self.links.lock().contains_key(node));
+        for node in nodes.into_iter().filter(|_| table.mode == Mode::Strong) {
+            log::warn!(
+                "strong mode begins without {}. It rejoins by itself; `quorumor orphans` there lists \
+                 the writes that only it held",
+                called(&self.control.inside().shard, node)
+            );
         }
     }
 

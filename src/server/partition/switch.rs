@@ -14,6 +14,7 @@ use super::report::Reports;
 use crate::protocol::cluster::planner;
 use crate::protocol::cluster::table::Table;
 use crate::protocol::id::NodeId;
+use crate::protocol::model::level::LEVEL_0_3;
 use crate::protocol::operation::Mode;
 use crate::protocol::stamp::Epoch;
 use crate::protocol::strong::{SwitchOrder, Switched};
@@ -119,11 +120,15 @@ impl Node {
         if order.to == Mode::Strong && !nodes.is_empty() {
             return Some(report(Switched::Unreachable { nodes }));
         }
+        let replaces_voters = self.enter().shard().wire_level() >= LEVEL_0_3;
         let stuck = overview.shards_where(|shard, placement| {
             let serving = reports.serving(shard, placement);
             let is_done = placement.is_settled && overview.table().mode == order.to;
             // A shard that is still in eventual mode needs no voters to stay in it.
-            let can_switch = serving.iter().any(|(_, it)| it.has_quorum || it.mode == order.to);
+            // In eventual mode, lost voters are replaced.
+            let can_switch = serving.iter().any(|(_, it)| {
+                it.has_quorum || it.mode == order.to || replaces_voters && it.mode == Mode::Eventual
+            });
             !is_done && (placement.is_lost(&overview.gone) || !can_switch)
         });
         (!stuck.is_empty()).then(|| SwitchReport {

@@ -121,12 +121,12 @@ fn a_changed_flag_switches_once_and_only_with_a_majority() {
     let mut table = formed(layout, 3);
     for (node, expected) in [(0, Mode::Eventual), (1, Mode::Strong)] {
         table.nodes.get_mut(&NodeId(node)).unwrap().flag = Some(Mode::Strong);
-        follow_flags(&mut table);
+        follow_flags(&mut table, &BTreeSet::new());
         assert_eq!(table.mode, expected);
     }
     assert!(table.switch_to(Mode::Eventual));
     settle(&mut table, layout);
-    follow_flags(&mut table);
+    follow_flags(&mut table, &BTreeSet::new());
     assert_eq!(table.mode, Mode::Eventual, "a later command wins over the flag");
 }
 
@@ -158,4 +158,44 @@ fn no_copy_on_disk_moves_to_a_node_without_one() {
     register(&mut table, 2..3);
     settle(&mut table, layout);
     assert_eq!(loads(&table), [3, 0, 3]);
+}
+
+/// Resting nodes lose their replicas only where the shard can serve and another node can take a copy.
+#[test]
+fn resting_nodes_are_relieved_as_far_as_that_is_safe() {
+    let layout = Layout::new(12, 3).unwrap();
+    let ids = |nodes: std::ops::Range<u128>| nodes.map(NodeId).collect::<BTreeSet<_>>();
+    for (nodes, mode) in [(3, Mode::Eventual), (5, Mode::Eventual), (5, Mode::Strong)] {
+        let before = Table { mode, ..formed(layout, nodes) };
+        let (resting, up) = (ids(0..2), ids(2..nodes as u128));
+        let mut table = before.clone();
+        (0..3).for_each(|_| relieve(&mut table, layout, &resting, &up));
+        for (old, new) in before.shards.iter().zip(&table.shards) {
+            let staying: Vec<_> = old.nodes().filter(|node| up.contains(node)).collect();
+            match nodes == 3 || mode == Mode::Strong && staying.len() == 1 {
+                true => assert_eq!(old, new),
+                false => assert_eq!(new.nodes().collect::<Vec<_>>(), staying),
+            }
+        }
+    }
+}
+
+/// A switch to strong mode drops absent replicas, but never a shard's last ones, and restores the copies.
+#[test]
+fn a_switch_leaves_out_absent_nodes() {
+    let layout = Layout::new(12, 2).unwrap();
+    let mut table = formed(layout, 4);
+    let absent: BTreeSet<_> = table.shards[0].nodes().collect();
+    let up = table.nodes.keys().copied().filter(|node| !absent.contains(node)).collect();
+    let before = table.clone();
+    leave_out(&mut table, &absent, &up);
+    assert_eq!(table, before);
+    table.switch_to(Mode::Strong);
+    leave_out(&mut table, &absent, &up);
+    for (old, new) in before.shards.iter().zip(&table.shards) {
+        let is_lost = old.nodes().all(|node| absent.contains(&node));
+        assert!(new.nodes().eq(old.nodes().filter(|node| is_lost || up.contains(node))));
+    }
+    plan(&mut table, layout, &up);
+    assert!(table.shards.iter().any(Placement::is_moving));
 }

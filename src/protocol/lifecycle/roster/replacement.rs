@@ -51,10 +51,8 @@ impl Roster {
         gossip: &Gossip,
         nodes: &[NodeId],
     ) -> Option<Vec<NodeId>> {
-        let actives = self.actives().map(|(node, _)| node);
-        let (replaced, rest): (Vec<_>, Vec<_>) = actives.partition(|node| nodes.contains(node));
-        let has_majority =
-            2 * rest.iter().filter(|node| gossip.is_linked(state, **node)).count() > rest.len();
-        (has_majority || replaced.is_empty()).then_some(replaced)
+        let replaced: Vec<_> =
+            nodes.iter().copied().filter(|node| self.active(*node).is_some()).collect();
+        (replaced.is_empty() || self.is_with_most(state, gossip, nodes)).then_some(replaced)
     }
 }

@@ -1,21 +1,31 @@
 //! Switching the mode by restarting with a changed `--consistency`.
 //!
 //! Each node stores its last explicit flag. A changed flag becomes a request in the node's roster entry, and
-//! when a majority of the members request a mode, one of them asks for the ordinary switch.
+//! when a majority of the members request a mode, one of them asks for the ordinary switch. A switch to
+//! strong mode leaves out the members that stay away.
 //!
 //! A request names the last strong epoch, so any switch ends it for good. `quorumor mode` for the mode that
 //! already holds cancels the open requests. Hence only a flag changed after that command can undo it.
+
+use std::time::Duration;
 
 use super::Switch;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::lifecycle::roster::Declaration;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::strong::context::{Context, View};
-use crate::protocol::strong::voters::Voters;
+use crate::protocol::strong::voters::{Voters, needs_quorum};
 use crate::protocol::wire::declaration::ModeRequest;
 use crate::protocol::wire::ledger::Phase;
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::standing::{FlagChange, StoredFlag};
+use crate::protocol::wire::switch::SwitchOrder;
+
+/// How long a switch to strong mode waits for a member before it leaves it out: long enough for a restart.
+pub(crate) const LEAVE_OUT_AFTER: Duration = Duration::from_secs(7);
+
+/// The fewest members that may switch without being a majority of all, because the others rest.
+pub(crate) const STAYING_MIN: usize = 3;
 
 /// What a requested switch waits for.
 #[derive(Debug)]
@@ -30,7 +40,8 @@ impl Switch {
     /// Says what a switch requested by flag waits for, and what the operator can do.
     pub(crate) fn flag_waits_for(&self, view: View<'_>) -> Option<String> {
         let (mode, to) = (view.standing.ledger.mode(), other_mode(view));
-        if !has_changed_to(view, to) && requesters(view).is_empty() {
+        let is_founder = self.awaits_first_strong(view) && view.members_without(&[]).len() == 1;
+        if is_founder || !has_changed_to(view, to) && requesters(view).is_empty() {
             return None;
         }
         let (what, remedy) = match self.obstacle(view)? {
@@ -50,10 +61,15 @@ impl Switch {
                     None => node.to_string(),
                 };
                 let names: Vec<_> = nodes.iter().map(name).collect();
-                (
-                    format!("{} to come up", names.join(", ")),
-                    "`quorumor retire NODE` removes a lost member".to_owned(),
-                )
+                let arguments: Vec<_> = nodes.iter().map(|it| view.roster.argument(*it)).collect();
+                let remedy = match may_leave_out(view, &nodes) {
+                    true => format!("who is away for {LEAVE_OUT_AFTER:?} is left out"),
+                    false => format!(
+                        "`quorumor mode strong --without {}` switches now",
+                        arguments.join(",")
+                    ),
+                };
+                (format!("{} to come up", names.join(", ")), remedy)
             }
             Obstacle::Quorum => (
                 "a majority of the voters".to_owned(),
@@ -113,32 +129,47 @@ impl Switch {
     fn knows_mode(&self, view: View<'_>) -> bool {
         let members = view.members_without(&[]);
         let linked = members.iter().filter(|node| view.is_open_to(**node)).count();
+        let is_with_most = || view.roster.is_with_most(view.state, view.gossip, &[]);
         match members.len() {
             1 => view.standing.has_group() || self.starting.is_declined,
-            all => view.has_joined() && 2 * linked > all,
+            all => view.has_joined() && (2 * linked > all || is_with_most()),
         }
     }
 
     fn obstacle(&self, view: View<'_>) -> Option<Obstacle> {
         let mut members = view.members_without(&[]);
-        let missing = (members.len() / 2 + 1).saturating_sub(requesters(view).len());
+        let asking = requesters(view);
+        let are_most_staying =
+            asking.len() >= STAYING_MIN && view.roster.is_majority(&[], |it| asking.contains(&it));
+        let missing = (members.len() / 2 + 1).saturating_sub(asking.len());
         members.retain(|node| !view.is_open_to(*node));
         if !self.knows_mode(view) {
             Some(Obstacle::Contact)
-        } else if missing > 0 {
+        } else if missing > 0 && !are_most_staying {
             Some(Obstacle::Restarts(missing))
         } else if !view.standing.has_log() && !members.is_empty() {
             Some(Obstacle::Members(members))
         } else {
-            (view.standing.has_group() && !view.has_quorum()).then_some(Obstacle::Quorum)
+            let lacks_quorum =
+                view.standing.has_group() && needs_quorum(view) && !view.has_quorum();
+            lacks_quorum.then_some(Obstacle::Quorum)
         }
     }
 
-    fn log_flag_advice(&mut self, cx: &mut Context<'_>, voters: &Voters) {
+    /// Whether this node holds requests for a switch that restarting more members would not bring about.
+    pub(crate) fn is_flag_blocked(&self, view: View<'_>) -> bool {
+        let mut absent = view.members_without(&[]);
+        absent.retain(|node| !view.gossip.is_linked(view.state, *node));
+        let awaits_restarts = matches!(self.obstacle(view), Some(Obstacle::Restarts(_)));
+        flag_awaits_strong(view)
+            && is_flag_pending(view)
+            && view.has_joined()
+            && !(absent.is_empty() || awaits_restarts && may_leave_out(view, &absent))
+    }
+
+    fn log_flag_advice(&mut self, cx: &mut Context<'_>) {
         let holds = if flag_awaits_strong(cx.view()) { "holding client requests and " } else { "" };
-        let waits = self
-            .flag_waits_for(cx.view())
-            .filter(|_| is_flag_pending(cx.view()) && !self.is_awaited(cx.view(), voters));
+        let waits = self.flag_waits_for(cx.view()).filter(|_| is_flag_pending(cx.view()));
         let advice = waits
             .map(|what| format!("{holds}waiting for {what}"))
             .or_else(|| self.flag_warning(cx.view()));
@@ -181,21 +212,41 @@ impl Switch {
     }
 
     /// Asks for the switch when it is this node's turn.
-    pub(crate) fn request_switch(&mut self, cx: &mut Context<'_>, voters: &Voters) {
-        self.log_flag_advice(cx, voters);
+    pub(crate) fn request_switch(&mut self, cx: &mut Context<'_>) {
+        self.log_flag_advice(cx);
+        let started = *self.starting.polled_since.get_or_insert(cx.now);
         let first =
             requesters(cx.view()).into_iter().find(|node| cx.gossip.is_linked(cx.state, *node));
-        if first == Some(cx.state.config.node) && self.obstacle(cx.view()).is_none() {
-            self.try_switch(cx, other_mode(cx.view()));
+        if first != Some(cx.state.config.node) {
+            return;
         }
+        let patience = LEAVE_OUT_AFTER + cx.gossip.peers().slack.times(3, cx.now);
+        let stays_away = |node: &NodeId| {
+            let since = cx.roster.away_since(*node).unwrap_or(started);
+            !cx.gossip.is_linked(cx.state, *node) && cx.now.since(since) >= patience
+        };
+        let without = match self.obstacle(cx.view()) {
+            None => Vec::new(),
+            Some(Obstacle::Members(nodes))
+                if nodes.iter().all(stays_away) && may_leave_out(cx.view(), &nodes) =>
+            {
+                nodes
+            }
+            Some(_) => return,
+        };
+        self.try_switch(cx, SwitchOrder { without, ..SwitchOrder::to(other_mode(cx.view())) });
     }
 }
 
-/// Whether this node holds requests for a switch that restarting more members would not bring about.
-pub(crate) fn is_flag_blocked(view: View<'_>) -> bool {
-    let lacks_member =
-        view.roster.actives().any(|(node, _)| !view.gossip.is_linked(view.state, node));
-    flag_awaits_strong(view) && is_flag_pending(view) && view.has_joined() && lacks_member
+/// Whether the members that are here may begin strong mode without the `absent` ones. Those cannot do the same.
+///
+/// A plain majority may consist of members that rested, so it suffices only if the others are too few to switch.
+fn may_leave_out(view: View<'_>, absent: &[NodeId]) -> bool {
+    let here = view.members_without(absent).len();
+    match view.roster.is_with_most(view.state, view.gossip, &[]) {
+        true => here > absent.len() || here >= STAYING_MIN,
+        false => here > absent.len() && absent.len() < STAYING_MIN,
+    }
 }
 
 /// Compares a new node's flag with that of the member it replaces.
@@ -219,7 +270,7 @@ pub(crate) fn inherit_flag(cx: &mut Context<'_>, predecessor: Option<NodeId>) {
 pub(crate) fn flag_declaration(view: View<'_>) -> Declaration {
     let Some(stored) = &view.standing.flag else { return Declaration::default() };
     let (flag, cancelled) = (stored.mode, stored.cancelled.clone());
-    Declaration { site: None, flag, request: own_request(view), cancelled }
+    Declaration { flag, request: own_request(view), cancelled, ..Declaration::default() }
 }
 
 /// Whether this node holds requests because its flag asks for strong mode.

@@ -20,7 +20,7 @@ use crate::protocol::model::time::Time;
 use crate::protocol::strong::context::{Context, Effect, View};
 use crate::protocol::strong::voters::Voters;
 use crate::protocol::wire::ledger::Phase;
-use crate::protocol::wire::switch::Start;
+use crate::protocol::wire::switch::{Start, SwitchOrder};
 use crate::protocol::wire::word::StrongEvent;
 
 /// How long after a first attempt to begin comes the next one.
@@ -41,6 +41,8 @@ pub(super) struct Starting {
     pub(super) is_declined: bool,
     /// The advice about the flag that was logged last.
     pub(super) advice: String,
+    /// When the flag was first looked at. A member that has not been linked since is away since then.
+    pub(super) polled_since: Option<Time>,
     /// Since when this member awaits strong mode.
     since: Option<Time>,
     /// Since when enough members are linked.
@@ -64,7 +66,7 @@ impl Switch {
         self.awaits_first_strong(view) || flag_awaits_strong(view)
     }
 
-    fn awaits_first_strong(&self, view: View<'_>) -> bool {
+    pub(super) fn awaits_first_strong(&self, view: View<'_>) -> bool {
         let is_declined = self.starting.is_declined;
         view.state.config.starts_strong && !is_declined && view.standing.ledger.opened.is_none()
     }
@@ -109,7 +111,9 @@ impl Switch {
             return self.starting.extend_attempt(cx.now);
         }
         let since = *self.starting.since.get_or_insert(cx.now);
-        self.tell_start(cx, voters);
+        if self.flag_waits_for(cx.view()).is_none() {
+            self.tell_start(cx, voters);
+        }
         let Some((members, starter)) = self.starter(cx.view(), voters) else { return };
         let linked = linked(cx.view()).len();
         // Others may have begun: two logs could never become one.
@@ -126,12 +130,12 @@ impl Switch {
             && !gathers
             && self.start_waits_for(cx.view(), voters).is_empty()
         {
-            self.try_switch(cx, Mode::Strong);
+            self.try_switch(cx, SwitchOrder::to(Mode::Strong));
         }
     }
 
     /// Asks for a switch, with growing pauses between attempts.
-    pub(super) fn try_switch(&mut self, cx: &mut Context<'_>, to: Mode) {
+    pub(super) fn try_switch(&mut self, cx: &mut Context<'_>, order: SwitchOrder) {
         if self.wishes.waits() {
             return self.starting.extend_attempt(cx.now);
         }
@@ -141,7 +145,7 @@ impl Switch {
         if is_due {
             let times = self.starting.tried.map_or(0, |(_, times)| times + 1);
             self.starting.tried = Some((cx.now, times));
-            self.wish_to_start(cx.now, to);
+            self.wish_to_start(cx.now, order);
         }
     }
 

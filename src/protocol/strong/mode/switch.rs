@@ -395,6 +395,10 @@ pub(crate) fn receive_fence(
     if next != Some(epoch) || !takes_part || cx.state.is_resyncing {
         return;
     }
+    // Voters that were replaced, or a rival replacement, must not open the same epoch.
+    if !cx.standing.ledger.replaced.is_empty() && !cx.view().votes(peer) {
+        return cx.then(Effect::AskGreeting(peer));
+    }
     cx.be_fenced(epoch, &members);
     let held = Digest(cx.state.vector.clone());
     let lamport = cx.state.lamport;

@@ -13,7 +13,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::context::{Context, Effect, View};
-use crate::protocol::strong::voters::Voters;
+use crate::protocol::strong::voters::{Voters, is_growing, is_replaceable};
 use crate::protocol::wire::boundary::{Reply, Token};
 use crate::protocol::wire::ledger::{Entry, Phase, VOTERS_MAX};
 use crate::protocol::wire::switch::{SwitchOrder, Switched};
@@ -27,6 +27,9 @@ const WISH_ROUND_TRIPS: u32 = 14;
 
 /// How long a wish waits for members that have just been linked.
 const GREETING_PATIENCE: Duration = Duration::from_secs(3);
+
+/// How long a switch waits until the voters that replace a lost majority are complete.
+const GROWTH_PATIENCE: Duration = Duration::from_secs(10);
 
 /// How often a wish is passed on anew while voters say that something else is under way: for half a second.
 const REFUSED_MAX: u32 = 10;
@@ -241,7 +244,8 @@ impl Switch {
             let is_new = cx.now + WISH_PATIENCE < wish.deadline + patience;
             return if is_new && are_greeting(cx.view(), &refused) { None } else { Some(refused) };
         }
-        if !cx.standing.has_group() {
+        let replaces = to != ledger.mode() && is_replaceable(cx.view());
+        if !cx.standing.has_group() || replaces {
             if wish.order.dry_run {
                 let count = wish.order.voters.map_or(cx.state.config.voters, |it| it as usize);
                 let count = count.clamp(1, VOTERS_MAX).min(members.len());
@@ -249,7 +253,11 @@ impl Switch {
                     members.iter().copied().take(count - usize::from(count.is_multiple_of(2)));
                 return Some(Switched::Possible { voters: voters.collect(), members });
             }
-            voters.found(cx, &wish.order);
+            if replaces {
+                voters.replace_group(cx)
+            } else {
+                voters.found(cx, &wish.order)
+            }
             return None;
         }
         if !cx.view().has_quorum() {
@@ -289,6 +297,9 @@ impl Switch {
         if let Some(wanted) = wanted {
             let before = cx.standing.ledger.wanted;
             wish.begun = cx.log.propose_entry(cx.now, &Entry::Voters { wanted, before });
+            return None;
+        }
+        if is_growing(cx.view()) && cx.now + WISH_PATIENCE < wish.deadline + GROWTH_PATIENCE {
             return None;
         }
         let Some(next) = epoch.0.checked_add(1).map(Epoch) else {
@@ -333,8 +344,7 @@ impl Switch {
     }
 
     /// Wishes for the mode that this member was started for.
-    pub(super) fn wish_to_start(&mut self, now: Time, to: Mode) {
-        let order = SwitchOrder::to(to);
+    pub(super) fn wish_to_start(&mut self, now: Time, order: SwitchOrder) {
         self.wishes.waiting.push(Wish::new(Wisher::Start, order, now + WISH_PATIENCE));
     }
 

@@ -46,20 +46,6 @@ fn a_minority_waits_until_it_is_cancelled() {
     assert_eq!(fleet.shard(2).mode(), Eventual);
 }
 
-/// The switch names the member that is down, and happens when it returns.
-#[test]
-fn the_switch_waits_for_a_member_that_is_down() {
-    let mut fleet = Fleet::new(3, Some(Strong), false);
-    fleet.restart_together(Some(Eventual));
-    fleet.check(Eventual);
-    fleet.stop(2, false);
-    (0..2).for_each(|it| fleet.restart(it, Some(Strong), false));
-    assert!(fleet.shard(1).flag_waits_for().unwrap().starts_with("node-3"));
-    assert!(fleet.shard(0).is_flag_blocked());
-    fleet.start(2);
-    fleet.check(Strong);
-}
-
 /// An unchanged or absent flag never undoes the command, also where strong mode never began.
 #[test]
 fn an_unchanged_flag_keeps_the_commanded_mode() {

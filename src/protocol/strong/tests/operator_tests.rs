@@ -9,6 +9,7 @@ use crate::protocol::lifecycle::roster::Site;
 use crate::protocol::lifecycle::startup::Launch;
 use crate::protocol::model::config::{HESITATION, INTERVAL_DEFAULT};
 use crate::protocol::shard::Shard;
+use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::switch::Switched;
 
 /// Machines, and the identity that runs on each.
@@ -39,6 +40,38 @@ impl Fleet {
         self.flags.push(flag);
         self.start(self.nodes.len() - 1);
         self.await_ready(self.nodes.len() - 1);
+    }
+
+    /// Has so many new machines join, and end with Ctrl-C.
+    fn visit(&mut self, visitors: usize, mode: Mode) {
+        let size = self.nodes.len();
+        (0..visitors).for_each(|_| self.add(None));
+        self.check(mode);
+        (size..size + visitors).for_each(|machine| self.interrupt(machine));
+        self.nodes.truncate(size);
+        self.flags.truncate(size);
+        self.cluster.pass(Duration::from_secs(3));
+    }
+
+    /// Lets the running members retire the absent ones, after 5 s instead of days.
+    pub(super) fn outwait_absentees(&mut self, writers: &[usize]) {
+        let set_patience = |cluster: &mut Cluster, patience| {
+            cluster
+                .shards
+                .iter_mut()
+                .flatten()
+                .for_each(|it| it.state.config.retire_after = patience);
+        };
+        let usual = self.shard(writers[0]).config().retire_after;
+        set_patience(&mut self.cluster, Duration::from_secs(5));
+        // Only a tombstone makes them wait for anybody.
+        for node in writers.iter().map(|machine| self.nodes[*machine]) {
+            self.cluster.write(node, "gone", "soon");
+            let token = self.cluster.ask(node, Request::Delete(&[b"gone"]));
+            self.cluster.answer(token);
+        }
+        self.cluster.pass(Duration::from_secs(30));
+        set_patience(&mut self.cluster, usual);
     }
 
     fn identity(&mut self) -> usize {
@@ -72,7 +105,25 @@ impl Fleet {
         }
     }
 
-    fn await_ready(&mut self, machine: usize) {
+    /// Stops a machine as Ctrl-C does.
+    pub(super) fn interrupt(&mut self, machine: usize) {
+        let (node, mut output) = (self.nodes[machine], Output::default());
+        self.cluster.shards[node].as_mut().unwrap().rest(self.cluster.now, &mut output);
+        self.cluster.carry_out(node, output);
+        self.cluster.pass(Duration::from_millis(20));
+        self.stop(machine, false);
+    }
+
+    /// Waits until these machines are in `mode`.
+    pub(super) fn await_mode(&mut self, machines: &[usize], mode: Mode, within: Duration) {
+        let deadline = self.cluster.now + within;
+        while machines.iter().any(|it| self.shard(*it).strong.ledger().mode() != mode) {
+            assert!(self.cluster.now < deadline, "not {mode}: {:#?}", self.cluster.status());
+            self.cluster.pass(Duration::from_millis(10));
+        }
+    }
+
+    pub(super) fn await_ready(&mut self, machine: usize) {
         let node = self.nodes[machine];
         let deadline = self.cluster.now + Duration::from_secs(20);
         while let Some(why) = self.cluster.shard(node).unready(self.cluster.now) {
@@ -217,7 +268,7 @@ fn operate(seed: u64) {
     for _ in 0..8 {
         let mut order: Vec<_> = (0..size).collect();
         rng.shuffle(&mut order);
-        let (action, flag, one) = (rng.u8(..7), flags[rng.usize(..3)], order[0]);
+        let (action, flag, one) = (rng.u8(..12), flags[rng.usize(..3)], order[0]);
         eprintln!("seed {seed}: action {action}, {flag:?}, {order:?}, in {mode} mode");
         match action {
             0..=2 => {
@@ -246,7 +297,48 @@ fn operate(seed: u64) {
                 fleet.cluster.pass(Duration::from_secs(10));
                 lost.iter().for_each(|it| fleet.restart(*it, fleet.flags[*it], true));
             }
+            6 => {
+                // What `compare --attach` does.
+                let other = if mode == Mode::Strong { Mode::Eventual } else { Mode::Strong };
+                [other, mode].into_iter().for_each(|to| fleet.command(one, to));
+            }
             _ if fleet.in_memory => {}
+            7 => {
+                fleet.visit(rng.usize(1..=4), mode);
+                fleet.interrupt(one);
+                fleet.outwait_absentees(&order[1..2]);
+                fleet.start(one);
+                fleet.await_ready(one);
+            }
+            8 => {
+                // Ctrl-C everywhere, and a start in another order.
+                order.iter().for_each(|it| fleet.interrupt(*it));
+                rng.shuffle(&mut order);
+                order.iter().for_each(|it| fleet.start(*it));
+                order.iter().for_each(|it| fleet.await_ready(*it));
+            }
+            9 => {
+                // One machine is switched off for long, and the others toggle the flag meanwhile.
+                let to = if stored == Some(Mode::Strong) { Mode::Eventual } else { Mode::Strong };
+                fleet.stop(one, false);
+                order[1..].iter().for_each(|it| fleet.interrupt(*it));
+                fleet.flags.fill(Some(to));
+                order[1..].iter().for_each(|it| fleet.start(*it));
+                fleet.await_mode(&order[1..], to, Duration::from_secs(12));
+                (mode, stored) = (to, Some(to));
+                fleet.outwait_absentees(&order[1..2]);
+                fleet.start(one);
+                fleet.await_ready(one);
+            }
+            10 => {
+                // A machine is given an old copy of its directory.
+                let copy = fleet.cluster.disks[fleet.nodes[one]].clone();
+                fleet.check(mode);
+                fleet.interrupt(one);
+                fleet.cluster.disks[fleet.nodes[one]] = copy;
+                fleet.start(one);
+                fleet.await_ready(one);
+            }
             _ => {
                 // The old directory returns in place of its replacement.
                 let old = fleet.nodes[one];

@@ -8,12 +8,15 @@
 //! it has said. It never speaks under its number again, but asks for a seat under a new one.
 //!
 //! There should be as many voters as was asked for, an odd number of them, as far as there are members.
+//! Where no number was asked for, the set also shrinks to three when the others stay away.
 
 use std::time::Duration;
 
 use super::Voters;
 use super::founding::fresh_voter;
+use super::replacement::needs_quorum;
 use super::telling::votes_alone;
+use crate::protocol::model::config::VOTERS_DEFAULT;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::context::{Context, Effect, View};
@@ -31,6 +34,9 @@ const HANDOVER: Duration = Duration::from_millis(100);
 /// How long a voter may be out of reach before a member without a seat gets its own. It may never come back: who
 /// has lost its directory is somebody else. If it does, it votes no longer, and may get a seat that becomes free.
 const REPLACED_AFTER: Duration = Duration::from_secs(5);
+
+/// The fewest voters that absences shrink the set to: fewer tolerate no failure.
+const SHRUNK_VOTERS: usize = 3;
 
 impl Voters {
     /// Whether this member has yet to vote or the voter set is changing, so that stopping a voter is unsafe.
@@ -62,6 +68,26 @@ impl Voters {
         seats.find(|(_, node)| away(node)).map(|(voter, _)| *voter)
     }
 
+    /// The seat of an absent voter that the set can do without, so that it tolerates a failure again.
+    fn seat_to_shed(&self, view: View<'_>, now: Time) -> Option<Voter> {
+        let ledger = &view.standing.ledger;
+        let is_automatic = view.launched().is_some_and(|it| it.initial_voters.is_some())
+            && ledger.wanted as usize == VOTERS_DEFAULT
+            && !view.roster.are_voters_fixed();
+        let stays_away = |node: &NodeId| {
+            let since = self.away.get(node);
+            since.is_some_and(|since| {
+                view.roster.rests(*node) || now.since(*since) >= REPLACED_AFTER
+            })
+        };
+        let may_stay =
+            |node: &NodeId| view.votes(*node) || view.gossip.is_linked(view.state, *node);
+        let staying = || candidates(view).filter(|it| may_stay(it) && !stays_away(it)).count();
+        let shrinks =
+            is_automatic && ledger.seats.len() > SHRUNK_VOTERS && staying() <= SHRUNK_VOTERS;
+        ledger.seats.iter().find(|(_, node)| shrinks && stays_away(node)).map(|(voter, _)| *voter)
+    }
+
     /// Takes note of the voters that cannot be reached.
     fn see_who_is_away(&mut self, cx: &mut Context<'_>) {
         let others =
@@ -76,6 +102,7 @@ impl Voters {
         if !cx.standing.has_group() || cx.state.is_resyncing || cx.view().is_bereft() {
             return;
         }
+        self.replace_lost_group(cx);
         self.see_who_is_away(cx);
         let is_recent = |at: Option<Time>, pause| at.is_some_and(|at| cx.now.since(at) < pause);
         if is_recent(self.asked_seat, ASK_INTERVAL) || is_recent(self.unseated, HANDOVER) {
@@ -137,8 +164,10 @@ impl Voters {
         let seats: Vec<Voter> = ledger.seats.keys().copied().collect();
         let is_left_even =
             seats.len() > 2 && seats.len().is_multiple_of(2) && !has_free_seat(cx.view());
-        let too_many = ledger.seats.len() > voters_wanted(cx.view()) || is_left_even;
-        let gone = seat_of_gone(cx.view());
+        let shed = self.seat_to_shed(cx.view(), cx.now);
+        let too_many =
+            ledger.seats.len() > voters_wanted(cx.view()) || is_left_even || shed.is_some();
+        let gone = seat_of_gone(cx.view()).or(shed);
         let can_decide = cx.view().has_quorum();
         // Without whoever is taken in nothing may be decided any more: it has to be there, under this number, and to
         // know of its seat.
@@ -269,7 +298,7 @@ fn voters_wanted(view: View<'_>) -> usize {
 
 /// Whether the voter set should grow. Only live members count: a dead one would raise the majority
 /// without adding a vote.
-fn has_free_seat(view: View<'_>) -> bool {
+pub(super) fn has_free_seat(view: View<'_>) -> bool {
     let live = candidates(view).filter(|node| view.gossip.is_linked(view.state, *node));
     view.standing.ledger.seats.len() < voters_among(view, live.count())
 }
@@ -308,7 +337,7 @@ fn seat_of_gone(view: View<'_>) -> Option<Voter> {
 /// The members that have gone for good and whose votes the log counts on all the same, as too few voters are up to
 /// give their seats up.
 pub(crate) fn votes_of_gone(view: View<'_>) -> Vec<NodeId> {
-    let gone = seats_of_gone(view).filter(|_| !view.has_quorum());
+    let gone = seats_of_gone(view).filter(|_| needs_quorum(view) && !view.has_quorum());
     gone.map(|(_, node)| node).collect()
 }
 
@@ -349,10 +378,11 @@ pub(crate) fn claim_primary(cx: &mut Context<'_>) -> bool {
     true
 }
 
-/// Whether the log still counts on this member's vote.
+/// Whether the log still counts on this member's vote. One that is without a quorum and can be replaced does not.
 pub(crate) fn has_vote(view: View<'_>) -> bool {
-    view.standing.ledger.seat_of(view.state.config.node).is_some()
-        || view.log.group().is_some_and(Group::is_needed)
+    let votes =
+        view.votes(view.state.config.node) || view.log.group().is_some_and(Group::is_needed);
+    votes && (needs_quorum(view) || view.has_quorum())
 }
 
 /// The other voters that are away, if without this one too few would be up to decide anything.
@@ -362,7 +392,7 @@ pub(crate) fn voters_missed(view: View<'_>) -> Vec<NodeId> {
     let (up, away): (Vec<_>, Vec<_>) =
         others.partition(|node| view.gossip.peers().live(*node).is_some());
     let suffices = away.is_empty() || up.len() > away.len();
-    if suffices || !has_vote(view) { Vec::new() } else { away }
+    if suffices || !has_vote(view) || !needs_quorum(view) { Vec::new() } else { away }
 }
 
 /// Puts changes of seats to the log, which count only if no others come before them.

@@ -232,6 +232,7 @@ fn begin_log_alone(cx: &mut Context<'_>, (log, epoch): (Epoch, Epoch)) {
         seats: voters.clone(),
         wanted: old.wanted,
         wall: old.wall,
+        replaced: old.replaced,
         ..Ledger::default()
     };
     standing.charter = Some(Charter { id, voters, wanted, succeeds });

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use super::Voters;
 use super::founding::begin_group;
+use super::replacement::{Verdict, judge};
 use super::succession::{is_succeeded_by, lift_fence};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Epoch;
@@ -45,23 +46,21 @@ impl Voters {
             // It will hear from the greeting that answers.
             return true;
         }
-        if ours != Some(charter.id) && cx.standing.has_group() {
-            let opened = (cx.standing.ledger.opened.is_some(), theirs.opened.is_some());
-            match opened {
-                (true, true) => {
+        if let Some(id) = ours.filter(|id| *id != charter.id && cx.standing.has_group()) {
+            match judge((id, &cx.standing.ledger), (charter.id, &theirs)) {
+                Verdict::Part => {
                     let voters = |ledger: &Ledger| ledger.seats.values().copied().collect();
                     let (ours, theirs) = (voters(&cx.standing.ledger), voters(&theirs));
                     cx.output.tell_strong(StrongEvent::Strangers { peer, ours, theirs });
                     cx.gossip.quarantine(cx.state, peer, Misdeed::Stranger, cx.output);
                     return false;
                 }
-                (true, false) => return true,
-                (false, false) if ours < Some(charter.id) => return true,
-                _ => cx.forget_voter(StrongEvent::Unseated),
+                Verdict::Keep => return true,
+                Verdict::Adopt => self.leave_group(cx),
             }
         }
         if ours != Some(charter.id) {
-            // Its own group was never in use, or there was none.
+            // Its own group gives way, or there was none.
             self.founding = None;
             cx.standing.charter = Some(charter);
             cx.standing.ledger = Ledger { epoch: cx.state.epoch, ..Ledger::default() };

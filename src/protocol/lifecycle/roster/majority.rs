@@ -1,0 +1,77 @@
+//! Which side of a partition may act for the cluster.
+//!
+//! A member that stops in order *rests*: it no longer counts towards majorities, so visitors cannot outnumber
+//! the members that stay. It keeps resting after a restart, until it is linked with a majority of those that
+//! count. Two sides therefore never both have a majority: a resting member is missing from one side's total
+//! only if it is missing from the other side's count as well.
+//!
+//! Source: Jajodia and Mutchler 1990, "Dynamic Voting Algorithms for Maintaining the Consistency of a
+//! Replicated Database".
+
+use super::Roster;
+use crate::protocol::gossip::Gossip;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::state::Replicated;
+
+/// Whether this node counts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum Rest {
+    #[default]
+    Counts,
+    Stopping,
+    /// It rested when it was started.
+    Returned,
+}
+
+impl Roster {
+    /// Whether a member's entry says that it rests.
+    pub(crate) fn rests(&self, node: NodeId) -> bool {
+        self.declaration(node).is_some_and(|it| it.is_resting)
+    }
+
+    /// Whether `is_in` holds for most of the members that count, apart from those in `without`. If all rest,
+    /// as after a simultaneous shutdown, all count.
+    pub(crate) fn is_majority(&self, without: &[NodeId], is_in: impl Fn(NodeId) -> bool) -> bool {
+        let members = || self.actives().map(|(node, _)| node).filter(|it| !without.contains(it));
+        let all_rest = members().all(|node| self.rests(node));
+        let counting = || members().filter(|node| all_rest || !self.rests(*node));
+        2 * counting().filter(|node| is_in(*node)).count() > counting().count()
+    }
+
+    /// Whether this node and its peers are a majority, apart from the members in `without`.
+    pub(crate) fn is_with_most(
+        &self,
+        state: &Replicated,
+        gossip: &Gossip,
+        without: &[NodeId],
+    ) -> bool {
+        // Only the entry of a peer's present incarnation tells whether it rests.
+        let is_current = |node| self.active(node).is_some_and(|it| self.is_life(node, it));
+        self.is_majority(without, |node| {
+            node == state.config.node || gossip.peers().live(node).is_some() && is_current(node)
+        })
+    }
+
+    /// Begins to rest if the members that stay keep a majority. Returns whether the entry must be written.
+    pub(crate) fn begin_rest(&mut self, state: &Replicated, gossip: &Gossip) -> bool {
+        let own = state.config.node;
+        let has_successor = self.actives().any(|(node, _)| node != own && !self.rests(node));
+        let begins =
+            self.rest == Rest::Counts && has_successor && self.is_with_most(state, gossip, &[own]);
+        if begins || self.rest == Rest::Returned {
+            self.rest = Rest::Stopping;
+        }
+        begins
+    }
+
+    /// Counts again once it is linked with a majority. Returns whether the entry must be written.
+    pub(crate) fn end_rest(&mut self, state: &Replicated, gossip: &Gossip) -> bool {
+        let ends = self.rest == Rest::Returned
+            && !state.is_resyncing
+            && self.is_with_most(state, gossip, &[]);
+        if ends {
+            self.rest = Rest::Counts;
+        }
+        ends
+    }
+}

@@ -1,0 +1,259 @@
+//! Members that are switched off, and visitors, stop nothing for long.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use Mode::{Eventual, Strong};
+
+use super::operator_tests::Fleet;
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// An eventual cluster that, if `was_strong`, has been in strong mode once.
+fn eventual(size: usize, was_strong: bool) -> Fleet {
+    let mut fleet = Fleet::new(size, None, false);
+    if was_strong {
+        fleet.command(0, Strong);
+        fleet.check(Strong);
+        fleet.command(0, Eventual);
+    }
+    fleet.check(Eventual);
+    fleet
+}
+
+fn split(fleet: &mut Fleet, one: Range<usize>, other: Range<usize>, is_cut: bool) {
+    for (a, b) in one.flat_map(|a| other.clone().map(move |b| (a, b))) {
+        fleet.cluster.set_cut(a, b, is_cut);
+    }
+}
+
+fn actives(fleet: &Fleet, machine: usize) -> usize {
+    fleet.shard(machine).roster.actives().count()
+}
+
+fn voters(fleet: &Fleet, machine: usize) -> usize {
+    fleet.shard(machine).strong_status().voters.len()
+}
+
+fn has_strangers(fleet: &Fleet) -> bool {
+    fleet.cluster.events.iter().any(|(_, it)| matches!(it, StrongEvent::Strangers { .. }))
+}
+
+#[test]
+fn a_majority_with_a_changed_flag_leaves_out_who_is_away() {
+    for (size, away, was_strong) in [(3, 1, false), (3, 1, true), (6, 2, false), (6, 2, true)] {
+        let mut fleet = eventual(size, was_strong);
+        let present: Vec<_> = (away..size).collect();
+        split(&mut fleet, 0..1, 1..size, true);
+        fleet.cluster.write(0, "only here", "1");
+        (0..away).for_each(|it| fleet.interrupt(it));
+        split(&mut fleet, 0..1, 1..size, false);
+        present.iter().for_each(|it| fleet.interrupt(*it));
+        for machine in &present {
+            fleet.flags[*machine] = Some(Strong);
+            fleet.start(*machine);
+        }
+        fleet.await_mode(&present, Strong, 10 * SECOND);
+        fleet.cluster.write(away, "strong", "1");
+        (0..away).for_each(|it| fleet.start(it));
+        fleet.cluster.pass(10 * SECOND);
+        fleet.check(Strong);
+        assert_eq!(fleet.shard(0).orphans().count(), 1);
+    }
+}
+
+/// A rolling restart has one member down at a time, which is not left out.
+#[test]
+fn a_member_that_restarts_promptly_is_not_left_out() {
+    let mut fleet = eventual(3, false);
+    (0..2).for_each(|it| fleet.interrupt(it));
+    fleet.flags.fill(Some(Strong));
+    fleet.start(0);
+    fleet.await_ready(0);
+    fleet.cluster.write(2, "late", "1");
+    fleet.interrupt(2);
+    fleet.start(1);
+    fleet.cluster.pass(4 * SECOND);
+    assert_eq!(actives(&fleet, 0), 3);
+    fleet.start(2);
+    fleet.check(Strong);
+}
+
+#[test]
+fn a_minority_switches_by_naming_the_others_whether_or_not_it_was_strong_once() {
+    for (was_strong, retires) in [(false, false), (true, false), (true, true)] {
+        let mut fleet = eventual(5, was_strong);
+        (2..5).for_each(|it| fleet.stop(it, false));
+        fleet.cluster.pass(SECOND);
+        let nodes = (2..5).map(Cluster::id).collect();
+        assert_eq!(fleet.cluster.switch(0, Strong, &[]), Switched::Unreachable { nodes });
+        for node in (2..5).map(Cluster::id).filter(|_| retires) {
+            fleet.cluster.ask(0, Request::Retire { node });
+        }
+        fleet.cluster.pass(SECOND / 10);
+        let outcome = fleet.cluster.switch(1, Strong, if retires { &[] } else { &[2, 3, 4] });
+        assert!(matches!(outcome, Switched::Done { .. }), "{outcome:?}");
+        fleet.cluster.write(0, "strong", "1");
+        (2..5).for_each(|it| fleet.start(it));
+        fleet.cluster.pass(20 * SECOND);
+        fleet.check(Strong);
+        assert_eq!(fleet.cluster.value(4, "strong").as_deref(), Some("1"));
+        assert_eq!(voters(&fleet, 4), 5);
+    }
+}
+
+/// New voters are no switch: what a retired voter wrote alone is merged as in any eventual cluster.
+#[test]
+fn retired_voters_are_replaced_in_eventual_mode_and_return_with_their_writes() {
+    let mut fleet = eventual(5, true);
+    split(&mut fleet, 0..2, 2..5, true);
+    fleet.cluster.write(4, "apart", "1");
+    for node in (2..5).map(Cluster::id) {
+        fleet.cluster.ask(0, Request::Retire { node });
+    }
+    fleet.cluster.pass(10 * SECOND);
+    assert!(fleet.shard(1).has_quorum());
+    (0..2).for_each(|it| fleet.restart(it, None, false));
+    split(&mut fleet, 0..2, 2..5, false);
+    fleet.cluster.pass(20 * SECOND);
+    fleet.command(3, Strong);
+    fleet.check(Strong);
+    assert_eq!(fleet.cluster.value(0, "apart").as_deref(), Some("1"));
+}
+
+/// Several members replace the lost voters at once. One log results.
+#[test]
+fn concurrent_replacements_of_the_voters_agree() {
+    let mut fleet = eventual(7, true);
+    let lost: Vec<_> = (0..7).filter(|it| fleet.shard(*it).has_vote()).take(4).collect();
+    let rest: Vec<_> = (0..7).filter(|it| !lost.contains(it)).collect();
+    lost.iter().for_each(|it| fleet.stop(*it, false));
+    let tokens: Vec<_> = rest.iter().map(|it| fleet.cluster.wish(*it, Strong, &lost)).collect();
+    for token in tokens {
+        fleet.cluster.switched(token);
+    }
+    fleet.await_mode(&rest, Strong, SECOND);
+    assert_eq!(voters(&fleet, rest[0]), 3, "strong mode begins with all its voters");
+    lost.iter().for_each(|it| fleet.start(*it));
+    fleet.cluster.pass(20 * SECOND);
+    fleet.check(Strong);
+    assert!(!has_strangers(&fleet));
+}
+
+/// If the old voters began strong mode meanwhile, their log stands, unless the new voters began one too.
+#[test]
+fn two_logs_that_were_both_used_stay_apart() {
+    for both in [false, true] {
+        let mut fleet = eventual(5, true);
+        split(&mut fleet, 0..2, 2..5, true);
+        assert!(matches!(fleet.cluster.switch(2, Strong, &[0, 1]), Switched::Done { .. }));
+        fleet.cluster.write(2, "old voters", "1");
+        for node in (2..5).map(Cluster::id) {
+            fleet.cluster.ask(0, Request::Retire { node });
+        }
+        fleet.cluster.pass(10 * SECOND);
+        if both {
+            fleet.command(0, Strong);
+        }
+        split(&mut fleet, 0..2, 2..5, false);
+        fleet.cluster.pass(20 * SECOND);
+        assert_eq!(has_strangers(&fleet), both);
+        assert_eq!(fleet.cluster.value(0, "old voters").is_some(), !both);
+    }
+}
+
+#[test]
+fn voters_shrink_to_three_when_visitors_leave() {
+    for is_orderly in [true, false] {
+        let mut fleet = Fleet::new(5, Some(Strong), false);
+        fleet.check(Strong);
+        assert_eq!(voters(&fleet, 0), 5);
+        for visitor in 3..5 {
+            if is_orderly { fleet.interrupt(visitor) } else { fleet.stop(visitor, false) }
+        }
+        fleet.cluster.pass(if is_orderly { 3 * SECOND } else { 10 * SECOND });
+        assert_eq!(voters(&fleet, 0), 3);
+        fleet.interrupt(2);
+        fleet.cluster.pass(20 * SECOND);
+        assert_eq!(voters(&fleet, 0), 3);
+        fleet.cluster.write(0, "two of three", "1");
+        (2..5).for_each(|it| fleet.start(it));
+        fleet.cluster.pass(10 * SECOND);
+        fleet.check(Strong);
+        assert_eq!(voters(&fleet, 0), 5);
+    }
+}
+
+#[test]
+fn a_number_of_voters_that_was_asked_for_stays() {
+    let mut fleet = Fleet::new(5, Some(Strong), false);
+    let order = SwitchOrder { voters: Some(5), ..SwitchOrder::to(Strong) };
+    fleet.cluster.ask(1, Request::Switch(&order));
+    fleet.check(Strong);
+    fleet.restart(1, Some(Strong), false);
+    (3..5).for_each(|it| fleet.interrupt(it));
+    fleet.cluster.pass(20 * SECOND);
+    assert_eq!(voters(&fleet, 0), 5);
+}
+
+#[test]
+fn those_who_stay_retire_any_number_of_visitors() {
+    for (servers, visitors) in [(3, 3), (1, 3), (2, 5)] {
+        let mut fleet = eventual(servers + visitors, false);
+        (servers..servers + visitors).for_each(|it| fleet.interrupt(it));
+        fleet.outwait_absentees(&[0]);
+        assert_eq!((actives(&fleet, 0), fleet.shard(0).store().tombstones()), (servers, 0));
+    }
+}
+
+#[test]
+fn those_who_stay_toggle_the_mode_by_flag() {
+    let mut fleet = eventual(7, false);
+    (3..7).for_each(|it| fleet.interrupt(it));
+    (0..3).for_each(|it| fleet.restart(it, Some(Strong), false));
+    fleet.await_mode(&[0, 1, 2], Strong, 10 * SECOND);
+}
+
+/// Visitors that meet again elsewhere are the larger side, but the servers may be retiring them.
+#[test]
+fn returned_visitors_neither_retire_the_servers_nor_switch_without_them() {
+    let mut fleet = eventual(7, false);
+    (3..7).for_each(|it| fleet.interrupt(it));
+    split(&mut fleet, 0..3, 3..7, true);
+    (3..7).for_each(|it| fleet.start(it));
+    fleet.outwait_absentees(&[0, 3]);
+    assert_eq!((actives(&fleet, 0), actives(&fleet, 3)), (3, 7));
+    (3..7).for_each(|it| fleet.restart(it, Some(Strong), false));
+    fleet.cluster.pass(20 * SECOND);
+    assert!(!fleet.shard(3).has_log());
+    assert!(fleet.shard(3).flag_waits_for().unwrap().contains("--without node-1,node-2,node-3"));
+}
+
+/// After a shutdown and a start in any order, everyone counts again.
+#[test]
+fn a_cluster_that_was_shut_down_starts_in_any_order() {
+    for seed in 0..8 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mode = if seed % 2 == 0 { Strong } else { Eventual };
+        let mut fleet = Fleet::new(5, Some(mode), false);
+        fleet.check(mode);
+        let mut order: Vec<_> = (0..5).collect();
+        for is_start in [false, true] {
+            rng.shuffle(&mut order);
+            for machine in &order {
+                if is_start {
+                    fleet.start(*machine)
+                } else {
+                    fleet.interrupt(*machine)
+                }
+                fleet.cluster.pass(Duration::from_millis([0, 300, 8_000][rng.usize(..3)]));
+            }
+        }
+        fleet.cluster.pass(10 * SECOND);
+        fleet.check(mode);
+        fleet.stop(order[0], false);
+        fleet.outwait_absentees(&order[1..2]);
+        assert_eq!(actives(&fleet, order[1]), 4, "seed {seed}");
+    }
+}

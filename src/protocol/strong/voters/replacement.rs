@@ -1,0 +1,149 @@
+//! Replacing voters that have lost their majority, in eventual mode.
+//!
+//! The log then holds nothing that the members lack, so one member can begin a new group as its only voter.
+//! The epoch and the data stay as they are, and further voters are added as usual. This happens when a switch
+//! leaves the absent voters out, or by itself once they are retired.
+//!
+//! Several groups may exist for a while: the old one, and replacements begun at the same time. They are
+//! compared in handshakes ([`judge`]). At most one of them can open a strong epoch with the same members, because
+//! that needs every founder's fence, and a founder gives it only to its own voters. Groups that each left the
+//! other's members out stay apart, like any two clusters that have been in strong mode.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Voters;
+use super::founding::fresh_voter;
+use super::seats::has_free_seat;
+use super::telling::votes_alone;
+use crate::protocol::model::level::LEVEL_0_3;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::strong::context::{Context, Effect, View};
+use crate::protocol::wire::ledger::{Charter, Ledger, Phase};
+use crate::protocol::wire::notice::Notice;
+use crate::protocol::wire::word::StrongEvent;
+
+/// How long retired voters must have denied the quorum: their removal may just be taking effect.
+const REPLACE_AFTER: Duration = Duration::from_secs(2);
+
+/// How many replaced groups a ledger names. A member of an earlier one is taken for another cluster's.
+const REPLACED_MAX: usize = 64;
+
+/// A group by its id and ledger.
+type Side<'a> = ([u8; 16], &'a Ledger);
+
+/// What a member does about another group than its own.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Verdict {
+    Keep,
+    Adopt,
+    /// Both have a history that the other lacks.
+    Part,
+}
+
+impl Voters {
+    /// Replaces the voters if all members are here and the missing votes are those of former members.
+    pub(super) fn replace_lost_group(&mut self, cx: &mut Context<'_>) {
+        let view = cx.view();
+        let is_lost = is_replaceable(view) && {
+            let members = view.members_without(&[]);
+            members[0] == cx.state.config.node && members.iter().all(|it| view.is_open_to(*it))
+        };
+        self.lost_since = is_lost.then(|| self.lost_since.unwrap_or(cx.now));
+        if self.lost_since.is_some_and(|since| cx.now.since(since) >= REPLACE_AFTER) {
+            self.replace_group(cx);
+        }
+    }
+
+    /// Begins a new group with this member as its voter. The old one must be [replaceable](is_replaceable).
+    pub(crate) fn replace_group(&mut self, cx: &mut Context<'_>) {
+        let Some(old) = cx.standing.charter.clone() else { return };
+        self.leave_group(cx);
+        let voter = fresh_voter(cx, &old.voters);
+        let voters = BTreeMap::from([(voter, cx.state.config.node)]);
+        let mut id = [0; 16];
+        cx.state.rng.fill(&mut id);
+        let standing = &mut *cx.standing;
+        let ledger = &mut standing.ledger;
+        ledger.replaced.push((old.id, ledger.epoch));
+        ledger.replaced.drain(..ledger.replaced.len().saturating_sub(REPLACED_MAX));
+        (ledger.seats, ledger.slot) = (voters.clone(), 0);
+        standing.charter = Some(Charter { id, voters, ..old });
+        (standing.voter, standing.seated, standing.following) = (Some(voter), true, true);
+        cx.record_standing();
+        cx.output.append.urgent = true;
+        let notice = "most voters are gone: the members that are up choose new ones";
+        cx.state.notify(Notice::Info(notice.to_owned()));
+        cx.then(Effect::GreetAll);
+    }
+
+    /// Forgets this member's part in its group, before it enters another.
+    pub(super) fn leave_group(&mut self, cx: &mut Context<'_>) {
+        if cx.standing.voter.is_some() {
+            cx.forget_voter(StrongEvent::Unseated);
+        }
+        self.reset();
+        cx.log.reset();
+        cx.standing.guests.clear();
+        cx.log.poll_now(cx.now);
+    }
+}
+
+/// Whether the cluster depends on its present voters: in strong mode, during a switch, or before level 22.
+pub(crate) fn needs_quorum(view: View<'_>) -> bool {
+    view.standing.has_log()
+        || view.standing.ledger.phase != Phase::Settled
+        || view.is_fenced()
+        || view.state.level.get() < LEVEL_0_3
+}
+
+/// Whether the voters have no quorum, and this member could begin a new group.
+pub(crate) fn is_replaceable(view: View<'_>) -> bool {
+    let (standing, state) = (view.standing, view.state);
+    standing.has_group()
+        && !needs_quorum(view)
+        && !view.has_quorum()
+        && !(view.is_bereft() || standing.is_superseded() || view.roster.is_leaving())
+        && !(state.is_resyncing || state.doubted || standing.left_out)
+        && standing.ledger.is_ready(&state.vector)
+        // A node that has just joined may not know the members yet.
+        && standing.ledger.seats.values().all(|node| view.roster.member(*node).is_some())
+}
+
+/// Whether a replacement group in eventual mode is still taking in voters.
+pub(crate) fn is_growing(view: View<'_>) -> bool {
+    let ledger = &view.standing.ledger;
+    !ledger.replaced.is_empty()
+        && !view.standing.has_log()
+        && (has_free_seat(view) || !votes_alone(view).iter().eq(ledger.seats.keys()))
+}
+
+/// Compares two groups. Both sides come to matching verdicts.
+pub(super) fn judge(ours: Side<'_>, theirs: Side<'_>) -> Verdict {
+    let fork = forked_in(ours, theirs);
+    let was_used = |(_, ledger): Side<'_>| {
+        ledger.opened.as_ref().is_some_and(|opened| Some(opened.epoch) > fork)
+    };
+    let rank = |side @ (id, ledger): Side<'_>| {
+        (was_used(side), fork.map(|_| (ledger.epoch, ledger.replaced.len())), Reverse(id))
+    };
+    let (verdict, winner, loser) = match rank(ours) > rank(theirs) {
+        true => (Verdict::Keep, ours, theirs),
+        false => (Verdict::Adopt, theirs, ours),
+    };
+    // Epochs never go back.
+    let is_ahead = fork.is_some() && loser.1.epoch > winner.1.epoch;
+    if was_used(loser) || is_ahead { Verdict::Part } else { verdict }
+}
+
+/// The epoch in which two related groups parted.
+fn forked_in(ours: Side<'_>, theirs: Side<'_>) -> Option<Epoch> {
+    let replaced_in = |(_, ledger): Side<'_>, id| {
+        ledger.replaced.iter().find(|(group, _)| *group == id).map(|(_, epoch)| *epoch)
+    };
+    let mut ancestors = ours.1.replaced.iter().rev();
+    replaced_in(theirs, ours.0)
+        .or(replaced_in(ours, theirs.0))
+        .or_else(|| ancestors.find_map(|(id, epoch)| Some(replaced_in(theirs, *id)?.min(*epoch))))
+}
