@@ -4,6 +4,8 @@
 
 mod common;
 
+#[path = "shards/absence.rs"]
+mod absence;
 #[path = "shards/backup.rs"]
 mod backup;
 #[path = "shards/cluster_clients.rs"]

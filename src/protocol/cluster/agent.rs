@@ -42,6 +42,9 @@ pub(crate) struct Draft {
     pub(super) table: Table,
     /// The cluster's wire level.
     pub(super) level: u8,
+    /// How many nodes a shard can ask to vote: those that are up, but at least a majority of its replicas,
+    /// unless the cluster has fewer.
+    pub(super) nodes: usize,
     /// The shards that lack a copy which a node that is up could take.
     pub(super) repairable: BTreeSet<ShardId>,
     is_current: bool,
@@ -169,7 +172,8 @@ impl NodeAgent {
         let short =
             table.placements().filter(|(_, it)| it.lacks_copies(self.layout) && has_spare(it));
         let repairable = short.map(|(shard, _)| shard).collect();
-        Draft { table, level: self.level, repairable, is_current, wants_proof: false }
+        let nodes = self.up.len().max(self.layout.replicas().div_ceil(2)).min(table.nodes.len());
+        Draft { table, level: self.level, nodes, repairable, is_current, wants_proof: false }
     }
 
     /// Adds this node's own edits. Report the outcome of the proposal with [`Self::proposed`].

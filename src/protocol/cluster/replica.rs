@@ -127,6 +127,7 @@ impl ReplicaAgent {
     pub(crate) fn tend(&mut self, step: &mut Step<'_>, draft: &mut Draft) -> Fate {
         let me = step.shard.config().node;
         step.shard.follow_level(draft.level);
+        step.shard.require_voters(draft.nodes);
         let Some(placement) = draft.table.placement(step.shard.config().shard) else {
             return Fate::Keep;
         };

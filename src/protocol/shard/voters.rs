@@ -202,6 +202,17 @@ impl Shard {
             && self.with_context(now, output, voters::claim_primary)
     }
 
+    /// Has a data shard serve in strong mode only with enough voters, given that `nodes` could hold it.
+    pub(in crate::protocol) fn require_voters(&mut self, nodes: usize) {
+        // With one voter less than all, a majority is still as large.
+        self.strong.log.require_voters(self.state.config.voters.saturating_sub(1).min(nodes));
+    }
+
+    /// Whether strong mode tolerates fewer failures than its members allow.
+    pub(crate) fn is_short_of_voters(&self) -> bool {
+        voters::is_short_of_voters(self.view())
+    }
+
     pub(crate) fn owes_vote(&self) -> bool {
         self.strong.voters.owes_vote(self.view())
     }

@@ -25,7 +25,8 @@ use succession::Succession;
 
 pub(crate) use replacement::{is_growing, is_replaceable, needs_quorum};
 pub(crate) use seats::{
-    claim_primary, has_two_voters, has_vote, links_most_voters, voters_missed, votes_of_gone,
+    claim_primary, has_two_voters, has_vote, is_short_of_voters, links_most_voters, voters_missed,
+    votes_of_gone,
 };
 pub(crate) use succession::{begin_recovered_log, is_surely_bereft, receive_succeed};
 #[cfg(test)]

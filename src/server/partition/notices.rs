@@ -68,6 +68,11 @@ pub(super) fn notices(overview: &Overview, reports: &Reports) -> Vec<ShardNotice
     all.extend(outages(overview, reports));
     all.extend(overview.members().difference(&overview.up).map(|node| down(overview, *node)));
     all.extend(under_replicated(overview));
+    let unseated = reports.awaiting_voters(overview);
+    if !unseated.is_empty() {
+        let text = format!("{}: a replica is still becoming a voter", listed(&unseated));
+        all.push(ShardNotice::new(NoticeKind::UnderReplicated, text));
+    }
     if overview.layout.replicas() == 2 && overview.table().mode == Mode::Strong {
         all.push(ShardNotice::new(
             NoticeKind::NoFaultTolerance,

@@ -76,11 +76,7 @@ impl Node {
             return Some(why);
         }
         // A copy that replaces one of this node's predecessor may be on another node.
-        let reports = self.reports(overview).await;
-        let unseated = overview.shards_where(|shard, placement| {
-            overview.are_up(placement)
-                && reports.serving(shard, placement).iter().any(|(_, it)| it.owes_vote)
-        });
+        let unseated = self.reports(overview).await.awaiting_voters(overview);
         unseated.first().map(|shard| format!("a replica of shard {} does not vote yet", shard.0))
     }
 }
@@ -122,6 +118,9 @@ async fn not_serving(replica: Node) -> Option<String> {
         Some(why) => why,
         None if replica.is_loading() => "catching up with a peer".to_owned(),
         None if replica.is_direct() => return None,
+        None if replica.enter().shard().is_short_of_voters() => {
+            "not all its replicas vote yet".to_owned()
+        }
         None => replica.probe_quorum().await?,
     };
     Some(format!("shard {}: {why}", replica.replica().id.0))

@@ -75,13 +75,21 @@ impl ReplicaReport {
             mode: strong.mode,
             is_primary: strong.mode == Mode::Strong && shard.is_primary(),
             has_quorum: strong.voters.is_empty() || shard.has_working_majority(),
-            owes_vote: shard.unready(now) == Some(Unready::NotVoting),
+            owes_vote: shard.unready(now) == Some(Unready::NotVoting) || shard.is_short_of_voters(),
             peers: shard.peers().collect(),
         }
     }
 }
 
 impl Reports {
+    /// The shards whose nodes are all up, and of which a replica does not vote yet.
+    pub(super) fn awaiting_voters(&self, overview: &Overview) -> Vec<ShardId> {
+        overview.shards_where(|shard, placement| {
+            overview.are_up(placement)
+                && self.serving(shard, placement).iter().any(|(_, it)| it.owes_vote)
+        })
+    }
+
     pub(super) fn replica(&self, node: NodeId, shard: ShardId) -> Option<&ReplicaReport> {
         self.0.get(&node)?.replicas.get(&shard)
     }

@@ -132,7 +132,9 @@ impl Node {
             layout: overview.layout,
             version: table.version,
             mode: mode_name(overview.mode()),
-            at_rest: is_followed && overview.is_at_rest(),
+            at_rest: is_followed
+                && overview.is_at_rest()
+                && reports.awaiting_voters(&overview).is_empty(),
             shards,
             nodes,
             notices: notices(&overview, &reports),

@@ -49,7 +49,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::boundary::Output;
-use crate::protocol::wire::ledger::{Entry, Phase, Voter};
+use crate::protocol::wire::ledger::{Entry, Phase, VOTERS_MAX, Voter};
 use crate::protocol::wire::standing::Standing;
 use crate::protocol::wire::word::StrongEvent;
 use apply::Applier;
@@ -81,6 +81,8 @@ pub(crate) struct Log {
     log_time: LogTime,
     thrift: Thrift,
     takeover: Option<Takeover>,
+    /// With fewer voters, a write would have fewer copies than a data shard promises. 0 for any other shard.
+    voters_min: usize,
     /// While a large message of the log is on its way.
     still: Option<Still>,
 }
@@ -141,6 +143,24 @@ impl Log {
             && orders.all(decides)
             && !standing.is_bereft(state.config.node)
             && !standing.is_superseded()
+    }
+
+    pub(crate) fn require_voters(&mut self, voters_min: usize) {
+        self.voters_min = voters_min;
+    }
+
+    /// How many of so many members should vote, if `wanted` should at most. An even number survives no more
+    /// failures than one less, but makes one more copy of each write.
+    pub(crate) fn voters_among(&self, wanted: usize, members: usize) -> usize {
+        let count = wanted.min(members).clamp(1, VOTERS_MAX);
+        if count == self.voters_min { count } else { (count - 1) | 1 }
+    }
+
+    /// Whether a slot that is still to be decided has too few voters.
+    fn lacks_voters(&self, standing: &Standing) -> bool {
+        let is_short = |voters: &[Voter]| voters.len() < self.voters_min;
+        self.voters_min > 1
+            && self.group().is_some_and(|group| group.orders(standing.ledger.slot).any(is_short))
     }
 
     /// A voter of this group has completed a handshake.
@@ -216,6 +236,7 @@ impl Log {
             return Posture::Held;
         }
         match ledger.mode() {
+            Mode::Strong if self.lacks_voters(standing) && standing.sits(ledger) => Posture::Held,
             Mode::Strong if standing.following && self.hears_what_it_puts(standing) => Posture::Log,
             // The log is about to take it in, and nobody else can be asked.
             Mode::Strong if standing.sits(ledger) && ledger.seats.len() == 1 => Posture::Held,

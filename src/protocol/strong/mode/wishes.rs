@@ -15,7 +15,7 @@ use crate::protocol::model::time::Time;
 use crate::protocol::strong::context::{Context, Effect, View};
 use crate::protocol::strong::voters::{Voters, is_growing, is_replaceable};
 use crate::protocol::wire::boundary::{Reply, Token};
-use crate::protocol::wire::ledger::{Entry, Phase, VOTERS_MAX};
+use crate::protocol::wire::ledger::{Entry, Phase};
 use crate::protocol::wire::switch::{SwitchOrder, Switched};
 use crate::protocol::wire::word::Word;
 
@@ -248,9 +248,8 @@ impl Switch {
         if !cx.standing.has_group() || replaces {
             if wish.order.dry_run {
                 let count = wish.order.voters.map_or(cx.state.config.voters, |it| it as usize);
-                let count = count.clamp(1, VOTERS_MAX).min(members.len());
                 let voters =
-                    members.iter().copied().take(count - usize::from(count.is_multiple_of(2)));
+                    members.iter().copied().take(cx.log.voters_among(count, members.len()));
                 return Some(Switched::Possible { voters: voters.collect(), members });
             }
             if replaces {

@@ -56,9 +56,7 @@ impl Voters {
             },
             None => {
                 let wanted = order.voters.map_or(cx.state.config.voters, |voters| voters as usize);
-                let count = wanted.clamp(1, VOTERS_MAX).min(members.len());
-                // An even number survives no more failures than one less.
-                let count = if count.is_multiple_of(2) { count - 1 } else { count }.max(1);
+                let count = cx.log.voters_among(wanted, members.len());
                 let own = [cx.state.config.node];
                 let others = members.iter().copied().filter(|node| *node != own[0]);
                 let nodes: Vec<_> = own.into_iter().chain(others).take(count).collect();

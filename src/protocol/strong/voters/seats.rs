@@ -21,7 +21,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::context::{Context, Effect, View};
 use crate::protocol::strong::group::Group;
-use crate::protocol::wire::ledger::{Entry, Phase, VOTERS_MAX, Voter};
+use crate::protocol::wire::ledger::{Entry, Phase, Voter};
 use crate::protocol::wire::word::{StrongEvent, Word};
 
 /// How often a member asks for a seat.
@@ -163,7 +163,7 @@ impl Voters {
         }
         let seats: Vec<Voter> = ledger.seats.keys().copied().collect();
         let is_left_even =
-            seats.len() > 2 && seats.len().is_multiple_of(2) && !has_free_seat(cx.view());
+            seats.len() > voters_among(cx.view(), seats.len()).max(2) && !has_free_seat(cx.view());
         let shed = self.seat_to_shed(cx.view(), cx.now);
         let too_many =
             ledger.seats.len() > voters_wanted(cx.view()) || is_left_even || shed.is_some();
@@ -296,11 +296,16 @@ fn voters_wanted(view: View<'_>) -> usize {
     voters_among(view, candidates(view).count())
 }
 
-/// Whether the voter set should grow. Only live members count: a dead one would raise the majority
-/// without adding a vote.
-pub(super) fn has_free_seat(view: View<'_>) -> bool {
+/// How many voters there could be now. Only live members count: a dead one would raise the majority without
+/// adding a vote.
+fn voters_possible(view: View<'_>) -> usize {
     let live = candidates(view).filter(|node| view.gossip.is_linked(view.state, *node));
-    view.standing.ledger.seats.len() < voters_among(view, live.count())
+    voters_among(view, live.count())
+}
+
+/// Whether the voter set should grow.
+pub(super) fn has_free_seat(view: View<'_>) -> bool {
+    view.standing.ledger.seats.len() < voters_possible(view)
 }
 
 /// Whether this member is linked with a majority of the voters in its ledger.
@@ -312,10 +317,7 @@ pub(crate) fn links_most_voters(view: View<'_>) -> bool {
 
 /// How many of so many members should vote.
 fn voters_among(view: View<'_>, members: usize) -> usize {
-    let wanted = view.standing.ledger.wanted as usize;
-    let members = members.max(1);
-    let wanted = wanted.clamp(1, VOTERS_MAX).min(members);
-    if wanted.is_multiple_of(2) { wanted - 1 } else { wanted }
+    view.log.voters_among(view.standing.ledger.wanted as usize, members)
 }
 
 /// The seats of members that have gone for good.
@@ -339,6 +341,15 @@ fn seat_of_gone(view: View<'_>) -> Option<Voter> {
 pub(crate) fn votes_of_gone(view: View<'_>) -> Vec<NodeId> {
     let gone = seats_of_gone(view).filter(|_| needs_quorum(view) && !view.has_quorum());
     gone.map(|(_, node)| node).collect()
+}
+
+/// Whether strong mode has fewer voters among its members than it could have.
+pub(crate) fn is_short_of_voters(view: View<'_>) -> bool {
+    let seats = view.standing.ledger.seats.len() - seats_of_gone(view).count();
+    let slot = view.standing.ledger.slot;
+    let orders = view.log.group().into_iter().flat_map(|group| group.orders(slot));
+    view.standing.has_log()
+        && orders.map(<[_]>::len).fold(seats, usize::min) < voters_possible(view)
 }
 
 /// Whether two members vote, or are about to: see `seat_too_many`.
