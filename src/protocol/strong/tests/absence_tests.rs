@@ -257,3 +257,68 @@ fn a_cluster_that_was_shut_down_starts_in_any_order() {
         assert_eq!(actives(&fleet, order[1]), 4, "seed {seed}");
     }
 }
+
+/// Members stop and start at any point of switches that leave them out, asked for at several members at once.
+/// The first member always runs, so the cluster has one history, and that must come to an end without an operator.
+#[test]
+fn switches_among_changing_members_lose_no_strong_write() {
+    (0..12).for_each(churn);
+}
+
+/// The same on more seeds.
+#[test]
+#[ignore = "takes minutes"]
+fn switches_among_changing_members_on_many_seeds() {
+    (12..150).for_each(churn);
+}
+
+fn churn(seed: u64) {
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let mut fleet = eventual(5, true);
+    let (mut down, mut writes) = (Vec::new(), Vec::new());
+    for step in 0..40 {
+        let machine = rng.usize(..5);
+        match (rng.u8(..6), down.contains(&machine)) {
+            (0 | 1, true) => {
+                down.retain(|it| *it != machine);
+                fleet.start(machine);
+            }
+            (_, true) => {}
+            (0 | 1, false) if machine > 0 => {
+                if rng.bool() {
+                    fleet.interrupt(machine)
+                } else {
+                    fleet.stop(machine, false)
+                }
+                down.push(machine);
+            }
+            (2, _) => drop(fleet.cluster.wish(machine, Eventual, &[])),
+            (3, _) => {
+                fleet.cluster.wish(machine, Strong, &down);
+                fleet.cluster.wish(0, Strong, &down);
+            }
+            _ => writes
+                .push((step.to_string(), fleet.cluster.set(machine, &format!("w{step}"), "1"))),
+        }
+        fleet.cluster.pass(Duration::from_millis([1, 5, 60, 700, 3_000][rng.usize(..5)]));
+    }
+    down.iter().for_each(|it| fleet.start(*it));
+    fleet.cluster.pass(40 * SECOND);
+    assert!(!has_strangers(&fleet), "seed {seed}");
+    for machine in 0..5 {
+        let token = fleet.cluster.set(machine, "last", "1");
+        let reply = fleet.cluster.answer(token);
+        assert!(matches!(reply, Reply::Written { .. }), "seed {seed}: {reply:?}");
+    }
+    fleet.cluster.converge();
+    for (step, token) in writes {
+        if let Some(Reply::Written { stamp, .. }) = fleet.cluster.replies.remove(&token) {
+            let key = format!("w{step}");
+            let mut orphans = (0..5).flat_map(|it| fleet.shard(it).orphans());
+            let is_orphan =
+                stamp.epoch.0 % 2 == 0 && orphans.any(|it| &*it.cell.key == key.as_bytes());
+            drop(orphans);
+            assert!(is_orphan || fleet.cluster.value(0, &key).is_some(), "seed {seed}: {key}");
+        }
+    }
+}
