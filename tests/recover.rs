@@ -1,4 +1,4 @@
-//! Disaster recovery with real processes, and the data directories and backups of version 0.1.0.
+//! Disaster recovery with real processes, and the data directories and backups of earlier releases.
 
 mod common;
 
@@ -6,22 +6,14 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use common::{Finished, NodeProcess, Reply, cluster, eventually, finish, quorumor, succeed};
+use common::{Finished, NodeProcess, cluster, eventually, finish, quorumor, succeed};
 use tempfile::TempDir;
 
 const DATA: &[&str] = &["--data", "data"];
 
 /// A command's reply as text.
 fn ask(node: &NodeProcess, command: &str) -> String {
-    fn text(reply: Reply) -> String {
-        match reply {
-            Reply::Simple(text) | Reply::Error(text) | Reply::Bulk(text) => text,
-            Reply::Integer(number) => number.to_string(),
-            Reply::Nothing => "nil".to_owned(),
-            Reply::List(all) => all.into_iter().map(text).collect::<Vec<_>>().join(" "),
-        }
-    }
-    text(node.ask(&command.split(' ').collect::<Vec<_>>()))
+    node.ask(&command.split(' ').collect::<Vec<_>>()).text()
 }
 
 fn wait_for(node: &NodeProcess, command: &str, reply: &str) {
@@ -52,9 +44,13 @@ fn back_up(node: &NodeProcess) -> String {
 type Stored = (NodeProcess, TempDir);
 
 fn start_on(data: TempDir, peer: Option<&NodeProcess>) -> Stored {
+    start_with(data, peer, &[])
+}
+
+fn start_with(data: TempDir, peer: Option<&NodeProcess>, flags: &[&str]) -> Stored {
     let peers: Vec<_> = peer.map(|peer| peer.listen).into_iter().collect();
     let path = data.path().display().to_string();
-    (NodeProcess::start_with("stored", &peers, &["--data", &path]), data)
+    (NodeProcess::start_with("stored", &peers, &[&["--data", &path], flags].concat()), data)
 }
 
 fn restored(backup: impl AsRef<Path>) -> TempDir {
@@ -64,7 +60,7 @@ fn restored(backup: impl AsRef<Path>) -> TempDir {
 }
 
 fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.1.0").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
 }
 
 /// A copy of a fixture directory, with the zeros that `fixtures/write.sh` left out.
@@ -90,13 +86,15 @@ fn unpacked(name: &str) -> TempDir {
     data
 }
 
+/// Runs the commands on one connection.
 fn assert_replies(node: &NodeProcess, script: &[(&str, &str)]) {
+    let mut client = node.client();
     for (command, reply) in script {
-        assert_eq!(ask(node, command), *reply, "{command}");
+        assert_eq!(client.ask(&command.split(' ').collect::<Vec<_>>()).text(), *reply, "{command}");
     }
 }
 
-/// The node has exactly what `fixtures/write.sh` wrote, and every type can still be changed.
+/// Database 0 has exactly what `fixtures/write.sh` wrote, and every type can still be changed.
 fn assert_fixture_data(node: &NodeProcess) {
     wait_for(node, "DBSIZE", "7");
     assert_replies(
@@ -121,31 +119,85 @@ fn assert_fixture_data(node: &NodeProcess) {
     );
 }
 
+/// The same for all that the fixture `name` holds, which depends on its release and mode.
+fn assert_whole(node: &NodeProcess, name: &str) {
+    assert_fixture_data(node);
+    if name.starts_with("0.1.0") {
+        return;
+    }
+    assert_replies(
+        node,
+        &[
+            ("CONFIG SET conditional-writes local", "OK"),
+            ("SELECT 5", "OK"),
+            ("DBSIZE", "3"),
+            ("APPEND string !", "5"),
+            ("HGETALL scripted", "by lua"),
+            ("EVAL return(redis.call('HDEL',KEYS[1],'by')) 1 scripted", "1"),
+            ("PFCOUNT visitors", "3"),
+            ("PFADD visitors c d", "1"),
+            ("PFCOUNT visitors", "4"),
+        ],
+    );
+    if !name.contains("strong") {
+        return;
+    }
+    let stream = [
+        ("SELECT 6", "OK"),
+        ("XRANGE stream - +", "1-1 f a 2-1 f b"),
+        ("XPENDING stream group", "1 1-1 1-1 reader 1"),
+        // Only strong mode writes to streams.
+        ("XADD stream 3-* f c", "3-2"),
+        ("XREADGROUP GROUP group reader STREAMS stream >", "stream 2-1 f b 3-2 f c"),
+        ("XACK stream group 1-1", "1"),
+    ];
+    let is_strong = node.status()["consistency"] == "strong";
+    assert_replies(node, if is_strong { &stream } else { &stream[..3] });
+}
+
 #[test]
 fn released_directories_open_whole() {
-    for name in ["eventual", "snapshot"] {
-        assert_fixture_data(&start_on(unpacked(name), None).0);
+    for name in ["0.1.0/eventual", "0.1.0/snapshot", "0.2.0/eventual", "0.2.0/snapshot"] {
+        assert_whole(&start_on(unpacked(name), None).0, name);
     }
-    let first = start_on(unpacked("strong-0"), None);
-    let others = ["strong-1", "strong-2"].map(|name| start_on(unpacked(name), Some(&first.0)));
-    assert_fixture_data(&first.0);
-    for (node, _) in &others {
-        wait_for(node, "GET counter", "43");
-        assert_eq!(node.status()["strong"]["mode"], "strong");
+    for (name, mode, flags) in [
+        ("0.1.0/strong", "strong", &[][..]),
+        ("0.2.0/strong", "strong", &[]),
+        ("0.2.0/sharded-eventual", "eventual", &["--shards=3", "--replicas=2"]),
+        ("0.2.0/sharded-strong", "strong", &["--shards=2", "--replicas=3"]),
+    ] {
+        let start = |at, peer| start_with(unpacked(&format!("{name}-{at}")), peer, flags);
+        let first = start(0, None);
+        let others = [1, 2].map(|at| start(at, Some(&first.0)));
+        assert_whole(&first.0, name);
+        for (node, _) in &others {
+            wait_for(node, "GET counter", "43");
+            assert_eq!(node.status()["strong"]["mode"], mode);
+            eventually("wire level 22", || (node.status()["wire"]["level"] == 22).then_some(()));
+        }
     }
 }
 
 #[test]
 fn released_backups_restore_into_a_directory_and_a_cluster_in_either_mode() {
-    for name in ["eventual.backup", "strong.backup"] {
-        assert_fixture_data(&start_on(restored(fixture(name)), None).0);
-        let file = fixture(name).display().to_string();
+    for name in [
+        "0.1.0/eventual",
+        "0.1.0/strong",
+        "0.2.0/eventual",
+        "0.2.0/strong",
+        "0.2.0/sharded-eventual",
+        "0.2.0/sharded-strong",
+    ] {
+        let file = fixture(&format!("{name}.backup")).display().to_string();
+        if !name.contains("sharded") {
+            assert_whole(&start_on(restored(&file), None).0, name);
+        }
         for mode in ["eventual", "strong"] {
             let nodes = cluster(2);
             run(&nodes[0], &["mode", mode]);
             // In strong mode this node does not vote.
             run(&nodes[1], &["restore", &file]);
-            assert_fixture_data(&nodes[1]);
+            assert_whole(&nodes[1], name);
             run(&nodes[1], &["restore", &file]);
             assert_replies(&nodes[1], &[("GET counter", "43"), ("LLEN list", "4")]);
             wait_for(&nodes[0], "HGETALL hash", "b 2");
@@ -178,7 +230,7 @@ fn strong_mode_restores_a_large_key_in_parts_and_no_deleted_key() {
 fn assert_old_voters_stay_apart(new: &NodeProcess) {
     assert_fixture_data(new);
     assert_replies(new, &[("MSET new v other v", "OK"), ("DEL string", "1")]);
-    let old = ["strong-1", "strong-2"].map(|name| start_on(unpacked(name), Some(new)));
+    let old = ["0.1.0/strong-1", "0.1.0/strong-2"].map(|name| start_on(unpacked(name), Some(new)));
     old.iter().for_each(|(node, _)| wait_for_warning(node, "To rejoin"));
     let empty = NodeProcess::start_with("empty", &[old[0].0.listen], DATA);
     wait_for(&empty, "MGET new string counter", "v nil 43");
@@ -195,7 +247,7 @@ fn assert_old_voters_stay_apart(new: &NodeProcess) {
 #[test]
 fn a_survivor_recovers_in_either_mode() {
     for mode in ["strong", "eventual"] {
-        let (mut node, _data) = start_on(unpacked("strong-0"), None);
+        let (mut node, _data) = start_on(unpacked("0.1.0/strong-0"), None);
         let plan = run(&node, &["recover", "--dry-run"]);
         for words in ["strong mode", "strong-1", "strong-2", "may be lost"] {
             assert!(plan.contains(words), "{plan}");
@@ -225,14 +277,14 @@ fn a_survivor_without_a_disk_recovers_once_the_quorum_is_lost() {
 
 #[test]
 fn a_directory_restored_from_a_survivor_is_a_new_generation() {
-    let data = restored(back_up(&start_on(unpacked("strong-0"), None).0));
+    let data = restored(back_up(&start_on(unpacked("0.1.0/strong-0"), None).0));
     assert_old_voters_stay_apart(&start_on(data, None).0);
 }
 
 #[test]
 fn directories_restored_from_one_backup_form_one_cluster() {
-    let first = start_on(restored(fixture("strong.backup")), None);
-    let second = start_on(restored(fixture("strong.backup")), Some(&first.0));
+    let first = start_on(restored(fixture("0.1.0/strong.backup")), None);
+    let second = start_on(restored(fixture("0.1.0/strong.backup")), Some(&first.0));
     assert_fixture_data(&second.0);
     wait_for(&first.0, "GET counter", "43");
     run(&first.0, &["mode", "strong"]);

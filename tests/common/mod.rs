@@ -25,6 +25,9 @@ use std::{fs, io, thread};
 /// milliseconds; only one that fails waits this long.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
+/// The path of the program under test.
+pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_quorumor");
+
 /// How long to pause between two looks at the same condition.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -63,7 +66,11 @@ pub(crate) fn free_port() -> u16 {
 
 /// The program under test.
 pub(crate) fn quorumor() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorumor"));
+    without_settings(PROGRAM.as_ref())
+}
+
+fn without_settings(program: &Path) -> Command {
+    let mut command = Command::new(program);
     // Settings of whoever runs the tests are not settings of the tests.
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("QUORUMOR_") {
@@ -164,10 +171,10 @@ pub(crate) struct Launch {
 impl Launch {
     /// Starts it in `folder`; what it prints is added to the file `output` there, and the file
     /// `ready` tells when its doors are open.
-    fn spawn(&self, folder: &Path, more: &[&str]) -> Child {
+    fn spawn(&self, program: &Path, folder: &Path, more: &[&str]) -> Child {
         let output = fs::File::options().create(true).append(true).open(folder.join("output"));
         let output = output.expect("a file of our own");
-        let program = quorumor();
+        let program = without_settings(program);
         let mut command = match self.through.split_first() {
             Some((first, rest)) => {
                 let mut command = Command::new(first);
@@ -195,6 +202,8 @@ pub(crate) struct NodeProcess {
     child: Child,
     folder: tempfile::TempDir,
     launch: Launch,
+    /// The program that the next start runs.
+    pub(crate) program: PathBuf,
     /// Where it takes peers.
     pub(crate) listen: SocketAddr,
     /// Where it speaks the Redis protocol.
@@ -222,10 +231,11 @@ impl NodeProcess {
     /// Starts a node just so, and waits until its doors are open.
     pub(crate) fn launch(launch: Launch) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        let child = launch.spawn(folder.path(), &[]);
+        let program = PathBuf::from(PROGRAM);
+        let child = launch.spawn(&program, folder.path(), &[]);
         let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
         let mut node =
-            Self { child, folder, launch, listen: nowhere, resp: nowhere, http: nowhere };
+            Self { child, folder, launch, program, listen: nowhere, resp: nowhere, http: nowhere };
         node.wait_until_ready();
         node
     }
@@ -237,7 +247,8 @@ impl NodeProcess {
         // A program that does nothing and is over.
         let child = quorumor().arg("--version").stdout(Stdio::null()).spawn();
         let child = child.expect("the program was built");
-        Self { child, folder, launch, listen: nowhere, resp: nowhere, http: nowhere }
+        let program = PathBuf::from(PROGRAM);
+        Self { child, folder, launch, program, listen: nowhere, resp: nowhere, http: nowhere }
     }
 
     /// Starts it again, in the same folder and with the same arguments and then `more`, after it was
@@ -245,14 +256,14 @@ impl NodeProcess {
     pub(crate) fn start_again(&mut self, more: &[&str]) {
         // It stays behind after a kill.
         let _ = fs::remove_file(self.folder.path().join("ready"));
-        self.child = self.launch.spawn(self.folder.path(), more);
+        self.child = self.launch.spawn(&self.program, self.folder.path(), more);
         self.wait_until_ready();
     }
 
     /// Starts it again as it was, and waits for it to refuse that; answers what it printed this time.
     pub(crate) fn start_in_vain(&mut self) -> (ExitStatus, String) {
         let before = self.output().len();
-        self.child = self.launch.spawn(self.folder.path(), &[]);
+        self.child = self.launch.spawn(&self.program, self.folder.path(), &[]);
         let status =
             eventually("a node to give up", || self.child.try_wait().expect("a child of ours"));
         (status, self.output().split_off(before))
@@ -262,7 +273,7 @@ impl NodeProcess {
     pub(crate) fn start_unawaited(&mut self) {
         // It stays behind after a kill.
         let _ = fs::remove_file(self.folder.path().join("ready"));
-        self.child = self.launch.spawn(self.folder.path(), &[]);
+        self.child = self.launch.spawn(&self.program, self.folder.path(), &[]);
     }
 
     /// How it ended, if it has.
@@ -272,8 +283,17 @@ impl NodeProcess {
 
     /// Ends it in order, and waits for that.
     pub(crate) fn end(&mut self) {
+        self.end_with("-TERM");
+    }
+
+    /// Ends it as Ctrl-C does, and waits for that.
+    pub(crate) fn interrupt(&mut self) {
+        self.end_with("-INT");
+    }
+
+    fn end_with(&mut self, signal: &str) {
         let id = self.child.id().to_string();
-        succeed(Command::new("kill").args(["-TERM", &id]));
+        succeed(Command::new("kill").args([signal, &id]));
         let status = eventually("a node to end in order", || {
             self.child.try_wait().expect("a child of ours")
         });
@@ -336,6 +356,12 @@ impl NodeProcess {
         let text = self.get("/status");
         let body = text.split_once("\r\n\r\n").map(|(_, body)| body).unwrap_or_default();
         serde_json::from_str(body).unwrap_or_else(|error| panic!("the status is {text:?}: {error}"))
+    }
+
+    /// Waits until `/ready` succeeds.
+    pub(crate) fn await_ready(&self) {
+        let what = format!("{} to be ready", self.name());
+        eventually(&what, || self.get("/ready").starts_with("HTTP/1.1 200").then_some(()));
     }
 
     /// Whether the node still runs.
@@ -439,6 +465,18 @@ pub(crate) enum Reply {
     Bulk(String),
     Nothing,
     List(Vec<Reply>),
+}
+
+impl Reply {
+    /// The reply as text, with a space between the elements of a list.
+    pub(crate) fn text(self) -> String {
+        match self {
+            Self::Simple(text) | Self::Error(text) | Self::Bulk(text) => text,
+            Self::Integer(number) => number.to_string(),
+            Self::Nothing => "nil".to_owned(),
+            Self::List(all) => all.into_iter().map(Self::text).collect::<Vec<_>>().join(" "),
+        }
+    }
 }
 
 /// A connection that speaks the Redis protocol, version 2.

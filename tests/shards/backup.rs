@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use crate::common::{NodeProcess, PATIENCE, Reply, eventually, finish, quorumor};
+use crate::common::{NodeProcess, PATIENCE, eventually, finish, quorumor};
 use crate::fleet::{Fleet, load};
 use crate::operator::{await_keys, await_log, back_up, restore};
 
@@ -11,15 +11,7 @@ const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/0.1.
 
 /// A command's reply as text.
 fn ask(node: &NodeProcess, command: &str) -> String {
-    fn text(reply: Reply) -> String {
-        match reply {
-            Reply::Simple(text) | Reply::Error(text) | Reply::Bulk(text) => text,
-            Reply::Integer(number) => number.to_string(),
-            Reply::Nothing => "nil".to_owned(),
-            Reply::List(all) => all.into_iter().map(text).collect::<Vec<_>>().join(" "),
-        }
-    }
-    text(node.ask(&command.split(' ').collect::<Vec<_>>()))
+    node.ask(&command.split(' ').collect::<Vec<_>>()).text()
 }
 
 /// The node reaches what the released backup has, and `count` in its counter.
