@@ -1,7 +1,12 @@
 //! Everyday operation on real processes with default flags: rolling restarts gated on `/ready`, flag
 //! changes, replacements and recovery.
 
+#[path = "operator/attach.rs"]
+mod attach;
 mod common;
+#[allow(dead_code, clippy::unwrap_used, reason = "written for the tests of partitioning")]
+#[path = "shards/fleet.rs"]
+mod fleet;
 
 use std::fs;
 
@@ -31,7 +36,7 @@ impl Fleet {
             node
         });
         let fleet = Self { nodes: nodes.collect(), keys: 0 };
-        fleet.nodes.iter().for_each(await_ready);
+        fleet.nodes.iter().for_each(NodeProcess::await_ready);
         fleet
     }
 
@@ -39,7 +44,7 @@ impl Fleet {
         for node in &mut self.nodes {
             stop(node);
             node.start_again(flags);
-            await_ready(node);
+            node.await_ready();
         }
     }
 
@@ -52,7 +57,7 @@ impl Fleet {
                 let has_two = |list: &str| status[list].as_array().is_some_and(|it| it.len() == 2);
                 (serves && has_two("liveness") && has_two("peers")).then_some(())
             });
-            await_ready(node);
+            node.await_ready();
             load(node, self.keys..self.keys + 500);
             self.keys += 500;
         }
@@ -62,10 +67,6 @@ impl Fleet {
             });
         }
     }
-}
-
-fn await_ready(node: &NodeProcess) {
-    eventually("readiness", || node.get("/ready").starts_with("HTTP/1.1 200").then_some(()));
 }
 
 fn load(node: &NodeProcess, keys: std::ops::Range<usize>) {
@@ -117,7 +118,7 @@ fn operator_actions_lose_nothing() {
                 let node = &mut fleet.nodes[rng.usize(..3)];
                 wipe(node);
                 node.start_again(&[]);
-                await_ready(node);
+                node.await_ready();
             }
             _ => {
                 let (survivor, lost) = fleet.nodes.split_first_mut().unwrap();
@@ -134,7 +135,7 @@ fn operator_actions_lose_nothing() {
                     assert_eq!(node.status()["keys"], fleet.keys);
                     wipe(node);
                     node.start_again(&[]);
-                    await_ready(node);
+                    node.await_ready();
                 }
             }
         }

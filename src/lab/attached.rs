@@ -122,22 +122,13 @@ impl Attached<'_> {
         relay: &'r R,
         into: &mut Measurements,
     ) -> Result<(Session<'r, R>, Description), AttachError> {
-        let (session, absent) = Session::discover(relay, self.coordinator).await?;
+        let session = Session::discover(relay, self.coordinator).await?;
         let mut others = session.ready().await?;
         let Some(cluster) = others.remove(&0).filter(|_| !others.is_empty()) else {
             let why = "the node reaches no peer: start another and check `quorumor members`";
             return Err(AttachError::Refused(why.to_owned()));
         };
-        if !absent.is_empty() {
-            let absent = absent.join(", ");
-            if self.switches(&cluster) {
-                return Err(AttachError::Refused(format!(
-                    "cannot reach {absent}, and switching modes needs every member: start or \
-                     retire them, or leave out --consistency. Nothing was changed"
-                )));
-            }
-            into.notes.push(format!("Unreachable and not measured: {absent}."));
-        }
+        self.announce_absent(&session, &cluster, into)?;
         let (names, gossip) =
             (session.names(), |it: &Description| (it.spreading, it.interval, it.fanout));
         others.retain(|_, other| gossip(other) != gossip(&cluster));
@@ -149,6 +140,36 @@ impl Attached<'_> {
         Ok((session, cluster))
     }
 
+    /// Names the members that are left out. Refuses to switch modes unless they are a minority.
+    fn announce_absent<R: Relay>(
+        &self,
+        session: &Session<'_, R>,
+        cluster: &Description,
+        into: &mut Measurements,
+    ) -> Result<(), AttachError> {
+        let absent: Vec<_> = session.absent().iter().map(|(_, name)| name.as_str()).collect();
+        let (names, count) = (absent.join(", "), absent.len());
+        let members = count + session.names().len();
+        if count == 0 {
+            return Ok(());
+        } else if self.switches(cluster) && 2 * count >= members {
+            return Err(AttachError::Refused(format!(
+                "cannot reach {names} ({count} of {members} members), and switching modes needs a \
+                 majority: start or retire them, or leave out --consistency. Nothing was changed"
+            )));
+        }
+        self.announce(format!("Unreachable and not measured: {names}."), into);
+        if self.switches(cluster) {
+            let sentence = format!(
+                "The switch to strong mode leaves out {names} ({count} of {members} members). \
+                 Writes that only they hold become orphans: run `quorumor orphans` there when \
+                 they return."
+            );
+            self.announce(sentence, into);
+        }
+        Ok(())
+    }
+
     async fn run_all<R: Relay>(
         &self,
         session: &Session<'_, R>,
@@ -157,8 +178,12 @@ impl Attached<'_> {
     ) -> Result<(), AttachError> {
         let restore = self.switches(cluster).then_some((cluster.mode, cluster.epoch));
         let keys = self.config.keys + READ_KEYS;
-        let terms = Terms { coordinator: self.coordinator, keys, restore };
-        session.ask_all(|_| Command::Open(terms)).await?;
+        let absent = session.absent().iter().filter(|_| restore.is_some()).map(|it| it.0).collect();
+        let terms = Terms { coordinator: self.coordinator, keys, restore, absent };
+        // The coordinator goes first: it refuses terms that a peer of an older release cannot decode.
+        for peers in [&[0], &session.live()[1..]] {
+            session.ask(peers, |_| Command::Open(terms.clone())).await?;
+        }
 
         let config = self.config_for(cluster, session.names().len());
         let (mut mode, mut epoch) = (consistency(cluster.mode), cluster.epoch);

@@ -65,7 +65,7 @@ impl Command {
 }
 
 /// What a node must know to undo a session by itself.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Terms {
     /// The member that relays the commands.
     pub(crate) coordinator: NodeId,
@@ -73,6 +73,9 @@ pub(crate) struct Terms {
     pub(crate) keys: usize,
     /// The original mode and its epoch, if the session switches the mode.
     pub(crate) restore: Option<(Mode, u32)>,
+    /// The members that a switch to strong mode leaves out if they are still down. Needs wire level 22.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) absent: Vec<NodeId>,
 }
 
 /// One node's share of a phase.

@@ -31,6 +31,8 @@ pub(super) struct Session<'a, R> {
     id: u64,
     /// The coordinator is number 0.
     peers: Vec<(NodeId, String)>,
+    /// Members that did not respond at the start.
+    absent: Vec<(NodeId, String)>,
     /// Peers that no longer take part, and why.
     lost: Mutex<ByPeer<String>>,
     /// The coordinator's clock at its last response.
@@ -38,20 +40,23 @@ pub(super) struct Session<'a, R> {
 }
 
 impl<'a, R: Relay> Session<'a, R> {
-    /// Finds the members that respond, and returns the names of the others. Changes nothing.
-    pub(super) async fn discover(
-        relay: &'a R,
-        coordinator: NodeId,
-    ) -> Result<(Self, Vec<String>), AttachError> {
+    /// Finds the members that respond. Changes nothing.
+    pub(super) async fn discover(relay: &'a R, coordinator: NodeId) -> Result<Self, AttachError> {
         let (id, peers) = (fastrand::u64(..), vec![(coordinator, "the attached node".to_owned())]);
-        let mut session = Self { relay, id, peers, lost: Mutex::default(), now: Mutex::default() };
+        let (absent, lost, now) = Default::default();
+        let mut session = Self { relay, id, peers, absent, lost, now };
         let members = session.ready().await?.into_values().flat_map(|it| it.members);
         session.peers = members.map(|(id, name)| (id, printable(&name))).collect();
         session.peers.sort_by_key(|(id, name)| (*id != coordinator, name.clone()));
         session.ask_all(|_| Command::Describe).await?;
         let absent = std::mem::take(&mut *session.lost.lock());
-        let absent = absent.keys().rev().map(|peer| session.peers.remove(*peer).1).collect();
-        Ok((session, absent))
+        session.absent = absent.keys().rev().map(|peer| session.peers.remove(*peer)).collect();
+        session.absent.reverse();
+        Ok(session)
+    }
+
+    pub(super) fn absent(&self) -> &[(NodeId, String)] {
+        &self.absent
     }
 
     pub(super) fn names(&self) -> Vec<String> {

@@ -15,15 +15,19 @@ use super::{Command, LEASE, OPERATIONS_MAX, Outcome, Refusal, Terms, describe};
 use crate::lock::Mutex;
 use crate::protocol::boundary::Reply;
 use crate::protocol::event::Event;
+use crate::protocol::model::level::LEVEL_0_3;
 use crate::protocol::operation::{Answer, Keys, Mode, Operation, Word};
 use crate::protocol::time::Time;
-use crate::server::SwitchOptions;
 use crate::server::node::{Node, WeakNode};
+use crate::server::{MemberState, SwitchOptions};
 
 const MARKER: &[u8] = b"__probe:quorumor-session";
 
 const PARTITIONED: &str = "its cluster is partitioned, and only a cluster without --shards can be \
     measured while it runs. Nothing was changed. To compare layouts, run `quorumor compare --shards N`";
+
+const UPGRADING: &str = "switching modes without some members needs wire level 22: finish the \
+    upgrade, or leave out --consistency. Nothing was changed";
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -109,7 +113,10 @@ pub(in crate::server) async fn serve(
         Command::Poll => return Ok(Outcome::Progress(phase()?.progress(node))),
         Command::Collect => return Ok(Outcome::Records(Box::new(phase()?.collect(node)))),
         Command::Open(terms) => {
-            let _running = begin(node, id, terms)?.renew()?;
+            if !terms.absent.is_empty() && node.enter().shard().wire_level() < LEVEL_0_3 {
+                return Err(Refusal::Failed(UPGRADING.to_owned()));
+            }
+            let _running = begin(node, id, terms.clone())?.renew()?;
             write_marker(node, id, terms).await.map_err(Refusal::Failed)?;
         }
         Command::Renew => drop(session()?.renew()?),
@@ -120,7 +127,7 @@ pub(in crate::server) async fn serve(
                 (Mode::Eventual, _) => Mode::Strong,
                 (Mode::Strong, _) => Mode::Eventual,
             };
-            switch(node, to).await.map_err(Refusal::Failed)?;
+            session()?.switch(node, to).await.map_err(Refusal::Failed)?;
         }
         Command::Prepare(plan) => {
             let (_running, config) = (session()?.renew()?, node.config());
@@ -155,7 +162,7 @@ fn begin(node: &Node, id: u64, terms: Terms) -> Result<Arc<Session>, Refusal> {
     } else if terms.keys > OPERATIONS_MAX {
         return Err(Refusal::OutOfBounds);
     }
-    let expires = Mutex::new(Some(Instant::now() + LEASE));
+    let (expires, coordinator) = (Mutex::new(Some(Instant::now() + LEASE)), terms.coordinator);
     let session = Arc::new(Session {
         id,
         terms,
@@ -164,21 +171,28 @@ fn begin(node: &Node, id: u64, terms: Terms) -> Result<Arc<Session>, Refusal> {
         keeps_mode: AtomicBool::new(false),
     });
     *current = Some(Arc::clone(&session));
-    log::info!("comparison {id:016x} is attached through {:?}", terms.coordinator);
+    log::info!("comparison {id:016x} is attached through {coordinator:?}");
     let weak = node.downgrade();
-    task::spawn(Arc::clone(&session).supervise(weak, terms.coordinator == node.id()));
+    task::spawn(Arc::clone(&session).supervise(weak, coordinator == node.id()));
     Ok(session)
 }
 
-async fn switch(node: &Node, to: Mode) -> Result<(), String> {
-    match node.switch_mode(to, &SwitchOptions::default()).await {
-        Ok(report) if matches!(report.outcome, "done" | "already") => Ok(()),
-        Ok(report) => Err(format!("cannot switch to {to} mode: {}", report.text)),
-        Err(error) => Err(error.to_string()),
-    }
-}
-
 impl Session {
+    /// Switches the mode. A member that went down after the session began is never left out.
+    async fn switch(&self, node: &Node, to: Mode) -> Result<(), String> {
+        let down = node.members().into_iter().filter(|it| it.state == MemberState::Down);
+        let was_absent = |id: &String| id.parse().is_ok_and(|id| self.terms.absent.contains(&id));
+        let without = match to {
+            Mode::Strong => down.map(|member| member.node).filter(was_absent).collect(),
+            Mode::Eventual => Vec::new(),
+        };
+        match node.switch_mode(to, &SwitchOptions { without, ..SwitchOptions::default() }).await {
+            Ok(report) if matches!(report.outcome, "done" | "already") => Ok(()),
+            Ok(report) => Err(format!("cannot switch to {to} mode: {}", report.text)),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
     fn keys(&self) -> ProbeKeys {
         ProbeKeys::new(self.id, self.terms.keys)
     }
@@ -241,7 +255,7 @@ impl Session {
                 Mode::Eventual => now.epoch.checked_sub(epoch) == Some(1),
             };
             if is_switched && !self.keeps_mode.load(Ordering::SeqCst) {
-                switch(node, mode).await?;
+                self.switch(node, mode).await?;
             }
         }
         if marker(node).is_some_and(|(id, _)| id == self.id) {
