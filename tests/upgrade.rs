@@ -1,6 +1,11 @@
-//! Rolling upgrades of real nodes. A release is simulated by the wire levels that a node claims.
+//! Rolling upgrades of real nodes. Here a release is simulated by the wire levels that a node claims;
+//! `released` runs the previous release itself.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop at once")]
+
+mod common;
+#[path = "upgrade/released.rs"]
+mod released;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
