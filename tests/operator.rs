@@ -1,12 +1,16 @@
 //! Everyday operation on real processes with default flags: rolling restarts gated on `/ready`, flag
 //! changes, replacements and recovery.
 
+#[path = "operator/absence.rs"]
+mod absence;
 #[path = "operator/attach.rs"]
 mod attach;
 mod common;
 #[allow(dead_code, clippy::unwrap_used, reason = "written for the tests of partitioning")]
 #[path = "shards/fleet.rs"]
 mod fleet;
+#[path = "operator/lan.rs"]
+mod lan;
 
 use std::fs;
 
