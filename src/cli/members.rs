@@ -5,10 +5,10 @@ use std::time::Duration;
 use clap::Args;
 use futures_lite::future;
 use hyper::{Method, StatusCode};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::Exit;
-use super::client::{Endpoint, FetchError, HttpAddress, HttpArgs, fetch};
+use super::client::{Credentials, Endpoint, FetchError, HttpAddress, HttpArgs, fetch};
 use super::exit::print;
 use super::shards::follow_moves;
 
@@ -58,25 +58,25 @@ pub struct LeaveArgs {
     address: Option<HttpAddress>,
 }
 
-/// Permanently removes an unreachable member, so that the cluster stops waiting for it.
+/// Permanently removes unreachable members, so that the cluster stops waiting for them.
 ///
-/// If the member returns, it resyncs from its peers. A partitioned cluster replaces its replicas.
+/// If a member returns, it resyncs from its peers. A partitioned cluster replaces its replicas.
 #[derive(Debug, Args)]
+#[command(override_usage = "quorumor retire [OPTIONS] <NODE>... [ADDR]")]
 pub struct RetireArgs {
     #[command(flatten)]
     peer: HttpArgs,
 
-    /// The member's name, id or unique id prefix.
-    #[arg(value_name = "NODE", value_parser = member)]
-    node: String,
+    /// The members' names, ids or unique id prefixes, separated by spaces or commas.
+    ///
+    /// The last of several words is the node's HTTP address (ADDR, same as --http), unless it names
+    /// a member that is not up.
+    #[arg(value_name = "NODE", required = true)]
+    words: Vec<String>,
 
-    /// Prints JSON.
+    /// Prints JSON: an object for one member, an array for several.
     #[arg(long)]
     json: bool,
-
-    /// The node's HTTP address: HOST:PORT, HOST or PORT. Same as --http.
-    #[arg(value_name = "ADDR")]
-    address: Option<HttpAddress>,
 }
 
 /// Lists the members.
@@ -106,7 +106,10 @@ pub async fn leave(mut args: LeaveArgs) -> Exit {
     };
     match args.json {
         true => print(&format!("{answer:#}\n")),
-        false => say_gone(&answer, how),
+        false => {
+            warn(&answer);
+            print(&gone(&answer, how))
+        }
     }
 }
 
@@ -121,31 +124,91 @@ async fn await_leave(node: &Endpoint) -> Result<Value, FetchError> {
     }
 }
 
-/// Retires a member.
+/// Retires each of the members, even if some are refused.
 pub async fn retire(mut args: RetireArgs) -> Exit {
-    args.peer.select(args.address.take());
-    let path = format!("/retire?node={}", args.node);
-    let answer = match fetch(&args.peer.http, Method::POST, &path, Duration::ZERO).await {
-        Ok(answer) => answer,
-        Err(error) => return error.report(&args.peer.http),
+    let address = take_address(&mut args).await;
+    let words = args.words.iter().flat_map(|word| word.split(',')).filter(|it| !it.is_empty());
+    let members = words.map(|it| member(it).map_err(|why| format!("cannot retire {it:?}: {why}")));
+    let members = match members.collect::<Result<Vec<_>, _>>() {
+        Ok(members) if members.is_empty() => return Exit::Usage.because("name a member to retire"),
+        Ok(members) => members,
+        Err(why) => return Exit::Usage.because(why),
     };
-    let printed = match args.json {
-        true => print(&format!("{answer:#}\n")),
-        false => say_gone(&answer, "is retired"),
+    let (mut answers, mut failure, mut last) = (Vec::new(), None, Value::Null);
+    for wanted in &members {
+        let path = format!("/retire?node={wanted}");
+        match fetch(&args.peer.http, Method::POST, &path, Duration::ZERO).await {
+            Ok(answer) => {
+                last = answer.clone();
+                answers.push(answer);
+            }
+            Err(error @ FetchError::Refused(..)) => {
+                failure.get_or_insert(error.report(&args.peer.http));
+                answers.push(json!({"wanted": wanted, "error": error.to_string()}));
+            }
+            Err(error) => {
+                failure = Some(error.report(&args.peer.http));
+                if let Some(word) = address.filter(|word| member(word).is_ok()) {
+                    eprintln!(
+                        "quorumor: {word} was read as the node's address; if it is a member, \
+                         separate the members with commas"
+                    );
+                }
+                break;
+            }
+        }
+    }
+    let retired = answers.iter().filter(|answer| answer.get("error").is_none());
+    let output = match args.json {
+        true if members.len() > 1 => format!("{:#}\n", json!(answers)),
+        true => retired.map(|answer| format!("{answer:#}\n")).collect(),
+        false => {
+            warn(&last);
+            retired.map(|answer| gone(answer, "is retired")).collect()
+        }
     };
-    // What it was retired for has not come to pass: the others answer no more than before.
-    match answer.get("is_missed").and_then(Value::as_bool) {
-        Some(true) if printed == Exit::Ok => Exit::WrongMode,
-        _ => printed,
+    // Strong mode still has no quorum, so retiring has not helped.
+    let is_missed = last.get("is_missed").and_then(Value::as_bool) == Some(true);
+    match print(&output) {
+        Exit::Ok => failure.unwrap_or(if is_missed { Exit::WrongMode } else { Exit::Ok }),
+        failed => failed,
     }
 }
 
-/// Says who is out, and what somebody should know who relies on the others.
-fn say_gone(answer: &Value, how: &str) -> Exit {
+/// Selects the node that the last of several words names, if that word is an address. Returns the word.
+async fn take_address(args: &mut RetireArgs) -> Option<String> {
+    let [.., before, last] = &args.words[..] else { return None };
+    let address = last.parse().ok().filter(|_| !before.ends_with(','))?;
+    if member(last).is_ok() && is_absent(&args.peer.http, last.trim()).await {
+        return None;
+    }
+    args.peer.select(Some(address));
+    args.words.pop()
+}
+
+/// Whether a node knows `word` as a member that is not up.
+async fn is_absent(node: &Endpoint, word: &str) -> bool {
+    // The password may be meant for another node, and this route needs none.
+    let node = Endpoint { address: node.address.clone(), credentials: Credentials::default() };
+    let members = fetch(&node, Method::GET, "/members", Duration::ZERO).await.unwrap_or_default();
+    // A port must not become a member because some id happens to begin with it.
+    let prefix = word.parse::<u16>().is_err().then(|| word.to_ascii_lowercase());
+    members.as_array().into_iter().flatten().any(|member| {
+        let has_prefix = prefix.as_ref().is_some_and(|it| text(member, "node").starts_with(it));
+        text(member, "state") != "up" && (text(member, "name") == word || has_prefix)
+    })
+}
+
+/// Prints the node's warning about the remaining members, if it has one.
+fn warn(answer: &Value) {
     if let Some(warning) = answer.get("warning").and_then(Value::as_str) {
         eprintln!("quorumor: {warning}");
     }
-    print(&format!("{} ({}) {how}\n", text(answer, "name"), text(answer, "node")))
+}
+
+/// The line that says what became of a member.
+fn gone(answer: &Value, how: &str) -> String {
+    format!("{} ({}) {how}\n", text(answer, "name"), text(answer, "node"))
 }
 
 /// What a member is called by in a request: its name, its id or the beginning of that.
