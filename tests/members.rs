@@ -7,6 +7,12 @@
 
 mod common;
 
+#[path = "members/absent.rs"]
+mod absent;
+#[path = "shards/fleet.rs"]
+#[allow(dead_code, reason = "the tests of partitioned clusters use the rest")]
+mod fleet;
+
 use std::net::SocketAddr;
 use std::process::Command;
 use std::sync::Arc;

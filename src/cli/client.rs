@@ -21,6 +21,7 @@ use serde_json::Value;
 use smol_hyper::rt::FuturesIo;
 
 use super::Exit;
+use super::node::quoted;
 use super::settings::parse;
 use crate::api::http::HEADER;
 use crate::net::{IdentityError, read_private};
@@ -28,6 +29,11 @@ use crate::text;
 
 /// The port of HTTP unless told otherwise.
 pub(super) const HTTP_PORT: u16 = 7402;
+
+/// The node that is asked unless the command line or [`ADDRESS_VARIABLE`] names another.
+const DEFAULT_ADDRESS: &str = "127.0.0.1:7402";
+
+const ADDRESS_VARIABLE: &str = "QUORUMOR_HTTP";
 
 /// How long an answer may take beyond what it was asked to wait.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -65,13 +71,27 @@ pub(super) struct Endpoint {
         long = "http",
         id = "http",
         value_name = "ADDR",
-        default_value = "127.0.0.1:7402",
-        env = "QUORUMOR_HTTP"
+        default_value = DEFAULT_ADDRESS,
+        env = ADDRESS_VARIABLE
     )]
     pub(super) address: HttpAddress,
 
     #[command(flatten)]
     pub(super) credentials: Credentials,
+}
+
+impl Endpoint {
+    /// The flags with which another command reaches the same node, quoted for a POSIX shell.
+    pub(super) fn flags(&self) -> Vec<String> {
+        let (mut flags, address) = (Vec::new(), self.address.to_string());
+        if address != DEFAULT_ADDRESS || std::env::var_os(ADDRESS_VARIABLE).is_some() {
+            flags.push(format!("--http {}", quoted(&address)));
+        }
+        if let Some(file) = &self.credentials.password_file {
+            flags.push(format!("--password-file={}", quoted(&file.to_string_lossy())));
+        }
+        flags
+    }
 }
 
 impl fmt::Display for Endpoint {

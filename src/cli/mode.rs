@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::Exit;
 use super::client::{FetchError, HttpAddress, HttpArgs, fetch};
 use super::exit::print;
+use super::node::quoted;
 use super::settings::{Voters, parse};
 use crate::protocol::operation::Mode;
 use crate::text::counted;
@@ -146,8 +147,24 @@ pub async fn run(mut args: ModeArgs) -> Exit {
     }
     match exit {
         Exit::Ok => print(&format!("{}\n", text("text"))),
-        exit => exit.because(text("text")),
+        exit => match command_without(&args, &answer) {
+            Some(command) => exit
+                .because(format!("{}.\nTo switch without them, run:\n  {command}", text("text"))),
+            None => exit.because(text("text")),
+        },
     }
+}
+
+/// The same command with the members left out that the node reports as down, if there are any.
+fn command_without(args: &ModeArgs, report: &Value) -> Option<String> {
+    let absent = report.get("without")?.as_array().filter(|absent| !absent.is_empty())?;
+    let members = absent.iter().map(|member| member.get("argument")?.as_str().map(quoted));
+    let members = members.collect::<Option<Vec<_>>>()?.join(",");
+    let mut words = vec![format!("quorumor mode strong --without {members}")];
+    words.extend(args.voters.map(|Voters(count)| format!("--voters {count}")));
+    words.extend(args.dry_run.then(|| "--dry-run".to_owned()));
+    words.extend(args.peer.http.flags());
+    Some(words.join(" "))
 }
 
 /// The report in the body of an error response, if the node attempted the switch.
@@ -252,7 +269,7 @@ pub(super) fn strong_text(strong: &Value) -> Vec<String> {
     }
     if number("orphans") > 0 {
         lines.push(format!(
-            "orphans      {} came too late for this epoch: list them with `quorumor orphans`",
+            "orphans      {} came too late for this epoch: list or apply them with `quorumor orphans`",
             counted(number("orphans"), "write")
         ));
     }

@@ -43,15 +43,22 @@ pub(super) async fn change_links(
     Ok(())
 }
 
-/// Switches the mode of the whole cluster.
-pub(super) async fn switch(cluster: &Cluster, mode: Mode) -> Result<(), Error> {
+/// Switches the mode of the whole cluster, leaving out the members in `without`.
+pub(super) async fn switch(
+    cluster: &Cluster,
+    mode: Mode,
+    without: Vec<String>,
+) -> Result<(), Error> {
     let unavailable = |why: &str| Error::Unavailable(format!("Cannot switch to {mode}: {why}."));
     let links = cluster.links().await;
     let node = best_informed(cluster, &links).ok_or_else(|| unavailable("start a peer first"))?;
-    let report = node.switch_mode(mode, &SwitchOptions::default()).await;
+    let options = SwitchOptions { without, ..SwitchOptions::default() };
+    let report = node.switch_mode(mode, &options).await;
     let report = report.map_err(|error| unavailable(&error.to_string()))?;
+    let absent = node.absent_members(&options, &report);
     match report.outcome {
         "done" | "already" => Ok(()),
+        _ if !absent.is_empty() => Err(Error::Absent(absent)),
         "unreachable" | "aborted" if cluster.is_local() => {
             Err(unavailable("every replica must take part. Reconnect and start them first"))
         }

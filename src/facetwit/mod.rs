@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use async_std::net::TcpListener;
 use parking_lot::Mutex;
-use quorumor::server::Cluster;
+use quorumor::server::{AbsentMember, Cluster};
 
 use listener::Permits;
 
@@ -61,6 +61,11 @@ pub(crate) enum Error {
     Store(#[from] quorumor::Error),
     #[error("{0}")]
     Unavailable(String),
+    /// A switch needs these members, or must leave them out.
+    #[error(
+        "Cannot switch to strong: some replicas are down or cut off. Reconnect and start them first."
+    )]
+    Absent(Vec<AbsentMember>),
 }
 
 /// Accepts connections to the page until the future is dropped.

@@ -66,7 +66,7 @@ enum Command {
     Post { peer: String, profile: String, note: String },
     Comment { peer: String, profile: String, author: String, text: String },
     Step { step: steps::Step, profile: String },
-    Mode { mode: Mode },
+    Mode { mode: Mode, without: Option<Vec<String>> },
     Delay { ms: u64 },
     Cut { peer: String, cut: bool },
     Stop { peer: String },
@@ -75,14 +75,19 @@ enum Command {
 
 pub(super) async fn respond(app: Arc<App>, request: Request<Incoming>) -> Response {
     let mut response = route(app, request).await.unwrap_or_else(|error| {
+        let text = script::explain(&error);
         let status = match error {
+            Error::Absent(without) => {
+                let body = json!({ "ok": false, "text": text, "without": without });
+                return json_response(StatusCode::SERVICE_UNAVAILABLE, &body);
+            }
             Error::Picture(PictureError::TooManyBytes) => StatusCode::PAYLOAD_TOO_LARGE,
             Error::Invalid(_) | Error::Picture(_) => StatusCode::BAD_REQUEST,
             Error::Peer(_) | Error::Store(_) | Error::Unavailable(_) => {
                 StatusCode::SERVICE_UNAVAILABLE
             }
         };
-        message(status, &script::explain(&error))
+        message(status, &text)
     });
     for (name, value) in [
         ("content-security-policy", POLICY),
@@ -175,7 +180,9 @@ async fn execute(app: &Arc<App>, body: &[u8]) -> Result<String, Error> {
         Command::Step { step, profile } => {
             script::start(app, step, profile, app.control.try_acquire().ok_or_else(busy)?)?;
         }
-        Command::Mode { mode } => control::switch(cluster, mode).await?,
+        Command::Mode { mode, without } => {
+            control::switch(cluster, mode, without.unwrap_or_default()).await?;
+        }
         Command::Delay { ms } => control::delay(cluster, Duration::from_millis(ms)).await?,
         Command::Cut { peer, cut } => control::cut(cluster, peer_id(&peer)?, cut).await?,
         Command::Stop { peer } => cluster.stop(peer_id(&peer)?)?,
@@ -223,8 +230,11 @@ fn unhex(text: &str) -> Result<String, Error> {
 }
 
 fn message(status: StatusCode, text: &str) -> Response {
-    let body = json!({ "ok": status.is_success(), "text": text }).to_string();
-    let mut response = full("application/json", body.into());
+    json_response(status, &json!({ "ok": status.is_success(), "text": text }))
+}
+
+fn json_response(status: StatusCode, body: &serde_json::Value) -> Response {
+    let mut response = full("application/json", body.to_string().into());
     *response.status_mut() = status;
     response
 }

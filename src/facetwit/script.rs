@@ -119,7 +119,7 @@ impl Script {
 
     /// Switches the mode and waits until every replica serves in it.
     pub(super) async fn switch(&self, mode: Mode) -> Result<(), Error> {
-        control::switch(self.cluster(), mode).await?;
+        control::switch(self.cluster(), mode, Vec::new()).await?;
         let is_ready = |status: StrongStatus| {
             status.mode == mode.to_string()
                 && !status.switching

@@ -86,7 +86,7 @@ pub use identity::examine;
 pub(crate) use latency::{CommandClass, CommandLatency};
 pub use levels::{MemberLevel, ShardLevel, WireStatus};
 pub use members::{LeaveError, MemberError, MemberState, MemberStatus};
-pub use mode::{StrongStatus, SwitchOptions, SwitchReport, VoterStatus};
+pub use mode::{AbsentMember, StrongStatus, SwitchOptions, SwitchReport, VoterStatus};
 pub use node::{Node, StartError};
 pub(crate) use operate::PerformError;
 pub use operate::WriteError;

@@ -3,13 +3,16 @@
 use serde::Serialize;
 
 use super::advice;
-use super::members::MemberError;
+use super::members::{MemberError, MemberState, MemberStatus};
 use super::node::Node;
 use crate::protocol::boundary::{Reply, Request};
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::Mode;
 use crate::protocol::shard::Shard;
 use crate::protocol::strong::{Posture, SwitchOrder, Switched};
+
+/// How many digits of an id name a member in a message.
+const ID_DIGITS: usize = 12;
 
 /// One voter, as a node sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -133,7 +136,7 @@ pub(super) fn called(shard: &Shard, node: NodeId) -> String {
 /// A member for people: its name and the beginning of its id.
 pub(super) fn named(name: &str, node: NodeId) -> String {
     let id = node.to_string();
-    format!("{name} ({})", id.get(..12).unwrap_or(&id))
+    format!("{name} ({})", id.get(..ID_DIGITS).unwrap_or(&id))
 }
 
 /// What a switch of the consistency mode may be told beside the mode.
@@ -164,6 +167,36 @@ pub struct SwitchReport {
     pub voters: Vec<String>,
     /// The same in a sentence, with what to do.
     pub text: String,
+}
+
+/// A member that a switch to strong mode can leave out; see [`Node::absent_members`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[non_exhaustive]
+pub struct AbsentMember {
+    /// Its id.
+    pub node: String,
+    /// Its name.
+    pub name: String,
+    /// What to pass to `--without`: the name if it is unique and needs no quoting, else a prefix of the id.
+    pub argument: String,
+}
+
+impl AbsentMember {
+    fn new(member: &MemberStatus, all: &[MemberStatus]) -> Self {
+        let MemberStatus { node, name, .. } = member.clone();
+        let others = || all.iter().filter(|other| other.node != node);
+        let is_plain = name.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+        let prefix = node.get(..ID_DIGITS).unwrap_or(&node);
+        let argument = if is_plain && others().all(|other| other.name != name) {
+            &name
+        } else if others().all(|other| other.name != prefix && !other.node.starts_with(prefix)) {
+            prefix
+        } else {
+            &node
+        };
+        Self { argument: argument.to_owned(), node, name }
+    }
 }
 
 impl Node {
@@ -222,6 +255,34 @@ impl Node {
             report.text += &format!(". But {warning}");
         }
         Ok(report)
+    }
+
+    /// The members to leave out so that a switch that was refused as `unreachable` can succeed, including those
+    /// that `options` left out already.
+    ///
+    /// Empty for any other outcome, and if an unreachable member is up as seen from this node: only members that are
+    /// down can be left out.
+    pub fn absent_members(
+        &self,
+        options: &SwitchOptions,
+        report: &SwitchReport,
+    ) -> Vec<AbsentMember> {
+        let all = self.members();
+        let is_missed = |member: &&MemberStatus| {
+            member.state == MemberState::Down
+                && member
+                    .node
+                    .parse()
+                    .is_ok_and(|id| report.nodes.contains(&named(&member.name, id)))
+        };
+        let mut absent: Vec<_> = all.iter().filter(is_missed).cloned().collect();
+        if report.outcome != "unreachable" || absent.len() < report.nodes.len() {
+            return Vec::new();
+        }
+        absent.extend(options.without.iter().filter_map(|wanted| self.member(wanted).ok()));
+        absent.sort_by(|one, other| (&one.name, &one.node).cmp(&(&other.name, &other.node)));
+        absent.dedup_by(|one, other| one.node == other.node);
+        absent.iter().map(|member| AbsentMember::new(member, &all)).collect()
     }
 
     pub(super) fn report(&self, to: Mode, outcome: Switched) -> SwitchReport {

@@ -169,6 +169,23 @@ test("latency slows a write down, and traffic and loss are drawn", async ({ page
   await expect(faults).toContainText("choose two different ones");
 });
 
+for (const flags of [[], ["--shards", "3", "--replicas", "3"]]) {
+  test(`a refused switch offers to leave out who is down ${flags.join(" ")}`, async ({ page, quorumor, guard }) => {
+    const dev = await quorumor.start(["dev", "--nodes", "3", ...flags]);
+    const dashboard = await Dashboard.open(page, dev.url, /^All 3 (shards )?agree$/);
+    const offer = dashboard.button("Switch to strong without dev3");
+    await dashboard.act(dashboard.peer("dev3"), "Stop");
+    await expect.poll(async () => (await page.request.get(`${dev.url}/members`)).text()).toContain('"down"');
+    guard.allowFailedRequest(/status of 503 .*mode/);
+    await dashboard.button("Strong").click();
+    await expect(offer).toHaveAccessibleDescription(/become orphans/);
+    await expect(dashboard.button("Eventual")).toHaveAttribute("aria-pressed", "true");
+    await offer.click();
+    await expect(dashboard.button("Strong")).toHaveAttribute("aria-pressed", "true");
+    await expect(offer).toBeHidden();
+  });
+}
+
 test("the mode switches both ways, and strong mode reports a lost quorum", async ({ page, quorumor, guard }) => {
   const dashboard = await Dashboard.ofDev(page, quorumor);
   await dashboard.button("Strong").click();

@@ -78,6 +78,25 @@ test("posts and comments differ across a cut and agree after healing", async ({ 
   await expect(verdict(page)).toHaveText(/B is stopped/);
 });
 
+test("a refused switch offers to leave out a stopped replica, which rejoins", async ({ page, quorumor, guard }) => {
+  await openLocal(page, quorumor);
+  await press(replica(page, "C"), "Stop");
+  const offer = page.getByRole("button", { name: "Switch to strong without C", exact: true });
+  guard.allowFailedRequest(/503/);
+  // The others take a moment to notice that C is down.
+  await expect(async () => {
+    await press(page, "Strong");
+    await expect(offer).toBeVisible({ timeout: 5000 });
+  }).toPass();
+  await expect(offer).toHaveAccessibleDescription(/become orphans/);
+  await offer.click();
+  await expect(page.locator(".badges", { hasText: "primary" })).toHaveCount(1);
+  await expect(offer).toBeHidden();
+  await expect(await write(page, "comment", "B", "without C")).toHaveText(/✓/);
+  await press(replica(page, "C"), "Start");
+  await expect(page.locator(".text")).toHaveText(["without C", "without C", "without C"]);
+});
+
 test("every guided step reaches its conclusion, also out of order", async ({ page, quorumor }) => {
   await openLocal(page, quorumor);
   expect(await step(page, "1. A stale read")).toMatch(/returns no comment[^]*was stale/);

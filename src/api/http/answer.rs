@@ -17,7 +17,8 @@ use super::{bulk, dashboard, faults, metrics};
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::VOTERS_MAX;
 use crate::server::{
-    Agreement, Layout, LeaveError, MemberError, MemberState, MemberStatus, Node, SwitchOptions,
+    AbsentMember, Agreement, Layout, LeaveError, MemberError, MemberState, MemberStatus, Node,
+    SwitchOptions, SwitchReport,
 };
 
 /// The header that a POST needs, with any value.
@@ -253,6 +254,12 @@ fn not_meant(error: &MemberError) -> Response<Body> {
 
 /// Switches the mode; what came of it is in the answer.
 async fn mode(node: &Node, to: Mode, options: &SwitchOptions) -> Response<Body> {
+    #[derive(serde::Serialize)]
+    struct Report {
+        #[serde(flatten)]
+        report: SwitchReport,
+        without: Vec<AbsentMember>,
+    }
     match node.switch_mode(to, options).await {
         Ok(report) => {
             let status = match report.outcome {
@@ -263,7 +270,7 @@ async fn mode(node: &Node, to: Mode, options: &SwitchOptions) -> Response<Body> 
                 "unreachable" | "no-quorum" => StatusCode::SERVICE_UNAVAILABLE,
                 _ => StatusCode::GATEWAY_TIMEOUT,
             };
-            json(status, &report)
+            json(status, &Report { without: node.absent_members(options, &report), report })
         }
         Err(error) => not_meant(&error),
     }

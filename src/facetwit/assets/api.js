@@ -38,6 +38,8 @@
  * @property {string} [refusal]
  */
 
+/** @typedef {{node: string, name: string}} Absent A member that a switch to strong mode can leave out. */
+
 /** @typedef {Record<string, string | undefined>} Sequences Sequence numbers by comment id. */
 
 /**
@@ -52,7 +54,7 @@ export function hex(name) {
  * Sends a command: one line of JSON, then the picture if there is one.
  * @param {object} command
  * @param {Blob} [picture]
- * @returns {Promise<{ok: boolean, text: string}>}
+ * @returns {Promise<{ok: boolean, text: string, without?: Absent[]}>}
  */
 export async function send(command, picture) {
   const body = new Blob([JSON.stringify(command), "\n", picture ?? ""]);

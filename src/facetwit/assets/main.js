@@ -6,7 +6,7 @@ import { find, setText } from "./dom.js";
 import { renderGuide } from "./guide.js";
 import { Replica } from "./replica.js";
 
-/** @import { Overview, Read, Sequences } from "./api.js" */
+/** @import { Absent, Overview, Read, Sequences } from "./api.js" */
 
 const RENDER_INTERVAL_MS = 250;
 /** The server ends each stream after a while; only a longer silence counts as a lost connection. */
@@ -14,6 +14,7 @@ const OFFLINE_MS = 2500;
 
 const profileInput = find("#profile", HTMLInputElement);
 const delay = find("#delay", HTMLSelectElement);
+const offer = find("#without", HTMLElement);
 const modes = find("#modes", HTMLElement).querySelectorAll("button");
 
 /** @type {Map<string, Replica>} */
@@ -67,6 +68,7 @@ function listen(name, handle) {
 function showOverview(overview) {
   lan = overview.lan;
   strong = overview.mode === "strong";
+  if (strong && !offer.hidden) showProblem("");
   for (const [id, replica] of replicas) {
     if (overview.peers.some((peer) => peer.id === id)) continue;
     replica.element.remove();
@@ -122,15 +124,23 @@ function render() {
 /** @param {object} command */
 async function control(command) {
   showProblem("");
-  const { ok, text } = await send(command);
+  const { ok, text, without } = await send(command);
   if (ok) return;
-  showProblem(text);
+  showProblem(text, without);
   delete delay.dataset.shown;
 }
 
-/** @param {string} text */
-function showProblem(text) {
+/**
+ * @param {string} text
+ * @param {Absent[]} absent The members to offer a switch without.
+ */
+function showProblem(text, absent = []) {
   setText(find("#problem", HTMLElement), text && `✕ ${text}`);
+  offer.hidden = !absent.length;
+  const button = find("button", HTMLButtonElement, offer);
+  const names = absent.map(({ name }) => Object.assign(document.createElement("bdi"), { textContent: name }));
+  button.replaceChildren("Switch to strong without ", ...names.flatMap((name, at) => (at ? [", ", name] : [name])));
+  button.onclick = () => control({ do: "mode", mode: "strong", without: absent.map(({ node }) => node) });
 }
 
 find("#open", HTMLFormElement).onsubmit = (event) => {

@@ -21,6 +21,15 @@ let prompting = null;
 /** The node wants a password that the user has not given. */
 export class Locked extends Error {}
 
+/** The node answered with an error. */
+export class Refused extends Error {
+  /** @param {string} message @param {any} reply The JSON body, or null. */
+  constructor(message, reply) {
+    super(message);
+    this.reply = reply;
+  }
+}
+
 /** Whether the user has entered a password. */
 export function hasPassword() {
   return authorization !== "";
@@ -46,7 +55,7 @@ export async function request(path, { body, background = false } = {}) {
     }
     const json = response.headers.get("Content-Type")?.includes("json") ? JSON.parse(text) : null;
     if (response.ok) return json;
-    throw new Error(json?.text ?? (text.trim() || `The node answered ${response.status}.`));
+    throw new Refused(json?.text ?? (text.trim() || `The node answered ${response.status}.`), json);
   }
 }
 

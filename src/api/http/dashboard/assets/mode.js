@@ -1,24 +1,52 @@
 // The switch between the consistency modes.
 
-import { ResultLine, post } from "./api.js";
+import { Refused, ResultLine, post } from "./api.js";
 import { byId, fill, isolated, setAttributes } from "./dom.js";
 import { plural } from "./format.js";
 
 /** @import { Shards, View } from "./feed.js" */
+/** @typedef {{node: string, name: string}} Absent A member that a switch to strong mode can leave out. */
 
 const MODES = ["eventual", "strong"];
 
 export class ModePanel {
+  #result = new ResultLine("mode");
+  #offer = byId("mode-offer");
+
   constructor() {
-    const result = new ResultLine("mode");
-    for (const mode of MODES) {
-      byId(`mode-${mode}`).onclick = () => result.run(async () => void (await post(`/mode?to=${mode}`)));
-    }
+    for (const mode of MODES) byId(`mode-${mode}`).onclick = () => this.#switchTo(mode, []);
+  }
+
+  /** @param {string} mode @param {Absent[]} without */
+  #switchTo(mode, without) {
+    this.#offer.hidden = true;
+    return this.#result.run(async () => {
+      try {
+        await post(`/mode?to=${mode}${without.map(({ node }) => `&without=${node}`).join("")}`);
+      } catch (error) {
+        if (!(error instanceof Refused && error.reply?.without?.length)) throw error;
+        this.#offerWithout(error.reply.without);
+        throw new Error("Some members are down, so nothing was changed. Start them, or leave them out.");
+      }
+    });
+  }
+
+  /** @param {Absent[]} absent */
+  #offerWithout(absent) {
+    const button = byId("mode-without");
+    const names = absent.flatMap(({ name }, at) => [at ? ", " : "", isolated(name)]);
+    fill(button, "Switch to strong without ", ...names);
+    button.onclick = () => this.#switchTo("strong", absent);
+    this.#offer.hidden = false;
   }
 
   /** @param {View} view */
   show(view) {
     document.body.dataset.mode = view.mode;
+    if (view.mode === "strong" && !this.#offer.hidden) {
+      this.#offer.hidden = true;
+      this.#result.clear();
+    }
     for (const mode of MODES) setAttributes(byId(`mode-${mode}`), { "aria-pressed": mode === view.mode });
     fill(byId("mode-detail"), ...detail(view));
   }
