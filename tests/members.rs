@@ -12,6 +12,8 @@ mod absent;
 #[path = "shards/fleet.rs"]
 #[allow(dead_code, reason = "the tests of partitioned clusters use the rest")]
 mod fleet;
+#[path = "members/orphans.rs"]
+mod orphans;
 
 use std::net::SocketAddr;
 use std::process::Command;

@@ -324,9 +324,18 @@ pub(super) async fn begin(
     address: &Endpoint,
     path: &str,
 ) -> Result<(Connection, Incoming), FetchError> {
+    begin_with(address, Method::GET, path).await
+}
+
+/// Like [`begin`], with any method.
+pub(super) async fn begin_with(
+    address: &Endpoint,
+    method: Method,
+    path: &str,
+) -> Result<(Connection, Incoming), FetchError> {
     let asked = async {
         let mut connection = Connection::open(address).await?;
-        let response = connection.send(Method::GET, path, None).await?;
+        let response = connection.send(method, path, None).await?;
         match response.status() {
             StatusCode::OK => Ok((connection, response.into_body())),
             _ => Err(refusal(response).await),

@@ -14,7 +14,7 @@ use hyper::body::Incoming;
 use serde_json::Value;
 
 use super::Exit;
-use super::client::{FetchError, HttpAddress, HttpArgs, begin, fetch};
+use super::client::{FetchError, HttpAddress, HttpArgs, begin, begin_with, fetch};
 use super::exit::{print, printed};
 use crate::protocol::cell::WRITE_BYTES_MAX;
 use crate::text::counted;
@@ -25,12 +25,12 @@ const SHOWN_CHARS_MAX: usize = 256;
 /// The longest line: the longest write, in which each byte may take two.
 const LINE_BYTES_MAX: usize = 2 * WRITE_BYTES_MAX;
 
-/// Lists or dismisses a node's orphans: acknowledged writes that strong mode did not include.
+/// Lists, applies or dismisses a node's orphans: acknowledged writes that strong mode did not include.
 ///
 /// They come from a member that was excluded from a switch, or that joined a strong cluster with
 /// its own data. Run this against that member. An orphan is reapplied if it is the only one for its
 /// key, the key still exists, and its writer had seen the key's current contents. Others are kept
-/// until dismissed. Each is shown as a Redis command; long values are truncated unless you pass
+/// until you apply or dismiss them. Each is shown as a Redis command; long values are truncated unless you pass
 /// --json.
 #[derive(Debug, Args)]
 pub struct OrphansArgs {
@@ -42,7 +42,17 @@ pub struct OrphansArgs {
     #[arg(long, value_name = "COUNT")]
     dismiss: Option<u64>,
 
-    /// Prints JSON, one orphan per line, with full values. Binary data is base64.
+    /// Writes the orphans to the cluster. A key that has a newer write or another type is listed
+    /// and left alone. A key that was deleted since comes back.
+    #[arg(long, conflicts_with = "dismiss")]
+    apply: bool,
+
+    /// With --apply: also replaces newer writes.
+    #[arg(long, requires = "apply", conflicts_with = "dismiss")]
+    overwrite: bool,
+
+    /// Prints JSON, one orphan per line, with full values. Binary data is base64. With --apply, one
+    /// line per key that was left alone, then the totals.
     #[arg(long)]
     json: bool,
 
@@ -51,11 +61,14 @@ pub struct OrphansArgs {
     address: Option<HttpAddress>,
 }
 
-/// Lists or dismisses orphans.
+/// Lists, applies or dismisses orphans.
 pub async fn run(mut args: OrphansArgs) -> Exit {
     args.peer.select(args.address.take());
     if let Some(count) = args.dismiss {
         return dismiss(&args, count).await;
+    }
+    if args.apply {
+        return apply(&args).await.unwrap_or_else(|error| error.report(&args.peer.http));
     }
     match list(&args).await {
         Ok(written) => printed(written),
@@ -75,6 +88,54 @@ async fn dismiss(args: &OrphansArgs, count: u64) -> Exit {
     }
 }
 
+/// Prints the keys that are left alone as they come. A closed standard output does not stop the run.
+async fn apply(args: &OrphansArgs) -> Result<Exit, FetchError> {
+    let path = if args.overwrite { "/orphans/apply?overwrite" } else { "/orphans/apply" };
+    let (_connection, mut body) = begin_with(&args.peer.http, Method::POST, path).await?;
+    let (mut read, mut written, mut has_conflicts) = (BytesMut::new(), Ok(()), false);
+    while let Some(json) = next_line(&mut body, &mut read).await? {
+        let line: Value = serde_json::from_slice(&json)?;
+        let number = |name: &str| line.get(name).and_then(Value::as_u64);
+        let text = match number("applied") {
+            _ if args.json => format!("{line}\n"),
+            Some(applied) => format!("{} applied\n", counted(applied, "orphan")),
+            None => skipped(&line),
+        };
+        written = written.and_then(|()| io::stdout().write_all(text.as_bytes()));
+        let Some(remaining) = number("remaining") else {
+            has_conflicts |= line.get("reason").is_some_and(|reason| reason != "too-large");
+            continue;
+        };
+        let left = format!("{} not applied", counted(remaining, "orphan"));
+        return Ok(match line.get("error").and_then(Value::as_str) {
+            Some(error) => Exit::Failed.because(format!("{left}: {error}. It is safe to try again")),
+            None if remaining == 0 => printed(written),
+            None if has_conflicts => Exit::Refused.because(format!(
+                "{left}: `quorumor orphans` shows them, and `--apply --overwrite` applies them anyway"
+            )),
+            None => Exit::Refused.because(format!("{left}: `quorumor orphans` shows them")),
+        });
+    }
+    Err(FetchError::Body("it ended early; it is safe to try again".into()))
+}
+
+/// The line for a key that was left alone.
+fn skipped(line: &Value) -> String {
+    let key = line.get("key").and_then(quoted).unwrap_or_default();
+    let database = line.get("database").and_then(Value::as_u64).filter(|number| *number > 0);
+    let database = database.map(|number| format!(" in database {number}")).unwrap_or_default();
+    let why = match line.get("reason").and_then(Value::as_str) {
+        Some("other-type") => "it has another type now",
+        Some("counter") => {
+            "the counter was written since; --overwrite adds the orphan's whole count, including \
+             any part that it holds already"
+        }
+        Some("too-large") => "its orphans are too large for one write",
+        _ => "it has a newer write",
+    };
+    format!("skipped {key}{database}: {why}\n")
+}
+
 /// Prints each line as it comes; what is wrong with standard output ends it.
 async fn list(args: &OrphansArgs) -> Result<io::Result<()>, FetchError> {
     let (_connection, mut body) = begin(&args.peer.http, "/orphans").await?;
@@ -91,7 +152,10 @@ async fn list(args: &OrphansArgs) -> Result<io::Result<()>, FetchError> {
     let rest = match count {
         _ if args.json => String::new(),
         0 => "no orphans at this peer\n".to_owned(),
-        _ => format!("{}; `--dismiss {count}` discards them\n", counted(count, "orphan")),
+        _ => format!(
+            "{}; `--apply` puts them back, `--dismiss {count}` discards them\n",
+            counted(count, "orphan")
+        ),
     };
     Ok(stdout.write_all(rest.as_bytes()).and_then(|()| stdout.flush()))
 }

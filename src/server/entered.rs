@@ -11,6 +11,7 @@ use crate::protocol::id::NodeId;
 use crate::protocol::operation::{Mode, Moment};
 use crate::protocol::restore::{BackedUp, RestoreRefused, Restored};
 use crate::protocol::shard::Shard;
+use crate::protocol::stamp::Dot;
 use crate::protocol::store::Kind;
 use crate::protocol::store::availability::Availability;
 use crate::protocol::strong::{Batch, Posture, RecoveryPlan, RecoveryRefused, Refusal};
@@ -115,6 +116,19 @@ impl<'a> Entered<'a> {
         self.touched = true;
         let Slot { shard, output, .. } = &mut *self.slot;
         shard.rest(self.now, output);
+    }
+
+    /// Records that these orphans were applied.
+    pub(super) fn mark_orphans_adopted(&mut self, dots: &[Dot]) {
+        self.touched = true;
+        let Slot { shard, output, .. } = &mut *self.slot;
+        shard.mark_orphans_adopted(dots, output);
+    }
+
+    /// Dismisses the orphans if there are some and all were applied; returns whether it did.
+    pub(super) fn dismiss_adopted_orphans(&mut self) -> bool {
+        let count = self.shard().strong_status().orphans;
+        count > 0 && self.shard().unapplied_orphans() == 0 && self.dismiss_orphans(count)
     }
 
     /// Lets pushes wait for others: whoever enters looks after [`Node::speak`](super::Node::speak).

@@ -91,6 +91,7 @@ pub use node::{Node, StartError};
 pub(crate) use operate::PerformError;
 pub use operate::WriteError;
 pub use options::StartOptions;
+pub(crate) use orphans::Apply;
 pub use orphans::{Exact, OrphanStatus};
 pub use partition::{
     NodeShare, NoticeKind, ReplicaRole, ReplicaStatus, ShardNotice, ShardStatus, ShardsStatus,

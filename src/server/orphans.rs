@@ -1,6 +1,8 @@
 //! The writes that a node keeps and that do not count, for whoever looks after them: whole, however long and many
 //! they are.
 
+mod apply;
+
 use std::iter;
 
 use data_encoding::BASE64;
@@ -11,6 +13,8 @@ use crate::protocol::change::Told;
 use crate::protocol::id::Origin;
 use crate::protocol::stamp::Dot;
 use crate::protocol::strong::Orphan;
+
+pub(crate) use apply::Apply;
 
 /// How many orphans are taken out of the shard at a time: their bytes are shared and not copied, so that is
 /// microseconds.

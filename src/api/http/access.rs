@@ -149,7 +149,15 @@ mod tests {
             (access(Some("pw"), false, false), Ok(()), missing),
             (access(Some("pw"), false, true), missing, missing),
         ] {
-            let admin = ["/backup", "/orphans", "/restore", "/mode?to=strong", "/leave", "/new"];
+            let admin = [
+                "/backup",
+                "/orphans",
+                "/orphans/apply",
+                "/restore",
+                "/mode?to=strong",
+                "/leave",
+                "/new",
+            ];
             let dashboard = ["/dashboard/inspect", "/dashboard/conflicts", "/links", "/peers/stop"];
             for path in admin.into_iter().chain(dashboard) {
                 let by_address = request(path, "127.0.0.1", None);

@@ -49,6 +49,7 @@ const INDEX: &str = "quorumor\n\n/health      ok while the node runs\n\
     /recover     continues with the survivors after the majority is lost; ?to=MODE, &dry-run, &accept-loss\n\
     /links       sets link faults, and lists them on GET; see `quorumor link --help`\n\
     /probe       used by quorumor compare --attach\n\
+    /orphans/apply  applies the writes in /orphans; ?overwrite: also over newer writes\n\
     /dismiss     discards the writes in /orphans; ?count=N, their current number\n";
 
 /// What a response carries.
@@ -95,7 +96,7 @@ fn refused(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Option<
     }
     let changes = match path {
         "/restore" | "/retire" | "/leave" | "/stay" | "/mode" | "/dismiss" | "/recover"
-        | "/probe" => true,
+        | "/probe" | "/orphans/apply" => true,
         "/links" => request.method() == Method::POST,
         _ => faults::is_route(path) || dashboard::takes_post(path),
     };
@@ -166,6 +167,7 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
             Err(error) => text(StatusCode::BAD_REQUEST, error),
         },
         "/orphans" => bulk::orphans(node, caller),
+        "/orphans/apply" => bulk::apply_orphans(node, caller, query),
         "/recover" => super::recover::answer(node, query).await,
         "/probe" => super::probe::answer(node, request.into_body()).await,
         "/dismiss" => dismiss(node, query),

@@ -21,7 +21,7 @@ use serde::Serialize;
 
 use super::answer::{Body, Caller, json, text, with_kind};
 use super::connection::{Lease, Place};
-use crate::server::{BackupRefused, Node, RestoreError, Restored};
+use crate::server::{Apply, BackupRefused, Node, RestoreError, Restored};
 
 /// How long the rest of a request is read that will not be used, so that its sender gets the answer.
 const REST_TIME_MAX: Duration = Duration::from_secs(10);
@@ -102,6 +102,41 @@ pub(super) fn orphans(node: &Node, caller: &Caller) -> Response<Body> {
     let (begin, end) = (iter::once(b"[".to_vec()), iter::once(b"\n]\n".to_vec()));
     let pieces = stream::iter(begin.chain(lines).chain(end).map(Ok));
     Pieces::respond(node, (caller, place), "application/json", pieces)
+}
+
+/// Applies the orphans. The response has one line of JSON for each key that was left alone, and a summary as its
+/// last line.
+pub(super) fn apply_orphans(node: &Node, caller: &Caller, query: Option<&str>) -> Response<Body> {
+    let overwrites = match query.unwrap_or_default() {
+        "" => false,
+        "overwrite" => true,
+        query => {
+            let why = format!("cannot read {query:?}: expected ?overwrite or nothing\n");
+            return text(StatusCode::BAD_REQUEST, why);
+        }
+    };
+    let Some(place) = caller.shared.transfer() else { return too_many() };
+    let apply = match Apply::new(node, overwrites) {
+        Ok(apply) => apply,
+        Err(error) => return text(StatusCode::CONFLICT, format!("{error}\n")),
+    };
+    let pieces = stream::unfold(Some(apply), |apply| async move {
+        let mut apply = apply?;
+        Some(match apply.next_batch().await {
+            Some(skipped) => (json_lines(&skipped), Some(apply)),
+            None => (json_lines(&[apply.finish()]), None),
+        })
+    });
+    Pieces::respond(node, (caller, place), "application/x-ndjson", pieces)
+}
+
+fn json_lines(values: &[impl Serialize]) -> io::Result<Vec<u8>> {
+    let mut lines = Vec::new();
+    for value in values {
+        serde_json::to_writer(&mut lines, value)?;
+        lines.push(b'\n');
+    }
+    Ok(lines)
 }
 
 fn too_many() -> Response<Body> {

@@ -20,6 +20,7 @@
 //! | POST `/leave` | the node leaves the cluster and ends |
 //! | POST `/stay` | cancels the leave of a partitioned node |
 //! | POST `/mode?to=strong` | switches the consistency mode |
+//! | POST `/orphans/apply` | applies the writes in `/orphans` |
 //! | POST `/dismiss?count=…` | forgets the writes in `/orphans` |
 //!
 //! # Who may ask

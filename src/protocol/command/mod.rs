@@ -1,5 +1,6 @@
 //! Commands: how they are parsed and executed on a store, and what they change.
 
+pub(crate) mod adopt;
 pub mod change;
 pub(crate) mod direct;
 pub(crate) mod flush;

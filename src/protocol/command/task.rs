@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::adopt::{self, OrphanedKey};
 use super::change::EVICTED;
 use super::direct::{self, Words};
 use super::flush::{self, Flush};
@@ -82,6 +83,12 @@ pub(crate) enum Step<'a> {
     },
     /// Parks the client at one replica; never enters the log.
     Wait(#[serde(borrow)] Wait<'a>),
+    /// Applies orphans, from wire level 22. With `overwrites`, also over newer writes.
+    Adopt {
+        #[serde(borrow)]
+        keys: Vec<OrphanedKey<'a>>,
+        overwrites: bool,
+    },
 }
 
 /// A wait until a blocking command is worth another try. The answer is 1 if it is, and 0 after the lease.
@@ -163,7 +170,11 @@ impl<'a> Step<'a> {
             Self::Operation(operation) => operation.is_write(),
             Self::Command(words) => words.has(Flags::WRITE),
             Self::Script(invocation) => !invocation.is_read_only,
-            Self::Flush { .. } | Self::Sweep(_) | Self::Remove(_) | Self::Evict { .. } => true,
+            Self::Flush { .. }
+            | Self::Sweep(_)
+            | Self::Remove(_)
+            | Self::Evict { .. }
+            | Self::Adopt { .. } => true,
             Self::Select(_) | Self::Batch { .. } | Self::Wait(_) => false,
         })
     }
@@ -174,7 +185,7 @@ impl<'a> Step<'a> {
         self.any(|step| match step {
             Self::Operation(operation) => operation.may_grow(),
             Self::Command(words) => words.has(Flags::DENYOOM),
-            _ => false,
+            step => matches!(step, Self::Adopt { .. }),
         })
     }
 
@@ -238,6 +249,7 @@ impl<'a> Step<'a> {
             Self::Script(invocation) => invocation.keys.clone(),
             Self::Select(_) | Self::Flush { .. } => Vec::new(),
             Self::Sweep(keys) | Self::Remove(keys) | Self::Evict { keys, .. } => keys.clone(),
+            Self::Adopt { keys, .. } => keys.iter().map(|it| it.key).collect(),
             Self::Batch { watched, steps } => watched
                 .iter()
                 .map(|(_, key, _)| *key)
@@ -294,6 +306,9 @@ impl<'a> Step<'a> {
                 operation::perform_together(desk, steps).unwrap_or_else(Answer::Refused)
             }
             Self::Wait(_) => Refused::Syntax.into(),
+            Self::Adopt { keys, overwrites } => {
+                adopt::perform(desk, keys, *overwrites).unwrap_or_else(Answer::Refused)
+            }
         }
     }
 

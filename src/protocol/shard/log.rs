@@ -11,7 +11,7 @@ use super::Shard;
 use crate::protocol::command::flush;
 use crate::protocol::command::operation::{Answer, Mode, Moment, Refused};
 use crate::protocol::lifecycle::restore::Restored;
-use crate::protocol::model::cell::{CellWrite, Cells, Seen};
+use crate::protocol::model::cell::{CellWrite, Cells, Key, Seen};
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
@@ -912,6 +912,25 @@ impl Shard {
         let are_all = self.strong.orphans.dismiss_all(&mut self.state, count, output);
         output.wake = self.next_wake();
         are_all
+    }
+
+    /// How many orphans have not been applied.
+    pub(crate) fn unapplied_orphans(&self) -> usize {
+        self.strong.orphans.unapplied()
+    }
+
+    /// The first key behind `after` that has unapplied orphans, and those orphans.
+    pub(crate) fn next_orphaned_key<'a>(
+        &'a self,
+        after: Option<&Key>,
+    ) -> Option<(&'a Key, impl Iterator<Item = &'a Orphan> + Clone + use<'a>)> {
+        self.strong.orphans.next_key(after)
+    }
+
+    /// Records that these orphans were applied.
+    pub(crate) fn mark_orphans_adopted(&mut self, dots: &[Dot], output: &mut Output) {
+        dots.iter().for_each(|dot| self.strong.orphans.close(&self.state, *dot, true, output));
+        output.wake = self.next_wake();
     }
 
     /// Offers orphans to the log, or to a voter.

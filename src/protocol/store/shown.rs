@@ -289,6 +289,21 @@ impl<'a> Shown<'a> {
         self.entry?.fields.as_ref()?.cells().get(field.as_bytes())?.content.value()
     }
 
+    /// The value and stamp of a visible cell, which may be the whole key's.
+    pub(in crate::protocol) fn cell(&self, field: &Field) -> Option<(&'a [u8], Stamp)> {
+        let cell = self.entry?.cell(field)?;
+        Some((cell.content.value()?, cell.stamp()))
+    }
+
+    /// All visible cells, in an order that differs between replicas.
+    pub(in crate::protocol) fn cells(
+        &self,
+    ) -> impl Iterator<Item = (Field, &'a [u8], Stamp)> + use<'a> {
+        self.entry.into_iter().flat_map(Entry::cells).filter_map(|(field, cell)| {
+            Some((field.cloned().unwrap_or_default(), cell.content.value()?, cell.stamp()))
+        })
+    }
+
     /// Whether the cell of this name has a value.
     pub(in crate::protocol) fn has(&self, name: &[u8]) -> bool {
         let fields = self.entry.and_then(|entry| entry.fields.as_ref());

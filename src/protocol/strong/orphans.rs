@@ -19,9 +19,11 @@
 //!
 //! An orphan that is offered again, since the answer was lost, is not made again: its key shows by now what
 //! its writer had not seen, the orphan's own value.
+//!
+//! An operator can apply the others: see `command::adopt`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 use std::time::Duration;
 
 use super::log::Log;
@@ -30,7 +32,7 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::gossip::Peers;
 use crate::protocol::lifecycle::rebuild::Fate;
 use crate::protocol::model::cell::{CellWrite, Key};
-use crate::protocol::model::id::NodeId;
+use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
@@ -57,15 +59,19 @@ const LOOKED_AT_MAX: usize = 16_384;
 /// one member offers until it has its answers.
 const VERDICTS_MAX: usize = 4_096;
 
+const DOT_MIN: Dot = Dot { origin: Origin(0), seq: 0 };
+const DOT_MAX: Dot = Dot { origin: Origin(u64::MAX), seq: u64::MAX };
+
 /// The orphans that this member keeps.
 #[derive(Debug, Default)]
 pub(crate) struct Orphans {
     kept: BTreeMap<Dot, Orphan>,
     /// What these come to in records.
     bytes: usize,
-    /// Of each write, and of each key, the last orphan that was not made.
+    /// Of each write, the last orphan that was not made.
     of_write: BTreeMap<Stamp, Dot>,
-    of_key: BTreeMap<Key, Dot>,
+    /// All orphans that were not made, by key.
+    of_key: BTreeSet<(Key, Dot)>,
     /// Of which the log is still to decide.
     open: BTreeSet<Dot>,
     /// When some were offered, and which was the last.
@@ -90,7 +96,7 @@ impl Orphans {
         if !orphan.adopted {
             let is_alone = !self.part(&orphan);
             self.of_write.insert(orphan.stamp, orphan.dot);
-            self.of_key.insert(orphan.cell.key.clone(), orphan.dot);
+            self.of_key.insert((orphan.cell.key.clone(), orphan.dot));
             if is_alone && orphan.may_be_made() {
                 self.open.insert(orphan.dot);
             }
@@ -110,7 +116,9 @@ impl Orphans {
 
     /// Offers nothing that belongs together with this one; whether there is anything.
     fn part(&mut self, orphan: &Orphan) -> bool {
-        let beside = [self.of_write.get(&orphan.stamp), self.of_key.get(&orphan.cell.key)];
+        // Only a key's sole orphan can be open, so one of them is enough.
+        let of_key = self.of_key.range(all_of(&orphan.cell.key)).next().map(|(_, dot)| dot);
+        let beside = [self.of_write.get(&orphan.stamp), of_key];
         let beside = beside.into_iter().flatten();
         beside.fold(false, |_, other| {
             self.open.remove(other);
@@ -120,6 +128,21 @@ impl Orphans {
 
     pub(crate) fn count(&self) -> usize {
         self.kept.len()
+    }
+
+    /// How many have not been applied.
+    pub(crate) fn unapplied(&self) -> usize {
+        self.of_key.len()
+    }
+
+    /// The first key behind `after` that has unapplied orphans, and those orphans.
+    pub(crate) fn next_key<'a>(
+        &'a self,
+        after: Option<&Key>,
+    ) -> Option<(&'a Key, impl Iterator<Item = &'a Orphan> + Clone + use<'a>)> {
+        let from = after.map_or(Bound::Unbounded, |key| Bound::Excluded((key.clone(), DOT_MAX)));
+        let (key, _) = self.of_key.range((from, Bound::Unbounded)).next()?;
+        Some((key, self.of_key.range(all_of(key)).filter_map(|(_, dot)| self.kept.get(dot))))
     }
 
     /// Whether any is still to be offered.
@@ -342,15 +365,21 @@ impl Orphans {
         self.close(state, dot, adopted, output);
     }
 
-    /// The log has decided of an orphan that this member may keep.
-    fn close(&mut self, state: &Replicated, dot: Dot, adopted: bool, output: &mut Output) {
+    /// Stops offering an orphan that this member may keep, and records it if it was applied.
+    pub(crate) fn close(
+        &mut self,
+        state: &Replicated,
+        dot: Dot,
+        adopted: bool,
+        output: &mut Output,
+    ) {
         self.open.remove(&dot);
         let orphan = self.kept.get_mut(&dot);
         if let Some(orphan) = orphan.filter(|orphan| adopted && !orphan.adopted) {
             orphan.adopted = true;
             let orphan = orphan.clone();
             self.of_write.remove(&orphan.stamp);
-            self.of_key.remove(&orphan.cell.key);
+            self.of_key.remove(&(orphan.cell.key.clone(), dot));
             record_orphan(state, &orphan, output);
         }
     }
@@ -401,6 +430,11 @@ impl Orphans {
     pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes + ORPHAN_MEMORY_EXTRA * self.kept.len()
     }
+}
+
+/// The range of one key in `Orphans::of_key`.
+fn all_of(key: &Key) -> RangeInclusive<(Key, Dot)> {
+    (key.clone(), DOT_MIN)..=(key.clone(), DOT_MAX)
 }
 
 /// Records an orphan. There may be very many at once, which need not be durable together.

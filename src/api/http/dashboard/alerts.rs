@@ -101,7 +101,7 @@ pub(super) fn of(all: &[Observed], is_local: bool, diverged: BTreeSet<NodeId>) -
         add(
             "orphans",
             text,
-            "List or discard them with `quorumor orphans` at that peer.".to_owned(),
+            "List, apply or discard them with `quorumor orphans` at that peer.".to_owned(),
         );
     }
     alerts

@@ -1,0 +1,259 @@
+//! Applies orphans on an operator's request: the step behind `quorumor orphans --apply`.
+//!
+//! The step writes a key's orphans as gossip would have merged them, but under a new stamp. It skips what the key
+//! already shows, so a second run changes nothing. It reads only visible cells, because the replicas of a log collect
+//! tombstones at different times. It therefore cannot tell a key or field that was deleted from one that never existed.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::operation::{self, Answer, Desk, Operation, Refused, Sets, Word};
+use crate::protocol::model::cell::{Content, Field, is_reserved};
+use crate::protocol::model::database::Database;
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::role::{self, Role};
+use crate::protocol::model::stamp::Stamp;
+use crate::protocol::store::{Kind, Shown};
+
+/// All unapplied orphans of one key. Part of the log's format from wire level 22.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct OrphanedKey<'a> {
+    /// The stored name, which includes the database.
+    #[serde(borrow)]
+    pub(crate) key: Word<'a>,
+    pub(crate) cells: Vec<(Stamp, Field, Content)>,
+}
+
+/// Why a key is left alone. The step answers with this number, or with nil for a key that it applied.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Conflict {
+    /// The orphans would replace a newer write.
+    Newer = 1,
+    /// The key has another type now.
+    OtherType = 2,
+    /// A newer string has replaced the counter, and may include part of the orphaned count.
+    Counter = 3,
+}
+
+impl Conflict {
+    /// The conflict that the step reported for one key, if any.
+    pub(crate) fn of(answer: &Answer) -> Option<Self> {
+        let all = [Self::Newer, Self::OtherType, Self::Counter];
+        all.into_iter().find(|conflict| *answer == Answer::Integer(*conflict as i64))
+    }
+}
+
+/// Applies each key whole or not at all, and answers with one element per key.
+pub(super) fn perform(
+    desk: &mut Desk<'_>,
+    keys: &[OrphanedKey<'_>],
+    overwrites: bool,
+) -> Result<Answer, Refused> {
+    desk.stage();
+    let answers = keys.iter().map(|OrphanedKey { key, cells }| {
+        if is_reserved(key) {
+            return Ok(Answer::Nil);
+        }
+        let ((database, name), target) = (Database::split(key), Target::of(cells));
+        desk.within(database, |desk| {
+            let plan = desk.look(name, |shown| target.plan(shown));
+            match plan.conflict.filter(|_| !overwrites) {
+                Some(conflict) => Ok(Answer::Integer(conflict as i64)),
+                None => target.write(desk, name, &plan).map(|()| Answer::Nil),
+            }
+        })
+    });
+    answers.collect::<Result<_, _>>().map(Answer::Array)
+}
+
+/// The orphans of a key that no other orphan replaces.
+struct Target<'a> {
+    /// By [`canonical`] field.
+    cells: BTreeMap<Field, (Stamp, &'a Content)>,
+    /// The type of the newest value; `None` if they only delete or change the TTL.
+    kind: Option<Kind>,
+}
+
+/// What applying a [`Target`] does to the key as it is now.
+#[derive(Default)]
+struct Plan {
+    /// Whether the key's present content goes first.
+    replaces: bool,
+    /// The fields to write.
+    fields: Vec<Field>,
+    conflict: Option<Conflict>,
+}
+
+impl<'a> Target<'a> {
+    fn of(orphans: &'a [(Stamp, Field, Content)]) -> Self {
+        let whole = orphans.iter().filter(|(_, field, _)| field.is_whole_key());
+        let whole = whole.map(|(stamp, ..)| *stamp).max();
+        let mut live: Vec<_> = orphans
+            .iter()
+            .filter(|(stamp, field, content)| {
+                role_of(field) != Role::End && Some(floor(*stamp, field, content)) >= whole
+            })
+            .collect();
+        // Later entries win. A set member that still has an add stays, whatever the stamps.
+        live.sort_by_key(|(stamp, field, content)| {
+            (role_of(field) == Role::Set && content.value().is_some(), *stamp)
+        });
+        let values = live.iter().filter(|(.., content)| content.value().is_some());
+        let newest = values.filter_map(|(stamp, field, _)| Some((*stamp, kind_of(field)?))).max();
+        let kind = newest.map(|(_, kind)| kind);
+        // Concurrent writers may have left values of several types, of which only the newest showed.
+        let cells = live.into_iter().map(|(stamp, field, content)| {
+            let is_hidden = kind_of(field).is_some_and(|own| Some(own) != kind);
+            (canonical(field), (*stamp, if is_hidden { &Content::Tombstone } else { content }))
+        });
+        Self { cells: cells.collect(), kind }
+    }
+
+    fn plan(&self, shown: Shown<'_>) -> Plan {
+        let changes = self.cells.iter().filter(|(field, (_, content))| {
+            !is_same(field, visible(shown, field).map(|(value, _)| value), content.value())
+        });
+        let changes: Vec<_> = changes.collect();
+        // The stamp of the newest visible cell that is not a copy of an orphan.
+        let newest_other = || {
+            let others = shown.cells().filter(|(field, value, _)| {
+                let orphan = self.cells.get(&canonical(field));
+                !orphan.is_some_and(|(_, content)| is_same(field, Some(value), content.value()))
+            });
+            others.map(|(.., stamp)| stamp).max()
+        };
+        let replace = |conflict| Plan {
+            replaces: true,
+            fields: self.cells.keys().cloned().collect(),
+            conflict,
+        };
+        if let Some((stamp, _)) = self.cells.get(&Field::whole_key()) {
+            return match newest_other() {
+                None if changes.is_empty() => Plan::default(),
+                newest => replace((newest > Some(*stamp)).then_some(Conflict::Newer)),
+            };
+        }
+        let stamp_of = |field: &Field| visible(shown, field).map(|(_, stamp)| stamp);
+        let conflict = changes.iter().find_map(|(field, (stamp, content))| match role_of(field) {
+            Role::Deadline => (newest_other() > Some(*stamp)).then_some(Conflict::Newer),
+            Role::Count if stamp_of(&Field::whole_key()) > Some(floor(*stamp, field, content)) => {
+                Some(Conflict::Counter)
+            }
+            _ => (stamp_of(field) > Some(*stamp)).then_some(Conflict::Newer),
+        });
+        if shown.kind().zip(self.kind).is_some_and(|(now, then)| now != then) {
+            // The orphans' writer may have emptied the key before it gave it another type.
+            let is_emptied = shown.cells().all(|(field, ..)| {
+                kind_of(&field).is_none() || self.cells.contains_key(&canonical(&field))
+            });
+            return replace(if is_emptied { conflict } else { Some(Conflict::OtherType) });
+        }
+        let fields = changes.into_iter().map(|(field, _)| field.clone()).collect();
+        Plan { replaces: false, fields, conflict }
+    }
+
+    /// Writes values before removals, so that a key that keeps elements never looks empty and keeps its TTL.
+    fn write(&self, desk: &mut Desk<'_>, key: &[u8], plan: &Plan) -> Result<(), Refused> {
+        if plan.replaces {
+            let whole = self.cells.get(&Field::whole_key());
+            let content = whole.map_or(Content::Tombstone, |(_, content)| (*content).clone());
+            desk.put(key, Field::whole_key(), content);
+        } else if self.kind.is_some() {
+            desk.begin(key);
+        }
+        let cells = plan.fields.iter().filter_map(|field| Some((field, self.cells.get(field)?.1)));
+        let elements =
+            cells.clone().filter(|(field, _)| !field.is_whole_key() && kind_of(field).is_some());
+        let (values, removals): (Vec<_>, Vec<_>) =
+            elements.partition(|(_, content)| content.value().is_some());
+        let removals = removals.into_iter().filter(|_| !plan.replaces);
+        for (field, content) in values.into_iter().chain(removals) {
+            write_element(desk, key, field, content)?;
+        }
+        let deadline = cells.clone().find(|(field, _)| role_of(field) == Role::Deadline);
+        match deadline.map(|(_, content)| content.value()) {
+            Some(Some(at)) if desk.kind(key).is_some() => desk.expire(key, role::deadline(at)),
+            Some(None) => desk.end(key),
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+fn write_element(
+    desk: &mut Desk<'_>,
+    key: &[u8],
+    field: &Field,
+    content: &Content,
+) -> Result<(), Refused> {
+    match (member_of(field), content.value()) {
+        // A member's cells belong to the origins that added it, so the set's own operations choose them.
+        (Some(member), value) => {
+            let change = match value {
+                Some(_) => Sets::Add,
+                None if desk.kind(key) == Some(Kind::Set) => Sets::Remove,
+                None => return Ok(()),
+            };
+            let operation = Operation::Sets(change(Word(key), vec![Word(member)]));
+            operation::perform_allowed(desk, &operation)?;
+        }
+        // The count starts at this write, or a string that is written with it would cover it.
+        (None, Some(value)) if role_of(field) == Role::Count => {
+            desk.put(key, field.clone(), role::count_value(role::count_sum(value), None));
+        }
+        (None, _) => desk.put(key, field.clone(), content.clone()),
+    }
+    Ok(())
+}
+
+fn role_of(field: &Field) -> Role {
+    Role::of(field.as_bytes())
+}
+
+/// The type that a value in this field gives its key.
+fn kind_of(field: &Field) -> Option<Kind> {
+    match role_of(field) {
+        _ if field.is_whole_key() => Some(Kind::Text),
+        Role::Count => Some(Kind::Text),
+        Role::Hash => Some(Kind::Hash),
+        Role::Set => Some(Kind::Set),
+        Role::List => Some(Kind::List),
+        Role::Sorted => Some(Kind::Sorted),
+        Role::Other => Some(Kind::Other),
+        Role::Deadline | Role::End => None,
+    }
+}
+
+fn member_of(field: &Field) -> Option<&[u8]> {
+    let (member, _) = role::member(field.as_bytes()).filter(|_| role_of(field) == Role::Set)?;
+    Some(member)
+}
+
+/// One name for all adds of a set member; any other field is its own.
+fn canonical(field: &Field) -> Field {
+    member_of(field).map_or_else(|| field.clone(), |member| role::set_field(member, Origin(0)))
+}
+
+/// A string or deletion above this stamp covers the cell.
+fn floor(stamp: Stamp, field: &Field, content: &Content) -> Stamp {
+    let count = content.value().filter(|_| role_of(field) == Role::Count);
+    count.map_or(stamp, |value| role::count_from(value, stamp))
+}
+
+/// The value in a field and its stamp. For a set member, the newest add.
+fn visible<'a>(shown: Shown<'a>, field: &Field) -> Option<(&'a [u8], Stamp)> {
+    if role_of(field) != Role::Set {
+        return shown.cell(field);
+    }
+    let adds = shown.adds(role::set_prefix_of(field.as_bytes()));
+    adds.filter_map(|(add, _)| shown.cell(add)).max_by_key(|(_, stamp)| *stamp)
+}
+
+/// Whether two contents of a field look the same to a client.
+fn is_same(field: &Field, one: Option<&[u8]>, other: Option<&[u8]>) -> bool {
+    match role_of(field) {
+        Role::Count => one.map(role::count_sum) == other.map(role::count_sum),
+        _ => one == other,
+    }
+}
