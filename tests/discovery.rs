@@ -8,8 +8,12 @@
 #[path = "discovery/attach.rs"]
 mod attach;
 mod common;
+#[path = "discovery/directories.rs"]
+mod directories;
 #[path = "discovery/operation.rs"]
 mod operation;
+#[path = "discovery/unlinked.rs"]
+mod unlinked;
 
 use std::fs;
 use std::net::{Ipv4Addr, UdpSocket};

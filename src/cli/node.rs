@@ -322,6 +322,7 @@ fn start_options(settings: &Settings) -> Result<StartOptions, Exit> {
         clock: settings.clock.unwrap_or_default(),
         second_secret: second_secret(settings)?,
         allow_faults: settings.allow_faults,
+        merge: settings.merge,
         wire_level: settings.wire_level,
         layout: layout(settings)?,
         ..StartOptions::default()

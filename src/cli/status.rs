@@ -13,7 +13,7 @@ use super::exit::print;
 use super::mode::strong_text;
 use super::settings::parse;
 use crate::api::http::WITHIN_MAX;
-use crate::text::counted;
+use crate::text::{counted, printable};
 
 /// Shows the status of a running node.
 #[derive(Debug, Args)]
@@ -186,7 +186,19 @@ fn status_text(status: &Value) -> String {
         let text = |name: &str| member.get(name).and_then(Value::as_str).unwrap_or("?").to_owned();
         lines.push(format!("  {:<12} {}", text("name"), text("state")));
     }
+    lines.extend(unlinked_text(status));
     lines.join("\n") + "\n"
+}
+
+/// The peers that were seen and are not linked, each with cause and remedy.
+fn unlinked_text(status: &Value) -> Vec<String> {
+    let peers = status.get("unlinked").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
+    let count = (!peers.is_empty()).then(|| format!("not linked   {}", peers.len()));
+    let lines = peers.iter().map(|peer| {
+        let text = |name: &str| printable(peer.get(name).and_then(Value::as_str).unwrap_or("?"));
+        format!("  {}: {}\n    fix: {}", text("address"), text("cause"), text("remedy"))
+    });
+    count.into_iter().chain(lines).collect()
 }
 
 /// How far it has come if another node fills it.

@@ -33,6 +33,7 @@ pub struct Builder {
     cluster: Option<String>,
     data_dir: Option<PathBuf>,
     syncs_every_write: bool,
+    merges: bool,
     secret_file: Option<PathBuf>,
     peers: Vec<String>,
     listen: Option<SocketAddr>,
@@ -53,6 +54,7 @@ impl Builder {
             cluster: None,
             data_dir: None,
             syncs_every_write: false,
+            merges: false,
             secret_file: None,
             peers: Vec::new(),
             listen: None,
@@ -108,6 +110,12 @@ impl Builder {
         Self { discovery: Some(enabled), ..self }
     }
 
+    /// Links with peers even if the data directory was used with another secret or cluster name and has no
+    /// member in common with them. Each side can then overwrite and delete the other's keys.
+    pub fn merge(self, enabled: bool) -> Self {
+        Self { merges: enabled, ..self }
+    }
+
     /// Sets the mode of a new cluster. An existing cluster switches once a majority of its members have
     /// restarted with a changed value.
     pub fn consistency(self, mode: Mode) -> Self {
@@ -160,6 +168,7 @@ impl Builder {
         self.check().map_err(Error::Invalid)?;
         let options = StartOptions {
             consistency: self.consistency,
+            merge: self.merges,
             initial_voters: self.voters.is_none().then_some(INITIAL_VOTERS),
             layout: self.layout().map_err(Error::Invalid)?,
             ..StartOptions::default()

@@ -8,7 +8,8 @@
 //! shouted on the LAN what members say.
 //!
 //! A hint that led to a link becomes *met*. A member that was met and lost is looked for a day long,
-//! and the last few of them for ever, so that isolation heals even where no seed was named.
+//! and the last few of them for ever, so that isolation heals even where no seed was named. An
+//! address *remembered* from an earlier run starts as met.
 //!
 //! What must stay true: any number of hints costs a bounded table, bounded tasks (one per entry) and
 //! a bounded number of dials per second; the time comes in as a value, so that this can be shown.
@@ -52,6 +53,17 @@ pub(super) enum Source {
     Told,
     /// From the LAN; the address that the packet came from.
     Heard(IpAddr),
+    /// From the data directory, which had this member there. Shares the room of [`Self::Told`].
+    Remembered(NodeId),
+}
+
+impl Source {
+    fn remembered(self) -> Option<NodeId> {
+        match self {
+            Self::Remembered(member) => Some(member),
+            _ => None,
+        }
+    }
 }
 
 /// Names one stay of an address in the table, so that a task knows whether it is still its own.
@@ -89,6 +101,8 @@ struct Candidate {
     dialled: Option<Instant>,
     /// Who answered there, once somebody did.
     met: Option<NodeId>,
+    /// Who was said to be running there and has not linked since, and when that was said.
+    announced: Option<(NodeId, Instant)>,
     /// How often it was added as a seed and not withdrawn: several names may share an address.
     pins: usize,
 }
@@ -118,16 +132,26 @@ impl Candidates {
     pub(super) fn add(&mut self, address: SocketAddr, source: Source, now: Instant) -> Added {
         if let Some(known) = self.entries.get(&address) {
             let better = match (known.source, source) {
-                (Source::Seed, _) | (_, Source::Heard(_)) | (Source::Told, Source::Told) => false,
+                (Source::Seed, _) | (_, Source::Remembered(_)) => false,
+                (Source::Remembered(_), _) => true,
+                (_, Source::Heard(_)) | (Source::Told, Source::Told) => false,
                 (_, Source::Seed | Source::Told) => true,
             };
-            if better && self.has_room(source, now) {
-                self.entries.entry(address).and_modify(|known| known.source = source);
+            let mut added = Added::Known;
+            if better
+                && self.has_room(source, now)
+                && let Some(known) = self.entries.get_mut(&address)
+                && let Source::Remembered(_) = std::mem::replace(&mut known.source, source)
+            {
+                // Its task accepts members only, so another takes over.
+                self.tickets += 1;
+                known.ticket = Ticket(self.tickets);
+                added = Added::New(known.ticket);
             }
             if source == Source::Seed && self.is_seed(address) {
                 self.entries.entry(address).and_modify(|known| known.pins += 1);
             }
-            return Added::Known;
+            return added;
         }
         if !self.has_room(source, now) {
             return Added::Full;
@@ -135,7 +159,9 @@ impl Candidates {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         let pins = usize::from(source == Source::Seed);
-        let candidate = Candidate { ticket, source, since: now, dialled: None, met: None, pins };
+        let met = source.remembered();
+        let candidate =
+            Candidate { ticket, source, since: now, dialled: None, met, announced: None, pins };
         self.entries.insert(address, candidate);
         Added::New(ticket)
     }
@@ -183,7 +209,9 @@ impl Candidates {
         };
         match source {
             Source::Seed => count(&|it| *it == Source::Seed) < SEEDS_MAX,
-            Source::Told => count(&|it| *it == Source::Told) < TOLD_MAX,
+            Source::Told | Source::Remembered(_) => {
+                count(&|it| matches!(it, Source::Told | Source::Remembered(_))) < TOLD_MAX
+            }
             Source::Heard(_) => {
                 count(&|it| matches!(it, Source::Heard(_))) < HEARD_MAX
                     && count(&|it| *it == source) < HEARD_PER_SOURCE_MAX
@@ -231,6 +259,36 @@ impl Candidates {
         if let Some(candidate) = self.entries.get_mut(&address).filter(|it| it.ticket == ticket) {
             candidate.met = Some(peer);
             candidate.since = now;
+        }
+    }
+
+    /// Notes that `node` is said to be running at a known address.
+    pub(super) fn announce(&mut self, address: SocketAddr, node: NodeId, now: Instant) {
+        self.entries.entry(address).and_modify(|it| it.announced = Some((node, now)));
+    }
+
+    /// Forgets where `node` was said to be, once it has linked.
+    pub(super) fn withdraw_announcements(&mut self, node: NodeId) {
+        for candidate in self.entries.values_mut() {
+            candidate.announced.take_if(|(announced, _)| *announced == node);
+        }
+    }
+
+    /// The node that was lately said to be running there.
+    pub(super) fn announced(&self, address: SocketAddr, now: Instant) -> Option<NodeId> {
+        let (node, at) = self.entries.get(&address)?.announced?;
+        (now < at + HINT_LIFETIME).then_some(node)
+    }
+
+    /// The member that an earlier run had there, if nothing else speaks for the address.
+    pub(super) fn remembered(&self, address: SocketAddr) -> Option<NodeId> {
+        self.entries.get(&address)?.source.remembered()
+    }
+
+    /// Drops an address, unless it has got a new ticket.
+    pub(super) fn forget(&mut self, address: SocketAddr, ticket: Ticket) {
+        if self.holds(address, ticket) {
+            self.entries.remove(&address);
         }
     }
 

@@ -13,11 +13,14 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_lite::future;
+use quinn::ConnectionError;
 
 use super::Net;
 use super::candidates::{Ticket, Turn};
-use super::door::Met;
+use super::door::{Met, peer_of};
+use super::hello::FarewellCode;
 use super::identity::SERVER_NAME;
+use super::obstacle::Obstacle;
 use crate::protocol::id::NodeId;
 use crate::protocol::model::slack;
 
@@ -66,8 +69,8 @@ impl Net {
     /// be this node.
     pub(super) async fn keep_dialled(self, address: SocketAddr, ticket: Ticket) {
         let mut pauses = Pauses::new();
-        let mut known = None;
-        let mut told = false;
+        let mut known = self.inner.candidates.lock().remembered(address);
+        let members_only = known.is_some();
         while self.is_candidate(address, ticket) {
             // Who came from there by itself is met as well.
             known = known.or_else(|| self.linked_at(address));
@@ -93,20 +96,23 @@ impl Net {
             let mut healed = pin!(self.healing(address));
             // An unanswered attempt stays open during the pause after it: the link may be slow.
             let (began, grace) = (self.now(), pauses.grace());
-            let Some(met) = self.connect(address, grace, healed.as_mut()).await else {
+            let Some(met) = self.connect(address, members_only, grace, healed.as_mut()).await
+            else {
                 pauses = Pauses::new();
                 continue;
             };
             log::debug!("dialled {address}: {met:?}");
+            if matches!(met, Met::Linked(_) | Met::Known(_) | Met::Myself) {
+                self.inner.unlinked.clear(address, None);
+            }
             let refused = matches!(met, Met::Refused);
             let paused = match met {
-                Met::Lost(_) => began.elapsed().saturating_sub(CONNECT_MAX),
+                Met::Lost(_) | Met::Unanswered => began.elapsed().saturating_sub(CONNECT_MAX),
                 _ => Duration::ZERO,
             };
             match met {
                 Met::Linked(peer) => {
                     known = Some(peer);
-                    told = false;
                     self.met_at(address, ticket, known);
                     let since = self.now();
                     self.rest_while_linked(address, ticket, known).await;
@@ -124,18 +130,23 @@ impl Net {
                     log::debug!("{address} is this node itself and is dialled no more");
                     return;
                 }
+                Met::Stranger => return self.inner.candidates.lock().forget(address, ticket),
+                Met::Unanswered => self.unanswered(address, known),
                 Met::Refused => {}
-                Met::Lost(why) => {
-                    // Of hints nobody expects that they answer.
-                    if self.is_seed(address) && !std::mem::replace(&mut told, true) {
-                        log::info!("cannot reach {address} yet ({why}); retrying");
-                    }
-                }
+                Met::Lost(why) => log::debug!("the handshake with {address} broke off: {why}"),
             }
             let pause = pauses.next(refused).saturating_sub(paused);
             if unless(healed, self.pause(pause)).await.is_none() {
                 pauses = Pauses::new();
             }
+        }
+    }
+
+    /// Reports silence where a node is expected: at a seed that never linked, or one announced lately.
+    fn unanswered(&self, address: SocketAddr, known: Option<NodeId>) {
+        let announced = self.inner.candidates.lock().announced(address, self.now());
+        if announced.is_some() || (known.is_none() && self.is_seed(address)) {
+            self.report_silence(address, announced);
         }
     }
 
@@ -165,6 +176,7 @@ impl Net {
     async fn connect(
         &self,
         address: SocketAddr,
+        members_only: bool,
         grace: Duration,
         healed: impl Future<Output = ()>,
     ) -> Option<Met> {
@@ -174,14 +186,25 @@ impl Net {
         let config = self.end(address).client.clone();
         let connecting = match endpoint.connect_with(config, address, SERVER_NAME) {
             Ok(connecting) => connecting,
-            Err(error) => return Some(Met::Lost(error.to_string())),
+            Err(error) => {
+                if self.is_seed(address) && !self.is_closing() {
+                    self.report(log::Level::Warn, address, None, &Obstacle::bad_address(&error));
+                }
+                return Some(Met::Lost(error.to_string()));
+            }
         };
         let limit = CONNECT_MAX + grace + 2 * slack::of(self.emulated_round_trip(address));
         let connected = unless(healed, unless(self.pause(limit), connecting)).await?;
         Some(match connected {
+            Some(Ok(connection))
+                if members_only && !peer_of(&connection).is_ok_and(|it| self.is_member(it)) =>
+            {
+                connection.close(FarewellCode::Unanswered.number(), b"another node was expected");
+                Met::Stranger
+            }
             Some(Ok(connection)) => self.greet(connection, true).await,
-            Some(Err(error)) => self.ended(address, &error),
-            None => Met::Lost("no answer".to_owned()),
+            None | Some(Err(ConnectionError::TimedOut)) => Met::Unanswered,
+            Some(Err(error)) => self.ended((address, None), &error),
         })
     }
 }

@@ -23,10 +23,12 @@ use super::frame::{FrameReader, STREAM_PUSH};
 use super::hello::{Ending, Farewell, FarewellCode, HELLO_BYTES_MAX, Hello, RefusedReason};
 use super::identity::node_id_of_certificate;
 use super::link::{Introduction, Link};
+use super::obstacle::Obstacle;
 use super::twins::Standing;
 use super::{Net, NetEvent};
 use crate::protocol::id::NodeId;
 use crate::protocol::model::slack;
+use crate::protocol::wire::level::Levels;
 
 /// Attempts that may be in their handshake at once. Beyond it newcomers are turned away.
 const HANDSHAKES_MAX: usize = 256;
@@ -59,12 +61,16 @@ pub(super) enum Met {
     Myself,
     /// One side refused the other; it was counted and told.
     Refused,
-    /// Nothing came of it: unreachable, or lost half way.
+    /// The address did not answer.
+    Unanswered,
+    /// A node that is no member has taken over a member's former address.
+    Stranger,
+    /// Nothing came of it: lost half way.
     Lost(String),
 }
 
 /// Why there is no hello.
-enum NoHello {
+pub(super) enum NoHello {
     Ended(ConnectionError),
     Bad(Farewell),
 }
@@ -82,10 +88,10 @@ impl From<Farewell> for NoHello {
 }
 
 /// The push stream from a peer, after its hello was read from it.
-struct Greeted {
+pub(super) struct Greeted {
     stream: RecvStream,
     reader: FrameReader,
-    hello: Hello,
+    pub(super) hello: Hello,
     /// The agreed wire level.
     level: u8,
 }
@@ -107,7 +113,7 @@ impl Net {
                 let address = canonical(incoming.remote_address());
                 incoming.refuse();
                 self.refused(
-                    address,
+                    (address, None),
                     RefusedReason::Busy,
                     "too many connections awaiting a handshake",
                 );
@@ -138,7 +144,7 @@ impl Net {
             {
                 return Met::Lost(error.to_string());
             }
-            Err(error) => return self.ended(address, &error),
+            Err(error) => return self.ended((address, None), &error),
         };
         let connected = future::or(async { Some(connecting.await) }, async {
             self.pause(HANDSHAKE_MAX).await;
@@ -148,10 +154,10 @@ impl Net {
         match connected {
             Some(Ok(connection)) => self.greet(connection, false).await,
             None | Some(Err(ConnectionError::TimedOut)) => {
-                self.refused(address, RefusedReason::Silent, "handshake timed out");
+                self.refused((address, None), RefusedReason::Silent, "handshake timed out");
                 Met::Refused
             }
-            Some(Err(error)) => self.ended(address, &error),
+            Some(Err(error)) => self.ended((address, None), &error),
         }
     }
 
@@ -160,26 +166,26 @@ impl Net {
         let address = canonical(connection.remote_address());
         let result = future::or(self.exchange_hellos(&connection, dialled), async {
             self.pause(greeting_max(connection.min_rtt())).await;
-            Err(Farewell::new(FarewellCode::Silent, "timed out waiting for the peer's hello")
-                .into())
+            Err(Farewell::no_hello().into())
         })
         .await;
         if result.is_err() {
             self.forget(&connection);
         }
+        let peer = peer_of(&connection).ok();
         match result {
             Ok(met) => met,
-            Err(NoHello::Ended(error)) => match (Ending::of(&error), peer_of(&connection)) {
-                (Ending::Theirs(Farewell { code: FarewellCode::Duplicate, .. }), Ok(peer)) => {
+            Err(NoHello::Ended(error)) => match (Ending::of(&error), peer) {
+                (Ending::Theirs(Farewell { code: FarewellCode::Duplicate, .. }), Some(peer)) => {
                     Met::Known(peer)
                 }
-                _ => self.ended(address, &error),
+                _ => self.ended((address, peer), &error),
             },
             Err(NoHello::Bad(farewell)) => {
                 connection.close(farewell.code.number(), farewell.reason.as_bytes());
                 match farewell.code.refused() {
                     Some(reason) => {
-                        self.refused(address, reason, &farewell.reason);
+                        self.refused((address, peer), reason, &farewell.reason);
                         Met::Refused
                     }
                     None => Met::Myself,
@@ -203,7 +209,7 @@ impl Net {
         }
         let speaks_first = self.node_id() > peer || (self.node_id() == peer && dialled);
         if speaks_first {
-            let hello = self.hello(self.is_linked(peer));
+            let (was_empty, hello) = (self.is_empty(), self.hello(self.is_linked(peer)));
             let to_peer = Link::open_push(connection, hello).await?;
             let greeted = self.read_hello(connection).await?;
             if peer == self.node_id() {
@@ -212,6 +218,14 @@ impl Net {
             }
             let link = self.introduce(connection, peer, &greeted)?;
             self.part_twins(&link).await?;
+            let is_peer_empty = greeted.hello.claim.as_ref().is_some_and(|claim| claim.empty);
+            if is_peer_empty && was_empty && !self.is_empty() {
+                // The peer has to see the home that this node took since its hello.
+                let reason = "joined a cluster; reconnecting";
+                connection.close(FarewellCode::Replaced.number(), reason.as_bytes());
+                return Ok(Met::Lost(reason.to_owned()));
+            }
+            self.affiliate(peer, &greeted.hello)?;
             self.admit(&link)?;
             return Ok(self.start(link, to_peer, greeted));
         }
@@ -221,6 +235,7 @@ impl Net {
         }
         let link = self.introduce(connection, peer, &greeted)?;
         self.part_twins(&link).await?;
+        self.affiliate(peer, &greeted.hello)?;
         if !self.admit_unless_linked(&link, greeted.hello.linked)? {
             connection.close(FarewellCode::Duplicate.number(), b"there is a link already");
             return Ok(Met::Known(peer));
@@ -232,6 +247,8 @@ impl Net {
     fn start(&self, link: Arc<Link>, to_peer: SendStream, greeted: Greeted) -> Met {
         let Greeted { stream, reader, hello, .. } = greeted;
         link.start(self, hello.extra.into(), to_peer, (stream, reader));
+        self.inner.candidates.lock().withdraw_announcements(link.peer);
+        self.inner.unlinked.clear(link.address, Some(link.peer));
         self.links_changed();
         Met::Linked(link.peer)
     }
@@ -250,35 +267,12 @@ impl Net {
         Ok(Link::new(self, handler, connection.clone(), introduction))
     }
 
-    /// Reads the peer's hello, the first frame of its push stream, and checks that it fits.
+    /// Reads the peer's hello and checks that it fits.
     async fn read_hello(&self, connection: &Connection) -> Result<Greeted, NoHello> {
-        let malformed = |words: &str| Farewell::new(FarewellCode::Malformed, words);
-        let mut stream = connection.accept_uni().await?;
-        let mut reader = FrameReader::new(HELLO_BYTES_MAX);
-        let mut kind = [0];
-        if stream.read_exact(&mut kind).await.is_err() || kind != [STREAM_PUSH] {
-            return Err(connection.close_reason().map_or_else(
-                || malformed("the first message was not a hello").into(),
-                NoHello::Ended,
-            ));
-        }
-        let (hello, level) = loop {
-            let frame = reader.next().map_err(|error| malformed(&error.to_string()))?;
-            if let Some(frame) = frame {
-                break Hello::from_bytes(&frame.bytes, self.levels())?;
-            }
-            match stream.read_chunk(HELLO_BYTES_MAX, true).await {
-                Ok(Some(chunk)) => reader.feed(chunk.bytes),
-                Ok(None) | Err(_) => {
-                    return Err(connection
-                        .close_reason()
-                        .map_or_else(|| malformed("incomplete hello").into(), NoHello::Ended));
-                }
-            }
-        };
-        hello.check_cluster(self.cluster())?;
-        hello.check_layout(self.name(), self.inner.layout)?;
-        Ok(Greeted { stream, reader, hello, level })
+        let greeted = read_hello(connection, self.levels()).await?;
+        greeted.hello.check_cluster(self.cluster())?;
+        greeted.hello.check_layout(self.name(), self.inner.layout)?;
+        Ok(greeted)
     }
 
     fn hello(&self, linked: bool) -> Bytes {
@@ -291,18 +285,19 @@ impl Net {
             age_ms: u64::try_from(self.standing().age.as_millis()).unwrap_or(u64::MAX),
             level_max: Some(self.levels().max),
             layout: self.inner.layout,
+            claim: Some(self.inner.affiliation.lock().claim()),
         }
         .to_bytes(self.levels().min)
     }
 
     /// Makes what a QUIC error says about an attempt known.
-    pub(super) fn ended(&self, address: SocketAddr, error: &ConnectionError) -> Met {
+    pub(super) fn ended(&self, peer: (SocketAddr, Option<NodeId>), error: &ConnectionError) -> Met {
         let ending = Ending::of(error);
         self.heed(&ending);
         match (&ending, ending.refused()) {
             (Ending::Theirs(Farewell { code: FarewellCode::Myself, .. }), _) => Met::Myself,
             (_, Some(reason)) => {
-                self.refused(address, reason, &ending.to_string());
+                self.refused(peer, reason, &ending.to_string());
                 Met::Refused
             }
             (_, None) => Met::Lost(ending.to_string()),
@@ -310,9 +305,21 @@ impl Net {
     }
 
     /// Counts, tells and logs a refusal.
-    pub(super) fn refused(&self, address: SocketAddr, reason: RefusedReason, why: &str) {
-        if self.count_refusal(address.ip(), reason) {
-            log::warn!("refused {address} ({reason}): {why}");
+    pub(super) fn refused(
+        &self,
+        (address, peer): (SocketAddr, Option<NodeId>),
+        reason: RefusedReason,
+        why: &str,
+    ) {
+        let obstacle = Obstacle::refusal(reason, why);
+        // A node that shuts down turns connections away like a busy one, before it shows its id.
+        let is_lasting = reason != RefusedReason::Busy || peer.is_some();
+        // A copy has the id of a node that may well be linked.
+        let peer = peer.filter(|_| reason != RefusedReason::Clone);
+        let is_news =
+            is_lasting && self.inner.unlinked.record(address, peer, &obstacle, self.now());
+        if self.count_refusal(address.ip(), reason) || is_news {
+            log::warn!("refused {address} ({reason}): {why}. To fix: {}", obstacle.remedy);
         } else {
             log::debug!("refused {address} ({reason}): {why}");
         }
@@ -336,8 +343,40 @@ impl Net {
     }
 }
 
+/// Reads the peer's hello, the first frame of its push stream.
+pub(super) async fn read_hello(
+    connection: &Connection,
+    levels: Levels,
+) -> Result<Greeted, NoHello> {
+    let malformed = |words: &str| Farewell::new(FarewellCode::Malformed, words);
+    let mut stream = connection.accept_uni().await?;
+    let mut reader = FrameReader::new(HELLO_BYTES_MAX);
+    let mut kind = [0];
+    if stream.read_exact(&mut kind).await.is_err() || kind != [STREAM_PUSH] {
+        return Err(connection.close_reason().map_or_else(
+            || malformed("the first message was not a hello").into(),
+            NoHello::Ended,
+        ));
+    }
+    let (hello, level) = loop {
+        let frame = reader.next().map_err(|error| malformed(&error.to_string()))?;
+        if let Some(frame) = frame {
+            break Hello::from_bytes(&frame.bytes, levels)?;
+        }
+        match stream.read_chunk(HELLO_BYTES_MAX, true).await {
+            Ok(Some(chunk)) => reader.feed(chunk.bytes),
+            Ok(None) | Err(_) => {
+                return Err(connection
+                    .close_reason()
+                    .map_or_else(|| malformed("incomplete hello").into(), NoHello::Ended));
+            }
+        }
+    };
+    Ok(Greeted { stream, reader, hello, level })
+}
+
 /// The node at the other end, by the key in its certificate.
-fn peer_of(connection: &Connection) -> Result<NodeId, Farewell> {
+pub(super) fn peer_of(connection: &Connection) -> Result<NodeId, Farewell> {
     let certificates = connection
         .peer_identity()
         .and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok());
@@ -481,6 +520,7 @@ mod tests {
                 linked: false,
                 extra: Vec::new(),
                 layout: None,
+                claim: None,
                 age_ms: 0,
                 level_max: None,
             };

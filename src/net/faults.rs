@@ -44,7 +44,7 @@ impl LinkFault {
     /// The longest one-way latency that the protocol's timeouts are tested with.
     pub const LATENCY_MAX: Duration = Duration::from_secs(2);
 
-    fn drops_all(self) -> bool {
+    pub(super) fn drops_all(self) -> bool {
         self.cut || self.loss >= 1.0
     }
 }

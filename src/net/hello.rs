@@ -5,7 +5,8 @@
 //! us, and some bytes that the rooms above want to tell each other. It is the first frame of the
 //! push stream, after four bytes of magic, the version of the hello and the lowest wire level that the
 //! speaker accepts. Those six bytes never move, so any two releases can say why they do not link. A
-//! later release may append values after the hello, which older ones ignore.
+//! later release may append values after the hello, which older ones ignore. The first is the
+//! speaker's claim (`affiliation.rs`).
 //!
 //! **One link per pair.** Of two nodes, the one with the larger id speaks first; the other looks
 //! whether it already has a link to it and answers only on the connection that it keeps, so there
@@ -25,6 +26,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use quinn::{ConnectionError, TransportErrorCode, VarInt};
 use serde::{Deserialize, Serialize};
 
+use super::affiliation::Claim;
 use super::twins::Standing;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::wire::level::Levels;
@@ -47,7 +49,7 @@ pub(super) const HELLO_BYTES_MAX: usize = 8 << 10;
 pub(super) const HELLO_EXTRA_BYTES_MAX: usize = 4 << 10;
 /// Names of clusters and nodes, in bytes: a line of text.
 pub(super) const NAME_BYTES_MAX: usize = 128;
-/// A hello nests two levels deep.
+/// A hello and a claim nest two levels deep.
 const DEPTH_MAX: usize = 4;
 /// How much of a peer's reason is shown.
 const REASON_CHARS_MAX: usize = 300;
@@ -74,6 +76,9 @@ pub(super) struct Hello {
     /// How the speaker's cluster is partitioned, if it is.
     #[serde(default)]
     pub(super) layout: Option<Layout>,
+    /// Follows the hello as a value of its own, because the array cannot grow; 0.2.0 sends none.
+    #[serde(skip)]
+    pub(super) claim: Option<Claim>,
 }
 
 /// Why a peer was refused, or refused us: the kinds that are counted.
@@ -187,6 +192,11 @@ impl Farewell {
         Self { code, reason: reason.into() }
     }
 
+    /// Gives up on a peer that sends no hello.
+    pub(super) fn no_hello() -> Self {
+        Self::new(FarewellCode::Silent, "timed out waiting for the peer's hello")
+    }
+
     /// Refuses a link that reaches only level `reached` where `needed` is in use.
     pub(super) fn level_too_low(needed: u8, reached: u8) -> Self {
         let advice = if reached == LEVEL_0_1_0 { RESTART_ALL } else { UPGRADE_OLDER };
@@ -207,6 +217,9 @@ impl Hello {
         bytes.get_mut().put_slice(&MAGIC);
         bytes.get_mut().put_slice(&[VERSION, level_min]);
         rmp_serde::encode::write(&mut bytes, self)
+            .and_then(|()| {
+                self.claim.iter().try_for_each(|it| rmp_serde::encode::write_named(&mut bytes, it))
+            })
             .expect("writing numbers and texts to memory cannot fail");
         bytes.into_inner().freeze()
     }
@@ -234,8 +247,9 @@ impl Hello {
         }
         let mut reader = rmp_serde::Deserializer::from_read_ref(rest);
         reader.set_max_depth(DEPTH_MAX);
-        let hello = Self::deserialize(&mut reader)
+        let mut hello = Self::deserialize(&mut reader)
             .map_err(|error| malformed(&printable(&error.to_string())))?;
+        hello.claim = Claim::deserialize(&mut reader).ok();
         let name_fits = |name: &str| !name.is_empty() && check_name(name).is_ok();
         if !name_fits(&hello.cluster) || !name_fits(&hello.name) {
             return Err(malformed("a name is empty, too long or not printable"));
@@ -430,6 +444,7 @@ mod tests {
             linked: false,
             extra: vec![1, 2, 3],
             layout: None,
+            claim: Some(Claim::default()),
             age_ms: 70_000,
             level_max: Some(7),
         }

@@ -14,6 +14,7 @@ use super::Net;
 use super::door::greeting_max;
 use super::hello::{Ending, Farewell, FarewellCode};
 use super::link::Link;
+use super::obstacle::Obstacle;
 use crate::protocol::id::NodeId;
 
 impl Net {
@@ -124,6 +125,9 @@ impl Net {
         drop(links);
         if let Some(reason) = ending.refused() {
             *self.inner.refusals.lock().counts.entry(reason).or_default() += 1;
+            let obstacle = Obstacle::refusal(reason, &ending.to_string());
+            // `shut` logs it.
+            self.inner.unlinked.record(link.address, Some(link.peer), &obstacle, self.now());
         }
         link.shut(self, ending);
         self.heed(ending);

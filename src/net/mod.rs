@@ -23,7 +23,9 @@
 //! - `faults`: cuts, latency and loss set at run time.
 //! - `round_trip`: how slow a link is now.
 //! - `hello`: the first words on a connection, and the words at its end; `door`: who gets in;
-//!   `twins`: two nodes with one key.
+//!   `twins`: two nodes with one key; `affiliation`: data directories of other clusters.
+//! - `obstacle`: why a peer is not linked; `unlinked`: the table of such peers; `trial`: a handshake
+//!   that does not link.
 //! - `candidates`: which addresses are worth dialling; `dial`: keeping them dialled; `discovery`:
 //!   finding them on the LAN; `outage` and `congestion`: a cut is survived, and that it has healed is
 //!   noticed at once.
@@ -53,6 +55,7 @@ use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::NodeId;
 use crate::protocol::wire::level::Levels;
 
+mod affiliation;
 mod boundary;
 mod candidates;
 mod congestion;
@@ -67,13 +70,17 @@ mod hello;
 mod identity;
 mod link;
 mod links;
+mod obstacle;
 mod outage;
 mod resolve;
 mod round_trip;
 mod socket;
+mod trial;
 mod tuning;
 mod twins;
+mod unlinked;
 
+pub(crate) use affiliation::Membership;
 pub use boundary::{
     DATAGRAM_BYTES_MAX, Handler, Lane, Limits, NetConfig, NetError, NetEvent, NetStats, PeerInfo,
     Sent, URGENT_EXCHANGE,
@@ -85,14 +92,19 @@ pub use hello::RefusedReason;
 pub(crate) use hello::check_name;
 pub(crate) use identity::sync_parent;
 pub use identity::{IdentityError, NodeIdentity, Secret, read_private};
+pub(crate) use obstacle::Obstacle;
 pub use socket::DatagramCount;
+pub(crate) use trial::Trial;
+pub(crate) use unlinked::UnlinkedPeer;
 
+use affiliation::Affiliation;
 use candidates::{Added, Candidates, Source, Ticket, Turn};
 use discovery::Discovery;
 use faults::Faults;
 use hello::{Ending, Farewell, FarewellCode};
 use link::Link;
 use socket::{OwnThread, Socket, Traffic, pause};
+use unlinked::Unlinked;
 
 /// How long [`Net::close`] lets queued pushes drain, and then connections say farewell.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
@@ -141,6 +153,8 @@ struct Inner {
     discovery: Discovery,
     quarantine: Mutex<HashMap<NodeId, Instant>>,
     refusals: Mutex<Refusals>,
+    affiliation: Mutex<Affiliation>,
+    unlinked: Unlinked,
     traffic: Arc<Traffic>,
     emulation: Option<Emulation>,
     /// `None` if the node does not allow faults.
@@ -189,15 +203,18 @@ impl Net {
         handler: Handler,
     ) -> Result<Self, NetError> {
         let level = config.version;
-        Self::open(config, (level, None), second_secret, false, handler)
+        let membership = Membership { has_data: true, ..Membership::default() };
+        Self::open(config, (level, None), second_secret, (membership, false), false, handler)
     }
 
     /// Like [`Net::bind_with`], for the wire levels from `level_min` to `config.version` and
-    /// peers with this `layout`. With `allow_faults`, link faults can be set later.
+    /// peers with this `layout`. With `allow_faults`, link faults can be set later. With `merges`,
+    /// peers are accepted whatever `membership` says.
     pub(crate) fn open(
         config: NetConfig,
         (level_min, layout): (u8, Option<Layout>),
         second_secret: Option<&Secret>,
+        (membership, merges): (Membership, bool),
         allow_faults: bool,
         handler: Handler,
     ) -> Result<Self, NetError> {
@@ -230,6 +247,8 @@ impl Net {
         let mut run = [0; 8];
         getrandom::fill(&mut run).map_err(IdentityError::from)?;
         let discovery = Discovery::new(second_secret, &config.cluster);
+        let cluster = (&config.secret, second_secret, config.cluster.as_str());
+        let affiliation = Affiliation::new(config.identity.node_id(), cluster, membership, merges);
         let inner = Arc::new(Inner {
             node_id: config.identity.node_id(),
             cluster: config.cluster,
@@ -252,6 +271,8 @@ impl Net {
             discovery,
             quarantine: Mutex::default(),
             refusals: Mutex::default(),
+            affiliation: Mutex::new(affiliation),
+            unlinked: Unlinked::new(),
             traffic,
             emulation,
             faults,
@@ -291,12 +312,24 @@ impl Net {
         self.consider(address, Source::Told)
     }
 
+    /// Like [`Net::hint`], for a node that is said to be running there.
+    pub(crate) fn hint_at(&self, node: NodeId, address: SocketAddr) {
+        self.consider_node(node, address, Source::Told);
+    }
+
+    /// Dials the address that `member` had in an earlier run. Only a member is accepted there.
+    pub(crate) fn recall(&self, member: NodeId, address: SocketAddr) {
+        self.consider(address, Source::Remembered(member));
+    }
+
+    fn consider_node(&self, node: NodeId, address: SocketAddr, source: Source) {
+        if self.consider(address, source) && !self.is_linked(node) {
+            self.inner.candidates.lock().announce(dialable(address), node, self.now());
+        }
+    }
+
     fn consider(&self, address: SocketAddr, source: Source) -> bool {
-        let address = match address {
-            // What is valid on one link only says on which.
-            SocketAddr::V6(scoped) if scoped.scope_id() != 0 => address,
-            _ => emulation::canonical(address),
-        };
+        let address = dialable(address);
         if self.is_closing() {
             return false;
         }
@@ -334,6 +367,11 @@ impl Net {
     /// The address of each linked peer; much cheaper than [`Self::peers`].
     pub(crate) fn addresses(&self) -> std::collections::BTreeMap<NodeId, SocketAddr> {
         self.inner.links.read().values().map(|link| (link.peer, link.address)).collect()
+    }
+
+    /// Like [`Self::addresses`], with the scope ids that dialling a link-local address needs.
+    pub(crate) fn dialable_addresses(&self) -> Vec<(NodeId, SocketAddr)> {
+        self.links().iter().map(|it| (it.peer, dialable(it.connection.remote_address()))).collect()
     }
 
     /// The round trip of each link, without the delay of queues.
@@ -573,6 +611,14 @@ impl Net {
             }
             self.pause(outage::PULSE).await;
         }
+    }
+}
+
+/// The canonical form of an address, which keeps the scope id of a link-local one.
+fn dialable(address: SocketAddr) -> SocketAddr {
+    match address {
+        SocketAddr::V6(scoped) if scoped.scope_id() != 0 => address,
+        _ => emulation::canonical(address),
     }
 }
 

@@ -7,6 +7,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
+use super::obstacle::Obstacle;
 use super::{Net, driver};
 
 /// The first pause between lookups while an address is unlinked. It doubles up to the maximum.
@@ -34,33 +35,29 @@ impl Net {
         host: &str,
         port: u16,
     ) -> impl Future<Output = io::Result<BTreeSet<SocketAddr>>> + use<> {
-        let (name, has_ipv6) = ((host.to_owned(), port), self.local_address().is_ipv6());
-        async_std::task::spawn_blocking(move || {
-            let usable = name.to_socket_addrs()?.filter(|it| has_ipv6 || it.is_ipv4());
-            // Sorting before the cut keeps the result stable under round-robin DNS.
-            let sorted: BTreeSet<_> = usable.collect();
-            if sorted.is_empty() {
-                return Err(io::Error::other("no IPv4 address; for IPv6 use --listen [::]:PORT"));
-            }
-            Ok(sorted.into_iter().take(ADDRESSES_MAX).collect())
-        })
+        let (host, local) = (host.to_owned(), self.local_address());
+        async_std::task::spawn_blocking(move || lookup(&host, port, local))
     }
 
     async fn keep_resolved(self, host: String, port: u16) {
         let mut seeds = BTreeSet::new();
         let mut interval = UNLINKED_INTERVAL_FIRST;
-        let mut was_failing = false;
+        let name = format!("{host}:{port}");
         while !self.is_closing() {
             let resolved = self.resolve(&host, port).await;
             match &resolved {
                 Ok(found) if *found != seeds => {
-                    log::info!("peer {host}:{port} resolves to {found:?}");
+                    log::info!("peer {name} resolves to {found:?}");
                     self.replace_seeds(&mut seeds, found);
                 }
-                Err(error) if !was_failing => log::warn!("peer {host}:{port}: {error}; retrying"),
+                Err(error) if !self.are_linked(&seeds) => {
+                    self.report(log::Level::Warn, &name, None, &Obstacle::bad_address(error));
+                }
                 _ => {}
             }
-            was_failing = resolved.is_err();
+            if resolved.is_ok() {
+                self.inner.unlinked.clear(&name, None);
+            }
             let due = self.now() + LINKED_INTERVAL;
             self.pause(interval).await;
             interval = (interval * 2).min(UNLINKED_INTERVAL_MAX);
@@ -79,6 +76,7 @@ impl Net {
         for stale in &*seeds - found {
             let is_linked = self.linked_at(stale).is_some();
             self.inner.candidates.lock().unpin(stale, is_linked, self.now());
+            self.inner.unlinked.clear(stale, None);
             seeds.remove(&stale);
         }
         for fresh in found - seeds {
@@ -91,4 +89,15 @@ impl Net {
         // Ends the idle dial tasks whose tickets were withdrawn.
         self.inner.links_changed.notify(usize::MAX);
     }
+}
+
+/// The addresses of `host` that a socket bound to `local` can use; at least one. Blocks.
+pub(super) fn lookup(host: &str, port: u16, local: SocketAddr) -> io::Result<BTreeSet<SocketAddr>> {
+    let usable = (host, port).to_socket_addrs()?.filter(|it| local.is_ipv6() || it.is_ipv4());
+    // Sorting before the cut keeps the result stable under round-robin DNS.
+    let sorted: BTreeSet<_> = usable.collect();
+    if sorted.is_empty() {
+        return Err(io::Error::other("no IPv4 address; for IPv6 use --listen [::]:PORT"));
+    }
+    Ok(sorted.into_iter().take(ADDRESSES_MAX).collect())
 }

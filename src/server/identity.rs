@@ -11,6 +11,7 @@ use super::node::StartError;
 use super::replica::durable::IDENTITY_BLOB;
 use crate::lock::Mutex;
 use crate::net::NodeIdentity;
+use crate::protocol::id::NodeId;
 use crate::storage::{self, Directory, Examined, StorageError};
 
 /// Who a node is.
@@ -113,6 +114,11 @@ pub fn examine(path: &Path) -> Result<Examined, StartError> {
         }
     }
     Ok(examined)
+}
+
+/// The id in a data directory, if it has a readable one. Changes nothing.
+pub(crate) fn examine_id(path: &Path) -> Option<NodeId> {
+    Some(parse(storage::read_blob(path, IDENTITY_BLOB).ok()??, path).ok()?.node_id())
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@
 //! - `config`: what it is told.
 //! - `faults`: link faults set at run time.
 //! - `identity`: who its data directory says that it is.
+//! - `cluster_file`: the cluster that the directory belongs to, and its members' addresses.
 //! - `ask`: questions to peers: who covers this write, does everybody agree.
 //! - `copies`: which replicas of a partitioned cluster hold a write.
 //! - `topology`: where clients find each shard.
@@ -38,6 +39,7 @@ mod advice;
 mod ask;
 mod backup;
 pub(crate) mod cluster;
+mod cluster_file;
 mod config;
 mod copies;
 mod entered;
@@ -78,11 +80,13 @@ pub use backup::{
 pub use cluster::{
     Cluster, Inspection, Link, LocalOptions, Outcome, Peer, PeerError, Presence, Version,
 };
+pub(crate) use cluster_file::ClusterRecord;
 pub use config::{NodeConfig, Observer};
 pub use entered::Entered;
 pub use faults::FaultError;
 pub use host::detect::Liveness;
 pub use identity::examine;
+pub(crate) use identity::examine_id;
 pub(crate) use latency::{CommandClass, CommandLatency};
 pub use levels::{MemberLevel, ShardLevel, WireStatus};
 pub use members::{LeaveError, MemberError, MemberState, MemberStatus};

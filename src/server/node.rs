@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use super::cluster_file::{self, ClusterFile, ClusterRecord};
 use super::config::NodeConfig;
 use super::entered::Entered;
 use super::host::{Host, addresses, detect};
@@ -18,7 +19,7 @@ use super::replica::durable::{self, Risen};
 use super::replica::{Replica, Slot};
 use super::status::MessageCount;
 use super::{levels, probe};
-use crate::net::{self, IdentityError, Net, NetError, NetEvent};
+use crate::net::{self, IdentityError, Membership, Net, NetError, NetEvent, UnlinkedPeer};
 use crate::protocol::boundary::Output;
 use crate::protocol::cluster::layout::{CONTROL, Layout};
 use crate::protocol::id::{NodeId, ShardId};
@@ -85,6 +86,7 @@ struct Parts {
     host: Arc<Host>,
     home: Arc<Replica>,
     partition: Option<Arc<Partition>>,
+    cluster_file: Arc<ClusterFile>,
 }
 
 /// A handle that does not keep its node running.
@@ -123,7 +125,10 @@ impl Node {
     pub async fn start_with(config: NodeConfig, options: StartOptions) -> Result<Self, StartError> {
         let epoch = options.epoch.unwrap_or_else(Instant::now);
         let consistency = options.consistency.unwrap_or(config.consistency);
-        let config = NodeConfig { consistency, ..config };
+        let stored = config.storage.as_ref().and_then(|it| ClusterRecord::read(&it.directory));
+        let stored = stored.unwrap_or_default();
+        let expects_peers = config.expects_peers || stored.addresses().next().is_some();
+        let config = NodeConfig { consistency, expects_peers, ..config };
         if config.secret.is_none() && !config.listen.ip().is_loopback() {
             return Err(StartError::NeedsSecret { listen: config.listen });
         }
@@ -143,11 +148,19 @@ impl Node {
                         durable::rise(&storage, (&config.identity, wanted), shard_config, dice)?;
                     Ok::<_, StartError>((config, risen))
                 });
-                let (mut config, Risen { durable, identity, layout, home, others }) = risen.await?;
+                let (mut config, risen) = risen.await?;
+                let Risen { durable, directory, identity, layout, home, others } = risen;
                 config.identity = identity;
-                (config, layout, home, others, Some(Arc::new(durable)))
+                (config, layout, home, others, Some((Arc::new(durable), directory)))
             }
         };
+        let (durable, directory) = durable.unzip();
+        let membership = Membership {
+            home: stored.membership.home,
+            has_data: cluster_file::has_data(&shard) || !others.is_empty(),
+            members: cluster_file::other_members(&shard),
+        };
+        let cluster_file = Arc::new(ClusterFile::new(directory, stored.clone()));
         shard.use_clock(options.clock);
         levels::apply(&mut shard, levels)?;
         let level = shard.wire_level();
@@ -161,15 +174,17 @@ impl Node {
         home.start_journal();
         let partition =
             layout.map(|layout| Partition::new(&host, &home, layout, (launch, flag), &options));
-        let node = Self { parts: Arc::new(Parts { host, home, partition }), shard: None };
+        let node =
+            Self { parts: Arc::new(Parts { host, home, partition, cluster_file }), shard: None };
         if let Some(partition) = node.partition() {
             partition.adopt(others)?;
         }
         // Before a peer can delete the marker of an interrupted session.
         probe::resume(&node);
-        if let Err(error) = node.open_links(level, options) {
+        if let Err(error) = node.open_links(level, membership, options) {
             // Unlock the directory now, so that the caller can retry.
             node.host().close();
+            node.cluster_file().close();
             let replica = Arc::clone(&node.parts.home);
             async_std::task::spawn_blocking(move || replica.abandon()).await;
             return Err(error.into());
@@ -178,11 +193,18 @@ impl Node {
         if let Some(partition) = node.partition() {
             partition.start(node.downgrade());
         }
+        stored.addresses().for_each(|(member, address)| node.net().recall(member, address));
+        async_std::task::spawn(cluster_file::keep_recorded(node.downgrade()));
         Ok(node)
     }
 
     /// Binds the socket, starts to look for peers that speak `level` and starts the host's tasks.
-    fn open_links(&self, level: u8, options: StartOptions) -> Result<(), NetError> {
+    fn open_links(
+        &self,
+        level: u8,
+        membership: Membership,
+        options: StartOptions,
+    ) -> Result<(), NetError> {
         let (host, config, weak) = (self.host(), self.config(), self.downgrade());
         let handler = move |net: &Net, event: NetEvent| {
             if let Some(node) = weak.upgrade() {
@@ -195,6 +217,7 @@ impl Node {
             links,
             (level, host.layout),
             second_secret,
+            (membership, options.merge),
             options.allow_faults,
             Arc::new(handler),
         )?;
@@ -255,6 +278,11 @@ impl Node {
         self.net().dial_host(host, port);
     }
 
+    /// The peers that were seen lately and are not linked, with the reasons.
+    pub(crate) fn unlinked(&self) -> Vec<UnlinkedPeer> {
+        self.net().unlinked()
+    }
+
     /// Whether it fills itself anew from its peers: reads show only what has come so far.
     pub fn is_filling(&self) -> bool {
         self.replica().is_filling()
@@ -287,9 +315,14 @@ impl Node {
         }
         let data = || self.partition().map(|it| it.replicas()).unwrap_or_default();
         data().iter().chain([&self.parts.home]).for_each(|replica| replica.stop());
+        // While the links still know the peers' addresses.
+        let recorded = self.record_cluster();
         self.net().close().await;
+        recorded.await;
         let (home, data) = (Arc::clone(&self.parts.home), data());
+        let cluster_file = Arc::clone(self.cluster_file());
         async_std::task::spawn_blocking(move || {
+            cluster_file.close();
             data.iter().for_each(|replica| replica.record_end());
             home.end();
         })
@@ -342,6 +375,10 @@ impl Node {
 
     fn at_replica(&self, replica: Arc<Replica>) -> Self {
         Self { parts: Arc::clone(&self.parts), shard: Some(replica) }
+    }
+
+    pub(super) fn cluster_file(&self) -> &Arc<ClusterFile> {
+        &self.parts.cluster_file
     }
 
     pub(super) fn downgrade(&self) -> WeakNode {

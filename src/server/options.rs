@@ -32,6 +32,8 @@ pub struct StartOptions {
     pub wire_level: Option<u8>,
     /// Partitions the keys. `None`: as the data directory was created, or one shard on every node.
     pub layout: Option<Layout>,
+    /// Links with peers even if the data directory comes from another cluster, which merges their data.
+    pub merge: bool,
     /// For upgrade tests: the lowest and highest wire level to claim in place of this build's.
     #[doc(hidden)]
     pub simulated_wire_levels: Option<(u8, u8)>,

@@ -8,15 +8,16 @@
 //! - `firewall`: the rules that packets pass.
 //! - `machine`: clock, limits, buffers.
 //! - `files`: the secret and the data directory.
+//! - `peers`: a handshake with each named or discovered peer.
 //! - `running`: the consistency mode of a running node.
 //!
-//! What is left out: what takes a second machine, like whether the clocks agree, or whether a switch
-//! passes multicast on. A node's status says what it hears.
+//! What is left out: whether the machines' clocks agree, and whether peers can dial this machine.
 
 mod files;
 mod firewall;
 mod machine;
 mod network;
+mod peers;
 mod running;
 
 use std::io::Read;
@@ -44,7 +45,7 @@ const ASK_POLL: Duration = Duration::from_millis(10);
 /// The most that is read of its answer: the rules of a large firewall.
 const ANSWER_BYTES_MAX: u64 = 4 << 20;
 
-/// Checks whether a node can run on this machine and suggests fixes.
+/// Checks whether a node can run on this machine and link with its peers, and suggests fixes.
 ///
 /// Pass the node's settings. Exits with code 1 if a check fails; warnings do not affect the exit
 /// code.
@@ -126,10 +127,10 @@ pub fn run(args: &DoctorArgs) -> Exit {
             Finding::fail(check, problem, "correct or remove this setting")
         }),
     );
-    if settings.durability != Some(Durability::None) {
-        let data = settings.data.as_deref();
-        let path = data.unwrap_or(Path::new(DATA_DIRECTORY));
-        findings.extend(files::data(path, data.is_some()));
+    let data = (settings.durability != Some(Durability::None))
+        .then(|| settings.data.as_deref().unwrap_or(Path::new(DATA_DIRECTORY)));
+    if let Some(path) = data {
+        findings.extend(files::data(path, settings.data.is_some()));
         let wanted = parse::layout(settings.shards, settings.replicas);
         findings.extend(wanted.ok().and_then(|wanted| files::layout(path, wanted)));
     }
@@ -137,6 +138,7 @@ pub fn run(args: &DoctorArgs) -> Exit {
     findings.extend(doors.map(|(check, flag, address)| network::tcp_port(check, flag, address)));
     findings.extend(network::cards(listen));
     findings.extend(firewall::firewall(listen));
+    findings.extend(peers::handshakes(&settings, data));
     findings.extend(machine::clock());
     findings.push(machine::open_files());
     findings.push(machine::buffers());

@@ -109,6 +109,11 @@ pub struct Settings {
     #[arg(long)]
     pub(super) salvage: bool,
 
+    /// Links with peers even if the data directory comes from another cluster. Each side can then
+    /// overwrite and delete the other's keys. Needed for one start only.
+    #[arg(long)]
+    pub(super) merge: bool,
+
     /// Lets the dashboard and `quorumor link` cut and slow this node's links. For teaching and tests.
     #[arg(long, env = "QUORUMOR_ALLOW_FAULTS", value_parser = clap::builder::BoolishValueParser::new())]
     pub(super) allow_faults: bool,
@@ -437,6 +442,7 @@ impl Settings {
             durability: self.durability.or(file.durability),
             sync_interval: self.sync_interval.or(file.sync_interval),
             salvage: self.salvage || file.salvage,
+            merge: self.merge || file.merge,
             allow_faults: self.allow_faults || file.allow_faults,
             max_memory: self.max_memory.or(file.max_memory),
             maxmemory_policy: self.maxmemory_policy.or(file.maxmemory_policy),

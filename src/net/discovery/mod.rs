@@ -23,6 +23,7 @@
 //!
 //! Sources: RFC 6762 (multicast DNS), RFC 6763 (DNS service discovery).
 
+mod browse;
 mod message;
 mod sockets;
 
@@ -38,9 +39,12 @@ use serde::Serialize;
 
 use super::candidates::Source;
 use super::identity::Secret;
+use super::obstacle::Obstacle;
 use super::socket::pause;
+use super::unlinked::OTHER_CLUSTERS_MAX;
 use super::{Net, NodeId};
 use crate::lock::Mutex;
+pub(super) use browse::browse;
 use message::{ADDRESSES_MAX, Announcement, Heard, PACKET_BYTES_MAX, Tag};
 use sockets::Via;
 pub use sockets::{Interface, interfaces};
@@ -66,6 +70,9 @@ const PACKETS_PER_SECOND: u32 = 256;
 const FOUND_MAX: usize = 256;
 /// How long a node counts as found after it was last heard: a few times the longest interval.
 const FOUND_LIFETIME: Duration = Duration::from_secs(600);
+
+/// A node with two secrets announces both of its tags within this time.
+const TAGS_APART_MAX: Duration = Duration::from_secs(1);
 
 /// Whether a node looks for others on the LAN.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
@@ -117,6 +124,8 @@ struct State {
     interfaces: Vec<Interface>,
     found: HashMap<NodeId, Instant>,
     strangers: u64,
+    /// Nodes heard with another tag and not reported yet, since one of ours may follow.
+    unreported: HashMap<NodeId, (SocketAddr, Instant)>,
     trouble: Option<String>,
 }
 
@@ -237,6 +246,7 @@ impl Net {
             if self.follow(seen, &mut ears).await {
                 questions = Questions::new(self.now());
             }
+            self.report_strangers();
             let alone = self.links().is_empty();
             if let Some(asked) = questions.next(self.now(), alone) {
                 for (channel, _) in &ears {
@@ -360,7 +370,9 @@ impl Net {
                     Some(Heard::Nodes(nodes)) => {
                         let (ours, others): (Vec<_>, Vec<_>) =
                             nodes.into_iter().partition(|node| tags.contains(&node.tag));
-                        self.inner.discovery.0.lock().strangers += others.len() as u64;
+                        for node in &others {
+                            self.note_stranger(node, from, channel.index);
+                        }
                         for node in &ours {
                             self.take_in(node, from, channel.index);
                         }
@@ -377,18 +389,51 @@ impl Net {
         }
     }
 
+    fn note_stranger(&self, node: &Announcement, from: SocketAddr, index: u32) {
+        let mut state = self.inner.discovery.0.lock();
+        state.strangers += 1;
+        if let Some(address) = address_of(node, from, index, self.local_address())
+            && state.unreported.len() < OTHER_CLUSTERS_MAX
+        {
+            state.unreported.entry(node.node).or_insert((address, self.now()));
+        }
+    }
+
+    /// Reports the nodes that have announced none of our tags.
+    fn report_strangers(&self) {
+        let now = self.now();
+        let mut state = self.inner.discovery.0.lock();
+        let mut due: Vec<_> =
+            state.unreported.extract_if(|_, (_, heard)| *heard + TAGS_APART_MAX <= now).collect();
+        due.retain(|(node, (_, heard))| {
+            state.found.get(node).is_none_or(|found| *found + TAGS_APART_MAX < *heard)
+        });
+        drop(state);
+        for (node, (address, _)) in due.into_iter().filter(|(node, _)| !self.is_linked(*node)) {
+            self.report(log::Level::Info, address, Some(node), &Obstacle::other_cluster());
+        }
+    }
+
     fn take_in(&self, node: &Announcement, from: SocketAddr, index: u32) {
-        if node.node == self.node_id() || node.port == 0 {
+        if node.port == 0 {
             return;
         }
-        let now = self.now();
-        {
-            let found = &mut self.inner.discovery.0.lock().found;
-            let known = found.contains_key(&node.node);
-            if known || found.len() < FOUND_MAX {
-                found.insert(node.node, now);
+        let mut state = self.inner.discovery.0.lock();
+        if node.node == self.node_id() {
+            // Our id at another address is a copy of our data directory. The handshake settles it.
+            let local = self.local_address();
+            let address = address_of(node, from, index, local);
+            let copy = address.filter(|it| !is_own(*it, local, &state.interfaces));
+            drop(state);
+            if let Some(copy) = copy {
+                self.consider(copy, Source::Heard(from.ip()));
             }
+            return;
         }
+        if state.found.contains_key(&node.node) || state.found.len() < FOUND_MAX {
+            state.found.insert(node.node, self.now());
+        }
+        drop(state);
         if self.is_linked(node.node) {
             return;
         }
@@ -401,7 +446,8 @@ impl Net {
                 IpAddr::V6(_) => true,
             };
             if fits && !address.is_loopback() {
-                self.consider(scoped(address, node.port, index), Source::Heard(sender));
+                let address = scoped(address, node.port, index);
+                self.consider_node(node.node, address, Source::Heard(sender));
             }
         }
     }
@@ -449,6 +495,28 @@ impl Channel {
     fn may_answer(&self, now: Instant) -> bool {
         self.said.lock().is_none_or(|said| now.duration_since(said) >= ANSWER_INTERVAL)
     }
+}
+
+/// Whether `address` leads to the socket bound to `listen`, on a machine with these interfaces.
+pub(super) fn is_own(address: SocketAddr, listen: SocketAddr, interfaces: &[Interface]) -> bool {
+    let ip = address.ip();
+    let is_local = ip.is_loopback() || interfaces.iter().any(|it| it.addresses.contains(&ip));
+    address.port() == listen.port()
+        && (ip == listen.ip() || (listen.ip().is_unspecified() && is_local))
+}
+
+/// The best address of an announced node for a socket bound to `local`: the sender's, if it listens there.
+fn address_of(
+    node: &Announcement,
+    from: SocketAddr,
+    index: u32,
+    local: SocketAddr,
+) -> Option<SocketAddr> {
+    let usable =
+        node.addresses.iter().copied().filter(|ip| {
+            (local.is_ipv6() || ip.is_ipv4()) && (*ip == from.ip() || is_of_a_lan(*ip))
+        });
+    Some(scoped(usable.min_by_key(|ip| *ip != from.ip())?, node.port, index))
 }
 
 /// Whether an address can be one of a LAN, so that nobody can make this node knock at doors on the

@@ -65,21 +65,21 @@ impl Addresses {
         let linked = peers_except(net, sender);
         // The sender's own address is kept as a hint too, for redialling after a lost link.
         let wanted = members.iter().filter(|it| it.node != node.id && !linked.contains(&it.node));
-        let hints: Vec<_> = wanted.take(MEMBERS_MAX).map(|member| member.address).collect();
+        let hints: Vec<_> = wanted.take(MEMBERS_MAX).map(|it| (it.node, it.address)).collect();
         let is_announcement = members.windows(2).all(|pair| pair[0].node == pair[1].node);
         if is_announcement && linked.len() > ANNOUNCERS && !hints.is_empty() {
             let node = Arc::downgrade(node);
             async_std::task::spawn(async move {
                 async_std::task::sleep(NEWCOMER_TIME).await;
                 if let Some(net) = node.upgrade().as_ref().and_then(|node| node.net.get()) {
-                    for address in hints {
-                        net.hint(address);
+                    for (member, address) in hints {
+                        net.hint_at(member, address);
                     }
                 }
             });
         } else {
-            for address in hints {
-                net.hint(address);
+            for (member, address) in hints {
+                net.hint_at(member, address);
             }
         }
         let own = members.iter().filter(|member| member.node == sender);
@@ -87,6 +87,17 @@ impl Addresses {
         if !own.is_empty() && self.update(sender, &own) {
             send(node, linked, members_at(sender, &own));
         }
+    }
+
+    /// Where each linked peer can be dialled: at its link's address and those that it advertises.
+    pub(in crate::server) fn of_peers(&self, net: &Net) -> BTreeMap<NodeId, Vec<SocketAddr>> {
+        let linked = net.dialable_addresses();
+        let advertised = self.0.lock();
+        let all = |(id, address)| {
+            let others = advertised.get(&id).into_iter().flatten().filter(|it| **it != address);
+            (id, others.copied().chain([address]).collect())
+        };
+        linked.into_iter().map(all).collect()
     }
 
     /// Forgets what a peer advertised; it may return with other settings.

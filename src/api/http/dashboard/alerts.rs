@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::view::Observed;
+use crate::net::UnlinkedPeer;
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::Mode;
 use crate::server::Presence;
@@ -101,10 +102,24 @@ pub(super) fn of(all: &[Observed], is_local: bool, diverged: BTreeSet<NodeId>) -
         add(
             "orphans",
             text,
-            "List, apply or discard them with `quorumor orphans` at that peer.".to_owned(),
+            "List them with `quorumor orphans` at that peer, then put them back with \
+             `quorumor orphans --apply` or discard them."
+                .to_owned(),
         );
     }
     alerts
+}
+
+/// One alert for each cause that keeps peers from linking with the observer.
+pub(super) fn unlinked(peers: Vec<UnlinkedPeer>) -> impl Iterator<Item = Alert> {
+    let mut by_cause = BTreeMap::<_, Vec<_>>::new();
+    for UnlinkedPeer { address, obstacle, .. } in peers {
+        by_cause.entry((obstacle.cause, obstacle.remedy)).or_default().push(address);
+    }
+    by_cause.into_iter().filter_map(|((cause, remedy), addresses)| {
+        let text = format!("No link to {}: {cause}.", listed(&addresses)?);
+        Some(Alert { kind: "unlinked", text, remedy: format!("To fix: {remedy}.") })
+    })
 }
 
 /// The remedy for peers that are down.

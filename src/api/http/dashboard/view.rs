@@ -148,6 +148,8 @@ impl View {
             }
             map
         });
+        let mut alerts = alerts::of(&all, cluster.is_local(), diverged.clone());
+        alerts.extend(alerts::unlinked(node.unlinked()));
         let view = Self {
             cluster: node.config().cluster.clone(),
             observer: node.id().to_string(),
@@ -167,7 +169,7 @@ impl View {
             shards: None,
             convergence: Percentiles::of(live().flat_map(|it| &it.convergence).copied().collect()),
             conflicts: all.iter().filter_map(|it| it.last.as_ref()).map(|it| it.conflicts).sum(),
-            alerts: alerts::of(&all, cluster.is_local(), diverged),
+            alerts,
             spread: dashboard.spreads.view(),
             comparison: dashboard.comparison.view(),
         };

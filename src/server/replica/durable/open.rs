@@ -33,6 +33,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// A node's shards and identity as its directory has them.
 pub(in crate::server) struct Risen {
     pub(in crate::server) durable: Durable,
+    pub(in crate::server) directory: Directory,
     pub(in crate::server) identity: NodeIdentity,
     pub(in crate::server) layout: Option<Layout>,
     pub(in crate::server) home: Shard,
@@ -176,7 +177,7 @@ pub(in crate::server) fn rise(
         told: Mutex::default(),
     };
     let others = others.into_iter().map(|(other, _)| other).collect();
-    Ok(Risen { durable, identity, layout, home: shard, others })
+    Ok(Risen { durable, directory, identity, layout, home: shard, others })
 }
 
 /// The shards that are being read from a journal.

@@ -1,0 +1,98 @@
+//! Tries a handshake with each peer that `--peer` names or mDNS finds, without joining.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use async_std::task;
+use futures_lite::future;
+
+use super::{Finding, Health};
+use crate::cli::settings::{LookOnLan, Settings, parse};
+use crate::net::{Membership, NodeIdentity, Obstacle, Secret, Trial};
+use crate::protocol::wire::level::Levels;
+use crate::server::{ClusterRecord, NodeConfig, examine_id, examine_layout};
+use crate::text::counted;
+
+const CHECK: &str = "peer";
+
+/// One finding per peer. `data` is the node's directory, unless it runs in memory.
+pub(super) fn handshakes(settings: &Settings, data: Option<&Path>) -> Vec<Finding> {
+    // Other checks report the settings that cannot be used.
+    let Some(trial) = trial(settings, data).map(Arc::new) else { return Vec::new() };
+    let (mut findings, mut addresses, mut strangers) = (Vec::new(), BTreeSet::new(), Vec::new());
+    for peer in settings.peer.iter().flatten() {
+        match trial.resolve(&peer.host, peer.port) {
+            Ok(found) => addresses.extend(found),
+            Err(obstacle) => findings.push(failure(peer, obstacle)),
+        }
+    }
+    if let Some(own) = &settings.advertise {
+        let own = trial.resolve(&own.host, own.port).unwrap_or_default();
+        addresses.retain(|address| !own.contains(address));
+    }
+    let discovers = settings.discovery != Some(LookOnLan::Off)
+        && settings.secret_file.is_some()
+        && !trial.listen.ip().is_loopback();
+    if discovers {
+        for (address, obstacle) in future::block_on(trial.browse()) {
+            match obstacle {
+                None => drop(addresses.insert(address)),
+                Some(obstacle) if !addresses.contains(&address) => {
+                    strangers.push((address, obstacle));
+                }
+                Some(_) => {}
+            }
+        }
+    }
+    let spawn = |address| task::spawn(handshake(Arc::clone(&trial), address));
+    let running: Vec<_> = addresses.into_iter().map(spawn).collect();
+    findings.extend(running.into_iter().map(future::block_on));
+    // Other clusters may share the LAN. They only point to a mistake if the node has no peer.
+    if findings.iter().all(|finding| finding.health != Health::Ok) {
+        findings.extend(strangers.into_iter().map(|(at, obstacle)| failure(at, obstacle)));
+    } else if !strangers.is_empty() {
+        let nodes = counted(strangers.len() as u64, "node");
+        findings.push(Finding::ok(CHECK, format!("ignoring {nodes} of other clusters on the LAN")));
+    }
+    if discovers && findings.is_empty() {
+        let what = "mDNS finds no other node; if one is running, name it with --peer to test it";
+        findings.push(Finding::ok(CHECK, what));
+    }
+    findings
+}
+
+async fn handshake(trial: Arc<Trial>, address: SocketAddr) -> Finding {
+    match trial.handshake(address).await {
+        Ok(name) => Finding::ok(CHECK, format!("{address}: '{name}' would link with this node")),
+        Err(obstacle) => failure(address, obstacle),
+    }
+}
+
+fn failure(peer: impl std::fmt::Display, obstacle: Obstacle) -> Finding {
+    Finding::fail(CHECK, format!("{peer}: {}", obstacle.cause), obstacle.remedy)
+}
+
+/// The node as it would start with these settings.
+fn trial(settings: &Settings, data: Option<&Path>) -> Option<Trial> {
+    let read = |path: Option<&Path>| path.map(Secret::read).transpose().ok();
+    let defaults = NodeConfig::new("this node", NodeIdentity::fresh().ok()?);
+    let wanted = parse::layout(settings.shards, settings.replicas).ok()?;
+    let id = data.and_then(examine_id);
+    // A used directory without the file is taken to hold data.
+    let unknown = Membership { has_data: id.is_some(), ..Membership::default() };
+    let max = settings.wire_level.unwrap_or(u8::MAX).min(Levels::BUILD.max);
+    Some(Trial {
+        listen: settings.listen(),
+        id,
+        name: settings.name.clone().unwrap_or(defaults.name),
+        cluster: settings.cluster.clone().unwrap_or(defaults.cluster),
+        secret: read(settings.secret_file.as_deref())?.unwrap_or_else(Secret::public),
+        second_secret: read(settings.second_secret_file.as_deref())?,
+        levels: Levels { max, ..Levels::BUILD },
+        layout: data.and_then(|path| examine_layout(path, wanted).ok()).unwrap_or(wanted),
+        membership: data.and_then(ClusterRecord::read).map_or(unknown, |it| it.membership),
+        merges: settings.merge,
+    })
+}

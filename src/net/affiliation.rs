@@ -1,0 +1,180 @@
+//! Keeps a data directory out of a cluster that it does not belong to.
+//!
+//! The secret and the cluster name say which cluster a node was *told* to join. Its *home* is the
+//! discovery tag under which its data was first stored. A node is *changed* if its home is none of its
+//! current tags. A changed node links only with peers that have the same home or a member in common.
+//! The rule is permanent, so nodes that were moved together link with each other and with nobody else.
+//!
+//! An *empty* node links with anybody, and takes the home of the first peer that is not empty. It can
+//! therefore join a cluster whose secret has changed, but cannot connect two clusters afterwards.
+//!
+//! Both ends decide from the same two [`Claim`]s, which travel after the hellos. This guards against
+//! mistakes, not against a holder of the secret.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::hello::{Farewell, FarewellCode, Hello};
+use super::{Net, Secret};
+use crate::protocol::id::NodeId;
+
+/// How the refusal begins. It shares its farewell code with other cluster mismatches, so that 0.2.0
+/// can print it.
+pub(super) const FOREIGN: &str = "foreign data directory";
+
+/// Member ids in a claim. Both ends send their lowest, so similar rosters overlap.
+const CLAIMED_MAX: usize = 16;
+
+/// The secret and cluster name under which a node's data was first stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Home {
+    #[serde(with = "serde_bytes")]
+    tag: [u8; 8],
+    /// There was no secret, so unrelated clusters have the same tag.
+    is_public: bool,
+}
+
+/// What a node's stored state says about its cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Membership {
+    /// `None` stands for the current secret and name.
+    pub(crate) home: Option<Home>,
+    pub(crate) has_data: bool,
+    /// The other members, including those that were retired or have left.
+    pub(crate) members: BTreeSet<NodeId>,
+}
+
+/// What a node says about its cluster in a handshake. Encoded with field names, so that it can grow.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Claim {
+    home: Option<Home>,
+    changed: bool,
+    pub(super) empty: bool,
+    /// The node runs with `--merge`.
+    merges: bool,
+    members: Vec<NodeId>,
+}
+
+/// A node's side of the rule.
+#[derive(Debug)]
+pub(super) struct Affiliation {
+    id: NodeId,
+    /// One per secret.
+    current: Vec<Home>,
+    home: Home,
+    is_empty: bool,
+    merges: bool,
+    roster: BTreeSet<NodeId>,
+    /// The members that came with an adopted home. The roster learns of them later.
+    inherited: BTreeSet<NodeId>,
+}
+
+impl Affiliation {
+    /// A node that is empty or `merges` makes its first secret and `cluster` its home.
+    pub(super) fn new(
+        id: NodeId,
+        (secret, second_secret, cluster): (&Secret, Option<&Secret>, &str),
+        stored: Membership,
+        merges: bool,
+    ) -> Self {
+        let home_of = |secret: &Secret| Home {
+            tag: secret.discovery_tag(cluster),
+            is_public: *secret == Secret::public(),
+        };
+        let is_empty = !stored.has_data && stored.members.is_empty();
+        Self {
+            id,
+            current: second_secret.into_iter().chain([secret]).map(home_of).collect(),
+            home: stored.home.filter(|_| !is_empty && !merges).unwrap_or_else(|| home_of(secret)),
+            is_empty,
+            merges,
+            roster: stored.members,
+            inherited: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn claim(&self) -> Claim {
+        Claim {
+            home: Some(self.home),
+            changed: !self.current.contains(&self.home),
+            empty: self.is_empty,
+            merges: self.merges,
+            members: self.members().take(CLAIMED_MAX).collect(),
+        }
+    }
+
+    /// Refuses a peer whose data belongs to another cluster, in words that fit both ends.
+    pub(super) fn check(&self, name: &str, peer: NodeId, hello: &Hello) -> Result<(), Farewell> {
+        let (ours, theirs) = (self.claim(), hello.claim.clone().unwrap_or_default());
+        let is_ours = |id: &NodeId| *id == self.id || ours.members.contains(id);
+        let is_related = (theirs.home == Some(self.home) && !self.home.is_public)
+            || theirs.members.iter().chain([&peer]).any(is_ours);
+        let is_open = [&ours, &theirs].iter().any(|claim| claim.empty || claim.merges);
+        let (moved, other) = match (ours.changed, theirs.changed) {
+            _ if is_related || is_open => return Ok(()),
+            (false, false) => return Ok(()),
+            (_, true) => (hello.name.as_str(), name),
+            (true, false) => (name, hello.name.as_str()),
+        };
+        let reason = format!(
+            "{FOREIGN}: '{moved}' holds data from another secret or cluster name, and has no member \
+             in common with '{other}'"
+        );
+        Err(Farewell::new(FarewellCode::Cluster, reason))
+    }
+
+    /// Joins the cluster of an accepted peer if only this node is empty. Returns whether the home changed.
+    fn adopt(&mut self, peer: NodeId, theirs: &Claim) -> bool {
+        if !self.is_empty || theirs.empty {
+            return false;
+        }
+        self.is_empty = false;
+        let members = theirs.members.iter().take(CLAIMED_MAX).copied().chain([peer]);
+        self.inherited = members.filter(|id| *id != self.id).collect();
+        let home = theirs.home.unwrap_or(self.home);
+        std::mem::replace(&mut self.home, home) != home
+    }
+
+    fn members(&self) -> impl Iterator<Item = NodeId> {
+        self.roster.union(&self.inherited).copied()
+    }
+}
+
+impl Net {
+    /// Takes the other members from the roster, and returns what the data directory should record.
+    pub(crate) fn update_membership(&self, roster: BTreeSet<NodeId>, has_data: bool) -> Membership {
+        let mut ours = self.inner.affiliation.lock();
+        ours.roster = roster;
+        ours.is_empty &= !has_data;
+        Membership { home: Some(ours.home), has_data, members: ours.members().collect() }
+    }
+
+    /// Whether this node would still link with any cluster that has its secret and name.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.inner.affiliation.lock().is_empty
+    }
+
+    pub(super) fn is_member(&self, peer: NodeId) -> bool {
+        self.inner.affiliation.lock().members().any(|member| member == peer)
+    }
+
+    /// Applies the rule to a peer that is about to be admitted.
+    pub(super) fn affiliate(&self, peer: NodeId, hello: &Hello) -> Result<(), Farewell> {
+        let mut ours = self.inner.affiliation.lock();
+        ours.check(self.name(), peer, hello)?;
+        let has_moved = ours.adopt(peer, &hello.claim.clone().unwrap_or_default());
+        drop(ours);
+        if has_moved {
+            // The other peers are empty too, and take the new home in their next handshake.
+            for link in self.links() {
+                link.close(&Farewell::new(
+                    FarewellCode::Replaced,
+                    "joined a cluster; reconnecting",
+                ));
+            }
+        }
+        Ok(())
+    }
+}

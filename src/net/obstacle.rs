@@ -1,0 +1,164 @@
+//! Why a peer is not linked, and what to do about it.
+//!
+//! The log, `/status`, the dashboard and `quorumor doctor` all take their texts from here.
+
+use std::fmt::Display;
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
+use std::time::Duration;
+
+use async_io::Async;
+use futures_lite::future;
+use serde::Serialize;
+
+use super::RefusedReason;
+use super::affiliation::FOREIGN;
+use super::socket::pause;
+
+/// How long a diagnosis waits for an ICMP error. Linux gives up on ARP after 3 seconds.
+const DIAGNOSIS_MAX: Duration = Duration::from_secs(5);
+/// The time between UDP probes. Hosts limit their ICMP errors, so one probe may get none.
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A cause with its remedy. The cause may quote a peer, without control characters.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub(crate) struct Obstacle {
+    /// A stable name for the cause, such as `wrong_secret`.
+    pub(crate) kind: String,
+    pub(crate) cause: String,
+    pub(crate) remedy: &'static str,
+}
+
+impl Obstacle {
+    pub(super) const OTHER_CLUSTER: &str = "other_cluster";
+    pub(super) const NO_ANSWER: &str = "no_answer";
+
+    /// One end refused the other.
+    pub(super) fn refusal(reason: RefusedReason, why: &str) -> Self {
+        let remedy = match reason {
+            RefusedReason::WrongSecret => {
+                "copy one secret file to every machine and pass it with --secret-file"
+            }
+            RefusedReason::Cluster if why.contains(FOREIGN) => {
+                "restart that node with its former secret and name, or start it empty with a new \
+                 --data directory. To merge on purpose, restart one of the two once with --merge; \
+                 each side can then overwrite and delete the other's keys"
+            }
+            RefusedReason::Cluster => "give every node the same --cluster, --shards and --replicas",
+            RefusedReason::Clone => {
+                "stop the copy and start it with an empty --data directory; it syncs from its peers"
+            }
+            RefusedReason::Version => "compare `quorumor --version` and --wire-level on both nodes",
+            RefusedReason::NoCertificate | RefusedReason::Malformed => {
+                "check that the program at this address is a Quorumor node"
+            }
+            RefusedReason::Silent => {
+                "check that both firewalls let the nodes' UDP ports through, in both directions"
+            }
+            RefusedReason::Quarantined | RefusedReason::Busy => {
+                "wait for the next attempt; if it fails too, read the logs of both nodes"
+            }
+        };
+        Self::new(reason, why, remedy)
+    }
+
+    /// A node announces a discovery tag that is not ours.
+    pub(super) fn other_cluster() -> Self {
+        Self::new(
+            Self::OTHER_CLUSTER,
+            "it is announced on the LAN with another secret or cluster name",
+            "if it should be in this cluster, give both nodes the same --secret-file and --cluster",
+        )
+    }
+
+    /// A name does not resolve, or an address cannot be dialled.
+    pub(super) fn bad_address(error: impl Display) -> Self {
+        Self::new(
+            "bad_address",
+            format_args!("the address cannot be used: {error}"),
+            "correct --peer or its DNS record; an IPv6 peer needs --listen [::]:PORT",
+        )
+    }
+
+    /// Finds out why `address` does not answer a node that listens on `local`.
+    pub(super) async fn diagnose(local: IpAddr, address: SocketAddr) -> Self {
+        let silence = async {
+            pause(DIAGNOSIS_MAX).await;
+            Self::new(
+                Self::NO_ANSWER,
+                "no answer: a firewall drops the packets, or the host is off",
+                "open this UDP port in the peer's firewall; `quorumor doctor` there shows how",
+            )
+        };
+        let rejection = async { Self::of_udp(&udp_error(local, address).await) };
+        future::or(rejection, future::or(missing_host(address), silence)).await
+    }
+
+    fn of_udp(error: &io::Error) -> Self {
+        match error.kind() {
+            ErrorKind::ConnectionRefused => Self::new(
+                "no_listener",
+                "the host is up, but nothing listens on this UDP port, or its firewall rejects it",
+                "start the node there and check its --listen; without a secret it listens on \
+                 loopback only",
+            ),
+            ErrorKind::HostUnreachable | ErrorKind::PermissionDenied => Self::new(
+                "rejected",
+                "a firewall or router rejects the packets",
+                "open this UDP port in both firewalls; `quorumor doctor` on each machine shows how",
+            ),
+            _ => Self::new(
+                "no_route",
+                format_args!("no route to this address: {error}"),
+                "check the address, this machine's network and its --listen",
+            ),
+        }
+    }
+
+    fn new(kind: impl Display, cause: impl Display, remedy: &'static str) -> Self {
+        Self { kind: kind.to_string(), cause: cause.to_string(), remedy }
+    }
+}
+
+/// Binds a free port from which a node that listens on `local` would reach `address`.
+pub(super) fn bind_towards(local: IpAddr, address: SocketAddr) -> io::Result<UdpSocket> {
+    let ip = match address {
+        _ if !local.is_unspecified() => local,
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    UdpSocket::bind((ip, 0))
+}
+
+/// Sends one-byte datagrams, which a node ignores, until the connected socket reports an error.
+async fn udp_error(local: IpAddr, address: SocketAddr) -> io::Error {
+    let connect = |socket: UdpSocket| {
+        socket.connect(address)?;
+        socket.set_nonblocking(true).map(|()| socket)
+    };
+    let socket = match bind_towards(local, address).and_then(connect) {
+        Ok(socket) => socket,
+        Err(error) => return error,
+    };
+    loop {
+        let sent = socket.send(&[0]).err().filter(|it| it.kind() != ErrorKind::WouldBlock);
+        pause(PROBE_INTERVAL).await;
+        if let Some(error) = sent.or_else(|| socket.take_error().ok().flatten()) {
+            return error;
+        }
+    }
+}
+
+/// Completes if no host has the address. Linux reports that to TCP sockets, but not to UDP sockets.
+async fn missing_host(address: SocketAddr) -> Obstacle {
+    // A firewall's rejection looks the same to TCP, so the UDP probe goes first.
+    pause(2 * PROBE_INTERVAL).await;
+    match Async::<TcpStream>::connect(address).await.map(drop) {
+        Err(error) if error.kind() == ErrorKind::HostUnreachable => Obstacle::new(
+            "no_host",
+            "no host has this address",
+            "check the address, and that the machine is on and in this network",
+        ),
+        _ => future::pending().await,
+    }
+}

@@ -1,0 +1,152 @@
+//! Trial handshakes for `quorumor doctor`: whether a peer would link, without linking.
+//!
+//! The end with the larger id sends its hello first. A trial therefore dials with a throw-away identity
+//! whose id is smaller, reads the peer's hello, applies the node's own checks and closes. The peer never
+//! receives a hello, so it admits nobody.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures_lite::future;
+use quinn::{Connection, ConnectionError, Endpoint};
+
+use super::affiliation::{Affiliation, Membership};
+use super::discovery::{self, interfaces};
+use super::door::{NoHello, greeting_max, peer_of, read_hello};
+use super::hello::{Ending, Farewell, FarewellCode, Hello};
+use super::identity::SERVER_NAME;
+use super::obstacle::{Obstacle, bind_towards};
+use super::socket::{OwnThread, Socket, pause};
+use super::{NodeIdentity, RefusedReason, Secret, resolve, tuning};
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::id::NodeId;
+use crate::protocol::wire::level::Levels;
+
+/// Identities drawn to find one below a peer's id. One peer in this many has a lower id than all.
+const DRAWS_MAX: usize = 1 << 16;
+
+/// The node on whose behalf peers are tried.
+pub(crate) struct Trial {
+    pub(crate) listen: SocketAddr,
+    /// `None` if it has no identity yet.
+    pub(crate) id: Option<NodeId>,
+    pub(crate) name: String,
+    pub(crate) cluster: String,
+    pub(crate) secret: Secret,
+    pub(crate) second_secret: Option<Secret>,
+    pub(crate) levels: Levels,
+    pub(crate) layout: Option<Layout>,
+    pub(crate) membership: Membership,
+    pub(crate) merges: bool,
+}
+
+/// A connection with the endpoint that it was dialled from.
+struct Dialled(Endpoint, Connection);
+
+impl Trial {
+    /// The addresses of a named peer, except the node's own. Blocks.
+    pub(crate) fn resolve(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, Obstacle> {
+        let found = resolve::lookup(host, port, self.listen).map_err(Obstacle::bad_address)?;
+        let cards = interfaces().unwrap_or_default();
+        Ok(found.into_iter().filter(|at| !discovery::is_own(*at, self.listen, &cards)).collect())
+    }
+
+    /// Asks the LAN for other nodes. Those of other clusters come with that obstacle.
+    pub(crate) async fn browse(&self) -> Vec<(SocketAddr, Option<Obstacle>)> {
+        let secrets = self.second_secret.iter().chain([&self.secret]);
+        let tags: Vec<_> = secrets.map(|secret| secret.discovery_tag(&self.cluster)).collect();
+        let found = discovery::browse(self.listen, &tags).await.into_iter();
+        found
+            .map(|(address, is_ours)| (address, (!is_ours).then(Obstacle::other_cluster)))
+            .collect()
+    }
+
+    /// The name of the peer at `address` if it would link with the node.
+    pub(crate) async fn handshake(&self, address: SocketAddr) -> Result<String, Obstacle> {
+        let mut below = NodeId(u128::MAX);
+        // The first connection reveals the peer's id, in case ours is not below it.
+        for _ in 0..2 {
+            let mut draws = (0..DRAWS_MAX).filter_map(|_| NodeIdentity::fresh().ok());
+            let Some(identity) = draws.find(|it| it.node_id() < below) else { break };
+            let silence = async { Err(Obstacle::diagnose(self.listen.ip(), address).await) };
+            let dialled = future::or(self.connect(&identity, address), silence).await?;
+            let peer = peer_of(&dialled.1).map_err(refusal)?;
+            let verdict = match identity.node_id() < peer {
+                true => Some(self.judge(&dialled.1, peer).await),
+                false => None,
+            };
+            dialled.close().await;
+            match verdict {
+                Some(verdict) => return verdict,
+                None => below = peer,
+            }
+        }
+        Err(Obstacle::refusal(RefusedReason::Busy, "the secret matches, but no hello was read"))
+    }
+
+    async fn connect(
+        &self,
+        identity: &NodeIdentity,
+        address: SocketAddr,
+    ) -> Result<Dialled, Obstacle> {
+        let quic = tuning::quic_configs(&self.secret, self.second_secret.as_ref(), identity, false)
+            .map_err(Obstacle::bad_address)?;
+        let client = quic.ends.with(address, 0).client.clone();
+        let endpoint = bind_towards(self.listen.ip(), address)
+            .and_then(|socket| Socket::new(socket, None, None, Arc::default()))
+            .and_then(|socket| {
+                Endpoint::new_with_abstract_socket(quic.endpoint, None, socket, Arc::new(OwnThread))
+            })
+            .map_err(Obstacle::bad_address)?;
+        let connecting =
+            endpoint.connect_with(client, address, SERVER_NAME).map_err(Obstacle::bad_address)?;
+        let connection = connecting.await.map_err(|error| ended(&error))?;
+        Ok(Dialled(endpoint, connection))
+    }
+
+    async fn judge(&self, connection: &Connection, peer: NodeId) -> Result<String, Obstacle> {
+        let silence = async {
+            pause(greeting_max(connection.rtt())).await;
+            Err(Farewell::no_hello().into())
+        };
+        match future::or(read_hello(connection, self.levels), silence).await {
+            Ok(greeted) => self.check(peer, greeted.hello).map_err(refusal),
+            Err(NoHello::Bad(farewell)) => Err(refusal(farewell)),
+            Err(NoHello::Ended(error)) => Err(ended(&error)),
+        }
+    }
+
+    fn check(&self, peer: NodeId, hello: Hello) -> Result<String, Farewell> {
+        hello.check_cluster(&self.cluster)?;
+        hello.check_layout(&self.name, self.layout)?;
+        if self.id == Some(peer) {
+            let reason = format!(
+                "'{}' has the same identity {peer}: a data directory was copied",
+                hello.name
+            );
+            return Err(Farewell::new(FarewellCode::Clone, reason));
+        }
+        let cluster = (&self.secret, self.second_secret.as_ref(), self.cluster.as_str());
+        let id = self.id.unwrap_or(NodeId(0));
+        Affiliation::new(id, cluster, self.membership.clone(), self.merges)
+            .check(&self.name, peer, &hello)?;
+        Ok(hello.name)
+    }
+}
+
+impl Dialled {
+    /// Closes with a code that the peer does not count as a refusal.
+    async fn close(self) {
+        self.1.close(FarewellCode::Unanswered.number(), b"a trial by `quorumor doctor`");
+        future::or(self.0.wait_idle(), pause(super::CLOSE_MAX)).await;
+    }
+}
+
+fn refusal(farewell: Farewell) -> Obstacle {
+    Obstacle::refusal(farewell.code.refused().unwrap_or(RefusedReason::Busy), &farewell.reason)
+}
+
+fn ended(error: &ConnectionError) -> Obstacle {
+    let ending = Ending::of(error);
+    Obstacle::refusal(ending.refused().unwrap_or(RefusedReason::Busy), &ending.to_string())
+}

@@ -1,0 +1,177 @@
+//! The table of peers that were seen and are not linked, each with its [`Obstacle`].
+//!
+//! An entry ends when the peer links, or expires once the obstacle is no longer observed. A member that
+//! merely went down gets none; failure detection reports it. When the table is full, new peers are left
+//! out, which also bounds what is logged.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_lock::Semaphore;
+use serde::Serialize;
+
+use super::Net;
+use super::obstacle::Obstacle;
+use crate::lock::Mutex;
+use crate::protocol::id::NodeId;
+
+/// Entries in the table: more than anybody reads.
+const ENTRIES_MAX: usize = 64;
+/// How many of them may be nodes of other clusters, so that those cannot hide a refusal.
+pub(super) const OTHER_CLUSTERS_MAX: usize = 16;
+/// How long an entry lasts: longer than the longest pause between dials or mDNS questions.
+const LIFETIME: Duration = Duration::from_secs(160);
+/// The shortest time between two log lines about an entry whose cause changes.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// The shortest time between two diagnoses of an address.
+const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(20);
+/// Diagnoses that run at once; each holds two sockets.
+const DIAGNOSES_MAX: usize = 8;
+
+/// A peer that was seen and is not linked.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct UnlinkedPeer {
+    /// Its address, or the name that does not resolve.
+    pub(crate) address: String,
+    /// Its id, if the handshake or an announcement gave it.
+    node: Option<String>,
+    #[serde(flatten)]
+    pub(crate) obstacle: Obstacle,
+    /// The time since the obstacle was last observed.
+    age_seconds: f64,
+}
+
+pub(super) struct Unlinked {
+    entries: Mutex<BTreeMap<String, Entry>>,
+    diagnoses: Arc<Semaphore>,
+}
+
+struct Entry {
+    node: Option<NodeId>,
+    obstacle: Obstacle,
+    seen: Instant,
+    logged: Instant,
+}
+
+impl Unlinked {
+    pub(super) fn new() -> Self {
+        Self { entries: Mutex::default(), diagnoses: Arc::new(Semaphore::new(DIAGNOSES_MAX)) }
+    }
+
+    /// Records an obstacle, and returns whether it is news for the log.
+    pub(super) fn record(
+        &self,
+        address: impl Display,
+        node: Option<NodeId>,
+        obstacle: &Obstacle,
+        now: Instant,
+    ) -> bool {
+        let address = address.to_string();
+        let is_other = |obstacle: &Obstacle| obstacle.kind == Obstacle::OTHER_CLUSTER;
+        let mut entries = self.entries.lock();
+        entries.retain(|_, entry| now.duration_since(entry.seen) < LIFETIME);
+        let others = entries.values().filter(|entry| is_other(&entry.obstacle)).count();
+        let is_full =
+            entries.len() >= ENTRIES_MAX || (is_other(obstacle) && others >= OTHER_CLUSTERS_MAX);
+        let logged = match entries.get(&address) {
+            None if is_full => return false,
+            None => None,
+            // A handshake says more than an announcement.
+            Some(old) if is_other(obstacle) && !is_other(&old.obstacle) => return false,
+            Some(old) => Some(old.logged).filter(|logged| {
+                old.obstacle.kind == obstacle.kind || now.duration_since(*logged) < LOG_INTERVAL
+            }),
+        };
+        let entry =
+            Entry { node, obstacle: obstacle.clone(), seen: now, logged: logged.unwrap_or(now) };
+        entries.insert(address, entry);
+        logged.is_none()
+    }
+
+    /// Removes the entries for this address and this node.
+    pub(super) fn clear(&self, address: impl Display, node: Option<NodeId>) {
+        let address = address.to_string();
+        self.entries.lock().retain(|at, it| *at != address && (node.is_none() || it.node != node));
+    }
+}
+
+impl Net {
+    /// The peers that were seen lately and are not linked, by address.
+    pub(crate) fn unlinked(&self) -> Vec<UnlinkedPeer> {
+        let (now, linked) = (self.now(), self.addresses());
+        let is_linked = |address: &str, entry: &Entry| {
+            entry.node.is_some_and(|node| linked.contains_key(&node))
+                || address.parse().is_ok_and(|at: SocketAddr| linked.values().any(|it| *it == at))
+        };
+        let entries = self.inner.unlinked.entries.lock();
+        let current = entries.iter().filter(|(address, entry)| {
+            now.duration_since(entry.seen) < LIFETIME && !is_linked(address, entry)
+        });
+        let peers = current.map(|(address, entry)| UnlinkedPeer {
+            address: address.clone(),
+            node: entry.node.map(|node| node.to_string()),
+            obstacle: entry.obstacle.clone(),
+            age_seconds: now.duration_since(entry.seen).as_secs_f64(),
+        });
+        peers.collect()
+    }
+
+    /// Records an obstacle, and logs it if it is new.
+    pub(super) fn report(
+        &self,
+        level: log::Level,
+        address: impl Display,
+        node: Option<NodeId>,
+        obstacle: &Obstacle,
+    ) {
+        if self.inner.unlinked.record(&address, node, obstacle, self.now()) {
+            let Obstacle { kind, cause, remedy } = obstacle;
+            log::log!(level, "no link to {address} ({kind}): {cause}. To fix: {remedy}");
+        }
+    }
+
+    /// Finds out in the background why `address` did not answer, unless that is known or a fault.
+    pub(super) fn report_silence(&self, address: SocketAddr, node: Option<NodeId>) {
+        let seen = self.inner.unlinked.entries.lock().get(&address.to_string()).map(|it| it.seen);
+        if seen.is_some_and(|seen| self.now().duration_since(seen) < DIAGNOSIS_INTERVAL) {
+            return;
+        }
+        let Some(permit) = self.inner.unlinked.diagnoses.try_acquire_arc() else { return };
+        let (net, began) = (self.unguarded(), self.now());
+        async_std::task::spawn(async move {
+            let obstacle = Obstacle::diagnose(net.local_address().ip(), address).await;
+            drop(permit);
+            let is_cut = net.inner.faults.as_ref().is_some_and(|it| it.at(address).drops_all());
+            let is_emulated = net.inner.emulation.is_some() && obstacle.kind == Obstacle::NO_ANSWER;
+            let is_stale = net.is_closing()
+                || net.is_linked_at(address, node)
+                || (net.inner.unlinked.entries.lock().get(&address.to_string()))
+                    .is_some_and(|entry| entry.seen > began);
+            if !is_cut && !is_emulated && !is_stale {
+                net.report(log::Level::Info, address, node, &obstacle);
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::RefusedReason;
+
+    #[test]
+    fn the_table_is_bounded_keeps_room_for_refusals_and_expires() {
+        let (table, now) = (Unlinked::new(), Instant::now());
+        let refusal = Obstacle::refusal(RefusedReason::WrongSecret, "another secret");
+        let news = |from: usize, obstacle: &Obstacle, now| {
+            (from..from + 1000).filter(|at| table.record(at, None, obstacle, now)).count()
+        };
+        assert_eq!(news(0, &Obstacle::other_cluster(), now), OTHER_CLUSTERS_MAX);
+        assert_eq!(news(1000, &refusal, now), ENTRIES_MAX - OTHER_CLUSTERS_MAX);
+        assert_eq!(news(1000, &refusal, now), 0);
+        assert_eq!(news(2000, &refusal, now + LIFETIME), ENTRIES_MAX);
+    }
+}
