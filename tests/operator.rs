@@ -13,6 +13,7 @@ mod fleet;
 mod lan;
 
 use std::fs;
+use std::process::Command;
 
 use common::{Launch, NodeProcess, Reply, eventually, finish, free_port, quorumor, succeed};
 
@@ -73,6 +74,11 @@ impl Fleet {
     }
 }
 
+fn on_free_ports(name: &str) -> Launch {
+    let arguments = ["listen", "resp", "http"].map(|flag| format!("--{flag}=127.0.0.1:0")).into();
+    Launch { name: name.to_owned(), arguments, ..Launch::default() }
+}
+
 fn load(node: &NodeProcess, keys: std::ops::Range<usize>) {
     let mut client = node.client();
     let requests: String =
@@ -107,7 +113,10 @@ fn operator_actions_lose_nothing() {
     let mut fleet = Fleet::start(&[], &["--consistency=strong"]);
     let mut mode = "strong";
     let mut rng = fastrand::Rng::with_seed(1);
-    let mut actions = ["toggle", "toggle", "restart", "replace", "recover"];
+    let mut actions = [
+        "toggle", "toggle", "restart", "replace", "recover", "visit", "shutdown", "absence",
+        "reuse", "copy", "compare",
+    ];
     rng.shuffle(&mut actions);
     fleet.check(mode);
     for action in actions {
@@ -118,6 +127,60 @@ fn operator_actions_lose_nothing() {
                 fleet.roll(&["--consistency", mode], NodeProcess::end);
             }
             "restart" => fleet.roll(&[], NodeProcess::kill),
+            "visit" => {
+                let peer = [fleet.nodes[rng.usize(..3)].listen];
+                let mut visitors = ["ada", "bob"].map(|name| NodeProcess::start(name, &peer));
+                visitors.iter().for_each(NodeProcess::await_ready);
+                visitors.iter_mut().for_each(NodeProcess::interrupt);
+                eventually("both to be retired", || {
+                    let http = format!("--http={}", fleet.nodes[0].http);
+                    let retire = finish(quorumor().args(["retire", "ada", "bob", &http]));
+                    retire.status.success().then_some(())
+                });
+            }
+            "shutdown" => {
+                let mut order: Vec<_> = fleet.nodes.iter_mut().collect();
+                order.iter_mut().for_each(|node| node.interrupt());
+                rng.shuffle(&mut order);
+                order.iter_mut().for_each(|node| node.start_again(&[]));
+            }
+            "absence" => {
+                mode = if mode == "strong" { "eventual" } else { "strong" };
+                let (present, absent) = fleet.nodes.split_at_mut(2);
+                absent[0].interrupt();
+                present.iter_mut().for_each(NodeProcess::interrupt);
+                present.iter_mut().for_each(|node| node.start_again(&["--consistency", mode]));
+                eventually("the switch", || {
+                    let strong = &present[0].status()["strong"];
+                    (strong["mode"] == mode && strong["posture"] != "held").then_some(())
+                });
+                absent[0].start_again(&["--consistency", mode]);
+            }
+            "reuse" => {
+                let mut reused = NodeProcess::prepare(on_free_ports("reused"));
+                reused.start_again(&["--cluster=test"]);
+                assert_eq!(reused.ask(&["SET", "foreign", "1"]), Reply::Simple("OK".into()));
+                reused.interrupt();
+                reused.start_again(&[&format!("--peer={}", fleet.nodes[0].listen)]);
+                eventually("the refusal", || reused.output().contains("--merge").then_some(()));
+            }
+            "copy" => {
+                let (original, mut copy) =
+                    (&fleet.nodes[2], NodeProcess::prepare(on_free_ports("copy")));
+                let data = original.folder().join("quorumor-data");
+                succeed(Command::new("cp").arg("-r").arg(data).arg(copy.folder()));
+                // Of two nodes that started within a second, either may stay.
+                eventually("a clear age", || {
+                    (original.status()["uptime_seconds"].as_f64()? > 3.0).then_some(())
+                });
+                let (status, said) = copy.start_in_vain();
+                assert_eq!(status.code(), Some(7), "{said}");
+            }
+            "compare" => {
+                let attach = ["compare", "--attach", &fleet.nodes[1].http.to_string()];
+                let short = ["--consistency=eventual,strong", "--writes=20", "--runs=1"];
+                succeed(quorumor().args(attach).args(short));
+            }
             "replace" => {
                 let node = &mut fleet.nodes[rng.usize(..3)];
                 wipe(node);
@@ -153,6 +216,7 @@ fn a_pending_switch_is_reported() {
     let mut fleet = Fleet::start(&[], &["--consistency=strong"]);
     fleet.check("strong");
     fleet.roll(&["--consistency=eventual"], NodeProcess::end);
+    assert!(fleet.nodes[0].output().contains("mode   eventual once a majority"));
     fleet.check("eventual");
     let node = &mut fleet.nodes[1];
     node.end();

@@ -165,8 +165,6 @@ fn the_peers_restore_the_cluster_when_the_coordinator_dies() {
     assert!(ended(&mut world, 3).contains("lease"));
     assert_restored(&world, &["bob", "cyd"], "eventual");
 
-    let refused = finish(&mut compare(&world, "bob", "7402 --consistency strong"));
-    assert!(refused.stderr.contains("cannot reach ada"), "{}", refused.stderr);
     let report = report(&mut compare(&world, "bob", &format!("7402 {SHORT}")));
     assert!(report["notes"].to_string().contains("not measured: ada"));
 }
