@@ -74,7 +74,6 @@ fn await_orphans(fleet: &Fleet, count: u64) {
     eventually(&format!("{count} orphans"), || {
         (node.status()["strong"]["orphans"] == count).then_some(())
     });
-    fleet.await_ready();
     fleet.await_serving();
 }
 
@@ -155,7 +154,6 @@ fn orphans_are_applied(flags: &[&str], mode: &str) {
     send(&fleet.nodes[0], "DEL fresh");
     fleet.nodes[2].kill();
     fleet.nodes[2].start_again(&[]);
-    fleet.await_ready();
     fleet.await_serving();
     let second = command(&fleet.nodes[2], &["orphans", "--apply", "--json"]);
     let totals: Value = serde_json::from_str(second.stdout.lines().last().unwrap()).unwrap();
