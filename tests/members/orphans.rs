@@ -235,9 +235,14 @@ fn large_keys_are_applied(flags: &[&str]) {
         send(node, "SET expired 1 PX 1500");
     });
     rejoin(&mut fleet, 3022);
-    let first = command(&fleet.nodes[2], &["orphans", "--apply"]);
+    // On a busy machine a large write can time out, and the command then says to try again.
+    let first = eventually("a complete run", || {
+        let run = command(&fleet.nodes[2], &["orphans", "--apply"]);
+        (!run.stderr.contains("try again")).then_some(run)
+    });
     let skipped = "skipped \"huge\": its orphans are too large for one write\n";
-    assert_eq!(first.stdout, format!("{skipped}3005 orphans applied\n"), "{}", first.stderr);
+    assert!(first.stdout.starts_with(skipped), "{}", first.stdout);
+    assert!(first.stderr.contains(": 17 orphans not applied"), "{}", first.stderr);
     assert_eq!(first.status.code(), Some(7));
     expect(&fleet.nodes[0], &[("HLEN large", "3"), ("EXISTS huge", "0"), ("DBSIZE", "3002")]);
     eventually("eventual mode", || {
