@@ -23,6 +23,9 @@ const IDLE_TIME: Duration = Duration::from_secs(3);
 /// So many bytes to one peer within [`IDLE_TIME`] are a transfer, and not just heartbeats.
 const TRANSFER_BYTES_MIN: u64 = 32 << 10;
 
+/// How long a stopping voter waits for the removal of voters that stopped before it.
+const SHRINK_TIME: Duration = Duration::from_secs(10);
+
 /// How long peers get to confirm before a stopping node checks its links again.
 const CONFIRM_TIME: Duration = Duration::from_millis(250);
 
@@ -77,7 +80,7 @@ impl Node {
             if is_volatile {
                 self.evacuate(deadline).await;
             }
-            self.replace_resting(deadline).await;
+            self.await_copies(deadline).await;
             let spawn = |replica: Self| {
                 task::spawn(async move {
                     replica.copy_out(deadline).await;
@@ -99,6 +102,11 @@ impl Node {
             && let Err(error) = self.leave_roster(patience()).await
         {
             log::warn!("stopping without passing the vote on: {error}");
+        }
+        // Afterwards the others have a quorum without this node.
+        let limit = deadline.min(Instant::now() + SHRINK_TIME);
+        while self.enter().shard().is_shrinking(self.now()) && Instant::now() < limit {
+            task::sleep(CONFIRM_TIME / 10).await;
         }
         self.home().rest().await;
     }

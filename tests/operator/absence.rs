@@ -6,9 +6,9 @@ use crate::attach::{assert_measured, await_links, compare};
 use crate::common::{NodeProcess, Reply, eventually};
 use crate::fleet::{Fleet, assert_loaded, command, shards};
 
-const PARTITIONED: &[&str] = &["--shards=12", "--replicas=3"];
+const PARTITIONED: &[&str] = &["--shards=6", "--replicas=3"];
 
-/// Enough keys to reach each of 12 shards.
+/// Enough keys to reach each shard.
 const KEYS: usize = 100;
 
 /// A switch by flag takes about 10 s; the rest is for busy machines.
@@ -124,13 +124,6 @@ fn visit_in_strong_mode(layout: &[&str]) {
         await_voters(&fleet.nodes[0], 5);
     }
     fleet.nodes.drain(3..).for_each(|mut visitor| visitor.interrupt());
-    if layout.is_empty() {
-        await_voters(&fleet.nodes[0], 3);
-    } else {
-        eventually("all replicas to be on the servers", || {
-            holders(&fleet.nodes[0])?.iter().all(|name| name.as_str() < "n3").then_some(())
-        });
-    }
     fleet.nodes[2].end();
     assert_linearizable(&fleet.nodes[0], &fleet.nodes[1]);
     assert_loaded(&fleet.nodes[1], 0..KEYS);
@@ -186,4 +179,18 @@ fn a_comparison_leaves_no_need_for_its_voters() {
     await_strong(&fleet.nodes[1]);
     assert_linearizable(&fleet.nodes[0], &fleet.nodes[1]);
     assert_loaded(&fleet.nodes[1], 0..KEYS);
+}
+
+/// A node that has not met its cluster again cannot tell that it has no orphans.
+#[test]
+fn applying_orphans_too_early_fails() {
+    let mut fleet = start(2, &[], &[]);
+    fleet.nodes.iter_mut().for_each(NodeProcess::kill);
+    fleet.nodes[0].start_again(&[]);
+    let early = command(&fleet.nodes[0], &["orphans", "--apply"]);
+    assert!(!early.status.success() && early.stderr.contains("caught up"), "{}", early.stderr);
+    fleet.nodes[1].start_again(&[]);
+    eventually("success", || {
+        command(&fleet.nodes[0], &["orphans", "--apply"]).status.success().then_some(())
+    });
 }

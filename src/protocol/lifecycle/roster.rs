@@ -414,17 +414,6 @@ impl Roster {
         self.declarations().any(|it| it.fixes_voters)
     }
 
-    /// How a command line names a member: by its name if that is plain and its own, else by an id prefix.
-    pub(crate) fn argument(&self, node: NodeId) -> String {
-        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
-        let name = self.member(node).map(|member| &member.name).filter(|name| {
-            name.starts_with(|first: char| first.is_ascii_alphanumeric())
-                && name.bytes().all(is_plain)
-                && self.members().filter(|(_, other)| other.name == **name).count() == 1
-        });
-        name.cloned().unwrap_or_else(|| format!("{:.12}", node.to_string()))
-    }
-
     pub(crate) fn describe_member(&self, node: NodeId) -> String {
         let name = self.members.get(&node).map_or("", |(_, member)| &member.name);
         format!("member {name:?}")

@@ -889,6 +889,12 @@ impl Shard {
         self.strong.orphans.iter_from(from)
     }
 
+    /// Whether this member has yet to learn if it was left out of a switch, or which of its writes are orphans.
+    pub(crate) fn may_gain_orphans(&self) -> bool {
+        let is_unmet = !self.view().has_joined() && self.roster.actives().count() > 1;
+        self.state.is_resyncing || self.strong.standing.left_out || is_unmet
+    }
+
     /// About how many bytes the orphans take in a snapshot.
     pub fn orphan_bytes(&self) -> usize {
         self.strong.orphans.bytes()

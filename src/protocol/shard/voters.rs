@@ -213,6 +213,11 @@ impl Shard {
         voters::is_short_of_voters(self.view())
     }
 
+    /// Whether stopping now would interrupt the removal of absent voters.
+    pub(crate) fn is_shrinking(&self, now: Time) -> bool {
+        self.strong.voters.is_shrinking(self.view(), now)
+    }
+
     pub(crate) fn owes_vote(&self) -> bool {
         self.strong.voters.owes_vote(self.view())
     }

@@ -20,6 +20,9 @@ use crate::server::partition::Sender;
 /// The size of a batch, unless one key is larger. Clients' writes wait behind it in the log.
 const BATCH_BYTES: usize = 1 << 20;
 
+const NOT_CAUGHT_UP: &str =
+    "this node has not caught up with its cluster yet, so it does not know its orphans";
+
 /// One run of `quorumor orphans --apply`.
 pub(crate) struct Apply {
     node: Node,
@@ -93,8 +96,12 @@ impl Apply {
     /// What the run has achieved.
     pub(crate) fn finish(self) -> Summary {
         let replicas = self.node.data_replicas();
-        let remaining = replicas.iter().map(|it| it.enter().shard().unapplied_orphans()).sum();
-        Summary { applied: self.applied, remaining, error: self.error }
+        let remaining: usize =
+            replicas.iter().map(|it| it.enter().shard().unapplied_orphans()).sum();
+        let is_early = self.applied + remaining == 0
+            && replicas.iter().any(|it| it.enter().shard().may_gain_orphans());
+        let error = self.error.or_else(|| is_early.then(|| NOT_CAUGHT_UP.to_owned()));
+        Summary { applied: self.applied, remaining, error }
     }
 
     fn gather(&mut self, replica: &Node) -> Vec<Group> {

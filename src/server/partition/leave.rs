@@ -13,7 +13,7 @@ use super::notices::listed;
 use super::overview::Overview;
 use crate::protocol::cluster::planner;
 use crate::protocol::cluster::table::{Placement, Role, Table};
-use crate::protocol::id::NodeId;
+use crate::protocol::id::{NodeId, ShardId};
 use crate::server::members::LeaveError;
 use crate::server::node::{Node, WeakNode};
 
@@ -214,49 +214,48 @@ impl Node {
         }
     }
 
-    /// Before a stop: has the replicas of resting nodes copied elsewhere, for the shards that could not serve
-    /// without both them and this node.
-    pub(in crate::server) async fn replace_resting(&self, deadline: Instant) {
-        let Some(overview) = self.overview().filter(|it| it.has_quorum) else { return };
-        let (table, layout, resting) = (overview.table(), overview.layout, &overview.resting);
+    /// Before a stop: waits until the shards that depend on this node have other copies that vote, where that
+    /// is possible. The replicas of resting nodes are given up for that.
+    pub(in crate::server) async fn await_copies(&self, deadline: Instant) {
+        let (mut progress, mut has_waited) = (Progress::new(deadline), false);
+        while let Some(overview) = self.overview() {
+            let left = overview.shards_where(|shard, it| self.will_be_spared(&overview, shard, it));
+            if left.is_empty() {
+                return;
+            } else if !progress.goes_on(self, &overview) {
+                return log::warn!("stopping although {} cannot serve without it", listed(&left));
+            } else if !std::mem::replace(&mut has_waited, true) {
+                log::info!("copying {} to other nodes before stopping", listed(&left));
+            }
+            let Overview { layout, resting, up, .. } = &overview;
+            let relieve = |table: &mut Table| planner::relieve(table, *layout, resting, up);
+            let mut relieved = overview.table().clone();
+            relieve(&mut relieved);
+            if relieved != *overview.table() {
+                // The next turn shows whether it worked.
+                let _ = timeout(progress.patience(), self.edit_placement(relieve)).await;
+            }
+            Timer::after(POLL_INTERVAL / 4).await;
+        }
+    }
+
+    /// Whether a shard serves only thanks to this node, and will be able to do without it.
+    fn will_be_spared(&self, overview: &Overview, shard: ShardId, placement: &Placement) -> bool {
+        let (table, layout) = (overview.table(), overview.layout);
         let mut others = overview.up.clone();
         others.remove(&overview.me);
-        let needs_this = |it: &Placement| {
-            it.is_served_by(&overview.up, table.mode, layout)
-                && !it.is_served_by(&others, table.mode, layout)
-        };
-        let mut left = overview.shards_where(|_, placement| {
-            needs_this(placement)
-                && placement.nodes().any(|node| resting.contains(&node))
-                && table.spare_nodes(placement).any(|node| others.contains(&node))
-        });
-        if left.is_empty() {
-            return;
+        if placement.is_served_by(&others, table.mode, layout) {
+            return self.at_shard(shard).is_some_and(|replica| {
+                let entered = replica.enter();
+                let shard = entered.shard();
+                shard.is_short_of_voters() && shard.has_vote() || !shard.voters_missed().is_empty()
+            });
         }
-        log::info!("copying {} to other nodes before stopping", listed(&left));
-        let edit =
-            self.edit_placement(|table| planner::relieve(table, layout, resting, &overview.up));
-        let mut progress = Progress::new(deadline);
-        if timeout(progress.patience(), edit).await.is_ok() {
-            while let Some(latest) = self.overview().filter(|it| progress.goes_on(self, it)) {
-                left.retain(|shard| {
-                    let is_voting = self.at_shard(*shard).is_some_and(|replica| {
-                        let entered = replica.enter();
-                        entered.shard().owes_vote() || !entered.shard().voters_missed().is_empty()
-                    });
-                    is_voting
-                        || latest
-                            .table()
-                            .placement(*shard)
-                            .is_some_and(|it| !it.is_served_by(&others, table.mode, layout))
-                });
-                if left.is_empty() {
-                    return;
-                }
-                Timer::after(POLL_INTERVAL / 4).await;
-            }
-        }
-        log::warn!("stopping although {} cannot serve without this node", listed(&left));
+        let has_room = placement.lacks_copies(layout)
+            || placement.nodes().any(|node| overview.resting.contains(&node));
+        let gets_copy = placement.joining().any(|(node, _)| others.contains(&node))
+            || has_room && table.spare_nodes(placement).any(|node| others.contains(&node));
+        gets_copy && placement.is_served_by(&overview.up, table.mode, layout)
     }
 
     /// Leaves the control shard, if the latest table still asks for that.

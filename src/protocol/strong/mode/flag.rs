@@ -61,13 +61,9 @@ impl Switch {
                     None => node.to_string(),
                 };
                 let names: Vec<_> = nodes.iter().map(name).collect();
-                let arguments: Vec<_> = nodes.iter().map(|it| view.roster.argument(*it)).collect();
                 let remedy = match may_leave_out(view, &nodes) {
-                    true => format!("who is away for {LEAVE_OUT_AFTER:?} is left out"),
-                    false => format!(
-                        "`quorumor mode strong --without {}` switches now",
-                        arguments.join(",")
-                    ),
+                    true => format!("a member that is away for {LEAVE_OUT_AFTER:?} is left out"),
+                    false => "`quorumor mode strong` shows how to leave them out".to_owned(),
                 };
                 (format!("{} to come up", names.join(", ")), remedy)
             }

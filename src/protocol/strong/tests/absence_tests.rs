@@ -227,7 +227,7 @@ fn returned_visitors_neither_retire_the_servers_nor_switch_without_them() {
     (3..7).for_each(|it| fleet.restart(it, Some(Strong), false));
     fleet.cluster.pass(20 * SECOND);
     assert!(!fleet.shard(3).has_log());
-    assert!(fleet.shard(3).flag_waits_for().unwrap().contains("--without node-1,node-2,node-3"));
+    assert!(fleet.shard(3).flag_waits_for().unwrap().contains("shows how to leave them out"));
 }
 
 /// After a shutdown and a start in any order, everyone counts again.

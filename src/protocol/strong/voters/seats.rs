@@ -88,6 +88,16 @@ impl Voters {
         ledger.seats.iter().find(|(_, node)| shrinks && stays_away(node)).map(|(voter, _)| *voter)
     }
 
+    /// Whether this voter is needed to remove absent voters from the log.
+    pub(crate) fn is_shrinking(&self, view: View<'_>, now: Time) -> bool {
+        let ledger = &view.standing.ledger;
+        let mut orders = view.log.group().into_iter().flat_map(|group| group.orders(ledger.slot));
+        let has_former = |voters: &[Voter]| voters.iter().any(|it| !ledger.seats.contains_key(it));
+        view.votes(view.state.config.node)
+            && view.has_quorum()
+            && (self.seat_to_shed(view, now).is_some() || orders.any(has_former))
+    }
+
     /// Takes note of the voters that cannot be reached.
     fn see_who_is_away(&mut self, cx: &mut Context<'_>) {
         let others =
