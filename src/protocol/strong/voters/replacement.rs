@@ -101,11 +101,12 @@ pub(crate) fn needs_quorum(view: View<'_>) -> bool {
 /// Whether the voters have no quorum, and this member could begin a new group.
 pub(crate) fn is_replaceable(view: View<'_>) -> bool {
     let (standing, state) = (view.standing, view.state);
-    standing.has_group()
-        && !needs_quorum(view)
-        && !view.has_quorum()
-        && !(view.is_bereft() || standing.is_superseded() || view.roster.is_leaving())
-        && !(state.is_resyncing || state.doubted || standing.left_out)
+    let is_lost = standing.has_group() && !needs_quorum(view) && !view.has_quorum();
+    let is_out = view.is_bereft() || standing.is_superseded() || view.roster.is_leaving();
+    let is_unsure = state.is_resyncing || state.doubted || standing.left_out;
+    is_lost
+        && !is_out
+        && !is_unsure
         && standing.ledger.is_ready(&state.vector)
         // A node that has just joined may not know the members yet.
         && standing.ledger.seats.values().all(|node| view.roster.member(*node).is_some())
