@@ -1,7 +1,7 @@
 //! Fault tolerance of a partitioned cluster that has switched to strong mode without a node.
 
 use crate::common::{NodeProcess, Reply, eventually};
-use crate::fleet::{Fleet, assert_loaded, command, load};
+use crate::fleet::{Fleet, assert_loaded, command, load, shards};
 use crate::operator::run;
 
 /// Kills the last of `size` nodes, and switches to strong mode without it.
@@ -44,4 +44,16 @@ fn at_rest_the_cluster_tolerates_a_failure_again() {
         replies.iter().all(|it| matches!(it, Reply::Simple(_))).then_some(())
     });
     assert_loaded(&fleet.nodes[2], 0..100);
+}
+
+/// A member that is away and holds nothing blocks no move.
+#[test]
+fn the_cluster_comes_to_rest_without_a_member_that_was_left_out_by_flag() {
+    let mut fleet = Fleet::start(4, &["--shards=6", "--replicas=3"]);
+    fleet.await_rest();
+    fleet.nodes.iter_mut().for_each(NodeProcess::kill);
+    fleet.nodes[..3].iter_mut().for_each(|it| it.start_again(&["--consistency=strong"]));
+    eventually("strong mode", || (shards(&fleet.nodes[0])["mode"] == "strong").then_some(()));
+    let said = run(&fleet.nodes[0], &["shards", "--wait=30s"]);
+    assert!(said.contains("n3 is down with 0 replicas:"), "{said}");
 }

@@ -146,7 +146,7 @@ fn outages(overview: &Overview, reports: &Reports) -> impl Iterator<Item = Shard
 }
 
 fn down(overview: &Overview, node: NodeId) -> ShardNotice {
-    let planned = overview.planned(&overview.members());
+    let planned = overview.planned(&overview.awaited());
     let own = || planned.shards.iter().filter(|placement| placement.role(node).is_some());
     let blocks = if own().any(Placement::is_moving) {
         " and blocks a move"

@@ -64,6 +64,13 @@ impl Node {
 }
 
 impl Overview {
+    /// The members that moves wait for: those that are up, and those that hold a replica.
+    pub(super) fn awaited(&self) -> BTreeSet<NodeId> {
+        let mut members = self.members();
+        members.retain(|node| self.up.contains(node) || !self.shards_of(*node).is_empty());
+        members
+    }
+
     pub(super) fn table(&self) -> &Table {
         &self.stored.table
     }
@@ -138,7 +145,7 @@ impl Overview {
         table.is_at_rest()
             && live.all(|node| table.nodes.contains_key(node))
             && table.nodes.values().all(|entry| !entry.is_draining)
-            && [&self.up, &members].into_iter().all(|up| self.planned(up) == *table)
+            && [&self.up, &self.awaited()].into_iter().all(|up| self.planned(up) == *table)
     }
 }
 
