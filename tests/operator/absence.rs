@@ -124,6 +124,9 @@ fn visit_in_strong_mode(layout: &[&str]) {
         await_voters(&fleet.nodes[0], 5);
     }
     fleet.nodes.drain(3..).for_each(|mut visitor| visitor.interrupt());
+    if layout.is_empty() {
+        await_voters(&fleet.nodes[0], 3);
+    }
     fleet.nodes[2].end();
     assert_linearizable(&fleet.nodes[0], &fleet.nodes[1]);
     assert_loaded(&fleet.nodes[1], 0..KEYS);

@@ -172,7 +172,7 @@ fn voters_shrink_to_three_when_visitors_leave() {
         for visitor in 3..5 {
             if is_orderly { fleet.interrupt(visitor) } else { fleet.stop(visitor, false) }
         }
-        fleet.cluster.pass(if is_orderly { 3 * SECOND } else { 10 * SECOND });
+        fleet.cluster.pass(14 * SECOND);
         assert_eq!(voters(&fleet, 0), 3);
         fleet.interrupt(2);
         fleet.cluster.pass(20 * SECOND);
@@ -183,6 +183,42 @@ fn voters_shrink_to_three_when_visitors_leave() {
         fleet.check(Strong);
         assert_eq!(voters(&fleet, 0), 5);
     }
+}
+
+/// Stopping everything is the ordinary way to change the flag.
+#[test]
+fn any_majority_starts_after_a_prompt_shutdown() {
+    let mut fleet = Fleet::new(5, Some(Strong), false);
+    fleet.check(Strong);
+    for machine in 0..5 {
+        fleet.interrupt(machine);
+        fleet.cluster.pass(2 * SECOND);
+    }
+    fleet.flags.fill(Some(Eventual));
+    (0..3).for_each(|it| fleet.start(it));
+    fleet.await_mode(&[0, 1, 2], Eventual, 10 * SECOND);
+}
+
+/// A voter that was removed while away learns so even from voters that have no quorum.
+#[test]
+fn a_removed_voter_follows_the_cluster_without_a_quorum() {
+    let mut fleet = eventual(3, true);
+    // A tombstone that is collected without it would make it resync anyway.
+    fleet.cluster.pass(30 * SECOND);
+    fleet.stop(2, false);
+    assert!(matches!(fleet.cluster.switch(0, Strong, &[2]), Switched::Done { .. }));
+    fleet.cluster.pass(5 * SECOND);
+    (0..2).for_each(|it| fleet.stop(it, false));
+    (1..3).for_each(|it| fleet.start(it));
+    fleet.await_mode(&[2], Strong, 5 * SECOND);
+    fleet.cluster.pass(5 * SECOND);
+    let writes = fleet.shard(2).vector().dots();
+    fleet.cluster.pass(5 * SECOND);
+    assert_eq!((fleet.shard(2).vector().dots(), fleet.shard(2).has_quorum()), (writes, false));
+    fleet.start(0);
+    fleet.cluster.pass(10 * SECOND);
+    fleet.check(Strong);
+    assert_eq!(voters(&fleet, 2), 3);
 }
 
 #[test]

@@ -50,7 +50,7 @@ impl Fleet {
         (size..size + visitors).for_each(|machine| self.interrupt(machine));
         self.nodes.truncate(size);
         self.flags.truncate(size);
-        self.cluster.pass(Duration::from_secs(3));
+        self.cluster.pass(Duration::from_secs(14));
     }
 
     /// Lets the running members retire the absent ones, after 5 s instead of days.

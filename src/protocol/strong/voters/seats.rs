@@ -35,6 +35,9 @@ const HANDOVER: Duration = Duration::from_millis(100);
 /// has lost its directory is somebody else. If it does, it votes no longer, and may get a seat that becomes free.
 const REPLACED_AFTER: Duration = Duration::from_secs(5);
 
+/// How long voters must be away before the set shrinks. After a quicker shutdown, any majority can start again.
+const SHED_AFTER: Duration = Duration::from_secs(10);
+
 /// The fewest voters that absences shrink the set to: fewer tolerate no failure.
 const SHRUNK_VOTERS: usize = 3;
 
@@ -75,10 +78,7 @@ impl Voters {
             && ledger.wanted as usize == VOTERS_DEFAULT
             && !view.roster.are_voters_fixed();
         let stays_away = |node: &NodeId| {
-            let since = self.away.get(node);
-            since.is_some_and(|since| {
-                view.roster.rests(*node) || now.since(*since) >= REPLACED_AFTER
-            })
+            self.away.get(node).is_some_and(|since| now.since(*since) >= SHED_AFTER)
         };
         let may_stay =
             |node: &NodeId| view.votes(*node) || view.gossip.is_linked(view.state, *node);

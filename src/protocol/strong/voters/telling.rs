@@ -19,6 +19,9 @@ use crate::protocol::wire::ledger::{Charter, Ledger, Phase, Voter};
 use crate::protocol::wire::lineage::Lineage;
 use crate::protocol::wire::word::{Knows, StrongEvent};
 
+/// After how many slots a change of the voters takes effect in the library.
+const CHANGE_SLOTS: u64 = 64;
+
 impl Voters {
     /// Takes in what a peer tells; says whether it can be taken part with.
     pub(crate) fn receive_knows(
@@ -70,15 +73,21 @@ impl Voters {
             begin_group(cx, &charter);
         }
         let standing = &*cx.standing;
-        let lost_seat = standing.seated
-            && theirs.slot > standing.ledger.slot
-            && !votes.is_empty()
-            && standing
-                .voter
-                .is_some_and(|it| !theirs.seats.contains_key(&it) && !votes.contains(&it));
-        if lost_seat {
+        let is_removed = |voter: &Voter| {
+            standing.seated
+                && theirs.slot > standing.ledger.slot
+                && !theirs.seats.contains_key(voter)
+        };
+        match standing.voter.filter(is_removed) {
             // The log goes on without this voter, which may never be told so by it.
-            cx.forget_voter(StrongEvent::Unseated);
+            Some(voter) if !votes.is_empty() && !votes.contains(&voter) => {
+                cx.forget_voter(StrongEvent::Unseated);
+            }
+            // The new voters may lack a quorum. This one takes their ledger, but keeps its records for old slots.
+            Some(_) if theirs.slot - standing.ledger.slot > CHANGE_SLOTS => {
+                cx.log.stop_following(cx.state, cx.standing, cx.output);
+            }
+            _ => {}
         }
         cx.log.hear_of_slots(cx.standing, theirs.slot);
         cx.log.hear_of_primary(primary);
