@@ -40,7 +40,8 @@ fn each_element_wakes_one_client_at_any_node() {
 
     let mut mover = blocked(&nodes[0], "BLMOVE from to LEFT LEFT 0\r\nLLEN to", 1);
     let mut sorted = blocked(&nodes[1], "BZPOPMIN z 0", 1);
-    nodes[2].ask(&["SET", "z", "another type"]);
+    // At the same node, so that it follows the pop's first attempt.
+    nodes[1].ask(&["SET", "z", "another type"]);
     nodes[2].ask(&[
         "EVAL",
         "redis.call('del', 'z') redis.call('zadd', 'z', 2, 'm') redis.call('rpush', 'from', 'x')",

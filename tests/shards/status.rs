@@ -32,7 +32,7 @@ fn shards_shows_the_placement_and_what_is_missing() {
     let rested = command(&fleet.nodes[2], &["shards", "--wait=30s"]);
     assert!(rested.stdout.starts_with("6 shards, 2 replicas each, eventual mode, at rest\n"));
 
-    fleet.nodes[1..].iter_mut().for_each(NodeProcess::end);
+    fleet.nodes[1..].iter_mut().for_each(NodeProcess::kill);
     eventually("the outage to be explained", || {
         let page = command(&fleet.nodes[0], &["shards"]).stdout;
         let said = ["n1 is down with 4 replicas", "every replica is down", "control shard has no"];
