@@ -479,7 +479,7 @@ impl Restore {
 pub struct Made {
     /// What it says about itself.
     pub about: About,
-    /// Cells that show something.
+    /// Clients' cells that show something.
     pub live: u64,
     /// Deletions.
     pub deleted: u64,
@@ -625,9 +625,9 @@ fn read(
         bytes += count as u64;
         reader.push(portion.get(..count).unwrap_or_default());
         while let Some((records, cells)) = reader.next_part()? {
-            let deletions = cells.iter().filter(|cell| cell.is_deletion()).count() as u64;
-            deleted += deletions;
-            live += cells.len() as u64 - deletions;
+            for cell in cells.iter().filter(|it| !it.0.cell.key.is_reserved()) {
+                *(if cell.is_deletion() { &mut deleted } else { &mut live }) += 1;
+            }
             take(&reader.provenance, &records, &cells)?;
         }
         progress(bytes);
