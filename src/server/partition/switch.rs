@@ -141,7 +141,8 @@ impl Node {
         })
     }
 
-    /// Waits until the switch that table `version` asked for is complete, and the live nodes know that.
+    /// Waits until the switch that table `version` asked for is complete, also at this node's replicas, and the
+    /// live nodes know that.
     async fn await_switch(&self, to: Mode, version: u64) -> Switched {
         let deadline = Instant::now() + SWITCH_TIME;
         let mut settled_in = None;
@@ -153,7 +154,13 @@ impl Node {
             if table.version >= version && table.settled_mode().is_some() {
                 let settled_in = *settled_in.get_or_insert(table.version);
                 let reports = self.reports(&overview).await;
-                if reports.0.values().all(|report| report.version >= settled_in) {
+                let has_switched = |(shard, placement)| {
+                    let serving = reports.serving(shard, placement);
+                    serving.iter().all(|(node, it)| *node != overview.me || it.mode == to)
+                };
+                if reports.0.values().all(|report| report.version >= settled_in)
+                    && table.placements().all(has_switched)
+                {
                     return Switched::Done { epoch: last_epoch(table) };
                 }
             }
