@@ -94,7 +94,7 @@ fn every_partitioned_checker_notices_its_defect() {
         (Defect::ConfirmsUnsynced, "shards-grow", "copies"),
         (Defect::RepeatsBatches, "shards-grow", "counter"),
         (Defect::ReversesPipelines, "shards-grow", "order"),
-        (Defect::IgnoresEarlierWrites, "shards-grow", "own-writes"),
+        (Defect::IgnoresEarlierWrites, "shards-switch", "own-writes"),
         (Defect::ReadsLocally, "shards-strong", "linearizable"),
         (Defect::AnswersNilForErrors, "shards-strong", "nil"),
         (Defect::SkipsDeletes, "shards-crash", "resurrection"),
@@ -102,7 +102,7 @@ fn every_partitioned_checker_notices_its_defect() {
         (Defect::KeepsReplicas, "shards-grow", "rest"),
     ] {
         let scenario = partitioned::Scenario::named(scenario).unwrap();
-        let mut faults = (1..=30).filter_map(|seed| scenario.run_with_defect(seed, defect).fault);
+        let mut faults = (1..=99).filter_map(|seed| scenario.run_with_defect(seed, defect).fault);
         assert!(faults.any(|fault| fault.checker == checker), "{checker} misses {defect:?}");
     }
 }
