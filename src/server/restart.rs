@@ -105,7 +105,7 @@ impl Node {
         }
         // Afterwards the others have a quorum without this node.
         let limit = deadline.min(Instant::now() + SHRINK_TIME);
-        while self.enter().shard().is_shrinking(self.now()) && Instant::now() < limit {
+        while self.enter().shard().is_changing_voters(self.now()) && Instant::now() < limit {
             task::sleep(CONFIRM_TIME / 10).await;
         }
         self.home().rest().await;

@@ -196,7 +196,7 @@ impl NodeAgent {
             planner::forget(&mut table, &self.gone);
             planner::leave_out(&mut table, &self.away_for(now, LEAVE_OUT_AFTER), &self.up);
             let resting = &self.away_for(now, RELIEVE_AFTER) & &self.resting;
-            planner::relieve(&mut table, self.layout, &resting, &self.up);
+            planner::relieve(&mut table, self.layout, &resting, &self.up, None);
             planner::keep_copies(&mut table, self.layout);
             planner::follow_flags(&mut table, &self.resting);
             let is_settled = table.nodes.keys().eq(self.stored.table.nodes.keys())

@@ -37,13 +37,16 @@ pub(crate) fn leave_out(table: &mut Table, absent: &BTreeSet<NodeId>, up: &BTree
     }
 }
 
-/// Takes `resting` nodes out of the shards that can copy a new replica to a node that is `up`.
+/// Takes `resting` nodes out of the shards that can copy a new replica to a node that is `up`. With
+/// `stopping`, only out of those that cannot serve without that node, which therefore gets no new replica.
 pub(crate) fn relieve(
     table: &mut Table,
     layout: Layout,
     resting: &BTreeSet<NodeId>,
     up: &BTreeSet<NodeId>,
+    stopping: Option<NodeId>,
 ) {
+    let others = up.iter().copied().filter(|node| Some(*node) != stopping).collect();
     for at in 0..table.shards.len() {
         let placement = &table.shards[at];
         let missing = layout.replicas().saturating_sub(placement.members.len());
@@ -51,6 +54,7 @@ pub(crate) fn relieve(
             table.spare_nodes(placement).filter(|node| up.contains(node)).count() > missing
                 && placement.is_at_rest()
                 && placement.is_served_by(up, table.mode, layout)
+                && (stopping.is_none() || !placement.is_served_by(&others, table.mode, layout))
         });
         node.into_iter().for_each(|node| table.shards[at].remove(node));
     }

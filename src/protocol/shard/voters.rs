@@ -213,9 +213,9 @@ impl Shard {
         voters::is_short_of_voters(self.view())
     }
 
-    /// Whether stopping now would interrupt the removal of absent voters.
-    pub(crate) fn is_shrinking(&self, now: Time) -> bool {
-        self.strong.voters.is_shrinking(self.view(), now)
+    /// Whether stopping now would interrupt a change of the voters.
+    pub(crate) fn is_changing_voters(&self, now: Time) -> bool {
+        self.strong.voters.is_changing_voters(self.view(), now)
     }
 
     pub(crate) fn owes_vote(&self) -> bool {

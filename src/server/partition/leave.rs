@@ -227,8 +227,9 @@ impl Node {
             } else if !std::mem::replace(&mut has_waited, true) {
                 log::info!("copying {} to other nodes before stopping", listed(&left));
             }
-            let Overview { layout, resting, up, .. } = &overview;
-            let relieve = |table: &mut Table| planner::relieve(table, *layout, resting, up);
+            let Overview { layout, resting, up, me, .. } = &overview;
+            let relieve =
+                |table: &mut Table| planner::relieve(table, *layout, resting, up, Some(*me));
             let mut relieved = overview.table().clone();
             relieve(&mut relieved);
             if relieved != *overview.table() {
@@ -248,7 +249,9 @@ impl Node {
             return self.at_shard(shard).is_some_and(|replica| {
                 let entered = replica.enter();
                 let shard = entered.shard();
-                shard.is_short_of_voters() && shard.has_vote() || !shard.voters_missed().is_empty()
+                shard.is_short_of_voters() && shard.has_vote()
+                    || !shard.voters_missed().is_empty()
+                    || shard.is_changing_voters(replica.now())
             });
         }
         let has_room = placement.lacks_copies(layout)

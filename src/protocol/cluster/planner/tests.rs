@@ -169,7 +169,7 @@ fn resting_nodes_are_relieved_as_far_as_that_is_safe() {
         let before = Table { mode, ..formed(layout, nodes) };
         let (resting, up) = (ids(0..2), ids(2..nodes as u128));
         let mut table = before.clone();
-        (0..3).for_each(|_| relieve(&mut table, layout, &resting, &up));
+        (0..3).for_each(|_| relieve(&mut table, layout, &resting, &up, None));
         for (old, new) in before.shards.iter().zip(&table.shards) {
             let staying: Vec<_> = old.nodes().filter(|node| up.contains(node)).collect();
             match nodes == 3 || mode == Mode::Strong && staying.len() == 1 {
@@ -198,4 +198,18 @@ fn a_switch_leaves_out_absent_nodes() {
     }
     plan(&mut table, layout, &up);
     assert!(table.shards.iter().any(Placement::is_moving));
+}
+
+#[test]
+fn a_stopping_node_frees_no_replica_that_it_could_be_given() {
+    let layout = Layout::new(12, 3).unwrap();
+    let before = Table { mode: Mode::Strong, ..formed(layout, 5) };
+    let (resting, stopping) = (BTreeSet::from([NodeId(0)]), NodeId(1));
+    let mut table = before.clone();
+    relieve(&mut table, layout, &resting, &(1..5).map(NodeId).collect(), Some(stopping));
+    assert_ne!(table, before);
+    for (before, after) in before.shards.iter().zip(&table.shards) {
+        let has_both = before.role(NodeId(0)).is_some() && before.role(stopping).is_some();
+        assert_eq!(before != after, has_both);
+    }
 }

@@ -88,14 +88,21 @@ impl Voters {
         ledger.seats.iter().find(|(_, node)| shrinks && stays_away(node)).map(|(voter, _)| *voter)
     }
 
-    /// Whether this voter is needed to remove absent voters from the log.
-    pub(crate) fn is_shrinking(&self, view: View<'_>, now: Time) -> bool {
+    /// Whether this voter is needed to complete a change of the voters: until the others have applied it, they
+    /// depend on a quorum of the previous ones.
+    pub(crate) fn is_changing_voters(&self, view: View<'_>, now: Time) -> bool {
         let ledger = &view.standing.ledger;
-        let mut orders = view.log.group().into_iter().flat_map(|group| group.orders(ledger.slot));
+        let Some(group) = view.log.group() else { return false };
         let has_former = |voters: &[Voter]| voters.iter().any(|it| !ledger.seats.contains_key(it));
+        let lags = |(voter, node): (&Voter, &NodeId)| {
+            view.gossip.peers().live(*node).is_some()
+                && view.log.heard(*voter).is_some_and(|it| it.1 < group.since(ledger.slot))
+        };
         view.votes(view.state.config.node)
             && view.has_quorum()
-            && (self.seat_to_shed(view, now).is_some() || orders.any(has_former))
+            && (self.seat_to_shed(view, now).is_some()
+                || group.orders(ledger.slot).any(has_former)
+                || ledger.seats.iter().any(lags))
     }
 
     /// Takes note of the voters that cannot be reached.
