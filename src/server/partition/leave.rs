@@ -50,13 +50,14 @@ pub(crate) enum DrainError {
 /// Tells a stopping node whether its hand-over still advances.
 struct Progress {
     deadline: Instant,
-    version: u64,
+    /// The table's version plus the slots of the local logs, which a change of voters has to fill.
+    steps: u64,
     stalls_at: Instant,
 }
 
 impl Progress {
     fn new(deadline: Instant) -> Self {
-        Self { deadline, version: 0, stalls_at: Instant::now() + STALL_TIME }
+        Self { deadline, steps: 0, stalls_at: Instant::now() + STALL_TIME }
     }
 
     /// How long one step may take.
@@ -65,9 +66,11 @@ impl Progress {
     }
 
     fn goes_on(&mut self, node: &Node, overview: &Overview) -> bool {
-        let version = overview.table().version;
-        let is_sending = node.data_replicas().iter().any(|it| it.enter().shard().exchanges().0 > 0);
-        if std::mem::replace(&mut self.version, version) != version || is_sending {
+        let replicas = node.data_replicas();
+        let slots = replicas.iter().filter_map(|it| it.enter().shard().strong_status().applied);
+        let steps = overview.table().version + slots.sum::<u64>();
+        let is_sending = replicas.iter().any(|it| it.enter().shard().exchanges().0 > 0);
+        if std::mem::replace(&mut self.steps, steps) != steps || is_sending {
             self.stalls_at = Instant::now() + STALL_TIME;
         }
         overview.has_quorum && Instant::now() < self.stalls_at.min(self.deadline)
@@ -225,7 +228,7 @@ impl Node {
             } else if !progress.goes_on(self, &overview) {
                 return log::warn!("stopping although {} cannot serve without it", listed(&left));
             } else if !std::mem::replace(&mut has_waited, true) {
-                log::info!("copying {} to other nodes before stopping", listed(&left));
+                log::info!("waiting until {} can serve without this node", listed(&left));
             }
             let Overview { layout, resting, up, me, .. } = &overview;
             let relieve =
