@@ -103,3 +103,34 @@ fn a_backup_that_loses_its_source_breaks_off() {
     assert!(bytes.starts_with(b"HTTP/1.1 200") && !bytes.ends_with(b"\r\n0\r\n\r\n"));
     await_log(&fleet.nodes[0], "backup aborted: cannot read shard");
 }
+
+/// The released backup has other types and TTLs under the same names.
+#[test]
+fn another_clusters_backup_leaves_existing_keys_alone() {
+    for layout in [&[][..], &["--shards=4", "--replicas=2"]] {
+        for mode in ["eventual", "strong"] {
+            let mut fleet = Fleet::start(3, &[layout, &["--consistency", mode]].concat());
+            fleet.await_serving();
+            let node = &fleet.nodes[0];
+            for write in ["INCR expired", "SADD expiring x", "RPUSH hash x", "SADD set x"] {
+                assert_eq!(ask(node, write), "1");
+            }
+            eventually("copies", || (ask(&fleet.nodes[1], "DBSIZE") == "4").then_some(()));
+            assert!(restore(node, RELEASED) > 0);
+            fleet.nodes[1].end();
+            fleet.nodes[1].start_again(&[]);
+            for (command, reply) in [
+                ("GET counter", "42"),
+                ("GET expired", "1"),
+                ("SMEMBERS expiring", "x"),
+                ("LRANGE hash 0 -1", "x"),
+                ("SMEMBERS set", "x"),
+                ("PTTL expiring", "-1"),
+                ("PTTL hash", "-1"),
+            ] {
+                let what = format!("{command} in {mode} mode with {layout:?}");
+                eventually(&what, || (ask(&fleet.nodes[1], command) == reply).then_some(()));
+            }
+        }
+    }
+}

@@ -5,6 +5,7 @@
 //! cluster and perhaps in another. Each of its cells has a stamp and a dot:
 //!
 //! - the dot is held here: the cell is here, or was replaced or deleted since. Nothing is done;
+//! - its key exists here, and is not the one that the backup has (`is_same_key`): nothing is done;
 //! - something with a greater stamp stands in its place, or would be covered by it: nothing is done.
 //!   Of a writer that nobody here has heard of, as in a backup of another cluster, no stamp tells what
 //!   was before and what after: then whatever stands there stays;
@@ -20,6 +21,8 @@
 //! that did not happen here. What was restored into *another* cluster, deleted there, and whose
 //! tombstone was collected is therefore restored by the same backup a second time.
 
+use std::collections::BTreeMap;
+
 use super::anew;
 use crate::protocol::model::cell::{CellWrite, Content, KeptCell, Key};
 use crate::protocol::model::role;
@@ -27,6 +30,7 @@ use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
+use crate::protocol::store::Store;
 use crate::protocol::wire::record;
 use crate::protocol::wire::record::{Append, Record, RecordError};
 
@@ -47,7 +51,7 @@ pub struct Restored {
     pub restored: u64,
     /// They are here, or were replaced or deleted here since.
     pub known: u64,
-    /// Something newer stands in their place.
+    /// Something newer, or another key of the same name, stands in their place.
     pub older: u64,
     /// Deletions, which are not applied.
     pub deleted: u64,
@@ -185,20 +189,24 @@ pub(crate) fn missing(
     cells: Vec<BackedUp>,
     counts: &mut Restored,
 ) -> (Vec<CellWrite>, Vec<KeptCell>) {
+    let is_known =
+        |kept: &KeptCell| state.vector.contains(Dot { origin: kept.stamp.origin, seq: kept.seq });
+    let live: Vec<_> = cells.iter().filter(|it| !it.is_deletion()).map(|it| &it.0).collect();
+    let is_other_key = !live.iter().all(|kept| is_known(kept))
+        && state.store.reader().contains(&live[0].cell.key, wall)
+        && !is_same_key(state, wall, &live);
     let mut missing = Vec::new();
     for BackedUp(kept) in cells {
         // Who belonged to the cluster then is not for a restore to say.
         if kept.cell.key.is_reserved() {
             continue;
         }
-        let dot = Dot { origin: kept.stamp.origin, seq: kept.seq };
         if kept.cell.content == Content::Tombstone {
             counts.deleted += 1;
-        } else if state.vector.contains(dot) {
+        } else if is_known(&kept) {
             counts.known += 1;
-        } else if state
-            .store
-            .outranks(state.comparable(kept.stamp), kept.seq, &kept.cell, |_| false)
+        } else if is_other_key
+            || state.store.outranks(state.comparable(kept.stamp), kept.seq, &kept.cell, |_| false)
         {
             counts.older += 1;
         } else {
@@ -219,6 +227,29 @@ pub(crate) fn missing(
     (beginning, missing)
 }
 
+/// Whether the `live` cells of a key in a backup may complete the key that exists here. They must have its type
+/// and no TTL that has passed, and come from this cluster or continue a restore that was interrupted.
+fn is_same_key(state: &Replicated, wall: WallTime, live: &[&KeptCell]) -> bool {
+    let key = &live[0].cell.key;
+    let continues = || {
+        let bytes: usize = live.iter().map(|kept| kept.cell.bytes()).sum();
+        let theirs: BTreeMap<_, _> =
+            live.iter().map(|kept| (&kept.cell.field, &kept.cell.content)).collect();
+        let mut ours = state.store.live_dots(key).into_iter().filter_map(|it| state.store.cell(it));
+        (live.len() > WRITE_CELLS_MAX || bytes > WRITE_BYTES)
+            && ours.all(|(_, cell)| theirs.get(&cell.field) == Some(&&cell.content))
+    };
+    let is_ours = live.iter().all(|kept| state.comparable(kept.stamp) == kept.stamp);
+    if !is_ours && !continues() {
+        return false;
+    }
+    let mut theirs = Store::new(0);
+    for kept in live {
+        theirs.merge(kept.stamp, kept.seq, kept.cell.clone());
+    }
+    theirs.reader().kind(key, wall) == state.store.reader().kind(key, wall)
+}
+
 /// Takes as many cells as one write holds, and at least one.
 pub(crate) fn next_write(missing: &mut Vec<KeptCell>) -> Vec<KeptCell> {
     let mut bytes = 0;
@@ -232,8 +263,6 @@ pub(crate) fn next_write(missing: &mut Vec<KeptCell>) -> Vec<KeptCell> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use proptest::prelude::*;
 
     use super::*;

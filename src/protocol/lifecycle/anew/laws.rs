@@ -118,7 +118,39 @@ fn cells(shard: &Shard) -> Vec<(Stamp, Dot, CellWrite)> {
     shard.state.store.all().filter(|(_, _, cell)| !cell.key.is_reserved()).collect()
 }
 
+fn backup(node: &Shard) -> VecDeque<restore::BackedUp> {
+    let mut append = crate::protocol::wire::record::Append::default();
+    restore::record(node.back_up(&Cursor::default(), usize::MAX).0, &mut append);
+    restore::cells(&append.records).expect("they were just recorded").into()
+}
+
+fn restore_into(node: &mut Shard, mut cells: VecDeque<restore::BackedUp>) {
+    let (mut counts, mut output) = (Default::default(), Output::default());
+    node.restore(Time::START, &mut cells, usize::MAX, &mut counts, &mut output)
+        .expect("all is taken");
+}
+
 proptest! {
+    #[test]
+    fn another_clusters_backup_changes_no_existing_key(
+        theirs in steps(40),
+        ours in steps(20),
+        wall in prop_oneof![Just(WALL), Just(WallTime(3_000))],
+    ) {
+        let (mut other, mut node) = (shard(1, WALL), shard(2, WALL));
+        theirs.iter().for_each(|step| execute(&mut other, *step));
+        ours.iter().for_each(|step| execute(&mut node, *step));
+        pass(&mut node, wall);
+        let exists = |key: &&str| node.state.store.reader().contains(key.as_bytes(), wall);
+        let keys: Vec<_> = KEYS.into_iter().filter(exists).collect();
+        let all = |node: &Shard| -> Vec<_> {
+            keys.iter().map(|key| shown(&node.state.store, key, wall)).collect()
+        };
+        let before = all(&node);
+        restore_into(&mut node, backup(&other));
+        prop_assert_eq!(all(&node), before);
+    }
+
     /// What a node brings that fills itself anew: what it had, what a first donor had brought that failed
     /// then, and what it has written since, over what its donor has.
     #[test]
@@ -194,13 +226,8 @@ proptest! {
     ) {
         let mut node = shard(1, WALL);
         before.iter().for_each(|step| execute(&mut node, *step));
-        let mut append = crate::protocol::wire::record::Append::default();
-        restore::record(node.back_up(&Cursor::default(), usize::MAX).0, &mut append);
-        let mut cells: VecDeque<_> = restore::cells(&append.records).expect("they were just recorded").into();
-
         let mut other = shard(2, wall);
-        let (mut counts, mut output) = (Default::default(), Output::default());
-        other.restore(Time::START, &mut cells, usize::MAX, &mut counts, &mut output).expect("all is taken");
+        restore_into(&mut other, backup(&node));
         for key in KEYS {
             prop_assert_eq!(shown(&other.state.store, key, wall), shown(&node.state.store, key, wall), "of {}", key);
         }
@@ -226,16 +253,49 @@ fn a_large_key_that_has_ended_stays_so_when_it_is_restored() {
     let ends = Ends::At(DEADLINES[0]);
     ask(&mut node, Operation::Keys(Keys::Expire { key: "h".into(), ends, only: Only::Always }));
     ask(&mut node, set(rest));
-    let mut append = crate::protocol::wire::record::Append::default();
-    restore::record(node.back_up(&Cursor::default(), usize::MAX).0, &mut append);
-    let mut cells: VecDeque<_> =
-        restore::cells(&append.records).expect("they were just recorded").into();
-
     let mut other = shard(2, WallTime(9_000));
-    let (mut counts, mut output) = (Default::default(), Output::default());
-    other
-        .restore(Time::START, &mut cells, usize::MAX, &mut counts, &mut output)
-        .expect("all is taken");
+    restore_into(&mut other, backup(&node));
     let from = WallTime(9_000);
     assert_eq!(shown(&other.state.store, "h", from), shown(&node.state.store, "h", from));
+}
+
+fn run(node: &mut Shard, operation: &Operation<'_>) {
+    let request = Request::Operate { operation, moment: Moment { wall: WALL, dice: 1 } };
+    node.handle(Time::START, Input::Request(Token(0), request), &mut Output::default());
+}
+
+/// The cluster has lost all but the first write to a hash, and a backup has the rest.
+#[test]
+fn lost_writes_complete_a_key_but_neither_end_it_nor_change_its_type() {
+    let (add, expire, delete) = (command((1, 5, 1)), command((1, 2, 0)), command((1, 0, 0)));
+    let retype = Operation::Sets(Sets::Add("h".into(), vec!["m".into()]));
+    let wall = WallTime(3_000);
+    for (lost, returns) in
+        [(vec![&add], true), (vec![&add, &expire], false), (vec![&delete, &retype], false)]
+    {
+        let (mut writer, mut node) = (shard(1, WALL), shard(2, wall));
+        execute(&mut writer, (1, 5, 0));
+        for (stamp, dot, cell) in cells(&writer) {
+            node.state.store.merge(stamp, dot.seq, cell);
+        }
+        node.state.vector.merge(writer.vector());
+        let before = shown(&node.state.store, "h", wall);
+        lost.iter().for_each(|operation| run(&mut writer, operation));
+        restore_into(&mut node, backup(&writer));
+        let wanted = if returns { shown(&writer.state.store, "h", wall) } else { before };
+        assert_eq!(shown(&node.state.store, "h", wall), wanted, "{lost:?}");
+    }
+}
+
+#[test]
+fn an_interrupted_restore_of_a_large_key_is_completed() {
+    let (mut other, mut node) = (shard(1, WALL), shard(2, WALL));
+    for number in 0..3_000 {
+        let name = number.to_string();
+        let pair = (name.as_str().into(), "v".into());
+        run(&mut other, &Operation::Hash(Hash::Set("h".into(), vec![pair])));
+    }
+    restore_into(&mut node, backup(&other).into_iter().take(1_024).collect());
+    restore_into(&mut node, backup(&other));
+    assert_eq!(shown(&node.state.store, "h", WALL), shown(&other.state.store, "h", WALL));
 }
