@@ -152,6 +152,10 @@ fn strong_writes_are_sampled_at_voters_and_non_voters() {
 #[test]
 fn sampling_is_rate_limited() {
     let nodes = start(2, &[]);
+    // The token bucket is empty when a node starts.
+    eventually("a full bucket", || {
+        (value(&nodes[0], "quorumor_uptime_seconds") >= 1.0).then_some(())
+    });
     let mut client = nodes[0].client();
     for index in 0..2_000 {
         client.ask(&["SET", &index.to_string(), "value"]);

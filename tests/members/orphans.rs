@@ -176,7 +176,12 @@ fn orphans_are_applied(flags: &[&str], mode: &str) {
     expect(&fleet.nodes[1], &overwritten);
     assert_eq!(send(&fleet.nodes[1], "INCR count"), "6");
     assert_eq!(run(&fleet.nodes[2], &["orphans"]), "no orphans at this peer\n");
-    assert_eq!(run(&fleet.nodes[2], &["orphans", "--apply"]), "0 orphans applied\n");
+    // Right after its restart a node cannot tell that it has none, and says so.
+    let last = eventually("the node to catch up", || {
+        let last = command(&fleet.nodes[2], &["orphans", "--apply"]);
+        (!last.stderr.contains("has not caught up")).then_some(last)
+    });
+    assert_eq!((last.status.code(), last.stdout.as_str()), (Some(0), "0 orphans applied\n"));
 }
 
 #[test]
