@@ -54,6 +54,7 @@
 extern crate self as quorumor;
 
 pub mod api;
+mod classroom;
 pub mod cli;
 mod embed;
 mod facetwit;

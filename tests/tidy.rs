@@ -35,11 +35,12 @@ const ROOMS: &[(&str, u8)] = &[
     ("embed", 4),
     ("lab", 4),
     ("facetwit", 5),
-    ("cli", 6),
+    ("classroom", 6),
+    ("cli", 7),
 ];
 
 /// The rooms that may name async-std, so that replacing it stays a change of these alone.
-const ASYNC_STD_ROOMS: &[&str] = &["net", "server", "api", "embed", "facetwit", "cli"];
+const ASYNC_STD_ROOMS: &[&str] = &["net", "server", "api", "embed", "facetwit", "classroom", "cli"];
 
 /// What would let a run of the protocol depend on more than its inputs.
 const NOT_IN_PROTOCOL: &[&str] = &[

@@ -10,6 +10,7 @@ use futures_lite::future;
 
 use super::Exit;
 use super::exit::print;
+use super::node::reachable;
 use super::settings::{parse, tls};
 use super::shutdown::Shutdown;
 use crate::api::http::{HttpAccess, HttpDoor};
@@ -84,6 +85,10 @@ pub struct DevArgs {
     #[arg(long, value_name = "TIME", default_value = "1s")]
     interval: super::settings::Interval,
 
+    /// Address of the first node's dashboard and HTTP API. Other machines may only look [default: 127.0.0.1:7402].
+    #[arg(long, value_name = "ADDR", value_parser = |text: &str| parse::bind_address(text, RESP_PORT + 1))]
+    http: Option<SocketAddr>,
+
     /// A PEM certificate chain. With it, the Redis listener accepts only TLS.
     #[arg(long, value_name = "FILE", value_parser = parse::path())]
     tls_cert_file: Option<PathBuf>,
@@ -98,11 +103,6 @@ pub struct DevArgs {
 }
 
 impl DevArgs {
-    /// Whether the nodes' start-up would log more lines than a terminal shows.
-    pub(super) fn is_large(&self) -> bool {
-        self.nodes > 4 || self.shards.is_some()
-    }
-
     fn layout(&self) -> Result<Option<Layout>, String> {
         let (layout, nodes) = (parse::layout(self.shards, self.replicas)?, self.nodes);
         match layout.map(Layout::replicas).filter(|replicas| *replicas > nodes.into()) {
@@ -183,7 +183,7 @@ pub async fn run(args: DevArgs) -> Exit {
         // A node does not end because nobody reads its banner.
         let redis_cli =
             tls::redis_cli(args.tls_cert_file.as_deref(), args.tls_ca_cert_file.as_deref());
-        print(&banner(&peers, redis_cli));
+        print(&banner(&peers, redis_cli, args.http.is_some()));
         true
     };
     let interrupted = async {
@@ -266,7 +266,14 @@ async fn open(args: &DevArgs) -> Result<(Cluster, Vec<Peer>), Exit> {
     for (number, node) in (0..).zip(cluster.nodes()) {
         let port = RESP_PORT + number * PORT_STEP;
         let resp = open_resp(node, port, tls.as_ref()).map_err(|error| failed(&error))?;
-        let http = open_http(&cluster, node, port + 1).await.map_err(|error| failed(&error))?;
+        let http = match args.http.filter(|_| number == 0) {
+            Some(address) => open_http_at(&cluster, node, address).await.map_err(|error| {
+                failed(&format!(
+                    "cannot listen on {address}: {error}; choose another address with --http"
+                ))
+            })?,
+            None => open_http(&cluster, node, port + 1).await.map_err(|error| failed(&error))?,
+        };
         let resp_port = resp.address().port();
         peers.push(Peer {
             node: node.clone(),
@@ -294,21 +301,28 @@ pub(super) async fn open_http(
     node: &Node,
     port: u16,
 ) -> std::io::Result<HttpDoor> {
-    let open = |port| {
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        HttpDoor::open_in(cluster, node.clone(), address, HttpAccess::default())
-    };
-    let http = match open(port).await {
-        Ok(http) => http,
-        Err(_) => open(0).await?,
-    };
+    let open = |port| open_http_at(cluster, node, (Ipv4Addr::LOCALHOST, port).into());
+    match open(port).await {
+        Ok(http) => Ok(http),
+        Err(_) => open(0).await,
+    }
+}
+
+async fn open_http_at(
+    cluster: &Cluster,
+    node: &Node,
+    address: SocketAddr,
+) -> std::io::Result<HttpDoor> {
+    let http = HttpDoor::open_in(cluster, node.clone(), address, HttpAccess::default()).await?;
     http.offer_comparison(super::compare::dashboard::compare);
     Ok(http)
 }
 
-fn banner(peers: &[Peer], redis_cli: &str) -> String {
+fn banner(peers: &[Peer], redis_cli: &str, has_address: bool) -> String {
+    let is_shared = peers.iter().any(|peer| !peer.http.address().ip().is_loopback());
+    let reach = if is_shared { "other machines may watch" } else { "this machine only" };
     let mut lines = vec![format!(
-        "quorumor {} · {} peers in memory, this machine only, until Ctrl-C\n",
+        "quorumor {} · {} peers in memory, {reach}, until Ctrl-C\n",
         env!("CARGO_PKG_VERSION"),
         peers.len()
     )];
@@ -317,10 +331,11 @@ fn banner(peers: &[Peer], redis_cli: &str) -> String {
             "  {:<5} {redis_cli} -p {:<5}   http://{}/status",
             node.name(),
             resp_port,
-            http.address()
+            reachable(http.address())
         ));
     }
-    if peers.first().is_some_and(|peer| peer.http.address().port() != RESP_PORT + 1) {
+    if !has_address && peers.first().is_some_and(|peer| peer.http.address().port() != RESP_PORT + 1)
+    {
         lines.push(format!(
             "\nport {} is in use: pass one of the HTTP addresses above to `quorumor status` and other commands",
             RESP_PORT + 1
@@ -328,7 +343,7 @@ fn banner(peers: &[Peer], redis_cli: &str) -> String {
     }
     if let (Some(first), Some(last)) = (peers.first(), peers.last()) {
         let (first_port, last_port) = (first.resp_port, last.resp_port);
-        lines.push(format!("\ndashboard: http://{}/", first.http.address()));
+        lines.push(format!("\ndashboard: http://{}/", reachable(first.http.address())));
         lines.push("\nwrite at one, read at another:".to_owned());
         lines.push(format!("  {redis_cli} -p {first_port} set note 'hello, peers'"));
         lines.push(format!("  {redis_cli} -p {last_port} get note"));

@@ -46,19 +46,23 @@ pub(super) async fn settle(
     code: Option<Code>,
     guest: Guest,
 ) -> Result<Settings, Exit> {
-    match code {
-        Some(code) => join(&settings, code, guest).await?,
-        None if guest == Guest::FaceTwit && !stored_text(&settings).contains(BY_FACETWIT) => {
-            return Ok(settings);
-        }
-        None => {}
+    if let Some(code) = code {
+        join(&settings, code, guest).await?;
     }
     joined(settings)
 }
 
-fn stored_text(settings: &Settings) -> String {
-    let file = settings.data_directory().map(|data| data.join(JOINED_SETTINGS_FILE));
-    file.and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default()
+/// Whether FaceTwit has joined in this directory; with `code`, if one is given.
+pub(super) fn is_facetwits(data: &Path, code: Option<Code>) -> bool {
+    stored_text(data).contains(code.map_or(BY_FACETWIT.to_owned(), heading).trim_end())
+}
+
+fn heading(code: Code) -> String {
+    format!("# The settings of the cluster that was joined with {code}.\n")
+}
+
+fn stored_text(data: &Path) -> String {
+    fs::read_to_string(data.join(JOINED_SETTINGS_FILE)).unwrap_or_default()
 }
 
 /// Adds the secret and settings that an earlier `--join` has stored, where `settings` name none.
@@ -99,9 +103,8 @@ async fn join(settings: &Settings, code: Code, guest: Guest) -> Result<(), Exit>
             .because("--join keeps the secret in the data directory: remove --durability none")
     })?;
     // The same command starts the node again, long after the code has expired.
-    let heading = format!("# The settings of the cluster that was joined with {code}.\n");
-    if stored_text(settings).contains(heading.trim_end()) && data.join(JOINED_SECRET_FILE).exists()
-    {
+    let heading = heading(code);
+    if stored_text(data).contains(heading.trim_end()) && data.join(JOINED_SECRET_FILE).exists() {
         return Ok(());
     }
     // Before the code is used up: this fails if the directory is in use or cannot be written.

@@ -17,6 +17,7 @@ mod invite;
 mod join;
 pub mod keygen;
 mod link;
+mod logging;
 pub mod members;
 pub mod mode;
 pub mod node;
@@ -80,8 +81,9 @@ enum Command {
     Dev(dev::DevArgs),
     /// Runs FaceTwit, a small social site that shows replication at work.
     ///
-    /// Starts three in-memory peers and a web page with guided steps. With --join or --secret-file,
-    /// or in a folder where it has joined before, it runs one peer of a LAN instead.
+    /// Starts three in-memory peers and a web page with guided steps. With --class, each pair of students
+    /// gets its own. With --join or --secret-file, or in a folder where it has joined before, it runs one
+    /// peer of a LAN instead.
     Facetwit(Box<facetwit::FaceTwitArgs>),
     /// Runs one node.
     Node(Box<node::NodeArgs>),
@@ -186,15 +188,17 @@ pub fn main() -> ExitCode {
     system::use_fine_timers();
     let command = parse_command();
     let assumed = match command {
-        // Every link that comes up is logged, which would scroll the banner away.
-        Command::Dev(ref args) if args.is_large() => "warn,quinn=error,rustls=error",
-        Command::Dev(_) | Command::Node(_) => "warn,quorumor=info,quinn=error,rustls=error",
-        Command::Facetwit(_) => "warn,quinn=error,rustls=error",
+        // Only what the user did and what needs attention: every peer would report every link.
+        Command::Dev(_) => {
+            "warn,quinn=error,rustls=error,quorumor::server::host::detect=error,\
+             quorumor::cli=info,quorumor::server::cluster=info,quorumor::server::measure=info"
+        }
+        Command::Node(_) => "warn,quorumor=info,quinn=error,rustls=error",
+        Command::Facetwit(ref args) if !args.is_class() => "warn,quinn=error,rustls=error",
         // Nodes come and go by the dozen here, and the report says what matters.
         _ => "error",
     };
-    let filter = env_logger::Env::new().filter_or("QUORUMOR_LOG", assumed);
-    env_logger::Builder::from_env(filter).format_target(false).init();
+    logging::start(assumed, matches!(command, Command::Dev(_) | Command::Facetwit(_)));
     // One thread runs all tasks: handing work from one thread to another costs more than the work.
     let one_thread = async_global_executor::GlobalExecutorConfig::default()
         .with_min_threads(1)

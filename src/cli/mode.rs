@@ -225,12 +225,13 @@ pub(super) fn strong_text(strong: &Value) -> Vec<String> {
     if !voters.is_empty() {
         let here = match strong.get("applied").and_then(Value::as_u64) {
             Some(slots) => format!("{} applied here", counted(slots, "slot")),
-            None => format!("{} here", counted(number("held"), "cell")),
+            None => {
+                format!("{} of its {} here", number("held"), counted(number("written"), "write"))
+            }
         };
         lines.push(format!(
-            "log          {} decided, {} written; {here}",
-            counted(number("committed"), "slot"),
-            counted(number("written"), "cell")
+            "log          {} committed; {here}",
+            counted(number("committed"), "slot")
         ));
         let primary = text("primary");
         lines.push(format!("voters       {}", voters.len()));
@@ -287,10 +288,7 @@ mod tests {
         });
         let lines = strong_text(&strong);
         assert_eq!(lines[0], "consistency  strong, epoch 3");
-        assert_eq!(
-            lines[1],
-            "log          9 slots decided, 12 cells written; 7 slots applied here"
-        );
+        assert_eq!(lines[1], "log          9 slots committed; 7 slots applied here");
         assert_eq!(lines[3], "  ada          aa  primary  1 slot behind");
         assert_eq!(lines[4], "  bob          bb  backup   down");
         assert_eq!(lines[5], "  cyd          cc  backup   no report yet");

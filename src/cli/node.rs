@@ -510,7 +510,7 @@ fn data(node: &Node) -> String {
     };
     let found = match storage.recovered_cells {
         0 => String::new(),
-        cells => format!("; {cells} cells read in {:.1} s", storage.recovered_seconds),
+        cells => format!("; {cells} entries read in {:.1} s", storage.recovered_seconds),
     };
     format!("{}  ({when}{found})", storage.directory)
 }

@@ -118,8 +118,8 @@ fn page(status: &ShardsStatus) -> String {
     let is_moving =
         |shard: &&ShardStatus| shard.replicas.iter().any(|it| it.role != ReplicaRole::Serving);
     let state = match status.shards.iter().filter(is_moving).count() {
-        _ if status.at_rest => "at rest".to_owned(),
-        0 => "not at rest".to_owned(),
+        _ if status.at_rest => "all in place".to_owned(),
+        0 => "not all in place".to_owned(),
         moving => format!("{} moving", counted(moving, "shard")),
     };
     let mut page = format!(

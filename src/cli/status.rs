@@ -102,12 +102,7 @@ fn status_text(status: &Value) -> String {
             text("interval_ms"),
             text("eager")
         ),
-        format!(
-            "keys         {} ({} cells, {} bytes)",
-            text("keys"),
-            text("cells"),
-            text("cell_bytes")
-        ),
+        format!("keys         {} ({} bytes stored)", text("keys"), text("cell_bytes")),
         format!(
             "writes       {} local, {} from peers",
             text("writes_local"),
@@ -150,7 +145,9 @@ fn status_text(status: &Value) -> String {
     lines.extend(fill_text(status));
     lines.extend(collection_text(status));
     if status.get("roster_full").and_then(Value::as_bool) == Some(true) {
-        lines.push("roster       full: new members are rejected; see the log".to_owned());
+        lines.push(
+            "members      the list is full: new members are rejected; see the log".to_owned(),
+        );
     }
     lines.push(format!("peers        {}", peers.len()));
     for peer in peers {
@@ -206,7 +203,7 @@ fn fill_text(status: &Value) -> Option<String> {
     let fill = status.get("fill")?.as_object()?;
     let number = |name: &str| fill.get(name).and_then(Value::as_f64).unwrap_or_default();
     Some(format!(
-        "full sync    {} %: {} of about {} cells, {:.1} of {:.1} MB, in {:.1} s, from {}",
+        "full sync    {} %: {} of about {} entries, {:.1} of {:.1} MB, in {:.1} s, from {}",
         number("percent"),
         number("cells"),
         number("cells_expected"),

@@ -62,6 +62,9 @@ pub(super) async fn switch(
         "unreachable" | "aborted" if cluster.is_local() => {
             Err(unavailable("every replica must take part. Reconnect and start them first"))
         }
+        "no-quorum" if !cluster.is_local() => Err(unavailable(
+            "most of this group's laptops are away. Start them, or form a new group with a new secret",
+        )),
         _ => Err(unavailable(&report.text)),
     }
 }

@@ -1,22 +1,21 @@
 //! Accepts HTTP connections and bounds their number and duration.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_std::channel::{self, Receiver, Sender};
 use async_std::future::timeout;
 use async_std::net::{TcpListener, TcpStream};
 use async_std::task;
+use hyper::Request;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use smol_hyper::rt::{FuturesIo, SmolTimer};
 
-use super::{App, routes};
-
-/// Enough for a class of browsers. Further connections wait in the listen queue.
-const CONNECTIONS_MAX: usize = 256;
+use super::http::{self, Response};
 
 /// How long a connection may be idle, or take to send a request's headers.
 const HEADER_TIME_MAX: Duration = Duration::from_secs(10);
@@ -32,13 +31,14 @@ const LAST_RESPONSE_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// A semaphore.
 #[derive(Debug)]
-pub(super) struct Permits(Sender<()>, Receiver<()>);
+pub(crate) struct Permits(Sender<()>, Receiver<()>);
 
 /// One of the [`Permits`], returned on drop.
-pub(super) struct Permit(Receiver<()>);
+#[derive(Debug)]
+pub(crate) struct Permit(Receiver<()>);
 
 impl Permits {
-    pub(super) fn new(count: usize) -> Self {
+    pub(crate) fn new(count: usize) -> Self {
         let (sender, receiver) = channel::bounded(count);
         Self(sender, receiver)
     }
@@ -48,7 +48,7 @@ impl Permits {
         Permit(self.1.clone())
     }
 
-    pub(super) fn try_acquire(&self) -> Option<Permit> {
+    pub(crate) fn try_acquire(&self) -> Option<Permit> {
         self.0.try_send(()).ok().map(|()| Permit(self.1.clone()))
     }
 }
@@ -60,13 +60,24 @@ impl Drop for Permit {
     }
 }
 
-/// Serves connections until the future is dropped.
-pub(super) async fn accept(app: Arc<App>, listener: TcpListener) {
-    let connections = Permits::new(CONNECTIONS_MAX);
+/// Answers requests with `respond`, which also gets the client's address, until the future is dropped.
+/// Connections beyond `connections_max` wait in the listen queue.
+pub(crate) async fn accept<F: Future<Output = Response> + Send>(
+    listener: TcpListener,
+    connections_max: usize,
+    respond: impl Fn(IpAddr, Request<Incoming>) -> F + Clone + Send + Sync + 'static,
+) {
+    let connections = Permits::new(connections_max);
     loop {
         let permit = connections.acquire().await;
         match listener.accept().await {
-            Ok((stream, _)) => drop(task::spawn(serve(Arc::clone(&app), stream, permit))),
+            Ok((stream, from)) => {
+                let respond = respond.clone();
+                task::spawn(async move {
+                    serve(stream, |request| respond(from.ip(), request)).await;
+                    drop(permit);
+                });
+            }
             Err(error) => {
                 log::warn!("facetwit: cannot accept a connection: {error}");
                 task::sleep(Duration::from_millis(100)).await;
@@ -75,10 +86,21 @@ pub(super) async fn accept(app: Arc<App>, listener: TcpListener) {
     }
 }
 
-async fn serve(app: Arc<App>, stream: TcpStream, _permit: Permit) {
+async fn serve<F: Future<Output = Response>>(
+    stream: TcpStream,
+    respond: impl Fn(Request<Incoming>) -> F,
+) {
+    // Events are small, and would otherwise wait for the acknowledgement of the previous one.
+    let _ = stream.set_nodelay(true);
     let service = service_fn(|request| {
-        let app = Arc::clone(&app);
-        async move { Ok::<_, Infallible>(routes::respond(app, request).await) }
+        let response = http::refusal(&request).map_or_else(|| Ok(Box::pin(respond(request))), Err);
+        async move {
+            let response = match response {
+                Ok(response) => response.await,
+                Err(refusal) => refusal,
+            };
+            Ok::<_, Infallible>(http::secured(response))
+        }
     });
     let connection = http1::Builder::new()
         .timer(SmolTimer::new())

@@ -3,15 +3,16 @@
 //! Each replica is read by its own task, so one that waits for a quorum does not delay the others.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_std::channel::{self, Sender};
 use async_std::task;
 use bytes::Bytes;
-use futures_lite::{StreamExt, stream};
-use http_body_util::StreamBody;
+use futures_lite::StreamExt;
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use parking_lot::Mutex;
 use quorumor::protocol::id::NodeId;
@@ -29,14 +30,11 @@ const STREAM_TIME_MAX: Duration = Duration::from_secs(110);
 /// The tasks pause when this many events wait for a slow browser.
 const QUEUED_MAX: usize = 16;
 
-/// The body of an event stream. Dropping it ends the tasks that feed it.
-pub(super) type Events = StreamBody<stream::Boxed<Result<Frame<Bytes>, Infallible>>>;
-
-/// Starts the stream for one profile.
-pub(super) fn watch(app: Arc<App>, profile: String) -> Events {
+/// Starts the stream for one profile. Dropping it ends the tasks that feed it.
+pub(super) fn watch(app: Arc<App>, profile: String) -> UnsyncBoxBody<Bytes, io::Error> {
     let (events, receiver) = channel::bounded(QUEUED_MAX);
     task::spawn(Arc::new(Viewer { app, profile, events, links: Mutex::default() }).run());
-    StreamBody::new(receiver.map(|event| Ok(Frame::data(event))).boxed())
+    StreamBody::new(receiver.map(|event| Ok(Frame::data(event)))).boxed_unsync()
 }
 
 struct Viewer {
@@ -56,7 +54,11 @@ impl Viewer {
         task::spawn(Arc::clone(&self).follow_links());
         task::spawn(Arc::clone(&self).follow_sequences());
         let (started, mut watched) = (Instant::now(), Vec::new());
-        while started.elapsed() < STREAM_TIME_MAX && self.send("overview", self.overview()).await {
+        while started.elapsed() < STREAM_TIME_MAX && !self.app.cluster.peers().is_empty() {
+            let overview = overview(&self.app, &self.links.lock());
+            if !self.send("overview", overview).await {
+                break;
+            }
             for peer in self.app.cluster.peers() {
                 if !watched.contains(&peer.id) {
                     watched.push(peer.id);
@@ -102,34 +104,6 @@ impl Viewer {
         }
     }
 
-    fn overview(&self) -> Value {
-        let App { cluster, dashboard, report, .. } = &*self.app;
-        let links = self.links.lock().clone();
-        let status = control::status(cluster, &links);
-        let mode = status.as_ref().map(|status| status.mode.as_str());
-        let primary = status.as_ref().and_then(|status| status.primary.clone());
-        let peers = cluster.peers().into_iter().map(|peer| {
-            let leads = peer.presence == Presence::Up && primary == Some(peer.id.to_string());
-            json!({
-                "id": peer.id.to_string(),
-                "name": peer.name,
-                "presence": peer.presence,
-                "primary": leads && mode == Some("strong"),
-                "cut": control::is_cut_off(cluster, &links, peer.id),
-                "local": control::node(cluster, peer.id).is_some(),
-            })
-        });
-        json!({
-            "mode": mode,
-            "lan": !cluster.is_local(),
-            "delay": links.iter().map(|link| link.fault.latency.as_millis()).max().unwrap_or(0),
-            "dashboard": dashboard,
-            "peers": peers.collect::<Vec<_>>(),
-            "steps": steps::ALL.map(|(id, title)| json!({ "id": id, "title": title })),
-            "run": *report.lock(),
-        })
-    }
-
     /// Returns whether the browser still listens.
     async fn send(&self, name: &str, data: Value) -> bool {
         self.events
@@ -137,4 +111,32 @@ impl Viewer {
             .await
             .is_ok()
     }
+}
+
+/// The mode, the peers and the latest step.
+pub(super) fn overview(App { cluster, setting, guide, .. }: &App, links: &[Link]) -> Value {
+    let status = control::status(cluster, links);
+    let mode = status.as_ref().map(|status| status.mode.as_str());
+    let primary = status.as_ref().and_then(|status| status.primary.clone());
+    let peers = cluster.peers().into_iter().map(|peer| {
+        let leads = peer.presence == Presence::Up && primary == Some(peer.id.to_string());
+        json!({
+            "id": peer.id.to_string(),
+            "name": peer.name,
+            "presence": peer.presence,
+            "primary": leads && mode == Some("strong"),
+            "cut": control::is_cut_off(cluster, links, peer.id),
+            "local": control::node(cluster, peer.id).is_some(),
+        })
+    });
+    let step = |(id, title)| json!({ "id": id, "title": title, "done": guide.has_finished(id) });
+    let mut overview = setting.clone();
+    overview["mode"] = json!(mode);
+    overview["lan"] = json!(!cluster.is_local());
+    overview["delay"] =
+        json!(links.iter().map(|it| it.fault.latency.as_millis()).max().unwrap_or(0));
+    overview["peers"] = peers.collect();
+    overview["steps"] = steps::ALL.into_iter().map(step).collect();
+    overview["run"] = guide.report();
+    overview
 }

@@ -7,14 +7,17 @@
 //! - `store`: the data model and all reads and writes. Start here.
 //! - `text`, `picture`: input validation.
 //! - `control`: faults and the consistency mode.
-//! - `steps`, `script`: the guided steps, and what they are written with.
-//! - `listener`, `routes`, `live`: HTTP connections, requests, and the event stream.
+//! - `steps`, `lessons`: the guided steps. `script`, `guide`: what they are written with, and their report.
+//! - `listener`, `http`, `routes`, `live`: HTTP connections, responses, requests, and the event stream.
 
 mod control;
-mod listener;
+mod guide;
+pub(crate) mod http;
+mod lessons;
+pub(crate) mod listener;
 mod live;
 pub(crate) mod picture;
-mod routes;
+pub(crate) mod routes;
 mod script;
 mod steps;
 pub(crate) mod store;
@@ -22,9 +25,8 @@ pub(crate) mod text;
 
 use std::sync::Arc;
 
-use async_std::net::TcpListener;
-use parking_lot::Mutex;
 use quorumor::server::{AbsentMember, Cluster};
+use serde_json::Value;
 
 use listener::Permits;
 
@@ -36,12 +38,11 @@ const TRANSFERS_MAX: usize = 6;
 
 /// What all requests share.
 #[derive(Debug)]
-struct App {
+pub(crate) struct App {
     cluster: Cluster,
-    /// The dashboard's URL.
-    dashboard: String,
-    /// The report of the latest guided step, shown to every viewer.
-    report: Mutex<Option<script::Report>>,
+    /// Added to every overview: where the dashboard is, and which room of a class this is.
+    setting: Value,
+    guide: guide::Guide,
     /// Held by the one step or control that may change the cluster at a time.
     control: Permits,
     uploads: Permits,
@@ -68,22 +69,34 @@ pub(crate) enum Error {
     Absent(Vec<AbsentMember>),
 }
 
-/// Accepts connections to the page until the future is dropped.
-pub(crate) async fn serve(cluster: Cluster, listener: TcpListener, dashboard: String) {
-    // On a LAN, every laptop that starts would overwrite the class's post.
-    if cluster.is_local()
-        && let Some(node) = cluster.nodes().first()
-        && let Err(error) = store::reset(&cluster, node.id(), DEMO_PROFILE).await
-    {
-        log::warn!("facetwit: cannot create the demo profile: {error}");
+impl App {
+    /// FaceTwit on `cluster`. `setting` is a JSON object for the page.
+    pub(crate) async fn start(cluster: Cluster, setting: Value) -> Arc<Self> {
+        // On a LAN, every laptop that starts would overwrite the class's post.
+        if cluster.is_local()
+            && let Some(node) = cluster.nodes().first()
+            && let Err(error) = store::reset(&cluster, node.id(), DEMO_PROFILE).await
+        {
+            log::warn!("facetwit: cannot create the demo profile: {error}");
+        }
+        Arc::new(Self {
+            cluster,
+            setting,
+            guide: guide::Guide::default(),
+            control: Permits::new(1),
+            uploads: Permits::new(TRANSFERS_MAX),
+            downloads: Permits::new(TRANSFERS_MAX),
+        })
     }
-    let app = App {
-        cluster,
-        dashboard,
-        report: Mutex::default(),
-        control: Permits::new(1),
-        uploads: Permits::new(TRANSFERS_MAX),
-        downloads: Permits::new(TRANSFERS_MAX),
-    };
-    listener::accept(Arc::new(app), listener).await;
+
+    /// The mode, the peers and the latest step, as the page gets them.
+    pub(crate) async fn overview(&self) -> Value {
+        live::overview(self, &self.cluster.links().await)
+    }
+
+    /// Ends the step in progress and closes the cluster, which ends the event streams.
+    pub(crate) async fn close(&self) {
+        self.guide.clear();
+        self.cluster.close().await;
+    }
 }

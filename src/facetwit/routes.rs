@@ -7,20 +7,17 @@
 //! | `GET /picture/PEER/PROFILE/HASH` | The picture, read at that replica |
 //! | `POST /command` | Runs a [`Command`]: one line of JSON, followed by the picture of a post |
 //!
-//! `PROFILE` is the name in hexadecimal. There are no accounts: whoever can connect may do anything.
-//! Other web sites cannot, because of the `Host` check and the custom header on a POST.
+//! `PROFILE` is the name in hexadecimal. The pages use relative URLs, so they work under any path.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_std::future::timeout;
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
-use http_body_util::{BodyExt, Either, Full, LengthLimitError, Limited};
+use http_body_util::{BodyExt, Either, LengthLimitError, Limited};
 use hyper::body::{Body as _, Incoming};
 use hyper::header::{self, HeaderValue};
-use hyper::http::uri::Authority;
 use hyper::{Method, Request, StatusCode};
 use quorumor::Mode;
 use quorumor::protocol::id::NodeId;
@@ -28,11 +25,10 @@ use quorumor::protocol::stamp::Stamp;
 use serde::Deserialize;
 use serde_json::json;
 
+use super::http::{self, Response, full, message};
 use super::listener::Permit;
 use super::picture::PictureError;
 use super::{App, Error, control, live, picture, script, steps, store};
-
-type Response = hyper::Response<Either<Full<Bytes>, live::Events>>;
 
 /// The largest command without its picture.
 const COMMAND_BYTES_MAX: usize = 64 << 10;
@@ -40,46 +36,72 @@ const COMMAND_BYTES_MAX: usize = 64 << 10;
 /// How long a request's body may take, including the wait for an upload permit.
 const BODY_TIME_MAX: Duration = Duration::from_secs(60);
 
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
-                      connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
-
-const SCRIPT: &str = "text/javascript; charset=utf-8";
-
-const ASSETS: &[(&str, &str, &[u8])] = &[
-    ("", "text/html; charset=utf-8", include_bytes!("assets/index.html")),
-    ("style.css", "text/css; charset=utf-8", include_bytes!("assets/style.css")),
-    ("api.js", SCRIPT, include_bytes!("assets/api.js")),
-    ("compose.js", SCRIPT, include_bytes!("assets/compose.js")),
-    ("dom.js", SCRIPT, include_bytes!("assets/dom.js")),
-    ("guide.js", SCRIPT, include_bytes!("assets/guide.js")),
-    ("main.js", SCRIPT, include_bytes!("assets/main.js")),
-    ("replica.js", SCRIPT, include_bytes!("assets/replica.js")),
-    ("city.png", "image/png", include_bytes!("assets/city.png")),
-    ("mountains.png", "image/png", include_bytes!("assets/mountains.png")),
-    ("sea.png", "image/png", include_bytes!("assets/sea.png")),
+pub(crate) const ASSETS: &[(&str, &[u8])] = &[
+    ("", include_bytes!("assets/index.html")),
+    ("style.css", include_bytes!("assets/style.css")),
+    ("api.js", include_bytes!("assets/api.js")),
+    ("compose.js", include_bytes!("assets/compose.js")),
+    ("dom.js", include_bytes!("assets/dom.js")),
+    ("guide.js", include_bytes!("assets/guide.js")),
+    ("main.js", include_bytes!("assets/main.js")),
+    ("replica.js", include_bytes!("assets/replica.js")),
+    ("city.png", include_bytes!("assets/city.png")),
+    ("mountains.png", include_bytes!("assets/mountains.png")),
+    ("sea.png", include_bytes!("assets/sea.png")),
 ];
 
 /// What the page can ask for.
 #[derive(Deserialize)]
 #[serde(tag = "do", rename_all = "kebab-case")]
 enum Command {
-    Post { peer: String, profile: String, note: String },
-    Comment { peer: String, profile: String, author: String, text: String },
-    Step { step: steps::Step, profile: String },
-    Mode { mode: Mode, without: Option<Vec<String>> },
-    Delay { ms: u64 },
-    Cut { peer: String, cut: bool },
-    Stop { peer: String },
-    Start { peer: String },
+    Post {
+        peer: String,
+        profile: String,
+        note: String,
+    },
+    Comment {
+        peer: String,
+        profile: String,
+        author: String,
+        text: String,
+    },
+    /// With `paced`, the step stops for a prediction and before each action.
+    Step {
+        step: steps::Step,
+        profile: String,
+        paced: Option<bool>,
+    },
+    /// Answers the step's prompt number `turn`.
+    Next {
+        turn: u32,
+        choice: Option<usize>,
+    },
+    Mode {
+        mode: Mode,
+        without: Option<Vec<String>>,
+    },
+    Delay {
+        ms: u64,
+    },
+    Cut {
+        peer: String,
+        cut: bool,
+    },
+    Stop {
+        peer: String,
+    },
+    Start {
+        peer: String,
+    },
 }
 
-pub(super) async fn respond(app: Arc<App>, request: Request<Incoming>) -> Response {
-    let mut response = route(app, request).await.unwrap_or_else(|error| {
+pub(crate) async fn respond(app: Arc<App>, request: Request<Incoming>) -> Response {
+    route(app, request).await.unwrap_or_else(|error| {
         let text = script::explain(&error);
         let status = match error {
             Error::Absent(without) => {
                 let body = json!({ "ok": false, "text": text, "without": without });
-                return json_response(StatusCode::SERVICE_UNAVAILABLE, &body);
+                return http::json(StatusCode::SERVICE_UNAVAILABLE, &body);
             }
             Error::Picture(PictureError::TooManyBytes) => StatusCode::PAYLOAD_TOO_LARGE,
             Error::Invalid(_) | Error::Picture(_) => StatusCode::BAD_REQUEST,
@@ -88,29 +110,13 @@ pub(super) async fn respond(app: Arc<App>, request: Request<Incoming>) -> Respon
             }
         };
         message(status, &text)
-    });
-    for (name, value) in [
-        ("content-security-policy", POLICY),
-        ("x-content-type-options", "nosniff"),
-        ("cross-origin-resource-policy", "same-origin"),
-        ("referrer-policy", "no-referrer"),
-        ("cache-control", "no-store"),
-    ] {
-        response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
-    }
-    response
+    })
 }
 
 async fn route(app: Arc<App>, request: Request<Incoming>) -> Result<Response, Error> {
-    if !has_direct_host(&request) {
-        return Ok(message(StatusCode::FORBIDDEN, "Open FaceTwit by IP address or as localhost."));
-    }
     let (head, body) = request.into_parts();
     let path: Vec<&str> = head.uri.path().split('/').skip(1).collect();
     let found = match (&head.method, path.as_slice()) {
-        (&Method::POST, ["command"]) if !head.headers.contains_key("x-facetwit") => {
-            Some(message(StatusCode::FORBIDDEN, "A POST needs the header X-FaceTwit: 1."))
-        }
         (&Method::POST, ["command"]) => {
             let (body, _permit) =
                 timeout(BODY_TIME_MAX, receive(&app, body)).await.map_err(|_| {
@@ -119,27 +125,15 @@ async fn route(app: Arc<App>, request: Request<Incoming>) -> Result<Response, Er
             Some(message(StatusCode::OK, &execute(&app, &body).await?))
         }
         (&Method::GET, ["events", profile]) => {
-            Some(response("text/event-stream", Either::Right(live::watch(app, unhex(profile)?))))
+            Some(http::typed("text/event-stream", Either::Right(live::watch(app, unhex(profile)?))))
         }
         (&Method::GET, ["picture", peer, profile, hash]) => {
             download(&app, peer_id(peer)?, &unhex(profile)?, hash).await?
         }
-        (&Method::GET, [file]) => ASSETS
-            .iter()
-            .find(|(name, ..)| name == file)
-            .map(|(_, media_type, bytes)| full(media_type, Bytes::from_static(bytes))),
+        (&Method::GET, [file]) => http::file(ASSETS, file),
         _ => None,
     };
     Ok(found.unwrap_or_else(|| message(StatusCode::NOT_FOUND, "Not found. The page is at /.")))
-}
-
-/// Refuses DNS names, which another site could point at this address.
-fn has_direct_host(request: &Request<Incoming>) -> bool {
-    let host = request.headers().get(header::HOST);
-    host.and_then(|host| Authority::try_from(host.as_bytes()).ok()).is_some_and(|authority| {
-        let host = authority.host().trim_matches(['[', ']']);
-        host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok()
-    })
 }
 
 /// Reads a body. One that may hold a picture takes an upload permit.
@@ -163,9 +157,13 @@ async fn execute(app: &Arc<App>, body: &[u8]) -> Result<String, Error> {
     let (cluster, started) = (&app.cluster, Instant::now());
     let stored = |stamp: Stamp| format!("seq {} in {}", stamp.lamport.0, script::since(started));
     let busy = || Error::Unavailable("A step or a change is still running. Wait for it.".into());
+    let control = || app.control.try_acquire().ok_or_else(busy);
     let _permit = match command {
-        Command::Post { .. } | Command::Comment { .. } | Command::Step { .. } => None,
-        _ => Some(app.control.try_acquire().ok_or_else(busy)?),
+        Command::Post { .. }
+        | Command::Comment { .. }
+        | Command::Step { .. }
+        | Command::Next { .. } => None,
+        _ => Some(control()?),
     };
     match command {
         Command::Post { peer, profile, note } => {
@@ -177,9 +175,10 @@ async fn execute(app: &Arc<App>, body: &[u8]) -> Result<String, Error> {
             let peer = peer_id(&peer)?;
             return store::comment(cluster, peer, &profile, &author, &text).await.map(stored);
         }
-        Command::Step { step, profile } => {
-            script::start(app, step, profile, app.control.try_acquire().ok_or_else(busy)?)?;
+        Command::Step { step, profile, paced } => {
+            script::start(app, step, profile, paced == Some(true), control()?)?;
         }
+        Command::Next { turn, choice } => app.guide.answer(turn, choice, control)?,
         Command::Mode { mode, without } => {
             control::switch(cluster, mode, without.unwrap_or_default()).await?;
         }
@@ -227,24 +226,4 @@ fn peer_id(text: &str) -> Result<NodeId, Error> {
 fn unhex(text: &str) -> Result<String, Error> {
     let name = HEXLOWER.decode(text.as_bytes()).ok().and_then(|it| String::from_utf8(it).ok());
     name.ok_or_else(|| Error::Invalid("The profile name must be UTF-8 in hexadecimal.".into()))
-}
-
-fn message(status: StatusCode, text: &str) -> Response {
-    json_response(status, &json!({ "ok": status.is_success(), "text": text }))
-}
-
-fn json_response(status: StatusCode, body: &serde_json::Value) -> Response {
-    let mut response = full("application/json", body.to_string().into());
-    *response.status_mut() = status;
-    response
-}
-
-fn full(media_type: &'static str, bytes: Bytes) -> Response {
-    response(media_type, Either::Left(Full::new(bytes)))
-}
-
-fn response(media_type: &'static str, body: Either<Full<Bytes>, live::Events>) -> Response {
-    let mut response = Response::new(body);
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
-    response
 }

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_std::task;
+use parking_lot::Mutex;
 use quorumor::Mode;
 use quorumor::protocol::stamp::Stamp;
 use quorumor::server::{Cluster, Peer, PeerError, Presence, StrongStatus};
-use serde::Serialize;
 
+use super::guide::Line;
 use super::listener::Permit;
 use super::steps::{self, Step};
 use super::{App, Error, control, store, text};
@@ -18,33 +19,21 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What a step has reported so far.
-#[derive(Debug, Serialize)]
-pub(super) struct Report {
-    id: u32,
-    step: Step,
-    running: bool,
-    lines: Vec<Line>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(tag = "kind", content = "text", rename_all = "kebab-case")]
-pub(super) enum Line {
-    Action(String),
-    Observation(String),
-    Conclusion(String),
-    /// Something for the class to do by hand.
-    Manual(String),
-    Failure(String),
-}
-
 /// A running step.
 pub(super) struct Script {
     app: Arc<App>,
     pub(super) profile: String,
     /// Counts the runs of all steps.
     pub(super) id: u32,
+    /// Whether it stops at its prompts.
+    is_paced: bool,
+    /// Given up at a prompt, so that the page's controls work meanwhile.
+    permit: Mutex<Option<Permit>>,
 }
+
+/// The answer that the class expects, if it was asked.
+#[must_use]
+pub(super) struct Prediction(Option<usize>);
 
 /// A comment that a replica has acknowledged.
 pub(super) struct Written {
@@ -53,24 +42,22 @@ pub(super) struct Written {
     pub(super) took: Duration,
 }
 
-/// Starts a step in the background. It holds `permit` until it ends.
+/// Starts a step in the background, in place of one that waits at a prompt.
 pub(super) fn start(
     app: &Arc<App>,
     step: Step,
     profile: String,
+    is_paced: bool,
     permit: Permit,
 ) -> Result<(), Error> {
     text::check_name("profile name", &profile).map_err(Error::Invalid)?;
-    let id = app.report.lock().as_ref().map_or(1, |last| last.id.wrapping_add(1));
-    *app.report.lock() = Some(Report { id, step, running: true, lines: Vec::new() });
-    let script = Script { app: Arc::clone(app), profile, id };
+    let (id, permit) = (app.guide.begin(step), Mutex::new(Some(permit)));
+    let script = Script { app: Arc::clone(app), profile, id, is_paced, permit };
     task::spawn(async move {
-        if let Err(error) = Box::pin(steps::run(&script, step)).await {
-            script.say(Line::Failure(explain(&error)));
-        }
-        let mut report = script.app.report.lock();
-        report.iter_mut().for_each(|report| report.running = false);
-        drop(permit);
+        let result = Box::pin(steps::run(&script, step)).await;
+        // First, so that a viewer who sees the end can start the next step.
+        script.permit.lock().take();
+        script.app.guide.finish(id, result.err().as_ref().map(explain));
     });
     Ok(())
 }
@@ -81,9 +68,50 @@ impl Script {
     }
 
     pub(super) fn say(&self, line: Line) {
-        if let Some(report) = self.app.report.lock().as_mut() {
-            report.lines.push(line);
+        self.app.guide.say(self.id, line);
+    }
+
+    /// Asks what will happen, and waits for the answer.
+    pub(super) async fn predict(
+        &self,
+        question: &str,
+        choices: &[&str],
+    ) -> Result<Prediction, Error> {
+        let choice = self.prompt(question, choices).await?;
+        if let Some(answer) = choice.and_then(|choice| choices.get(choice)) {
+            self.say(Line::Prediction(format!("{question} You predict: {answer}.")));
         }
+        Ok(Prediction(choice))
+    }
+
+    /// Announces an action, and waits for Next.
+    pub(super) async fn next(&self, action: String) -> Result<(), Error> {
+        self.prompt(&action, &[]).await?;
+        self.say(Line::Action(action));
+        Ok(())
+    }
+
+    /// States the conclusion. `observed` is the choice that came true, if one did.
+    pub(super) fn conclude(&self, prediction: Prediction, observed: Option<usize>, text: &str) {
+        let verdict = match prediction.0.zip(observed) {
+            Some((predicted, observed)) if predicted == observed => "As you predicted. ",
+            Some(_) => "Not as you predicted. ",
+            None => "",
+        };
+        self.say(Line::Conclusion(format!("{verdict}{text}")));
+    }
+
+    async fn prompt(&self, text: &str, choices: &[&str]) -> Result<Option<usize>, Error> {
+        if !self.is_paced {
+            return Ok(None);
+        }
+        self.permit.lock().take();
+        let choices = choices.iter().map(|it| (*it).to_owned()).collect();
+        let reply = self.app.guide.ask(self.id, text.to_owned(), choices).recv().await;
+        let (choice, permit) =
+            reply.map_err(|_| Error::Unavailable("The step was left.".into()))?;
+        *self.permit.lock() = Some(permit);
+        Ok(choice)
     }
 
     /// Removes all faults and starts all stopped peers.
@@ -203,7 +231,7 @@ impl Script {
         check: impl Fn() -> F,
     ) -> Result<T, Error> {
         let started = Instant::now();
-        while started.elapsed() < WAIT_MAX {
+        while started.elapsed() < WAIT_MAX && !self.cluster().peers().is_empty() {
             if let Some(value) = check().await {
                 return Ok(value);
             }

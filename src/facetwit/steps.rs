@@ -2,51 +2,53 @@
 
 use std::time::{Duration, Instant};
 
-use async_std::task;
 use quorumor::Mode;
 use quorumor::server::{Peer, PeerError, Presence};
 use serde::{Deserialize, Serialize};
 
-use super::script::Line::{Action, Conclusion, Manual, Observation};
+use super::guide::Line::{Action, Conclusion, Manual, Observation};
 use super::script::{Script, duration, explain, quote, since};
-use super::{Error, control, store};
+use super::{Error, control, lessons, store};
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Step {
     Stale,
     Concurrent,
     Heal,
     Strong,
+    Log,
     Primary,
     CatchUp,
     FlipFlop,
+    Layouts,
+    Determinism,
     Reset,
 }
 
 /// The steps with their titles, in the order of the lab.
-pub(super) const ALL: [(Step, &str); 8] = [
+pub(super) const ALL: [(Step, &str); 11] = [
     (Step::Stale, "1. A stale read"),
     (Step::Concurrent, "2. Across a cut"),
     (Step::Heal, "3. Healing"),
     (Step::Strong, "4. Strong mode"),
-    (Step::Primary, "5. Lose the primary"),
-    (Step::CatchUp, "6. Catch up"),
-    (Step::FlipFlop, "7. Flip-flop failures"),
+    (Step::Log, "5. The log"),
+    (Step::Primary, "6. Lose the primary"),
+    (Step::CatchUp, "7. Catch up"),
+    (Step::FlipFlop, "8. Flip-flop failures"),
+    (Step::Layouts, "9. Split or copy?"),
+    (Step::Determinism, "10. A random draw"),
     (Step::Reset, "Reset"),
 ];
 
-/// The one-way delay that makes a stale read visible.
-const STALE_DELAY: Duration = Duration::from_millis(400);
+/// The one-way delay at which the eye can follow a message.
+const SLOW_DELAY: Duration = Duration::from_secs(1);
 
 /// The one-way delay at which the two modes are timed.
 const STRONG_DELAY: Duration = Duration::from_millis(100);
 
 /// How many comments a stopped replica misses.
 const MISSED: usize = 20;
-
-/// How long a state stays on the page before a step moves on.
-const PAUSE: Duration = Duration::from_millis(1200);
 
 pub(super) async fn run(script: &Script, step: Step) -> Result<(), Error> {
     if let Some(instructions) = by_hand(script, step) {
@@ -58,9 +60,12 @@ pub(super) async fn run(script: &Script, step: Step) -> Result<(), Error> {
         Step::Concurrent => concurrent(script).await,
         Step::Heal => heal(script).await,
         Step::Strong => strong(script).await,
+        Step::Log => log(script).await,
         Step::Primary => primary(script).await,
         Step::CatchUp => catch_up(script).await,
         Step::FlipFlop => flip_flop(script).await,
+        Step::Layouts => lessons::layouts(script).await,
+        Step::Determinism => lessons::determinism(script).await,
         Step::Reset => reset(script).await,
     }
 }
@@ -69,7 +74,7 @@ pub(super) async fn run(script: &Script, step: Step) -> Result<(), Error> {
 fn by_hand(script: &Script, step: Step) -> Option<&'static str> {
     match step {
         _ if script.cluster().is_local() => None,
-        Step::Reset => None,
+        Step::Layouts | Step::Determinism | Step::Reset => None,
         Step::Primary => Some(
             "This page cannot stop another laptop. Choose Strong and post a comment. Press Ctrl-C on \
              the laptop marked “primary”, then comment at another one: the majority keeps serving.",
@@ -93,13 +98,21 @@ fn by_hand(script: &Script, step: Step) -> Option<&'static str> {
 async fn stale(script: &Script) -> Result<(), Error> {
     script.prepare(Mode::Eventual).await?;
     let [a, b, _] = script.cast()?;
-    script.say(Action(format!("Delay the links of {} by {}.", b.name, duration(STALE_DELAY))));
+    script.say(Action(format!("Delay the links of {} by {}.", b.name, duration(SLOW_DELAY))));
     // On a LAN the read itself travels over this laptop's link, which must stay fast.
     let is_slow = |x, y| match script.cluster().is_local() {
         true => [x, y].contains(&b.id),
         false => [x, y].contains(&b.id) && [x, y].contains(&a.id),
     };
-    control::change_links(script.cluster(), is_slow, |fault| fault.latency = STALE_DELAY).await?;
+    control::change_links(script.cluster(), is_slow, |fault| fault.latency = SLOW_DELAY).await?;
+    let question =
+        format!("You comment at {}, then read at {} at once. What do you get?", a.name, b.name);
+    let prediction = script
+        .predict(&question, &["The new comment", "What was there before", "An error"])
+        .await?;
+    script
+        .next(format!("Comment at {} and read at {}. Watch the push travel.", a.name, b.name))
+        .await?;
     let text = format!("Breaking news no. {}", script.id);
     let written = script.comment(&a, &text).await?;
     let acknowledged = Instant::now();
@@ -109,17 +122,22 @@ async fn stale(script: &Script) -> Result<(), Error> {
     let arrived = || async { script.read(&b).await.ok()?.filter(|comment| comment.text == text) };
     script.until("the comment to arrive", arrived).await?;
     script.say(Observation(format!("{} has it {} later.", b.name, since(acknowledged))));
-    script.say(Conclusion(format!(
+    let conclusion = format!(
         "That read was stale: {} replied to the writer before {} had the comment.",
         a.name, b.name
-    )));
+    );
+    script.conclude(prediction, Some(1), &conclusion);
     Ok(())
 }
 
 async fn concurrent(script: &Script) -> Result<(), Error> {
     script.prepare(Mode::Eventual).await?;
     let [a, _, c] = script.cast()?;
-    script.say(Action(format!("Cut {} off from the others.", c.name)));
+    let question = format!("{} loses its links. What does it do with a new comment?", c.name);
+    let prediction = script
+        .predict(&question, &["It accepts it", "It refuses it", "It waits for the others"])
+        .await?;
+    script.next(format!("Cut {} off from the others.", c.name)).await?;
     control::cut(script.cluster(), c.id, true).await?;
     if !script.cluster().is_local() {
         script.comment(&c, "Hello from behind the cut").await?;
@@ -130,16 +148,19 @@ async fn concurrent(script: &Script) -> Result<(), Error> {
         ));
         return Ok(());
     }
+    script.next(format!("Comment twice at {}.", a.name)).await?;
     script.comment(&a, "Nice picture!").await?;
     let majority = script.comment(&a, "Where was it taken?").await?;
+    script.next(format!("Comment at {}, behind the cut.", c.name)).await?;
     let minority = script.comment(&c, "I wrote last. Will I win?").await?;
     script.must_show(&a, &majority).await?;
     script.must_show(&c, &minority).await?;
-    script.say(Conclusion(format!(
-        "Both sides stayed available, and now they differ: seq {} against seq {}. Which comment \
-         will remain after healing?",
+    let conclusion = format!(
+        "Both sides stayed available, and now they differ: seq {} against seq {}. The version \
+         vectors show which writes each side lacks.",
         majority.stamp.lamport.0, minority.stamp.lamport.0
-    )));
+    );
+    script.conclude(prediction, Some(0), &conclusion);
     Ok(())
 }
 
@@ -151,10 +172,12 @@ async fn heal(script: &Script) -> Result<(), Error> {
         if !cluster.is_local() {
             return Ok(());
         }
-        task::sleep(PAUSE).await;
     }
+    let choices =
+        ["The one written last", "The one with the higher seq", "Each side keeps its own"];
+    let prediction = script.predict("Which comment remains after healing?", &choices).await?;
+    script.next("Heal all links. Watch the gaps in the version vectors.".to_owned()).await?;
     let mut stamps = store::stamps(cluster, &script.profile).await;
-    script.say(Action("Heal all links.".to_owned()));
     let started = Instant::now();
     script.repair().await?;
     let agreed = || async {
@@ -171,6 +194,7 @@ async fn heal(script: &Script) -> Result<(), Error> {
 
     stamps.extend(store::stamps(cluster, &script.profile).await);
     let winner = comment.and_then(|comment| stamps.remove(&comment.id));
+    let mut observed = None;
     let reason = match (winner, stamps.into_values().max()) {
         (Some(won), Some(lost)) if won.epoch != lost.epoch || won.epoch.0 % 2 == 1 => {
             "The replica that was cut off received the writes that it had missed.".to_owned()
@@ -178,28 +202,39 @@ async fn heal(script: &Script) -> Result<(), Error> {
         (Some(won), Some(lost)) if won.lamport == lost.lamport => {
             format!("Both comments had seq {}, so the writer's id broke the tie.", won.lamport.0)
         }
-        (Some(won), Some(lost)) => format!(
-            "Seq {} replaced seq {}: the higher number wins, whichever was written later.",
-            won.lamport.0, lost.lamport.0
-        ),
+        (Some(won), Some(lost)) => {
+            observed = Some(1);
+            format!(
+                "Seq {} replaced seq {}: the higher number wins, whichever was written later.",
+                won.lamport.0, lost.lamport.0
+            )
+        }
         _ => "No competing comment was seen from here.".to_owned(),
     };
-    script.say(Conclusion(format!("The replicas converged. {reason}")));
+    script.conclude(prediction, observed, &format!("The replicas converged. {reason}"));
     Ok(())
 }
 
 async fn strong(script: &Script) -> Result<(), Error> {
     script.prepare(Mode::Eventual).await?;
     let ([a, _, c], cluster) = (script.cast()?, script.cluster());
-    script.say(Action(format!("Delay the links by {}.", duration(STRONG_DELAY))));
+    let question =
+        format!("In strong mode, {} loses its links. What does it do with a new comment?", c.name);
+    let prediction = script.predict(&question, &["It accepts it", "It refuses it"]).await?;
+    script
+        .next(format!(
+            "Delay the links by {}, and comment in eventual mode.",
+            duration(STRONG_DELAY)
+        ))
+        .await?;
     control::delay(cluster, STRONG_DELAY).await?;
     let eventual = script.comment(&c, "Written in eventual mode").await?;
-    script.say(Action("Switch to strong mode.".to_owned()));
+    script.next("Switch to strong mode, comment again, and read elsewhere.".to_owned()).await?;
     script.switch(Mode::Strong).await?;
     let strong = script.comment(&c, "Written in strong mode").await?;
     script.must_show(&a, &strong).await?;
 
-    script.say(Action(format!("Cut {} off and wait until it notices.", c.name)));
+    script.next(format!("Cut {} off, wait until it notices, and comment there.", c.name)).await?;
     control::cut(cluster, c.id, true).await?;
     let noticed = || async { (!script.status(&c).ok()?.reaches_voters).then_some(()) };
     script.until("the failure detector", noticed).await?;
@@ -217,25 +252,57 @@ async fn strong(script: &Script) -> Result<(), Error> {
         Ok(_) => return Err(unexpected("The replica behind the cut accepted a comment.")),
     };
     script.say(Observation(format!("{} refuses after {}: {refusal}", c.name, since(started))));
-    script.say(Conclusion(format!(
+    script.conclude(prediction, Some(1), &format!(
         "A comment took {} in strong mode and {} in eventual mode. The read was not stale, and the \
          minority refuses rather than diverge.",
         duration(strong.took),
         duration(eventual.took)
-    )));
+    ));
+    Ok(())
+}
+
+async fn log(script: &Script) -> Result<(), Error> {
+    let [primary, ..] = prepare_strong(script).await?;
+    script.say(Action(format!("Delay the links by {}.", duration(SLOW_DELAY))));
+    control::delay(script.cluster(), SLOW_DELAY).await?;
+    let question = format!("You comment at {}, the primary. When does it reply?", primary.name);
+    let choices = ["At once", "After one round trip", "After two round trips or more"];
+    let prediction = script.predict(&question, &choices).await?;
+    script
+        .next(format!("Comment at {}. Follow proposal, vote and decision.", primary.name))
+        .await?;
+    let written = script.comment(&primary, &format!("Log entry no. {}", script.id)).await?;
+    let round_trips = (written.took.as_secs_f64() / (2.0 * SLOW_DELAY.as_secs_f64())).round();
+    let nodes = script.cluster().nodes();
+    let applied = || nodes.iter().filter_map(|node| node.status().strong.applied);
+    let slot = applied().max().unwrap_or(0);
+    let everywhere = || async { applied().all(|it| it >= slot).then_some(()) };
+    script.until("the backups", everywhere).await?;
+    let conclusion = format!(
+        "Round trips until the reply: {round_trips}. The primary records the comment in the next \
+         slot and proposes it. Votes from a majority commit it, and the decision lets the backups \
+         apply it. Press Pause, and step through the messages."
+    );
+    script.conclude(prediction, Some((round_trips as usize).min(2)), &conclusion);
     Ok(())
 }
 
 async fn primary(script: &Script) -> Result<(), Error> {
     let [old, b, c] = prepare_strong(script).await?;
     let before = script.comment(&old, "Before the failure").await?;
-    stop(script, &old, "the primary")?;
+    let choices =
+        ["It is lost", "It is there, and new comments work", "It is there, but nobody can comment"];
+    let prediction =
+        script.predict("The primary fails. What happens to that comment?", &choices).await?;
+    stop(script, &old, "the primary").await?;
+    let first_slot = script.status(&b)?.committed;
     script.must_show(&b, &before).await?;
+    script
+        .next(format!("Comment at {}, and wait until the log names a new primary.", b.name))
+        .await?;
     let after = script.comment(&b, "After the failure").await?;
     script.must_show(&c, &after).await?;
     // Backups stand in at once. The log reassigns the role only after some dozens of slots.
-    script.say(Action("Keep commenting until the log names a new primary.".to_owned()));
-    let first_slot = script.status(&b)?.committed;
     let successor = || async {
         let id = script.status(&b).ok()?.primary?;
         if let Some(peer) = [&b, &c].into_iter().find(|peer| peer.id.to_string() == id) {
@@ -244,21 +311,25 @@ async fn primary(script: &Script) -> Result<(), Error> {
         script.write(&b, &after.text).await.ok().and(None)
     };
     let new = script.until("a new primary", successor).await?;
-    script.say(Conclusion(format!(
+    script.conclude(prediction, Some(1), &format!(
         "The majority kept serving and lost no acknowledged comment. {} took over from {} after {} \
          more log slots.",
         new.name,
         old.name,
         script.status(&b)?.committed.saturating_sub(first_slot)
-    )));
+    ));
     Ok(())
 }
 
 async fn catch_up(script: &Script) -> Result<(), Error> {
     let [primary, _, backup] = prepare_strong(script).await?;
     let applied = |peer| script.status(peer).map(|status| status.applied.unwrap_or(0));
-    stop(script, &backup, "a backup")?;
-    script.say(Action(format!("Write {MISSED} comments at {}.", primary.name)));
+    let question = format!("A backup misses {MISSED} comments, then returns. What does it get?");
+    let choices =
+        ["Only the last comment", "Nothing until the next write", "Every log slot that it missed"];
+    let prediction = script.predict(&question, &choices).await?;
+    stop(script, &backup, "a backup").await?;
+    script.next(format!("Write {MISSED} comments at {}.", primary.name)).await?;
     for number in 1..MISSED {
         script.write(&primary, &format!("Comment {number} of {MISSED}")).await?;
     }
@@ -268,40 +339,53 @@ async fn catch_up(script: &Script) -> Result<(), Error> {
         "{} has applied the log up to slot {to}, {} up to slot {from}.",
         primary.name, backup.name
     )));
-    task::sleep(PAUSE).await;
-    start(script, &backup)?;
+    script.next(format!("Start {} again. Watch its log.", backup.name)).await?;
+    script.cluster().start(backup.id)?;
     let started = Instant::now();
     let caught_up = || async { applied(&backup).ok().filter(|slot| *slot >= to) };
     let slot = script.until("the backup to catch up", caught_up).await?;
     script.say(Observation(format!("{} is at slot {slot} after {}.", backup.name, since(started))));
     script.must_show(&backup, &last).await?;
-    script.say(Conclusion(format!(
-        "{} caught up on the {} log slots that it had missed, and serves the latest comment.",
-        backup.name,
-        to.saturating_sub(from)
-    )));
+    script.conclude(
+        prediction,
+        Some(2),
+        &format!(
+            "{} caught up on the {} log slots that it had missed, and serves the latest comment.",
+            backup.name,
+            to.saturating_sub(from)
+        ),
+    );
     Ok(())
 }
 
 async fn flip_flop(script: &Script) -> Result<(), Error> {
     script.prepare(Mode::Strong).await?;
     let [a, b, c] = script.cast()?;
-    stop(script, &a, "the first failure")?;
+    let question = format!(
+        "{} and {} are never up together. Can each read the other's comment?",
+        a.name, b.name
+    );
+    let prediction = script.predict(&question, &["Yes", "No"]).await?;
+    stop(script, &a, "the first failure").await?;
     for (away, writer, text) in [(&a, &b, "Flip"), (&b, &a, "Flop")] {
         let written = script.comment(writer, text).await?;
-        task::sleep(PAUSE).await;
+        script
+            .next(format!("Stop {0}, then start {1} and read there.", writer.name, away.name))
+            .await?;
         // In this order, the returning replica never meets the writer.
-        stop(script, writer, "which took the comment")?;
-        start(script, away)?;
+        script.cluster().stop(writer.id)?;
+        script.cluster().start(away.id)?;
         script.must_show(away, &written).await?;
-        task::sleep(PAUSE).await;
     }
-    script.repair().await?;
-    script.say(Conclusion(format!(
-        "{} and {} were never up together, yet each read the other's comment: both majorities \
+    script.conclude(
+        prediction,
+        Some(0),
+        &format!(
+            "{} and {} were never up together, yet each read the other's comment: both majorities \
          include {}. With only f+1 = 2 replicas, nobody would have had it.",
-        a.name, b.name, c.name
-    )));
+            a.name, b.name, c.name
+        ),
+    );
     Ok(())
 }
 
@@ -329,16 +413,11 @@ async fn prepare_strong(script: &Script) -> Result<[Peer; 3], Error> {
     Ok(peers)
 }
 
-fn stop(script: &Script, peer: &Peer, role: &str) -> Result<(), Error> {
-    script.say(Action(format!("Stop {}, {role}.", peer.name)));
+async fn stop(script: &Script, peer: &Peer, role: &str) -> Result<(), Error> {
+    script.next(format!("Stop {}, {role}.", peer.name)).await?;
     Ok(script.cluster().stop(peer.id)?)
 }
 
-fn start(script: &Script, peer: &Peer) -> Result<(), Error> {
-    script.say(Action(format!("Start {} again.", peer.name)));
-    Ok(script.cluster().start(peer.id)?)
-}
-
-fn unexpected(what: &str) -> Error {
+pub(super) fn unexpected(what: &str) -> Error {
     Error::Unavailable(format!("{what} Run the step again."))
 }

@@ -100,6 +100,22 @@ pub(crate) async fn read(cluster: &Cluster, at: NodeId, profile: &str) -> Result
     Err(Error::Unavailable("The profile's keys hold another type of data. Run Reset.".into()))
 }
 
+/// Reads the comment alone, which also works if the profile's two keys are in different shards.
+pub(crate) async fn read_comment(
+    cluster: &Cluster,
+    at: NodeId,
+    profile: &str,
+) -> Result<Option<Comment>, Error> {
+    let value = Client::at(cluster, at)?.get(key("comment", profile)?).await?;
+    Ok(value.and_then(|value| serde_json::from_slice(&value).ok()))
+}
+
+/// The peers that store the profile's comment.
+pub(crate) async fn holders(cluster: &Cluster, profile: &str) -> Result<Vec<NodeId>, Error> {
+    let inspections = cluster.inspect(&key("comment", profile)?, None).await;
+    Ok(inspections.into_iter().map(|(peer, _)| peer).collect())
+}
+
 /// Reads the post with its picture.
 pub(crate) async fn read_picture(
     cluster: &Cluster,

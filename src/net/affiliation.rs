@@ -45,6 +45,13 @@ pub(crate) struct Membership {
     pub(crate) members: BTreeSet<NodeId>,
 }
 
+impl Membership {
+    /// Whether the data was first stored under this secret and name, as far as that is known.
+    pub(crate) fn belongs_to(&self, secret: &Secret, cluster: &str) -> bool {
+        self.home.is_none_or(|home| home.tag == secret.discovery_tag(cluster))
+    }
+}
+
 /// What a node says about its cluster in a handshake. Encoded with field names, so that it can grow.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -19,6 +19,9 @@ use crate::protocol::event::Event;
 use crate::protocol::operation::Mode;
 use crate::protocol::time::Time;
 
+/// The name of a cluster that was given none.
+pub(crate) const CLUSTER_DEFAULT: &str = "quorumor";
+
 /// Is told each event of a node's shard, at the time that the node's clock shows.
 ///
 /// Called while the shard is locked: it takes a note and returns.
@@ -80,7 +83,7 @@ impl NodeConfig {
     pub fn new(name: impl Into<String>, identity: NodeIdentity) -> Self {
         Self {
             name: name.into(),
-            cluster: "quorumor".to_owned(),
+            cluster: CLUSTER_DEFAULT.to_owned(),
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             secret: None,
             identity,

@@ -20,7 +20,7 @@
 pub(crate) mod admin;
 mod cluster;
 mod compat;
-mod config;
+pub(crate) mod config;
 pub(crate) mod host;
 mod measure;
 mod node;

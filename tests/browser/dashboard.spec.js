@@ -118,8 +118,8 @@ test("a cut makes peers differ, and healing makes them agree on the conflict's w
   await dashboard.write("dev1", "colour", "red");
   await expect(dashboard.spread).toContainText("From dev1 to 2 of 3 peers");
   await dashboard.write("dev3", "colour", "green");
-  await expect(dashboard.peer("dev1")).toHaveAccessibleName("dev1: version A, 1 behind");
-  await expect(dashboard.peer("dev3")).toHaveAccessibleName("dev3: version B, 2 behind");
+  await expect(dashboard.peer("dev1")).toHaveAccessibleName("dev1: version 1, 1 behind");
+  await expect(dashboard.peer("dev3")).toHaveAccessibleName("dev3: version 2, 2 behind");
   await expect(dashboard.verdict).toHaveText("2 versions of the data");
   await expect.poll(() => dashboard.colours()).toBe(2);
   await expect(await dashboard.inspect("colour")).toHaveText([/^dev1, dev2red/, /^dev3green/]);
@@ -136,6 +136,41 @@ test("a cut makes peers differ, and healing makes them agree on the conflict's w
   await conflict.getByRole("button", { name: "colour" }).click();
   const answers = dashboard.panel("Inspect").getByRole("listitem");
   await expect(answers).toHaveText([/^dev1, dev2, dev3red.*winner dev1.*loser dev3/]);
+});
+
+test("the timeline shows a strong write's messages at their latency, and can step back through them", async ({ page, quorumor }) => {
+  const dashboard = await Dashboard.ofDev(page, quorumor, 3, ["--consistency", "strong"]);
+  await dashboard.write("dev1", "first", "1");
+  await dashboard.panel("Faults").getByLabel("Latency").fill("1000");
+  await dashboard.button("Apply").click();
+  await expect(page.getByText("Every link: 1000 ms")).toBeVisible();
+  await page.evaluate(() => {
+    window.seen = new Set();
+    const look = () => {
+      for (const it of document.querySelectorAll('.message[data-flight="flying"]')) window.seen.add(it.dataset.message);
+      if (document.querySelector("#logs td.recorded")?.textContent.includes("<img")) window.seen.add("recorded");
+    };
+    new MutationObserver(look).observe(document.querySelector("#stage"), { subtree: true, childList: true, attributes: true });
+  });
+  await dashboard.write("dev2", "slow", MARKUP);
+  const applied = page.locator("#logs td.applied", { hasText: MARKUP });
+  await expect(applied).toHaveCount(3);
+  expect(await page.evaluate(() => [...window.seen])).toEqual(expect.arrayContaining(["proposal", "vote", "decision", "recorded"]));
+
+  const narration = page.locator("#narration");
+  await expect(async () => {
+    await dashboard.button("Previous message").click();
+    await expect(narration).toContainText(/^proposal dev\d.*asks dev\d to record.*slot \d+.* It took [1-9]\.\d s\.SET slow <img/, { timeout: 200 });
+  }).toPass({ intervals: [0] });
+  await expect(applied).toHaveCount(0);
+  await expect(page.locator('.message[data-chosen="true"]')).toHaveText("proposal");
+  await dashboard.button("Play").click();
+  await expect(applied).toHaveCount(3);
+  await dashboard.button("Live").click();
+  await expect(page.locator("#instant")).toHaveText("now");
+  await page.locator(".message").first().dispatchEvent("pointerdown");
+  await expect(dashboard.button("Play")).toBeVisible();
+  await expect(narration).toContainText(/dev\d/);
 });
 
 test("latency slows a write down, and traffic and loss are drawn", async ({ page, quorumor }) => {
@@ -266,6 +301,11 @@ test("the password is asked for once, and never by a background request", async 
   await expect(tab.panel("Conflicts")).toContainText("The list needs the password");
   await expect(tab.login).toBeHidden();
   await expect(tab.page.locator("body")).not.toContainText("secret-key");
+  const timeline = async (headers) => (await tab.page.request.get(`${ada.url}/dashboard/timeline`, { headers })).text();
+  await dashboard.write("ada", "secret-key", "again");
+  await expect.poll(() => timeline({ Authorization: `Basic ${Buffer.from(`:${password}`).toString("base64")}` })).toContain("SET secret-key again");
+  expect(await timeline({})).toMatch(/^(?!.*secret-key).*"kind":"push"/);
+  await expect(tab.button("Show the commands…")).toBeVisible();
   await tab.button("Unlock").click();
   await tab.enterPassword(password);
   await expect(tab.panel("Conflicts")).toContainText("secret-key");

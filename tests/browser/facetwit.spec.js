@@ -4,12 +4,10 @@ import { execFileSync } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { expect, test } from "./harness.js";
+import { press, replica, step, verdict } from "./lab.js";
 
 const READY = /dashboard +http:\S+\n/;
 const fixture = (name) => readFileSync(new URL(`facetwit/${name}`, import.meta.url));
-const replica = (page, name) => page.getByRole("article", { name: `Replica ${name}`, exact: true });
-const press = (scope, name) => scope.getByRole("button", { name, exact: true }).click();
-const verdict = (page) => page.locator("#verdict");
 
 async function open(page, quorumor, args = []) {
   const address = args.includes("--page") ? [] : ["--page", "0"];
@@ -33,15 +31,6 @@ async function write(page, form, at, text) {
   const outcome = page.locator(`#${form} output`);
   await expect(outcome).toHaveText(/^[✓✕]/);
   return outcome;
-}
-
-/** Runs a guided step to its end, and returns its report. */
-async function step(page, title) {
-  await press(page, title);
-  await expect(page.locator("#run-title")).toHaveText(title, { timeout: 90_000 });
-  const report = await page.locator("#report").innerText();
-  expect(await page.locator("#report .failure").count(), report).toBe(0);
-  return report;
 }
 
 test("posts and comments differ across a cut and agree after healing", async ({ page, quorumor, guard }) => {
@@ -97,19 +86,9 @@ test("a refused switch offers to leave out a stopped replica, which rejoins", as
   await expect(page.locator(".text")).toHaveText(["without C", "without C", "without C"]);
 });
 
-test("every guided step reaches its conclusion, also out of order", async ({ page, quorumor }) => {
+test("guided steps also run out of order", async ({ page, quorumor }) => {
   await openLocal(page, quorumor);
-  expect(await step(page, "1. A stale read")).toMatch(/returns no comment[^]*was stale/);
-  const [, high, low] = (await step(page, "2. Across a cut")).match(/seq (\d+) against seq (\d+)/);
-  await expect(page.locator(".stamp")).toHaveText([high, high, low].map((seq) => `seq ${seq}`));
-  expect(await step(page, "3. Healing")).toContain(`Seq ${high} replaced seq ${low}`);
-  await expect(verdict(page)).toHaveText(/All 3 replicas agree/);
-  expect(await step(page, "4. Strong mode")).toMatch(/C refuses after .*NOQUORUM/);
-  await expect(replica(page, "C").locator(".refusal")).toContainText("NOQUORUM");
-  expect(await step(page, "7. Flip-flop failures")).toMatch(/at A returns “Flip”[^]*at B returns “Flop”/);
-  const [, old] = (await step(page, "5. Lose the primary")).match(/took over from (\w)/);
-  await expect(replica(page, old)).toContainText("Stopped");
-  expect(await step(page, "6. Catch up")).toMatch(/caught up on the [2-9]\d log slots/);
+  expect(await step(page, "8. Flip-flop failures")).toMatch(/at A returns “Flip”[^]*at B returns “Flop”/);
   expect(await step(page, "3. Healing")).toMatch(/run step 2 first[^]*converged/);
   await step(page, "Reset");
   await expect(page.locator(".text")).toHaveText(Array(3).fill("No comment yet."));
@@ -172,7 +151,7 @@ test("pictures are judged by their content", async ({ page, quorumor, guard }) =
 test("the keyboard works, updates keep the focus, and a restart is survived", async ({ page, quorumor, guard }) => {
   const program = await openLocal(page, quorumor);
   const tabTo = async (target) => {
-    for (let presses = 0; presses < 40 && !(await target.evaluate((it) => it.matches(":focus"))); presses++) {
+    for (let presses = 0; presses < 60 && !(await target.evaluate((it) => it.matches(":focus"))); presses++) {
       await page.keyboard.press("Tab");
     }
     await expect(target).toBeFocused();
@@ -186,11 +165,17 @@ test("the keyboard works, updates keep the focus, and a restart is survived", as
   await page.keyboard.type("typed\ndraft");
   await expect(replica(page, "A").locator(".text")).toHaveText("typed");
   await expect(page.getByLabel("Comment text")).toBeFocused();
-  const healing = page.getByRole("button", { name: "3. Healing" });
+  const healing = page.getByRole("button", { name: "3. Healing", exact: true });
   await tabTo(healing);
   await page.keyboard.press("Enter");
-  await expect(page.locator("#report .conclusion")).toBeVisible();
+  const answer = page.getByRole("button", { name: "The one written last" });
+  await expect(answer).toBeVisible();
   await expect(healing).toBeFocused();
+  await tabTo(answer);
+  for (const next of ["Next", "Start 4. Strong mode"]) {
+    await page.keyboard.press("Enter");
+    await expect(page.getByRole("button", { name: next })).toBeFocused();
+  }
 
   guard.allowFailedRequest(/ERR_(CONNECTION|INCOMPLETE|EMPTY)/);
   await program.stop();
@@ -221,7 +206,7 @@ test("with a secret, each process is one peer and shows all replicas", async ({ 
   expect(await step(page, "1. A stale read")).toContain("was stale");
   expect(await step(page, "2. Across a cut")).toContain("Comment on another laptop");
   expect(await step(page, "3. Healing")).toContain("show “Hello from behind the cut”");
-  expect(await step(page, "5. Lose the primary")).toContain("Press Ctrl-C");
+  expect(await step(page, "6. Lose the primary")).toContain("Press Ctrl-C");
   await third.stop("SIGINT");
   await expect(replica(page, markup)).toContainText("Unreachable");
 });

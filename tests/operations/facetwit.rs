@@ -1,5 +1,6 @@
 //! FaceTwit, compiled outside the crate: it builds only if it keeps to the public API.
 
+#[allow(dead_code, reason = "only a class closes an application")]
 #[path = "../../src/facetwit/mod.rs"]
 mod app;
 
@@ -187,7 +188,9 @@ fn the_listener_checks_host_header_and_commands() {
     let (cluster, ids) = block_on(start());
     let listener = block_on(async_std::net::TcpListener::bind("127.0.0.1:0")).unwrap();
     let address = listener.local_addr().unwrap();
-    let server = task::spawn(app::serve(cluster.clone(), listener, String::new()));
+    let facetwit = block_on(app::App::start(cluster.clone(), serde_json::json!({})));
+    let respond = move |_, request| app::routes::respond(facetwit.clone(), request);
+    let server = task::spawn(app::listener::accept(listener, 8, respond));
 
     let post = "POST /command HTTP/1.1\r\nHost: localhost\r\nX-FaceTwit: 1";
     let comment = |text: &str| {

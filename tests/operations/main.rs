@@ -3,6 +3,7 @@
 //! Most of these tests wait for timers. Those in [`shards`] keep the CPU busy, so `tests/run` runs them apart.
 
 mod backup;
+mod class;
 mod cli;
 #[path = "../common/mod.rs"]
 mod common;
@@ -22,3 +23,5 @@ mod operator;
 mod recover;
 mod shards;
 mod upgrade;
+#[path = "../common/web.rs"]
+mod web;

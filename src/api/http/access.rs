@@ -3,7 +3,7 @@
 //! | routes | `Host` check | allowed callers |
 //! |---|---|---|
 //! | probes: `/health`, `/ready`, `/metrics` | no | all |
-//! | status: `/`, `/status`, `/members`, `/agreement`, the dashboard's files, events and report | yes | all |
+//! | status: `/`, `/status`, `/members`, `/agreement`, the dashboard's files, events, timeline and report | yes | all |
 //! | admin: every other route, so a new one is closed by default | yes | this machine |
 //!
 //! The right password (Basic, RFC 7617, or Bearer, RFC 6750) passes every check. If no password is
@@ -65,6 +65,24 @@ impl HttpAccess {
             "/" | "/status" | "/members" | "/shards" | "/agreement" => false,
             path => !dashboard::is_open(path),
         };
+        self.check_as(request, is_admin, is_local)
+    }
+
+    /// Whether the sender of this request may use the admin routes.
+    pub(super) fn admits_admin<B>(
+        &self,
+        request: &Request<B>,
+        is_local: impl Fn() -> bool,
+    ) -> bool {
+        self.check_as(request, true, is_local).is_ok()
+    }
+
+    fn check_as<B>(
+        &self,
+        request: &Request<B>,
+        is_admin: bool,
+        is_local: impl Fn() -> bool,
+    ) -> Result<(), Denial> {
         let is_safe_host = match request.headers().get(HOST) {
             Some(host) => host.to_str().is_ok_and(is_local_name),
             // Browsers always send the header, and HTTP/1.1 requires it.

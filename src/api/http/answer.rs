@@ -69,6 +69,13 @@ pub(super) struct Caller {
     pub(super) lease: Arc<Lease>,
 }
 
+impl Caller {
+    /// Whether it runs on this machine.
+    pub(super) fn is_local(&self) -> bool {
+        Some(self.source) == self.destination || is_own_address(self.source)
+    }
+}
+
 /// The answer to a request.
 pub(super) async fn answer(
     node: &Node,
@@ -83,8 +90,7 @@ pub(super) async fn answer(
 
 /// Why a request is not answered, if it is not.
 fn refused(node: &Node, caller: &Caller, request: &Request<Incoming>) -> Option<Response<Body>> {
-    let is_local = || Some(caller.source) == caller.destination || is_own_address(caller.source);
-    if let Err(denial) = caller.shared.access.check(request, is_local) {
+    if let Err(denial) = caller.shared.access.check(request, || caller.is_local()) {
         return Some(denied(denial, request));
     }
     if node.is_closed() {

@@ -112,7 +112,7 @@ impl Drop for Place {
 }
 
 impl Lease {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self { until: Mutex::new(Instant::now() + CONNECTION_TIME_MAX), ended: Signal::new() }
     }
 

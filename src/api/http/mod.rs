@@ -41,6 +41,7 @@ mod connection;
 mod dashboard;
 mod faults;
 mod metrics;
+mod mounted;
 mod probe;
 mod recover;
 mod shards;
@@ -60,6 +61,7 @@ use connection::Shared;
 pub use access::HttpAccess;
 pub use answer::{HEADER, WITHIN_MAX};
 pub(crate) use dashboard::{Comparer, Progress};
+pub(crate) use mounted::MountedDashboard;
 
 /// How a door is to work.
 #[derive(Debug, Clone, Copy)]

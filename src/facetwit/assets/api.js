@@ -15,7 +15,8 @@
  * @property {number} id
  * @property {string} step
  * @property {boolean} running
- * @property {{kind: string, text: string}[]} lines
+ * @property {{kind: string, text: string | string[][]}[]} lines A table's text is its rows.
+ * @property {{turn: number, text: string, choices: string[]} | null} prompt What the step waits for.
  */
 
 /**
@@ -25,7 +26,8 @@
  * @property {number} delay One-way link delay in ms.
  * @property {string} dashboard
  * @property {Peer[]} peers
- * @property {{id: string, title: string}[]} steps
+ * @property {{id: string, title: string, done: boolean}[]} steps
+ * @property {{number: number, code: string, name: string, picture_bytes_max: number} | null} room
  * @property {Run | null} run
  */
 
@@ -59,7 +61,7 @@ export function hex(name) {
 export async function send(command, picture) {
   const body = new Blob([JSON.stringify(command), "\n", picture ?? ""]);
   try {
-    const response = await fetch("/command", { method: "POST", headers: { "X-FaceTwit": "1" }, body });
+    const response = await fetch("command", { method: "POST", headers: { "X-FaceTwit": "1" }, body });
     return await response.json();
   } catch {
     return { ok: false, text: "No reply from FaceTwit. Check that it is running, then try again." };

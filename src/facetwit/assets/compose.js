@@ -7,17 +7,23 @@ import { find, setText } from "./dom.js";
 
 const CHARS_MAX = 144;
 const PICTURE_MIB_MAX = 15;
+const SHRUNK_PIXELS = 800;
 const graphemes = new Intl.Segmenter();
 
 const post = find("#post", HTMLFormElement);
 const comment = find("#comment", HTMLFormElement);
 const file = find("#file", HTMLInputElement);
 
-/** @param {() => string} profile The name of the profile on display. */
-export function setUpForms(profile) {
+/**
+ * @param {() => string} profile The name of the profile on display.
+ * @param {() => number} bytesMax A larger picture is scaled down.
+ */
+export function setUpForms(profile, bytesMax) {
   setUp(post, async (peer, note) => {
     const sample = new FormData(post).get("sample");
-    const picture = file.files?.[0] ?? (await (await fetch(`/${sample}.png`)).blob());
+    const chosen = file.files?.[0] ?? (await (await fetch(`${sample}.png`)).blob());
+    const picture = chosen.size > bytesMax() ? await shrink(chosen, bytesMax()).catch(() => null) : chosen;
+    if (!picture) return { ok: false, text: "Cannot read this picture. Export it as PNG or JPEG." };
     if (picture.size > PICTURE_MIB_MAX * 2 ** 20) {
       return { ok: false, text: `The picture is larger than ${PICTURE_MIB_MAX} MiB. Export it at a smaller size.` };
     }
@@ -32,6 +38,22 @@ export function setUpForms(profile) {
   const samples = [...post.querySelectorAll("input")].filter((input) => input.type === "radio");
   for (const sample of samples) sample.onchange = () => (file.value = "");
   file.onchange = () => samples.forEach((sample, index) => (sample.checked = !file.value && index === 0));
+}
+
+/**
+ * Scales a picture down until it fits as a JPEG.
+ * @param {Blob} picture
+ * @param {number} bytesMax
+ */
+async function shrink(picture, bytesMax) {
+  const bitmap = await createImageBitmap(picture);
+  for (let side = SHRUNK_PIXELS; ; side /= 2) {
+    const scale = Math.min(1, side / Math.max(bitmap.width, bitmap.height));
+    const canvas = new OffscreenCanvas(Math.ceil(bitmap.width * scale), Math.ceil(bitmap.height * scale));
+    canvas.getContext("2d")?.drawImage(bitmap, 0, 0, canvas.width, canvas.height);
+    const small = await canvas.convertToBlob({ type: "image/jpeg", quality: 0.8 });
+    if (small.size <= bytesMax) return small;
+  }
 }
 
 /**

@@ -11,6 +11,7 @@ import { Replica } from "./replica.js";
 const RENDER_INTERVAL_MS = 250;
 /** The server ends each stream after a while; only a longer silence counts as a lost connection. */
 const OFFLINE_MS = 2500;
+const RETRY_MS = 1000;
 
 const profileInput = find("#profile", HTMLInputElement);
 const delay = find("#delay", HTMLSelectElement);
@@ -26,6 +27,7 @@ let events;
 let profile = "";
 let lan = false;
 let strong = false;
+let pictureBytesMax = Infinity;
 let heardAt = performance.now();
 
 /** @param {string} name */
@@ -41,7 +43,8 @@ function subscribe() {
   events?.close();
   if (document.hidden) return;
   heardAt = performance.now();
-  events = new EventSource(`/events/${hex(profile)}`);
+  events = new EventSource(`events/${hex(profile)}`);
+  events.onerror = () => events?.readyState === EventSource.CLOSED && setTimeout(recover, RETRY_MS);
   listen("overview", showOverview);
   listen("read", (/** @type {Read} */ read) => replicas.get(read.peer)?.receive(read));
   listen("sequences", (/** @type {Sequences} */ latest) => (sequences = latest));
@@ -49,6 +52,13 @@ function subscribe() {
     open("demo");
     showProblem(reason);
   });
+}
+
+/** A browser gives up on a stream that was refused. If the room is closed, its address leads to the lobby. */
+async function recover() {
+  const response = await fetch("./").catch(() => null);
+  if (response?.redirected) location.reload();
+  else subscribe();
 }
 
 /**
@@ -90,7 +100,11 @@ function showOverview(overview) {
   }
   find("#dashboard", HTMLAnchorElement).href = overview.dashboard;
   offerPeers(overview.peers);
-  renderGuide(overview, (step) => control({ do: "step", step, profile }));
+  renderGuide(overview, (command) => control({ ...command, profile }));
+  const { room } = overview;
+  pictureBytesMax = room?.picture_bytes_max ?? Infinity;
+  find("#room", HTMLElement).hidden = !room;
+  if (room) setText(find("#room", HTMLElement), `Room ${room.number} · code ${room.code.slice(0, 4)} ${room.code.slice(4)}`);
 }
 
 function render() {
@@ -151,6 +165,6 @@ find("#open", HTMLFormElement).onsubmit = (event) => {
 for (const button of modes) button.onclick = () => control({ do: "mode", mode: button.value });
 delay.onchange = () => control({ do: "delay", ms: Number(delay.value) });
 document.addEventListener("visibilitychange", subscribe);
-setUpForms(() => profile);
+setUpForms(() => profile, () => pictureBytesMax);
 open(new URLSearchParams(location.search).get("profile") || "demo");
 setInterval(render, RENDER_INTERVAL_MS);

@@ -41,7 +41,7 @@ export class Replica {
   get state() {
     if (this.peer.presence !== "up") return this.peer.presence;
     if (this.read?.refusal) return "refusing";
-    const isLate = performance.now() - this.#readAt > WAITING_MS + 2 * this.delay;
+    const isLate = performance.now() - this.#readAt > WAITING_MS + 4 * this.delay;
     return !this.read || isLate ? "waiting" : "serving";
   }
 
@@ -80,7 +80,7 @@ export class Replica {
       return;
     }
     const { post, comment } = read ?? {};
-    this.#showPicture(post ? `/picture/${peer.id}/${hex(profile)}/${post.picture}` : "none");
+    this.#showPicture(post ? `picture/${peer.id}/${hex(profile)}/${post.picture}` : "none");
     this.#text(".note", post?.note ?? "");
     this.#text(".author", comment?.author ?? "");
     if (comment) {

@@ -62,6 +62,7 @@ pub(crate) use crate::protocol::state::Careless;
 mod clients;
 mod log;
 mod members;
+pub(crate) mod narration;
 pub mod recovery;
 mod replication;
 mod switch;

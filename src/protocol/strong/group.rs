@@ -18,7 +18,7 @@
 //! Sources: Tennage et al. 2023, "QuePaxa: Escaping the Tyranny of Timeouts in Consensus", SOSP; the
 //! crate's guide.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,7 +27,7 @@ use quepaxa::{Action, Config, Error, Input, NodeId, PersistId, Replica, Slot, Ti
 use super::log::parts;
 use crate::protocol::model::time::Time;
 use crate::protocol::wire::ledger::{Charter, ENTRY_BYTES_MAX, Voter};
-use format::{are_decisions, mark_of, orders, unabridge};
+use format::{are_decisions, entries_of, mark_of, orders, unabridge};
 
 pub(crate) use format::{Head, Purpose};
 pub(crate) use timing::Timing;
@@ -193,6 +193,13 @@ impl Group {
     /// The records since the last checkpoint, and the number of the last one.
     pub(crate) fn records(&self) -> (u64, &[Bytes]) {
         (self.number, &self.records)
+    }
+
+    /// The entries of the slots that the last `records_max` records are about, decided or not.
+    pub(crate) fn latest_slots(&self, records_max: usize) -> BTreeMap<u64, Vec<&[u8]>> {
+        let latest = self.records.iter().skip(self.records.len().saturating_sub(records_max));
+        // A later record of a slot replaces an earlier one.
+        latest.filter_map(|record| entries_of(record)).collect()
     }
 
     /// How many bytes of records there are since the last checkpoint.
@@ -446,8 +453,6 @@ impl std::fmt::Debug for Group {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
     use crate::protocol::model::id::NodeId as Node;
 
@@ -474,6 +479,7 @@ mod tests {
             group_settles(&mut group, &mut disk, &mut decided);
             let all: Vec<_> = (1..=life).map(|life| Bytes::from(vec![life])).collect();
             assert_eq!(decided, all);
+            assert_eq!(group.latest_slots(99).into_values().flatten().collect::<Vec<_>>(), all);
             assert_eq!(group.primary(), Some(Voter(9)));
             assert_eq!(group.records(), (disk.0, &disk.1[..]));
         }
@@ -492,6 +498,7 @@ mod tests {
         settle(&mut backup, &mut disks[1]);
         assert_eq!((backup.decided(), backup.committed(), backup.mark()), (0, 0, 1));
         assert_eq!(begin(2, &mut disks[1]).mark(), 1);
+        assert_eq!(backup.latest_slots(8), [(0, vec![b"entry".as_slice()])].into());
     }
 
     /// The messages of a slot are read for what they are.

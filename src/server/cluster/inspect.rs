@@ -1,14 +1,25 @@
-//! Asks the members for their state, for what they hold of a key, and for their conflicts.
+//! Asks the members for their state, what they hold of a key, their conflicts and their timelines.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
+use async_std::future::timeout;
+use futures_util::future::join_all;
 use serde_bytes::ByteBuf;
 
 use super::Cluster;
-use crate::protocol::id::NodeId;
+use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::model::level::LEVEL_0_3;
 use crate::server::measure::inspect::CONFLICTS_MAX;
 use crate::server::rpc::member::Conflict;
 use crate::server::rpc::member::{Command, Done, Inspection, PeerError, Snapshot};
+use crate::server::rpc::timeline::Timeline;
+
+/// How many notes one request for the timelines returns, from all members together.
+const NOTES_MAX: usize = 18_000;
+
+/// How long it waits for a member: a round trip on the slowest emulated link.
+const TIMELINE_WAIT: Duration = Duration::from_secs(5);
 
 impl Cluster {
     /// What each member holds for `key`, or for one `field` or member of it, in the order of
@@ -42,6 +53,33 @@ impl Cluster {
         all.retain(|it| known.insert((it.key.clone(), it.winner.stamp, it.loser.stamp)));
         all.truncate(CONFLICTS_MAX);
         all
+    }
+
+    /// The timelines after these cursors, each with the instant of its `now`. That is exact for a node in
+    /// this process, and otherwise the middle of the call. Members that cannot answer are left out.
+    pub(crate) async fn timelines(
+        &self,
+        shard: Option<ShardId>,
+        cursors: &BTreeMap<NodeId, u64>,
+    ) -> Vec<(NodeId, Instant, Timeline)> {
+        let peers = self.peers();
+        let notes_max = NOTES_MAX / peers.len().max(1);
+        let ask = async |peer: NodeId| {
+            let local = self.local_node(peer).ok();
+            if local.is_none() && self.observer()?.net().level(peer)? < LEVEL_0_3 {
+                return None;
+            }
+            let command = Command::Timeline { cursor: cursors.get(&peer).copied(), notes_max };
+            let (cluster, asked) = (self.clone(), Instant::now());
+            let call =
+                async_std::task::spawn(async move { cluster.call_at(peer, shard, command).await });
+            let Ok(Ok(Done::Timeline(timeline))) = timeout(TIMELINE_WAIT, call).await else {
+                return None;
+            };
+            let exact = local.map(|node| node.host().epoch + timeline.now);
+            Some((peer, exact.unwrap_or_else(|| asked + asked.elapsed() / 2), timeline))
+        };
+        join_all(peers.iter().map(|peer| ask(peer.id))).await.into_iter().flatten().collect()
     }
 
     /// The state of a member, if it responds.

@@ -129,7 +129,11 @@ impl Cluster {
                     .to_owned(),
             ));
         }
-        self.local_node(peer)?.net().set_offline(stopped);
+        let node = self.local_node(peer)?;
+        if node.net().is_offline() != stopped {
+            log::info!("{} is {}", node.name(), if stopped { "stopped" } else { "running again" });
+        }
+        node.net().set_offline(stopped);
         self.0.toggled.notify(usize::MAX);
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::net::LinkFault;
 use crate::protocol::id::NodeId;
 use crate::server::replica::Replica;
+use crate::text::printable;
 
 /// Why a link fault was not set. The link is unchanged.
 #[derive(Clone, PartialEq, Debug, thiserror::Error)]
@@ -47,7 +48,28 @@ pub(super) fn set_link(home: &Replica, peer: NodeId, fault: LinkFault) -> Result
     if peer == host.id || !is_known {
         return Err(FaultError::UnknownPeer(peer));
     }
+    let former = net.faults().into_iter().find(|(faulty, _)| *faulty == peer);
     net.set_fault(peer, fault);
-    log::info!("{}: the link to {peer:?} now has {fault:?}", host.config.name);
+    if former.map(|(_, former)| former).unwrap_or_default() != fault {
+        let linked = net.peers().into_iter().find(|it| it.id == peer).map(|it| it.name);
+        let member =
+            || Some(home.enter().shard().members().find(|it| it.0 == peer)?.1.name.clone());
+        let name = linked.or_else(member);
+        let name = name.map_or_else(|| format!("{peer:?}"), |name| printable(&name));
+        log::info!("the link between {} and {name} {}", host.config.name, describe(fault));
+    }
     Ok(())
+}
+
+fn describe(LinkFault { cut, latency, loss }: LinkFault) -> String {
+    let (delay, percent) = (latency.as_millis(), loss as f32 * 100.0);
+    match (cut, delay > 0, loss > 0.0) {
+        (true, ..) => "is cut".to_owned(),
+        (_, false, false) => "is healed".to_owned(),
+        (_, true, false) => format!("has a delay of {delay} ms"),
+        (_, false, true) => format!("loses {percent} % of its packets"),
+        (_, true, true) => {
+            format!("has a delay of {delay} ms and loses {percent} % of its packets")
+        }
+    }
 }

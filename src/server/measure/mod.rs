@@ -49,6 +49,9 @@ pub(crate) async fn serve(
         Command::Hold(dot, within) => {
             Done::Holds(replica.hold(dot, Some(Instant::now() + within.min(EXECUTION_MAX))).await)
         }
+        Command::Timeline { cursor, notes_max } => {
+            Done::Timeline(replica.timeline(cursor, notes_max))
+        }
         Command::Faults => Done::Faults(net.faults()),
         Command::SetLink(peer, fault) => {
             set_link(peer, fault)?;

@@ -16,6 +16,7 @@ mod memory;
 pub(crate) mod placed;
 pub(crate) mod progress;
 pub(crate) mod reads;
+mod recorder;
 mod tell;
 mod timers;
 
@@ -32,9 +33,11 @@ use self::durable::unsynced::Unsynced;
 use self::line::Line;
 use self::placed::Placed;
 use self::progress::SyncLog;
+use self::recorder::Recorder;
 use super::host::pending::Mailboxes;
 use super::host::wakeup::{NEVER, Wakeup};
 use super::host::{Host, wall};
+use super::rpc::timeline::Timeline;
 use crate::lock::Mutex;
 use crate::net;
 use crate::protocol::boundary::{Input, Output, Reply};
@@ -83,6 +86,7 @@ pub(crate) struct Replica {
     posture: AtomicU8,
     sync_log: SyncLog,
     convergence: Convergence,
+    recorder: Recorder,
     /// The replica itself, for work on other threads.
     this: Weak<Self>,
 }
@@ -126,6 +130,7 @@ impl Replica {
             posture: AtomicU8::new(slot.shard.posture() as u8),
             sync_log: SyncLog::default(),
             convergence,
+            recorder: Recorder::default(),
             shard: Mutex::new(slot),
             this: this.clone(),
         });
@@ -199,7 +204,16 @@ impl Replica {
         {
             return self.host.sent.count_dropped();
         }
+        if self.recorder.is_on() {
+            self.recorder.received(self.host.now(), peer, &envelope.message);
+        }
         self.handle(Input::Message(peer, envelope));
+    }
+
+    /// Keeps recording for a while, and returns the latest notes after `cursor`.
+    pub(crate) fn timeline(&self, cursor: Option<u64>, notes_max: usize) -> Timeline {
+        let entered = self.enter();
+        self.recorder.read(self.host.now(), entered.shard(), cursor, notes_max)
     }
 
     pub(crate) fn peer_down(&self, peer: NodeId) {
@@ -305,6 +319,11 @@ impl Replica {
         shard.set_unwritable(self.durable.as_ref().is_some_and(|it| !it.is_open()));
         if placed.is_none() {
             self.host.require_level(shard.wire_level());
+        }
+        if self.recorder.is_on() {
+            // A stopped `dev` peer still runs, and its packets are dropped.
+            let sends = if self.host.net().is_offline() { &[][..] } else { &output.send };
+            self.recorder.handled(now, shard, sends);
         }
         output.send.drain(..).for_each(|send| self.host.send_aside(send));
         self.advance_samples(shard);

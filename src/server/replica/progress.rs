@@ -28,7 +28,7 @@ impl SyncLog {
         self.begun.store(true, Ordering::Relaxed);
         let Progress { from, brought, expected, .. } = progress;
         Some(format!(
-            "sync from {from:?}: {} %, {} of about {} cells, {:.1} of {:.1} MB",
+            "sync from {from:?}: {} %, {} of about {} entries, {:.1} of {:.1} MB",
             progress.percent(),
             brought.cells,
             expected.cells,
@@ -75,7 +75,11 @@ mod tests {
             (0..=1_000).filter_map(|part| words.part(at(part), &progress(part, part * 200)));
         let heard: Vec<String> = heard.collect();
         assert_eq!(heard.len(), 11);
-        assert!(heard[5].contains("50 %, 500 of about 1000 cells, 0.1 of 0.2 MB"), "{}", heard[5]);
+        assert!(
+            heard[5].contains("50 %, 500 of about 1000 entries, 0.1 of 0.2 MB"),
+            "{}",
+            heard[5]
+        );
         assert!(words.is_over() && !words.is_over());
     }
 }

@@ -10,7 +10,7 @@ use super::Replica;
 use super::advice::{TO_BEGIN, awaited};
 use crate::protocol::cluster::layout::CONTROL;
 use crate::protocol::event::Event;
-use crate::protocol::roster::MEMBERS_MAX;
+use crate::protocol::roster::{MEMBERS_MAX, State};
 use crate::protocol::strong::StrongEvent;
 use crate::protocol::time::Time;
 use crate::protocol::wire::notice::Notice;
@@ -88,11 +88,12 @@ impl Replica {
                  starting a full comparison"
             ),
             Event::Repaired { peer, cells } => {
-                say!(self, Warn, "full comparison with {peer:?}: repaired {cells} cells");
+                say!(self, Warn, "full comparison with {peer:?}: repaired {cells} entries");
             }
-            Event::Enrolled { node, state, .. } => {
-                say!(self, Info, "{node:?} is {state:?} in the roster")
+            Event::Enrolled { node, state: State::Active, .. } => {
+                say!(self, Info, "{node:?} is a member")
             }
+            Event::Enrolled { node, .. } => say!(self, Info, "{node:?} is no longer a member"),
             Event::Unlisted { node } => say!(
                 self,
                 Error,
@@ -161,10 +162,10 @@ impl Replica {
                 say!(self, Info, "holding client writes until epoch {} begins", epoch.0);
             }
             StrongEvent::Entered { epoch, mode } if self.is_placed || self.id == CONTROL => {
-                say!(self, Debug, "epoch {} has begun here: {mode} mode", epoch.0);
+                say!(self, Debug, "{mode} mode has begun (epoch {})", epoch.0);
             }
             StrongEvent::Entered { epoch, mode } => {
-                say!(self, Warn, "epoch {} has begun here: {mode} mode", epoch.0);
+                say!(self, Warn, "{mode} mode has begun (epoch {})", epoch.0);
             }
             StrongEvent::Aborted { epoch } => {
                 say!(self, Warn, "the switch was aborted; epoch {} begins", epoch.0);
@@ -206,7 +207,7 @@ impl Replica {
                 self,
                 Warn,
                 "the cluster began an epoch without this node; writes that only it held are kept \
-                 as orphans (cells: {count}): see `quorumor orphans`"
+                 as orphans (entries: {count}): see `quorumor orphans`"
             ),
             StrongEvent::Differing => say!(
                 self,

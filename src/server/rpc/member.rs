@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use super::timeline::Timeline;
 use crate::net::LinkFault;
 use crate::protocol::cluster::report::NodeReport;
 use crate::protocol::digest::DigestHash;
@@ -47,6 +48,11 @@ pub(crate) enum Command {
     SetLink(NodeId, LinkFault),
     /// Removes all faults that the member enforces, and returns them.
     Heal,
+    /// Keeps a replica recording for a while, and asks for up to `notes_max` notes. From wire level 22.
+    Timeline {
+        cursor: Option<u64>,
+        notes_max: usize,
+    },
 }
 
 /// The result of a [`Command`].
@@ -60,6 +66,7 @@ pub(crate) enum Done {
     Surveyed(Vec<Holder>),
     Holds(bool),
     Faults(Vec<(NodeId, LinkFault)>),
+    Timeline(Timeline),
 }
 
 pub(crate) type CommandResult = Result<Done, PeerError>;

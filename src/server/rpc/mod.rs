@@ -7,6 +7,7 @@ pub(crate) mod probe;
 pub(crate) mod recovery;
 pub(crate) mod redis;
 pub(crate) mod scripts;
+pub(crate) mod timeline;
 pub(crate) mod transfer;
 
 use std::time::Duration;

@@ -30,7 +30,7 @@ fn shards_shows_the_placement_and_what_is_missing() {
         assert!(node["replicas"] == 4 && node["primaries"] == 2, "{status:#}");
     }
     let rested = command(&fleet.nodes[2], &["shards", "--wait=30s"]);
-    assert!(rested.stdout.starts_with("6 shards, 2 replicas each, eventual mode, at rest\n"));
+    assert!(rested.stdout.starts_with("6 shards, 2 replicas each, eventual mode, all in place\n"));
 
     fleet.nodes[1..].iter_mut().for_each(NodeProcess::kill);
     eventually("the outage to be explained", || {

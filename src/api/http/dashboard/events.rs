@@ -3,7 +3,7 @@
 //! A view is taken only when the connection can send it, so a slow viewer skips views and queues none.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_std::task;
 use futures_lite::{future, stream};
@@ -14,18 +14,23 @@ use hyper::{Response, StatusCode};
 use crate::api::http::answer::{Body, Caller, text, with_kind};
 use crate::server::Node;
 
+/// A stream ends before a listener that limits its responses would cut it off. The page then opens the next.
+const STREAM_TIME_MAX: Duration = Duration::from_secs(110);
+
 pub(super) fn stream(node: &Node, caller: &Caller) -> Response<Body> {
     let Some(place) = caller.shared.viewer() else {
         let why = "too many dashboards are open at this node: close some, or use another node\n";
         return text(StatusCode::SERVICE_UNAVAILABLE, why);
     };
     let viewer = Arc::new((node.clone(), caller.clone(), place));
+    let started = Instant::now();
     let events = stream::unfold(Duration::ZERO, move |pause| {
         let viewer = Arc::clone(&viewer);
         async move {
             let (node, caller, _) = &*viewer;
             future::or(task::sleep(pause), caller.shared.closes()).await;
-            if node.is_closed() || caller.shared.is_closing() {
+            if node.is_closed() || caller.shared.is_closing() || started.elapsed() > STREAM_TIME_MAX
+            {
                 return None;
             }
             caller.lease.renew();

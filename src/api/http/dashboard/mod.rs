@@ -3,7 +3,7 @@
 //! `watch` polls the members while somebody is looking, `view` and `alerts` turn their snapshots into
 //! what the page draws (`shards` and `shard_alerts` for a partitioned cluster), and `events` streams
 //! that. A view holds no keys or values, so it is open like `/status`; `keys` has the routes that do.
-//! The JSON here is private to the page of the same build.
+//! `timeline` has the messages and logs. The JSON here is private to the page of the same build.
 
 mod alerts;
 mod assets;
@@ -12,6 +12,7 @@ mod events;
 mod keys;
 mod shard_alerts;
 mod shards;
+mod timeline;
 mod view;
 mod watch;
 
@@ -26,7 +27,7 @@ use crate::server::{Cluster, Node};
 pub(crate) use comparison::{Comparer, Progress};
 
 const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
-    img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+    img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'self'";
 
 /// The dashboard of one HTTP listener.
 #[derive(Debug)]
@@ -50,7 +51,7 @@ impl Dashboard {
 
 /// Whether a path under `/dashboard/` reveals and changes nothing that `/status` does not.
 pub(super) fn is_open(path: &str) -> bool {
-    matches!(path, "/dashboard/events" | "/dashboard/report")
+    matches!(path, "/dashboard/events" | "/dashboard/report" | "/dashboard/timeline")
         || path.starts_with("/dashboard/assets/")
 }
 
@@ -76,6 +77,12 @@ pub(super) async fn answer(
     caller: &Caller,
     request: Request<Incoming>,
 ) -> Response<Body> {
+    if request.uri().path() == "/dashboard/timeline" {
+        let is_admin = caller.shared.access.admits_admin(&request, || caller.is_local());
+        let query = request.uri().query().map(str::to_owned);
+        let result = timeline::answer(node, caller, query.as_deref(), is_admin).await;
+        return result.unwrap_or_else(Into::into);
+    }
     let (head, body) = request.into_parts();
     let dashboard = &caller.shared.dashboard;
     // Only one prefix: the method and access checks have seen the whole path.

@@ -47,6 +47,10 @@ pub(crate) enum Purpose {
     Decision(u64),
     /// A backup hands entries to the primary.
     Forward,
+    /// A voter asks for the decided slots that it lacks.
+    CatchUp,
+    /// Answers that with several of them.
+    Decisions,
     /// Anything else, and what is no message.
     Other,
 }
@@ -77,6 +81,8 @@ impl Head {
             (1, Some(slot)) => Purpose::SlowRequest(slot),
             (2, Some(slot)) => Purpose::Reply(slot),
             (3, Some(slot)) => Purpose::Decision(slot),
+            (4, _) => Purpose::CatchUp,
+            (5, _) => Purpose::Decisions,
             (6, _) => Purpose::Forward,
             _ => Purpose::Other,
         };
@@ -153,4 +159,22 @@ pub(super) fn orders(core: &[u8]) -> Option<Vec<(u64, Vec<Voter>)>> {
         orders.push((from, voters.collect()));
     }
     Some(orders)
+}
+
+/// The slot that a record is about, and the entries that were proposed or decided for it.
+pub(super) fn entries_of(record: &[u8]) -> Option<(u64, Vec<&[u8]>)> {
+    let decided = slot_of(record, DECIDED).map(|slot| (slot, DECIDED.len() + 8));
+    let (slot, at) = decided.or_else(|| Some((slot_of(record, RECORDED)?, PROPOSAL_AT)))?;
+    // Skips the priority, the proposer's key, a tag and the length.
+    let (count, mut rest) = record.get(at + 8 + 20 + 1 + 4..)?.split_first_chunk()?;
+    let mut entries = Vec::new();
+    for _ in 0..u32::from_le_bytes(*count) {
+        let (kind, after) = rest.get(20..)?.split_first()?;
+        let (length, after) = after.split_first_chunk()?;
+        let entry;
+        (entry, rest) = after.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        // The other kinds are the library's own.
+        entries.extend((*kind == 0).then_some(entry));
+    }
+    Some((slot, entries))
 }

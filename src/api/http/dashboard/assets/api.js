@@ -116,7 +116,7 @@ async function send(path, body) {
   if (authorization) headers.set("Authorization", authorization);
   if (body) headers.set("Content-Type", "application/json");
   try {
-    return await fetch(new URL(path, location.origin), {
+    return await fetch(new URL(path, location.href), {
       method: body ? "POST" : "GET",
       headers,
       body: JSON.stringify(body),

@@ -14,7 +14,7 @@ export class ComparePanel {
     const result = new ResultLine("compare");
     this.#start.onclick = () => {
       if (this.#start.getAttribute("aria-disabled") === "true") return;
-      result.run(async () => void (await post("/dashboard/compare")));
+      result.run(async () => void (await post("dashboard/compare")));
     };
   }
 

@@ -63,7 +63,7 @@ export class ConflictsPanel {
     let pause = REFRESH_MS;
     this.#nextFetchAt = Infinity;
     try {
-      this.#conflicts = await request("/dashboard/conflicts", { background });
+      this.#conflicts = await request("dashboard/conflicts", { background });
       this.#fetchedAt = performance.now();
       this.#fetchedCount = count;
       this.#unlock.hidden = true;

@@ -21,9 +21,9 @@ export class FaultsPanel {
       const loss = byId("loss", HTMLInputElement).valueAsNumber / 100;
       this.#change({ latency_ms: this.#latency.valueAsNumber, loss });
     };
-    byId("heal").onclick = () => this.#send("/links/heal", {});
-    byId("stop").onclick = () => this.#send("/peers/stop", { peer: this.#peer.value });
-    byId("start").onclick = () => this.#send("/peers/start", { peer: this.#peer.value });
+    byId("heal").onclick = () => this.#send("links/heal", {});
+    byId("stop").onclick = () => this.#send("peers/stop", { peer: this.#peer.value });
+    byId("start").onclick = () => this.#send("peers/start", { peer: this.#peer.value });
   }
 
   /** @param {View} view */
@@ -48,7 +48,7 @@ export class FaultsPanel {
   #change(fault) {
     const [a, b] = [this.#a.value, this.#b.value].filter(Boolean);
     if (a && a === b) this.#result.fail("A link joins two peers: choose two different ones.");
-    else this.#send("/links", { a, b, ...fault });
+    else this.#send("links", { a, b, ...fault });
   }
 
   /** @param {string} path @param {object} body */

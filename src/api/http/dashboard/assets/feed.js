@@ -102,7 +102,7 @@ export function follow(onView, onStale) {
   const open = () => {
     close();
     openedAt = performance.now();
-    source = new EventSource(new URL("/dashboard/events", location.origin));
+    source = new EventSource(new URL("dashboard/events", location.href));
     source.addEventListener("view", (event) => {
       viewAt = performance.now();
       errors = 0;

@@ -3,7 +3,7 @@
 import { byId, fill, html, isolated, sentence } from "./dom.js";
 import { nameOf } from "./feed.js";
 import { age, duration, plural } from "./format.js";
-import { colour, letter } from "./versions.js";
+import { colour, version } from "./versions.js";
 
 /** @import { Agreement } from "./agreement.js" */
 /** @import { Content } from "./dom.js" */
@@ -13,7 +13,7 @@ import { colour, letter } from "./versions.js";
 /** More versions than this are counted but not listed. */
 const LISTED_VERSIONS_MAX = 4;
 
-/** @param {View} view @param {Versions} versions @param {Agreement} agreement */
+/** @param {View} view @param {Pick<Versions, "slots" | "busy">} versions @param {Pick<Agreement, "slots" | "differing">} agreement */
 export function showHeadline(view, versions, agreement) {
   const observer = isolated(nameOf(view, view.observer));
   const scope =
@@ -42,7 +42,7 @@ export function showStale(silentMs, hasPicture) {
   say("stale", "No answer from the node", [`${picture}Reconnecting…`]);
 }
 
-/** @param {View} view @param {Versions} versions */
+/** @param {View} view @param {Pick<Versions, "slots" | "busy">} versions */
 function showVerdict({ peers }, { slots, busy }) {
   const held = [...slots.values()];
   const distinct = [...new Set(held)].sort((a, b) => a - b);
@@ -50,7 +50,7 @@ function showVerdict({ peers }, { slots, busy }) {
   const detail = [];
   if (distinct.length > 1 && distinct.length <= LISTED_VERSIONS_MAX) {
     for (const slot of distinct) {
-      const swatch = html("span", "swatch", letter(slot));
+      const swatch = html("span", "swatch", version(slot));
       swatch.dataset.slot = colour(slot);
       detail.push(html("span", "", swatch, plural(held.filter((it) => it === slot).length, "peer")));
     }
@@ -69,7 +69,7 @@ function showVerdict({ peers }, { slots, busy }) {
   }
 }
 
-/** @param {Peer[]} peers @param {Shards} shards @param {Agreement} agreement */
+/** @param {Peer[]} peers @param {Shards} shards @param {Pick<Agreement, "slots" | "differing">} agreement */
 function showShardVerdict(peers, { list, copies }, { slots, differing }) {
   const count = (/** @type {string[]} */ ...healths) => list.filter((it) => healths.includes(it.health)).length;
   const [forming, unavailable] = [count("forming"), count("unavailable", "no-quorum")];

@@ -38,7 +38,7 @@ export class InspectPanel {
   async #inspect(key) {
     const succeeded = await this.#result.run(async () => {
       /** @type {{shard: number | null, peers: Inspection[]}} */
-      const { shard, peers } = await post("/dashboard/inspect", { key });
+      const { shard, peers } = await post("dashboard/inspect", { key });
       peers.sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
       /** @type {Map<string, Inspection[]>} */
       const answers = new Map();

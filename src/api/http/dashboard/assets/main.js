@@ -15,6 +15,7 @@ import { Menu } from "./menu.js";
 import { ModePanel } from "./mode.js";
 import { PeerDiscs } from "./peers.js";
 import { ShardMap } from "./shards.js";
+import { Timeline } from "./timeline.js";
 import { Versions } from "./versions.js";
 import { WritePanel } from "./write.js";
 
@@ -32,28 +33,46 @@ const shardMap = new ShardMap(agreement);
 const discs = new PeerDiscs((a, anchor) => menu.open({ a }, anchor));
 const lines = new LinkLines((a, b, anchor) => menu.open({ a, b }, anchor));
 
-/** @type {import("./feed.js").View | null} */
-let latest = null;
+/**
+ * What the stage shows of one view.
+ * @typedef {object} Scene
+ * @property {import("./feed.js").View} view
+ * @property {Pick<Versions, "slots" | "busy">} versions
+ * @property {Pick<Agreement, "slots" | "differing">} agreement
+ */
+
+/** @type {Scene | null} */
+let shown = null;
+let layout = layOut(0, 0, 0);
 
 function drawRing() {
-  if (!latest) return;
-  const layout = layOut(latest.peers.length, ring.clientWidth, ring.clientHeight);
-  discs.show(latest, (latest.shards ? agreement : versions).slots, layout);
-  lines.show(latest, layout);
+  if (!shown) return;
+  const { view } = shown;
+  layout = layOut(view.peers.length, ring.clientWidth, ring.clientHeight);
+  discs.show(view, (view.shards ? shown.agreement : shown.versions).slots, layout);
+  lines.show(view, layout);
 }
 
+/** @param {Scene} scene */
+function draw(scene) {
+  shown = scene;
+  showHeadline(scene.view, scene.versions, scene.agreement);
+  drawRing();
+}
+
+const timeline = new Timeline(draw, () => layout);
+document.body.classList.toggle("embedded", new URLSearchParams(location.search).has("embedded"));
 new ResizeObserver(drawRing).observe(ring);
 follow(
   (view) => {
     const now = performance.now();
-    latest = view;
     versions.update(view, now);
     agreement.update(view, now);
     document.body.classList.toggle("partitioned", view.shards !== null);
-    showHeadline(view, versions, agreement);
     shardMap.show(view);
-    drawRing();
+    // Copies, because an update replaces their fields.
+    timeline.add({ view, versions: { ...versions }, agreement: { ...agreement } });
     for (const panel of panels) panel.show(view, now);
   },
-  (silentMs) => showStale(silentMs, latest !== null),
+  (silentMs) => showStale(silentMs, shown !== null),
 );

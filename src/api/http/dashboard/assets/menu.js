@@ -34,9 +34,9 @@ export class Menu {
       this.#element.togglePopover(!succeeded);
       if (succeeded && document.activeElement === document.body) this.#anchor?.focus();
     };
-    byId("menu-cut").onclick = () => act("/links", { ...this.#subject, cut: !this.#isCut });
+    byId("menu-cut").onclick = () => act("links", { ...this.#subject, cut: !this.#isCut });
     byId("menu-power").onclick = () =>
-      act(this.#isStopped ? "/peers/start" : "/peers/stop", { peer: this.#subject.a });
+      act(this.#isStopped ? "peers/start" : "peers/stop", { peer: this.#subject.a });
     byId("menu-slow").onclick = () => {
       this.#element.hidePopover();
       forms.impair(this.#subject);

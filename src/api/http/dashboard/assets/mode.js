@@ -22,7 +22,7 @@ export class ModePanel {
     this.#offer.hidden = true;
     return this.#result.run(async () => {
       try {
-        await post(`/mode?to=${mode}${without.map(({ node }) => `&without=${node}`).join("")}`);
+        await post(`mode?to=${mode}${without.map(({ node }) => `&without=${node}`).join("")}`);
       } catch (error) {
         if (!(error instanceof Refused && error.reply?.without?.length)) throw error;
         this.#offerWithout(error.reply.without);

@@ -1,14 +1,17 @@
-// The peers of the ring. Each is a button with its version's colour and letter.
+// The peers of the ring. Each is a button with its name, in the colour of its version.
 
 import { MARKS } from "./agreement.js";
 import { KeyedList, byId, fill, html, rovingFocus, setAttributes } from "./dom.js";
 import { plural } from "./format.js";
-import { colour, letter } from "./versions.js";
+import { colour, version } from "./versions.js";
 
 /** @import { Peer, View } from "./feed.js" */
 /** @import { Layout, Place } from "./layout.js" */
 /** @import { Slots } from "./versions.js" */
 
+/** A longer name is shortened in its disc, and written out beside it. */
+const LETTERS_MAX = 7;
+const graphemes = new Intl.Segmenter();
 const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)");
 
 export class PeerDiscs {
@@ -19,14 +22,15 @@ export class PeerDiscs {
   /** @param {(id: string, anchor: HTMLElement) => void} onChoose */
   constructor(onChoose) {
     this.#list = new KeyedList(this.#group, (id) => {
-      const disc = html("span", "disc");
+      const [initials, badge] = [html("bdi"), html("span", "badge")];
+      const disc = html("span", "disc", initials);
       const name = html("bdi", "name");
       const note = html("span", "note");
       const label = html("span", "label", name, note);
-      const element = html("button", "peer", disc, html("span", "crown"), label);
+      const element = html("button", "peer", disc, badge, html("span", "crown"), label);
       setAttributes(element, { tabindex: -1, "aria-haspopup": "dialog" });
       element.addEventListener("click", () => onChoose(id, element));
-      return { element, disc, name, note, label, spread: /** @type {number | undefined} */ (NaN) };
+      return { element, disc, initials, badge, name, note, label, spread: /** @type {number | undefined} */ (NaN) };
     });
   }
 
@@ -39,19 +43,22 @@ export class PeerDiscs {
       const peer = view.peers[at];
       const slot = slots.get(peer.id);
       const mark = slot === undefined ? null : markOf(view, slot);
-      const version = mark ? [mark.text] : [];
       const role = roleOf(view, peer);
       const notes = peer.state === "up" ? [role, peer.lag ? `${peer.lag.toLocaleString("en")} behind` : ""] : [peer.state];
       const note = notes.filter(Boolean).join(" · ") || plural(peer.keys, "key");
-      const summary = `${peer.name}: ${[...version, note].join(", ")}`;
+      const summary = `${peer.name}: ${[...(mark ? [mark.text] : []), note].join(", ")}`;
       setAttributes(row.element, {
         "aria-label": summary,
         title: summary,
         "data-slot": slot === undefined ? "none" : colour(slot),
         "data-role": role,
       });
-      fill(row.disc, mark ? mark.symbol : peer.state === "stopped" ? "■" : "?");
-      fill(row.name, peer.name);
+      const letters = [...graphemes.segment(peer.name)].map((it) => it.segment);
+      const fits = letters.length <= LETTERS_MAX;
+      fill(row.initials, fits ? peer.name : [...letters.slice(0, 3), "…", ...letters.slice(-3)].join(""));
+      row.disc.style.setProperty("--letters", String(Math.min(letters.length, LETTERS_MAX + 1)));
+      fill(row.badge, mark ? mark.symbol : peer.state === "stopped" ? "■" : "?");
+      fill(row.name, fits && layout.labels === "stacked" ? "" : peer.name);
       fill(row.note, note);
       place(row.element, row.label, layout.places[at], layout);
 
@@ -65,7 +72,7 @@ export class PeerDiscs {
 
 /** @param {View} view @param {number} slot */
 function markOf(view, slot) {
-  return view.shards ? MARKS[slot] : { symbol: letter(slot), text: `version ${letter(slot)}` };
+  return view.shards ? MARKS[slot] : { symbol: version(slot), text: `version ${slot + 1}` };
 }
 
 /** Roles exist in strong mode only. With shards, the map shows them. @param {View} view @param {Peer} peer */

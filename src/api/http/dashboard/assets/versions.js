@@ -1,4 +1,4 @@
-// Groups the peers by digest and gives each group a slot, which selects its colour and letter.
+// Groups the peers by digest and gives each group a slot, which selects its colour and number.
 //
 // A digest changes with every write, so a colour derived from it would strobe. Instead, a group
 // inherits the slot that its members had, and full agreement is always slot 0.
@@ -6,7 +6,7 @@
 /** @import { View } from "./feed.js" */
 /** @typedef {Map<string, number>} Slots The slot of each peer that is up and has a digest. */
 
-/** The number of colour-blind-safe colours in style.css. Later slots have only their letter. */
+/** The number of colour-blind-safe colours in style.css. Later slots have only their number. */
 const COLOURS = 8;
 /** Under steady writes, a disagreement stays on screen for this long. */
 const HOLD_MS = 2000;
@@ -14,8 +14,8 @@ const HOLD_MS = 2000;
 const RECENT_VIEWS = 5;
 
 /** @param {number} slot */
-export function letter(slot) {
-  return String.fromCharCode(65 + (slot % 26)) + (slot < 26 ? "" : Math.floor(slot / 26) + 1);
+export function version(slot) {
+  return `v${slot + 1}`;
 }
 
 /** The value of `data-slot` that colours an element. @param {number} slot */
@@ -69,7 +69,7 @@ function assign(groups, previous) {
   /** @type {Map<string[], number>} */
   const chosen = new Map();
   const isFree = (/** @type {number} */ slot) => ![...chosen.values()].includes(slot);
-  // Slots stay below the number of groups, so two versions are always A and B.
+  // Slots stay below the number of groups, so two versions are always 1 and 2.
   for (const group of groups) {
     const held = group.flatMap((id) => previous.get(id) ?? []);
     const count = (/** @type {number} */ slot) => held.filter((it) => it === slot).length;

@@ -21,7 +21,7 @@ export class WritePanel {
       event.preventDefault();
       const key = byId("write-key", HTMLInputElement).value;
       result.run(async () => {
-        const reply = await post("/dashboard/write", { peer: this.#peer.value, key, value: this.#value.value });
+        const reply = await post("dashboard/write", { peer: this.#peer.value, key, value: this.#value.value });
         const stamp = reply.stamp ? [", stamp ", html("code", "", reply.stamp)] : [];
         return [`Acknowledged in ${duration(reply.acknowledged_ms)}`, ...stamp];
       });

@@ -1,8 +1,12 @@
-//! `quorumor facetwit`: the teaching application, on three local peers or as one peer of a LAN.
+//! `quorumor facetwit`: the teaching application, on three local peers, for a class, or as one peer of a LAN.
+
+mod class;
+mod group;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use async_std::net::TcpListener;
 use clap::Args;
@@ -12,28 +16,44 @@ use super::client::HTTP_PORT;
 use super::exit::print;
 use super::settings::{PeerAddress, Settings, parse};
 use super::shutdown::Shutdown;
-use super::{Exit, invite, join, node};
+use super::{Exit, invite, node};
 use crate::api::http::{HttpAccess, HttpDoor};
-use crate::facetwit;
+use crate::classroom::Site;
 use crate::net::invitation::Code;
-use crate::server::{Cluster, LocalOptions};
+use crate::server::Cluster;
 
 /// The default port of the page.
 const PAGE_PORT: u16 = 7403;
 
+const CLASS: &str = "For a class, one machine for all";
 const LAN: &str = "On a LAN, one peer a laptop";
 
 /// Arguments of `quorumor facetwit`.
 #[derive(Debug, Args)]
 pub(super) struct FaceTwitArgs {
     /// Address of the page. Anyone who can connect may post and run steps [default: 127.0.0.1:7403,
-    /// or a free port].
+    /// or a free port; with --class, 0.0.0.0].
     #[arg(long, value_name = "ADDR", value_parser = |text: &str| parse::bind_address(text, PAGE_PORT))]
     page: Option<SocketAddr>,
 
     /// Address of the dashboard and the HTTP API [default: 127.0.0.1:7402, or a free port].
     #[arg(long, value_name = "ADDR", value_parser = |text: &str| parse::bind_address(text, HTTP_PORT))]
     http: Option<SocketAddr>,
+
+    /// Lets each pair of students open a room with three peers of its own, from any browser on the LAN.
+    #[arg(long, help_heading = CLASS)]
+    #[arg(conflicts_with_all = ["http", "secret_file", "join", "name", "cluster", "listen", "peer", "data"])]
+    class: bool,
+
+    /// The most rooms at once.
+    #[arg(long, value_name = "N", default_value_t = 40, requires = "class", help_heading = CLASS)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=200))]
+    rooms: u16,
+
+    /// Closes a room after this time without an open page.
+    #[arg(long, value_name = "TIME", default_value = "30m", requires = "class", help_heading = CLASS)]
+    #[arg(value_parser = class::idle_time)]
+    idle: Duration,
 
     /// Runs one peer that joins the cluster with this secret, from `quorumor keygen`.
     #[arg(long, value_name = "FILE", value_parser = parse::path(), help_heading = LAN)]
@@ -59,7 +79,8 @@ pub(super) struct FaceTwitArgs {
     #[arg(long, value_name = "ADDR", value_delimiter = ',', help_heading = LAN)]
     peer: Vec<PeerAddress>,
 
-    /// The data directory; created if missing [default: quorumor-data].
+    /// The data directory; created if missing. If another group has used it, the next number is
+    /// appended [default: quorumor-data].
     #[arg(long, value_name = "DIR", value_parser = parse::path(), help_heading = LAN)]
     data: Option<PathBuf>,
 
@@ -68,9 +89,18 @@ pub(super) struct FaceTwitArgs {
     allow_faults: bool,
 }
 
+impl FaceTwitArgs {
+    pub(super) fn is_class(&self) -> bool {
+        self.class
+    }
+}
+
 /// Runs until Ctrl-C or SIGTERM.
 pub(super) async fn run(args: FaceTwitArgs) -> Exit {
-    let settings = match join::settle(settings(&args), args.join, join::Guest::FaceTwit).await {
+    if args.class {
+        return class::run(&args).await.unwrap_or_else(|exit| exit);
+    }
+    let settings = match Box::pin(group::settle(settings(&args), args.join)).await {
         Ok(settings) => settings,
         Err(exit) => return exit,
     };
@@ -114,12 +144,7 @@ async fn start(settings: &Settings) -> Result<Cluster, Exit> {
                  --secret-file FILE",
             ));
         }
-        let options = LocalOptions {
-            cluster: "facetwit".to_owned(),
-            names: ["A", "B", "C"].map(str::to_owned).into(),
-            ..LocalOptions::default()
-        };
-        return Cluster::start_local(options).await.map_err(|error| Exit::Failed.because(error));
+        return Site::start_peers().await.map_err(|error| Exit::Failed.because(error));
     }
     let node = node::start(settings).await?;
     if let Some(layout) = node.layout() {
@@ -139,9 +164,10 @@ async fn serve(
 ) -> Result<Exit, Exit> {
     let node = cluster.nodes().first().expect("both kinds of cluster have a node");
     let open = |address| HttpDoor::open_in(cluster, node.clone(), address, HttpAccess::default());
-    let http = bind("--http", args.http, HTTP_PORT, open).await?;
+    let http = bind("--http", args.http, (Ipv4Addr::LOCALHOST, HTTP_PORT), open).await?;
     invite::offer(&http, node, settings);
-    let listener = bind("--page", args.page, PAGE_PORT, TcpListener::bind).await?;
+    let listener =
+        bind("--page", args.page, (Ipv4Addr::LOCALHOST, PAGE_PORT), TcpListener::bind).await?;
     let page = listener.local_addr().map_err(|error| Exit::Failed.because(error))?;
     let dashboard = url(http.address());
 
@@ -159,7 +185,7 @@ async fn serve(
         url(page),
     ));
 
-    let served = facetwit::serve(cluster.clone(), listener, dashboard);
+    let served = Site::serve(cluster.clone(), listener);
     let exit = node::wait_for_end(node, future::or(shutdown.requested(), served)).await;
     http.close().await;
     Ok(exit)
@@ -169,12 +195,12 @@ async fn serve(
 async fn bind<T, F: Future<Output = io::Result<T>>>(
     flag: &str,
     given: Option<SocketAddr>,
-    port: u16,
+    default: (Ipv4Addr, u16),
     open: impl Fn(SocketAddr) -> F,
 ) -> Result<T, Exit> {
-    let address = given.unwrap_or((Ipv4Addr::LOCALHOST, port).into());
+    let address = given.unwrap_or(default.into());
     let opened = match open(address).await {
-        Err(_) if given.is_none() => open((Ipv4Addr::LOCALHOST, 0).into()).await,
+        Err(_) if given.is_none() => open((default.0, 0).into()).await,
         opened => opened,
     };
     opened.map_err(|error| {
@@ -184,8 +210,5 @@ async fn bind<T, F: Future<Output = io::Result<T>>>(
 }
 
 fn url(address: SocketAddr) -> String {
-    match address.ip().is_unspecified() {
-        true => format!("http://localhost:{}/", address.port()),
-        false => format!("http://{address}/"),
-    }
+    format!("http://{}/", node::reachable(address))
 }

@@ -1,0 +1,79 @@
+//! `GET /dashboard/timeline?shard=N&NODE=CURSOR…`: what the replicas of a shard have recorded since.
+//!
+//! All times are on the clock of the views. Commands go only to a caller who may read values.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use hyper::StatusCode;
+use serde_json::{Value, json};
+
+use crate::api::http::action::{ActionResult, Failure, millis};
+use crate::api::http::answer::{Caller, respond};
+use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::shard::narration::Narration;
+use crate::server::Node;
+use crate::server::rpc::timeline::Note;
+
+pub(super) async fn answer(
+    node: &Node,
+    caller: &Caller,
+    query: Option<&str>,
+    shows_commands: bool,
+) -> ActionResult {
+    let busy = "too many dashboards are open at this node: close some, or use another node";
+    let _place =
+        caller.shared.viewer().ok_or(Failure::new(StatusCode::SERVICE_UNAVAILABLE, busy))?;
+    let invalid = "cannot read the query: expected shard=N and NODE=CURSOR";
+    let (shard, cursors) = parse(query).ok_or(Failure::new(StatusCode::BAD_REQUEST, invalid))?;
+    let clock = |at: Instant| millis(at.saturating_duration_since(node.host().epoch));
+    let asked = Instant::now();
+    let timelines = caller.shared.dashboard.cluster.timelines(shard, &cursors).await;
+    let peers = timelines.into_iter().map(|(peer, then, timeline)| {
+        let note = |(at, note): (Duration, Note)| {
+            let mut note = describe(note, shows_commands);
+            note["at"] = json!(clock(then) - millis(timeline.now.saturating_sub(at)));
+            note
+        };
+        json!({
+            "id": peer.to_string(),
+            "cursor": timeline.cursor,
+            "has_gaps": timeline.has_gaps,
+            "notes": timeline.notes.into_iter().map(note).collect::<Value>(),
+        })
+    });
+    let peers: Value = peers.collect();
+    let body = json!({ "at_ms": clock(asked), "shows_commands": shows_commands, "peers": peers });
+    Ok(respond(StatusCode::OK, "application/json", body.to_string().into()))
+}
+
+fn parse(query: Option<&str>) -> Option<(Option<ShardId>, BTreeMap<NodeId, u64>)> {
+    let (mut shard, mut cursors) = (None, BTreeMap::new());
+    for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
+        match pair.split_once('=')? {
+            ("shard", number) => shard = Some(ShardId(number.parse().ok()?)),
+            (node, cursor) => cursors.extend([(node.parse().ok()?, cursor.parse::<u64>().ok()?)]),
+        }
+    }
+    Some((shard, cursors))
+}
+
+fn describe(note: Note, shows_commands: bool) -> Value {
+    match note {
+        Note::Sent { to, identity, narration: Narration { kind, text, commands, slot } } => json!({
+            "to": to.iter().map(NodeId::to_string).collect::<Value>(),
+            "identity": identity,
+            "kind": kind,
+            "text": text,
+            "slot": slot,
+            "commands": if shows_commands { commands } else { Vec::new() },
+        }),
+        Note::Received { from, identity } => {
+            json!({ "from": from.to_string(), "identity": identity })
+        }
+        Note::Reached(position, mut slots) => {
+            slots.iter_mut().filter(|_| !shows_commands).for_each(|slot| slot.commands.clear());
+            json!({ "position": position, "slots": slots })
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! A room: three peers of its own, and the limits that keep it from harming the other rooms.
+
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use async_std::future::timeout;
+use http_body_util::{BodyExt, Either};
+use hyper::body::{Body as _, Incoming};
+use hyper::{Request, StatusCode};
+use serde_json::{Value, json};
+
+use super::Site;
+use crate::facetwit::http::{Response, message};
+use crate::facetwit::listener::Permits;
+use crate::lock::Mutex;
+use crate::server::StartError;
+
+/// The keys and values of one peer.
+const DATA_BYTES_MAX: usize = 4 << 20;
+
+/// One request. The page shrinks a larger picture.
+const UPLOAD_BYTES_MAX: u64 = 512 << 10;
+
+/// All uploads of a room together, because the log keeps overwritten values too. Comments and controls
+/// are smaller than the second number, and do not count.
+const UPLOADS_BYTES_MAX: u64 = 8 << 20;
+const FREE_BYTES_MAX: u64 = 1 << 10;
+
+/// How long the body of a refused request is read and discarded.
+const DRAIN_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Requests and event streams in progress. An open page has about three.
+const REQUESTS_MAX: usize = 24;
+
+/// What a room keeps when it is reset.
+#[derive(Clone, Debug)]
+pub(super) struct Label {
+    pub(super) number: usize,
+    /// Whoever knows it may enter.
+    pub(super) code: String,
+    pub(super) name: String,
+}
+
+#[derive(Debug)]
+pub(super) struct Room {
+    pub(super) label: Label,
+    site: Site,
+    requests: Permits,
+    uploaded_bytes: AtomicU64,
+    used_at: Mutex<Instant>,
+}
+
+impl Room {
+    pub(super) async fn start(label: Label) -> Result<Self, StartError> {
+        let cluster = Site::start_peers().await?;
+        cluster.nodes().iter().for_each(|node| node.enter().limit_memory(Some(DATA_BYTES_MAX)));
+        let Label { number, code, name } = &label;
+        let picture_bytes_max = UPLOAD_BYTES_MAX / 2;
+        let room = json!({ "number": number, "code": code, "name": name, "picture_bytes_max": picture_bytes_max });
+        Ok(Self {
+            site: Site::new(cluster, room).await,
+            label,
+            requests: Permits::new(REQUESTS_MAX),
+            uploaded_bytes: AtomicU64::new(0),
+            used_at: Mutex::new(Instant::now()),
+        })
+    }
+
+    pub(super) async fn respond(&self, source: IpAddr, request: Request<Incoming>) -> Response {
+        *self.used_at.lock() = Instant::now();
+        let Some(permit) = self.requests.try_acquire() else {
+            let why = "Too many pages of this room are open. Close some, or open another room.";
+            return message(StatusCode::TOO_MANY_REQUESTS, why);
+        };
+        if let Err(why) = self.admit(request.body().size_hint().exact()) {
+            // Closing a connection with unread data resets it, and the sender would miss the reason.
+            let mut body = request.into_body();
+            let drain = async { while let Some(Ok(_)) = body.frame().await {} };
+            let _ = timeout(DRAIN_TIME_MAX, drain).await;
+            return message(StatusCode::PAYLOAD_TOO_LARGE, &why);
+        }
+        let hold = move |frame| {
+            let _ = &permit;
+            frame
+        };
+        self.site.respond(source, request).await.map(|body| match body {
+            Either::Right(stream) => Either::Right(stream.map_frame(hold).boxed_unsync()),
+            whole => whole,
+        })
+    }
+
+    /// Counts a request's body against the room's limits.
+    fn admit(&self, length: Option<u64>) -> Result<(), String> {
+        let add = |bytes| move |sum: u64| Some(sum + bytes).filter(|sum| *sum <= UPLOADS_BYTES_MAX);
+        match length {
+            Some(..=FREE_BYTES_MAX) => Ok(()),
+            Some(bytes @ ..=UPLOAD_BYTES_MAX) => {
+                let added = self.uploaded_bytes.fetch_update(
+                    Ordering::Relaxed,
+                    Ordering::Relaxed,
+                    add(bytes),
+                );
+                added.map(drop).map_err(|_| {
+                    let mib = UPLOADS_BYTES_MAX >> 20;
+                    format!(
+                        "This room has used its {mib} MiB of uploads. Ask the teacher to reset it."
+                    )
+                })
+            }
+            _ => Err(format!(
+                "A room takes requests of up to {} KiB, with a Content-Length. Send less.",
+                UPLOAD_BYTES_MAX >> 10
+            )),
+        }
+    }
+
+    /// The time since the last request. A visible page sends several per second.
+    pub(super) fn idle(&self) -> Duration {
+        self.used_at.lock().elapsed()
+    }
+
+    /// The room as the teacher sees it.
+    pub(super) async fn overview(&self) -> Value {
+        let mut overview = self.site.app.overview().await;
+        overview["idle_seconds"] = json!(self.idle().as_secs());
+        overview
+    }
+
+    pub(super) async fn close(&self) {
+        self.site.app.close().await;
+    }
+}

@@ -1,0 +1,85 @@
+//! `quorumor facetwit --class`: the listener of a class, and what the terminal shows.
+
+use std::io::{self, IsTerminal};
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use async_std::net::TcpListener;
+use futures_lite::future;
+use qrcode::QrCode;
+use qrcode::render::unicode::Dense1x2;
+
+use super::{FaceTwitArgs, PAGE_PORT, bind, url};
+use crate::classroom::{Class, Limits};
+use crate::cli::Exit;
+use crate::cli::exit::print;
+use crate::cli::settings::parse;
+use crate::cli::shutdown::Shutdown;
+use crate::system;
+use crate::text::counted;
+
+/// What two browsers open at most, and the sockets of a room's peers during the step with two clusters.
+const CONNECTIONS_PER_ROOM: usize = 12;
+const SOCKETS_PER_ROOM: usize = 6;
+
+/// Open files for the process itself, and as many connections for the lobby and the teacher.
+const SPARE: usize = 64;
+
+/// Runs until Ctrl-C or SIGTERM. The rooms are in memory, so nothing needs closing.
+pub(super) async fn run(args: &FaceTwitArgs) -> Result<Exit, Exit> {
+    let shutdown = Shutdown::listen().map_err(|error| Exit::Failed.because(error))?;
+    let limits = Limits { rooms: fitting(args.rooms.into()), idle: args.idle };
+    let socket =
+        bind("--page", args.page, (Ipv4Addr::UNSPECIFIED, PAGE_PORT), TcpListener::bind).await?;
+    let address = socket.local_addr().map_err(|error| Exit::Failed.because(error))?;
+    let url = url(address);
+    let (class, token) =
+        Class::new(limits, url.clone()).map_err(|error| Exit::Failed.because(error))?;
+    let reach = match address.ip().is_loopback() {
+        true => "this machine only",
+        false => "anyone who can connect may open a room",
+    };
+    print(&format!(
+        "quorumor {} · FaceTwit for a class · up to {}, until Ctrl-C\n\n{}\n  \
+         students   {url}  ({reach})\n  \
+         teacher    {url}teacher#{token}\n\n\
+         The teacher's address ends with its token. Project that page, not this terminal.\n",
+        env!("CARGO_PKG_VERSION"),
+        counted(limits.rooms, "room"),
+        qr_code(&url),
+    ));
+    future::or(
+        shutdown.requested(),
+        class.serve(socket, SPARE + limits.rooms * CONNECTIONS_PER_ROOM),
+    )
+    .await;
+    Ok(Exit::Ok)
+}
+
+pub(super) fn idle_time(text: &str) -> Result<Duration, String> {
+    let time = parse::duration(text).map_err(|error| error.to_string())?;
+    (time >= Duration::from_secs(1)).then_some(time).ok_or_else(|| "give at least 1s".to_owned())
+}
+
+/// As many of the wanted rooms as the limit on open files allows.
+fn fitting(wanted: usize) -> usize {
+    let per_room = CONNECTIONS_PER_ROOM + SOCKETS_PER_ROOM;
+    let files =
+        system::open_files_max().and_then(|it| usize::try_from(it).ok()).unwrap_or(usize::MAX);
+    let rooms = (files.saturating_sub(2 * SPARE) / per_room).clamp(1, wanted);
+    if rooms < wanted {
+        eprintln!(
+            "warning: {files} open files allow only {}; for {wanted}, run `ulimit -n {}` first",
+            counted(rooms, "room"),
+            2 * SPARE + wanted * per_room
+        );
+    }
+    rooms
+}
+
+/// A terminal gets black on white, whatever its own colours are.
+fn qr_code(url: &str) -> String {
+    let code = QrCode::new(url).map(|code| code.render::<Dense1x2>().build()).unwrap_or_default();
+    let (on, off) = if io::stdout().is_terminal() { ("\x1b[30;107m", "\x1b[0m") } else { ("", "") };
+    code.lines().map(|line| format!("  {on}{line}{off}\n")).collect()
+}

@@ -1,0 +1,78 @@
+//! Gives each group that a laptop joins a data directory of its own: `quorumor-data`, `quorumor-data-2`, …
+//!
+//! A directory remembers its group's members, and in strong mode cannot serve without them. A new secret
+//! therefore takes the next directory, and an earlier secret finds its own again. Nothing is moved or deleted.
+
+use std::path::{Path, PathBuf};
+
+use crate::cli::Exit;
+use crate::cli::join::{self, Guest};
+use crate::cli::settings::Settings;
+use crate::net::Secret;
+use crate::net::invitation::Code;
+use crate::server::admin::cluster_file::ClusterRecord;
+use crate::server::config::CLUSTER_DEFAULT;
+use crate::storage;
+
+/// Joins with `code` unless that was done before, and chooses the directory for the secret.
+pub(super) async fn settle(settings: Settings, code: Option<Code>) -> Result<Settings, Exit> {
+    let Some(first) = settings.data_directory().map(Path::to_owned) else { return Ok(settings) };
+    let mut settings = settings;
+    if settings.secret_file.is_none() || code.is_some() {
+        let joined = latest(&first, |directory| join::is_facetwits(directory, code));
+        let Some(directory) = joined.or_else(|| code.map(|_| unused(&first))) else {
+            return Ok(settings);
+        };
+        settings =
+            join::settle(Settings { data: Some(directory), ..settings }, code, Guest::FaceTwit)
+                .await?;
+    }
+    // The start reports a secret that cannot be read.
+    let Some(Ok(secret)) = settings.secret_file.as_deref().map(Secret::read) else {
+        return Ok(settings);
+    };
+    let cluster = settings.cluster.as_deref().unwrap_or(CLUSTER_DEFAULT);
+    // A directory of 0.2.0 has no record, and may be this group's.
+    let is_ours = |directory: &Path| {
+        let record = ClusterRecord::read(directory);
+        is_used(directory) && record.is_none_or(|it| it.membership.belongs_to(&secret, cluster))
+    };
+    let own = settings.data.clone().filter(|directory| !is_used(directory));
+    let directory = latest(&first, is_ours).or(own).unwrap_or_else(|| unused(&first));
+    if directory != first {
+        eprintln!(
+            "{} belongs to another group; this one uses {}",
+            first.display(),
+            directory.display()
+        );
+    }
+    Ok(Settings { data: Some(directory), ..settings })
+}
+
+fn series(first: &Path) -> impl Iterator<Item = PathBuf> {
+    // Without a trailing slash, and by name even if it is `.`.
+    let base = std::path::absolute(first).ok().filter(|_| first.file_name().is_none());
+    let base: PathBuf = base.as_deref().unwrap_or(first).components().collect();
+    let numbered = move |number: u32| {
+        let mut name = base.clone().into_os_string();
+        name.push(format!("-{number}"));
+        PathBuf::from(name)
+    };
+    [first.to_owned()].into_iter().chain((2..).map(numbered))
+}
+
+fn latest(first: &Path, is_meant: impl Fn(&Path) -> bool) -> Option<PathBuf> {
+    series(first).take_while(|directory| directory.exists()).filter(|it| is_meant(it)).last()
+}
+
+fn unused(first: &Path) -> PathBuf {
+    series(first).find(|directory| !is_used(directory)).unwrap_or_default()
+}
+
+/// Whether it holds data, or knows other members.
+fn is_used(directory: &Path) -> bool {
+    match ClusterRecord::read(directory) {
+        Some(record) => record.membership.has_data || !record.membership.members.is_empty(),
+        None => storage::has_journal(directory).unwrap_or(false),
+    }
+}

@@ -1,0 +1,50 @@
+//! Starts `env_logger`, and keeps the peers of one process from each printing the same line.
+
+use std::time::{Duration, Instant};
+
+use log::{Level, Log, Metadata, Record};
+
+use crate::lock::Mutex;
+
+/// A line that equals the previous one is dropped within this time.
+const REPEAT_TIME: Duration = Duration::from_secs(2);
+
+struct Once {
+    logger: env_logger::Logger,
+    last: Mutex<Option<(Instant, String)>>,
+}
+
+/// Logs as `QUORUMOR_LOG` says, or else as `default` does.
+pub(super) fn start(default: &str, has_many_peers: bool) {
+    let filter = env_logger::Env::new().filter_or("QUORUMOR_LOG", default);
+    let mut builder = env_logger::Builder::from_env(filter);
+    builder.format_target(false);
+    if !has_many_peers {
+        return builder.init();
+    }
+    let logger = builder.build();
+    log::set_max_level(logger.filter());
+    log::set_boxed_logger(Box::new(Once { logger, last: Mutex::default() }))
+        .expect("the first logger");
+}
+
+impl Log for Once {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        self.logger.enabled(metadata)
+    }
+
+    fn log(&self, record: &Record<'_>) {
+        if record.level() <= Level::Info && self.logger.matches(record) {
+            let (line, mut last) = (record.args().to_string(), self.last.lock());
+            if last.as_ref().is_some_and(|(at, last)| *last == line && at.elapsed() < REPEAT_TIME) {
+                return;
+            }
+            *last = Some((Instant::now(), line));
+        }
+        self.logger.log(record);
+    }
+
+    fn flush(&self) {
+        self.logger.flush();
+    }
+}

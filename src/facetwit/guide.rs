@@ -1,0 +1,133 @@
+//! The report of the latest guided step, which all viewers share, and the prompt that the step waits at.
+
+use async_std::channel::{self, Receiver, Sender};
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::Error;
+use super::listener::Permit;
+use super::steps::Step;
+
+#[derive(Debug, Default)]
+pub(super) struct Guide(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    report: Option<Report>,
+    /// The steps that have reached their end.
+    finished: Vec<Step>,
+    /// How many steps and prompts there have been.
+    runs: u32,
+    turns: u32,
+}
+
+#[derive(Debug, Serialize)]
+struct Report {
+    id: u32,
+    step: Step,
+    running: bool,
+    lines: Vec<Line>,
+    prompt: Option<Prompt>,
+}
+
+/// A question, or without choices the action that Next starts.
+#[derive(Debug, Serialize)]
+struct Prompt {
+    turn: u32,
+    text: String,
+    choices: Vec<String>,
+    #[serde(skip)]
+    reply: Sender<Reply>,
+}
+
+/// The chosen answer, and the permit to continue.
+pub(super) type Reply = (Option<usize>, Permit);
+
+#[derive(Debug, Serialize)]
+#[serde(tag = "kind", content = "text", rename_all = "kebab-case")]
+pub(super) enum Line {
+    Prediction(String),
+    Action(String),
+    Observation(String),
+    /// A result of a model, not of a cluster.
+    Model(String),
+    /// Rows of cells; the first row has the headings.
+    Table(Vec<Vec<String>>),
+    Conclusion(String),
+    /// Something for the class to do by hand.
+    Manual(String),
+    Failure(String),
+}
+
+impl Guide {
+    /// Starts a new report and returns its id. A step that waits at a prompt ends.
+    pub(super) fn begin(&self, step: Step) -> u32 {
+        let mut state = self.0.lock();
+        let id = state.runs.wrapping_add(1);
+        state.runs = id;
+        state.report = Some(Report { id, step, running: true, lines: Vec::new(), prompt: None });
+        id
+    }
+
+    pub(super) fn clear(&self) {
+        self.0.lock().report = None;
+    }
+
+    pub(super) fn say(&self, id: u32, line: Line) {
+        if let Some(report) = self.0.lock().report.as_mut().filter(|it| it.id == id) {
+            report.lines.push(line);
+        }
+    }
+
+    /// Shows a prompt. The channel closes without a reply if another step begins.
+    pub(super) fn ask(&self, id: u32, text: String, choices: Vec<String>) -> Receiver<Reply> {
+        let ((reply, receiver), state) = (channel::bounded(1), &mut *self.0.lock());
+        if let Some(report) = state.report.as_mut().filter(|it| it.id == id) {
+            state.turns = state.turns.wrapping_add(1);
+            report.prompt = Some(Prompt { turn: state.turns, text, choices, reply });
+        }
+        receiver
+    }
+
+    /// Lets the step continue. Does nothing if somebody else has answered this prompt.
+    pub(super) fn answer(
+        &self,
+        turn: u32,
+        choice: Option<usize>,
+        permit: impl FnOnce() -> Result<Permit, Error>,
+    ) -> Result<(), Error> {
+        let mut state = self.0.lock();
+        let Some(Report { prompt, .. }) = &mut state.report else { return Ok(()) };
+        let Some(Prompt { choices, reply, .. }) = prompt.as_ref().filter(|it| it.turn == turn)
+        else {
+            return Ok(());
+        };
+        if choice.map_or(!choices.is_empty(), |choice| choice >= choices.len()) {
+            return Err(Error::Invalid("Choose one of the answers.".into()));
+        }
+        // The channel has room, and its step is waiting.
+        let _ = reply.try_send((choice, permit()?));
+        *prompt = None;
+        Ok(())
+    }
+
+    pub(super) fn finish(&self, id: u32, failure: Option<String>) {
+        let state = &mut *self.0.lock();
+        let Some(report) = state.report.as_mut().filter(|it| it.id == id) else { return };
+        report.running = false;
+        match failure {
+            Some(why) => report.lines.push(Line::Failure(why)),
+            None if !state.finished.contains(&report.step) => state.finished.push(report.step),
+            None => {}
+        }
+    }
+
+    pub(super) fn has_finished(&self, step: Step) -> bool {
+        step != Step::Reset && self.0.lock().finished.contains(&step)
+    }
+
+    pub(super) fn report(&self) -> Value {
+        json!(self.0.lock().report)
+    }
+}

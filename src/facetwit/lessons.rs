@@ -1,0 +1,192 @@
+//! The guided steps that need more than FaceTwit's own cluster: a partitioned one, and a model.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::join_all;
+use quorumor::protocol::operation::{Operation, Sets};
+use quorumor::server::{Cluster, Layout, LocalOptions, Peer};
+use quorumor::{Client, Mode};
+
+use super::guide::Line::{Action, Model, Table};
+use super::script::Script;
+use super::steps::unexpected;
+use super::{Error, store};
+
+/// How many profiles each peer of the partitioned cluster gets, and among how many they are sought.
+const PROFILES_PER_PEER: usize = 2;
+const CANDIDATES: usize = 60;
+
+/// The set of the draw, who is in it, and how many win.
+const DRAW_KEY: &str = "facetwit:draw";
+const ENTRANTS: [&str; 10] = ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"];
+const WINNERS: usize = 5;
+
+/// Loses a peer in a partitioned and in a replicated cluster.
+pub(super) async fn layouts(script: &Script) -> Result<(), Error> {
+    script.say(Action(
+        "Start a second real cluster, which splits the profiles: one copy of each.".into(),
+    ));
+    let split = start(Layout::new(3, 1).ok()).await?;
+    // A page on a LAN cannot stop another laptop.
+    let copied = match script.cluster().is_local() {
+        true => script.prepare(Mode::Eventual).await.map(|()| script.cluster().clone()),
+        false => start(None).await,
+    };
+    let result = match copied {
+        Ok(copied) => {
+            let result = compare(script, &split, &copied).await;
+            if !script.cluster().is_local() {
+                copied.close().await;
+            }
+            result
+        }
+        Err(error) => Err(error),
+    };
+    split.close().await;
+    result
+}
+
+async fn start(layout: Option<Layout>) -> Result<Cluster, Error> {
+    let mut options = LocalOptions::default();
+    (options.names, options.layout) = (["A", "B", "C"].map(str::to_owned).into(), layout);
+    let started = Cluster::start_local(options).await;
+    started.map_err(|error| Error::Unavailable(format!("Cannot start a cluster: {error}.")))
+}
+
+async fn compare(script: &Script, split: &Cluster, copied: &Cluster) -> Result<(), Error> {
+    let profiles = script.until("the partitioned cluster", || spread(split)).await?;
+    let count = profiles.len();
+    for cluster in [split, copied] {
+        let [first, ..] = trio(cluster)?;
+        for (profile, _) in &profiles {
+            let written = || async {
+                store::comment(cluster, first.id, profile, "Visitor", "Hello").await.ok()
+            };
+            script.until("a comment", written).await?;
+        }
+    }
+    script.say(Action(format!("Comment on {count} profiles, in both clusters.")));
+    let question = format!("C fails in both. How many of the {count} profiles can you still read?");
+    let choices = ["All, in both", "All if copied, fewer if split", "Fewer, in both"];
+    let prediction = script.predict(&question, &choices).await?;
+    script.next("Stop C in both clusters, and read every profile at A.".to_owned()).await?;
+    let (in_split, in_copied) =
+        (readable(split, &profiles).await?, readable(copied, &profiles).await?);
+
+    let word = |is_read: &bool| if *is_read { "✓ read" } else { "✕ down" }.to_owned();
+    let rows =
+        profiles.iter().zip(&in_split).zip(&in_copied).map(|(((name, holder), split), copied)| {
+            vec![name.clone(), format!("on {holder}: {}", word(split)), word(copied)]
+        });
+    let headings = ["Profile", "Split", "Copied"].map(str::to_owned);
+    script.say(Table([headings.to_vec()].into_iter().chain(rows).collect()));
+    let [split, copied] = [in_split, in_copied].map(|all| all.iter().filter(|it| **it).count());
+    if split == count || copied < count {
+        return Err(unexpected("The reads did not depend on the layout."));
+    }
+    let conclusion = format!(
+        "Split, each peer stores a third, and {split} of {count} profiles outlive C. Copied, each \
+         peer stores everything, and all {count} do. Partitioning adds capacity; replication adds \
+         fault tolerance. Large systems do both."
+    );
+    script.conclude(prediction, Some(1), &conclusion);
+    Ok(())
+}
+
+/// Profiles with the name of their only holder, once every peer holds some.
+async fn spread(cluster: &Cluster) -> Option<Vec<(String, String)>> {
+    cluster.nodes().first()?.shards_status().await.filter(|status| status.at_rest)?;
+    let (mut found, peers) = (Vec::<(String, String)>::new(), cluster.peers());
+    for profile in (1..=CANDIDATES).map(|number| format!("user{number}")) {
+        let holders = store::holders(cluster, &profile).await.ok()?;
+        let holder = peers.iter().find(|peer| holders == [peer.id])?;
+        if found.iter().filter(|(_, name)| *name == holder.name).count() < PROFILES_PER_PEER {
+            found.push((profile, holder.name.clone()));
+        }
+    }
+    found.sort_by(|a, b| a.1.cmp(&b.1));
+    (found.len() == PROFILES_PER_PEER * peers.len()).then_some(found)
+}
+
+/// Stops the last peer, and tells for each profile whether the first still serves its comment.
+async fn readable(cluster: &Cluster, profiles: &[(String, String)]) -> Result<Vec<bool>, Error> {
+    let [first, _, last] = trio(cluster)?;
+    cluster.stop(last.id)?;
+    let reads = profiles.iter().map(|(profile, _)| store::read_comment(cluster, first.id, profile));
+    Ok(join_all(reads).await.iter().map(|read| matches!(read, Ok(Some(_)))).collect())
+}
+
+fn trio(cluster: &Cluster) -> Result<[Peer; 3], Error> {
+    cluster.peers().try_into().map_err(|_| unexpected("A cluster has lost a peer."))
+}
+
+/// Applies one random operation at three replicas: in a model that lets each choose, and in the real log.
+pub(super) async fn determinism(script: &Script) -> Result<(), Error> {
+    script.prepare(Mode::Strong).await?;
+    let (peers, cluster) = (script.cast()?, script.cluster());
+    let question = format!(
+        "Three replicas run the same log entry: “remove {WINNERS} of the tickets 0 to 9 at random”. \
+         Each rolls its own dice. Do they keep the same tickets?"
+    );
+    let prediction = script.predict(&question, &["Yes: the log is the same", "No"]).await?;
+    script
+        .next("Run the entry in a model, in which each replica rolls its own dice.".to_owned())
+        .await?;
+    let modelled = peers.each_ref().map(|peer| {
+        let mut tickets = ENTRANTS;
+        fastrand::shuffle(&mut tickets);
+        let left = sorted(tickets.into_iter().skip(WINNERS));
+        script.say(Model(format!("{} keeps {left}.", peer.name)));
+        left
+    });
+    if modelled.iter().all(|left| *left == modelled[0]) {
+        return Err(unexpected("By chance, all three drew the same tickets."));
+    }
+
+    script.next("Run the same draw on the real cluster, as SPOP.".to_owned()).await?;
+    let (client, key) = (Client::at(cluster, peers[0].id)?, DRAW_KEY.into());
+    client.delete(DRAW_KEY).await?;
+    client.execute(&Operation::Sets(Sets::Add(key, ENTRANTS.map(Into::into).into()))).await?;
+    client.execute(&Operation::Sets(Sets::Pop(key, Some(WINNERS as u64)))).await?;
+    // Each replica's own memory: a read would agree even if the replicas did not.
+    let applied = || async {
+        let inspections = cluster.inspect(DRAW_KEY.as_bytes(), None).await;
+        let held = |peer: &Peer| {
+            let (_, inspection) = inspections.iter().find(|(id, _)| *id == peer.id)?;
+            let preview = &inspection.as_ref().ok()?.preview;
+            let is_drawn = preview.split(", ").count() == ENTRANTS.len() - WINNERS;
+            is_drawn.then(|| {
+                (
+                    inspection.as_ref().ok().and_then(|it| it.winner.clone()),
+                    sorted(preview.split(", ")),
+                )
+            })
+        };
+        let held: Vec<_> = peers.iter().map(held).collect::<Option<_>>()?;
+        // Not an earlier draw that a backup still holds.
+        let stamp = |at: usize| held[at].0.as_ref().map(|version| version.stamp);
+        (1..held.len())
+            .all(|at| stamp(at) == stamp(0))
+            .then(|| held.iter().map(|it| it.1.clone()).collect::<Vec<_>>())
+    };
+    let real = script.until("every replica to apply the draw", applied).await?;
+    let rows = peers
+        .iter()
+        .zip(modelled)
+        .zip(&real)
+        .map(|((peer, model), real)| vec![peer.name.clone(), model, real.clone()]);
+    let headings = ["Replica", "Model", "Real cluster"].map(str::to_owned);
+    script.say(Table([headings.to_vec()].into_iter().chain(rows).collect()));
+    if real.iter().any(|left| *left != real[0]) {
+        return Err(unexpected("The real replicas differ."));
+    }
+    let conclusion = "In the model, one log gave different states: replicated operations must be \
+                      deterministic. Quorumor rolls the dice once and stores the seed in the log \
+                      entry, so its replicas agree.";
+    script.conclude(prediction, Some(1), conclusion);
+    Ok(())
+}
+
+fn sorted<'a>(tickets: impl Iterator<Item = &'a str>) -> String {
+    tickets.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(" ")
+}

@@ -1,0 +1,174 @@
+//! Writes and log entries as short commands.
+
+use std::fmt::{self, Write as _};
+
+use crate::protocol::command::operation::{End, Hash, Keys, Lists, Operation, Sets, Text, Word};
+use crate::protocol::command::task::{Step, Task};
+use crate::protocol::model::cell::{CellWrite, Write};
+use crate::protocol::model::database::Database;
+use crate::protocol::model::role::{self, Role};
+use crate::protocol::wire::ledger::Entry;
+use crate::text::{counted, printable};
+
+/// How many commands of a message or slot are shown, and how many arguments of each.
+const COMMANDS_MAX: usize = 4;
+const ARGUMENTS_MAX: usize = 5;
+
+/// A longer argument keeps this many bytes at each end.
+const EDGE_BYTES: usize = 48;
+
+/// What the cells of these writes do.
+pub(super) fn of_writes(writes: &[Write]) -> Vec<String> {
+    first_few(writes.iter().flat_map(|write| &write.cells).map(of_cell))
+}
+
+/// A summary of a slot that names no key, and its commands.
+pub(super) fn of_entries(entries: &[&[u8]]) -> (String, Vec<String>) {
+    let (mut calls, mut summary) = (Vec::new(), "no command");
+    for entry in entries.iter().filter_map(|bytes| Entry::decode(bytes)) {
+        match entry {
+            Entry::Calls { calls: more, .. } => calls.extend(more),
+            Entry::Prepare { .. } => summary = "prepare strong mode",
+            Entry::Open { .. } => summary = "start strong mode",
+            Entry::Abort { .. } => summary = "cancel the switch",
+            Entry::Relax { .. } => summary = "end strong mode",
+            Entry::Seats { .. } | Entry::Voters { .. } => summary = "change the voters",
+            Entry::Adopt { .. } => summary = "adopt a late write",
+            Entry::Rewind(_) => summary = "set the clock back",
+        }
+    }
+    let commands = first_few(calls.iter().map(|call| match Task::decode(call.operation) {
+        Ok(task) => of_step(&task.step),
+        Err(_) => "RESTORE".to_owned(),
+    }));
+    match calls.len() as u64 {
+        0 => (summary.to_owned(), commands),
+        count => (counted(count, "command"), commands),
+    }
+}
+
+fn first_few(commands: impl Iterator<Item = String>) -> Vec<String> {
+    let mut few: Vec<_> = commands.take(COMMANDS_MAX + 1).collect();
+    few.iter_mut().skip(COMMANDS_MAX).for_each(|more| "…".clone_into(more));
+    few
+}
+
+fn of_cell(CellWrite { key, field, content, .. }: &CellWrite) -> String {
+    if key.is_reserved() {
+        return "(the cluster's own data, such as the member list)".to_owned();
+    }
+    let (key, field) = (Database::split(key).1, field.as_bytes());
+    let member = role::member(field).map(|(member, _)| member).unwrap_or_default();
+    match (Role::of(field), content.value()) {
+        (_, Some(value)) if field.is_empty() => line("SET", [key, value]),
+        (_, None) if field.is_empty() => line("DEL", [key]),
+        (Role::Count, Some(value)) => {
+            format!("{} (this writer's total: {})", line("INCRBY", [key]), role::count_sum(value))
+        }
+        (Role::Hash, Some(value)) => line("HSET", [key, role::name(field), value]),
+        (Role::Hash, None) => line("HDEL", [key, role::name(field)]),
+        (Role::Set, Some(_)) => line("SADD", [key, member]),
+        (Role::Set, None) => line("SREM", [key, member]),
+        (Role::Sorted, Some(_)) => line("ZADD", [key, role::name(field)]),
+        (Role::Sorted, None) => line("ZREM", [key, role::name(field)]),
+        (Role::List, Some(value)) => line("PUSH", [key, value]),
+        (Role::Deadline, Some(_)) => line("EXPIRE", [key]),
+        _ => line("CHANGE", [key]),
+    }
+}
+
+fn of_step(step: &Step<'_>) -> String {
+    let name = match step {
+        Step::Operation(operation) => return of_operation(operation),
+        Step::Command(words) => return line("", words.0.iter().map(|word| word.0)),
+        Step::Script(_) => "EVAL",
+        Step::Batch { .. } => "MULTI",
+        Step::Flush { .. } => "FLUSH",
+        Step::Sweep(_) | Step::Evict { .. } => "DEL",
+        Step::Select(_) | Step::Wait(_) | Step::Adopt { .. } => "CHANGE",
+    };
+    line(name, step.keys().iter().map(|key| key.0))
+}
+
+fn of_operation(operation: &Operation<'_>) -> String {
+    let with = |name, key: &Word<'_>, rest: &[Word<'_>]| {
+        line(name, [key].into_iter().chain(rest).map(|word| word.0))
+    };
+    let name = match operation {
+        Operation::Text(Text::Set { key, value, .. }) => return with("SET", key, &[*value]),
+        Operation::Text(Text::Append { key, value }) => return with("APPEND", key, &[*value]),
+        Operation::Text(Text::Add { key, by }) => {
+            return format!("{} {by}", with("INCRBY", key, &[]));
+        }
+        Operation::Hash(Hash::Set(key, pairs)) => {
+            let pairs = pairs.iter().flat_map(|(field, value)| [field.0, value.0]);
+            return line("HSET", [key.0].into_iter().chain(pairs));
+        }
+        Operation::Sets(Sets::Add(key, members)) => return with("SADD", key, members),
+        Operation::Sets(Sets::Remove(key, members)) => return with("SREM", key, members),
+        Operation::Lists(Lists::Push { key, elements, end, .. }) => {
+            return with(if *end == End::Left { "LPUSH" } else { "RPUSH" }, key, elements);
+        }
+        Operation::Sets(Sets::Pop(..)) => "SPOP".to_owned(),
+        Operation::Keys(Keys::Delete(_)) => "DEL".to_owned(),
+        Operation::Batch { .. } => "MULTI".to_owned(),
+        other => variant_names(other),
+    };
+    line(&name, operation.keys().iter().map(|key| key.0))
+}
+
+/// The family and name of an operation, as in `LISTS.POP`. The arguments are never formatted.
+fn variant_names(operation: &Operation<'_>) -> String {
+    struct Names(String);
+    impl fmt::Write for Names {
+        fn write_char(&mut self, character: char) -> fmt::Result {
+            match character {
+                '(' if !self.0.contains('.') => self.0.push('.'),
+                letter if letter.is_ascii_alphabetic() => self.0.push(letter.to_ascii_uppercase()),
+                _ => return Err(fmt::Error),
+            }
+            Ok(())
+        }
+
+        fn write_str(&mut self, text: &str) -> fmt::Result {
+            text.chars().try_for_each(|character| self.write_char(character))
+        }
+    }
+    let mut names = Names(String::new());
+    // The error ends the formatting after the second name.
+    let _ = write!(names, "{operation:?}");
+    names.0
+}
+
+fn line<'a>(name: &str, arguments: impl IntoIterator<Item = &'a [u8]>) -> String {
+    let shown = arguments.into_iter().take(ARGUMENTS_MAX + 1).enumerate();
+    let words = shown.map(|(at, it)| if at < ARGUMENTS_MAX { shortened(it) } else { "…".into() });
+    let name = Some(name.to_owned()).filter(|name| !name.is_empty());
+    name.into_iter().chain(words).collect::<Vec<_>>().join(" ")
+}
+
+fn shortened(bytes: &[u8]) -> String {
+    let text = |bytes| printable(&String::from_utf8_lossy(bytes));
+    match bytes.len().checked_sub(EDGE_BYTES).filter(|tail| *tail > EDGE_BYTES) {
+        Some(tail) => format!("{}…{}", text(&bytes[..EDGE_BYTES]), text(&bytes[tail..])),
+        None => text(bytes),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::command::operation::Expiry;
+
+    #[test]
+    fn commands_are_named_and_bounded() {
+        let value = [b"\x1b".as_slice(), &vec![b'x'; 1 << 20], b"end"].concat();
+        let set = of_operation(&Operation::set(Word(b"k"), Word(&value), Expiry::None));
+        assert!(set.starts_with("SET k \\u{1b}xx") && set.ends_with("xend") && set.len() < 128);
+        let add = Operation::Sets(Sets::Add("k".into(), vec!["m".into(); 1000]));
+        assert_eq!(of_operation(&add), "SADD k m m m m …");
+        let trim = Operation::Lists(Lists::Trim("k".into(), 0, 1));
+        assert_eq!(of_operation(&trim), "LISTS.TRIM k");
+        assert_eq!(of_operation(&Operation::Keys(Keys::Flush)), "KEYS.FLUSH");
+    }
+}

@@ -1,0 +1,181 @@
+//! What a message says. `{from}` and `{to}` in a text stand for the two peers.
+
+use serde::{Deserialize, Serialize};
+use twox_hash::XxHash3_64;
+
+use super::commands;
+use crate::protocol::strong::group::Purpose;
+use crate::protocol::wire::message::Message;
+use crate::protocol::wire::word::Word;
+use crate::text::counted;
+
+/// How much of a consensus message identifies it: its header, slot and step.
+const IDENTIFYING_BYTES: usize = 64;
+
+/// The kinds of message that the timeline tells apart.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Kind {
+    Push,
+    Digest,
+    Delta,
+    Forward,
+    Proposal,
+    Vote,
+    Decision,
+    Read,
+    Other,
+}
+
+/// One message in plain words.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Narration {
+    pub(crate) kind: Kind,
+    pub(crate) text: String,
+    pub(crate) commands: Vec<String>,
+    /// The log slot that it is about.
+    pub(crate) slot: Option<u64>,
+}
+
+impl Narration {
+    pub(crate) fn of(message: &Message) -> Self {
+        match message {
+            Message::Push { writes, .. } => {
+                let count = counted(writes.len() as u64, "new write");
+                let text = format!("{{from}} sends {count} to {{to}}, without being asked.");
+                Self { commands: commands::of_writes(writes), ..Self::new(Kind::Push, text) }
+            }
+            Message::Open { .. } => Self::new(
+                Kind::Digest,
+                "{from} starts a gossip round with a summary of the writes that it holds. If {to} \
+                 holds the same, there is no reply.",
+            ),
+            Message::Digest { .. } => Self::new(
+                Kind::Digest,
+                "The two differ, so {from} sends its version vector. {to} can now tell which \
+                 writes {from} lacks.",
+            ),
+            Message::Delta { chunk, .. } => {
+                let count = counted(chunk.writes.len() as u64, "write");
+                let text = format!("{{from}} sends {count} that {{to}} lacks.");
+                Self {
+                    commands: commands::of_writes(&chunk.writes),
+                    ..Self::new(Kind::Delta, text)
+                }
+            }
+            Message::Strong(word) => Self::of_word(word),
+            other => Self::new(
+                Kind::Other,
+                match other {
+                    Message::Credit { .. } => "{from} confirms a delta from {to}.",
+                    Message::Decline { .. } => "{from} gets these writes from another peer.",
+                    Message::Greet(_) => "{from} tells {to} who it is, and which mode it is in.",
+                    Message::Report { .. } => {
+                        "{from} reports what it has stored, so that {to} can forget old deletes."
+                    }
+                    Message::Ask { .. } => "{from} asks whether {to} is up to date.",
+                    _ => "{from} tells {to} what it holds.",
+                },
+            ),
+        }
+    }
+
+    fn of_word(word: &Word) -> Self {
+        let (kind, text) = match word {
+            Word::Core { bytes, .. } => return Self::of_consensus(Purpose::of(bytes)),
+            Word::Forward { .. } => {
+                (Kind::Forward, "{from} passes clients' requests to {to}, a voter.")
+            }
+            Word::Forwarded { .. } => (Kind::Forward, "{from} returns the results to {to}."),
+            Word::Ask { .. } => {
+                (Kind::Read, "Before it answers a read, {from} asks {to} how long the log is.")
+            }
+            Word::Mark { mark, .. } => {
+                let text = format!(
+                    "The log of {{from}} ends at slot {mark}. {{to}} applies that much before it \
+                     answers the read."
+                );
+                return Self::new(Kind::Read, text);
+            }
+            Word::Catch { .. } => {
+                (Kind::Digest, "{from} is too far behind, and asks {to} for its data.")
+            }
+            Word::Install(_) => (Kind::Delta, "{from} sends its data in place of old log slots."),
+            Word::Applied { .. } => {
+                (Kind::Other, "{from} tells {to} how much of the log it has applied.")
+            }
+            Word::Offer { .. } | Word::Decided { .. } => {
+                (Kind::Other, "{from} and {to} settle writes that missed a mode switch.")
+            }
+            _ => (Kind::Other, "{from} and {to} arrange who votes, or a mode switch."),
+        };
+        Self::new(kind, text)
+    }
+
+    fn of_consensus(purpose: Purpose) -> Self {
+        let (kind, index, text) = match purpose {
+            Purpose::Request(index) => (
+                Kind::Proposal,
+                Some(index),
+                "{from}, the primary, asks {to} to record its proposal for slot {slot}.",
+            ),
+            Purpose::SlowRequest(index) => (
+                Kind::Proposal,
+                Some(index),
+                "Slot {slot} is still undecided, so {from} asks {to} to record a proposal for it.",
+            ),
+            Purpose::Reply(index) => (
+                Kind::Vote,
+                Some(index),
+                "{from} has recorded a proposal for slot {slot}. Votes from a majority commit it.",
+            ),
+            Purpose::Decision(index) => {
+                (Kind::Decision, Some(index), "Slot {slot} is committed, so {to} may apply it.")
+            }
+            Purpose::Forward => {
+                (Kind::Forward, None, "{from} passes new commands to {to}, the primary.")
+            }
+            Purpose::CatchUp => {
+                (Kind::Digest, None, "{from} asks {to} for the slots that it has missed.")
+            }
+            Purpose::Decisions => {
+                (Kind::Decision, None, "{from} sends committed slots that {to} has missed.")
+            }
+            Purpose::Other => (Kind::Other, None, "{from} tells {to} where its log starts."),
+        };
+        let slot = index.map(|index| index.saturating_add(1));
+        let text = text.replace("{slot}", &slot.unwrap_or_default().to_string());
+        Self { slot, ..Self::new(kind, text) }
+    }
+
+    fn new(kind: Kind, text: impl Into<String>) -> Self {
+        Self { kind, text: text.into(), commands: Vec::new(), slot: None }
+    }
+}
+
+/// A number that sender and receiver both derive from a message. Messages that share one are paired in order.
+pub(crate) fn identity(message: &Message) -> u32 {
+    let detail = match message {
+        Message::Push { writes, .. } => {
+            writes.first().map_or(0, |write| write.stamp.origin.0 ^ write.seq)
+        }
+        Message::Delta { round, chunk, .. } => round.0 ^ u64::from(chunk.number),
+        Message::Open { round, .. }
+        | Message::Digest { round, .. }
+        | Message::Credit { round }
+        | Message::Decline { round }
+        | Message::Ask { round, .. }
+        | Message::Answer { round, .. } => round.0,
+        Message::Strong(word) => match &**word {
+            Word::Core { bytes, .. } => {
+                XxHash3_64::oneshot(bytes.get(..IDENTIFYING_BYTES).unwrap_or(bytes))
+            }
+            Word::Ask { number, .. } => *number,
+            Word::Mark { number, .. } => !number,
+            Word::Applied { slot, wall, .. } => slot ^ wall.0,
+            word => word.bytes() as u64,
+        },
+        other => other.bytes() as u64,
+    };
+    XxHash3_64::oneshot_with_seed(detail, message.kind().as_bytes()) as u32
+}

@@ -1,0 +1,96 @@
+//! Messages, log slots and version vectors in plain words, for the dashboard's timeline.
+//!
+//! Keys and values appear only in fields named `commands`, so that a viewer who may not read them gets the rest.
+//! Slots are numbered from 1 here: a voter that has applied 5 slots has applied "slot 5".
+
+mod commands;
+mod messages;
+
+use serde::{Deserialize, Serialize};
+
+use super::Shard;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::id::Origin;
+pub(crate) use messages::{Narration, identity};
+
+/// How many writers of a version vector are shown, and how many of each one's latest ranges.
+const WRITERS_MAX: usize = 16;
+const RANGES_MAX: usize = 8;
+
+/// How far back slots are read from a voter's records. A slot takes about two.
+const RECORDS_MAX: usize = 128;
+
+/// How far a replica has come.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Position {
+    mode: Mode,
+    /// At a voter in strong mode.
+    pub(crate) log: Option<LogPosition>,
+    /// In eventual mode.
+    vector: Vec<Holding>,
+}
+
+/// The last slot that a voter has recorded, knows to be committed, and has applied.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct LogPosition {
+    recorded: u64,
+    pub(crate) committed: u64,
+    applied: u64,
+    is_primary: bool,
+}
+
+/// Which writes of one origin a replica holds.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+struct Holding {
+    origin: String,
+    writer: String,
+    ranges: Vec<(u64, u64)>,
+}
+
+/// What a voter has recorded for a slot.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Slot {
+    number: u64,
+    summary: String,
+    pub(crate) commands: Vec<String>,
+}
+
+impl Position {
+    pub(crate) fn of(shard: &Shard) -> Self {
+        let (mode, standing) = (shard.mode(), &shard.strong.standing);
+        if mode == Mode::Strong {
+            let log = shard.strong.log.group().map(|group| LogPosition {
+                recorded: group.mark(),
+                committed: group.committed(),
+                applied: standing.ledger.slot,
+                is_primary: group.primary() == Some(group.voter()),
+            });
+            return Position { mode, log, vector: Vec::new() };
+        }
+        let log = standing.ledger.opened.as_ref().map(|it| (it.origin, "the log"));
+        let writers = shard.members().map(|(_, it)| (it.origin, it.name.as_str())).chain(log);
+        let holding = |(origin, writer): (Origin, &str)| {
+            let ranges = shard.vector().origin(origin)?.ranges();
+            let ranges = ranges[ranges.len().saturating_sub(RANGES_MAX)..].to_vec();
+            Some(Holding { origin: origin.to_string(), writer: writer.to_owned(), ranges })
+        };
+        Position {
+            mode,
+            log: None,
+            vector: writers.filter_map(holding).take(WRITERS_MAX).collect(),
+        }
+    }
+}
+
+impl Slot {
+    /// The latest slots that a voter has recorded after slot `after`.
+    pub(crate) fn latest(shard: &Shard, after: u64) -> Vec<Self> {
+        let slots = shard.strong.log.group().map(|group| group.latest_slots(RECORDS_MAX));
+        let slots = slots.unwrap_or_default().split_off(&after).into_iter();
+        let slot = |(index, entries): (u64, Vec<&[u8]>)| {
+            let (summary, commands) = commands::of_entries(&entries);
+            Slot { number: index + 1, summary, commands }
+        };
+        slots.map(slot).collect()
+    }
+}

@@ -1,0 +1,171 @@
+//! Records a replica's messages and progress while a dashboard asks for them.
+//!
+//! Without a viewer each hook costs one atomic load, and no memory is held.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crate::lock::Mutex;
+use crate::protocol::boundary::Send;
+use crate::protocol::id::NodeId;
+use crate::protocol::message::Message;
+use crate::protocol::shard::Shard;
+use crate::protocol::shard::narration::{Narration, Position, Slot, identity};
+use crate::protocol::time::Time;
+use crate::server::rpc::timeline::{Note, Timeline};
+
+/// How long recording continues after the last request: enough to change tabs.
+const LEASE: Duration = Duration::from_secs(15);
+
+/// How far back the notes reach, and how many are kept: about 2 MB.
+const HISTORY: Duration = Duration::from_secs(60);
+const NOTES_MAX: usize = 6_000;
+
+/// How often per second something is recorded, so that a viewer cannot slow a busy node.
+const RATE_MAX: u32 = 2_000;
+
+#[derive(Default)]
+pub(super) struct Recorder {
+    is_on: AtomicBool,
+    tape: Mutex<Option<Tape>>,
+}
+
+struct Tape {
+    ends_at: Time,
+    notes: VecDeque<(Time, Note)>,
+    /// The cursor after the last note.
+    cursor: u64,
+    /// The start of the current second, and how much of [`RATE_MAX`] it has used.
+    window: (Time, u32),
+    skipped_at: Option<Time>,
+    position: Option<Position>,
+}
+
+impl Recorder {
+    #[inline]
+    pub(super) fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Relaxed)
+    }
+
+    /// Starts or prolongs the recording, and returns the latest notes after `cursor`.
+    pub(super) fn read(
+        &self,
+        now: Time,
+        shard: &Shard,
+        cursor: Option<u64>,
+        notes_max: usize,
+    ) -> Timeline {
+        let mut tape = self.tape.lock();
+        let tape = tape.get_or_insert_with(|| Tape::new(now));
+        self.is_on.store(true, Ordering::Relaxed);
+        tape.ends_at = now + LEASE;
+        let new = cursor.and_then(|cursor| tape.cursor.checked_sub(cursor));
+        let was_missed = new.is_none_or(|new| new > tape.notes.len().min(notes_max) as u64);
+        let before = tape.cursor;
+        // A new reader needs all slots, and the last change may have been over the rate.
+        tape.position.take_if(|_| was_missed);
+        tape.note_position(now, shard);
+        let count = new.unwrap_or(u64::MAX).saturating_add(tape.cursor - before);
+        let skipped = tape.notes.len().saturating_sub(count.min(notes_max as u64) as usize);
+        let notes = tape.notes.iter().skip(skipped);
+        Timeline {
+            now: now.since(Time::START),
+            cursor: tape.cursor,
+            has_gaps: tape.skipped_at.is_some_and(|at| now.since(at) < HISTORY),
+            notes: notes.map(|(at, note)| (at.since(Time::START), note.clone())).collect(),
+        }
+    }
+
+    pub(super) fn received(&self, now: Time, from: NodeId, message: &Message) {
+        self.record(now, |tape| {
+            tape.push(now, Note::Received { from, identity: identity(message) })
+        });
+    }
+
+    /// Records where the shard is after an input, and what it sends.
+    pub(super) fn handled(&self, now: Time, shard: &Shard, sends: &[Send]) {
+        self.record(now, |tape| tape.note_position(now, shard));
+        for Send { to, envelope, .. } in sends {
+            self.record(now, |tape| {
+                let (identity, narration) =
+                    (identity(&envelope.message), Narration::of(&envelope.message));
+                tape.push(now, Note::Sent { to: to.to_vec(), identity, narration });
+            });
+        }
+    }
+
+    fn record(&self, now: Time, write: impl FnOnce(&mut Tape)) {
+        let mut tape = self.tape.lock();
+        tape.take_if(|tape| tape.ends_at <= now);
+        let Some(tape) = &mut *tape else { return self.is_on.store(false, Ordering::Relaxed) };
+        if now.since(tape.window.0) >= Duration::from_secs(1) {
+            tape.window = (now, 0);
+        }
+        if tape.window.1 < RATE_MAX {
+            tape.window.1 += 1;
+            write(tape);
+        } else {
+            tape.skipped_at = Some(now);
+        }
+    }
+}
+
+impl Tape {
+    fn new(now: Time) -> Self {
+        // Random, so that a cursor of an earlier recording does not fit this one.
+        let (cursor, notes) = (fastrand::u64(..1 << 50), VecDeque::new());
+        Self { ends_at: now, notes, cursor, window: (now, 0), skipped_at: None, position: None }
+    }
+
+    fn note_position(&mut self, now: Time, shard: &Shard) {
+        let position = Position::of(shard);
+        if self.position.as_ref() != Some(&position) {
+            let settled = self.position.as_ref().and_then(|it| it.log).map_or(0, |it| it.committed);
+            let slots = position.log.map(|_| Slot::latest(shard, settled)).unwrap_or_default();
+            self.position = Some(position.clone());
+            self.push(now, Note::Reached(position, slots));
+        }
+    }
+
+    fn push(&mut self, now: Time, note: Note) {
+        while self.notes.len() >= NOTES_MAX
+            || self.notes.front().is_some_and(|(at, _)| now.since(*at) > HISTORY)
+        {
+            self.notes.pop_front();
+        }
+        self.notes.push_back((now, note));
+        self.cursor += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::config::Config;
+    use crate::protocol::id::Origin;
+    use crate::protocol::message::RoundId;
+
+    #[test]
+    fn recording_is_bounded_and_ends_with_its_viewer() {
+        let (recorder, shard) =
+            (Recorder::default(), Shard::new(Config::new(NodeId(1), Origin(1), 0)));
+        let at = |seconds| Time::START + Duration::from_secs(seconds);
+        let flood = |seconds| {
+            let message = Message::Credit { round: RoundId(1) };
+            (0..2 * RATE_MAX).for_each(|_| recorder.received(at(seconds), NodeId(2), &message));
+        };
+        assert!(!recorder.is_on());
+        let first = recorder.read(at(0), &shard, None, usize::MAX);
+        assert!(matches!(first.notes[..], [(_, Note::Reached(..))]) && !first.has_gaps);
+        flood(1);
+        let second = recorder.read(at(1), &shard, Some(first.cursor), usize::MAX);
+        assert!(second.notes.len() == RATE_MAX as usize && second.has_gaps);
+        (2..10).for_each(flood);
+        assert_eq!(recorder.read(at(10), &shard, None, usize::MAX).notes.len(), NOTES_MAX);
+        let few = recorder.read(at(10), &shard, Some(second.cursor), 5);
+        assert!(matches!(few.notes[..], [_, _, _, _, (_, Note::Reached(..))]));
+        flood(10 + LEASE.as_secs());
+        assert!(!recorder.is_on() && recorder.tape.lock().is_none());
+    }
+}

@@ -1,0 +1,128 @@
+// `quorumor facetwit --class`: rooms, the teacher's page, and the whole lab.
+// With QUORUMOR_TEST_SCREENSHOTS=DIR, the lab saves a picture of every prompt and conclusion.
+
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
+import { expect, test } from "./harness.js";
+import { finish, press, replica, verdict } from "./lab.js";
+
+const DESKTOP = { width: 1280, height: 800 };
+const PHONE = { width: 390, height: 750 };
+
+async function startClass(quorumor, flags = []) {
+  const program = await quorumor.start(["facetwit", "--class", "--page", "0", ...flags], /teacher#\w+\n/);
+  return { url: program.url, teacher: program.output.match(/http:\S+teacher#\w+/)[0] };
+}
+
+async function openRoom(context, url, name, size = DESKTOP) {
+  const page = await context.newPage();
+  await page.setViewportSize(size);
+  await page.goto(url);
+  await page.getByLabel("Your names").fill(name);
+  await press(page, "Open a room");
+  await expect(verdict(page)).toHaveText(/All 3 replicas agree/);
+  return page;
+}
+
+async function photograph(page, name) {
+  const folder = process.env.QUORUMOR_TEST_SCREENSHOTS;
+  if (!folder) return;
+  await page.waitForTimeout(900);
+  await page.screenshot({ path: join(folder, `${name}.png`) });
+}
+
+/** Goes through the lab with the button that each step's end offers. */
+async function wholeLab(page, device) {
+  const frame = page.frameLocator("#timeline");
+  let count = 0;
+  const look = async () => {
+    await page.evaluate(() => scrollTo(0, 0));
+    for (const part of [page.locator("#prompt"), page.locator("#run-title"), ...["A", "B", "C"].map((it) => replica(page, it))]) {
+      await expect(part).toBeInViewport({ ratio: 0.99 });
+    }
+    const [cards, guide] = await Promise.all(["#replicas", "#guide"].map((it) => page.locator(it).boundingBox()));
+    expect(cards.y + cards.height <= guide.y || cards.x + cards.width <= guide.x, "the step covers the replicas").toBe(true);
+    expect(await page.evaluate(() => document.documentElement.scrollWidth - innerWidth)).toBe(0);
+    await photograph(page, `${device}-${String(++count).padStart(2, "0")}`);
+  };
+  const next = async (title, atPrompt = async () => {}) => {
+    await press(page, `Start ${title}`);
+    const report = await finish(page, title, async (text) => (await atPrompt(text), await look()));
+    expect(report).toMatch(/You predict: [^]*s you predicted/);
+    await look();
+    return report;
+  };
+
+  expect(await next("1. A stale read")).toMatch(/returns no comment[^]*Not as you predicted. That read was stale/);
+  const [, high, low] = (await next("2. Across a cut")).match(/As you predicted.*seq (\d+) against seq (\d+)/);
+  await expect(page.locator(".stamp")).toHaveText([high, high, low].map((seq) => `seq ${seq}`));
+  await expect(frame.locator("#logs .gap")).not.toHaveCount(0);
+  expect(await next("3. Healing")).toContain(`Seq ${high} replaced seq ${low}`);
+  await expect(frame.locator("#logs .gap")).toHaveCount(0);
+  expect(await next("4. Strong mode")).toMatch(/C refuses after .*NOQUORUM/);
+  await expect(replica(page, "C").locator(".refusal")).toContainText("NOQUORUM");
+  expect(await next("5. The log")).toMatch(/Round trips until the reply: [1-9]/);
+  await expect(frame.locator("#logs td.applied", { hasText: "Log entry no." })).toHaveCount(3);
+  const [, old] = (await next("6. Lose the primary")).match(/took over from (\w)/);
+  await expect(replica(page, old)).toContainText("Stopped");
+  const behind = async (text) => {
+    if (text.startsWith("Start")) await expect.poll(() => frame.locator("#logs td.missing").count()).toBeGreaterThanOrEqual(20);
+  };
+  expect(await next("7. Catch up", behind)).toMatch(/caught up on the [2-9]\d log slots/);
+  await expect(frame.locator("#logs td.missing")).toHaveCount(0);
+  expect(await next("8. Flip-flop failures")).toMatch(/at A returns “Flip”[^]*at B returns “Flop”/);
+  expect(await next("9. Split or copy?")).toMatch(/on C: ✕ down\s+✓ read[^]*4 of 6 profiles outlive C/);
+  expect(await next("10. A random draw")).toMatch(/Model, not the cluster: A keeps[^]*its replicas agree/);
+}
+
+test("two rooms go through the whole lab at once, on a desktop and on a phone", async ({ context, quorumor }) => {
+  test.setTimeout(600_000);
+  const { url, teacher } = await startClass(quorumor);
+  const [desktop, phone] = [await openRoom(context, url, "Desk"), await openRoom(context, url, "Phone", PHONE)];
+  await Promise.all([wholeLab(desktop, "desktop"), wholeLab(phone, "phone")]);
+  const overview = await context.newPage();
+  await overview.goto(teacher);
+  await expect(overview.locator(".step")).toHaveText(Array(2).fill("10. A random draw · done"));
+  await photograph(overview, "teacher");
+});
+
+test("rooms stay apart, and the teacher resets and closes them", async ({ context, page, quorumor, guard }) => {
+  guard.allowFailedRequest(/40[34]|503/);
+  const markup = "<img src=x onerror=alert(1)>";
+  const { url, teacher } = await startClass(quorumor, ["--rooms", "2"]);
+  const [first, second] = [await openRoom(context, url, markup), await openRoom(context, url, "Second")];
+  await page.goto(url);
+  await page.getByLabel("Your names").fill("Third");
+  await press(page, "Open a room");
+  await expect(page.getByRole("alert")).toHaveText(/All 2 rooms are in use/);
+
+  await press(replica(first, "C"), "Cut off");
+  await press(second, "Reset");
+  await finish(second, "Reset");
+  await page.getByLabel("Code").fill((await first.locator("#room").innerText()).slice(-9).toLowerCase());
+  await press(page, "Join");
+  await expect(replica(page, "C")).toContainText("cut off");
+  await page.goto(await page.getByRole("link", { name: "Dashboard" }).evaluate((link) => link.href));
+  await expect(page.getByRole("list", { name: "Alerts" })).toContainText("Partition: C");
+  await expect(page.locator(".disc")).toHaveText(["A", "B", "C"]);
+
+  const photo = Buffer.concat([readFileSync(new URL("facetwit/rotated.jpg", import.meta.url)), Buffer.alloc(3 << 20)]);
+  await second.getByLabel("Your own picture").setInputFiles({ name: "photo.jpg", mimeType: "image/jpeg", buffer: photo });
+  await second.getByRole("textbox", { name: "Note" }).fill("A large photo");
+  await press(second, "Post");
+  await expect(second.locator(".note")).toHaveText(Array(3).fill("A large photo"));
+
+  await page.goto(`${url}/teacher#WRONG`);
+  await expect(page.getByRole("alert")).toHaveText(/Wrong token/);
+  await page.getByLabel("Token").fill(teacher.split("#")[1]);
+  await press(page, "Show the rooms");
+  const rooms = page.getByRole("listitem");
+  await expect(rooms).toHaveText([new RegExp(`1. <img src=x[^]*C cut off`), /2. Second[^]*Reset · done/]);
+  expect(page.url()).toBe(`${url}/teacher`);
+  for (const name of ["Reset", "Reset now?"]) await press(rooms.first(), name);
+  await expect(replica(first, "C")).not.toContainText("cut off");
+  await expect(verdict(first)).toHaveText(/All 3 replicas agree/);
+  for (const name of ["Close", "Close now?"]) await press(rooms.last(), name);
+  await expect(second.getByRole("alert")).toHaveText(/That room is closed/);
+  await expect(rooms).toHaveCount(1);
+});
