@@ -63,6 +63,7 @@ async function wholeLab(page, device) {
   await expect(replica(page, "C").locator(".refusal")).toContainText("NOQUORUM");
   expect(await next("5. The log")).toMatch(/Round trips until the reply: [1-9]/);
   await expect(frame.locator("#logs td.applied", { hasText: "Log entry no." })).toHaveCount(3);
+  await press(frame, "Pause");
   const [, old] = (await next("6. Lose the primary")).match(/took over from (\w)/);
   await expect(replica(page, old)).toContainText("Stopped");
   const behind = async (text) => {
@@ -90,8 +91,10 @@ test("rooms stay apart, and the teacher resets and closes them", async ({ contex
   guard.allowFailedRequest(/40[34]|503/);
   const markup = "<img src=x onerror=alert(1)>";
   const { url, teacher } = await startClass(quorumor, ["--rooms", "2"]);
+  // Another name for the server, because the two rooms use up most of a browser's six connections to it.
+  const lobby = url.replace("127.0.0.1", "localhost");
   const [first, second] = [await openRoom(context, url, markup), await openRoom(context, url, "Second")];
-  await page.goto(url);
+  await page.goto(lobby);
   await page.getByLabel("Your names").fill("Third");
   await press(page, "Open a room");
   await expect(page.getByRole("alert")).toHaveText(/All 2 rooms are in use/);
@@ -112,13 +115,13 @@ test("rooms stay apart, and the teacher resets and closes them", async ({ contex
   await press(second, "Post");
   await expect(second.locator(".note")).toHaveText(Array(3).fill("A large photo"));
 
-  await page.goto(`${url}/teacher#WRONG`);
+  await page.goto(`${lobby}/teacher#WRONG`);
   await expect(page.getByRole("alert")).toHaveText(/Wrong token/);
   await page.getByLabel("Token").fill(teacher.split("#")[1]);
   await press(page, "Show the rooms");
   const rooms = page.getByRole("listitem");
   await expect(rooms).toHaveText([new RegExp(`1. <img src=x[^]*C cut off`), /2. Second[^]*Reset · done/]);
-  expect(page.url()).toBe(`${url}/teacher`);
+  expect(page.url()).toBe(`${lobby}/teacher`);
   for (const name of ["Reset", "Reset now?"]) await press(rooms.first(), name);
   await expect(replica(first, "C")).not.toContainText("cut off");
   await expect(verdict(first)).toHaveText(/All 3 replicas agree/);

@@ -1,8 +1,10 @@
 //! FaceTwit for a class and for changing groups, and the dashboard's timeline, as processes.
 
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::Path;
+use std::process::Stdio;
 
 use serde_json::{Value, json};
 
@@ -196,10 +198,48 @@ fn a_new_secret_starts_a_clean_lesson_and_the_old_one_finds_its_data() {
     assert!(new[0].output().contains("this one uses quorumor-data-2"), "{}", new[0].output());
     drop(new);
 
+    // A gap in the numbers hides nothing.
+    let (first, aside) = (folder.join("A/quorumor-data"), folder.join("aside"));
+    fs::rename(&first, &aside).unwrap();
+    assert_eq!(laptop(folder, "A", None).word_after("data in "), "quorumor-data-2");
+    fs::rename(aside, first).unwrap();
+
     fs::rename(folder.join("old.secret"), &secret).unwrap();
     let again = lesson(["B", "C"]);
     let mut reads = events(again[0].address, "/events/64656d6f", "read");
     assert!(reads.any(|read| read["comment"]["text"] == "last week"));
+}
+
+#[test]
+fn a_new_code_does_not_bring_older_data_into_the_group() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    for secret in ["class.secret", "other.secret"] {
+        succeed(quorumor().arg("keygen").arg(folder.join(secret)));
+    }
+    let (inviter, flags) =
+        (laptop(folder, "A", None), "facetwit --page 0 --http 0 --listen 127.0.0.1:0");
+    // Like a directory of 0.2.0, this one does not say whose it is.
+    drop(Server::start(folder, &format!("{flags} --secret-file other.secret")));
+    let _ = fs::remove_file(folder.join("quorumor-data/cluster.blob"));
+    let http = inviter.word_after("dashboard  http://");
+    let mut invite = quorumor();
+    invite
+        .args(["invite", http.trim_end_matches('/')])
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null());
+    let mut invite = invite.spawn().unwrap();
+    let mut lines = BufReader::new(invite.stdout.take().unwrap()).lines().map_while(Result::ok);
+    let code = lines
+        .find_map(|line| Some(line.split_once("--join ")?.1.split(' ').next()?.to_owned()))
+        .unwrap();
+    for more in [format!(" --join {code} --peer {}", inviter.word_after("UDP ")), String::new()] {
+        assert_eq!(
+            Server::start(folder, &format!("{flags}{more}")).word_after("data in "),
+            "quorumor-data-2"
+        );
+    }
+    invite.wait().unwrap();
 }
 
 /// The notes of all peers, from the start of their recordings.

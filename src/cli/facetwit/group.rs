@@ -14,11 +14,15 @@ use crate::server::admin::cluster_file::ClusterRecord;
 use crate::server::config::CLUSTER_DEFAULT;
 use crate::storage;
 
+/// How far the numbers go. Directories may have been deleted, so a gap does not end the search.
+const DIRECTORIES_MAX: u32 = 999;
+
 /// Joins with `code` unless that was done before, and chooses the directory for the secret.
 pub(super) async fn settle(settings: Settings, code: Option<Code>) -> Result<Settings, Exit> {
     let Some(first) = settings.data_directory().map(Path::to_owned) else { return Ok(settings) };
-    let mut settings = settings;
+    let (mut settings, mut has_joined) = (settings, false);
     if settings.secret_file.is_none() || code.is_some() {
+        has_joined = true;
         let joined = latest(&first, |directory| join::is_facetwits(directory, code));
         let Some(directory) = joined.or_else(|| code.map(|_| unused(&first))) else {
             return Ok(settings);
@@ -32,19 +36,17 @@ pub(super) async fn settle(settings: Settings, code: Option<Code>) -> Result<Set
         return Ok(settings);
     };
     let cluster = settings.cluster.as_deref().unwrap_or(CLUSTER_DEFAULT);
-    // A directory of 0.2.0 has no record, and may be this group's.
+    // A directory of 0.2.0 has no record. It may belong to a secret file, but 0.2.0 could not join.
     let is_ours = |directory: &Path| {
         let record = ClusterRecord::read(directory);
-        is_used(directory) && record.is_none_or(|it| it.membership.belongs_to(&secret, cluster))
+        is_used(directory)
+            && record.map_or(!has_joined, |it| it.membership.belongs_to(&secret, cluster))
     };
-    let own = settings.data.clone().filter(|directory| !is_used(directory));
+    let is_recorded = |directory: &Path| ClusterRecord::read(directory).is_some();
+    let own = settings.data.clone().filter(|it| has_joined && !(is_used(it) && is_recorded(it)));
     let directory = latest(&first, is_ours).or(own).unwrap_or_else(|| unused(&first));
     if directory != first {
-        eprintln!(
-            "{} belongs to another group; this one uses {}",
-            first.display(),
-            directory.display()
-        );
+        eprintln!("{} is not this group's; this one uses {}", first.display(), directory.display());
     }
     Ok(Settings { data: Some(directory), ..settings })
 }
@@ -58,15 +60,18 @@ fn series(first: &Path) -> impl Iterator<Item = PathBuf> {
         name.push(format!("-{number}"));
         PathBuf::from(name)
     };
-    [first.to_owned()].into_iter().chain((2..).map(numbered))
+    [first.to_owned()].into_iter().chain((2..=DIRECTORIES_MAX).map(numbered))
 }
 
 fn latest(first: &Path, is_meant: impl Fn(&Path) -> bool) -> Option<PathBuf> {
-    series(first).take_while(|directory| directory.exists()).filter(|it| is_meant(it)).last()
+    series(first).filter(|directory| directory.exists() && is_meant(directory)).last()
 }
 
+/// The one after the last that is in use, so that a later group has a higher number.
 fn unused(first: &Path) -> PathBuf {
-    series(first).find(|directory| !is_used(directory)).unwrap_or_default()
+    let last = latest(first, is_used);
+    let mut later = series(first).skip_while(|it| last.as_ref().is_some_and(|last| it != last));
+    later.nth(last.is_some().into()).or(last.clone()).unwrap_or_default()
 }
 
 /// Whether it holds data, or knows other members.

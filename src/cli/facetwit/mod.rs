@@ -173,7 +173,10 @@ async fn serve(
 
     let peers = match cluster.is_local() {
         true => "3 peers in memory".to_owned(),
-        false => format!("peer {} on UDP {}", node.name(), node.address()),
+        false => {
+            let data = settings.data_directory().map(|it| format!(", data in {}", it.display()));
+            format!("peer {} on UDP {}{}", node.name(), node.address(), data.unwrap_or_default())
+        }
     };
     let warning = match page.ip().is_loopback() {
         true => "",

@@ -32,6 +32,8 @@ export function renderGuide({ steps, run, peers }, send) {
   const id = `${peers.find((peer) => peer.local)?.id} ${run?.id}`;
   if (shownRun !== id) {
     report.replaceChildren();
+    // A picture that was paused in the last step would hide this one.
+    find("#timeline", HTMLIFrameElement).contentDocument?.getElementById("live")?.click();
     const current = list.children[index];
     if (current instanceof HTMLElement) list.scrollLeft = current.offsetLeft - list.offsetLeft;
   }
@@ -70,6 +72,7 @@ function showPrompt(asked, otherwise, send) {
 function line({ kind, text }) {
   const item = Object.assign(document.createElement("li"), { className: kind });
   if (typeof text === "string") {
+    item.classList.toggle("surprise", text.startsWith("Not as you predicted"));
     if (kind === "model") item.append(Object.assign(document.createElement("b"), { textContent: "Model, not the cluster: " }));
     item.append(text);
     return item;

@@ -18,8 +18,8 @@ use crate::server::rpc::timeline::Timeline;
 /// How many notes one request for the timelines returns, from all members together.
 const NOTES_MAX: usize = 18_000;
 
-/// How long it waits for a member: a round trip on the slowest emulated link.
-const TIMELINE_WAIT: Duration = Duration::from_secs(5);
+/// How long it waits for a member: this and two round trips. One that hangs delays all others.
+const TIMELINE_WAIT: Duration = Duration::from_millis(500);
 
 impl Cluster {
     /// What each member holds for `key`, or for one `field` or member of it, in the order of
@@ -64,16 +64,21 @@ impl Cluster {
     ) -> Vec<(NodeId, Instant, Timeline)> {
         let peers = self.peers();
         let notes_max = NOTES_MAX / peers.len().max(1);
+        let links = self.observer().map(|node| node.net().peers()).unwrap_or_default();
         let ask = async |peer: NodeId| {
             let local = self.local_node(peer).ok();
             if local.is_none() && self.observer()?.net().level(peer)? < LEVEL_0_3 {
                 return None;
             }
+            let round_trip =
+                links.iter().find(|it| it.id == peer).map_or(Duration::ZERO, |it| it.round_trip);
             let command = Command::Timeline { cursor: cursors.get(&peer).copied(), notes_max };
             let (cluster, asked) = (self.clone(), Instant::now());
             let call =
                 async_std::task::spawn(async move { cluster.call_at(peer, shard, command).await });
-            let Ok(Ok(Done::Timeline(timeline))) = timeout(TIMELINE_WAIT, call).await else {
+            let Ok(Ok(Done::Timeline(timeline))) =
+                timeout(TIMELINE_WAIT + 2 * round_trip, call).await
+            else {
                 return None;
             };
             let exact = local.map(|node| node.host().epoch + timeline.now);

@@ -89,7 +89,7 @@ impl Recorder {
         for Send { to, envelope, .. } in sends {
             self.record(now, |tape| {
                 let (identity, narration) =
-                    (identity(&envelope.message), Narration::of(&envelope.message));
+                    (identity(&envelope.message), Narration::of(&envelope.message, shard.mode()));
                 tape.push(now, Note::Sent { to: to.to_vec(), identity, narration });
             });
         }

@@ -2,7 +2,9 @@
 
 use std::fmt::{self, Write as _};
 
-use crate::protocol::command::operation::{End, Hash, Keys, Lists, Operation, Sets, Text, Word};
+use crate::protocol::command::operation::{
+    End, Expiry, Hash, Keys, Lists, Operation, Sets, Sorted, Text, When, Word,
+};
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::cell::{CellWrite, Write};
 use crate::protocol::model::database::Database;
@@ -38,13 +40,17 @@ pub(super) fn of_entries(entries: &[&[u8]]) -> (String, Vec<String>) {
         }
     }
     let commands = first_few(calls.iter().map(|call| match Task::decode(call.operation) {
-        Ok(task) => of_step(&task.step),
+        Ok(task) => of_step(&task.step) + &database(task.context.database),
         Err(_) => "RESTORE".to_owned(),
     }));
     match calls.len() as u64 {
         0 => (summary.to_owned(), commands),
         count => (counted(count, "command"), commands),
     }
+}
+
+fn database(database: Database) -> String {
+    if database == Database::DEFAULT { String::new() } else { format!(" (database {database})") }
 }
 
 fn first_few(commands: impl Iterator<Item = String>) -> Vec<String> {
@@ -57,9 +63,9 @@ fn of_cell(CellWrite { key, field, content, .. }: &CellWrite) -> String {
     if key.is_reserved() {
         return "(the cluster's own data, such as the member list)".to_owned();
     }
-    let (key, field) = (Database::split(key).1, field.as_bytes());
+    let ((of, key), field) = (Database::split(key), field.as_bytes());
     let member = role::member(field).map(|(member, _)| member).unwrap_or_default();
-    match (Role::of(field), content.value()) {
+    let command = match (Role::of(field), content.value()) {
         (_, Some(value)) if field.is_empty() => line("SET", [key, value]),
         (_, None) if field.is_empty() => line("DEL", [key]),
         (Role::Count, Some(value)) => {
@@ -74,7 +80,8 @@ fn of_cell(CellWrite { key, field, content, .. }: &CellWrite) -> String {
         (Role::List, Some(value)) => line("PUSH", [key, value]),
         (Role::Deadline, Some(_)) => line("EXPIRE", [key]),
         _ => line("CHANGE", [key]),
-    }
+    };
+    command + &database(of)
 }
 
 fn of_step(step: &Step<'_>) -> String {
@@ -95,7 +102,20 @@ fn of_operation(operation: &Operation<'_>) -> String {
         line(name, [key].into_iter().chain(rest).map(|word| word.0))
     };
     let name = match operation {
-        Operation::Text(Text::Set { key, value, .. }) => return with("SET", key, &[*value]),
+        Operation::Text(Text::Set { key, value, when, expiry, .. }) => {
+            let condition = match when {
+                When::Always => "",
+                When::Absent => " NX",
+                When::Present => " XX",
+            };
+            let ttl = if matches!(expiry, Expiry::Ends(_)) { " (with a TTL)" } else { "" };
+            return with("SET", key, &[*value]) + condition + ttl;
+        }
+        Operation::Text(Text::SetMany(pairs)) => {
+            return line("MSET", pairs.iter().flat_map(|(key, value)| [key.0, value.0]));
+        }
+        Operation::Sorted(Sorted::Add { .. }) => "ZADD".to_owned(),
+        Operation::Keys(Keys::Expire { .. }) => "EXPIRE".to_owned(),
         Operation::Text(Text::Append { key, value }) => return with("APPEND", key, &[*value]),
         Operation::Text(Text::Add { key, by }) => {
             return format!("{} {by}", with("INCRBY", key, &[]));
@@ -158,13 +178,15 @@ fn shortened(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::command::operation::Expiry;
 
     #[test]
     fn commands_are_named_and_bounded() {
         let value = [b"\x1b".as_slice(), &vec![b'x'; 1 << 20], b"end"].concat();
         let set = of_operation(&Operation::set(Word(b"k"), Word(&value), Expiry::None));
         assert!(set.starts_with("SET k \\u{1b}xx") && set.ends_with("xend") && set.len() < 128);
+        let (key, value, expiry) = ("k".into(), "v".into(), Expiry::None);
+        let absent = Text::Set { key, value, expiry, when: When::Absent, get: false };
+        assert_eq!(of_operation(&Operation::Text(absent)), "SET k v NX");
         let add = Operation::Sets(Sets::Add("k".into(), vec!["m".into(); 1000]));
         assert_eq!(of_operation(&add), "SADD k m m m m …");
         let trim = Operation::Lists(Lists::Trim("k".into(), 0, 1));

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
 use super::commands;
+use crate::protocol::command::operation::Mode;
 use crate::protocol::strong::group::Purpose;
 use crate::protocol::wire::message::Message;
 use crate::protocol::wire::word::Word;
@@ -38,8 +39,16 @@ pub(crate) struct Narration {
 }
 
 impl Narration {
-    pub(crate) fn of(message: &Message) -> Self {
+    pub(crate) fn of(message: &Message, mode: Mode) -> Self {
         match message {
+            Message::Open { .. } | Message::Digest { .. } | Message::Delta { .. }
+                if mode == Mode::Strong =>
+            {
+                Self::new(
+                    Kind::Other,
+                    "Gossip goes on for members without a vote. Voters take writes only from the log.",
+                )
+            }
             Message::Push { writes, .. } => {
                 let count = counted(writes.len() as u64, "new write");
                 let text = format!("{{from}} sends {count} to {{to}}, without being asked.");
