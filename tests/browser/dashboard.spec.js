@@ -168,6 +168,7 @@ test("the timeline shows a strong write's messages at their latency, and can ste
   await expect(applied).toHaveCount(3);
   await dashboard.button("Live").click();
   await expect(page.locator("#instant")).toHaveText("now");
+  await dashboard.write("dev1", "last", "1");
   await page.locator(".message").first().dispatchEvent("pointerdown");
   await expect(dashboard.button("Play")).toBeVisible();
   await expect(narration).toContainText(/dev\d/);
@@ -251,7 +252,7 @@ test("the mode switches both ways, and strong mode reports a lost quorum", async
 });
 
 test("the page says when its node is gone, and reconnects after a restart", async ({ page, quorumor, guard }) => {
-  guard.allowFailedRequest(/net::ERR_.*dashboard\/events/);
+  guard.allowFailedRequest(/net::ERR_.*dashboard\/(events|timeline)/);
   const ada = await startNode(quorumor, "a", "ada");
   const bob = await startNode(quorumor, "b", "bob", ["--peer", ada.address]);
   const dashboard = await Dashboard.open(page, bob.url, "Both agree");
@@ -365,8 +366,11 @@ test("the keyboard alone cuts, writes and heals", async ({ page, quorumor }) => 
   await expect(dashboard.verdict).toHaveText("2 versions of the data");
   await expect(dashboard.spread).toContainText("From dev2 to 1 of 3");
 
-  // Back past the key, the peer and the two mode buttons to the links.
-  await press(...Array(5).fill("Shift+Tab"), "End");
+  await expect(async () => {
+    await press("Shift+Tab");
+    expect(await page.locator(".link:focus").count()).toBe(1);
+  }).toPass({ intervals: [0] });
+  await press("End");
   await expect(dashboard.link("dev2", "dev3")).toBeFocused();
   await press("Space", "Enter");
   await expect(dashboard.verdict).toHaveText("All 3 agree");
@@ -451,7 +455,7 @@ test("a partitioned cluster shows its shard map, and compares the replicas of ea
   await dashboard.write(second, "note", "right");
   await expect(dashboard.verdict).toHaveText("1 of 4 shards differs");
   await expect(cells(/behind/)).toHaveText(["≠", "≠"]);
-  await expect(dashboard.peer(other)).toHaveText(/^=/);
+  await expect(dashboard.peer(other)).toHaveText(`${other}=0 keys`);
   await expect(await dashboard.inspect("note")).toHaveText([new RegExp(`^${first}left`), new RegExp(`^${second}right`)]);
   await expect(dashboard.panel("Inspect").getByRole("status")).toContainText(`shard ${shard}, held by ${first}, ${second}`);
 

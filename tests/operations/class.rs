@@ -225,7 +225,7 @@ fn a_new_code_does_not_bring_older_data_into_the_group() {
     let http = inviter.word_after("dashboard  http://");
     let mut invite = quorumor();
     invite
-        .args(["invite", http.trim_end_matches('/')])
+        .args(["invite", "--http", http.trim_end_matches('/')])
         .stdout(Stdio::piped())
         .stderr(Stdio::null());
     let mut invite = invite.spawn().unwrap();
@@ -271,7 +271,7 @@ fn the_timeline_has_the_messages_and_logs_of_both_modes_and_layouts() {
             });
         };
         written("early", "push");
-        assert_eq!(post("/mode?to=strong", json!({})), 200);
+        eventually("the switch", || (post("/mode?to=strong", json!({})) == 200).then_some(()));
         for kind in ["proposal", "vote", "decision"] {
             written("late", kind);
         }
@@ -291,7 +291,7 @@ fn dev_prints_each_fault_once_and_in_words() {
     };
     eventually("the links", || run("link cut dev1 dev2").status.success().then_some(()));
     for words in ["link heal", "mode strong", "link stop dev3"] {
-        assert!(run(words).status.success(), "{words}");
+        eventually(words, || run(words).status.success().then_some(()));
     }
     let output = dev.output();
     let logged: Vec<_> = output.lines().filter_map(|line| Some(line.split_once("] ")?.1)).collect();

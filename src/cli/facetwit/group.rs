@@ -37,10 +37,9 @@ pub(super) async fn settle(settings: Settings, code: Option<Code>) -> Result<Set
     };
     let cluster = settings.cluster.as_deref().unwrap_or(CLUSTER_DEFAULT);
     // A directory of 0.2.0 has no record. It may belong to a secret file, but 0.2.0 could not join.
-    let is_ours = |directory: &Path| {
-        let record = ClusterRecord::read(directory);
-        is_used(directory)
-            && record.map_or(!has_joined, |it| it.membership.belongs_to(&secret, cluster))
+    let is_ours = |directory: &Path| match ClusterRecord::read(directory) {
+        Some(record) => record.membership.belongs_to(&secret, cluster),
+        None => !has_joined && is_used(directory),
     };
     let is_recorded = |directory: &Path| ClusterRecord::read(directory).is_some();
     let own = settings.data.clone().filter(|it| has_joined && !(is_used(it) && is_recorded(it)));

@@ -10,7 +10,6 @@ use crate::protocol::model::cell::{CellWrite, Write};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::wire::ledger::Entry;
-use crate::text::{counted, printable};
 
 /// How many commands of a message or slot are shown, and how many arguments of each.
 const COMMANDS_MAX: usize = 4;
@@ -43,9 +42,10 @@ pub(super) fn of_entries(entries: &[&[u8]]) -> (String, Vec<String>) {
         Ok(task) => of_step(&task.step) + &database(task.context.database),
         Err(_) => "RESTORE".to_owned(),
     }));
-    match calls.len() as u64 {
+    match calls.len() {
         0 => (summary.to_owned(), commands),
-        count => (counted(count, "command"), commands),
+        1 => ("1 command".to_owned(), commands),
+        count => (format!("{count} commands"), commands),
     }
 }
 
@@ -168,7 +168,7 @@ fn line<'a>(name: &str, arguments: impl IntoIterator<Item = &'a [u8]>) -> String
 }
 
 fn shortened(bytes: &[u8]) -> String {
-    let text = |bytes| printable(&String::from_utf8_lossy(bytes));
+    let text = |bytes| String::from_utf8_lossy(bytes).replace(char::is_control, "\u{fffd}");
     match bytes.len().checked_sub(EDGE_BYTES).filter(|tail| *tail > EDGE_BYTES) {
         Some(tail) => format!("{}…{}", text(&bytes[..EDGE_BYTES]), text(&bytes[tail..])),
         None => text(bytes),
@@ -183,7 +183,7 @@ mod tests {
     fn commands_are_named_and_bounded() {
         let value = [b"\x1b".as_slice(), &vec![b'x'; 1 << 20], b"end"].concat();
         let set = of_operation(&Operation::set(Word(b"k"), Word(&value), Expiry::None));
-        assert!(set.starts_with("SET k \\u{1b}xx") && set.ends_with("xend") && set.len() < 128);
+        assert!(set.starts_with("SET k \u{fffd}xx") && set.ends_with("xend") && set.len() < 128);
         let (key, value, expiry) = ("k".into(), "v".into(), Expiry::None);
         let absent = Text::Set { key, value, expiry, when: When::Absent, get: false };
         assert_eq!(of_operation(&Operation::Text(absent)), "SET k v NX");

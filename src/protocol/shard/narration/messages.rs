@@ -8,7 +8,6 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::strong::group::Purpose;
 use crate::protocol::wire::message::Message;
 use crate::protocol::wire::word::Word;
-use crate::text::counted;
 
 /// How much of a consensus message identifies it: its header, slot and step.
 const IDENTIFYING_BYTES: usize = 64;
@@ -50,8 +49,7 @@ impl Narration {
                 )
             }
             Message::Push { writes, .. } => {
-                let count = counted(writes.len() as u64, "new write");
-                let text = format!("{{from}} sends {count} to {{to}}, without being asked.");
+                let text = "{from} sends what is new to {to}, without being asked.";
                 Self { commands: commands::of_writes(writes), ..Self::new(Kind::Push, text) }
             }
             Message::Open { .. } => Self::new(
@@ -65,8 +63,7 @@ impl Narration {
                  writes {from} lacks.",
             ),
             Message::Delta { chunk, .. } => {
-                let count = counted(chunk.writes.len() as u64, "write");
-                let text = format!("{{from}} sends {count} that {{to}} lacks.");
+                let text = "{from} sends writes that {to} lacks.";
                 Self {
                     commands: commands::of_writes(&chunk.writes),
                     ..Self::new(Kind::Delta, text)
