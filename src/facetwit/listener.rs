@@ -93,7 +93,10 @@ async fn serve<F: Future<Output = Response>>(
     // Events are small, and would otherwise wait for the acknowledgement of the previous one.
     let _ = stream.set_nodelay(true);
     let service = service_fn(|request| {
-        let response = http::refusal(&request).map_or_else(|| Ok(Box::pin(respond(request))), Err);
+        let response = match http::refusal(&request) {
+            Some(refusal) => Err(refusal),
+            None => Ok(Box::pin(respond(request))),
+        };
         async move {
             let response = match response {
                 Ok(response) => response.await,
