@@ -153,21 +153,15 @@ pub(super) async fn determinism(script: &Script) -> Result<(), Error> {
         let inspections = cluster.inspect(DRAW_KEY.as_bytes(), None).await;
         let held = |peer: &Peer| {
             let (_, inspection) = inspections.iter().find(|(id, _)| *id == peer.id)?;
-            let preview = &inspection.as_ref().ok()?.preview;
-            let is_drawn = preview.split(", ").count() == ENTRANTS.len() - WINNERS;
-            is_drawn.then(|| {
-                (
-                    inspection.as_ref().ok().and_then(|it| it.winner.clone()),
-                    sorted(preview.split(", ")),
-                )
-            })
+            let inspection = inspection.as_ref().ok()?;
+            let tickets = inspection.preview.split(", ");
+            let is_drawn = tickets.clone().count() == ENTRANTS.len() - WINNERS;
+            is_drawn.then(|| (inspection.winner.as_ref().map(|it| it.stamp), sorted(tickets)))
         };
         let held: Vec<_> = peers.iter().map(held).collect::<Option<_>>()?;
         // Not an earlier draw that a backup still holds.
-        let stamp = |at: usize| held[at].0.as_ref().map(|version| version.stamp);
-        (1..held.len())
-            .all(|at| stamp(at) == stamp(0))
-            .then(|| held.iter().map(|it| it.1.clone()).collect::<Vec<_>>())
+        let is_one_draw = held.iter().all(|(stamp, _)| *stamp == held[0].0);
+        is_one_draw.then(|| held.into_iter().map(|(_, left)| left).collect::<Vec<_>>())
     };
     let real = script.until("every replica to apply the draw", applied).await?;
     let rows = peers

@@ -92,18 +92,13 @@ async fn serve<F: Future<Output = Response>>(
 ) {
     // Events are small, and would otherwise wait for the acknowledgement of the previous one.
     let _ = stream.set_nodelay(true);
-    let service = service_fn(|request| {
+    let respond = &respond;
+    let service = service_fn(|request| async move {
         let response = match http::refusal(&request) {
-            Some(refusal) => Err(refusal),
-            None => Ok(Box::pin(respond(request))),
+            Some(refusal) => refusal,
+            None => Box::pin(respond(request)).await,
         };
-        async move {
-            let response = match response {
-                Ok(response) => response.await,
-                Err(refusal) => refusal,
-            };
-            Ok::<_, Infallible>(http::secured(response))
-        }
+        Ok::<_, Infallible>(http::secured(response))
     });
     let connection = http1::Builder::new()
         .timer(SmolTimer::new())

@@ -1,9 +1,10 @@
 /** @file The lobby: opens a room, or joins one by its code. */
 
+import { find } from "./dom.js";
+
 const STORAGE_KEY = "facetwit-room";
-const problem = /** @type {HTMLElement} */ (document.getElementById("problem"));
-const back = /** @type {HTMLAnchorElement} */ (document.getElementById("back"));
-const forms = /** @type {Record<string, HTMLFormElement>} */ (/** @type {unknown} */ (document.forms));
+const problem = find("#problem", HTMLElement);
+const back = find("#back", HTMLAnchorElement);
 
 /** @param {string} code */
 function enter(code) {
@@ -33,14 +34,14 @@ function handle(form, submit) {
   };
 }
 
-handle(forms.new, async (body) => {
+handle(find("#new", HTMLFormElement), async (body) => {
   const reply = await fetch("/rooms", { method: "POST", headers: { "X-FaceTwit": "1" }, body })
     .then((response) => response.json())
     .catch(() => ({ text: "No reply. Check that you are on the class's network, then try again." }));
   if (reply.ok) enter(reply.code);
   else problem.textContent = `✕ ${reply.text}`;
 });
-handle(forms.join, (code) => enter(code.toUpperCase().replace(/[^0-9A-Z]/g, "") || "0"));
+handle(find("#join", HTMLFormElement), (code) => enter(code.toUpperCase().replace(/[^0-9A-Z]/g, "") || "0"));
 
 if (location.search === "?closed") {
   problem.textContent = "✕ That room is closed, or its code was mistyped. Check the code, or open a new room.";

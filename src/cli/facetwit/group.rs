@@ -18,11 +18,10 @@ use crate::storage;
 const DIRECTORIES_MAX: u32 = 999;
 
 /// Joins with `code` unless that was done before, and chooses the directory for the secret.
-pub(super) async fn settle(settings: Settings, code: Option<Code>) -> Result<Settings, Exit> {
+pub(super) async fn settle(mut settings: Settings, code: Option<Code>) -> Result<Settings, Exit> {
     let Some(first) = settings.data_directory().map(Path::to_owned) else { return Ok(settings) };
-    let (mut settings, mut has_joined) = (settings, false);
-    if settings.secret_file.is_none() || code.is_some() {
-        has_joined = true;
+    let has_joined = settings.secret_file.is_none() || code.is_some();
+    if has_joined {
         let joined = latest(&first, |directory| join::is_facetwits(directory, code));
         let Some(directory) = joined.or_else(|| code.map(|_| unused(&first))) else {
             return Ok(settings);
