@@ -340,6 +340,7 @@ impl Running<'_> {
             flag: None,
             initial_voters: self.setup.layout.map(|layout| layout.replicas()),
             is_placed: false,
+            folds: self.setup.folds,
             dialect: None,
             entropy: std::array::from_fn(|_| self.host.rng.u8(..)),
         }

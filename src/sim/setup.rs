@@ -33,6 +33,8 @@ pub(super) struct Setup {
     pub(super) level: u8,
     /// Whether nodes go through start-up and negotiate the level, as servers do. Otherwise they begin at `level`.
     pub(super) has_startup: bool,
+    /// How often nodes look for origins to fold.
+    pub(super) folds: Option<Duration>,
     /// Whether some commands are sent as scripts and transactions.
     pub(super) varies_forms: bool,
     /// Whether every request runs in strong mode.
@@ -65,6 +67,7 @@ impl Setup {
             flag: None,
             level: LEVEL_MAX,
             has_startup: false,
+            folds: None,
             varies_forms: false,
             is_always_strong: plan.settings.strong.is_some_and(|strong| strong.is_judged),
             clock: Clock::default(),

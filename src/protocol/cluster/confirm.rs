@@ -87,5 +87,5 @@ impl Confirmation {
 /// Whether `shard` may confirm a check, once its journal is synced.
 pub(super) fn passes(shard: &Shard, epoch: Epoch, vector: &VersionVector) -> bool {
     let is_whole = !shard.is_filling() && !shard.state.is_doubted();
-    is_whole && shard.state.epoch() >= epoch && shard.vector().covers(vector)
+    is_whole && shard.state.epoch() >= epoch && shard.state.has_all(vector)
 }

@@ -348,6 +348,14 @@ impl Outgoing {
         })
     }
 
+    /// Sends these dots as well, which the vector does not name.
+    pub(crate) fn include(&mut self, dots: &VersionVector) {
+        for (origin, held) in dots.iter() {
+            self.ranges.extend(held.ranges().iter().map(|(first, last)| (origin, *first, *last)));
+        }
+        self.ranges.make_contiguous().sort_unstable();
+    }
+
     /// Takes note that the cells `displaced` were replaced by a write with the dots `by`.
     ///
     /// If the receiver was still to get one of them, it gets that write instead.
@@ -398,7 +406,15 @@ impl Outgoing {
         let mut bytes = 0;
         while let Some(dot) = self.next_dot(store) {
             let full = bytes >= bytes_max;
-            if full && writes.last().map(|write| write.stamp) != store.stamp(dot) {
+            // The counts that a fold has merged share a stamp, and are no write.
+            let is_folded = || {
+                self.captured.as_ref().is_some_and(|it| {
+                    it.vector.origin(dot.origin).is_none()
+                        && it.vector.floor() > 0
+                        && !self.ranges.is_empty()
+                })
+            };
+            if full && (is_folded() || writes.last().map(|write| write.stamp) != store.stamp(dot)) {
                 break;
             }
             let Some((stamp, cell)) = store.cell(dot) else { break };

@@ -44,6 +44,7 @@ impl Gossip {
         let link = self.peers.live_mut(peer)?;
         (link.standing, link.filling) = (standing, greet.filling);
         (link.start, link.collected) = (greet.start, greet.rank.collected);
+        (link.floor, link.is_stale) = (greet.digest.0.floor(), false);
         let before = (link.takes, link.gives);
         let cleared = standing == Standing::Active;
         let is_cleared_there = greet.standing_of(state.config().origin) == Some(Standing::Active);
@@ -71,6 +72,9 @@ impl Gossip {
         greet: &Greet,
         standing: Standing,
     ) {
+        if self.peers.live(peer).is_some_and(|link| link.floor != greet.digest.0.floor()) {
+            self.backlog.forget(peer);
+        }
         match standing == Standing::Active && !greet.filling {
             true => self.backlog.observe(peer, &greet.digest.0, state.vector()),
             false => self.backlog.forget(peer),
@@ -160,6 +164,23 @@ impl Gossip {
             (link.takes, link.gives) = (false, false);
             (link.standing, link.reported) = (Standing::Unknown, None);
         }
+    }
+
+    /// Closes a link until both ends have the same fold. The peer keeps its standing, so it need not enroll again.
+    /// Returns whether `is_stale` is news.
+    pub(crate) fn suspend(
+        &mut self,
+        state: &mut Replicated,
+        (peer, is_stale): (NodeId, bool),
+        output: &mut Output,
+    ) -> bool {
+        let Some(standing) = self.peers.live(peer).map(|link| link.standing) else { return false };
+        self.close(state, peer, output);
+        self.backlog.forget(peer);
+        self.peers.live_mut(peer).is_some_and(|link| {
+            link.standing = standing;
+            std::mem::replace(&mut link.is_stale, is_stale) != is_stale
+        })
     }
 
     /// Closes all links until they are cleared again.

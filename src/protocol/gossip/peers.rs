@@ -55,6 +55,10 @@ pub(crate) struct Peer {
     pub(crate) start: Start,
     /// How many dots its horizon had when it last greeted.
     pub(crate) collected: u64,
+    /// The floor of its vector when it last greeted.
+    pub(crate) floor: u64,
+    /// Whether it has missed a fold of this cluster.
+    pub(crate) is_stale: bool,
     /// The hash of what was last reported to it.
     pub(crate) reported: Option<DigestHash>,
     /// How many writes it lacked when it last said what it holds, and when that was.
@@ -96,6 +100,8 @@ impl Peers {
             even: 0,
             start: Start::Untold,
             collected: 0,
+            floor: 0,
+            is_stale: false,
             reported: None,
             lacked: None,
         };

@@ -76,7 +76,7 @@ impl Gossip {
             }
             let dots = (write.seq..).map(|seq| Dot { seq, ..write.dot() });
             for (dot, cell) in dots.zip(&write.cells) {
-                if !state.vector().contains(dot) {
+                if !state.vector().contains(dot) && !state.is_folded(write.stamp) {
                     continue;
                 }
                 if state.store_mut().mend(write.stamp, dot.seq, cell) {

@@ -214,6 +214,9 @@ impl Gossip {
         let id = ExchangeId(state.rng().u32(..));
         let exchange = Outgoing::new(round, id, captured, theirs, now + PATIENCE);
         let Some(mut exchange) = exchange else { return false };
+        if state.vector().floor() > 0 && (filling || theirs.is_empty()) {
+            exchange.include(&state.store().folded_dots(state.vector()).without(theirs));
+        }
         exchange.estimate(state.store());
         let Some(chunk) = exchange.next_chunk(state.store(), state.config().delta_bytes_max) else {
             return false;

@@ -355,7 +355,7 @@ impl Expiry {
         let mut claim = own.clone();
         claim.judged = claim.judged.max(bound_before(self.well_passed(state)));
         claim.urgent = state.uses_memory(HURRY_PERCENT);
-        claim.held.merge(&stable);
+        claim.held.join(&stable);
         if let Some(ripe) = self.ripens(state, claims, log) {
             claim.ripe.merge(&ripe);
         }
@@ -365,8 +365,7 @@ impl Expiry {
             (stamp.origin, stamp.epoch) == (state.config().origin, state.epoch())
         });
         let useful = self.first_ended(state).is_some_and(|(deadline, key)| {
-            let within =
-                |dots: &VersionVector| state.store().is_within(&key, |dot| dots.contains(dot));
+            let within = |dots: &VersionVector| state.store().is_within(&key, dots);
             let reach = |claim: &Claim, counts: bool| {
                 let is = |until: WallTime, dots| counts && until >= deadline && within(dots);
                 let ripe = is(claim.ripe.until, &claim.ripe.dots);
@@ -388,7 +387,7 @@ impl Expiry {
         let claims = state.store().claims().into_iter();
         // One of an earlier life of the donor may name what died with that.
         let mut of_donor = claims.filter(|(node, _, dot, claim)| {
-            Some(*node) == donor && captured.contains(*dot) && captured.covers(&claim.held)
+            Some(*node) == donor && captured.contains(*dot) && captured.spans(&claim.held)
         });
         let taken = of_donor.next().map(|(.., claim)| claim).unwrap_or_default();
         let judged = taken.judged.max(self.own.judged);

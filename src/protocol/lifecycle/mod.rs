@@ -1,9 +1,10 @@
-//! The life of members and of data: roster, tombstone collection, expiry, resync and start-up.
+//! The life of members and of data: roster, tombstone collection, expiry, folding, resync and start-up.
 
 pub(crate) mod anew;
 pub(crate) mod budget;
 pub(crate) mod eviction;
 pub mod expiry;
+pub(crate) mod folding;
 pub mod rebuild;
 pub mod restore;
 pub mod roster;

@@ -80,6 +80,8 @@ pub(crate) struct Fill {
     /// the cells of this node the later deadline stands.
     beneath: Option<Store>,
     donor: Option<(NodeId, Time)>,
+    /// The donor's floor when it was chosen. Cells from before and after a fold do not go together.
+    floor: u64,
     /// Who did not let this node in, or was found to have other cells, and how many dots a donor's horizon must
     /// have. Two nodes that are both wrong would else fill themselves from each other.
     fenced_by: Option<NodeId>,
@@ -131,6 +133,7 @@ impl Fill {
             own: BTreeMap::new(),
             beneath: None,
             donor: None,
+            floor: 0,
             fenced_by: None,
             lonely: Time::START,
         }
@@ -310,6 +313,22 @@ impl Resync {
         self.fill_again(state, gossip, output);
     }
 
+    /// Begins again if the donor has folded since it was chosen. Returns whether it has.
+    pub(crate) fn restart_after_fold(
+        &mut self,
+        state: &mut Replicated,
+        gossip: &mut Gossip,
+        captured: &VersionVector,
+        output: &mut Output,
+    ) -> bool {
+        let Some(fill) = self.fill.as_mut().filter(|it| it.floor != captured.floor()) else {
+            return false;
+        };
+        (fill.donor, fill.lonely) = (None, state.now());
+        self.fill_again(state, gossip, output);
+        true
+    }
+
     /// Sees to it that there is somebody to fill from.
     pub(crate) fn seek_donor(
         &mut self,
@@ -325,6 +344,7 @@ impl Resync {
         if let Some((donor, since)) = fill.donor {
             let waits = gossip.is_receiving_from(donor);
             if useful(gossip.peers(), donor)
+                && gossip.peers().live(donor).is_some_and(|link| link.floor == fill.floor)
                 && (waits || now.since(since) < PATIENCE + gossip.exchange_slack(now))
             {
                 return;
@@ -347,6 +367,7 @@ impl Resync {
         }
         fill.donor = donor.map(|donor| (donor, now));
         if let Some(donor) = donor {
+            fill.floor = gossip.peers().live(donor).map_or(0, |link| link.floor);
             gossip.open_round(state, now, donor, output);
         }
     }

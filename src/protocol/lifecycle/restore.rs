@@ -4,7 +4,7 @@
 //! A backup is what `Shard::export_head` and `Shard::export_cells` wrote at some time, perhaps in this
 //! cluster and perhaps in another. Each of its cells has a stamp and a dot:
 //!
-//! - the dot is held here: the cell is here, or was replaced or deleted since. Nothing is done;
+//! - the dot is held here, or was folded: the cell is here, or was replaced or deleted since. Nothing is done;
 //! - its key exists here, and is not the one that the backup has (`is_same_key`): nothing is done;
 //! - something with a greater stamp stands in its place, or would be covered by it: nothing is done.
 //!   Of a writer that nobody here has heard of, as in a backup of another cluster, no stamp tells what
@@ -21,7 +21,7 @@
 //! that did not happen here. What was restored into *another* cluster, deleted there, and whose
 //! tombstone was collected is therefore restored by the same backup a second time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::anew;
 use crate::protocol::model::cell::{CellWrite, Content, KeptCell, Key};
@@ -189,8 +189,10 @@ pub(crate) fn missing(
     cells: Vec<BackedUp>,
     counts: &mut Restored,
 ) -> (Vec<CellWrite>, Vec<KeptCell>) {
-    let is_known =
-        |kept: &KeptCell| state.vector().contains(Dot { origin: kept.stamp.origin, seq: kept.seq });
+    let is_known = |kept: &KeptCell| {
+        state.vector().contains(Dot { origin: kept.stamp.origin, seq: kept.seq })
+            || state.may_have_counted(&kept.cell)
+    };
     let live: Vec<_> = cells.iter().filter(|it| !it.is_deletion()).map(|it| &it.0).collect();
     let is_other_key = !live.iter().all(|kept| is_known(kept))
         && state.store().reader().contains(&live[0].cell.key, wall)
@@ -267,6 +269,20 @@ fn fitting<'a>(cells: impl Iterator<Item = &'a KeptCell>) -> usize {
     cells.take(WRITE_CELLS_MAX).take_while(fits).count().max(1)
 }
 
+/// Takes out and counts the cells that a fold has settled.
+pub(crate) fn skip_folded(
+    state: &Replicated,
+    cells: &mut VecDeque<BackedUp>,
+    counts: &mut Restored,
+) {
+    cells.retain(|it| {
+        let is_folded =
+            !it.is_deletion() && !it.0.cell.key.is_reserved() && state.is_folded(it.0.stamp);
+        counts.known += u64::from(is_folded);
+        !is_folded
+    });
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -280,7 +296,6 @@ mod tests {
     use crate::protocol::shard::Shard;
     use crate::protocol::store::Cursor;
     use crate::protocol::wire::boundary::Output;
-    use std::collections::VecDeque;
 
     /// Of a key, a field (0: the whole key) and whether it is deleted.
     type Step = (u8, u8, bool);

@@ -33,6 +33,7 @@ pub use crate::protocol::wire::member::{
 
 mod gate;
 mod majority;
+mod past;
 mod replacement;
 
 pub(crate) use crate::protocol::wire::declaration::{Declaration, Site};
@@ -305,7 +306,11 @@ impl Roster {
         Rank {
             members: u32::try_from(members).unwrap_or(u32::MAX),
             first: Reverse(first.unwrap_or(state.config().node)),
-            collected: state.horizon().dots(),
+            // A fold shrinks the horizon, and outweighs any number of dots.
+            collected: state
+                .horizon()
+                .dots()
+                .saturating_add(state.fold().map_or(0, |it| it.terms.number << 44)),
             horizon: DigestHash::of(state.horizon()),
         }
     }

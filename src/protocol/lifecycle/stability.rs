@@ -115,6 +115,12 @@ impl Collection {
         self.slice.is_some()
     }
 
+    /// Forgets the reports from before a fold.
+    pub(crate) fn forget_reports(&mut self, roster: &Roster) {
+        (self.rows, self.slice) = (BTreeMap::new(), None);
+        self.evicted.retain(|node| roster.member(*node).is_some());
+    }
+
     pub(crate) fn linked(&mut self, node: NodeId) {
         self.evicted.remove(&node);
     }
@@ -230,7 +236,7 @@ impl Collection {
         if roster.active(peer) != Some(origin) {
             return;
         }
-        if let Some(Digest(vector)) = vector {
+        if let Some(Digest(vector)) = vector.filter(|it| it.0.marker() == state.vector().marker()) {
             match self.rows.get_mut(&peer) {
                 Some(row) if row.origin == origin => row.vector.merge(&vector),
                 _ => drop(self.rows.insert(peer, Row { origin, vector })),
@@ -287,7 +293,8 @@ impl Collection {
         }
         let Some(Slice { stable, from, mut told }) = self.slice.take() else { return };
         let slice: Vec<Dot> = state.store().tombstones_from(from).take(SLICE_MAX).collect();
-        let ready: Vec<Dot> = slice.iter().copied().filter(|dot| stable.contains(*dot)).collect();
+        let is_stable = |dot: &Dot| stable.contains(*dot) || state.has_dropped(dot.origin);
+        let ready: Vec<Dot> = slice.iter().copied().filter(is_stable).collect();
         if !ready.is_empty() {
             if !std::mem::replace(&mut told, true) {
                 let peers: Vec<_> = gossip.peers().ids().collect();

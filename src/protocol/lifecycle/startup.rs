@@ -32,6 +32,8 @@ pub(crate) struct Launch {
     pub(crate) initial_voters: Option<usize>,
     /// Whether a placement table decides who the members are, so that this node replaces none by itself.
     pub(crate) is_placed: bool,
+    /// How often it looks for origins to fold; `None` if it only follows the folds of others.
+    pub(crate) folds: Option<Duration>,
     /// Random bytes from the system, which seed the consensus library.
     pub(crate) entropy: [u8; 32],
     pub(crate) dialect: Option<&'static Dialect>,
@@ -218,6 +220,7 @@ mod tests {
                 flag: None,
                 initial_voters: None,
                 is_placed: false,
+                folds: None,
                 entropy: [0; 32],
                 dialect: None,
             },

@@ -415,6 +415,13 @@ impl Seen {
         other.entries().iter().for_each(|entry| self.insert(*entry));
     }
 
+    /// The same without the dots of some origins, if it has any.
+    pub(crate) fn without(&self, is_dropped: impl Fn(Origin) -> bool) -> Option<Self> {
+        let stays = |entry: &&Dot| entry.origin >= EVENT || !is_dropped(entry.origin);
+        let has_any = !self.entries().iter().all(|entry| stays(&entry));
+        has_any.then(|| Self::of(self.entries().iter().filter(stays).copied().collect())).flatten()
+    }
+
     /// Forgets what a write named `dot` that carries `seen` implies: its origin's earlier writes,
     /// and what it says itself.
     pub fn forget(&mut self, dot: Dot, seen: &Self) {

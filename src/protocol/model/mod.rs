@@ -4,6 +4,7 @@ pub mod cell;
 pub mod config;
 pub(crate) mod database;
 pub mod digest;
+pub(crate) mod fold;
 pub mod glob;
 pub mod id;
 pub(crate) mod level;

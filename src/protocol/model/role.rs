@@ -351,6 +351,26 @@ pub(crate) fn score(value: &[u8]) -> f64 {
     value.try_into().map_or(0.0, |bytes| f64::from_bits(u64::from_be_bytes(bytes)))
 }
 
+/// The value of a count that a fold has merged. It counts from its own stamp.
+pub(crate) fn merged_count(sum: i64) -> Content {
+    let never = Stamp { epoch: Epoch(u32::MAX), lamport: Lamport(0), origin: Origin(0) };
+    count_value(sum, Some(never))
+}
+
+/// Whether a count holds what several origins added.
+pub(crate) fn is_merged_count(content: &Content) -> bool {
+    content.value().is_some_and(|value| merged_count(count_sum(value)) == *content)
+}
+
+/// The origin in the name of a count or of a set's add.
+pub(crate) fn owner(key: &Key, field: &Field) -> Option<Origin> {
+    let bytes = field
+        .as_bytes()
+        .last_chunk()
+        .filter(|_| matches!(role_of(key, field), Role::Count | Role::Set))?;
+    Some(Origin(u64::from_be_bytes(*bytes)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

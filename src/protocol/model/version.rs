@@ -5,7 +5,7 @@
 //! are kept apart by at least one missing number, sorted and never empty, so equal sets have equal
 //! representations and a hash of one is a hash of the set.
 //!
-//! A vector only grows. What it claims to hold, a node holds or has replaced by something greater
+//! A vector only grows, until a fold drops its finished origins. What it claims to hold, a node holds or has replaced by something greater
 //! (see `delta` for how that stays true while writes go on).
 
 use serde::de::Error;
@@ -17,6 +17,7 @@ use std::ops::{Deref, DerefMut};
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::fold::MARKERS;
 use super::id::Origin;
 use super::stamp::Dot;
 
@@ -307,6 +308,14 @@ impl VersionVector {
         self.origins.is_empty()
     }
 
+    /// The marker of its latest fold.
+    pub(crate) fn marker(&self) -> Option<Dot> {
+        let markers = self.origins.range(MARKERS);
+        markers
+            .map(|(origin, held)| Dot { origin: *origin, seq: held.last() })
+            .max_by_key(|it| it.seq)
+    }
+
     /// Forgets all that is held of `origin`.
     pub(crate) fn forget(&mut self, origin: Origin) {
         if let Some(held) = self.origins.remove(&origin) {
@@ -359,7 +368,9 @@ impl VersionVector {
     /// A copy to be sent, with no more ranges than a peer takes. To claim less is always safe.
     pub fn to_send(&self) -> Self {
         let mut copy = self.clone();
-        if self.ranges <= RANGES_MAX {
+        // A full sync may bring cells of more dropped origins than a vector can name.
+        self.origins.keys().skip(ORIGINS_MAX).for_each(|origin| copy.forget(*origin));
+        if copy.ranges <= RANGES_MAX {
             return copy;
         }
         let mut room = RANGES_MAX;

@@ -4,6 +4,7 @@
 //! recorded, pushed and applied. In strong mode `strong` takes requests about keys in first.
 
 use crate::protocol::command::flush;
+use crate::protocol::lifecycle::restore::skip_folded;
 use std::collections::{BTreeMap, VecDeque};
 
 use smallvec::smallvec;
@@ -432,6 +433,7 @@ impl Shard {
         counts: &mut Restored,
         output: &mut Output,
     ) -> Result<(), RestoreRefused> {
+        skip_folded(&self.state, cells, counts);
         if self.posture() != Posture::Direct {
             return Err(RestoreRefused::Strong);
         }

@@ -819,6 +819,7 @@ impl Shard {
         let Chunk { writes, captured: Some(captured), .. } = chunk else { return };
         if !self.strong.log.accepts_install(&self.state, &self.strong.standing, epoch, &ledger)
             || self.state.judge_capture(&captured).is_err()
+            || captured.vector.marker() != self.state.vector().marker()
         {
             return;
         }

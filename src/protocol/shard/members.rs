@@ -15,7 +15,7 @@ use crate::protocol::wire::boundary::{Lane, Output, Reply};
 use crate::protocol::wire::declaration::Declaration;
 use crate::protocol::wire::event::{Distrust, Event, Misdeed};
 use crate::protocol::wire::level::Levels;
-use crate::protocol::wire::member::{Greet, Member, Standing, State};
+use crate::protocol::wire::member::{Greet, Member, Rank, Standing, State};
 use crate::protocol::wire::message::Message;
 use crate::protocol::wire::notice::Notice;
 
@@ -204,7 +204,12 @@ impl Shard {
             return;
         };
         let (knows, direct) = (self.knows(peer), self.posture() == Posture::Direct);
-        let greet = Greet { knows, direct, start: self.start(), ..greet };
+        let mut greet = Greet { knows, direct, start: self.start(), ..greet };
+        if self.state.fold().is_some()
+            && self.gossip.peers().live(peer).is_some_and(|it| it.is_stale)
+        {
+            greet.rank.members = Rank::SUCCESSOR;
+        }
         self.state.sender().send(peer, Lane::Push, Message::Greet(Box::new(greet)), output);
     }
 
@@ -300,6 +305,9 @@ impl Shard {
         self.state.reach(theirs);
         if new_life {
             self.gossip.close(&mut self.state, peer, output);
+        }
+        if !self.meet_fold(now, peer, &mut greet, output) {
+            return;
         }
         let Digest(held) = &greet.digest;
         if self.state.judge_claim(held).is_err() {
@@ -474,6 +482,7 @@ impl Shard {
     pub(crate) fn launch(&mut self, now: Time, launch: Launch, output: &mut Output) {
         let is_new = self.roster.member(self.state.config().node).is_none();
         self.startup = Some(Startup::new(now, launch, is_new));
+        self.folding.start(now, launch.folds);
         self.store_flag(output);
     }
 

@@ -12,7 +12,7 @@
 //! # Components
 //! The shard owns the replicated state and one value of each component, and routes between them: a component
 //! decides, and the shard does what involves several. `clients` takes requests, `replication` merges writes,
-//! `members` runs handshakes, `upkeep` runs collection, expiry and resync, and `log`, `voters` and `switch` serve
+//! `members` runs handshakes, `upkeep` runs collection, expiry, folding and resync, and `log`, `voters` and `switch` serve
 //! strong mode.
 //!
 //! # Eventual mode
@@ -32,6 +32,7 @@ use crate::protocol::gossip::Gossip;
 use crate::protocol::gossip::overlay::{Arrival, Overlay};
 use crate::protocol::lifecycle::eviction::Eviction;
 use crate::protocol::lifecycle::expiry::Expiry;
+use crate::protocol::lifecycle::folding::Folding;
 use crate::protocol::lifecycle::rebuild::{Attic, Resync};
 use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::lifecycle::stability::Collection;
@@ -76,6 +77,7 @@ pub struct Shard {
     pub(super) roster: Roster,
     pub(super) collection: Collection,
     pub(super) expiry: Expiry,
+    pub(super) folding: Folding,
     pub(super) resync: Resync,
     pub(super) strong: Strong,
     pub(super) eviction: Eviction,
@@ -98,6 +100,7 @@ impl Shard {
             gossip: Gossip::default(),
             collection: Collection::default(),
             expiry,
+            folding: Folding::default(),
             resync: Resync::resumed(attic),
             strong,
             eviction: Eviction::default(),
@@ -224,6 +227,9 @@ impl Shard {
             if self.state.take_amnesia() {
                 self.rebuild(now, Distrust::Amnesia, output);
             }
+            if self.has_void_fold() {
+                self.resync_for_fold(now, None, output);
+            }
             self.settle_roster(now, output);
             self.settle_level(now, output);
             self.collection.schedule(&self.state, now);
@@ -260,6 +266,7 @@ impl Shard {
             self.resync.left_alone(&self.state, &self.gossip, &self.roster),
             self.collection.deadline(),
             self.expiry.deadline(),
+            self.folding.deadline(),
             self.eviction.deadline(),
             self.sweep.deadline(),
             self.state.store().has_garbage().then(|| self.state.now() + Duration::from_millis(1)),
@@ -382,6 +389,7 @@ impl Shard {
         self.gossip.flush_relays(&self.state, now, output);
         self.collect(now, output);
         self.expire(now, output);
+        self.fold(now, output);
         if self
             .resync
             .left_alone(&self.state, &self.gossip, &self.roster)

@@ -260,7 +260,12 @@ impl Recovery {
         // The horizon is recorded before the first tombstone goes, and covers those whose turn had
         // not come: what they had beaten is marked here, as it would have been then.
         let mut beaten = VersionVector::default();
-        for seen in self.store.collect_all(&self.horizon) {
+        let fold = self.store.fold_record(self.vector.marker());
+        let is_dropped = |origin| fold.as_ref().is_some_and(|it| it.drops(origin));
+        for seen in
+            self.store.collect_all(|dot| self.horizon.contains(dot) || is_dropped(dot.origin))
+        {
+            let seen = seen.without(is_dropped).unwrap_or(seen);
             beaten.merge(&hold_beaten(&seen, config.origin, self.lamport, &mut self.vector));
         }
         if !beaten.is_empty() {

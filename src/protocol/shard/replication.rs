@@ -27,6 +27,9 @@ const PREFETCHED_WRITES: usize = 64;
 impl Shard {
     /// Marks and merges the cells of a write that are missing.
     pub(crate) fn merge(&mut self, write: Write, output: &mut Output) -> Merge {
+        if self.state.is_folded(write.stamp) {
+            return Merge::Known;
+        }
         let dots = write.dot()..=write.last_dot();
         self.state.hold_covered(&write);
         let Write { stamp, seq: first, cells, covers, apart } = write;
@@ -249,6 +252,14 @@ impl Shard {
         self.strong.log.sift_captured(&self.state, &self.strong.standing, &mut captured);
         if !self.gossip.trusts(&mut self.state, peer, &captured, output) {
             return;
+        }
+        if self.resync.restart_after_fold(
+            &mut self.state,
+            &mut self.gossip,
+            &captured.vector,
+            output,
+        ) {
+            return self.greet(now, peer, true, output);
         }
         match self.state.is_resyncing() {
             true => self.finish_filling(now, captured, output),

@@ -1,10 +1,13 @@
-//! Background work: clocks, tombstone collection, expiry and resync.
+//! Background work: clocks, tombstone collection, expiry, folding and resync.
 
 use super::Shard;
 use crate::protocol::lifecycle::expiry::{LogView, claim_cell};
+use crate::protocol::lifecycle::folding::{Needed, Step, can_apply};
 use crate::protocol::lifecycle::stability::{Collection, CollectionStatus};
 use crate::protocol::model::cell::{CellWrite, Content, Key};
+use crate::protocol::model::fold::Fold;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::level::LEVEL_0_3;
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::model::version::VersionVector;
@@ -16,6 +19,8 @@ use crate::protocol::strong::orphans::Orphans;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::Captured;
 use crate::protocol::wire::event::{Distrust, Event};
+use crate::protocol::wire::member::{Greet, Rank, State};
+use crate::protocol::wire::notice::Notice;
 
 impl Shard {
     /// Takes note of the time as people count it.
@@ -188,6 +193,134 @@ impl Shard {
         }
     }
 
+    /// Leads a fold, if it is this node's turn.
+    pub(crate) fn fold(&mut self, now: Time, output: &mut Output) {
+        self.folding.prune(&mut self.state, now);
+        if !self.folding.begin_step(now) {
+            return;
+        }
+        if !self.state.is_resyncing() {
+            self.retire_the_lost(now, output);
+        }
+        if !self.leads_folds() {
+            return self.folding.give_up();
+        }
+        let ledger = self.strong.ledger();
+        let needed = Needed {
+            voters: ledger.seats.values().copied().collect(),
+            log: ledger.opened.as_ref().map(|it| it.origin),
+        };
+        let Self { folding, collection, state, gossip, roster, .. } = self;
+        if !folding.pick(state, roster, &needed) {
+            return;
+        }
+        state.make_reportable(output);
+        let stable = collection.stable(state, roster);
+        match stable.map_or(Step::Wait, |it| folding.advance(state, roster, &needed, &it)) {
+            Step::Wait => {
+                for peer in gossip.peers().ids().collect::<Vec<_>>() {
+                    collection.exchange_reports(state, gossip, roster, peer, true, output);
+                }
+            }
+            Step::Write(cell) => match self.write_own(now, [cell], output) {
+                Some((stamp, _)) => self.folding.note_written(&self.state, stamp),
+                None => self.folding.give_up(),
+            },
+            Step::Apply(fold) => self.apply_fold(now, fold, None, output),
+        }
+    }
+
+    fn leads_folds(&self) -> bool {
+        let (own, ledger) = (self.state.config().node, self.strong.ledger());
+        // A member that has left is still handing over its writes.
+        let has_left = |peer| self.roster.member(peer).is_some_and(|it| it.state == State::Left);
+        self.wire_level() >= LEVEL_0_3
+            && self.roster.actives().all(|(node, _)| node >= own && self.is_open_to(node))
+            && !self.peers().any(|peer| has_left(peer) || self.fills_itself(peer))
+            && ledger.opened.as_ref().is_none_or(|it| self.state.vector().spans(&it.base.0))
+            && ledger.is_ready(self.state.vector())
+            && !(self.state.is_resyncing() || self.roster.is_leaving() || self.has_void_fold())
+            && !(self.is_switching()
+                || self.is_recovering()
+                || self.strong.standing.is_superseded())
+    }
+
+    /// Applies a fold, and greets every peer but the one whose handshake is being answered.
+    fn apply_fold(&mut self, now: Time, fold: Fold, answered: Option<NodeId>, output: &mut Output) {
+        self.state.apply_fold(fold, output);
+        self.roster.forget_past(&self.state, &self.gossip);
+        self.collection.forget_reports(&self.roster);
+        self.folding.prune_anew(now);
+        self.gossip.give_up_repair();
+        for peer in self.gossip.peers().ids().collect::<Vec<_>>() {
+            self.gossip.suspend(&mut self.state, (peer, false), output);
+            if Some(peer) != answered {
+                self.greet(now, peer, true, output);
+            }
+        }
+    }
+
+    /// Whether strong mode began without the fold that this node has applied.
+    pub(crate) fn has_void_fold(&self) -> bool {
+        let (Some(fold), Some(opened)) = (self.state.fold(), &self.strong.ledger().opened) else {
+            return false;
+        };
+        fold.terms.epoch < opened.epoch
+            && opened.base.0.floor() <= fold.floor().0
+            && !opened.base.0.contains(fold.terms.marker)
+    }
+
+    /// The part of a handshake that concerns folds. Returns whether the handshake goes on.
+    pub(crate) fn meet_fold(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        greet: &mut Greet,
+        output: &mut Output,
+    ) -> bool {
+        let theirs = &greet.digest.0;
+        if greet.filling
+            || self.state.is_resyncing()
+            || theirs.marker() == self.state.vector().marker()
+        {
+            return true;
+        }
+        let is_stale = self.state.fold().is_some_and(|it| it.succeeds(theirs));
+        // A fold from outside the fence would not be part of the switch's base.
+        if is_stale || !self.fence_admits(peer) {
+            let is_stale = is_stale && !self.has_void_fold();
+            if self.gossip.suspend(&mut self.state, (peer, is_stale), output) || greet.asks {
+                self.greet(now, peer, false, output);
+            }
+            return false;
+        }
+        let opened = self.strong.ledger().opened.as_ref().map(|it| it.epoch);
+        let fold = self.state.store().fold_record(theirs.marker());
+        if let Some(fold) =
+            fold.filter(|it| Some(it.terms.epoch) >= opened && can_apply(&self.state, it))
+        {
+            self.apply_fold(now, fold, Some(peer), output);
+            greet.asks = true;
+        } else if greet.rank.members == Rank::SUCCESSOR {
+            self.gossip.close(&mut self.state, peer, output);
+            self.resync_for_fold(now, Some((peer, greet.rank.collected)), output);
+            return false;
+        }
+        true
+    }
+
+    /// Resyncs under a new origin, as the present one may have been dropped.
+    pub(crate) fn resync_for_fold(
+        &mut self,
+        now: Time,
+        donor: Option<(NodeId, u64)>,
+        output: &mut Output,
+    ) {
+        self.state.expose_origin();
+        self.rebuild(now, Distrust::Behind, output);
+        donor.into_iter().for_each(|(donor, collected)| self.resync.prefer(donor, collected));
+    }
+
     /// Whether this node fills itself anew: reads show only what has come so far.
     pub fn is_filling(&self) -> bool {
         self.state.is_resyncing()
@@ -259,6 +392,10 @@ impl Shard {
         else {
             return;
         };
+        if self.state.fold().is_some() {
+            self.roster.forget_past(&self.state, &self.gossip);
+            self.folding.prune_anew(now);
+        }
         if let Some(claim) =
             self.expiry.take_over_claim(&self.state, fill.donor(), &captured.vector)
         {
@@ -269,6 +406,13 @@ impl Shard {
         let mut merge = fill.merge_plan(&self.state, &self.roster, |stamp, dot| {
             Orphans::fate(&self.state, &self.strong.standing, stamp, dot, is_last)
         });
+        if merge.uncounted > 0 {
+            self.state.notify(Notice::Warning(format!(
+                "the cluster had forgotten this node; what it added to {} counters while it was cut off, if \
+                 anything, is not counted",
+                merge.uncounted
+            )));
+        }
         for write in std::mem::take(&mut merge.stay) {
             self.merge(write, output);
         }

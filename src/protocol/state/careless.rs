@@ -32,6 +32,8 @@ pub(crate) enum Careless {
     SyncsLate,
     /// A voter that is left alone goes on alone.
     GoesOnAlone,
+    /// It takes writes of dropped origins for new ones.
+    ForgetsFolds,
 }
 
 impl Replicated {

@@ -1,6 +1,7 @@
 //! What of the state is known to be durable, and exporting it for a snapshot.
 
 use super::Replicated;
+use crate::protocol::model::fold::Fold;
 use crate::protocol::model::stamp::Lamport;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::store::Cursor;
@@ -106,6 +107,11 @@ impl Durable {
     /// All that a shard has risen with.
     pub(crate) fn of(vector: VersionVector) -> Self {
         Self { vector, asked: None, token: 0 }
+    }
+
+    pub(super) fn strip(&mut self, fold: &Fold) {
+        fold.strip(&mut self.vector);
+        self.asked = None;
     }
 }
 

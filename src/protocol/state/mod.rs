@@ -4,7 +4,7 @@
 //! are durable. It knows nothing of peers.
 //!
 //! Its fields are private. Each transition is a method that states the invariant it keeps: `writes` has this
-//! node's stamps, dots and incarnations, `resync` the horizon and the steps of a resync, and `memory` the limit.
+//! node's stamps, dots and incarnations, `resync` the horizon and the steps of a resync, `folded` the latest fold, and `memory` the limit.
 //! The store, the counters and the random source are lent out.
 
 mod arrivals;
@@ -13,6 +13,7 @@ mod careless;
 mod changes;
 pub mod clock;
 mod durable;
+mod folded;
 mod memory;
 mod resync;
 mod validation;
@@ -28,6 +29,7 @@ pub(crate) use writes::life_after;
 use crate::protocol::model::cell::{Seen, Write};
 use crate::protocol::model::config::{Config, Durability, Tuning};
 use crate::protocol::model::digest::DigestHash;
+use crate::protocol::model::fold::Fold;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
@@ -55,6 +57,7 @@ pub(crate) struct Replicated {
     vector: VersionVector,
     /// Up to where tombstones were collected; never more than the vector.
     horizon: VersionVector,
+    fold: Option<Fold>,
     /// Whether the store is being filled from a peer, and so is incomplete.
     is_resyncing: bool,
     /// Whether the vector may name what the store lacks, as part of the records was lost.
@@ -101,7 +104,8 @@ impl Replicated {
     /// The state that a journal replay has found. It goes on after the last dot of its origin.
     pub(crate) fn recovered(config: Config, store: Store, recovered: Recovered) -> Self {
         let Recovered { vector, horizon, lamport, doubted, recording } = recovered;
-        Self {
+        let mut state = Self {
+            fold: None,
             seq: vector.origin(config.origin).map_or(0, Intervals::last),
             rng: fastrand::Rng::with_seed(config.seed),
             arrivals: Arrivals::of(&vector),
@@ -131,7 +135,9 @@ impl Replicated {
             notices: Vec::new(),
             #[cfg(test)]
             careless: Careless::No,
-        }
+        };
+        state.resume_fold();
+        state
     }
 
     /// A state without any data.
@@ -207,8 +213,14 @@ impl Replicated {
         self.vector.insert(dot)
     }
 
-    /// Counts the dots of a complete delta as held.
+    /// Counts the dots of a complete delta as held, unless a fold has come in between.
     pub(crate) fn hold(&mut self, captured: &VersionVector, output: &mut Output) {
+        if captured.marker() == self.vector.marker() {
+            self.hold_exactly(captured, output);
+        }
+    }
+
+    fn hold_exactly(&mut self, captured: &VersionVector, output: &mut Output) {
         if self.keeps_records() {
             output.append.held(&captured.without(&self.vector));
         }
@@ -287,6 +299,7 @@ impl Replicated {
     /// Whether this node holds a dot and all before it of its origin.
     pub(crate) fn holds(&self, dot: Dot) -> bool {
         self.vector.origin(dot.origin).is_some_and(|held| held.dense() >= dot.seq)
+            || self.has_dropped(dot.origin)
     }
 
     /// When the input that is being handled came.
@@ -331,8 +344,8 @@ impl Replicated {
 
     /// A stamp as it is to be compared with those of this cluster: the least if its writer is none of it.
     pub(crate) fn comparable(&self, stamp: Stamp) -> Stamp {
-        match self.vector.origin(stamp.origin) {
-            Some(_) if stamp.epoch <= self.epoch => stamp,
+        match self.vector.origin(stamp.origin).is_some() || self.is_folded(stamp) {
+            true if stamp.epoch <= self.epoch => stamp,
             _ => Stamp { epoch: Epoch(0), lamport: Lamport(0), ..stamp },
         }
     }
@@ -343,7 +356,13 @@ impl Replicated {
     ///
     /// Every active member has the tombstone, so none has any of these or ever will.
     pub(crate) fn hold_beaten(&mut self, beaten: &Seen, output: &mut Output) {
-        let held = hold_beaten(beaten, self.config.origin, self.lamport, &mut self.vector);
+        let live = beaten.without(|origin| self.has_dropped(origin));
+        let held = hold_beaten(
+            live.as_ref().unwrap_or(beaten),
+            self.config.origin,
+            self.lamport,
+            &mut self.vector,
+        );
         if !held.is_empty() && self.keeps_records() {
             output.append.held(&held);
         }

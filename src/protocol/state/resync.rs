@@ -31,7 +31,7 @@ impl Replicated {
 
     /// Begins a resync. The horizon and the doubt belong to the old data, so they are returned and reset.
     pub(crate) fn begin_resync(&mut self) -> (VersionVector, bool) {
-        self.is_resyncing = true;
+        (self.is_resyncing, self.fold) = (true, None);
         self.counters.rebuilds += 1;
         (take(&mut self.horizon), take(&mut self.doubted))
     }
@@ -78,6 +78,7 @@ impl Replicated {
         self.is_resyncing = false;
         self.vector.merge(held);
         self.horizon = horizon;
+        self.resume_fold();
         if self.vector.covers(former) {
             self.horizon.merge(former);
         }

@@ -25,7 +25,10 @@ impl Replicated {
 
     /// Whether there is room for all origins that a message names.
     pub(crate) fn judge_origins(&self, writes: &[Write]) -> Result<(), Misdeed> {
-        let origins = writes.iter().map(|write| write.stamp.origin);
+        // A full sync brings the cells of dropped origins too, which leave the vector when it ends.
+        let writes =
+            writes.iter().filter(|write| !self.is_resyncing && !self.is_folded(write.stamp));
+        let origins = writes.map(|write| write.stamp.origin);
         let unknown = origins.filter(|origin| self.vector.origin(*origin).is_none());
         // Nearly every message names none that is unknown.
         let unknown: BTreeSet<_> = unknown.collect();
@@ -76,7 +79,7 @@ impl Replicated {
         }
         let theirs = &captured.vector;
         let origins = self.vector.len_with(theirs);
-        if origins > ORIGINS_MAX {
+        if origins > ORIGINS_MAX && !self.is_resyncing {
             return Err(Misdeed::Crowd { origins });
         }
         let dots = theirs.iter().map(|(origin, held)| Dot { origin, seq: held.last() });

@@ -62,7 +62,7 @@ impl Claim {
     /// Whether it claims all that an earlier one does.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         self.judged >= other.judged
-            && self.held.covers(&other.held)
+            && self.held.spans(&other.held)
             && self.ripe.covers(&other.ripe)
             && self.agreed.covers(&other.agreed)
     }
@@ -79,13 +79,13 @@ impl Ripe {
     pub(crate) fn common(all: impl Iterator<Item = Self>) -> Option<Self> {
         all.reduce(|one, other| Self {
             until: one.until.min(other.until),
-            dots: one.dots.intersection(&other.dots),
+            dots: one.dots.meet(&other.dots),
         })
     }
 
     /// Whether it names all keys that another does.
     pub(crate) fn covers(&self, other: &Self) -> bool {
-        self.until >= other.until && self.dots.covers(&other.dots)
+        self.until >= other.until && self.dots.spans(&other.dots)
     }
 
     /// Adds what else is so. Dots that come with a much earlier time are left out: a clock was set
@@ -95,7 +95,7 @@ impl Ripe {
             return;
         }
         self.until = self.until.max(other.until);
-        self.dots.merge(&other.dots);
+        self.dots.join(&other.dots);
     }
 }
 

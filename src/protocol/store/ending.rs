@@ -16,6 +16,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
+use crate::protocol::model::version::VersionVector;
 
 /// What the books have of a key before its cells change.
 pub(super) struct Before {
@@ -55,7 +56,8 @@ impl Entry {
     /// The greatest stamp of the cells, if the key has ended and all of them are ripe.
     fn ripe(&self, ripe: &Ripe) -> Option<Stamp> {
         let ended = self.deadline()? <= ripe.until.0;
-        let all = ended && self.cells().all(|(_, cell)| ripe.dots.contains(cell.dot()));
+        let all =
+            ended && self.cells().all(|(_, cell)| ripe.dots.includes(cell.stamp(), cell.dot()));
         if all { self.cells().map(|(_, cell)| cell.stamp()).max() } else { None }
     }
 
@@ -90,6 +92,10 @@ impl Books {
                 let sum = entry.sum_anew();
                 entry.fields.get_or_insert_default().sum = sum;
             }
+        }
+        if let Some(fields) = entry.fields.as_mut().filter(|it| !it.is_listed && it.is_shared()) {
+            fields.is_listed = true;
+            self.shared.insert(entry.slot);
         }
         self.deadlines.change(entry.slot, before.ending, entry.ending());
         self.marks.recount(before.newer, entry);
@@ -193,8 +199,10 @@ impl Store {
     }
 
     /// Whether the dots of all cells of a key are among these.
-    pub(in crate::protocol) fn is_within(&self, key: &[u8], of: impl Fn(Dot) -> bool) -> bool {
-        self.map.get(key).is_none_or(|entry| entry.cells().all(|(_, cell)| of(cell.dot())))
+    pub(in crate::protocol) fn is_within(&self, key: &[u8], dots: &VersionVector) -> bool {
+        self.map
+            .get(key)
+            .is_none_or(|entry| entry.cells().all(|(_, it)| dots.includes(it.stamp(), it.dot())))
     }
 
     /// The dots of all cells of a key.

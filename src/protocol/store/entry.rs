@@ -38,6 +38,8 @@ pub(super) struct Fields {
     adds_again: u32,
     /// Whether anybody who wrote some of the cells knew that the key had ended before.
     knows_ends: bool,
+    /// Whether the books list the key as shared.
+    pub(super) is_listed: bool,
     /// The sum of the hashes of all live cells of the key, that of the whole key included; kept up to
     /// date by `ending`.
     pub(super) sum: Fingerprint,
@@ -56,6 +58,11 @@ impl Fields {
     /// How many members a set has.
     pub(super) fn members(&self) -> usize {
         self.live(Role::Set) - self.adds_again as usize
+    }
+
+    /// Whether several origins have counted, or have added one member.
+    pub(super) fn is_shared(&self) -> bool {
+        self.live(Role::Count) > 1 || self.adds_again > 0
     }
 
     /// The adds of a member of a set that show.

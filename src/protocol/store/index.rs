@@ -254,6 +254,11 @@ impl Index {
         }
     }
 
+    /// The origins that have a kept cell.
+    pub(super) fn origins(&self) -> impl Iterator<Item = Origin> {
+        self.origins.keys().copied()
+    }
+
     /// Where the cell of a dot is kept.
     pub(crate) fn home(&self, dot: Dot) -> Option<Home> {
         self.origins.get(&dot.origin)?.get(dot.seq / BLOCK)?.home(dot.seq)

@@ -29,6 +29,7 @@ mod ends;
 mod entry;
 mod few;
 pub(in crate::protocol) mod flushed;
+mod folding;
 pub(crate) mod index;
 mod loan;
 mod map;
@@ -177,6 +178,8 @@ struct Books {
     bytes: usize,
     /// Dots whose cells were replaced or covered lately.
     displaced: Vec<Dot>,
+    /// Keys that may have several counts, or several adds of one member.
+    shared: BTreeSet<Slot>,
     /// The cells of large keys that were replaced, until they are freed slice by slice.
     garbage: Vec<Cells>,
 }

@@ -11,9 +11,9 @@ use super::{Books, Fingerprint, Merged, Store};
 use crate::protocol::model::cell::{CellWrite, Seen};
 #[cfg(test)]
 use crate::protocol::model::cell::{Content, Field, Key};
+use crate::protocol::model::fold::FOLD_KEY;
 use crate::protocol::model::role::{Role, role_of};
 use crate::protocol::model::stamp::{Dot, Stamp};
-use crate::protocol::model::version::VersionVector;
 
 impl Store {
     /// Forgets every cell, in place: readers see the empty store.
@@ -131,9 +131,12 @@ impl Store {
         self.fingerprint_anew();
     }
 
-    /// Removes all tombstones whose dots are in `horizon`; answers what each of them had beaten.
-    pub(in crate::protocol) fn collect_all(&mut self, horizon: &VersionVector) -> Vec<Seen> {
-        let dots = self.books.tombstones.iter().filter(|dot| horizon.contains(**dot));
+    /// Removes all tombstones whose dots are stable; answers what each of them had beaten.
+    pub(in crate::protocol) fn collect_all(
+        &mut self,
+        is_stable: impl Fn(Dot) -> bool,
+    ) -> Vec<Seen> {
+        let dots = self.books.tombstones.iter().filter(|dot| is_stable(**dot));
         let dots: Vec<Dot> = dots.copied().collect();
         dots.into_iter().filter_map(|dot| self.collect(dot)).collect()
     }
@@ -146,7 +149,7 @@ impl Store {
     /// The cells that are about members rather than clients' keys. They stay when a node fills itself anew.
     pub(in crate::protocol) fn of_members(&self) -> impl Iterator<Item = (Stamp, Dot, CellWrite)> {
         self.keys()
-            .filter(|key| key.is_reserved() && !is_mark(key))
+            .filter(|key| key.is_reserved() && !is_mark(key) && **key != *FOLD_KEY)
             .flat_map(|key| self.cells_of(&key))
     }
 

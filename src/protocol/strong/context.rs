@@ -74,6 +74,13 @@ pub(crate) enum Effect {
 /// What fenced members hold, and their counters.
 pub(crate) type Answers = BTreeMap<NodeId, (VersionVector, Lamport)>;
 
+/// Adds an answer. Those from before a fold are asked for again.
+pub(crate) fn note_answer(answers: &mut Answers, peer: NodeId, answer: (VersionVector, Lamport)) {
+    answers.insert(peer, answer);
+    let floor = answers.values().map(|(held, _)| held.floor()).max();
+    answers.retain(|_, (held, _)| held.is_empty() || Some(held.floor()) == floor);
+}
+
 /// What all of them hold together, and the greatest counter.
 pub(crate) fn join(answers: &Answers) -> (VersionVector, Lamport) {
     let (mut base, mut lamport) = (VersionVector::default(), Lamport(0));

@@ -125,6 +125,7 @@ impl Side<'_> {
         *self.lineage == Lineage::default()
             && self.last_strong_epoch().is_none()
             && !self.predates(other.generation())
+            && self.held.marker().is_none()
             && other.lineage.superseded_by.is_none()
     }
 

@@ -275,7 +275,11 @@ impl Orphans {
         let ledger = &standing.ledger;
         match &ledger.opened {
             None => Fate::Anew,
-            Some(_) if !ledger.admits(stamp, dot) => Fate::Orphan,
+            Some(_)
+                if !(ledger.admits(stamp, dot) || is_last && ledger.admits_held(stamp, dot)) =>
+            {
+                Fate::Orphan
+            }
             Some(opened) if ledger.mode() == Mode::Eventual && stamp.epoch > opened.epoch => {
                 Fate::Anew
             }
@@ -294,7 +298,7 @@ impl Orphans {
     /// of what the epoch began with; and what comes later their writers have not seen.
     fn next_to_offer(&mut self, state: &Replicated, standing: &Standing) -> Vec<Orphan> {
         let opened = standing.ledger.opened.as_ref();
-        let has_base = opened.is_some_and(|opened| state.vector().covers(&opened.base.0));
+        let has_base = opened.is_some_and(|opened| state.vector().spans(&opened.base.0));
         let reader = state.store().reader();
         self.next(|key| has_base && !reader.remains(key))
     }

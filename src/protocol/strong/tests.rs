@@ -9,6 +9,7 @@ mod damage_tests;
 mod faults_tests;
 mod flag_tests;
 mod flush_tests;
+mod fold_tests;
 mod halt_tests;
 mod holes_tests;
 mod knowing_tests;

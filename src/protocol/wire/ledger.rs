@@ -195,6 +195,12 @@ impl Ledger {
             .is_none_or(|opened| stamp.epoch >= opened.epoch || opened.base.0.contains(dot))
     }
 
+    /// The same for a write that a member with the base holds, whose origin may have been folded.
+    pub(crate) fn admits_held(&self, stamp: Stamp, dot: Dot) -> bool {
+        self.admits(stamp, dot)
+            || self.opened.as_ref().is_some_and(|it| it.base.0.includes(stamp, dot))
+    }
+
     /// Whether who holds this has all that happened before the present epoch.
     pub(crate) fn is_ready(&self, held: &VersionVector) -> bool {
         let Some(opened) = &self.opened else { return true };
@@ -202,7 +208,7 @@ impl Ledger {
             return true;
         }
         let log = held.origin(opened.origin).map_or(0, |log| log.dense());
-        log >= opened.count && held.covers(&opened.base.0)
+        log >= opened.count && held.spans(&opened.base.0)
     }
 
     /// The seat of a node.

@@ -80,6 +80,11 @@ pub struct Rank {
     pub(crate) horizon: DigestHash,
 }
 
+impl Rank {
+    /// In place of the number of members: the receiver has missed a fold, and gives way whatever its roster says.
+    pub(crate) const SUCCESSOR: u32 = u32::MAX;
+}
+
 /// What both sides of a new link say. See the module's documentation.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Greet {

@@ -15,6 +15,7 @@ use crate::protocol::cluster::replica::configure;
 use crate::protocol::command::script;
 use crate::protocol::config::{Config, HESITATION};
 use crate::protocol::id::{NodeId, Origin, ShardId};
+use crate::protocol::lifecycle::folding::FOLD_INTERVAL;
 use crate::protocol::lifecycle::startup::Launch;
 use crate::protocol::operation::Mode;
 use crate::protocol::roster::Site;
@@ -55,6 +56,7 @@ pub(crate) fn launch(
         flag: options.consistency.filter(|_| layout.is_none()),
         initial_voters: layout.map(Layout::replicas).or(options.initial_voters),
         is_placed: false,
+        folds: Some(FOLD_INTERVAL),
         dialect: Some(&DIALECT),
     })
 }

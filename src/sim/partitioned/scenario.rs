@@ -104,6 +104,12 @@ pub const SCENARIOS: &[Scenario] = &[
         replicas_min: 1,
         draw: |draft| _ = draft.any_mode().resize().switches().crashes().cuts().absence(),
     },
+    Scenario {
+        name: "shards-fold",
+        about: "partitioned: origins are folded during restarts, moves, switches, cuts and a retirement",
+        replicas_min: 1,
+        draw: |draft| _ = draft.any_mode().folds().resize().switches().crashes().cuts().absence(),
+    },
 ];
 
 impl Scenario {
@@ -172,6 +178,20 @@ impl Draft {
 
     fn any_mode(&mut self) -> &mut Self {
         if self.rng.bool() { self.strong() } else { self }
+    }
+
+    /// Nodes restart often, and look for origins to fold many times as often as a server does.
+    fn folds(&mut self) -> &mut Self {
+        self.script.setup.folds = Some(MS * self.rng.u32(200..2_000));
+        self.script.plan.faults_end *= 2;
+        for _ in 0..self.rng.usize(3..12) {
+            let (at, node) = (self.instant(), self.node());
+            self.script
+                .plan
+                .acts
+                .extend([(at, Act::Crash(node)), (at + 50 * MS, Act::Restart(node))]);
+        }
+        self
     }
 
     fn joins(&mut self, count: RangeInclusive<usize>) {

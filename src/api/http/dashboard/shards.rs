@@ -133,7 +133,7 @@ impl Sources<'_> {
         let primary = best.filter(|it| it.mode == Mode::Strong).and_then(|it| it.primary);
         let (mut known, mut live) = (VersionVector::default(), Vec::new());
         for (node, report) in serving() {
-            known.merge(&report.vector);
+            known.join(&report.vector);
             live.extend(self.is_up(node).then_some(report));
         }
         let view = |&(peer, role): &(NodeId, Role)| {

@@ -220,7 +220,7 @@ fn faults(all: &[Observed]) -> BTreeMap<(NodeId, NodeId), LinkFault> {
 
 fn peers(all: &[Observed], best: &Snapshot, diverged: &BTreeSet<NodeId>) -> Vec<PeerView> {
     let mut everything = VersionVector::default();
-    all.iter().filter_map(|it| it.last.as_ref()).for_each(|it| everything.merge(&it.vector));
+    all.iter().filter_map(|it| it.last.as_ref()).for_each(|it| everything.join(&it.vector));
     // Diverged members share a digest, and the page must not say that they agree.
     let digest = |id: NodeId, Snapshot { summary, .. }: &Snapshot| {
         let is_alike = |other: &Observed| other.live().is_some_and(|it| it.summary == *summary);

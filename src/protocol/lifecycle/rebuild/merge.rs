@@ -36,6 +36,8 @@ pub(crate) struct MergePlan {
     pub(crate) stay: Vec<Write>,
     pub(crate) orphans: Vec<(Stamp, Dot, CellWrite)>,
     pub(crate) again: Again,
+    /// How many counts of this node were given up, because a sum may hold part of each.
+    pub(crate) uncounted: usize,
     /// The donor's cells whose deletion was collected here.
     pub(crate) deleted: Vec<(Stamp, Dot, CellWrite)>,
 }
@@ -79,7 +81,7 @@ impl Fill {
             .collect();
         let mut stay = Vec::new();
         let mut again: Again = BTreeMap::new();
-        let mut left_out = Vec::new();
+        let (mut left_out, mut uncounted) = (Vec::new(), 0);
         for (stamp, dot, mut cell) in self.own.values().cloned() {
             match fate(stamp, dot) {
                 Fate::Anew => {}
@@ -100,6 +102,19 @@ impl Fill {
             let (dot, stamp) = (*dot, *stamp);
             let mut cell = cell.clone();
             let is_seen_to = seen_to.get(&dot.origin).is_some_and(|seqs| seqs.contains(&dot.seq));
+            let may_have_counted = state.may_have_counted(&cell);
+            if may_have_counted || state.has_dropped(dot.origin) {
+                // The cluster no longer knows which writes of that origin it had. One that it may lack is kept aside.
+                let may_be_unique = !state.vector().contains(dot)
+                    && roster.was_own(state, dot.origin)
+                    && !self.attic.horizon.contains(dot);
+                if may_be_unique && may_have_counted {
+                    uncounted += 1;
+                } else if may_be_unique && is_news(state, stamp, dot, &cell) {
+                    left_out.push((stamp, dot, cell));
+                }
+                continue;
+            }
             match fate(stamp, dot) {
                 Fate::Orphan => left_out.push((stamp, dot, cell)),
                 Fate::Anew if !state.vector().contains(dot) && !is_seen_to => {
@@ -112,7 +127,7 @@ impl Fill {
                 Fate::Anew | Fate::Stays | Fate::Dropped => {}
             }
         }
-        MergePlan { stay, orphans: left_out, again, deleted: gone }
+        MergePlan { stay, orphans: left_out, again, uncounted, deleted: gone }
     }
 
     /// Drops the cells that something newer has replaced, and orders the rest.
@@ -147,6 +162,14 @@ impl Fill {
             begun: BTreeSet::new(),
         }
     }
+}
+
+/// Whether a version would change what shows.
+fn is_news(state: &Replicated, stamp: Stamp, dot: Dot, cell: &CellWrite) -> bool {
+    let store = state.store();
+    store.stamp(dot).is_none()
+        && !store.outranks(stamp, dot.seq, cell, |_| false)
+        && (cell.content != Content::Tombstone || store.reader().remains(&cell.key))
 }
 
 impl Rewrites<'_> {

@@ -156,7 +156,7 @@ impl Generations {
             let seen = cx.gossip.peers().live(node).and(self.peers.get(&node));
             match seen.and_then(|seen| seen.held.as_ref()) {
                 None => silent.push(node),
-                Some(held) if cx.view().fills_itself(node) || cx.state.vector().covers(held) => {}
+                Some(held) if cx.view().fills_itself(node) || cx.state.has_all(held) => {}
                 Some(_) => ahead.push(node),
             }
         }

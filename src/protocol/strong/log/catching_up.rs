@@ -98,7 +98,7 @@ impl Log {
         let log = Self::origin(standing).filter(|_| Self::is_bound(standing));
         let counts = |write: &Write| {
             let is_own = || write.cells.iter().all(|cell| cell.key.is_reserved());
-            ledger.admits(write.stamp, write.dot()) || is_own()
+            ledger.admits_held(write.stamp, write.dot()) || is_own()
         };
         writes.retain(|write| Some(write.stamp.origin) != log && counts(write));
     }
@@ -179,9 +179,7 @@ impl Log {
             let held = log.map_or((0, 0), |log| (log.dense(), log.last()));
             // A ledger that names no slot is one whose slots were forgotten.
             let is_known = *slot > 0;
-            is_known
-                && held == (opened.count, opened.count)
-                && state.vector().covers(&opened.base.0)
+            is_known && held == (opened.count, opened.count) && state.vector().spans(&opened.base.0)
         });
         is_exact && self.can_go_on_at(*slot)
     }

@@ -36,7 +36,7 @@ use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::store::Fingerprint;
 use crate::protocol::strong::LOOK_INTERVAL;
-use crate::protocol::strong::context::{Answers, Context, Effect, View, join};
+use crate::protocol::strong::context::{Answers, Context, Effect, View, join, note_answer};
 use crate::protocol::strong::voters::Voters;
 use crate::protocol::wire::ledger::{Entry, Phase};
 use crate::protocol::wire::standing::Standing;
@@ -222,7 +222,7 @@ impl Switch {
         {
             return;
         }
-        drive.answers.insert(peer, (held, lamport));
+        note_answer(&mut drive.answers, peer, (held, lamport));
         self.drain(cx, &members);
     }
 

@@ -1,6 +1,7 @@
 //! An operator restarts, replaces and reconfigures simulated nodes that run with default settings.
 
 use super::*;
+use crate::protocol::lifecycle::folding::FOLD_INTERVAL;
 use crate::protocol::lifecycle::roster::Site;
 use crate::protocol::lifecycle::startup::Launch;
 use crate::protocol::model::config::{HESITATION, INTERVAL_DEFAULT};
@@ -89,6 +90,7 @@ impl Fleet {
             flag: self.flags[machine],
             initial_voters: Some(3),
             is_placed: false,
+            folds: Some(FOLD_INTERVAL),
             entropy: [0; 32],
             dialect: None,
         };

@@ -35,6 +35,7 @@ use crate::protocol::model::stamp::{Epoch, Lamport};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::strong::LOOK_INTERVAL;
+use crate::protocol::strong::context::note_answer;
 use crate::protocol::strong::context::{Answers, Context, Effect, View, join};
 use crate::protocol::wire::ledger::{Charter, Ledger, Opened, log_origin};
 use crate::protocol::wire::word::{Proposal, StrongEvent, Word};
@@ -108,7 +109,7 @@ impl Voters {
         let have_all_answered = succession.waits_for().is_empty();
         if have_all_answered {
             let (base, lamport) = join(&succession.answers);
-            if cx.state.vector().covers(&base) {
+            if cx.state.has_all(&base) {
                 return self.succeed(cx, lamport);
             }
         }
@@ -194,7 +195,7 @@ impl Voters {
         let Some(Succession { proposal, answers, .. }) = &mut self.succession else { return false };
         let was_asked = proposal.number == number && proposal.members.contains(&peer);
         if was_asked {
-            answers.insert(peer, (held, lamport));
+            note_answer(answers, peer, (held, lamport));
         }
         was_asked
     }

@@ -125,10 +125,10 @@ impl Collector {
         let mut replicas = self.describe(shard, true).await;
         let mut wanted = VersionVector::default();
         for (_, replica) in replicas.iter().filter(|(_, it)| asks_all || it.is_serving) {
-            wanted.merge(&replica.held);
+            wanted.join(&replica.held);
         }
         loop {
-            let is_fit = |it: &Described| it.is_serving && it.held.covers(&wanted);
+            let is_fit = |it: &Described| it.is_serving && it.held.spans(&wanted);
             match replicas.iter().find(|(_, replica)| is_fit(replica)) {
                 Some((peer, replica)) if *peer == self.admin.host.id => {
                     return Some(Source::Local(self.admin.replicas.get(shard)?, replica.store));

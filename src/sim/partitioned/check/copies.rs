@@ -54,6 +54,7 @@ pub(in crate::sim::partitioned) fn mark_dead(
     records: &mut [Record],
 ) {
     for (id, vector) in lost {
+        // A replica that has folded an origin holds its writes without naming them.
         let vectors: Vec<_> = (0..world.plan().nodes)
             .filter_map(|at| match world.host(at) {
                 Some(other) => other.shard(id).map(|shard| shard.vector().clone()),
@@ -62,7 +63,11 @@ pub(in crate::sim::partitioned) fn mark_dead(
             .collect();
         for record in records.iter_mut() {
             let is_eventual = record.written.is_some_and(|(stamp, _)| stamp.epoch.0 % 2 == 0);
-            let is_last = |dot| !vectors.iter().any(|vector| vector.contains(dot));
+            let holds = |it: &VersionVector, dot| match it.floor() > vector.floor() {
+                true => record.written.is_some_and(|(stamp, _)| it.includes(stamp, dot)),
+                false => it.contains(dot),
+            };
+            let is_last = |dot| !vectors.iter().any(|vector| holds(vector, dot));
             record.has_died |=
                 is_eventual && held(layout, (id, &vector), record).is_some_and(is_last);
         }
@@ -86,7 +91,9 @@ fn has_or_overwrites(copy: &Shard, write: &Record) -> bool {
     let shown = copy.store().reader().stamp(write.operation.key.as_bytes());
     write.written.is_some_and(|(stamp, dot)| {
         let is_register = write.stores().is_some();
-        copy.vector().contains(dot) || is_register && shown.is_some_and(|(later, _)| later > stamp)
+        copy.vector().contains(dot)
+            || copy.state.has_dropped(dot.origin)
+            || is_register && shown.is_some_and(|(later, _)| later > stamp)
     })
 }
 

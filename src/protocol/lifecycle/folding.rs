@@ -1,0 +1,257 @@
+//! Folding: dropping finished origins and past members, so that state follows live data and live members.
+//!
+//! # The invariant
+//! Replicas exchange writes only while they have the same marker. All replicas with one marker had the same cells
+//! of the origins that it drops, and every write that they can still receive is above its floor. So they derive the
+//! same cells from the fold, and none of them takes a write of a dropped origin again.
+//!
+//! # Steps
+//! The active member with the lowest id leads. Each step waits until the one before it is stable (`stability`).
+//! 1. It picks the origins that no member writes under. Once all hold them, a remover has seen all their adds.
+//! 2. It writes an announcement, whose counter is the floor. Once all hold that, they write above the floor.
+//! 3. It writes the record, with all that it holds as the cut.
+//! 4. It applies the fold and greets everybody. A member applies it when a handshake shows the marker.
+//!
+//! A member that has missed a fold, or holds what the record did not foresee, resyncs. A crash of the leader before
+//! step 4 leaves only a cell that the next fold removes.
+//!
+//! Source: the pruning of removed nodes in Apache Pekko's Distributed Data.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::roster::Roster;
+use crate::protocol::model::cell::{CellWrite, Content, Field, RESERVED_PREFIX};
+use crate::protocol::model::fold::{FOLD_KEY, Fold, Terms, marker};
+use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::role;
+use crate::protocol::model::stamp::{Dot, Epoch, Stamp};
+use crate::protocol::model::time::Time;
+use crate::protocol::model::version::VersionVector;
+use crate::protocol::state::Replicated;
+use crate::protocol::store::claim::CLAIMS_KEY;
+
+/// How often a server looks for something to fold.
+pub(crate) const FOLD_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How often the leader asks for reports during a fold, per interval.
+const POLLS: u32 = 40;
+
+/// A node without other members folds after so many starts. Until then it can join a cluster without a resync.
+const ALONE_ORIGINS_MIN: usize = 8;
+
+/// A record that names more dropped origins is replaced by a short one.
+const RECORD_ORIGINS_MAX: usize = 64;
+
+/// How many keys are pruned in one waking, and the pause after it.
+const PRUNED_MAX: usize = 1_024;
+const PRUNE_PAUSE: Duration = Duration::from_millis(4);
+
+/// One replica's part in folding.
+#[derive(Debug, Default)]
+pub(crate) struct Folding {
+    /// `None` if this replica never leads.
+    interval: Option<Duration>,
+    next_look: Option<Time>,
+    attempt: Option<Attempt>,
+    /// When the next keys are pruned, and the first of their slots.
+    pruning: Option<(Time, usize)>,
+}
+
+/// A fold that this node leads.
+#[derive(Debug)]
+struct Attempt {
+    /// It is void if one of these changes.
+    basis: (Origin, Epoch, Option<Dot>),
+    /// What is held of the origins to drop.
+    dropped: VersionVector,
+    /// What must be stable before the next step.
+    awaited: VersionVector,
+    stage: Stage,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Picked,
+    Announced(Stamp),
+    Recorded(Dot),
+}
+
+/// What the leader is to do.
+pub(crate) enum Step {
+    Wait,
+    Write(CellWrite),
+    Apply(Fold),
+}
+
+/// What the replicated log needs to stay.
+pub(crate) struct Needed {
+    pub(crate) voters: BTreeSet<NodeId>,
+    pub(crate) log: Option<Origin>,
+}
+
+impl Folding {
+    pub(crate) fn start(&mut self, now: Time, interval: Option<Duration>) {
+        (self.interval, self.next_look) = (interval, interval.map(|it| now + it));
+        self.prune_anew(now);
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        self.next_look.into_iter().chain(self.pruning.map(|(at, _)| at)).min()
+    }
+
+    /// Whether it is time to look; schedules the next look if so.
+    pub(crate) fn begin_step(&mut self, now: Time) -> bool {
+        let is_due = self.next_look.is_some_and(|at| at <= now);
+        if is_due {
+            self.next_look = self.interval.map(|it| now + it);
+        }
+        is_due
+    }
+
+    pub(crate) fn give_up(&mut self) {
+        self.attempt = None;
+    }
+
+    /// Begins a fold if there is something to drop. Returns whether one is under way.
+    pub(crate) fn pick(&mut self, state: &Replicated, roster: &Roster, needed: &Needed) -> bool {
+        let basis = (state.config().origin, state.epoch(), state.vector().marker());
+        self.attempt.take_if(|it| it.basis != basis);
+        if self.attempt.is_none() {
+            let dropped = finished(state, roster, needed);
+            let is_alone = roster.actives().all(|(node, _)| node == state.config().node);
+            let least = if is_alone && basis.2.is_none() { ALONE_ORIGINS_MIN } else { 1 };
+            let is_provisional = state.fold().is_some_and(|last| {
+                last.terms.dropped.len() > RECORD_ORIGINS_MAX
+                    || !last.merges_cells() && state.epoch().0.is_multiple_of(2)
+            });
+            let (awaited, stage) = (dropped.clone(), Stage::Picked);
+            self.attempt = (dropped.len() >= least || is_provisional).then_some(Attempt {
+                basis,
+                dropped,
+                awaited,
+                stage,
+            });
+        }
+        if self.attempt.is_some() {
+            self.next_look = self.interval.map(|it| state.now() + it / POLLS);
+        }
+        self.attempt.is_some()
+    }
+
+    /// The next step, if the last one is `stable`.
+    pub(crate) fn advance(
+        &mut self,
+        state: &mut Replicated,
+        roster: &Roster,
+        needed: &Needed,
+        stable: &VersionVector,
+    ) -> Step {
+        let Some(attempt) = self.attempt.as_mut().filter(|it| stable.covers(&it.awaited)) else {
+            return Step::Wait;
+        };
+        // More of a finished origin may have come, or a member may have been retired or have returned.
+        let finished = finished(state, roster, needed);
+        if !attempt.dropped.iter().all(|(origin, held)| finished.origin(origin) == Some(held)) {
+            self.attempt = None;
+            return Step::Wait;
+        }
+        match attempt.stage {
+            Stage::Picked => Step::Write(cell(state, &[0], Vec::new())),
+            Stage::Announced(stamp) => {
+                let marker = marker(stamp.lamport, state.rng().u32(..));
+                let terms =
+                    terms(state, marker, attempt.dropped.clone(), &roster.lasting(&needed.voters));
+                attempt.stage = Stage::Recorded(marker);
+                // An attempt replaces neither the record in force nor one that another leader may have applied.
+                let field =
+                    [&state.config().node.to_bytes()[..], &[terms.number as u8 % 2]].concat();
+                Step::Write(cell(state, &field, Fold::encode(&terms, state.fold())))
+            }
+            Stage::Recorded(marker) => {
+                self.attempt = None;
+                let fold = state.store().fold_record(Some(marker));
+                fold.filter(|it| can_apply(state, it)).map_or(Step::Wait, Step::Apply)
+            }
+        }
+    }
+
+    /// The cell of [`Step::Write`] was written with `stamp`.
+    pub(crate) fn note_written(&mut self, state: &Replicated, stamp: Stamp) {
+        let Some(attempt) = &mut self.attempt else { return };
+        attempt.awaited.clone_from(state.vector());
+        if let Stage::Picked = attempt.stage {
+            attempt.stage = Stage::Announced(stamp);
+        }
+    }
+
+    pub(crate) fn prune_anew(&mut self, now: Time) {
+        self.pruning = Some(self.pruning.map_or((now, 0), |(at, _)| (at, 0)));
+    }
+
+    /// Takes dropped origins out of the causal context of the next keys.
+    pub(crate) fn prune(&mut self, state: &mut Replicated, now: Time) {
+        let Some((_, from)) = self.pruning.take_if(|(at, _)| *at <= now) else { return };
+        let Some(fold) = state.fold().cloned() else { return };
+        let end = state.store().slots().min(from + PRUNED_MAX);
+        state.store_mut().prune_seen(from..end, &fold);
+        self.pruning = (end < state.store().slots()).then(|| (now + PRUNE_PAUSE, end));
+    }
+}
+
+/// Whether this replica derives from a fold what its leader did.
+pub(crate) fn can_apply(state: &Replicated, fold: &Fold) -> bool {
+    let (held, terms) = (state.vector(), &fold.terms);
+    let is_same = |(origin, dots)| held.origin(origin) == Some(dots);
+    // A write below the floor may cover some of the counts, and a resync may have written one again.
+    let interferes = |(stamp, cell): (Stamp, CellWrite)| {
+        let owner = role::owner(&cell.key, &cell.field).filter(|_| cell.content.value().is_some());
+        !cell.key.is_reserved()
+            && (stamp.lamport <= fold.floor()
+                || owner.is_some_and(|it| terms.dropped.origin(it).is_some()))
+    };
+    let beyond = held.without(&terms.cut).without(&terms.dropped);
+    held.marker() == terms.previous
+        && !state.is_resyncing()
+        && !state.is_doubted()
+        && !fold.drops(state.config().origin)
+        && held.covers(&terms.cut)
+        && terms.dropped.iter().all(is_same)
+        && !(fold.merges_cells() && state.store().cells_among(&beyond).any(interferes))
+}
+
+/// What is held of the origins under which nobody writes any more.
+fn finished(state: &Replicated, roster: &Roster, needed: &Needed) -> VersionVector {
+    let mut finished = state.vector().clone();
+    let own = [Some(state.config().origin), needed.log, finished.marker().map(|it| it.origin)];
+    let members = roster.lasting(&needed.voters).into_iter().filter_map(|it| roster.may_return(it));
+    members.chain(own.into_iter().flatten()).for_each(|origin| finished.forget(origin));
+    finished
+}
+
+fn terms(
+    state: &Replicated,
+    marker: Dot,
+    dropped: VersionVector,
+    lasting: &BTreeSet<NodeId>,
+) -> Terms {
+    let previous = state.vector().marker();
+    let mut cut = state.vector().without(&dropped);
+    previous.into_iter().for_each(|it| cut.forget(it.origin));
+    let cells =
+        [RESERVED_PREFIX, CLAIMS_KEY].into_iter().flat_map(|key| state.store().cells_of(key));
+    let lasts = |field: &Field| {
+        field.as_bytes().try_into().is_ok_and(|id| lasting.contains(&NodeId::from_bytes(id)))
+    };
+    let mut kept: Vec<_> =
+        cells.filter(|(.., cell)| lasts(&cell.field)).map(|(_, dot, _)| dot).collect();
+    kept.sort_unstable();
+    let number = state.fold().map_or(1, |last| last.terms.number + 1);
+    Terms { marker, previous, number, epoch: state.epoch(), cut, dropped, kept }
+}
+
+fn cell(state: &Replicated, field: &[u8], value: Vec<u8>) -> CellWrite {
+    let field = Field::new(field);
+    let (key, seen) = state.store().prepare(FOLD_KEY, &field, state.config().origin);
+    CellWrite { key, field, content: Content::from(value), seen }
+}

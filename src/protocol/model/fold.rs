@@ -1,0 +1,203 @@
+//! The record of a fold, and its marker in version vectors. `lifecycle::folding` has the protocol.
+//!
+//! A fold drops finished origins from all vectors. In their place stands one *marker*: a dot of a reserved origin,
+//! whose number is the fold's *floor*. No cell of a dropped origin has a counter above the floor.
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use twox_hash::XxHash3_64;
+
+use super::id::Origin;
+use super::stamp::{Dot, Epoch, Lamport, Stamp};
+use super::version::VersionVector;
+
+/// The key of the records.
+pub(crate) const FOLD_KEY: &[u8] = b"\0quorumor/fold";
+
+/// The origins of markers. One start in 4 billion draws such an origin.
+pub(super) const MARKERS: std::ops::RangeInclusive<Origin> =
+    Origin(0xffff_fffe_0000_0000)..=Origin(0xffff_fffe_ffff_ffff);
+
+/// A hash of a dropped origin. After 100,000 starts, one foreign origin in 11 million is mistaken for one.
+type Tag = [u8; TAG_BYTES];
+const TAG_BYTES: usize = 5;
+
+fn tag(origin: Origin) -> Tag {
+    let [a, b, c, d, e, ..] = XxHash3_64::oneshot(&origin.0.to_le_bytes()).to_le_bytes();
+    [a, b, c, d, e]
+}
+
+/// The marker of a fold with this floor. `dice` is random.
+pub(crate) fn marker(floor: Lamport, dice: u32) -> Dot {
+    Dot { origin: Origin(MARKERS.start().0 | u64::from(dice)), seq: floor.0 }
+}
+
+/// What one fold does.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Terms {
+    pub(crate) marker: Dot,
+    /// The marker that it replaces.
+    pub(crate) previous: Option<Dot>,
+    /// Counts the cluster's folds, from 1.
+    pub(crate) number: u64,
+    pub(crate) epoch: Epoch,
+    /// What all members hold of the origins that stay.
+    pub(crate) cut: VersionVector,
+    /// What they hold of those that go.
+    pub(crate) dropped: VersionVector,
+    /// The roster entries and claims in the cut that stay, in order.
+    pub(crate) kept: Vec<Dot>,
+}
+
+/// A record: the terms in MessagePack, then the sorted tags of all origins and markers ever dropped.
+#[derive(Clone, Debug)]
+pub(crate) struct Fold {
+    pub(crate) terms: Terms,
+    /// The value of the record's cell, and where its tags begin.
+    bytes: Arc<[u8]>,
+    tags_from: usize,
+}
+
+impl Fold {
+    /// The record that follows `last`.
+    pub(crate) fn encode(terms: &Terms, last: Option<&Self>) -> Vec<u8> {
+        let new = terms.dropped.iter().map(|(origin, _)| origin);
+        let new = new.chain(terms.previous.map(|it| it.origin)).map(tag);
+        let mut tags: Vec<_> = last.into_iter().flat_map(Self::tags).copied().chain(new).collect();
+        tags.sort();
+        tags.dedup();
+        let mut bytes = rmp_serde::to_vec(terms).expect("terms in memory can be encoded");
+        bytes.extend_from_slice(tags.as_flattened());
+        bytes
+    }
+
+    pub(crate) fn decode(bytes: &Arc<[u8]>) -> Option<Self> {
+        let mut rest = &bytes[..];
+        let terms: Terms = rmp_serde::from_read(&mut rest).ok()?;
+        let is_valid = MARKERS.contains(&terms.marker.origin)
+            && terms.marker.seq > terms.previous.map_or(0, |it| it.seq)
+            && rest.len().is_multiple_of(TAG_BYTES);
+        is_valid.then(|| Self { terms, bytes: bytes.clone(), tags_from: bytes.len() - rest.len() })
+    }
+
+    fn tags(&self) -> &[Tag] {
+        self.bytes[self.tags_from..].as_chunks().0
+    }
+
+    pub(crate) fn floor(&self) -> Lamport {
+        Lamport(self.terms.marker.seq)
+    }
+
+    /// Whether this fold or an earlier one dropped an origin or a marker.
+    pub(crate) fn drops(&self, origin: Origin) -> bool {
+        origin != self.terms.marker.origin
+            && self.terms.cut.origin(origin).is_none()
+            && self.tags().binary_search(&tag(origin)).is_ok()
+    }
+
+    /// Whether a vector is from this cluster's past.
+    pub(crate) fn succeeds(&self, held: &VersionVector) -> bool {
+        match held.marker() {
+            Some(marker) => self.drops(marker.origin),
+            None => held.iter().any(|(origin, _)| self.drops(origin)),
+        }
+    }
+
+    /// Takes the dropped origins out of a vector.
+    pub(crate) fn strip(&self, vector: &mut VersionVector) {
+        let origins = vector.iter().map(|(origin, _)| origin);
+        let dropped: Vec<_> = origins.filter(|origin| self.drops(*origin)).collect();
+        dropped.into_iter().for_each(|origin| vector.forget(origin));
+    }
+
+    /// Whether it merges counts and adds. Strong mode writes none per origin, and its voters must not differ.
+    pub(crate) fn merges_cells(&self) -> bool {
+        self.terms.epoch.0.is_multiple_of(2)
+    }
+}
+
+/// Comparisons across folds, for vectors of one cluster. What was stable before a fold is part of every vector
+/// that is stable after it.
+impl VersionVector {
+    /// The floor of its latest fold, or 0.
+    pub(crate) fn floor(&self) -> u64 {
+        self.marker().map_or(0, |marker| marker.seq)
+    }
+
+    /// Whether it holds a kept cell, by its dot or by a fold.
+    pub(crate) fn includes(&self, stamp: Stamp, dot: Dot) -> bool {
+        self.origin(dot.origin)
+            .map_or_else(|| stamp.lamport.0 <= self.floor(), |held| held.contains(dot.seq))
+    }
+
+    /// As [`Self::covers`].
+    pub(crate) fn spans(&self, other: &Self) -> bool {
+        self.floor() > other.floor() || self.covers(other)
+    }
+
+    /// As [`Self::merge`].
+    pub(crate) fn join(&mut self, other: &Self) {
+        match self.floor().cmp(&other.floor()) {
+            Ordering::Less => self.clone_from(other),
+            Ordering::Equal => self.merge(other),
+            Ordering::Greater => {}
+        }
+    }
+
+    /// As [`Self::intersection`].
+    pub(crate) fn meet(&self, other: &Self) -> Self {
+        match self.floor().cmp(&other.floor()) {
+            Ordering::Less => self.clone(),
+            Ordering::Equal => self.intersection(other),
+            Ordering::Greater => other.clone(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn vector(origins: std::ops::Range<u64>) -> VersionVector {
+        let mut vector = VersionVector::default();
+        origins.for_each(|origin| vector.insert_all(Origin(origin), 1, 3));
+        vector
+    }
+
+    fn record(number: u64, last: Option<&Fold>) -> Vec<u8> {
+        let terms = Terms {
+            marker: marker(Lamport(10 * number), number as u32),
+            previous: last.map(|it| it.terms.marker),
+            number,
+            epoch: Epoch(0),
+            cut: vector(0..3),
+            dropped: vector(1_000 * number..1_000 * (number + 1)),
+            kept: Vec::new(),
+        };
+        Fold::encode(&terms, last)
+    }
+
+    #[test]
+    fn a_record_knows_all_that_was_dropped_and_nothing_else() {
+        let first = Fold::decode(&record(1, None).into()).unwrap();
+        let second = Fold::decode(&record(2, Some(&first)).into()).unwrap();
+        assert!((0..100_000).all(|it| second.drops(Origin(it)) == (1_000..3_000).contains(&it)));
+        let mut held = vector(0..3);
+        assert!(!second.succeeds(&held) && second.succeeds(&vector(0..1_001)));
+        held.insert(first.terms.marker);
+        assert!(second.succeeds(&held) && !first.succeeds(&held));
+    }
+
+    #[test]
+    fn a_damaged_record_is_refused_or_harmless() {
+        let bytes = record(1, None);
+        assert!((0..200).all(|length| Fold::decode(&bytes[..length].into()).is_none()));
+        for at in 0..60 {
+            let mut bytes = bytes.clone();
+            bytes[at] = 0xdd;
+            assert!(Fold::decode(&bytes.into()).is_none_or(|it| !it.drops(Origin(50_000))));
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! The latest fold, and what follows from it for writes of dropped origins.
+
+use super::Replicated;
+use crate::protocol::model::cell::CellWrite;
+use crate::protocol::model::fold::Fold;
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::role::{self, Role};
+use crate::protocol::model::stamp::Stamp;
+use crate::protocol::model::version::VersionVector;
+use crate::protocol::wire::boundary::Output;
+
+impl Replicated {
+    /// The fold whose marker is in the vector. There is none during a resync.
+    pub(crate) fn fold(&self) -> Option<&Fold> {
+        self.fold.as_ref()
+    }
+
+    pub(crate) fn has_dropped(&self, origin: Origin) -> bool {
+        #[cfg(test)]
+        if self.is_careless(super::Careless::ForgetsFolds) {
+            return false;
+        }
+        self.fold().is_some_and(|it| self.vector.origin(origin).is_none() && it.drops(origin))
+    }
+
+    /// Whether a write is settled by a fold: it is here, was replaced or merged, or will never count.
+    #[inline]
+    pub(crate) fn is_folded(&self, stamp: Stamp) -> bool {
+        self.fold().is_some_and(|it| stamp.lamport <= it.floor()) && self.has_dropped(stamp.origin)
+    }
+
+    /// Whether a count from a backup or from before a resync may be part of a sum that is here.
+    pub(crate) fn may_have_counted(&self, cell: &CellWrite) -> bool {
+        role::role_of(&cell.key, &cell.field) == Role::Count
+            && (role::owner(&cell.key, &cell.field).is_some_and(|it| self.has_dropped(it))
+                || role::is_merged_count(&cell.content) && self.store.has_counts(&cell.key))
+    }
+
+    /// Whether this node holds all of `theirs` that still counts.
+    pub(crate) fn has_all(&self, theirs: &VersionVector) -> bool {
+        theirs.minus(&self.vector).iter().all(|(origin, _)| self.has_dropped(*origin))
+    }
+
+    /// Carries out a fold whose cut is held. The journal gets the merged cells and the marker as one unit.
+    pub(crate) fn apply_fold(&mut self, fold: Fold, output: &mut Output) {
+        let keeps_records = self.keeps_records();
+        let mut marker = VersionVector::default();
+        marker.insert(fold.terms.marker);
+        output.append.hold();
+        if fold.merges_cells() {
+            self.store.merge_dropped(&fold, |stamp, seq, cell| {
+                if keeps_records {
+                    output.append.go_on();
+                    output.append.cell(stamp, seq, 0, cell);
+                }
+            });
+        }
+        self.hold_exactly(&marker, output);
+        marker.merge(&fold.terms.cut);
+        self.advance_horizon(&marker, output);
+        output.append.release();
+        self.nothing_is_durable();
+        self.adopt_fold(fold);
+    }
+
+    /// Removes what the vector's fold has dropped and a replay or a full sync has brought back.
+    pub(super) fn resume_fold(&mut self) {
+        if let Some(fold) = self.store.fold_record(self.vector.marker()) {
+            self.adopt_fold(fold);
+        }
+    }
+
+    fn adopt_fold(&mut self, fold: Fold) {
+        fold.strip(&mut self.vector);
+        fold.strip(&mut self.horizon);
+        self.durable.strip(&fold);
+        self.store.drop_past(&fold);
+        self.fold = Some(fold);
+    }
+}

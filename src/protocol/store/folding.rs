@@ -1,0 +1,181 @@
+//! What a fold does to the cells. Every replica has the same cells of the dropped origins, and derives the same.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::claim::{CLAIMS_KEY, is_claim};
+use super::version::Cell;
+use super::{Provenances, Store};
+use crate::protocol::model::cell::{CellWrite, Content, Field, Key, RESERVED_PREFIX};
+use crate::protocol::model::fold::{FOLD_KEY, Fold};
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::role::{self, Role};
+use crate::protocol::model::stamp::{Dot, Stamp};
+use crate::protocol::model::version::VersionVector;
+
+type Version = (Stamp, Dot, CellWrite);
+
+impl Store {
+    /// The record of the fold with this marker.
+    pub(in crate::protocol) fn fold_record(&self, marker: Option<Dot>) -> Option<Fold> {
+        let marker = marker?;
+        let entry = self.map.get(FOLD_KEY)?;
+        let decode = |(_, cell): (_, &Cell)| match &cell.content {
+            Content::Value(bytes) => Fold::decode(bytes),
+            Content::Tombstone => None,
+        };
+        entry.cells().filter_map(decode).find(|fold| fold.terms.marker == marker)
+    }
+
+    /// Every dot of the origins that have cells here and are not in `vector`.
+    pub(in crate::protocol) fn folded_dots(&self, vector: &VersionVector) -> VersionVector {
+        let mut dots = VersionVector::default();
+        let origins = self.books.index.origins().filter(|it| vector.origin(*it).is_none());
+        origins.for_each(|origin| dots.insert_all(origin, 1, u64::MAX));
+        dots
+    }
+
+    /// The kept cells among `dots`.
+    pub(in crate::protocol) fn cells_among<'a>(
+        &'a self,
+        dots: &'a VersionVector,
+    ) -> impl Iterator<Item = (Stamp, CellWrite)> {
+        let ranges = dots
+            .iter()
+            .flat_map(|(origin, held)| held.ranges().iter().map(move |it| (origin, *it)));
+        ranges.flat_map(move |(origin, (first, last))| {
+            let next = move |from| self.next_seq(origin, from).filter(|seq| *seq <= last);
+            let seqs = std::iter::successors(next(first), move |seq| next(seq.checked_add(1)?));
+            seqs.filter_map(move |seq| self.cell(Dot { origin, seq }))
+        })
+    }
+
+    /// Leaves one count of the dropped origins per counter, and one add per member of a set. `record` sees each
+    /// change as a version of a cell, which a journal can replay over any earlier or later state.
+    pub(in crate::protocol) fn merge_dropped(
+        &mut self,
+        fold: &Fold,
+        mut record: impl FnMut(Stamp, u64, &CellWrite),
+    ) {
+        for slot in std::mem::take(&mut self.books.shared) {
+            let Some(key) = self.key_at(slot) else { continue };
+            let groups = self.groups(&key, fold);
+            let _several = (!groups.is_empty()).then(|| self.reader.several());
+            for (stamp, dot, cell) in groups.into_iter().flat_map(merged) {
+                // Above the old versions, and below every write that is still to come.
+                let stamp = Stamp { epoch: fold.terms.epoch, lamport: fold.floor(), ..stamp };
+                record(stamp, dot.seq, &cell);
+                self.merge(stamp, dot.seq, cell);
+                self.collect(dot);
+            }
+            self.forget_displaced();
+            if let Some(mut entry) = self.map.get_mut(&key)
+                && let Some(fields) = &mut entry.fields
+            {
+                fields.is_listed = fields.is_shared();
+                self.books.shared.extend(fields.is_listed.then_some(slot));
+            }
+        }
+    }
+
+    /// The cells of a key that can become one. An end covers counts by what their writers knew, so those stay apart.
+    fn groups(&self, key: &Key, fold: &Fold) -> Vec<Vec<Version>> {
+        let Some(entry) = self.map.get(key) else { return Vec::new() };
+        let mut groups = BTreeMap::<_, Vec<(&Field, &Cell)>>::new();
+        for (field, cell) in entry.cells().filter_map(|(field, cell)| Some((field?, cell))) {
+            let is_dropped = |owner| fold.drops(owner) && fold.drops(cell.dot().origin);
+            if cell.shows() && role::owner(key, field).is_some_and(is_dropped) {
+                let group = (role::set_prefix_of(field.as_bytes()), cell.seen().ends());
+                groups.entry(group).or_default().push((field, cell));
+            }
+        }
+        let version = |(field, cell): (&Field, &Cell)| {
+            let (content, seen) = (cell.content.clone(), cell.seen().clone());
+            (
+                cell.stamp(),
+                cell.dot(),
+                CellWrite { key: key.clone(), field: field.clone(), content, seen },
+            )
+        };
+        let several = groups.into_values().filter(|group| group.len() > 1);
+        several.map(|group| group.into_iter().map(version).collect()).collect()
+    }
+
+    /// Removes the entries and claims of past members, and earlier records.
+    pub(in crate::protocol) fn drop_past(&mut self, fold: &Fold) {
+        let is_past = |dot: &Dot| {
+            (fold.terms.cut.contains(*dot) || fold.drops(dot.origin))
+                && fold.terms.kept.binary_search(dot).is_err()
+        };
+        for key in [RESERVED_PREFIX, CLAIMS_KEY, FOLD_KEY] {
+            for (_, _, cell) in self.cells_of(key).into_iter().filter(|(_, dot, _)| is_past(dot)) {
+                let Some(mut entry) = self.map.get_mut(key) else { continue };
+                if let Some(old) = entry.take(&cell.field, &mut self.books.index) {
+                    self.books.strike(&cell.key, &cell.field, &old);
+                }
+                self.map.close(&mut self.slots, entry);
+                if is_claim(key) {
+                    self.books.take_bound(cell.field, None);
+                }
+            }
+        }
+        self.provenances = Provenances::default();
+    }
+
+    /// Takes dropped origins out of what the live cells in these slots remember as seen.
+    pub(in crate::protocol) fn prune_seen(&mut self, slots: Range<usize>, fold: &Fold) {
+        for slot in slots {
+            let Some(entry) = self.entry_in(slot) else { continue };
+            let (key, provenances) = (entry.key.clone(), &mut Provenances::default());
+            let pruned =
+                entry.cells().filter(|(_, cell)| cell.shows()).filter_map(|(field, cell)| {
+                    // The rank of an add depends on what it has seen of its owner.
+                    let owner = field.and_then(|field| role::owner(&key, field));
+                    let is_dropped = |origin: Origin| Some(origin) != owner && fold.drops(origin);
+                    let (seen, known) =
+                        (cell.seen().without(is_dropped), cell.known().without(is_dropped));
+                    seen.as_ref().or(known.as_ref())?;
+                    let seen = seen.unwrap_or_else(|| cell.seen().clone());
+                    let mut new =
+                        provenances.cell(cell.stamp(), cell.dot().seq, cell.content.clone(), seen);
+                    let known = known.as_ref().unwrap_or(cell.known());
+                    if !known.entries().is_empty() {
+                        new.learn(known);
+                    }
+                    Some((field.cloned().unwrap_or_default(), new))
+                });
+            let pruned: Vec<_> = pruned.collect();
+            drop(entry);
+            for (field, new) in pruned {
+                if let Some(mut entry) = self.map.get_mut(&key)
+                    && let Some(cell) = entry.cell_mut(&field)
+                {
+                    *cell = new;
+                }
+            }
+        }
+    }
+
+    /// Whether a key has any count.
+    pub(in crate::protocol) fn has_counts(&self, key: &[u8]) -> bool {
+        self.map
+            .get(key)
+            .is_some_and(|it| it.fields.as_ref().is_some_and(|it| it.live(Role::Count) > 0))
+    }
+}
+
+/// The new versions of a group: its latest cell stays, with the sum of all, and the others are deleted.
+fn merged(mut group: Vec<Version>) -> Vec<Version> {
+    group.sort_unstable_by_key(|(stamp, dot, _)| (*stamp, *dot));
+    let Some(mut latest) = group.pop() else { return group };
+    let is_count = Role::of(latest.2.field.as_bytes()) == Role::Count;
+    if is_count {
+        let values = group.iter().chain([&latest]).filter_map(|(.., cell)| cell.content.value());
+        let sum: i128 = values.map(|value| i128::from(role::count_sum(value))).sum();
+        let Ok(sum) = i64::try_from(sum) else { return Vec::new() };
+        latest.2.content = role::merged_count(sum);
+    }
+    group.iter_mut().for_each(|(.., cell)| cell.content = Content::Tombstone);
+    group.extend(is_count.then_some(latest));
+    group
+}

@@ -1,0 +1,337 @@
+//! Folding finished origins, on machines that restart, visit and return.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use super::operator_tests::Fleet;
+use super::*;
+use crate::protocol::lifecycle::restore::{self, Restored};
+use crate::protocol::shard::Careless;
+use crate::protocol::store::Cursor;
+use crate::protocol::wire::record::Append;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+impl Fleet {
+    fn run(&mut self, machine: usize, line: &str) -> Answer {
+        self.cluster.run(self.nodes[machine], 0, line)
+    }
+
+    fn number(&mut self, machine: usize, key: &str) -> i64 {
+        self.cluster.value(self.nodes[machine], key).map_or(0, |it| it.parse().unwrap())
+    }
+
+    /// Restarts a machine, which then counts, adds a member and overwrites a string.
+    fn live(&mut self, machine: usize) {
+        self.restart(machine, None, false);
+        for line in ["incr|n", "sadd|s|m", "set|last|x"] {
+            self.run(machine, line);
+        }
+        self.cluster.pass(SECOND / 10);
+    }
+
+    /// Waits the 30 s that a quiet cluster may take, and checks that all replicas are alike.
+    fn settle(&mut self) {
+        self.cluster.pass(30 * SECOND);
+        let all: Vec<_> = self.cluster.shards.iter().flatten().collect();
+        assert!(
+            all.iter().all(|it| it.summary() == all[0].summary()),
+            "{:#?}",
+            self.cluster.status()
+        );
+        assert!(all.iter().all(|it| it.counters().damage + it.counters().quarantined == 0));
+    }
+
+    fn resyncs(&self) -> u64 {
+        self.cluster.shards.iter().flatten().map(|it| it.counters().rebuilds).sum()
+    }
+
+    fn backup(&self, machine: usize) -> Vec<u8> {
+        let mut append = Append::default();
+        restore::record(self.shard(machine).back_up(&Cursor::default(), usize::MAX).0, &mut append);
+        append.records
+    }
+
+    fn restore(&mut self, machine: usize, backup: &[u8]) -> Restored {
+        let (mut cells, mut counts) =
+            (VecDeque::from(restore::cells(backup).unwrap()), Restored::default());
+        let _ = self.cluster.step(self.nodes[machine], |shard, now, output| {
+            shard.restore(now, &mut cells, usize::MAX, &mut counts, output)
+        });
+        counts
+    }
+
+    /// Replaces a machine's journal by a snapshot.
+    fn compact(&mut self, machine: usize) {
+        let (shard, mut append) = (self.shard(machine), Append::default());
+        shard.export_life(&mut append);
+        shard.export_head(&mut append);
+        shard.export_cells(&Cursor::default(), usize::MAX, &mut append);
+        self.cluster.disks[self.nodes[machine]] = append.pieces().map(<[u8]>::to_vec).collect();
+    }
+
+    fn retire(&mut self, node: usize) {
+        self.cluster.ask(self.nodes[0], Request::Retire { node: Cluster::id(node) });
+    }
+
+    /// A new machine counts once, vanishes and is retired.
+    fn visitor(&mut self) {
+        self.visit_with("incr|n");
+    }
+
+    fn visit_with(&mut self, line: &str) {
+        let machine = self.nodes.len();
+        self.add(None);
+        self.run(machine, line);
+        self.cluster.pass(SECOND / 10);
+        let node = self.nodes[machine];
+        self.stop(machine, true);
+        self.nodes.pop();
+        self.flags.pop();
+        self.retire(node);
+    }
+}
+
+#[test]
+fn restarts_leave_no_trace_in_either_mode() {
+    for mode in [Mode::Eventual, Mode::Strong] {
+        let mut fleet = Fleet::new(3, Some(mode), false);
+        (0..20).for_each(|life| fleet.live(life % 3));
+        let resyncs = fleet.resyncs();
+        fleet.settle();
+        assert_eq!(fleet.resyncs(), resyncs);
+        // Three members and the marker; the log has an origin too.
+        assert_eq!(fleet.shard(1).vector().len(), 4 + usize::from(mode == Mode::Strong));
+        for key in [&b"n"[..], b"s"] {
+            assert!(fleet.shard(1).store().live_dots(key).len() <= 4);
+        }
+        assert!(fleet.shard(1).store().cells_of(b"last")[0].2.seen.iter().count() <= 3);
+        fleet.restart_together(None);
+        fleet.add(None);
+        fleet.settle();
+        assert_eq!([0, 1, 2, 3].map(|it| fleet.number(it, "n")), [20; 4]);
+        assert_eq!(fleet.run(3, "srem|s|m"), Answer::Integer(1));
+        fleet.command(0, if mode == Mode::Strong { Mode::Eventual } else { Mode::Strong });
+        fleet.add(None);
+        fleet.settle();
+        assert_eq!((fleet.number(4, "n"), fleet.run(4, "scard|s")), (20, Answer::Integer(0)));
+    }
+}
+
+#[test]
+fn nothing_is_folded_while_a_member_is_down() {
+    let mut fleet = Fleet::new(3, None, false);
+    fleet.stop(2, false);
+    (0..5).for_each(|_| fleet.live(1));
+    fleet.settle();
+    assert_eq!(fleet.shard(0).vector().floor(), 0);
+    fleet.start(2);
+    fleet.settle();
+    assert_eq!((fleet.shard(2).vector().len(), fleet.number(2, "n"), fleet.resyncs()), (4, 5, 0));
+}
+
+/// What shows after an old backup, an old directory and a forgotten member have come back: the counter, and whether
+/// a deleted key exists.
+fn after_the_past_returns(careless: Careless) -> (i64, bool, Fleet) {
+    let mut fleet = Fleet::new(4, None, false);
+    fleet.live(3);
+    fleet.run(3, "set|doomed|1");
+    (0..4).for_each(|life| fleet.live(life % 3));
+    let (backup, directory) = (fleet.backup(0), fleet.cluster.disks[fleet.nodes[1]].clone());
+    (0..3).for_each(|other| fleet.cluster.set_cut(fleet.nodes[3], other, true));
+    fleet.run(3, "set|offline|1");
+    fleet.stop(3, false);
+    fleet.cluster.cut.clear();
+    fleet.retire(fleet.nodes[3]);
+    fleet.run(0, "del|doomed");
+    (0..12).for_each(|_| fleet.visitor());
+    fleet.settle();
+    assert_eq!(fleet.shard(0).members().count(), 3 + 8);
+    assert!(fleet.shard(0).roster.member(Cluster::id(fleet.nodes[3])).is_none());
+
+    fleet.cluster.step(fleet.nodes[0], |shard, _, _| shard.state.break_rule(careless));
+    fleet.restore(0, &backup);
+    fleet.stop(1, false);
+    fleet.cluster.disks[fleet.nodes[1]] = directory;
+    [1, 3].into_iter().for_each(|machine| fleet.start(machine));
+    fleet.cluster.pass(20 * SECOND);
+    (fleet.number(0, "n"), fleet.run(0, "exists|doomed") == Answer::Integer(1), fleet)
+}
+
+#[test]
+fn the_past_neither_doubles_a_count_nor_revives_a_delete() {
+    let (count, is_revived, mut fleet) = after_the_past_returns(Careless::No);
+    assert_eq!((count, is_revived), (17, false));
+    fleet.settle();
+    let orphans: BTreeSet<_> = fleet.shard(3).orphans().map(|it| it.cell.key.to_string()).collect();
+    assert!(orphans.contains("offline"), "{orphans:?}");
+    let (count, is_revived, _) = after_the_past_returns(Careless::ForgetsFolds);
+    assert!(count > 17 || is_revived, "the defect goes unnoticed");
+}
+
+#[test]
+fn a_recently_retired_member_keeps_what_it_wrote_offline() {
+    let mut fleet = Fleet::new(3, None, false);
+    fleet.live(2);
+    (0..2).for_each(|other| fleet.cluster.set_cut(2, other, true));
+    fleet.run(2, "incrby|n|100");
+    fleet.retire(2);
+    (0..4).for_each(|life| fleet.live(life % 2));
+    fleet.cluster.pass(30 * SECOND);
+    assert!(fleet.shard(0).vector().floor() > 0);
+    (0..2).for_each(|other| fleet.cluster.set_cut(2, other, false));
+    fleet.settle();
+    assert_eq!(fleet.number(0, "n"), 105);
+}
+
+#[test]
+fn a_backup_of_a_folded_cluster_restores_into_another() {
+    let [mut one, mut other] = [2, 3].map(|size| Fleet::new(size, None, false));
+    (0..6).for_each(|_| one.live(1));
+    other.cluster.next += 1_000_000;
+    other.restart_together(None);
+    one.settle();
+    other.settle();
+    for _ in 0..2 {
+        other.restore(0, &one.backup(0));
+        assert_eq!(other.number(0, "n"), 6);
+    }
+}
+
+#[test]
+fn keys_of_dropped_origins_expire() {
+    let mut fleet = Fleet::new(3, None, false);
+    fleet.cluster.ahead = vec![0; 3];
+    fleet.restart_together(None);
+    for round in 0..3 {
+        fleet.run(1, &format!("set|brief{round}|1|px|{}", 40_000 + 9_000 * round));
+        fleet.live(1);
+        fleet.cluster.pass(25 * SECOND);
+    }
+    (0..5).for_each(|_| {
+        fleet.live(2);
+        fleet.cluster.pass(70 * SECOND);
+    });
+    assert_eq!([0, 1, 2].map(|it| fleet.shard(it).store().keys_with_deadline()), [0; 3]);
+}
+
+/// Crashes, cuts, switches, visitors, snapshots and restores at random instants of the folds.
+fn churn(seed: u64) {
+    let (mut dice, mut fleet) = (fastrand::Rng::with_seed(seed), Fleet::new(4, None, false));
+    let (mut mode, mut count, mut backups) = (Mode::Eventual, 0, Vec::new());
+    let (mut members, mut has_log) = (BTreeSet::new(), false);
+    for _ in 0..40 {
+        let machine = dice.usize(..4);
+        // Stops at a step of a fold, or in the milliseconds in which its marker spreads.
+        let leader = |fleet: &Fleet| fleet.shard(0).summary().0;
+        let (before, end) = (leader(&fleet), fleet.cluster.now + dice.u32(..12) * SECOND);
+        while leader(&fleet) == before && fleet.cluster.now < end {
+            fleet.cluster.pass(Duration::from_millis(2));
+        }
+        match dice.u8(..10) {
+            0 | 1 => fleet.restart(machine, None, false),
+            2 => {
+                let other = (machine + dice.usize(1..4)) % 4;
+                fleet.cluster.set_cut(machine, other, true);
+                fleet.cluster.pass(dice.u32(..3) * SECOND);
+                fleet.cluster.set_cut(machine, other, false);
+            }
+            3 => {
+                let to = if mode == Mode::Strong { Mode::Eventual } else { Mode::Strong };
+                if let Switched::Done { .. } = fleet.cluster.switch(machine, to, &[]) {
+                    mode = to;
+                }
+                has_log = true;
+                fleet.cluster.pass(SECOND / 10);
+            }
+            4 if !has_log => {
+                fleet.visitor();
+                count += 1;
+            }
+            5 if !has_log => fleet.compact(machine),
+            6 => backups.push(fleet.backup(machine)),
+            7 if !backups.is_empty() => {
+                let restored = fleet.restore(machine, &backups[dice.usize(..backups.len())]);
+                assert_eq!(restored.restored, 0);
+            }
+            _ => {
+                let member = dice.u8(..3);
+                fleet.run(machine, "incr|n");
+                count += 1;
+                let adds = dice.u8(..4) > 0;
+                fleet.run(machine, &format!("{}|s|{member}", if adds { "sadd" } else { "srem" }));
+                _ = if adds { members.insert(member) } else { members.remove(&member) };
+                fleet.cluster.converge();
+            }
+        }
+    }
+    fleet.settle();
+    for machine in 0..4 {
+        assert_eq!(fleet.number(machine, "n"), count);
+        assert_eq!(fleet.run(machine, "scard|s"), Answer::Integer(members.len() as i64));
+        assert!(fleet.shard(machine).vector().len() <= 4 + 8 + 2);
+    }
+}
+
+#[test]
+fn faults_during_folds_change_no_count_and_no_member() {
+    let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
+    for seed in
+        (number("QUORUMOR_TEST_SEED_FIRST", 1)..).take(number("QUORUMOR_TEST_SEEDS", 20) as usize)
+    {
+        println!("seed {seed}");
+        churn(seed);
+    }
+}
+
+/// Bytes of memory, of a digest and of a minute's idle traffic, and the cells that reading all counters sums.
+fn footprint(fleet: &mut Fleet) -> [usize; 4] {
+    fleet.settle();
+    let sent = std::rc::Rc::new(std::cell::Cell::new(0));
+    let counted = sent.clone();
+    fleet.cluster.network = Box::new(move |_, _, envelope| {
+        counted.set(counted.get() + crate::protocol::wire::codec::encode(envelope).len());
+        Passing::Arrives
+    });
+    fleet.cluster.pass(60 * SECOND);
+    let (store, vector) = (fleet.shard(1).store(), fleet.shard(1).vector());
+    let cells = (0..COUNTERS).map(|it| store.live_dots(format!("n{it}").as_bytes()).len()).sum();
+    [store.memory_bytes(), rmp_serde::to_vec(vector).unwrap().len(), sent.get(), cells]
+}
+
+const COUNTERS: usize = 500;
+
+#[test]
+#[ignore = "takes minutes: the figures of docs/performance.md"]
+fn a_year_of_churn() {
+    let (mut dice, mut totals) = (fastrand::Rng::with_seed(1), [0; COUNTERS]);
+    let [mut fresh, mut aged] = [(); 2].map(|()| Fleet::new(30, None, false));
+    for start in 0..15_000 {
+        let (machine, counter) = (dice.usize(..30), dice.usize(..COUNTERS));
+        totals[counter] += 1;
+        if start % 3 == 0 {
+            aged.visit_with(&format!("incr|n{counter}"));
+            aged.cluster.disks.last_chunk_mut::<2>().unwrap()[0] = Vec::new();
+        } else {
+            aged.compact(machine);
+            aged.restart(machine, None, false);
+            aged.run(machine, &format!("incr|n{counter}"));
+        }
+        // A day has 30 restarts and 15 visitors.
+        if start % 45 == 44 {
+            aged.settle();
+        }
+    }
+    for (counter, total) in totals.into_iter().enumerate() {
+        fresh.run(0, &format!("incrby|n{counter}|{total}"));
+    }
+    let (fresh, old) = (footprint(&mut fresh), footprint(&mut aged));
+    assert!(totals.into_iter().enumerate().all(|(at, it)| aged.number(2, &format!("n{at}")) == it));
+    for (at, name) in ["memory", "digest", "idle traffic", "cells read"].into_iter().enumerate() {
+        println!(
+            "{name}: {} against {}, {:.2} times",
+            old[at],
+            fresh[at],
+            old[at] as f64 / fresh[at] as f64
+        );
+    }
+}
