@@ -34,6 +34,8 @@ pub(crate) enum Careless {
     GoesOnAlone,
     /// It takes writes of dropped origins for new ones.
     ForgetsFolds,
+    /// It does not record the cells that a fold merges.
+    LosesMerges,
 }
 
 impl Replicated {

@@ -44,6 +44,8 @@ impl Replicated {
     /// Carries out a fold whose cut is held. The journal gets the merged cells and the marker as one unit.
     pub(crate) fn apply_fold(&mut self, fold: Fold, output: &mut Output) {
         let keeps_records = self.keeps_records();
+        #[cfg(test)]
+        let keeps_records = keeps_records && !self.is_careless(super::Careless::LosesMerges);
         let mut marker = VersionVector::default();
         marker.insert(fold.terms.marker);
         output.append.hold();

@@ -343,3 +343,22 @@ impl Draft {
 fn cut(one: usize, other: usize) -> Act {
     Act::Cut { from: vec![one], to: vec![other], one_way: false }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::shard::Careless;
+
+    #[test]
+    fn a_fold_that_a_restart_undoes_is_noticed() {
+        let scenario = Scenario::named("shards-fold").unwrap();
+        let fault = (1..=40).find_map(|seed| {
+            let mut script = scenario.script(seed, None);
+            script.setup.careless = Careless::LosesMerges;
+            trial::run(&script, None).fault.map(|fault| (seed, fault))
+        });
+        let (seed, fault) = fault.expect("the defect goes unnoticed");
+        println!("{fault}");
+        assert!(scenario.run(seed, None, None).fault.is_none());
+    }
+}
