@@ -78,8 +78,9 @@ impl Mover {
         placement: &Placement,
         outbox: &mut Vec<Outgoing>,
     ) {
+        // Peers confirm writes that a switch left out without keeping them. Only the resync makes orphans of those.
         let mut is_copied = |step: &Step<'_>| {
-            !step.shard.is_filling()
+            !step.shard.is_resync_pending()
                 && self.confirmation.poll(step, placement.changed_in, placement.serving(), outbox)
         };
         self.stage = match self.stage {

@@ -901,7 +901,12 @@ impl Shard {
     /// Whether this member has yet to learn if it was left out of a switch, or which of its writes are orphans.
     pub(crate) fn may_gain_orphans(&self) -> bool {
         let is_unmet = !self.view().has_joined() && self.roster.actives().count() > 1;
-        self.state.is_resyncing() || self.strong.standing.left_out || is_unmet
+        self.is_resync_pending() || is_unmet
+    }
+
+    /// Whether a resync is under way, or is due because a switch left this member out.
+    pub(crate) fn is_resync_pending(&self) -> bool {
+        self.state.is_resyncing() || self.strong.standing.left_out
     }
 
     /// About how many bytes the orphans take in a snapshot.
