@@ -441,6 +441,15 @@ impl Borrow<[u8]> for Field {
     }
 }
 
+impl Deref for Field {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        self.as_bytes()
+    }
+}
+
 impl Default for Field {
     fn default() -> Self {
         Self::whole_key()

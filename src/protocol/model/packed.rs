@@ -96,10 +96,12 @@ pub(crate) fn deserialize<'a, D: Deserializer<'a>>(
 }
 
 /// Writes as they are packed.
-struct Packer(Vec<u8>);
+#[derive(Default)]
+pub(in crate::protocol) struct Packer(pub(in crate::protocol) Vec<u8>);
 
 impl Packer {
-    fn number(&mut self, mut number: u64) {
+    #[inline]
+    pub(in crate::protocol) fn number(&mut self, mut number: u64) {
         while number >= 0x80 {
             self.0.push(number as u8 | 0x80);
             number >>= 7;
@@ -107,9 +109,18 @@ impl Packer {
         self.0.push(number as u8);
     }
 
-    fn string(&mut self, bytes: &[u8]) {
+    #[inline]
+    pub(in crate::protocol) fn string(&mut self, bytes: &[u8]) {
         self.number(bytes.len() as u64);
         self.0.extend_from_slice(bytes);
+    }
+
+    pub(in crate::protocol) fn seen(&mut self, seen: &Seen) {
+        self.number(seen.entries().len() as u64);
+        for Dot { origin, seq } in seen.entries() {
+            self.0.extend(origin.0.to_le_bytes());
+            self.number(*seq);
+        }
     }
 
     fn write<'a>(&mut self, write: &'a Write, expected: Expected, last: &mut Option<&'a Key>) {
@@ -146,34 +157,38 @@ impl Packer {
                 self.string(value);
             }
             if has_seen {
-                self.number(seen.entries().len() as u64);
-                for Dot { origin, seq } in seen.entries() {
-                    self.0.extend(origin.0.to_le_bytes());
-                    self.number(*seq);
-                }
+                self.seen(seen);
             }
         }
     }
 }
 
 /// What has not been unpacked yet, and how many bytes of writes may still come of it.
-struct Packed<'a> {
+pub(in crate::protocol) struct Packed<'a> {
     rest: &'a [u8],
     left: usize,
 }
 
 impl<'a> Packed<'a> {
-    fn new(bytes: &'a [u8]) -> Self {
+    #[inline]
+    pub(in crate::protocol) fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes, left: UNPACKED_BYTES_MAX }
     }
 
-    fn byte(&mut self) -> Option<u8> {
+    /// How many bytes are left.
+    pub(super) fn len(&self) -> usize {
+        self.rest.len()
+    }
+
+    #[inline]
+    pub(in crate::protocol) fn byte(&mut self) -> Option<u8> {
         let (first, rest) = self.rest.split_first()?;
         self.rest = rest;
         Some(*first)
     }
 
-    fn number(&mut self) -> Option<u64> {
+    #[inline]
+    pub(in crate::protocol) fn number(&mut self) -> Option<u64> {
         let (mut number, mut shift) = (0, 0);
         loop {
             let byte = self.byte()?;
@@ -185,17 +200,32 @@ impl<'a> Packed<'a> {
         }
     }
 
-    fn string(&mut self) -> Option<&'a [u8]> {
+    #[inline]
+    pub(in crate::protocol) fn string(&mut self) -> Option<&'a [u8]> {
         let length = usize::try_from(self.number()?).ok()?;
         let (bytes, rest) = self.rest.split_at_checked(length)?;
         self.rest = rest;
         Some(bytes)
     }
 
-    fn origin(&mut self) -> Option<Origin> {
+    #[inline]
+    pub(in crate::protocol) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (bytes, rest) = self.rest.split_first_chunk()?;
         self.rest = rest;
-        Some(Origin(u64::from_le_bytes(*bytes)))
+        Some(*bytes)
+    }
+
+    #[inline]
+    pub(in crate::protocol) fn origin(&mut self) -> Option<Origin> {
+        self.array().map(|bytes| Origin(u64::from_le_bytes(bytes)))
+    }
+
+    pub(in crate::protocol) fn seen(&mut self) -> Option<Seen> {
+        let mut dots = Vec::new();
+        for _ in 0..self.number()? {
+            dots.push(Dot { origin: self.origin()?, seq: self.number()? });
+        }
+        Seen::of(dots)
     }
 
     /// All of them; `None` if the bytes are no writes.
@@ -239,14 +269,7 @@ impl<'a> Packed<'a> {
         let (key, field) = (last.clone()?, Field::new(self.string()?));
         let content =
             if told & VALUE == 0 { Content::Tombstone } else { Content::from(self.string()?) };
-        let mut seen = Seen::default();
-        if told & SEEN != 0 {
-            let mut dots = Vec::new();
-            for _ in 0..self.number()? {
-                dots.push(Dot { origin: self.origin()?, seq: self.number()? });
-            }
-            seen = Seen::of(dots)?;
-        }
+        let seen = if told & SEEN == 0 { Seen::default() } else { self.seen()? };
         let cell = CellWrite { key, field, content, seen };
         self.left = self.left.checked_sub(cell.bytes())?;
         Some(cell)

@@ -311,10 +311,10 @@ pub(crate) fn count_sum(value: &[u8]) -> i64 {
 
 /// The role of a cell; those of the store's owner have none.
 #[inline]
-pub(crate) fn role_of(key: &Key, field: &Field) -> Role {
-    match field.is_whole_key() || key.is_reserved() {
+pub(crate) fn role_of(key: &Key, field: &[u8]) -> Role {
+    match field.is_empty() || key.is_reserved() {
         true => Role::Other,
-        false => Role::of(field.as_bytes()),
+        false => Role::of(field),
     }
 }
 
@@ -357,17 +357,15 @@ pub(crate) fn merged_count(sum: i64) -> Content {
     count_value(sum, Some(never))
 }
 
-/// Whether a count holds what several origins added.
+/// Whether a value is that of a count that holds what several origins added.
 pub(crate) fn is_merged_count(content: &Content) -> bool {
     content.value().is_some_and(|value| merged_count(count_sum(value)) == *content)
 }
 
 /// The origin in the name of a count or of a set's add.
-pub(crate) fn owner(key: &Key, field: &Field) -> Option<Origin> {
-    let bytes = field
-        .as_bytes()
-        .last_chunk()
-        .filter(|_| matches!(role_of(key, field), Role::Count | Role::Set))?;
+pub(crate) fn owner(key: &Key, field: &[u8]) -> Option<Origin> {
+    let bytes =
+        field.last_chunk().filter(|_| matches!(role_of(key, field), Role::Count | Role::Set))?;
     Some(Origin(u64::from_be_bytes(*bytes)))
 }
 

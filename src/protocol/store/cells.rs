@@ -8,19 +8,18 @@
 //! What must stay true: every cell is found by its name, and by its dot in the place that the index
 //! has; nothing depends on the order within the hash table, and no reply on that of the places.
 
-use std::hash::BuildHasher;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use foldhash::fast::FixedState;
-use hashbrown::HashTable;
 use smallvec::SmallVec;
 
 use super::few::Few;
+use super::named::NamedPlaces;
 use super::names;
 use super::names::Names;
 use super::orders::{Order, Orders};
-use super::places::Places;
+use super::tables::Tables;
 use super::version::Cell;
 use crate::protocol::model::cell::Field;
 use crate::protocol::model::role::{self, Role};
@@ -51,33 +50,16 @@ enum Form {
 
 #[derive(Clone)]
 struct Many {
-    places: Places<Named>,
+    places: NamedPlaces,
+    /// The sum of [`Cell::version`].
+    version: u64,
     /// Changes when cells change places.
     layout: u64,
     /// Where the elements of a list are.
     list: Names,
     /// Where the other names are. All adds of one member of a set have the same hash.
-    by_name: HashTable<Mark>,
-    hasher: FixedState,
+    by_name: Tables,
     orders: Orders,
-}
-
-/// A place, with half of the hash by which it is found: a table that grows need not look at the cells.
-#[derive(Clone, Copy)]
-struct Mark {
-    hash: u32,
-    place: u32,
-}
-
-impl Mark {
-    fn new(hash: u64, place: u32) -> Self {
-        Self { hash: (hash >> 32) as u32, place }
-    }
-
-    /// What stands for the whole hash: the table takes some bits from above and some from below.
-    fn spread(&self) -> u64 {
-        u64::from(self.hash) << 32 | u64::from(self.hash)
-    }
 }
 
 /// Where a cell lies, until cells are added or taken out.
@@ -105,6 +87,22 @@ impl Default for Cells {
 }
 
 impl Cells {
+    /// Few cells, which `next` makes in the order of their names from the one before.
+    pub(super) fn sorted(
+        count: usize,
+        mut next: impl FnMut(Option<&Cell>) -> Option<Named>,
+    ) -> Option<Self> {
+        if count == 1 {
+            return Some(Self(Form::Few(Few::One(next(None)?))));
+        }
+        // The writer that unpacks them may add one.
+        let mut all: Vec<Named> = Vec::with_capacity(count + 1);
+        for _ in 0..count {
+            all.push(next(all.last().map(|(_, cell)| cell))?);
+        }
+        Some(Self(Form::Few(Few::Others(all))))
+    }
+
     pub(super) fn len(&self) -> usize {
         match &self.0 {
             Form::Few(few) => few.len(),
@@ -131,34 +129,28 @@ impl Cells {
 
     /// The hash by which a name is found among many cells.
     #[inline]
-    pub(super) fn hash(&self, name: &[u8]) -> Option<u32> {
+    pub(super) fn hash(&self, name: &[u8]) -> Option<u64> {
         let Form::Many(many) = &self.0 else { return None };
-        Some(many.mark(name, 0).hash)
+        Some(many.by_name.hash(name))
     }
 
     /// The place that a name with this hash probably has among many cells, found without comparing names.
     #[inline]
-    pub(super) fn guess(&self, hash: u32) -> Option<u32> {
+    pub(super) fn guess(&self, hash: u64) -> Option<u32> {
         let Form::Many(many) = &self.0 else { return None };
-        let spread = Mark { hash, place: 0 }.spread();
-        many.by_name.find(spread, |other| other.hash == hash).map(|found| found.place)
+        many.by_name.find(hash, |_| true)
     }
 
     pub(super) fn at_mut(&mut self, At(place): At) -> Option<&mut Cell> {
-        let named = match &mut self.0 {
-            Form::Few(few) => few.get_mut(place),
-            Form::Many(many) => many.places.get_mut(place as u32),
-        };
-        named.map(|(_, cell)| cell)
+        match &mut self.0 {
+            Form::Few(few) => few.get_mut(place).map(|(_, cell)| cell),
+            Form::Many(many) => many.places.get_mut(place as u32).map(|(_, cell)| cell),
+        }
     }
 
     /// The cell of this name.
     pub(super) fn get(&self, name: &[u8]) -> Option<&Cell> {
-        let named = match (&self.0, self.place(name)?) {
-            (Form::Few(few), At(place)) => few.get(place),
-            (Form::Many(many), At(place)) => many.places.get(place as u32),
-        };
-        named.map(|(_, cell)| cell)
+        self.placed_at(self.place(name)?.place()).map(|(_, cell)| cell)
     }
 
     /// The cell of this name, whose dot stays as it is.
@@ -168,13 +160,12 @@ impl Cells {
     }
 
     /// The cell with this dot, and its name; `place` is what the index knows, and counts if they are many.
-    pub(super) fn find(&self, dot: Dot, place: u32) -> Option<(&Field, &Cell)> {
-        let is_it = |named: &&Named| named.1.dot() == dot;
-        let named = match &self.0 {
-            Form::Few(few) => few.iter().find(is_it),
+    pub(super) fn find(&self, dot: Dot, place: u32) -> Option<(&[u8], &Cell)> {
+        let is_it = |named: &(&[u8], &Cell)| named.1.dot() == dot;
+        match &self.0 {
+            Form::Few(few) => few.iter().map(borrowed).find(is_it),
             Form::Many(many) => many.places.get(place).filter(is_it),
-        };
-        named.map(|(field, cell)| (field, cell))
+        }
     }
 
     /// Where the next cell will lie that is added, unless all change places with it.
@@ -187,37 +178,37 @@ impl Cells {
 
     /// The cells and where they lie, if they are many.
     pub(super) fn places(&self) -> impl Iterator<Item = (u32, &Cell)> {
-        let many = if let Form::Many(many) = &self.0 { Some(&many.places) } else { None };
-        many.into_iter().flat_map(Places::iter).map(|(place, (_, cell))| (place, cell))
+        self.placed().take_while(|_| self.are_many()).map(|(place, _, cell)| (place, cell))
     }
 
     /// All cells, wherever they lie.
-    pub(super) fn placed(&self) -> impl Iterator<Item = (u32, &Field, &Cell)> {
+    pub(super) fn placed(&self) -> impl Iterator<Item = (u32, &[u8], &Cell)> {
         let (few, many) = match &self.0 {
             Form::Few(few) => (&few[..], None),
             Form::Many(many) => (&[][..], Some(&many.places)),
         };
-        let few = (0..).zip(few);
-        let all = few.chain(many.into_iter().flat_map(Places::iter));
-        all.map(|(place, (field, cell))| (place, field, cell))
+        let few = (0..).zip(few).map(|(place, (field, cell))| (place, field.as_bytes(), cell));
+        few.chain(many.into_iter().flat_map(|it| it.iter_from(0)))
     }
 
     /// All cells, in an order that may differ between replicas.
-    pub(super) fn unordered(&self) -> impl Iterator<Item = (&Field, &Cell)> {
-        let (few, many) = match &self.0 {
-            Form::Few(few) => (&few[..], None),
-            Form::Many(many) => (&[][..], Some(&many.places)),
-        };
-        few.iter()
-            .chain(many.into_iter().flat_map(Places::values))
-            .map(|(field, cell)| (field, cell))
+    pub(super) fn unordered(&self) -> impl Iterator<Item = (&[u8], &Cell)> {
+        self.placed().map(|(_, field, cell)| (field, cell))
+    }
+
+    /// The sum of [`Cell::version`].
+    pub(super) fn version(&self) -> u64 {
+        match &self.0 {
+            Form::Few(few) => few.iter().fold(0, |sum, (_, cell)| sum.wrapping_add(cell.version())),
+            Form::Many(many) => many.version,
+        }
     }
 
     /// The cells that follow a bookmark, each with its own. If cells have changed places since, it starts over.
     pub(super) fn after(
         &self,
         bookmark: Option<&Bookmark>,
-    ) -> impl Iterator<Item = (Bookmark, &Field, &Cell)> {
+    ) -> impl Iterator<Item = (Bookmark, &[u8], &Cell)> {
         let (few, many) = match (&self.0, bookmark) {
             (Form::Few(few), Some(Bookmark::Name(name))) => {
                 (&few[few.partition_point(|(field, _)| field <= name)..], None)
@@ -231,33 +222,30 @@ impl Cells {
             (Form::Many(many), _) => (&[][..], Some((many, 0))),
         };
         let many = many.into_iter().flat_map(|(many, first)| {
-            many.places.iter_from(first).map(|(place, (field, cell))| {
+            many.places.iter_from(first).map(|(place, field, cell)| {
                 (Bookmark::Place { layout: many.layout, place }, field, cell)
             })
         });
-        few.iter().map(|(field, cell)| (Bookmark::Name(field.clone()), field, cell)).chain(many)
+        few.iter()
+            .map(|(field, cell)| (Bookmark::Name(field.clone()), field.as_bytes(), cell))
+            .chain(many)
     }
 
     /// The adds and removals of the member of a set that has this prefix, in the order of their names.
-    pub(super) fn of_member(&self, prefix: &[u8]) -> SmallVec<[(&Field, &Cell); 2]> {
-        let is_own = |field: &Field| role::has_set_prefix(field.as_bytes(), prefix);
+    pub(super) fn of_member(&self, prefix: &[u8]) -> SmallVec<[(&[u8], &Cell); 2]> {
+        let is_own = |field: &[u8]| role::has_set_prefix(field, prefix);
         match &self.0 {
             Form::Few(few) => {
                 let from = few[search(few, prefix).unwrap_or_else(|at| at)..].iter();
                 // Between the member's fields a peer may have put one that is none.
-                let near = from.take_while(|(field, _)| field.as_bytes().starts_with(prefix));
-                near.filter(|(field, _)| is_own(field)).map(|(field, cell)| (field, cell)).collect()
+                let near = from.take_while(|(field, _)| field.starts_with(prefix));
+                near.map(borrowed).filter(|(field, _)| is_own(field)).collect()
             }
             Form::Many(many) => {
-                let (mark, mut found) =
-                    (Mark::new(many.hasher.hash_one(prefix), 0), SmallVec::<[_; 2]>::new());
+                let mut found = SmallVec::<[_; 2]>::new();
                 // A search that accepts nothing visits every entry with this hash.
-                many.by_name.find(mark.spread(), |other| {
-                    let named =
-                        (other.hash == mark.hash).then(|| many.places.get(other.place)).flatten();
-                    found.extend(
-                        named.filter(|(field, _)| is_own(field)).map(|(field, cell)| (field, cell)),
-                    );
+                many.by_name.find(many.by_name.hash_of_prefix(prefix), |place| {
+                    found.extend(many.places.get(place).filter(|(field, _)| is_own(field)));
                     false
                 });
                 found.sort_unstable_by_key(|(field, _)| *field);
@@ -274,12 +262,11 @@ impl Cells {
     }
 
     /// The cell that lies there.
-    pub(super) fn placed_at(&self, place: u32) -> Option<(&Field, &Cell)> {
-        let named = match &self.0 {
-            Form::Few(few) => few.get(place as usize),
+    pub(super) fn placed_at(&self, place: u32) -> Option<(&[u8], &Cell)> {
+        match &self.0 {
+            Form::Few(few) => few.get(place as usize).map(borrowed),
             Form::Many(many) => many.places.get(place),
-        };
-        named.map(|(field, cell)| (field, cell))
+        }
     }
 
     /// The cells that show in an order, if they are many.
@@ -305,7 +292,7 @@ impl Cells {
     pub(super) fn insert(&mut self, field: Field, cell: Cell, hasher: &FixedState) -> bool {
         match &mut self.0 {
             Form::Few(few) => {
-                let at = search(few, field.as_bytes()).unwrap_or_else(|at| at);
+                let at = search(few, &field).unwrap_or_else(|at| at);
                 few.insert(at, (field, cell));
                 let are_many = few.len() > FEW_MAX;
                 if are_many {
@@ -315,7 +302,7 @@ impl Cells {
                 are_many
             }
             Form::Many(many) => {
-                many.insert(field, cell);
+                many.insert(&field, cell);
                 false
             }
         }
@@ -328,6 +315,8 @@ impl Cells {
             Form::Many(many) => {
                 let (field, own) = many.places.get_mut(place as u32)?;
                 many.orders.replace(field, own, &cell, place as u32);
+                many.version =
+                    many.version.wrapping_sub(own.version()).wrapping_add(cell.version());
                 Some(std::mem::replace(own, cell))
             }
         }
@@ -342,17 +331,17 @@ impl Cells {
     }
 
     /// Keeps the cells that `stays` names; it is asked once for each.
-    pub(super) fn retain(&mut self, mut stays: impl FnMut(&Field, &Cell) -> bool) {
+    pub(super) fn retain(&mut self, mut stays: impl FnMut(&[u8], &Cell) -> bool) {
         match &mut self.0 {
             Form::Few(few) => few.retain(|(field, cell)| stays(field, cell)),
             Form::Many(_) => {
                 let goes = self.unordered().filter(|(field, cell)| !stays(field, cell));
-                let goes: Vec<Field> = goes.map(|(field, _)| field.clone()).collect();
+                let goes: Vec<Field> = goes.map(|(field, _)| Field::new(field)).collect();
                 if goes.len() == self.len() {
                     *self = Self::default();
                 }
                 for field in goes {
-                    self.remove(field.as_bytes());
+                    self.remove(&field);
                 }
             }
         }
@@ -396,7 +385,7 @@ impl Cells {
         }
         let is_loose = cells * PLACES_PER_CELL_MAX < many.places.len();
         if is_loose {
-            let hasher = many.hasher.clone();
+            let hasher = many.by_name.hasher.clone();
             **many = Many::of(many.take(), hasher);
         }
         is_loose
@@ -408,56 +397,51 @@ fn search(few: &[Named], name: &[u8]) -> Result<usize, usize> {
     few.binary_search_by(|(field, _)| field.as_bytes().cmp(name))
 }
 
+#[inline]
+fn borrowed((field, cell): &Named) -> (&[u8], &Cell) {
+    (field, cell)
+}
+
 impl Many {
     fn of(cells: Vec<Named>, hasher: FixedState) -> Self {
         let layout = LAYOUTS.fetch_add(1, Ordering::Relaxed);
-        let (places, list) = (Places::default(), Names::default());
-        let (by_name, orders) = (HashTable::new(), Orders::default());
-        let mut many = Self { places, layout, list, by_name, hasher, orders };
-        cells.into_iter().for_each(|(field, cell)| many.insert(field, cell));
+        let (places, list) = (NamedPlaces::default(), Names::default());
+        let (by_name, orders) = (Tables::new(hasher), Orders::default());
+        let mut many = Self { places, version: 0, layout, list, by_name, orders };
+        cells.into_iter().for_each(|(field, cell)| many.insert(&field, cell));
         many
-    }
-
-    fn mark(&self, name: &[u8], place: u32) -> Mark {
-        let hashed = if Role::of(name) == Role::Set { role::set_prefix_of(name) } else { name };
-        Mark::new(self.hasher.hash_one(hashed), place)
     }
 
     fn place(&self, name: &[u8]) -> Option<u32> {
         if !is_hashed(name) {
             return self.list.get(name);
         }
-        let mark = self.mark(name, 0);
-        let is_it = |other: &Mark| {
-            other.hash == mark.hash
-                && self.places.get(other.place).is_some_and(|(field, _)| field.as_bytes() == name)
-        };
-        self.by_name.find(mark.spread(), is_it).map(|found| found.place)
+        let is_it = |place| self.places.get(place).is_some_and(|(field, _)| field == name);
+        self.by_name.find(self.by_name.hash(name), is_it)
     }
 
-    fn insert(&mut self, field: Field, cell: Cell) {
+    fn insert(&mut self, field: &Field, cell: Cell) {
         let place = self.places.next();
-        if is_hashed(field.as_bytes()) {
-            let mark = self.mark(field.as_bytes(), place);
-            self.by_name.insert_unique(mark.spread(), mark, Mark::spread);
+        if is_hashed(field) {
+            self.by_name.insert(field, place, &self.places);
         } else {
             self.list.insert(field.clone(), place);
         }
-        self.orders.insert(&field, &cell, place);
-        self.places.put((field, cell));
+        self.orders.insert(field, &cell, place);
+        self.version = self.version.wrapping_add(cell.version());
+        self.places.put(field, cell);
     }
 
     fn remove(&mut self, name: &[u8]) -> Option<Cell> {
         let place = self.place(name)?;
         if is_hashed(name) {
-            let mark = self.mark(name, place);
-            let listed = self.by_name.find_entry(mark.spread(), |other| other.place == place);
-            listed.ok()?.remove();
+            self.by_name.remove(name, place);
         } else {
             self.list.remove(name);
         }
-        let (field, cell) = self.places.take(place)?;
-        self.orders.remove(&field, &cell);
+        let cell = self.places.take(place)?;
+        self.orders.remove(name, &cell);
+        self.version = self.version.wrapping_sub(cell.version());
         Some(cell)
     }
 
@@ -465,7 +449,11 @@ impl Many {
     fn take(&mut self) -> Vec<Named> {
         let (list, count) = (std::mem::take(&mut self.list), self.places.len() as u32);
         let places = list.range(Bound::Unbounded, Bound::Unbounded).chain(0..count);
-        places.filter_map(|place| self.places.take(place)).collect()
+        places
+            .filter_map(|place| {
+                Some((Field::new(self.places.get(place)?.0), self.places.take(place)?))
+            })
+            .collect()
     }
 }
 
@@ -479,7 +467,7 @@ pub(super) enum Range<'a> {
     /// Of few.
     Few(std::slice::Iter<'a, Named>),
     /// Of many: the names in order, and where the cells lie.
-    Many(names::Range<'a>, &'a Places<Named>),
+    Many(names::Range<'a>, &'a NamedPlaces),
 }
 
 impl Default for Range<'_> {
@@ -488,27 +476,20 @@ impl Default for Range<'_> {
     }
 }
 
-impl<'a> Range<'a> {
-    fn named(place: u32, places: &'a Places<Named>) -> Option<(&'a Field, &'a Cell)> {
-        let (field, cell) = places.get(place)?;
-        Some((field, cell))
-    }
-}
-
 impl<'a> Iterator for Range<'a> {
-    type Item = (&'a Field, &'a Cell);
+    type Item = (&'a [u8], &'a Cell);
 
     fn next(&mut self) -> Option<Self::Item> {
         match self {
-            Self::Few(few) => few.next().map(|(field, cell)| (field, cell)),
-            Self::Many(names, places) => Self::named(names.next()?, places),
+            Self::Few(few) => few.next().map(borrowed),
+            Self::Many(names, places) => places.get(names.next()?),
         }
     }
 
     fn nth(&mut self, number: usize) -> Option<Self::Item> {
         match self {
-            Self::Few(few) => few.nth(number).map(|(field, cell)| (field, cell)),
-            Self::Many(names, places) => Self::named(names.nth(number)?, places),
+            Self::Few(few) => few.nth(number).map(borrowed),
+            Self::Many(names, places) => places.get(names.nth(number)?),
         }
     }
 }
@@ -516,15 +497,15 @@ impl<'a> Iterator for Range<'a> {
 impl DoubleEndedIterator for Range<'_> {
     fn next_back(&mut self) -> Option<Self::Item> {
         match self {
-            Self::Few(few) => few.next_back().map(|(field, cell)| (field, cell)),
-            Self::Many(names, places) => Self::named(names.next_back()?, places),
+            Self::Few(few) => few.next_back().map(borrowed),
+            Self::Many(names, places) => places.get(names.next_back()?),
         }
     }
 
     fn nth_back(&mut self, number: usize) -> Option<Self::Item> {
         match self {
-            Self::Few(few) => few.nth_back(number).map(|(field, cell)| (field, cell)),
-            Self::Many(names, places) => Self::named(names.nth_back(number)?, places),
+            Self::Few(few) => few.nth_back(number).map(borrowed),
+            Self::Many(names, places) => places.get(names.nth_back(number)?),
         }
     }
 }
@@ -580,7 +561,7 @@ mod tests {
             }
         }
 
-        fn find(&self, dot: Dot) -> Option<&Field> {
+        fn find(&self, dot: Dot) -> Option<&[u8]> {
             let place = self.places.get(&dot).copied().unwrap_or_default();
             self.cells.find(dot, place).map(|(field, _)| field)
         }
@@ -613,7 +594,7 @@ mod tests {
                         prop_assert_eq!(gone, model.remove(&field));
                     }
                     _ => {
-                        let stays = |field: &Field| field.as_bytes()[20] % 3 != name % 3;
+                        let stays = |field: &[u8]| field[20] % 3 != name % 3;
                         listed.cells.retain(|field, _| stays(field));
                         model.retain(|field, _| stays(field));
                     }
@@ -621,9 +602,10 @@ mod tests {
                 listed.tighten();
                 let cells = &listed.cells;
                 prop_assert_eq!(cells.len(), model.len());
+                prop_assert_eq!(cells.version(), model.values().fold(0u64, |sum, it| sum.wrapping_add(cell(*it).version())));
                 for (field, seq) in &model {
                     prop_assert_eq!(cells.get(field.as_bytes()).unwrap().dot(), cell(*seq).dot());
-                    prop_assert_eq!(listed.find(cell(*seq).dot()), Some(field));
+                    prop_assert_eq!(listed.find(cell(*seq).dot()), Some(field.as_bytes()));
                 }
                 for seq in (1..=seq).filter(|seq| !model.values().any(|kept| kept == seq)) {
                     prop_assert!(listed.find(cell(seq).dot()).is_none());
@@ -637,9 +619,9 @@ mod tests {
                     (Bound::Excluded(from.as_bytes()), Bound::Unbounded),
                 ];
                 let elements = cells.elements(model.len()).filter(|_| role == b'l');
-                prop_assert!(elements.is_none_or(|all| all.map(|it| it.0).eq(model.keys())));
+                prop_assert!(elements.is_none_or(|all| all.map(|it| it.0).eq(model.keys().map(Field::as_bytes))));
                 for (from, to) in bounds.into_iter().filter(|_| role != b'l') {
-                    let wanted: Vec<_> = model.range::<[u8], _>((from, to)).map(|it| it.0).collect();
+                    let wanted: Vec<_> = model.range::<[u8], _>((from, to)).map(|it| it.0.as_bytes()).collect();
                     let found: Vec<_> = cells.range(from, to).map(|it| it.0).collect();
                     prop_assert_eq!(&found, &wanted);
                     let mut back: Vec<_> = cells.range(from, to).rev().map(|it| it.0).collect();

@@ -66,7 +66,7 @@ impl Entry {
         let mut sum = Fingerprint::default();
         for (field, cell) in self.cells() {
             if let Content::Value(value) = &cell.content {
-                sum.add(hash_cell(&self.key, &field.cloned().unwrap_or_default(), cell, value));
+                sum.add(hash_cell(&self.key, field, cell, value));
             }
         }
         sum
@@ -180,7 +180,7 @@ impl Store {
     }
 
     pub(in crate::protocol) fn key_at(&self, slot: Slot) -> Option<Key> {
-        self.entry_in(slot.0 as usize).map(|entry| entry.key.clone())
+        self.entry_in(slot.0 as usize).map(|entry| Key::from(entry.stored().key()))
     }
 
     /// The greatest stamp of a key's cells, if it is ripe.
@@ -213,24 +213,28 @@ impl Store {
 
     /// Takes out the cells of a key with stamps up to `last`: they count as displaced.
     pub(in crate::protocol) fn forget(&mut self, key: &Key, last: Stamp) {
-        let Some(mut entry) = self.map.get_mut(key) else { return };
+        let mut entry = self.map.open(&mut self.slots, key);
         let before = Before::of(&entry, &self.books);
+        let Entry { whole, fields, .. } = &mut *entry;
+        if let Some(all) = fields.take_if(|it| it.are_many_and(key, &self.books, |old| old <= last))
+        {
+            self.books.displace_all(key, *all, whole.as_ref(), |_| ());
+        }
         let old = entry.cells().filter(|(_, cell)| cell.stamp() <= last);
-        let old: Vec<Field> = old.map(|(field, _)| field.cloned().unwrap_or_default()).collect();
+        let old: Vec<Field> = old.map(|(field, _)| Field::new(field)).collect();
         for field in old {
             if let Some(cell) = entry.take(&field, &mut self.books.index) {
                 self.books.displace(key, &field, &cell);
             }
         }
         self.books.settle(&mut entry, before);
-        self.map.close(&mut self.slots, entry);
     }
 
     /// What members claim about deadlines: the numbers of the cell, and what is in it.
     pub(in crate::protocol) fn claims(&self) -> Vec<(NodeId, Stamp, Dot, Claim)> {
         let Some(entry) = self.map.get(CLAIMS_KEY) else { return Vec::new() };
-        let claim = |(field, cell): (Option<&Field>, &Cell)| {
-            let node = <[u8; 16]>::try_from(field?.as_bytes()).ok().map(NodeId::from_bytes)?;
+        let claim = |(field, cell): (&[u8], &Cell)| {
+            let node = <[u8; 16]>::try_from(field).ok().map(NodeId::from_bytes)?;
             Some((node, cell.stamp(), cell.dot(), Claim::decode(cell.content.value()?)?))
         };
         let mut claims: Vec<_> = entry.cells().filter_map(claim).collect();

@@ -34,7 +34,7 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 
 /// What an end at this deadline covers, with this stamp.
-fn covers((end, stamp): (WallTime, Stamp), of_role: Role, field: &Field, old: &Cell) -> bool {
+fn covers((end, stamp): (WallTime, Stamp), of_role: Role, field: &[u8], old: &Cell) -> bool {
     old.knows_ends(of_role, field) < end && old.floor(of_role) < stamp
 }
 
@@ -45,17 +45,17 @@ pub(super) fn stays_as_deletion(of_role: Role) -> bool {
 
 impl Fields {
     /// The cells that say that the key has ended, and at which deadline.
-    fn ends(&self) -> impl Iterator<Item = (WallTime, &Field, &Cell)> {
+    fn ends(&self) -> impl Iterator<Item = (WallTime, &[u8], &Cell)> {
         let (from, to) = Role::End.range();
         let range = || self.cells.range(Bound::Included(&from), Bound::Excluded(&to));
         let cells = (self.live(Role::End) > 0).then(range).unwrap_or_default();
-        let ends = cells.filter(|(field, _)| Role::of(field.as_bytes()) == Role::End);
-        ends.map(|(field, cell)| (role::end(field.as_bytes()), field, cell))
+        let ends = cells.filter(|(field, _)| Role::of(field) == Role::End);
+        ends.map(|(field, cell)| (role::end(field), field, cell))
     }
 
     /// Takes the value of a cell away, which stays as a deletion.
-    fn delete(&mut self, (key, slot): (&Key, Slot), field: &Field, books: &mut Books) {
-        let Some(at) = self.cells.place(field.as_bytes()) else { return };
+    fn delete(&mut self, (key, slot): (&Key, Slot), field: &[u8], books: &mut Books) {
+        let Some(at) = self.cells.place(field) else { return };
         let Some(mut cell) = self.cells.at_mut(at).map(|cell| cell.clone()) else { return };
         books.strike(key, field, &cell);
         cell.content = Content::Tombstone;
@@ -66,9 +66,9 @@ impl Fields {
 
 impl Cell {
     /// Up to when the writer of this version knew which deadlines of the key had passed.
-    pub(super) fn knows_ends(&self, of_role: Role, field: &Field) -> WallTime {
+    pub(super) fn knows_ends(&self, of_role: Role, field: &[u8]) -> WallTime {
         match of_role {
-            Role::End => role::end(field.as_bytes()),
+            Role::End => role::end(field),
             _ => self.seen().ends(),
         }
     }
@@ -92,38 +92,30 @@ impl Entry {
         let fields = self.fields.as_mut()?;
         let mut ends = fields.ends();
         let over = ends.find(|(end, _, cell)| *end > known && cell.stamp() > floor);
-        let field = over.map(|(_, field, _)| field.clone())?;
+        let field = over.map(|(_, field, _)| Field::new(field))?;
         drop(ends);
-        fields.cells.get_mut(field.as_bytes())
+        fields.cells.get_mut(&field)
     }
 
     /// Whether an end of the key, which would cover them if it came with a greater stamp, leaves cells standing; what
     /// `but` names does not count.
-    pub(super) fn has_outlived(
-        &self,
-        field: &Field,
-        end: &Cell,
-        but: impl Fn(Dot) -> bool,
-    ) -> bool {
-        let (at, whole_key) = (role::end(field.as_bytes()), Field::whole_key());
+    pub(super) fn has_outlived(&self, field: &[u8], end: &Cell, but: impl Fn(Dot) -> bool) -> bool {
+        let at = role::end(field);
         // Where the key has ended, the end is right.
         let has_ended = self.deadline().is_some_and(|deadline| deadline <= at.0);
-        if Role::of(field.as_bytes()) != Role::End || has_ended {
+        if Role::of(field) != Role::End || has_ended {
             return false;
         }
         self.cells().any(|(other, cell)| {
-            let of_role = other.map_or(Role::Other, |other| Role::of(other.as_bytes()));
-            let known = cell.knows_ends(of_role, other.unwrap_or(&whole_key));
+            let known = cell.knows_ends(Role::of(other), other);
             known < at && cell.stamp() > end.stamp() && !but(cell.dot())
         })
     }
 
     /// The end that covers one of the cells.
-    pub(super) fn end_of(&self, field: Option<&Field>, cell: &Cell) -> Option<Dot> {
-        let of_role = field.map_or(Role::Other, |field| Role::of(field.as_bytes()));
-        let (whole_key, mut ends) =
-            (Field::whole_key(), self.fields.iter().flat_map(|fields| fields.ends()));
-        let field = field.unwrap_or(&whole_key);
+    pub(super) fn end_of(&self, field: &[u8], cell: &Cell) -> Option<Dot> {
+        let (of_role, mut ends) =
+            (Role::of(field), self.fields.iter().flat_map(|fields| fields.ends()));
         let end = ends.find(|(at, _, end)| covers((*at, end.stamp()), of_role, field, cell));
         end.map(|(.., end)| end.dot())
     }
@@ -141,11 +133,11 @@ impl Entry {
 
     /// An end that nothing covers is up against its own earlier version; then it covers what it is to.
     pub(super) fn merge_end(&mut self, field: &Field, mut winner: Winner<'_>) -> Merged {
-        let end = (role::end(field.as_bytes()), winner.new.stamp());
+        let end = (role::end(field), winner.new.stamp());
         // No correct peer sends a value.
         winner.new.content = Content::Tombstone;
         let fields = self.fields.get_or_insert_default();
-        if let Some(own) = fields.cells.get_mut(field.as_bytes())
+        if let Some(own) = fields.cells.get_mut(field)
             && let Some(stays) = own.stays(&winner.new, Role::End, field)
         {
             return stays;
@@ -157,11 +149,11 @@ impl Entry {
             if covered && stays_as_deletion(of_role) {
                 if old.shows() {
                     winner.beats(old);
-                    emptied.push(other.clone());
+                    emptied.push(Field::new(other));
                 }
                 return false;
             }
-            let goes = covered || other == field;
+            let goes = covered || other == &**field;
             if goes {
                 winner.replaces(other, old);
             }

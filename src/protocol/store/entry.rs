@@ -7,7 +7,6 @@ use foldhash::fast::FixedState;
 
 use super::cells::{At, Cells};
 use super::index::{Index, Slot};
-use super::usage::LastUse;
 use super::version::Cell;
 use super::{Books, Fingerprint, Loser, Merged, ends};
 use crate::protocol::model::cell::{Content, Field, Key, Seen};
@@ -25,7 +24,6 @@ pub(in crate::protocol) struct Entry {
     pub(super) slot: Slot,
     pub(super) whole: Option<Cell>,
     pub(super) fields: Option<Box<Fields>>,
-    pub(super) last_use: LastUse,
 }
 
 /// The cells of a key that have a field, and how many of them show in each role.
@@ -37,7 +35,7 @@ pub(super) struct Fields {
     /// first of these.
     adds_again: u32,
     /// Whether anybody who wrote some of the cells knew that the key had ended before.
-    knows_ends: bool,
+    pub(super) knows_ends: bool,
     /// Whether the books list the key as shared.
     pub(super) is_listed: bool,
     /// The sum of the hashes of all live cells of the key, that of the whole key included; kept up to
@@ -46,6 +44,31 @@ pub(super) struct Fields {
 }
 
 impl Fields {
+    /// As [`Cells::sorted`].
+    pub(super) fn sorted(
+        count: usize,
+        next: impl FnMut(Option<&Cell>) -> Option<(Field, Cell)>,
+    ) -> Option<Self> {
+        let mut fields = Self { cells: Cells::sorted(count, next)?, ..Self::default() };
+        for (field, cell) in fields.cells.unordered() {
+            fields.live[Role::of(field).index()] += u32::from(Self::counts(field, cell));
+        }
+        if fields.live(Role::Set) > 1 {
+            fields.count_adds_again();
+        }
+        Some(fields)
+    }
+
+    fn count_adds_again(&mut self) {
+        let is_again = |(field, cell): &(&[u8], &Cell)| {
+            let first = || self.adds(role::set_prefix_of(field)).next();
+            cell.shows()
+                && Role::of(field) == Role::Set
+                && first().is_some_and(|(first, _)| first != *field)
+        };
+        self.adds_again = self.cells.unordered().filter(is_again).count() as u32;
+    }
+
     pub(super) fn cells(&self) -> &Cells {
         &self.cells
     }
@@ -69,18 +92,18 @@ impl Fields {
     pub(super) fn adds<'a, 'p>(
         &'a self,
         prefix: &'p [u8],
-    ) -> impl Iterator<Item = (&'a Field, &'a Cell)> + use<'a, 'p> {
+    ) -> impl Iterator<Item = (&'a [u8], &'a Cell)> + use<'a, 'p> {
         self.cells.of_member(prefix).into_iter().filter(|(_, cell)| cell.shows())
     }
 
     /// Whether a cell is counted.
-    fn counts(field: &Field, cell: &Cell) -> bool {
-        cell.shows() || Role::of(field.as_bytes()) == Role::End
+    fn counts(field: &[u8], cell: &Cell) -> bool {
+        cell.shows() || Role::of(field) == Role::End
     }
 
     /// A cell that is there counts from now on, or no longer.
-    fn turn(&mut self, field: &Field, shown: bool, shows: bool) {
-        let of_role = Role::of(field.as_bytes());
+    fn turn(&mut self, field: &[u8], shown: bool, shows: bool) {
+        let of_role = Role::of(field);
         if shown == shows {
             return;
         }
@@ -88,7 +111,7 @@ impl Fields {
         *live = *live + u32::from(shows) - u32::from(shown);
         // If no member has several adds, none of them is another one of this member.
         if of_role == Role::Set && (shows || self.adds_again > 0) {
-            let mut adds = self.adds(role::set_prefix_of(field.as_bytes()));
+            let mut adds = self.adds(role::set_prefix_of(field));
             let has_another = adds.any(|(other, _)| other != field);
             drop(adds);
             if has_another {
@@ -117,7 +140,7 @@ impl Fields {
     }
 
     /// Puts a cell in the place of another of the same name.
-    pub(super) fn replace(&mut self, field: &Field, at: At, cell: Cell) {
+    pub(super) fn replace(&mut self, field: &[u8], at: At, cell: Cell) {
         let counts = Self::counts(field, &cell);
         self.knows_ends |= cell.seen().ends() > WallTime(0);
         if let Some(old) = self.cells.replace(at, cell) {
@@ -125,40 +148,39 @@ impl Fields {
         }
     }
 
-    pub(super) fn remove(&mut self, field: &Field) -> Option<Cell> {
-        let old = self.cells.remove(field.as_bytes())?;
+    pub(super) fn remove(&mut self, field: &[u8]) -> Option<Cell> {
+        let old = self.cells.remove(field)?;
         self.turn(field, Self::counts(field, &old), false);
         Some(old)
     }
 
-    /// Whether the cells are many, and a whole key with `stamp` covers them all.
-    fn are_many_below(&self, key: &Key, stamp: Stamp, books: &Books) -> bool {
+    /// Whether the cells are many and all of their stamps are `old`, so that they can go at once.
+    pub(super) fn are_many_and(
+        &self,
+        key: &Key,
+        books: &Books,
+        old: impl Fn(Stamp) -> bool,
+    ) -> bool {
         // A count is covered from its floor, which is never above its stamp. Reserved keys keep no sum.
         self.cells.are_many()
             && !key.is_reserved()
-            && (books.newest < Some(stamp)
-                || self.cells.unordered().all(|(_, cell)| cell.stamp() < stamp))
+            && (books.newest.is_none_or(&old)
+                || self.cells.unordered().all(|(_, cell)| old(cell.stamp())))
     }
 
     /// Takes out what `covered` names.
-    pub(super) fn remove_where(&mut self, mut covered: impl FnMut(&Field, &Cell) -> bool) {
+    pub(super) fn remove_where(&mut self, mut covered: impl FnMut(&[u8], &Cell) -> bool) {
         let Self { cells, live, .. } = self;
         cells.retain(|field, cell| {
             let goes = covered(field, cell);
             if goes {
-                live[Role::of(field.as_bytes()).index()] -= u32::from(Self::counts(field, cell));
+                live[Role::of(field).index()] -= u32::from(Self::counts(field, cell));
             }
             !goes
         });
         // What goes may have been all adds of a member but one.
         if self.adds_again > 0 {
-            let is_again = |(field, cell): &(&Field, &Cell)| {
-                let first = || self.adds(role::set_prefix_of(field.as_bytes())).next();
-                cell.shows()
-                    && Role::of(field.as_bytes()) == Role::Set
-                    && first().is_some_and(|(first, _)| first != *field)
-            };
-            self.adds_again = self.cells.unordered().filter(is_again).count() as u32;
+            self.count_adds_again();
         }
     }
 }
@@ -172,7 +194,7 @@ impl Default for Entry {
 
 impl Entry {
     pub(super) fn new(key: Key, slot: Slot) -> Self {
-        Self { key, slot, whole: None, fields: None, last_use: LastUse::default() }
+        Self { key, slot, whole: None, fields: None }
     }
 
     /// Whether anybody who wrote the key, as far as it is kept, knew that it had ended before.
@@ -192,7 +214,7 @@ impl Entry {
                 fields.cells.unordered().for_each(|(_, cell)| cell.tell(&mut seen, origin));
             }
             (false, Some(fields)) => {
-                let own = fields.cells.get(field.as_bytes());
+                let own = fields.cells.get(field);
                 own.into_iter().for_each(|cell| cell.tell(&mut seen, origin));
             }
         }
@@ -213,7 +235,7 @@ impl Entry {
     ) -> Merged {
         let of_role = role_of(key, field);
         let won = Winner { key, slot: self.slot, of_role, new, books, lost: Vec::new() };
-        match field.is_whole_key() {
+        match field.is_empty() {
             true => self.merge_whole(field, won),
             false => self.merge_field(field, won),
         }
@@ -248,7 +270,7 @@ impl Entry {
         }
         let new = &winner.new;
         let fields = self.fields.get_or_insert_default();
-        let at = fields.cells.place(field.as_bytes());
+        let at = fields.cells.place(field);
         let Some((at, own)) = at.and_then(|at| Some((at, fields.cells.at_mut(at)?))) else {
             winner.books.keep(winner.key, field, new, winner.slot.home(fields.cells.next_place()));
             if fields.insert(field.clone(), winner.new, &winner.books.hasher) {
@@ -267,7 +289,7 @@ impl Entry {
     }
 
     /// A whole key is up against its own earlier version; then it covers what is older.
-    fn merge_whole(&mut self, field: &Field, mut winner: Winner<'_>) -> Merged {
+    fn merge_whole(&mut self, field: &[u8], mut winner: Winner<'_>) -> Merged {
         if let Some(own) = &mut self.whole
             && let Some(stays) = own.stays(&winner.new, winner.of_role, field)
         {
@@ -275,7 +297,7 @@ impl Entry {
         }
         let stamp = winner.new.stamp();
         if let Some(fields) =
-            self.fields.take_if(|it| it.are_many_below(winner.key, stamp, winner.books))
+            self.fields.take_if(|it| it.are_many_and(winner.key, winner.books, |old| old < stamp))
         {
             winner.replaces_all(*fields, self.whole.as_ref());
         }
@@ -313,14 +335,14 @@ impl Entry {
     pub(super) fn beats(
         &self,
         key: &Key,
-        field: &Field,
+        field: &[u8],
         new: &Cell,
         but: impl Fn(Dot) -> bool,
     ) -> bool {
         let of_role = role_of(key, field);
         let mut whole = self.whole.iter().filter(|whole| !but(whole.dot()));
         let floor = new.floor(of_role);
-        if !field.is_whole_key()
+        if !field.is_empty()
             && (whole.any(|whole| whole.stamp() > floor)
                 || self.has_end_over(new.knows_ends(of_role, field), floor, &but))
         {
@@ -331,8 +353,8 @@ impl Entry {
     }
 
     /// Takes one cell out, whose dot is still in the index.
-    pub(super) fn take(&mut self, field: &Field, index: &mut Index) -> Option<Cell> {
-        if field.is_whole_key() {
+    pub(super) fn take(&mut self, field: &[u8], index: &mut Index) -> Option<Cell> {
+        if field.is_empty() {
             return self.whole.take();
         }
         let fields = self.fields.as_mut()?;
@@ -345,41 +367,32 @@ impl Entry {
     }
 
     /// All cells: that of the whole key first, the others in an order that may differ between replicas.
-    pub(super) fn cells(&self) -> impl Iterator<Item = (Option<&Field>, &Cell)> {
+    pub(super) fn cells(&self) -> impl Iterator<Item = (&[u8], &Cell)> {
         let fields = self.fields.iter().flat_map(|fields| fields.cells.unordered());
-        self.whole
-            .iter()
-            .map(|cell| (None, cell))
-            .chain(fields.map(|(field, cell)| (Some(field), cell)))
+        self.whole.iter().map(|cell| (&[][..], cell)).chain(fields)
     }
 
-    /// The cell with this dot and the place that the index names, and its name unless it is the whole
-    /// key's.
-    pub(super) fn find(&self, dot: Dot, place: u32) -> Option<(Option<&Field>, &Cell)> {
+    /// The cell with this dot and the place that the index names, and its name.
+    pub(super) fn find(&self, dot: Dot, place: u32) -> Option<(&[u8], &Cell)> {
         match self.whole.as_ref().filter(|whole| whole.dot() == dot) {
-            Some(whole) => Some((None, whole)),
-            None => self
-                .fields
-                .as_ref()?
-                .cells
-                .find(dot, place)
-                .map(|(field, cell)| (Some(field), cell)),
+            Some(whole) => Some((&[], whole)),
+            None => self.fields.as_ref()?.cells.find(dot, place),
         }
     }
 
     /// The cell of this name.
-    pub(super) fn cell(&self, field: &Field) -> Option<&Cell> {
-        match field.is_whole_key() {
+    pub(super) fn cell(&self, field: &[u8]) -> Option<&Cell> {
+        match field.is_empty() {
             true => self.whole.as_ref(),
-            false => self.fields.as_ref()?.cells.get(field.as_bytes()),
+            false => self.fields.as_ref()?.cells.get(field),
         }
     }
 
     /// The cell of this name, whose content stays as it is.
-    pub(super) fn cell_mut(&mut self, field: &Field) -> Option<&mut Cell> {
-        match field.is_whole_key() {
+    pub(super) fn cell_mut(&mut self, field: &[u8]) -> Option<&mut Cell> {
+        match field.is_empty() {
             true => self.whole.as_mut(),
-            false => self.fields.as_mut()?.cells.get_mut(field.as_bytes()),
+            false => self.fields.as_mut()?.cells.get_mut(field),
         }
     }
 
@@ -398,12 +411,12 @@ impl Entry {
     pub(in crate::protocol) fn stage(&mut self, field: Field, content: Content, origin: Origin) {
         let last = Stamp { epoch: Epoch(u32::MAX), lamport: Lamport(u64::MAX), origin };
         let new = Cell::new(last, 1, content, Seen::default());
-        if field.is_whole_key() {
+        if field.is_empty() {
             self.fields = None;
             self.whole = Some(new);
         } else {
             let fields = self.fields.get_or_insert_default();
-            match fields.cells.place(field.as_bytes()) {
+            match fields.cells.place(&field) {
                 Some(at) => fields.replace(&field, at, new),
                 None => drop(fields.insert(field, new, &FixedState::default())),
             }
@@ -422,7 +435,7 @@ pub(super) struct Winner<'a> {
 }
 
 impl Winner<'_> {
-    pub(super) fn replaces(&mut self, field: &Field, old: &Cell) {
+    pub(super) fn replaces(&mut self, field: &[u8], old: &Cell) {
         self.beats(old);
         self.books.displace(self.key, field, old);
         self.new.absorb(old);
@@ -471,7 +484,7 @@ mod tests {
             fields.insert(field.clone(), cell(seq), &FixedState::default());
         }
         assert_eq!((fields.members(), fields.adds(&prefix).count()), (2, 2));
-        fields.remove_where(|field, _| *field == goes);
+        fields.remove_where(|field, _| field == &*goes);
         assert_eq!((fields.members(), fields.adds(&prefix).count()), (1, 2));
     }
 }

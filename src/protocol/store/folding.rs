@@ -69,9 +69,7 @@ impl Store {
                 self.collect(dot);
             }
             self.forget_displaced();
-            if let Some(mut entry) = self.map.get_mut(&key)
-                && let Some(fields) = &mut entry.fields
-            {
+            if let Some(fields) = &mut self.map.open(&mut self.slots, &key).fields {
                 fields.is_listed = fields.is_shared();
                 self.books.shared.extend(fields.is_listed.then_some(slot));
             }
@@ -81,20 +79,20 @@ impl Store {
     /// The cells of a key that can become one. An end covers counts by what their writers knew, so those stay apart.
     fn groups(&self, key: &Key, fold: &Fold) -> Vec<Vec<Version>> {
         let Some(entry) = self.map.get(key) else { return Vec::new() };
-        let mut groups = BTreeMap::<_, Vec<(&Field, &Cell)>>::new();
-        for (field, cell) in entry.cells().filter_map(|(field, cell)| Some((field?, cell))) {
+        let mut groups = BTreeMap::<_, Vec<(&[u8], &Cell)>>::new();
+        for (field, cell) in entry.cells() {
             let is_dropped = |owner| fold.drops(owner) && fold.drops(cell.dot().origin);
             if cell.shows() && role::owner(key, field).is_some_and(is_dropped) {
-                let group = (role::set_prefix_of(field.as_bytes()), cell.seen().ends());
+                let group = (role::set_prefix_of(field), cell.seen().ends());
                 groups.entry(group).or_default().push((field, cell));
             }
         }
-        let version = |(field, cell): (&Field, &Cell)| {
+        let version = |(field, cell): (&[u8], &Cell)| {
             let (content, seen) = (cell.content.clone(), cell.seen().clone());
             (
                 cell.stamp(),
                 cell.dot(),
-                CellWrite { key: key.clone(), field: field.clone(), content, seen },
+                CellWrite { key: key.clone(), field: Field::new(field), content, seen },
             )
         };
         let several = groups.into_values().filter(|group| group.len() > 1);
@@ -109,11 +107,10 @@ impl Store {
         };
         for key in [RESERVED_PREFIX, CLAIMS_KEY, FOLD_KEY] {
             for (_, _, cell) in self.cells_of(key).into_iter().filter(|(_, dot, _)| is_past(dot)) {
-                let Some(mut entry) = self.map.get_mut(key) else { continue };
+                let mut entry = self.map.open(&mut self.slots, key);
                 if let Some(old) = entry.take(&cell.field, &mut self.books.index) {
                     self.books.strike(&cell.key, &cell.field, &old);
                 }
-                self.map.close(&mut self.slots, entry);
                 if is_claim(key) {
                     self.books.take_bound(cell.field, None);
                 }
@@ -130,7 +127,7 @@ impl Store {
             let pruned =
                 entry.cells().filter(|(_, cell)| cell.shows()).filter_map(|(field, cell)| {
                     // The rank of an add depends on what it has seen of its owner.
-                    let owner = field.and_then(|field| role::owner(&key, field));
+                    let owner = role::owner(&key, field);
                     let is_dropped = |origin: Origin| Some(origin) != owner && fold.drops(origin);
                     let (seen, known) =
                         (cell.seen().without(is_dropped), cell.known().without(is_dropped));
@@ -142,14 +139,12 @@ impl Store {
                     if !known.entries().is_empty() {
                         new.learn(known);
                     }
-                    Some((field.cloned().unwrap_or_default(), new))
+                    Some((Field::new(field), new))
                 });
             let pruned: Vec<_> = pruned.collect();
             drop(entry);
             for (field, new) in pruned {
-                if let Some(mut entry) = self.map.get_mut(&key)
-                    && let Some(cell) = entry.cell_mut(&field)
-                {
+                if let Some(cell) = self.map.open(&mut self.slots, &key).cell_mut(&field) {
                     *cell = new;
                 }
             }
@@ -168,7 +163,7 @@ impl Store {
 fn merged(mut group: Vec<Version>) -> Vec<Version> {
     group.sort_unstable_by_key(|(stamp, dot, _)| (*stamp, *dot));
     let Some(mut latest) = group.pop() else { return group };
-    let is_count = Role::of(latest.2.field.as_bytes()) == Role::Count;
+    let is_count = Role::of(&latest.2.field) == Role::Count;
     if is_count {
         let values = group.iter().chain([&latest]).filter_map(|(.., cell)| cell.content.value());
         let sum: i128 = values.map(|value| i128::from(role::count_sum(value))).sum();

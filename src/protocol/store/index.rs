@@ -9,7 +9,7 @@
 //! A number that is taken out leaves its home behind until half of them are left: the dots of keys that are
 //! overwritten lie all over the index, and to move what comes after each was a tenth of a merge.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::hint::black_box;
 
 use hashbrown::HashTable;
@@ -50,16 +50,13 @@ pub(crate) struct Home {
 /// The dots of all cells that are kept.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    origins: BTreeMap<Origin, Blocks>,
+    names: BTreeSet<Name>,
+    /// Overwriting a key looks up a random block, which in a tree would take several cache misses.
+    blocks: HashTable<(Name, Block)>,
 }
 
-/// The blocks of one origin, by `seq / BLOCK`. Overwriting a key looks up a random one, which in a tree would take
-/// several cache misses.
-#[derive(Debug, Default)]
-struct Blocks {
-    numbers: BTreeSet<u64>,
-    by_number: HashTable<(u64, Block)>,
-}
+/// The origin of a block, and its `seq / BLOCK`.
+type Name = (Origin, u64);
 
 /// [`BLOCK`] numbers in a row, of which some are kept.
 #[derive(Debug, Default)]
@@ -167,133 +164,104 @@ impl Block {
     }
 }
 
-/// Numbers in a row are spread evenly by the golden ratio.
-fn hash(number: u64) -> u64 {
-    number.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32)
+fn name(dot: Dot) -> Name {
+    (dot.origin, dot.seq / BLOCK)
 }
 
-impl Blocks {
-    #[inline]
-    fn get(&self, number: u64) -> Option<&Block> {
-        self.by_number.find(hash(number), |it| it.0 == number).map(|it| &it.1)
-    }
-
-    #[inline]
-    fn get_mut(&mut self, number: u64) -> Option<&mut Block> {
-        self.by_number.find_mut(hash(number), |it| it.0 == number).map(|it| &mut it.1)
-    }
-
-    #[inline]
-    fn open(&mut self, number: u64) -> &mut Block {
-        let entry = self.by_number.entry(hash(number), |it| it.0 == number, |it| hash(it.0));
-        let new = || {
-            self.numbers.insert(number);
-            (number, Block::default())
-        };
-        &mut entry.or_insert_with(new).into_mut().1
-    }
-
-    fn remove(&mut self, number: u64) {
-        self.numbers.remove(&number);
-        if let Ok(entry) = self.by_number.find_entry(hash(number), |it| it.0 == number) {
-            entry.remove();
-        }
-        if self.by_number.len() < self.by_number.capacity() / 8 {
-            self.by_number.shrink_to_fit(|it| hash(it.0));
-        }
-    }
+/// Numbers in a row are spread evenly by the golden ratio.
+fn hash((origin, number): Name) -> u64 {
+    origin.0.wrapping_add(number).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32)
 }
 
 impl Index {
+    #[inline]
+    fn block(&self, name: Name) -> Option<&Block> {
+        self.blocks.find(hash(name), |it| it.0 == name).map(|it| &it.1)
+    }
+
     /// Adds a dot that is not listed.
     pub(crate) fn insert(&mut self, dot: Dot, home: Home) {
-        self.origins.entry(dot.origin).or_default().open(dot.seq / BLOCK).insert(dot.seq, home);
+        let name = name(dot);
+        let entry = self.blocks.entry(hash(name), |it| it.0 == name, |it| hash(it.0));
+        let new = || {
+            self.names.insert(name);
+            (name, Block::default())
+        };
+        entry.or_insert_with(new).get_mut().1.insert(dot.seq, home);
     }
 
     /// Loads into the processor's cache what removing a dot will touch.
     #[inline]
     pub(super) fn prefetch(&self, dot: Dot) {
-        if let Some(block) = self.origins.get(&dot.origin).and_then(|it| it.get(dot.seq / BLOCK)) {
-            black_box((block.kept, block.homes.len()));
-        }
+        black_box(self.block(name(dot)).map(|block| (block.kept, block.homes.len())));
     }
 
     /// Takes note that the cell of a dot has another place in its key, if the dot is listed.
     pub(crate) fn place(&mut self, dot: Dot, place: u32) {
-        let blocks = self.origins.get_mut(&dot.origin);
-        let block = blocks.and_then(|blocks| blocks.get_mut(dot.seq / BLOCK));
-        if let Some(home) = block.and_then(|block| block.home_mut(dot.seq)) {
+        let block = self.blocks.find_mut(hash(name(dot)), |it| it.0 == name(dot));
+        if let Some(home) = block.and_then(|(_, block)| block.home_mut(dot.seq)) {
             home.place = place;
         }
     }
 
     /// Removes a dot, if it is listed.
     pub(crate) fn remove(&mut self, dot: Dot) {
-        self.remove_near(&[dot]);
+        self.remove_all(&[dot]);
     }
 
     /// Removes many dots; those that follow each other in one block share a lookup.
+    #[inline]
     pub(super) fn remove_all(&mut self, dots: &[Dot]) {
-        let is_near = |one: &Dot, next: &Dot| {
-            one.origin == next.origin && one.seq / BLOCK == next.seq / BLOCK
-        };
-        dots.chunk_by(is_near).for_each(|dots| self.remove_near(dots));
-    }
-
-    /// Removes dots of one block.
-    fn remove_near(&mut self, dots: &[Dot]) {
-        let Some(dot) = dots.first() else { return };
-        let Some(blocks) = self.origins.get_mut(&dot.origin) else { return };
-        let Some(block) = blocks.get_mut(dot.seq / BLOCK) else { return };
-        block.remove(dots);
-        if block.is_empty() {
-            blocks.remove(dot.seq / BLOCK);
-            if blocks.numbers.is_empty() {
-                self.origins.remove(&dot.origin);
+        for dots in dots.chunk_by(|one, next| name(*one) == name(*next)) {
+            let name = name(dots[0]);
+            let Ok(mut entry) = self.blocks.find_entry(hash(name), |it| it.0 == name) else {
+                continue;
+            };
+            entry.get_mut().1.remove(dots);
+            if entry.get().1.is_empty() {
+                entry.remove();
+                self.names.remove(&name);
+                if self.blocks.len() < self.blocks.capacity() / 8 {
+                    self.blocks.shrink_to_fit(|it| hash(it.0));
+                }
             }
         }
     }
 
     /// The origins that have a kept cell.
     pub(super) fn origins(&self) -> impl Iterator<Item = Origin> {
-        self.origins.keys().copied()
+        let next = |origin: &Origin| self.names.range((*origin, u64::MAX)..).next().map(|it| it.0);
+        std::iter::successors(self.names.first().map(|it| it.0), next)
     }
 
     /// Where the cell of a dot is kept.
     pub(crate) fn home(&self, dot: Dot) -> Option<Home> {
-        self.origins.get(&dot.origin)?.get(dot.seq / BLOCK)?.home(dot.seq)
+        self.block(name(dot))?.home(dot.seq)
     }
 
     /// The last number before `before` of an origin that is listed.
     pub(crate) fn previous(&self, origin: Origin, before: u64) -> Option<u64> {
-        let last = before / BLOCK;
-        // Only the first block looked at can have nothing: none is empty.
-        let blocks = self.origins.get(&origin)?;
-        blocks.numbers.range(..=last).rev().find_map(|number| {
-            let within = blocks.get(*number)?.previous(if *number == last {
-                before % BLOCK
-            } else {
-                BLOCK
-            })?;
-            Some(number * BLOCK + within)
+        let within =
+            |number, before| Some(number * BLOCK + self.block((origin, number))?.previous(before)?);
+        within(before / BLOCK, before % BLOCK).or_else(|| {
+            within(self.names.range((origin, 0)..(origin, before / BLOCK)).next_back()?.1, BLOCK)
         })
     }
 
     /// The first number at or after `from` of an origin that is listed.
     pub(crate) fn next(&self, origin: Origin, from: u64) -> Option<u64> {
-        let first = from / BLOCK;
-        // Only the first block can have nothing more: none is empty.
-        let blocks = self.origins.get(&origin)?;
-        blocks.numbers.range(first..).find_map(|number| {
-            let within =
-                blocks.get(*number)?.next(if *number == first { from % BLOCK } else { 0 })?;
-            Some(number * BLOCK + within)
+        let within =
+            |number, from| Some(number * BLOCK + self.block((origin, number))?.next(from)?);
+        within(from / BLOCK, from % BLOCK).or_else(|| {
+            within(self.names.range((origin, from / BLOCK + 1)..(origin, u64::MAX)).next()?.1, 0)
         })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -331,7 +299,7 @@ mod tests {
                     }
                 }
             }
-            for (_, block) in index.origins.values().flat_map(|it| &it.by_number) {
+            for (_, block) in &index.blocks {
                 let kept: u32 = block.kept.iter().map(|word| word.count_ones()).sum();
                 prop_assert!(block.homes.len() <= LEFT_MAX.max(2 * kept as usize));
             }
@@ -344,9 +312,10 @@ mod tests {
                 let previous = model.range(start..dot).next_back().map(|(dot, _)| dot.seq);
                 prop_assert_eq!(index.previous(dot.origin, dot.seq), previous);
             }
-            let origins: Vec<_> = model.keys().map(|dot| dot.origin).collect();
+            let origins: BTreeSet<_> = model.keys().map(|dot| dot.origin).collect();
+            prop_assert!(index.origins().eq(origins));
             model.keys().for_each(|dot| index.remove(*dot));
-            prop_assert!(index.origins.is_empty(), "what is empty goes: {origins:?}");
+            prop_assert!(index.names.is_empty() && index.blocks.is_empty());
         }
     }
 }

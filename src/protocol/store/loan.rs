@@ -31,7 +31,7 @@ impl Reader {
 impl Loan<'_> {
     /// Changes a field, which is not the whole key's.
     pub(in crate::protocol) fn stage(&mut self, field: Field, content: Content, origin: Origin) {
-        let Some(mut entry) = self.reader.map.get_mut(&self.key) else { return };
+        let Some(mut entry) = self.reader.map.large_mut(&self.key) else { return };
         self.undo.push((field.clone(), entry.cell(&field).cloned()));
         Entry::stage(&mut entry, field, content, origin);
     }
@@ -39,7 +39,7 @@ impl Loan<'_> {
 
 impl Drop for Loan<'_> {
     fn drop(&mut self) {
-        let Some(mut entry) = self.reader.map.get_mut(&self.key) else { return };
+        let Some(mut entry) = self.reader.map.large_mut(&self.key) else { return };
         let Some(fields) = entry.fields.as_mut() else { return };
         // Cells of a large key keep their places, so the index of dots stays right.
         for (field, before) in self.undo.drain(..).rev() {

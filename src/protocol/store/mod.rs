@@ -33,14 +33,20 @@ mod folding;
 pub(crate) mod index;
 mod loan;
 mod map;
+mod named;
 mod names;
 mod orders;
+mod partition;
 mod places;
+mod plain;
 pub(crate) mod prefetch;
 mod reader;
+mod record;
 mod removal;
 pub(in crate::protocol) mod scan;
 mod shown;
+mod slab;
+mod tables;
 pub(in crate::protocol) mod usage;
 mod version;
 
@@ -65,6 +71,7 @@ use entry::Fields;
 use flushed::Marks;
 use index::{Home, Index, Slot};
 use map::{Guard, Map, Slots};
+use record::Plain;
 use version::{Cell, Provenances};
 
 pub(super) use entry::Entry;
@@ -292,9 +299,27 @@ impl Store {
         content: Content,
         seen: Seen,
     ) -> Merged {
+        if field.is_whole_key()
+            && seen.entries().is_empty()
+            && content
+                .value()
+                .is_some_and(|value| self.merge_plain(key, Plain { stamp, seq, value }))
+        {
+            return Merged::Won { lost: Vec::new() };
+        }
+        self.merge_unpacked((key, field), (stamp, seq), content, seen)
+    }
+
+    fn merge_unpacked(
+        &mut self,
+        (key, field): (&Key, &Field),
+        (stamp, seq): (Stamp, u64),
+        content: Content,
+        seen: Seen,
+    ) -> Merged {
         let Self { map, slots, books, reader, provenances, .. } = self;
         let mut entry = map.open(slots, key);
-        reader.usage.advance(&entry.last_use);
+        reader.usage.advance(|| entry.last_use());
         let before = Before::of(&entry, books);
         let merged = entry.merge(key, field, provenances.cell(stamp, seq, content, seen), books);
         books.settle(&mut entry, before);
@@ -351,8 +376,7 @@ impl Store {
         let name = (!known.is_empty()).then(|| (cell.key.clone(), cell.field.clone()));
         let merged = self.merge(stamp, seq, cell);
         if let (Some((key, field)), Merged::Won { .. }) = (name, merged)
-            && let Some(mut entry) = self.map.get_mut(&key)
-            && let Some(cell) = entry.cell_mut(&field)
+            && let Some(cell) = self.map.open(&mut self.slots, &key).cell_mut(&field)
         {
             cell.learn(&known);
         }
@@ -372,9 +396,9 @@ impl Store {
             (from..self.slots()).filter_map(|slot| Some((slot as u64, self.entry_in(slot)?)))
         {
             let resumed = cursor.after.as_ref().filter(|_| slot == cursor.slot);
-            let (mut after, first, whole_key) = (resumed.cloned(), cells.len(), Field::whole_key());
+            let (mut after, first) = (resumed.cloned(), cells.len());
             let whole = entry.whole.iter().filter(|_| resumed.is_none());
-            let whole = whole.map(|cell| (Bookmark::Name(Field::whole_key()), &whole_key, cell));
+            let whole = whole.map(|cell| (Bookmark::Name(Field::whole_key()), &[][..], cell));
             for (bookmark, field, cell) in
                 whole.chain(entry.fields.iter().flat_map(|it| it.cells.after(resumed)))
             {
@@ -384,7 +408,7 @@ impl Store {
                 after = Some(bookmark);
                 let (content, seen) = (cell.content.clone(), cell.seen().clone());
                 let write =
-                    CellWrite { key: entry.key.clone(), field: field.clone(), content, seen };
+                    CellWrite { key: entry.key.clone(), field: Field::new(field), content, seen };
                 bytes += write.bytes();
                 cells.push(KeptCell {
                     stamp: cell.stamp(),
@@ -451,20 +475,20 @@ impl Store {
     /// The cell that `dot` names with its stamp, if it is kept.
     pub(super) fn cell(&self, dot: Dot) -> Option<(Stamp, CellWrite)> {
         self.find(dot, |key, field, cell| {
-            let field = field.cloned().unwrap_or_default();
+            let field = Field::new(field);
             let (key, content, seen) = (key.clone(), cell.content.clone(), cell.seen().clone());
             (cell.stamp(), CellWrite { key, field, content, seen })
         })
     }
 
-    fn find<T>(&self, dot: Dot, read: impl FnOnce(&Key, Option<&Field>, &Cell) -> T) -> Option<T> {
+    fn find<T>(&self, dot: Dot, read: impl FnOnce(&Key, &[u8], &Cell) -> T) -> Option<T> {
         self.find_in(dot, |key, _, field, cell| read(key, field, cell))
     }
 
     fn find_in<T>(
         &self,
         dot: Dot,
-        read: impl FnOnce(&Key, &Entry, Option<&Field>, &Cell) -> T,
+        read: impl FnOnce(&Key, &Entry, &[u8], &Cell) -> T,
     ) -> Option<T> {
         let home = self.books.index.home(dot)?;
         let entry =
@@ -481,8 +505,7 @@ impl Store {
         wanted: impl Fn(&Field) -> bool,
     ) -> Option<(Stamp, Dot, Option<usize>)> {
         let entry = self.map.unflushed(key)?;
-        let whole = Field::whole_key();
-        let cells = entry.cells().filter(|(field, _)| wanted(field.unwrap_or(&whole)));
+        let cells = entry.cells().filter(|(field, _)| wanted(&Field::new(field)));
         let cell = cells.map(|(_, cell)| cell).max_by_key(|cell| (cell.stamp(), cell.dot()))?;
         Some((cell.stamp(), cell.dot(), cell.content.value().map(<[u8]>::len)))
     }
@@ -563,7 +586,7 @@ impl Books {
     }
 
     /// Enters a cell that is kept from now on, in this place among those of its key.
-    fn keep(&mut self, key: &Key, field: &Field, new: &Cell, home: Home) {
+    fn keep(&mut self, key: &Key, field: &[u8], new: &Cell, home: Home) {
         if let Content::Value(value) = &new.content {
             let hash = hash_cell(key, field, new, value);
             self.fingerprint.add(hash);
@@ -598,7 +621,7 @@ impl Books {
     }
 
     /// Strikes out a cell whose place another takes.
-    fn displace(&mut self, key: &Key, field: &Field, old: &Cell) {
+    fn displace(&mut self, key: &Key, field: &[u8], old: &Cell) {
         self.strike(key, field, old);
         self.displaced.push(old.dot());
     }
@@ -628,7 +651,7 @@ impl Books {
     }
 
     #[inline]
-    fn uncount(&mut self, key: &Key, field: &Field, old: &Cell) {
+    fn uncount(&mut self, key: &Key, field: &[u8], old: &Cell) {
         if !old.shows() {
             self.tombstones.remove(&old.dot());
             self.tombstone_bytes -= CELL_BYTES_EXTRA + bytes_of(key, field, old);
@@ -638,7 +661,7 @@ impl Books {
     }
 
     /// Strikes out a cell that is kept no longer.
-    fn strike(&mut self, key: &Key, field: &Field, old: &Cell) {
+    fn strike(&mut self, key: &Key, field: &[u8], old: &Cell) {
         self.uncount(key, field, old);
         if let Content::Value(value) = &old.content {
             let hash = hash_cell(key, field, old, value);
@@ -651,20 +674,23 @@ impl Books {
     }
 }
 
-fn bytes_of(key: &Key, field: &Field, cell: &Cell) -> usize {
-    key.len() + field.as_bytes().len() + cell.content.value().map_or(0, <[u8]>::len)
+fn bytes_of(key: &Key, field: &[u8], cell: &Cell) -> usize {
+    key.len() + field.len() + cell.content.value().map_or(0, <[u8]>::len)
 }
 
 /// The hash of one live cell: of its name, its numbers and its value, each hashed with what the one
 /// before gives as the seed.
-fn hash_cell(key: &Key, field: &Field, cell: &Cell, value: &[u8]) -> u128 {
-    let name = match field.is_whole_key() {
+fn hash_cell(key: &Key, field: &[u8], cell: &Cell, value: &[u8]) -> u128 {
+    hash_version(key, field, (cell.stamp(), cell.dot().seq), value)
+}
+
+fn hash_version(key: &Key, field: &[u8], (stamp, seq): (Stamp, u64), value: &[u8]) -> u128 {
+    let name = match field.is_empty() {
         true => XxHash3_64::oneshot(key),
-        false => XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(key), field.as_bytes()),
+        false => XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(key), field),
     };
-    let stamp = cell.stamp();
     let mut numbers = [0; 32];
-    let parts = [u64::from(stamp.epoch.0), stamp.lamport.0, stamp.origin.0, cell.dot().seq];
+    let parts = [u64::from(stamp.epoch.0), stamp.lamport.0, stamp.origin.0, seq];
     for (at, number) in numbers.chunks_exact_mut(8).zip(parts) {
         at.copy_from_slice(&number.to_le_bytes());
     }

@@ -66,7 +66,7 @@ impl Orders {
     pub(super) fn get<'a>(
         &self,
         by: Order,
-        cells: impl Iterator<Item = (u32, &'a Field, &'a Cell)>,
+        cells: impl Iterator<Item = (u32, &'a [u8], &'a Cell)>,
     ) -> &Names {
         let make = || {
             let mut walked = 0;
@@ -97,7 +97,7 @@ impl Orders {
         self.0.iter_mut().filter_map(OnceLock::get_mut).any(|made| made.names.shed())
     }
 
-    pub(super) fn insert(&mut self, field: &Field, cell: &Cell, place: u32) {
+    pub(super) fn insert(&mut self, field: &[u8], cell: &Cell, place: u32) {
         for (by, order) in self.made() {
             if let Some(rank) = rank(by, field, cell) {
                 order.insert(rank, place);
@@ -105,7 +105,7 @@ impl Orders {
         }
     }
 
-    pub(super) fn remove(&mut self, field: &Field, cell: &Cell) {
+    pub(super) fn remove(&mut self, field: &[u8], cell: &Cell) {
         for (by, order) in self.made() {
             if let Some(rank) = rank(by, field, cell) {
                 order.remove(rank.as_bytes());
@@ -114,7 +114,7 @@ impl Orders {
     }
 
     /// A cell has taken the place of another of the same name.
-    pub(super) fn replace(&mut self, field: &Field, old: &Cell, new: &Cell, place: u32) {
+    pub(super) fn replace(&mut self, field: &[u8], old: &Cell, new: &Cell, place: u32) {
         for (by, order) in self.made() {
             // By hash and by place it stays where it is, whatever its value.
             let stays = old.shows() == new.shows();
@@ -132,7 +132,7 @@ impl Orders {
 }
 
 /// An order of these cells.
-fn make<'a>(by: Order, cells: impl Iterator<Item = (u32, &'a Field, &'a Cell)>) -> Names {
+fn make<'a>(by: Order, cells: impl Iterator<Item = (u32, &'a [u8], &'a Cell)>) -> Names {
     let ranked = cells.filter_map(|(place, field, cell)| Some((rank(by, field, cell)?, place)));
     let mut ranked: Vec<(Field, u32)> = ranked.collect();
     ranked.sort_unstable_by(|one, other| one.0.as_bytes().cmp(other.0.as_bytes()));
@@ -142,15 +142,15 @@ fn make<'a>(by: Order, cells: impl Iterator<Item = (u32, &'a Field, &'a Cell)>) 
 }
 
 /// By what name a cell stands in an order, unless it does not.
-fn rank(by: Order, field: &Field, cell: &Cell) -> Option<Field> {
-    let (name, of_role) = (field.as_bytes(), Role::of(field.as_bytes()));
+fn rank(by: Order, field: &[u8], cell: &Cell) -> Option<Field> {
+    let (name, of_role) = (field, Role::of(field));
     if by == Order::Name {
         return (of_role == Role::End || cell.shows() && of_role != Role::List)
-            .then(|| field.clone());
+            .then(|| Field::new(field));
     }
     let value = cell.content.value()?;
     match (by, of_role) {
-        (Order::Place, Role::List) => Some(field.clone()),
+        (Order::Place, Role::List) => Some(Field::new(field)),
         (Order::Score, Role::Sorted) => {
             Some(Field::new(&Edge::At(role::name(name)).rank(role::score(value))))
         }
@@ -251,7 +251,7 @@ impl<'a> Ordered<'a> {
     pub(in crate::protocol) fn part(
         &self,
         span: Range<usize>,
-    ) -> impl DoubleEndedIterator<Item = (&'a Field, &'a [u8])> + use<'a, '_> {
+    ) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a [u8])> + use<'a, '_> {
         let end = (self.span.start + span.end).min(self.span.end);
         let places = self.names.part((self.span.start + span.start).min(end)..end);
         let cells = self.cells;
@@ -262,7 +262,7 @@ impl<'a> Ordered<'a> {
     }
 
     /// The ones with these numbers, in their order.
-    pub(in crate::protocol) fn chosen(&self, numbers: &[usize]) -> Vec<(&'a Field, &'a [u8])> {
+    pub(in crate::protocol) fn chosen(&self, numbers: &[usize]) -> Vec<(&'a [u8], &'a [u8])> {
         // To find one takes longer the more there are.
         let few = numbers.len() < (self.len() / 16).min(1_024);
         let all: Vec<_> = if few { Vec::new() } else { self.part(0..self.len()).collect() };

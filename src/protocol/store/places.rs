@@ -4,7 +4,7 @@
 //! would be copied as a whole when it grows, while everybody waits, and take up to twice the memory.
 
 /// How many places share a block.
-const BLOCK: usize = 64;
+pub(super) const BLOCK: usize = 64;
 
 /// Things in numbered places.
 #[derive(Clone, Debug)]
@@ -47,22 +47,19 @@ impl<T> Places<T> {
         self.blocks.get_mut(place as usize / BLOCK)?.get_mut(place as usize % BLOCK)
     }
 
-    /// Puts something into the next place.
-    pub(super) fn put(&mut self, thing: T) {
-        if let Some(place) = self.free.pop() {
-            if let Some(place) = self.place_mut(place) {
-                *place = Some(thing);
+    /// Puts something into the next place, and returns that.
+    pub(super) fn put(&mut self, thing: T) -> u32 {
+        let next = self.next();
+        if self.free.pop().is_none() {
+            if self.len.is_multiple_of(BLOCK) {
+                // The first block grows with its use: a small store has many of them.
+                self.blocks.push(Vec::with_capacity(if self.len == 0 { 1 } else { BLOCK }));
             }
-            return;
-        }
-        if self.len.is_multiple_of(BLOCK) {
-            // The first block grows with its use: a small store has many of them.
-            self.blocks.push(Vec::with_capacity(if self.len == 0 { 1 } else { BLOCK }));
-        }
-        if let Some(block) = self.blocks.last_mut() {
-            block.push(Some(thing));
+            self.blocks[self.len / BLOCK].push(None);
             self.len += 1;
         }
+        self.blocks[next as usize / BLOCK][next as usize % BLOCK] = Some(thing);
+        next
     }
 
     /// Takes out what is in a place, which is free then.
@@ -75,11 +72,6 @@ impl<T> Places<T> {
     /// Drops the last block, on the way to dropping everything. False if none was left.
     pub(super) fn shed(&mut self) -> bool {
         self.blocks.pop().is_some()
-    }
-
-    /// All things, in the order of their places.
-    pub(super) fn values(&self) -> impl Iterator<Item = &T> {
-        self.blocks.iter().flatten().flatten()
     }
 
     /// All things and their places, in the order of these.

@@ -9,11 +9,14 @@ use smallvec::SmallVec;
 
 use super::entry::Fields;
 use super::map::Map;
+use super::partition::Stored;
+use super::record::Record;
 use super::version::Cell;
 use super::{Reader, Store};
-use crate::protocol::model::cell::{CellWrite, Field};
+use crate::protocol::model::cell::CellWrite;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::role::{self, Role};
+use crate::protocol::model::stamp::Dot;
 
 /// How many take their steps together: about as many misses as a core can have outstanding.
 pub(crate) const GROUP: usize = 32;
@@ -38,7 +41,7 @@ trait Wanted: Copy {
     fn key(&self) -> &[u8];
 
     /// The hash of its name among the cells of a large key.
-    fn hash(&self, fields: &Fields) -> Option<u32>;
+    fn hash(&self, fields: &Fields) -> Option<u64>;
 }
 
 impl Wanted for &CellWrite {
@@ -46,7 +49,7 @@ impl Wanted for &CellWrite {
         &self.key
     }
 
-    fn hash(&self, fields: &Fields) -> Option<u32> {
+    fn hash(&self, fields: &Fields) -> Option<u64> {
         fields.cells.hash(self.field.as_bytes())
     }
 }
@@ -56,7 +59,7 @@ impl Wanted for Glimpse<'_> {
         self.key
     }
 
-    fn hash(&self, fields: &Fields) -> Option<u32> {
+    fn hash(&self, fields: &Fields) -> Option<u64> {
         let name = if fields.live(Role::Hash) > 0 {
             role::hash_name(self.next)
         } else if fields.live(Role::Sorted) > 0 {
@@ -77,7 +80,7 @@ impl Store {
             if group.len() < GROUP_MIN {
                 return;
             }
-            load(&self.map, &group, |old| self.books.index.prefetch(old.dot()));
+            load(&self.map, &group, |old| self.books.index.prefetch(old));
         }
     }
 }
@@ -91,20 +94,31 @@ impl Reader {
     }
 }
 
-/// Loads the cells that `group` names, and hands each to `also`.
-fn load(map: &Map, group: &[impl Wanted], also: impl Fn(&Cell)) {
+/// Loads the cells that `group` names, and hands the dot of each to `also`.
+fn load(map: &Map, group: &[impl Wanted], also: impl Fn(Dot)) {
     // Taking a lock ends the overlap, so all are taken first. One that a writer holds is passed over.
     let locked: Group<_> =
         group.iter().filter_map(|wanted| Some((map.partition(wanted.key())?, *wanted))).collect();
     let entries: Group<_> = locked
         .iter()
-        .filter_map(|((partition, hash), wanted)| Some((partition.guess(*hash)?, *wanted)))
+        .filter_map(|((partition, hash), wanted)| {
+            Some((partition.get(partition.guess(*hash)?), *wanted))
+        })
         .collect();
-    let (mut cells, mut keys) = (Group::new(), Group::new());
+    let (mut records, mut cells, mut keys) = (Group::new(), Group::new(), Group::new());
     for (entry, wanted) in entries {
-        touch(&entry.key);
-        cells.extend(entry.whole.as_ref());
-        keys.extend(entry.fields.as_deref().map(|fields| (fields, wanted)));
+        match entry {
+            Stored::Packed(record, head) => {
+                touch(record.0);
+                black_box(head.slot);
+                records.push(record);
+            }
+            Stored::Unpacked(entry, _) => {
+                touch(&entry.key);
+                cells.extend(entry.whole.as_ref());
+                keys.extend(entry.fields.as_deref().map(|fields| (fields, wanted)));
+            }
+        }
     }
     for (fields, _) in &keys {
         black_box((fields.sum, fields.members(), fields.cells.are_many()));
@@ -123,14 +137,15 @@ fn load(map: &Map, group: &[impl Wanted], also: impl Fn(&Cell)) {
             None => Some((*fields, fields.cells.len() as u32 / 2)),
         })
         .collect();
-    let named: Group<(&Field, &Cell)> =
+    let named: Group<(&[u8], &Cell)> =
         places.iter().filter_map(|(fields, place)| fields.cells.placed_at(*place)).collect();
     for (field, cell) in named {
-        touch(field.as_bytes());
+        touch(field);
         cells.push(cell);
     }
     cells.iter().filter_map(|cell| cell.content.value()).for_each(touch);
-    cells.into_iter().for_each(also);
+    let dots: Group<_> = records.into_iter().filter_map(Record::first_dot).collect();
+    dots.into_iter().chain(cells.into_iter().map(Cell::dot)).for_each(also);
 }
 
 /// Loads all of a short name or value.

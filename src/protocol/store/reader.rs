@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use serde::{Deserialize, Serialize};
 
 use super::availability::SharedAvailability;
+use super::map::Guard;
+use super::partition::Stored;
 use super::usage::Recency;
 use super::{Entry, Kind, Map, Shown, Text};
 use crate::protocol::model::cell::{Content, Field, Key, Seen};
@@ -81,6 +83,11 @@ impl Reader {
         match self.map.unflushed(key) {
             Some(entry) => {
                 self.usage.count_read(&entry);
+                if let Stored::Packed(record, _) = entry.stored()
+                    && let Some(value) = record.string()
+                {
+                    return read(Text::Is(value));
+                }
                 entry.text(now, read)
             }
             None => read(Text::Nothing),
@@ -163,7 +170,11 @@ impl Reader {
         now: WallTime,
     ) -> (Key, Seen) {
         let writer = if content.value().is_some() { writer } else { Origin(0) };
-        let Some(entry) = self.map.get(key) else { return (Key::from(key), Seen::default()) };
+        let is_own =
+            |it: &Guard<'_>| it.stored().plain().is_some_and(|it| it.stamp.origin == writer);
+        let Some(entry) = self.map.get(key).filter(|it| !is_own(it)) else {
+            return (Key::from(key), Seen::default());
+        };
         let mut seen = entry.seen(field, writer);
         let ended = |deadline| deadline <= now.0;
         if entry.has_ended_before() || entry.deadline().is_some_and(ended) {

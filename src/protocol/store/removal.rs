@@ -8,9 +8,9 @@ use super::ending::Before;
 use super::flushed::is_mark;
 use super::index::Slot;
 use super::{Books, Fingerprint, Merged, Store};
-use crate::protocol::model::cell::{CellWrite, Seen};
+use crate::protocol::model::cell::{CellWrite, Field, Seen};
 #[cfg(test)]
-use crate::protocol::model::cell::{Content, Field, Key};
+use crate::protocol::model::cell::{Content, Key};
 use crate::protocol::model::fold::FOLD_KEY;
 use crate::protocol::model::role::{Role, role_of};
 use crate::protocol::model::stamp::{Dot, Stamp};
@@ -36,20 +36,18 @@ impl Store {
         let mut beaten = Seen::default();
         let home = self.books.index.home(dot).expect("a tombstone that is kept is in the index");
         let key = self.key_at(home.slot).expect("the index names only kept keys");
-        let mut entry = self.map.get_mut(&key).expect("the index names only keys that are kept");
-        let field = entry.find(dot, home.place).map(|(field, _)| field);
-        let field = field.map(|field| field.cloned().unwrap_or_default());
+        let mut entry = self.map.open(&mut self.slots, &key);
+        let field = entry.find(dot, home.place).map(|(field, _)| Field::new(field));
         let field = field.expect("the index names only cells that are kept");
         let newer = self.books.marks.newer(&entry);
         if let Some(old) = entry.take(&field, &mut self.books.index) {
             self.books.strike(&key, &field, &old);
             self.books.marks.recount(newer, &entry);
-            if field.is_whole_key() || role_of(&key, &field) == Role::End {
+            if field.is_empty() || role_of(&key, &field) == Role::End {
                 beaten.merge(old.seen());
                 beaten.merge(old.known());
             }
         }
-        self.map.close(&mut self.slots, entry);
         Some(beaten)
     }
 
@@ -67,7 +65,7 @@ impl Store {
             return false;
         }
         if self.find(dot, |_, _, own| own.stamp()) == Some(stamp) {
-            let Some(mut entry) = self.map.get_mut(&cell.key) else { return false };
+            let mut entry = self.map.open(&mut self.slots, &cell.key);
             let Some(own) = entry.cell_mut(&cell.field) else { return false };
             let theirs = cell.content.value().unwrap_or_default();
             let ours = own.content.value().unwrap_or_default();
@@ -78,7 +76,6 @@ impl Store {
             let Some(old) = entry.take(&cell.field, &mut self.books.index) else { return false };
             self.books.strike(&cell.key, &cell.field, &old);
             self.books.settle(&mut entry, before);
-            self.map.close(&mut self.slots, entry);
         }
         let merged = self.merge(stamp, seq, cell.clone());
         matches!(merged, Merged::Won { .. } | Merged::Ended { .. })
@@ -89,7 +86,7 @@ impl Store {
         let (mut fingerprint, mut reserved) = (Fingerprint::default(), Fingerprint::default());
         for slot in 0..self.slots() {
             let Some(key) = &self.key_at(Slot(slot as u32)) else { continue };
-            let mut entry = self.map.get_mut(key).expect("a slot's key is kept");
+            let mut entry = self.map.open(&mut self.slots, key);
             let sum = entry.sum_anew();
             fingerprint.add(sum.0);
             if key.is_reserved() {
@@ -115,7 +112,7 @@ impl Store {
     /// Spoils a string behind the books' back, or takes it away, as a bad memory would.
     #[cfg(test)]
     pub(in crate::protocol) fn spoil(&mut self, key: &[u8], content: Option<&[u8]>) {
-        let mut entry = self.map.get_mut(key).unwrap();
+        let mut entry = self.map.open(&mut self.slots, key);
         match content {
             Some(content) => {
                 entry.whole.as_mut().unwrap().content = Content::from(content);
@@ -125,7 +122,7 @@ impl Store {
                 let old = entry.take(&Field::whole_key(), &mut self.books.index).unwrap();
                 self.books.strike(&Key::from(key), &Field::whole_key(), &old);
                 self.books.keys_live[0] -= 1;
-                self.map.close(&mut self.slots, entry);
+                drop(entry);
             }
         }
         self.fingerprint_anew();
@@ -164,7 +161,7 @@ impl Store {
     pub(in crate::protocol) fn cells_of(&self, key: &[u8]) -> Vec<(Stamp, Dot, CellWrite)> {
         let Some(entry) = self.map.get(key) else { return Vec::new() };
         let cells = entry.cells().map(|(field, cell)| {
-            let (key, field) = (entry.key.clone(), field.cloned().unwrap_or_default());
+            let (key, field) = (entry.key.clone(), Field::new(field));
             let (content, seen) = (cell.content.clone(), cell.seen().clone());
             (cell.stamp(), cell.dot(), CellWrite { key, field, content, seen })
         });

@@ -4,6 +4,8 @@
 //! replica, after a restart and after a resync. The hash's first byte is the key's partition in the map, so a page
 //! costs a pass over 1/256 of the keys, and no index has to be kept. Pages grow with the store to pay for that pass.
 
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::ops::Range;
 
 use twox_hash::XxHash3_64;
@@ -76,30 +78,35 @@ impl Store {
         let (mut keys, mut end, mut hidden) = (Vec::new(), Position::END, 0);
         for number in from.partition()..=u8::MAX {
             let Some(partition) = self.map.numbered(number) else { continue };
-            let ahead = partition.entries().map(|entry| (Position::of(&entry.key), entry));
-            let ahead = ahead.filter(|(at, _)| *at >= from).filter_map(|(at, entry)| {
-                let kind = self.kind_of(entry, now);
-                hidden += usize::from(kind.is_none());
-                Some((at, entry, kind?))
-            });
-            let mut ahead: Vec<_> = ahead.collect();
+            let ahead = partition.handles().map(|it| (Position::of(partition.get(it).key()), it));
+            // A heap, so that only the keys of the page are ordered and unpacked.
+            let mut ahead: BinaryHeap<_> =
+                ahead.filter(|(at, _)| *at >= from).map(Reverse).collect();
             let count = count.max(partition.len() / PAGES_PER_PARTITION).clamp(1, count_max);
-            let room = count.saturating_sub(keys.len());
-            if ahead.len() > room {
-                // Keys with one position stay together, and every page advances.
-                let first_left = ahead.select_nth_unstable_by_key(room, |(at, ..)| *at).1.0;
-                end = first_left.max(Position(from.0 + 1));
-            } else if hidden >= PASSED_MAX {
+            while let Some(Reverse((at, handle))) = ahead.pop().filter(|it| it.0.0 < end) {
+                let shown = partition
+                    .get(handle)
+                    .read(|it| Some((at, it.key.clone(), self.kind_of(it, now)?)));
+                hidden += usize::from(shown.is_none());
+                if shown.is_some() && keys.len() >= count {
+                    // Keys with one position stay together, and every page advances.
+                    end = end.min(at.max(Position(from.0 + 1)));
+                }
+                keys.extend(shown);
+            }
+            if end == Position::END && hidden >= PASSED_MAX {
                 end = Position::after_partition(number);
             }
-            ahead.retain(|(at, ..)| *at < end);
-            ahead.sort_unstable_by_key(|(at, entry, _)| (*at, &*entry.key));
-            keys.extend(ahead.into_iter().map(|(_, entry, kind)| (entry.key.clone(), kind)));
             if end != Position::END {
                 break;
             }
         }
-        Page { keys, range: from..end }
+        keys.retain(|(at, ..)| *at < end);
+        keys.sort_unstable();
+        Page {
+            keys: keys.into_iter().map(|(_, key, kind)| (key, kind)).collect(),
+            range: from..end,
+        }
     }
 }
 

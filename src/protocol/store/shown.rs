@@ -7,8 +7,6 @@
 use std::borrow::Cow;
 use std::ops::Bound;
 
-use twox_hash::XxHash3_64;
-
 use super::CELL_BYTES_EXTRA;
 use super::cells::Range;
 use super::entry::Entry;
@@ -136,13 +134,13 @@ impl Entry {
     fn greatest(&self, kind: Kind) -> Option<Stamp> {
         let whole = self.whole.iter().filter(|_| kind == Kind::Text);
         let fields = self.fields.iter().flat_map(|fields| fields.cells().unordered());
-        let of_role = |it: &(&Field, &Cell)| Role::of(it.0.as_bytes()) == kind.role();
+        let of_role = |it: &(&[u8], &Cell)| Role::of(it.0) == kind.role();
         let cells = fields.filter(of_role).map(|(_, cell)| cell);
         whole.chain(cells).filter(|cell| cell.shows()).map(Cell::stamp).max()
     }
 
     /// The cells of a role that show, in the order of their names.
-    fn live(&self, role: Role) -> impl DoubleEndedIterator<Item = (&Field, &Cell)> {
+    fn live(&self, role: Role) -> impl DoubleEndedIterator<Item = (&[u8], &Cell)> {
         let (from, to) = role.range();
         let cells = self.fields.as_ref().filter(|fields| fields.live(role) > 0).map(|fields| {
             let elements = (role == Role::List).then(|| fields.cells().elements(fields.live(role)));
@@ -182,14 +180,9 @@ impl<'a> Shown<'a> {
 
     /// Names what shows: other cells, another number.
     pub(in crate::protocol) fn version(&self) -> u64 {
-        let cells = self.entry.into_iter().flat_map(Entry::cells).filter(|(_, cell)| cell.shows());
-        cells.fold(0, |sum, (_, cell)| {
-            let Dot { origin, seq } = cell.dot();
-            let mut numbers = [0; 16];
-            numbers[..8].copy_from_slice(&origin.0.to_le_bytes());
-            numbers[8..].copy_from_slice(&seq.to_le_bytes());
-            sum.wrapping_add(XxHash3_64::oneshot(&numbers))
-        })
+        let Some(entry) = self.entry else { return 0 };
+        let fields = entry.fields.as_ref().map_or(0, |fields| fields.cells().version());
+        fields.wrapping_add(entry.whole.as_ref().map_or(0, Cell::version))
     }
 
     /// Redis' word for how a value like this one lies in its memory, with the bounds that it has by itself.
@@ -220,8 +213,7 @@ impl<'a> Shown<'a> {
     pub(in crate::protocol) fn bytes(&self) -> usize {
         let cells = self.entry.into_iter().flat_map(Entry::cells).filter(|(_, cell)| cell.shows());
         let bytes = cells.map(|(field, cell)| {
-            let field = field.map_or(0, |field| field.as_bytes().len());
-            CELL_BYTES_EXTRA + field + cell.content.value().map_or(0, <[u8]>::len)
+            CELL_BYTES_EXTRA + field.len() + cell.content.value().map_or(0, <[u8]>::len)
         });
         bytes.sum()
     }
@@ -241,7 +233,7 @@ impl<'a> Shown<'a> {
             Kind::Hash | Kind::List | Kind::Sorted | Kind::Other => {
                 let cells = self.entry.into_iter().flat_map(|entry| entry.live(kind.role()));
                 let copied = cells.filter_map(|(field, cell)| {
-                    Some((field.clone(), cell.content.value()?.to_vec()))
+                    Some((Field::new(field), cell.content.value()?.to_vec()))
                 });
                 copied.collect()
             }
@@ -285,12 +277,12 @@ impl<'a> Shown<'a> {
     }
 
     /// The value of a field of a hash, or the bytes of a score.
-    pub(in crate::protocol) fn value(&self, field: &Field) -> Option<&'a [u8]> {
-        self.entry?.fields.as_ref()?.cells().get(field.as_bytes())?.content.value()
+    pub(in crate::protocol) fn value(&self, field: &[u8]) -> Option<&'a [u8]> {
+        self.entry?.fields.as_ref()?.cells().get(field)?.content.value()
     }
 
     /// The value and stamp of a visible cell, which may be the whole key's.
-    pub(in crate::protocol) fn cell(&self, field: &Field) -> Option<(&'a [u8], Stamp)> {
+    pub(in crate::protocol) fn cell(&self, field: &[u8]) -> Option<(&'a [u8], Stamp)> {
         let cell = self.entry?.cell(field)?;
         Some((cell.content.value()?, cell.stamp()))
     }
@@ -300,7 +292,7 @@ impl<'a> Shown<'a> {
         &self,
     ) -> impl Iterator<Item = (Field, &'a [u8], Stamp)> + use<'a> {
         self.entry.into_iter().flat_map(Entry::cells).filter_map(|(field, cell)| {
-            Some((field.cloned().unwrap_or_default(), cell.content.value()?, cell.stamp()))
+            Some((Field::new(field), cell.content.value()?, cell.stamp()))
         })
     }
 
@@ -323,8 +315,7 @@ impl<'a> Shown<'a> {
         kind: Kind,
     ) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
         let cells = self.entry.into_iter().flat_map(move |entry| entry.live(kind.role()));
-        cells
-            .filter_map(|(field, cell)| Some((role::name(field.as_bytes()), cell.content.value()?)))
+        cells.filter_map(|(field, cell)| Some((role::name(field), cell.content.value()?)))
     }
 
     /// The members of a set, each once.
@@ -332,7 +323,7 @@ impl<'a> Shown<'a> {
         let cells = self.entry.into_iter().flat_map(|entry| entry.live(Role::Set));
         let mut last = None;
         cells.filter_map(move |(field, _)| {
-            let (member, _) = role::member(field.as_bytes())?;
+            let (member, _) = role::member(field)?;
             (last.replace(member) != Some(member)).then_some(member)
         })
     }
@@ -348,7 +339,7 @@ impl<'a> Shown<'a> {
     pub(in crate::protocol) fn adds<'p>(
         &self,
         prefix: &'p [u8],
-    ) -> impl Iterator<Item = (&'a Field, Dot)> + use<'a, 'p> {
+    ) -> impl Iterator<Item = (&'a [u8], Dot)> + use<'a, 'p> {
         let fields = self.entry.and_then(|entry| entry.fields.as_deref());
         let adds = fields.into_iter().flat_map(|fields| fields.adds(prefix));
         adds.map(|(field, cell)| (field, cell.dot()))
@@ -371,11 +362,11 @@ impl<'a> Shown<'a> {
             (fields.filter(|_| from <= to), (Bound::Included(from), Bound::Included(to)));
         let cells =
             within.map(|fields| fields.cells().range(bounds.0, bounds.1)).unwrap_or_default();
-        cells.filter_map(|(field, cell)| Some((field.as_bytes(), cell.content.value()?)))
+        cells.filter_map(|(field, cell)| Some((field, cell.content.value()?)))
     }
 
     /// Whether a tombstone is kept under this field, also of a key that shows nothing. Only eventual mode may ask.
-    pub(in crate::protocol) fn has_tombstone(&self, field: &Field) -> bool {
+    pub(in crate::protocol) fn has_tombstone(&self, field: &[u8]) -> bool {
         self.entry
             .or(self.left)
             .and_then(|entry| entry.cell(field))
@@ -402,10 +393,10 @@ pub(in crate::protocol) struct Elements<'a> {
     has_others: bool,
 }
 
-fn element<'a>((field, cell): (&'a Field, &'a Cell)) -> Option<(Place, &'a [u8])> {
+fn element<'a>((field, cell): (&'a [u8], &'a Cell)) -> Option<(Place, &'a [u8])> {
     let value = cell.content.value()?;
-    let is_element = Role::of(field.as_bytes()) == Role::List;
-    Some((role::place(field.as_bytes()).filter(|_| is_element)?, value))
+    let is_element = Role::of(field) == Role::List;
+    Some((role::place(field).filter(|_| is_element)?, value))
 }
 
 impl<'a> Iterator for Elements<'a> {

@@ -14,7 +14,7 @@ impl Store {
         for key in self.keys() {
             let entry = self.map.get(&key).expect("a slot's key is kept");
             for (field, cell) in entry.cells() {
-                let name = (key.clone(), field.cloned().unwrap_or_default());
+                let name = (key.clone(), Field::new(field));
                 cells.insert(name, (cell.stamp(), cell.dot(), cell.content.clone()));
             }
         }
@@ -306,7 +306,7 @@ pub(super) fn from_scratch(store: &Store) -> Fingerprint {
         let entry = store.map.get(&key).unwrap();
         for (field, cell) in entry.cells() {
             if let Content::Value(value) = &cell.content {
-                let field = field.cloned().unwrap_or_default();
+                let field = Field::new(field);
                 fingerprint.add(hash_cell(&key, &field, cell, value));
             }
         }

@@ -13,7 +13,9 @@ use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
 use parking_lot::Mutex;
 
 use super::index::Slot;
-use super::{Entry, Reader, Shown, Store};
+use super::map::Guard;
+use super::partition::Stored;
+use super::{Reader, Shown, Store};
 use crate::protocol::model::cell::Key;
 use crate::protocol::model::time::{Time, WallTime};
 
@@ -51,12 +53,6 @@ pub(in crate::protocol) struct Candidate {
     pub(in crate::protocol) deadline: Option<u64>,
 }
 
-impl Clone for LastUse {
-    fn clone(&self) -> Self {
-        Self(self.0.load(Relaxed).into())
-    }
-}
-
 impl LastUse {
     /// As [`Candidate::idle`].
     #[inline]
@@ -89,32 +85,33 @@ impl Recency {
     }
 
     #[inline]
-    pub(super) fn count_read(&self, entry: &Entry) {
+    pub(super) fn count_read(&self, entry: &Guard<'_>) {
         let Some(now) = self.now() else { return };
+        let entry = entry.stored();
         if self.0.room.load(Relaxed) == 0 {
-            entry.last_use.touch(now);
-        } else if entry.last_use.idle(now) > LEASE_MILLISECONDS / 2 {
+            entry.last_use().touch(now);
+        } else if entry.last_use().idle(now) > LEASE_MILLISECONDS / 2 {
             self.queue(entry, now);
         }
     }
 
     /// Counts a write.
     #[inline]
-    pub(super) fn advance(&self, last: &LastUse) {
+    pub(super) fn advance<'a>(&self, last: impl FnOnce() -> &'a LastUse) {
         if let Some(now) = self.now() {
-            last.touch(now);
+            last().touch(now);
         }
     }
 
-    fn queue(&self, entry: &Entry, now: u32) {
+    fn queue(&self, entry: Stored<'_>, now: u32) {
         let mut reads = self.0.reads.lock();
         let room = self.0.room.load(Relaxed);
         if room == 0 {
-            return entry.last_use.touch(now);
+            return entry.last_use().touch(now);
         }
-        self.0.room.store(room.saturating_sub(entry.key.len() + QUEUED_BYTES_EXTRA), Relaxed);
-        reads.push(entry.key.clone());
-        entry.last_use.lease(now);
+        self.0.room.store(room.saturating_sub(entry.key().len() + QUEUED_BYTES_EXTRA), Relaxed);
+        reads.push(entry.key().into());
+        entry.last_use().lease(now);
     }
 }
 
@@ -148,7 +145,9 @@ impl Reader {
     /// Counts the reads that a peer has reported.
     pub(crate) fn count_reads(&self, keys: &[Key]) {
         if let Some(now) = self.usage.now() {
-            keys.iter().filter_map(|key| self.map.get(key)).for_each(|it| it.last_use.lease(now));
+            keys.iter()
+                .filter_map(|key| self.map.get(key))
+                .for_each(|it| it.stored().last_use().lease(now));
         }
     }
 }
@@ -157,7 +156,7 @@ impl Store {
     /// The client's key in a slot, if it exists at `now`.
     pub(in crate::protocol) fn candidate(&self, slot: usize, now: WallTime) -> Option<Candidate> {
         let entry = self.entry_in(slot).filter(|it| self.kind_of(it, now).is_some())?;
-        let idle = self.reader.usage.now().map_or(0, |now| entry.last_use.idle(now));
+        let idle = self.reader.usage.now().map_or(0, |now| entry.stored().last_use().idle(now));
         Some(Candidate { key: entry.key.clone(), idle, deadline: entry.deadline() })
     }
 

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use twox_hash::XxHash3_64;
+
 use super::{Loser, Merged};
-use crate::protocol::model::cell::{Content, Field, Seen};
+use crate::protocol::model::cell::{Content, Seen};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
@@ -13,7 +15,7 @@ use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 const SHARED_MAX: usize = 1_024;
 
 /// A version of a cell: 32 bytes, of an `Option` as well.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(super) struct Cell {
     /// The low halves of its Lamport time and its sequence number.
     low: (u32, u32),
@@ -22,7 +24,7 @@ pub(super) struct Cell {
 }
 
 /// Who wrote a version, and what went before it. Cells that only one origin has written share it.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Debug)]
 struct Provenance {
     origin: Origin,
     epoch: Epoch,
@@ -46,18 +48,6 @@ fn joined(high: u32, low: u32) -> u64 {
     u64::from(high) << 32 | u64::from(low)
 }
 
-impl Provenance {
-    fn new(stamp: Stamp, seq: u64, seen: Seen) -> Arc<Self> {
-        Arc::new(Self {
-            origin: stamp.origin,
-            epoch: stamp.epoch,
-            high: high(stamp, seq),
-            seen,
-            known: Seen::default(),
-        })
-    }
-}
-
 impl Provenances {
     #[inline]
     pub(super) fn cell(&mut self, stamp: Stamp, seq: u64, content: Content, seen: Seen) -> Cell {
@@ -68,19 +58,35 @@ impl Provenances {
             self.0.clear();
         }
         let shared = self.0.entry((stamp.origin, stamp.epoch, high(stamp, seq)));
-        Cell::of(
-            stamp,
-            seq,
-            content,
-            Arc::clone(shared.or_insert_with(|| Provenance::new(stamp, seq, seen))),
-        )
+        let shared =
+            shared.or_insert_with(|| Cell::new(stamp, seq, Content::Tombstone, seen).provenance);
+        Cell::of(stamp, seq, content, Arc::clone(shared))
     }
 }
 
 impl Cell {
     /// A version that is not kept anywhere yet.
     pub(super) fn new(stamp: Stamp, seq: u64, content: Content, seen: Seen) -> Self {
-        Self::of(stamp, seq, content, Provenance::new(stamp, seq, seen))
+        Self::beside(None, (stamp, seq), content, (seen, Seen::default()))
+    }
+
+    /// A version with what it has `seen` and what is `known` beyond. It shares the provenance of `other` if it can.
+    #[inline]
+    pub(super) fn beside(
+        other: Option<&Self>,
+        (stamp, seq): (Stamp, u64),
+        content: Content,
+        (seen, known): (Seen, Seen),
+    ) -> Self {
+        let own = Provenance {
+            origin: stamp.origin,
+            epoch: stamp.epoch,
+            high: high(stamp, seq),
+            seen,
+            known,
+        };
+        let shared = other.map(|other| &other.provenance).filter(|other| ***other == own).cloned();
+        Self::of(stamp, seq, content, shared.unwrap_or_else(|| Arc::new(own)))
     }
 
     fn of(stamp: Stamp, seq: u64, content: Content, provenance: Arc<Provenance>) -> Self {
@@ -127,13 +133,20 @@ impl Cell {
         self.content.value().is_some()
     }
 
+    /// Its part of the number that names what its key shows, for `WATCH`. Voters of all releases compute the same.
+    #[inline]
+    pub(super) fn version(&self) -> u64 {
+        let numbers = [self.origin().0, self.seq()].map(u64::to_le_bytes);
+        if self.shows() { XxHash3_64::oneshot(numbers.as_flattened()) } else { 0 }
+    }
+
     /// The stamp that the whole key's must be above to cover this cell.
     pub(super) fn floor(&self, of_role: Role) -> Stamp {
         role::floor(of_role, self.stamp(), &self.content)
     }
 
     /// What becomes of `new` if this version of the cell stays; `None` if it is to go.
-    pub(super) fn stays(&mut self, new: &Self, of_role: Role, field: &Field) -> Option<Merged> {
+    pub(super) fn stays(&mut self, new: &Self, of_role: Role, field: &[u8]) -> Option<Merged> {
         if self.stamp() == new.stamp() {
             return Some(Merged::Known);
         }
@@ -144,9 +157,9 @@ impl Cell {
     }
 
     /// Whether this version of a cell stays when `other` comes.
-    pub(super) fn prevails(&self, other: &Self, of_role: Role, field: &Field) -> bool {
+    pub(super) fn prevails(&self, other: &Self, of_role: Role, field: &[u8]) -> bool {
         let owner = match of_role {
-            Role::Set => role::member(field.as_bytes()).map(|(_, owner)| owner),
+            Role::Set => role::member(field).map(|(_, owner)| owner),
             _ => None,
         };
         match owner {

@@ -208,8 +208,7 @@ fn random(
     desk.look_for(key, Kind::Hash, |shown| {
         let fields = shown.ordered(Kind::Hash, Order::Hash);
         let chosen = fields.map(|fields| fields.chosen(&chosen)).unwrap_or_default();
-        let mut chosen =
-            chosen.into_iter().map(|(field, value)| (role::name(field.as_bytes()), value));
+        let mut chosen = chosen.into_iter().map(|(field, value)| (role::name(field), value));
         if count.is_none() {
             return Answer::bulk_or_nil(chosen.next().map(|(name, _)| name));
         }

@@ -45,7 +45,7 @@ impl Part<'_> {
         let members = shown.ordered(kind, Order::Hash);
         let from = members.as_ref().map_or(0, |it| it.before_hash(kind, self.cursor));
         for (field, content) in members.iter().flat_map(|it| it.part(from..it.len())) {
-            let member = name(field.as_bytes());
+            let member = name(field);
             if last == Some(member) {
                 continue;
             }

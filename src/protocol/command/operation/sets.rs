@@ -250,7 +250,7 @@ fn remove_each(desk: &mut Desk<'_>, key: &[u8], names: &[Word<'_>]) -> Result<us
         let names = names.iter().filter(|_| !nothing);
         let adds = names.map(|name| {
             let prefix = role::set_prefix(name);
-            let adds = shown.adds(&prefix).map(|(field, dot)| (field.clone(), dot));
+            let adds = shown.adds(&prefix).map(|(field, dot)| (Field::new(field), dot));
             adds.collect::<Vec<(Field, Dot)>>()
         });
         let found: Vec<_> = adds.filter(|adds| !adds.is_empty()).collect();
@@ -286,7 +286,7 @@ fn chosen(desk: &mut Desk<'_>, key: &[u8], count: Option<i64>) -> Result<Vec<Vec
     desk.look_for(key, Kind::Set, |shown| {
         let members = shown.ordered(Kind::Set, Order::Hash);
         let chosen = members.map(|members| members.chosen(&chosen)).unwrap_or_default();
-        copied(chosen.into_iter().map(|(field, _)| member_of(field.as_bytes())))
+        copied(chosen.into_iter().map(|(field, _)| member_of(field)))
     })?
 }
 

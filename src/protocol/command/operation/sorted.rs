@@ -350,8 +350,8 @@ fn remove(desk: &mut Desk<'_>, key: &[u8], members: &[Vec<u8>]) {
 /// The members of a sorted set by score, and those of one score by name.
 struct Members<'a>(Option<Ordered<'a>>);
 
-fn scored<'a>((field, value): (&'a Field, &'a [u8])) -> (f64, &'a [u8]) {
-    (role::score(value), role::name(field.as_bytes()))
+fn scored<'a>((field, value): (&'a [u8], &'a [u8])) -> (f64, &'a [u8]) {
+    (role::score(value), role::name(field))
 }
 
 impl<'a> Members<'a> {

@@ -1,0 +1,133 @@
+//! The cells of a large key in their places. The names of a block of places share one buffer.
+
+use super::places::{BLOCK, Places};
+use super::version::Cell;
+
+#[derive(Clone, Default)]
+pub(super) struct NamedPlaces {
+    cells: Places<Cell>,
+    names: Vec<Block>,
+}
+
+/// The names of [`BLOCK`] places, one after the other. That of a free place stays until the place is taken again.
+#[derive(Clone)]
+struct Block {
+    bytes: Vec<u8>,
+    /// Where each name begins, and where the last one ends.
+    starts: [u32; BLOCK + 1],
+}
+
+impl Block {
+    #[inline]
+    fn span(&self, at: usize) -> std::ops::Range<usize> {
+        self.starts[at] as usize..self.starts[at + 1] as usize
+    }
+
+    fn append(&mut self, at: usize, name: &[u8]) {
+        self.bytes.extend_from_slice(name);
+        self.starts[at + 1] = self.bytes.len() as u32;
+        if at + 1 == BLOCK {
+            // Allocators keep an allocation that is shrunk by less than half.
+            self.bytes = self.bytes.clone();
+        }
+    }
+
+    /// Replaces one of the first `count` names.
+    fn replace(&mut self, at: usize, count: usize, name: &[u8]) {
+        let span = self.span(at);
+        let growth = name.len() as i32 - span.len() as i32;
+        self.bytes.reserve_exact(name.len().saturating_sub(span.len()));
+        self.bytes.splice(span, name.iter().copied());
+        self.starts[at + 1..=count]
+            .iter_mut()
+            .for_each(|start| *start = start.wrapping_add_signed(growth));
+    }
+}
+
+impl NamedPlaces {
+    /// How many places there are, free ones too.
+    pub(super) fn len(&self) -> usize {
+        self.cells.len()
+    }
+
+    /// Where the next cell will be put.
+    pub(super) fn next(&self) -> u32 {
+        self.cells.next()
+    }
+
+    #[inline]
+    fn name(names: &[Block], place: u32) -> &[u8] {
+        let block = &names[place as usize / BLOCK];
+        &block.bytes[block.span(place as usize % BLOCK)]
+    }
+
+    #[inline]
+    pub(super) fn get(&self, place: u32) -> Option<(&[u8], &Cell)> {
+        self.cells.get(place).map(|cell| (Self::name(&self.names, place), cell))
+    }
+
+    #[inline]
+    pub(super) fn get_mut(&mut self, place: u32) -> Option<(&[u8], &mut Cell)> {
+        self.cells.get_mut(place).map(|cell| (Self::name(&self.names, place), cell))
+    }
+
+    pub(super) fn put(&mut self, name: &[u8], cell: Cell) {
+        let (before, place) = (self.len(), self.cells.put(cell) as usize);
+        let (number, at) = (place / BLOCK, place % BLOCK);
+        if number == self.names.len() {
+            self.names.push(Block { bytes: Vec::new(), starts: [0; BLOCK + 1] });
+        }
+        match place == before {
+            true => self.names[number].append(at, name),
+            false => self.names[number].replace(at, BLOCK.min(before - number * BLOCK), name),
+        }
+    }
+
+    pub(super) fn take(&mut self, place: u32) -> Option<Cell> {
+        self.cells.take(place)
+    }
+
+    /// Drops the last block, on the way to dropping everything. False if none was left.
+    pub(super) fn shed(&mut self) -> bool {
+        self.names.pop();
+        self.cells.shed()
+    }
+
+    /// The cells from a place on, with their places and names.
+    pub(super) fn iter_from(&self, first: u32) -> impl Iterator<Item = (u32, &[u8], &Cell)> {
+        self.cells
+            .iter_from(first)
+            .map(|(place, cell)| (place, Self::name(&self.names, place), cell))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::protocol::model::cell::{Content, Seen};
+    use crate::protocol::model::id::Origin;
+    use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
+
+    proptest! {
+        #[test]
+        fn a_name_stays_with_its_cell(steps in proptest::collection::vec((0..3u8, 0..200u32), 0..500)) {
+            let (mut places, mut model) = (NamedPlaces::default(), BTreeMap::new());
+            let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(1), origin: Origin(1) };
+            for (seq, (step, number)) in (1..).zip(steps) {
+                if step == 0 {
+                    prop_assert_eq!(places.take(number).is_some(), model.remove(&number).is_some());
+                } else {
+                    let name = vec![seq as u8; number as usize];
+                    model.insert(places.next(), (name.clone(), seq));
+                    places.put(&name, Cell::new(stamp, seq, Content::Tombstone, Seen::default()));
+                }
+            }
+            let all = places.iter_from(0).map(|(place, name, cell)| (place, (name.to_vec(), cell.dot().seq)));
+            prop_assert_eq!(all.collect::<BTreeMap<_, _>>(), model);
+        }
+    }
+}

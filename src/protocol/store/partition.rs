@@ -1,0 +1,236 @@
+//! The entries of 1/256 of the keys. A small one is a packed `record` in a slab; the others are kept as they are.
+
+use std::hash::BuildHasher;
+use std::num::NonZeroU32;
+
+use foldhash::fast::FixedState;
+use hashbrown::HashTable;
+
+use super::entry::Entry;
+use super::index::Slot;
+use super::places::Places;
+use super::record::{Plain, Record};
+use super::slab::{Head, Slab};
+use super::usage::LastUse;
+
+/// The sizes of slabs are multiples of this.
+const SIZE_STEP: usize = 8;
+
+/// The low bits of a handle, which name the slab. There is one for each size at most.
+const SLAB_BITS: u32 = 7;
+const UNPACKED: u32 = (1 << SLAB_BITS) - 1;
+
+/// Where an entry is in its partition, until any entry there changes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Handle(NonZeroU32);
+
+/// An entry as it is kept.
+#[derive(Clone, Copy)]
+pub(super) enum Stored<'a> {
+    Packed(Record<'a>, &'a Head),
+    Unpacked(&'a Entry, &'a LastUse),
+}
+
+#[derive(Default)]
+pub(super) struct Partition {
+    by_key: HashTable<Handle>,
+    entries: Entries,
+}
+
+#[derive(Default)]
+struct Entries {
+    slabs: Vec<Slab>,
+    unpacked: Places<(Entry, LastUse)>,
+}
+
+impl Handle {
+    fn new(slab: u32, index: u32) -> Self {
+        let number = (index + 1).checked_mul(1 << SLAB_BITS).and_then(NonZeroU32::new);
+        Self(number.expect("4 billion keys in a shard") | slab)
+    }
+
+    /// `None` for an entry that is not packed.
+    #[inline]
+    fn slab(self) -> Option<usize> {
+        Some(self.0.get() & UNPACKED).filter(|slab| *slab != UNPACKED).map(|slab| slab as usize)
+    }
+
+    #[inline]
+    fn index(self) -> u32 {
+        (self.0.get() >> SLAB_BITS) - 1
+    }
+}
+
+impl<'a> Stored<'a> {
+    #[inline]
+    pub(super) fn key(self) -> &'a [u8] {
+        match self {
+            Self::Packed(record, _) => record.key(),
+            Self::Unpacked(entry, _) => &entry.key,
+        }
+    }
+
+    #[inline]
+    pub(super) fn last_use(self) -> &'a LastUse {
+        match self {
+            Self::Packed(_, Head { last_use, .. }) | Self::Unpacked(_, last_use) => last_use,
+        }
+    }
+
+    #[inline]
+    pub(super) fn plain(self) -> Option<Plain<'a>> {
+        if let Self::Packed(record, _) = self { record.plain() } else { None }
+    }
+
+    /// Hands the entry to `read`.
+    pub(super) fn read<T>(self, read: impl FnOnce(&Entry) -> T) -> T {
+        match self {
+            Self::Packed(record, head) => read(&record.unpack(head.slot)),
+            Self::Unpacked(entry, _) => read(entry),
+        }
+    }
+}
+
+impl Entries {
+    #[inline]
+    fn get(&self, handle: Handle) -> Stored<'_> {
+        let index = handle.index();
+        match handle.slab().map(|slab| &self.slabs[slab]) {
+            Some(slab) => Stored::Packed(Record(slab.bytes(index)), slab.head(index)),
+            None => {
+                let (entry, last_use) = self.unpacked.get(index).expect("a handle names an entry");
+                Stored::Unpacked(entry, last_use)
+            }
+        }
+    }
+
+    fn handles(&self) -> impl Iterator<Item = Handle> {
+        let packed =
+            (0..).zip(&self.slabs).flat_map(|(at, slab)| (0..slab.len()).map(move |it| (at, it)));
+        let unpacked = self.unpacked.iter().map(|(place, _)| (UNPACKED, place));
+        packed.chain(unpacked).map(|(slab, index)| Handle::new(slab, index))
+    }
+
+    fn put_record(&mut self, head: Head, record: &[u8]) -> Handle {
+        let size = record.len().next_multiple_of(SIZE_STEP) as u32;
+        let slab = self.slabs.iter().position(|slab| slab.size == size).unwrap_or_else(|| {
+            self.slabs.reserve_exact(1);
+            self.slabs.push(Slab::new(size));
+            self.slabs.len() - 1
+        });
+        self.slabs[slab].push(head, record);
+        Handle::new(slab as u32, self.slabs[slab].len() - 1)
+    }
+}
+
+impl Partition {
+    pub(super) fn len(&self) -> usize {
+        self.by_key.len()
+    }
+
+    /// All entries, in an order that differs from node to node.
+    pub(super) fn handles(&self) -> impl Iterator<Item = Handle> {
+        self.entries.handles()
+    }
+
+    #[inline]
+    pub(super) fn get(&self, handle: Handle) -> Stored<'_> {
+        self.entries.get(handle)
+    }
+
+    /// The entry, unless it is packed.
+    #[inline]
+    pub(super) fn unpacked_mut(&mut self, handle: Handle) -> Option<&mut Entry> {
+        let place = handle.slab().is_none().then(|| handle.index())?;
+        self.entries.unpacked.get_mut(place).map(|(entry, _)| entry)
+    }
+
+    /// The entry that a key with this hash probably has, found without comparing keys.
+    #[inline]
+    pub(super) fn guess(&self, hash: u64) -> Option<Handle> {
+        self.by_key.find(hash, |_| true).copied()
+    }
+
+    #[inline]
+    pub(super) fn find(&self, hash: u64, key: &[u8]) -> Option<Handle> {
+        self.by_key.find(hash, |handle| self.get(*handle).key() == key).copied()
+    }
+
+    /// Whether a record may replace this one in its place.
+    #[inline]
+    pub(super) fn fits(&self, handle: Handle, record: &[u8]) -> bool {
+        // Some slack, or a record whose numbers vary in length would move back and forth.
+        let sizes = record.len()..record.len() + 2 * SIZE_STEP;
+        handle.slab().is_some_and(|slab| sizes.contains(&(self.entries.slabs[slab].size as usize)))
+    }
+
+    /// Replaces a record by one that fits.
+    #[inline]
+    pub(super) fn overwrite(&mut self, handle: Handle, record: &[u8]) {
+        handle
+            .slab()
+            .into_iter()
+            .for_each(|slab| self.entries.slabs[slab].overwrite(handle.index(), record));
+    }
+
+    /// Adds a key that is not here.
+    pub(super) fn insert_record(
+        &mut self,
+        hash: (u64, &FixedState),
+        head: Head,
+        record: &[u8],
+    ) -> Handle {
+        let handle = self.entries.put_record(head, record);
+        self.list(hash, handle)
+    }
+
+    /// Adds a key that is not here.
+    pub(super) fn insert(
+        &mut self,
+        hash: (u64, &FixedState),
+        entry: Entry,
+        last_use: LastUse,
+    ) -> Handle {
+        let handle = Handle::new(UNPACKED, self.entries.unpacked.put((entry, last_use)));
+        self.list(hash, handle)
+    }
+
+    #[inline]
+    fn list(&mut self, (hash, hasher): (u64, &FixedState), handle: Handle) -> Handle {
+        let Self { by_key, entries } = self;
+        let hash_of = |it: &Handle| hasher.hash_one(entries.get(*it).key());
+        if by_key.len() < by_key.capacity() {
+            by_key.insert_unique(hash, handle, hash_of);
+        } else {
+            // In the order of the slabs: the table's own order would miss the cache for every key.
+            *by_key = HashTable::with_capacity(2 * by_key.len());
+            entries.handles().for_each(|it| _ = by_key.insert_unique(hash_of(&it), it, hash_of));
+        }
+        handle
+    }
+
+    /// Removes a key. Returns when it was last used, and the slot of the key that has its handle now.
+    pub(super) fn remove(
+        &mut self,
+        (hash, hasher): (u64, &FixedState),
+        handle: Handle,
+    ) -> (LastUse, Option<Slot>) {
+        self.by_key.find_entry(hash, |it| *it == handle).into_iter().for_each(|it| _ = it.remove());
+        let Some(number) = handle.slab() else {
+            return (
+                self.entries.unpacked.take(handle.index()).expect("a handle names an entry").1,
+                None,
+            );
+        };
+        let slab = &mut self.entries.slabs[number];
+        let Head { last_use, .. } = slab.swap_remove(handle.index());
+        let former = Handle::new(number as u32, slab.len());
+        let moved = (former != handle).then(|| {
+            let hash = hasher.hash_one(Record(slab.bytes(handle.index())).key());
+            *self.by_key.find_mut(hash, |it| *it == former).expect("a record is in the table") =
+                handle;
+            slab.head(handle.index()).slot
+        });
+        (last_use, moved)
+    }
+}

@@ -1,0 +1,88 @@
+//! Records of one size, side by side. The last one fills the gap that another leaves, so memory follows their count.
+
+use super::index::Slot;
+use super::usage::LastUse;
+
+/// The size of an allocation: one that allocators do not round up, and small, as a store has thousands of slabs.
+const CHUNK_BYTES: usize = 8_192;
+
+/// So much is zeroed at once, so that the next records find it in the cache.
+const AHEAD_BYTES: usize = 2_048;
+
+/// What is kept beside a record.
+pub(super) struct Head {
+    pub(super) slot: Slot,
+    pub(super) last_use: LastUse,
+}
+
+pub(super) struct Slab {
+    /// The bytes of each record.
+    pub(super) size: u32,
+    per_chunk: u32,
+    chunks: Vec<Vec<u8>>,
+    heads: Vec<Head>,
+}
+
+impl Slab {
+    pub(super) fn new(size: u32) -> Self {
+        Self { size, per_chunk: CHUNK_BYTES as u32 / size, chunks: Vec::new(), heads: Vec::new() }
+    }
+
+    pub(super) fn len(&self) -> u32 {
+        self.heads.len() as u32
+    }
+
+    /// The chunk of a record, and its bytes there.
+    #[inline]
+    fn span(&self, index: u32) -> (usize, std::ops::Range<usize>) {
+        let start = (index % self.per_chunk * self.size) as usize;
+        ((index / self.per_chunk) as usize, start..start + self.size as usize)
+    }
+
+    #[inline]
+    pub(super) fn bytes(&self, index: u32) -> &[u8] {
+        let (chunk, span) = self.span(index);
+        &self.chunks[chunk][span]
+    }
+
+    #[inline]
+    pub(super) fn head(&self, index: u32) -> &Head {
+        &self.heads[index as usize]
+    }
+
+    #[inline]
+    pub(super) fn overwrite(&mut self, index: u32, record: &[u8]) {
+        let (chunk, span) = self.span(index);
+        self.chunks[chunk][span][..record.len()].copy_from_slice(record);
+    }
+
+    pub(super) fn push(&mut self, head: Head, record: &[u8]) {
+        let (chunk, span) = self.span(self.len());
+        if chunk == self.chunks.len() {
+            // The first chunk grows with its use.
+            self.chunks.push(Vec::with_capacity(if chunk == 0 { 0 } else { CHUNK_BYTES }));
+        }
+        let chunk = &mut self.chunks[chunk];
+        if chunk.len() < span.end {
+            let length = span.end.next_power_of_two().min(span.end.next_multiple_of(AHEAD_BYTES));
+            chunk.reserve_exact(length.next_power_of_two() - chunk.len());
+            chunk.resize(length, 0);
+        }
+        chunk[span][..record.len()].copy_from_slice(record);
+        self.heads.push(head);
+    }
+
+    /// Removes a record. The last one takes its index.
+    pub(super) fn swap_remove(&mut self, index: u32) -> Head {
+        let ((chunk, span), (last_chunk, last)) = (self.span(index), self.span(self.len() - 1));
+        match self.chunks.get_disjoint_mut([chunk, last_chunk]) {
+            Ok([to, from]) => to[span].copy_from_slice(&from[last.clone()]),
+            Err(_) => self.chunks[chunk].copy_within(last.clone(), span.start),
+        }
+        self.chunks.pop_if(|_| last.start == 0);
+        if self.heads.len() < self.heads.capacity() / 4 {
+            self.heads.shrink_to(2 * self.heads.len());
+        }
+        self.heads.swap_remove(index as usize)
+    }
+}

@@ -1,0 +1,79 @@
+//! The places of a large key's cells, by the hash of their names. All adds of one member of a set have the same hash.
+
+use std::hash::BuildHasher;
+
+use foldhash::fast::FixedState;
+use hashbrown::HashTable;
+
+use super::named::NamedPlaces;
+use crate::protocol::model::role::{self, Role};
+
+/// At so many names the table is split, so that growth rehashes a small part at a time.
+const SPLIT_AT: usize = if cfg!(test) { 8 } else { 7_168 };
+const PARTS: usize = if cfg!(test) { 4 } else { 256 };
+
+#[derive(Clone)]
+pub(super) struct Tables {
+    parts: Vec<HashTable<u32>>,
+    len: usize,
+    pub(super) hasher: FixedState,
+}
+
+fn hash(hasher: &FixedState, name: &[u8]) -> u64 {
+    hasher.hash_one(if Role::of(name) == Role::Set { role::set_prefix_of(name) } else { name })
+}
+
+impl Tables {
+    pub(super) fn new(hasher: FixedState) -> Self {
+        Self { parts: vec![HashTable::new()], len: 0, hasher }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    #[inline]
+    pub(super) fn hash(&self, name: &[u8]) -> u64 {
+        hash(&self.hasher, name)
+    }
+
+    /// The hash of the adds of the member with this prefix.
+    pub(super) fn hash_of_prefix(&self, prefix: &[u8]) -> u64 {
+        self.hasher.hash_one(prefix)
+    }
+
+    /// A table uses the lowest and the highest bits of a hash.
+    #[inline]
+    fn part(&self, hash: u64) -> usize {
+        (hash >> 32) as usize & (self.parts.len() - 1)
+    }
+
+    #[inline]
+    pub(super) fn find(&self, hash: u64, mut is_it: impl FnMut(u32) -> bool) -> Option<u32> {
+        self.parts[self.part(hash)].find(hash, |place| is_it(*place)).copied()
+    }
+
+    /// Adds a name that is not here. `places` has all the others.
+    pub(super) fn insert(&mut self, name: &[u8], place: u32, places: &NamedPlaces) {
+        let hasher = self.hasher.clone();
+        let hash_at = |place: &u32| places.get(*place).map_or(0, |(name, _)| hash(&hasher, name));
+        let is_split = self.len == SPLIT_AT && self.parts.len() == 1;
+        let old =
+            is_split.then(|| std::mem::replace(&mut self.parts, vec![HashTable::new(); PARTS]));
+        let old = old.into_iter().flatten().flatten().map(|place| (hash_at(&place), place));
+        for (hash, place) in old.chain([(self.hash(name), place)]) {
+            let part = self.part(hash);
+            self.parts[part].insert_unique(hash, place, hash_at);
+        }
+        self.len += 1;
+    }
+
+    pub(super) fn remove(&mut self, name: &[u8], place: u32) {
+        let hash = self.hash(name);
+        let part = self.part(hash);
+        if let Ok(listed) = self.parts[part].find_entry(hash, |other| *other == place) {
+            listed.remove();
+            self.len -= 1;
+        }
+    }
+}
