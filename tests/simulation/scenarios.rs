@@ -180,10 +180,3 @@ fn a_lost_primary_does_not_hold_up_a_move() {
         assert!(verdict.fault.is_none(), "{}", verdict.replay());
     }
 }
-
-/// In this run a returned replica is left out of a switch, and is told to leave before its resync may begin.
-#[test]
-fn a_leaving_replica_keeps_the_writes_that_a_switch_left_out() {
-    let verdict = partitioned::Scenario::named("shards-fold").unwrap().run(81, None, None);
-    assert!(verdict.fault.is_none(), "{}", verdict.replay());
-}

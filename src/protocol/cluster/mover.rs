@@ -186,3 +186,30 @@ fn retire_former_members(step: &mut Step<'_>, draft: &mut Draft) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::model::config::Config;
+    use crate::protocol::model::id::Origin;
+    use crate::protocol::model::time::WallTime;
+    use crate::protocol::shard::Shard;
+    use crate::protocol::wire::boundary::{Input, Output};
+
+    #[test]
+    fn a_replica_that_a_switch_left_out_asks_for_no_confirmation_before_its_resync() {
+        for left_out in [false, true] {
+            let mut shard =
+                Shard::new(Config { roster: false, ..Config::new(NodeId(1), Origin(1), 1) });
+            let (output, mut outbox, now) = (&mut Output::default(), Vec::new(), Time::START);
+            shard.handle(now, Input::PeerUp(NodeId(2), Duration::ZERO), output);
+            shard.strong.standing.left_out = left_out;
+            let placement =
+                Placement { members: vec![(NodeId(2), Role::Serving)], ..Placement::default() };
+            let mut step =
+                Step { shard: &mut shard, output, now, wall: WallTime(0), unwritable: None };
+            Mover::new(1).leave(&mut step, &placement, &mut outbox);
+            assert_eq!(outbox.is_empty(), left_out);
+        }
+    }
+}

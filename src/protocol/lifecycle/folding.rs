@@ -34,11 +34,15 @@ use crate::protocol::store::claim::CLAIMS_KEY;
 /// How often a server looks for something to fold.
 pub(crate) const FOLD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often the leader asks for reports during a fold, per interval.
+/// How often the leader asks for reports during a fold, per interval, and how often it looks during a pause.
 const POLLS: u32 = 40;
+const PAUSED_POLLS: u32 = 10;
 
 /// A node without other members folds after so many starts. Until then it can join a cluster without a resync.
 const ALONE_ORIGINS_MIN: usize = 8;
+
+/// The smaller side of a split folds after so many starts: by then the other side is taken to be gone.
+const MINORITY_ORIGINS_MIN: usize = 500;
 
 /// A record that names more dropped origins is replaced by a short one.
 const RECORD_ORIGINS_MAX: usize = 64;
@@ -113,6 +117,13 @@ impl Folding {
         self.attempt = None;
     }
 
+    /// This node cannot lead now. A fold goes on later, or a member that restarts often would prevent every one.
+    pub(crate) fn pause(&mut self, now: Time) {
+        if self.attempt.is_some() {
+            self.next_look = self.interval.map(|it| now + it / PAUSED_POLLS);
+        }
+    }
+
     /// Begins a fold if there is something to drop. Returns whether one is under way.
     pub(crate) fn pick(&mut self, state: &Replicated, roster: &Roster, needed: &Needed) -> bool {
         let basis = (state.config().origin, state.epoch(), state.vector().marker());
@@ -120,13 +131,20 @@ impl Folding {
         if self.attempt.is_none() {
             let dropped = finished(state, roster, needed);
             let is_alone = roster.actives().all(|(node, _)| node == state.config().node);
-            let least = if is_alone && basis.2.is_none() { ALONE_ORIGINS_MIN } else { 1 };
+            let is_minority = roster.may_be_minority(state.vector().floor());
+            let least = match (is_minority, is_alone && basis.2.is_none()) {
+                (true, _) => MINORITY_ORIGINS_MIN,
+                (_, true) => ALONE_ORIGINS_MIN,
+                _ => 1,
+            };
             let is_provisional = state.fold().is_some_and(|last| {
                 last.terms.dropped.len() > RECORD_ORIGINS_MAX
                     || !last.merges_cells() && state.epoch().0.is_multiple_of(2)
             });
+            // Otherwise members that are retired one by one would add up to a majority.
+            let is_due = is_provisional || !roster.rivals(state.vector().floor()).is_empty();
             let (awaited, stage) = (dropped.clone(), Stage::Picked);
-            self.attempt = (dropped.len() >= least || is_provisional).then_some(Attempt {
+            self.attempt = (dropped.len() >= least || is_due && !is_minority).then_some(Attempt {
                 basis,
                 dropped,
                 awaited,
@@ -224,7 +242,7 @@ pub(crate) fn can_apply(state: &Replicated, fold: &Fold) -> bool {
 fn finished(state: &Replicated, roster: &Roster, needed: &Needed) -> VersionVector {
     let mut finished = state.vector().clone();
     let own = [Some(state.config().origin), needed.log, finished.marker().map(|it| it.origin)];
-    let members = roster.lasting(&needed.voters).into_iter().filter_map(|it| roster.may_return(it));
+    let members = roster.lasting(&needed.voters).into_iter().flat_map(|it| roster.open_origins(it));
     members.chain(own.into_iter().flatten()).for_each(|origin| finished.forget(origin));
     finished
 }

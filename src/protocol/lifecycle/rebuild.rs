@@ -30,6 +30,7 @@ use super::roster::Roster;
 use crate::protocol::gossip::delta::PATIENCE;
 use crate::protocol::gossip::{Gossip, Peers};
 use crate::protocol::model::cell::{CellWrite, Field, Key, Write};
+use crate::protocol::model::fold::Fold;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Stamp};
@@ -65,6 +66,8 @@ pub(crate) struct Attic {
     cells: BTreeMap<Dot, (Stamp, CellWrite)>,
     /// What it held: of this, what is not among the cells was replaced or deleted.
     had: VersionVector,
+    /// The fold of that vector, which knows the rest of what it held.
+    fold: Option<Fold>,
     /// Up to where tombstones were collected.
     horizon: VersionVector,
 }
@@ -105,11 +108,16 @@ impl Attic {
     /// Everything that a node had.
     pub(crate) fn of(
         cells: impl IntoIterator<Item = (Stamp, Dot, CellWrite)>,
-        had: VersionVector,
+        (had, fold): (VersionVector, Option<Fold>),
         horizon: VersionVector,
     ) -> Self {
         let cells = cells.into_iter().map(|(stamp, dot, cell)| (dot, (stamp, cell))).collect();
-        Self { cells, had, horizon }
+        Self { cells, had, fold, horizon }
+    }
+
+    fn had(&self, dot: Dot) -> bool {
+        self.had.contains(dot)
+            || !self.had.is_empty() && self.fold.as_ref().is_some_and(|it| it.holds(dot))
     }
 
     /// Takes note that what is missing may have been lost, rather than replaced or deleted.
@@ -119,8 +127,8 @@ impl Attic {
 
     /// Adds what has come since, but for what had been replaced or deleted before.
     pub(crate) fn add(&mut self, cells: impl IntoIterator<Item = (Stamp, Dot, CellWrite)>) {
-        let new = cells.into_iter().filter(|(_, dot, _)| !self.had.contains(*dot));
-        self.cells.extend(new.map(|(stamp, dot, cell)| (dot, (stamp, cell))));
+        let new: Vec<_> = cells.into_iter().filter(|(_, dot, _)| !self.had(*dot)).collect();
+        self.cells.extend(new.into_iter().map(|(stamp, dot, cell)| (dot, (stamp, cell))));
     }
 }
 
@@ -395,6 +403,7 @@ impl Resync {
     /// Puts the cells away. Returns whether this node can keep its origin.
     pub(crate) fn begin(&mut self, state: &mut Replicated, now: Time, why: Distrust) -> bool {
         self.kept_all = false;
+        let fold = state.fold().cloned();
         let (horizon, doubted) = state.begin_resync();
         let cells: Vec<_> = state.store().of_clients().collect();
         // Of what nobody was given anything, nobody knows: no new origin is needed for that.
@@ -411,7 +420,7 @@ impl Resync {
                 attic.push((stamp, dot, cell));
             }
         }
-        let mut attic = Attic::of(attic, state.vector().clone(), horizon);
+        let mut attic = Attic::of(attic, (state.vector().clone(), fold), horizon);
         if doubted {
             attic.doubt();
         }

@@ -189,9 +189,14 @@ pub(crate) fn missing(
     cells: Vec<BackedUp>,
     counts: &mut Restored,
 ) -> (Vec<CellWrite>, Vec<KeptCell>) {
-    let is_known = |kept: &KeptCell| {
-        state.vector().contains(Dot { origin: kept.stamp.origin, seq: kept.seq })
-            || state.may_have_counted(&kept.cell)
+    let is_known =
+        |kept: &KeptCell| state.vector().contains(Dot { origin: kept.stamp.origin, seq: kept.seq });
+    // Part of it may be counted here already, and nobody knows how much.
+    let overlaps = |cell: &CellWrite| {
+        state.may_have_counted(cell)
+            || role::role_of(&cell.key, &cell.field) == role::Role::Count
+                && role::is_merged_count(&cell.content)
+                && state.store().reader().remains(&cell.key)
     };
     let live: Vec<_> = cells.iter().filter(|it| !it.is_deletion()).map(|it| &it.0).collect();
     let is_other_key = !live.iter().all(|kept| is_known(kept))
@@ -208,6 +213,7 @@ pub(crate) fn missing(
         } else if is_known(&kept) {
             counts.known += 1;
         } else if is_other_key
+            || overlaps(&kept.cell)
             || state.store().outranks(state.comparable(kept.stamp), kept.seq, &kept.cell, |_| false)
         {
             counts.older += 1;
@@ -269,15 +275,15 @@ fn fitting<'a>(cells: impl Iterator<Item = &'a KeptCell>) -> usize {
     cells.take(WRITE_CELLS_MAX).take_while(fits).count().max(1)
 }
 
-/// Takes out and counts the cells that a fold has settled.
+/// Takes out and counts the cells that were held when their origin was folded.
 pub(crate) fn skip_folded(
     state: &Replicated,
     cells: &mut VecDeque<BackedUp>,
     counts: &mut Restored,
 ) {
     cells.retain(|it| {
-        let is_folded =
-            !it.is_deletion() && !it.0.cell.key.is_reserved() && state.is_folded(it.0.stamp);
+        let dot = Dot { origin: it.0.stamp.origin, seq: it.0.seq };
+        let is_folded = !it.is_deletion() && !it.0.cell.key.is_reserved() && state.fold_holds(dot);
         counts.known += u64::from(is_folded);
         !is_folded
     });

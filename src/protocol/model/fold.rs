@@ -4,14 +4,15 @@
 //! whose number is the fold's *floor*. No cell of a dropped origin has a counter above the floor.
 
 use std::cmp::Ordering;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
 use super::id::Origin;
+use super::packed::{Packed, Packer};
 use super::stamp::{Dot, Epoch, Lamport, Stamp};
-use super::version::VersionVector;
+use super::version::{Intervals, VersionVector};
 
 /// The key of the records.
 pub(crate) const FOLD_KEY: &[u8] = b"\0quorumor/fold";
@@ -51,39 +52,109 @@ pub(crate) struct Terms {
     pub(crate) kept: Vec<Dot>,
 }
 
-/// A record: the terms in MessagePack, then the sorted tags of all origins and markers ever dropped.
+/// A record: the terms and the number of tags in MessagePack, the sorted tags of all origins and markers ever dropped,
+/// and for each tag the dots that were held. Those are numbers in LEB128: twice the last one if they are dense from 1,
+/// or else twice the count of their ranges plus one, and the two ends of each.
 #[derive(Clone, Debug)]
 pub(crate) struct Fold {
     pub(crate) terms: Terms,
-    /// The value of the record's cell, and where its tags begin.
+    /// The value of the record's cell, and where its tags are.
     bytes: Arc<[u8]>,
-    tags_from: usize,
+    tags: std::ops::Range<usize>,
+    /// Where the dots of each tag begin. Only a resync or a restore asks.
+    starts: OnceLock<Vec<usize>>,
+}
+
+fn encode_dots(dots: &Intervals) -> Vec<u8> {
+    let mut bytes = Packer::default();
+    match dots.ranges() {
+        [] | [(1, ..=DENSE_MAX)] => bytes.number(2 * dots.last()),
+        ranges => {
+            bytes.number(2 * ranges.len() as u64 + 1);
+            ranges
+                .iter()
+                .flat_map(|(first, last)| [first, last])
+                .for_each(|end| bytes.number(*end));
+        }
+    }
+    bytes.0
+}
+
+const DENSE_MAX: u64 = u64::MAX / 2;
+
+/// Reads the dots of one origin, and returns whether `seq` is among them.
+fn read_dots(rest: &mut Packed<'_>, seq: u64) -> Option<bool> {
+    let number = rest.number()?;
+    if number.is_multiple_of(2) {
+        return Some(seq <= number / 2);
+    }
+    (0..number / 2).try_fold(false, |is_held, _| {
+        Some((rest.number()?..=rest.number()?).contains(&seq) || is_held)
+    })
 }
 
 impl Fold {
     /// The record that follows `last`.
     pub(crate) fn encode(terms: &Terms, last: Option<&Self>) -> Vec<u8> {
-        let new = terms.dropped.iter().map(|(origin, _)| origin);
-        let new = new.chain(terms.previous.map(|it| it.origin)).map(tag);
-        let mut tags: Vec<_> = last.into_iter().flat_map(Self::tags).copied().chain(new).collect();
-        tags.sort();
-        tags.dedup();
-        let mut bytes = rmp_serde::to_vec(terms).expect("terms in memory can be encoded");
-        bytes.extend_from_slice(tags.as_flattened());
+        let new = terms.dropped.iter().map(|(origin, dots)| (tag(origin), encode_dots(dots)));
+        let new: Vec<_> = new.chain(terms.previous.map(|it| (tag(it.origin), vec![0]))).collect();
+        let old = last
+            .into_iter()
+            .flat_map(|last| (0..).zip(last.tags()).map(|(at, tag)| (*tag, last.dots(at))));
+        let mut all: Vec<_> = old.chain(new.iter().map(|(tag, dots)| (*tag, &dots[..]))).collect();
+        all.sort_by_key(|(tag, _)| *tag);
+        all.dedup_by_key(|(tag, _)| *tag);
+        let mut bytes =
+            rmp_serde::to_vec(&(terms, all.len())).expect("terms in memory can be encoded");
+        bytes.extend(all.iter().flat_map(|(tag, _)| tag));
+        bytes.extend(all.iter().flat_map(|(_, dots)| *dots));
         bytes
     }
 
     pub(crate) fn decode(bytes: &Arc<[u8]>) -> Option<Self> {
         let mut rest = &bytes[..];
-        let terms: Terms = rmp_serde::from_read(&mut rest).ok()?;
+        let (terms, count): (Terms, usize) = rmp_serde::from_read(&mut rest).ok()?;
+        let from = bytes.len() - rest.len();
+        let tags = from..count.checked_mul(TAG_BYTES)?.checked_add(from)?;
         let is_valid = MARKERS.contains(&terms.marker.origin)
             && terms.marker.seq > terms.previous.map_or(0, |it| it.seq)
-            && rest.len().is_multiple_of(TAG_BYTES);
-        is_valid.then(|| Self { terms, bytes: bytes.clone(), tags_from: bytes.len() - rest.len() })
+            && bytes.len().checked_sub(tags.end)? >= count;
+        is_valid.then(|| Self { terms, bytes: bytes.clone(), tags, starts: OnceLock::new() })
     }
 
     fn tags(&self) -> &[Tag] {
-        self.bytes[self.tags_from..].as_chunks().0
+        self.bytes[self.tags.clone()].as_chunks().0
+    }
+
+    /// The encoded dots of the tag at this position.
+    fn dots(&self, at: usize) -> &[u8] {
+        let starts = self.starts.get_or_init(|| {
+            let mut rest = Packed::new(&self.bytes[self.tags.end..]);
+            let ends = self.tags().iter().map(|_| {
+                read_dots(&mut rest, 0);
+                self.bytes.len() - rest.len()
+            });
+            std::iter::once(self.tags.end).chain(ends).collect()
+        });
+        &self.bytes[starts[at]..starts[at + 1]]
+    }
+
+    /// Whether a dot was held when its origin was dropped.
+    pub(crate) fn holds(&self, dot: Dot) -> bool {
+        let dots = self.position(dot.origin).map(|at| Packed::new(self.dots(at)));
+        dots.and_then(|mut dots| read_dots(&mut dots, dot.seq)) == Some(true)
+    }
+
+    fn position(&self, origin: Origin) -> Option<usize> {
+        let stays = origin == self.terms.marker.origin || self.terms.cut.origin(origin).is_some();
+        if stays { None } else { self.tags().binary_search(&tag(origin)).ok() }
+    }
+
+    /// Whether a replica with this vector and fold has heard of an origin that is dropped here.
+    pub(crate) fn is_known_to(&self, held: &VersionVector, fold: Option<&Self>) -> bool {
+        let theirs = fold.map(Self::tags).unwrap_or_default();
+        held.iter().any(|(origin, _)| self.drops(origin))
+            || self.tags().iter().any(|tag| theirs.binary_search(tag).is_ok())
     }
 
     pub(crate) fn floor(&self) -> Lamport {
@@ -92,9 +163,7 @@ impl Fold {
 
     /// Whether this fold or an earlier one dropped an origin or a marker.
     pub(crate) fn drops(&self, origin: Origin) -> bool {
-        origin != self.terms.marker.origin
-            && self.terms.cut.origin(origin).is_none()
-            && self.tags().binary_search(&tag(origin)).is_ok()
+        self.position(origin).is_some()
     }
 
     /// Whether a vector is from this cluster's past.
@@ -167,13 +236,15 @@ mod tests {
     }
 
     fn record(number: u64, last: Option<&Fold>) -> Vec<u8> {
+        let mut dropped = vector(1_000 * number..1_000 * (number + 1));
+        dropped.insert_all(Origin(1_000 * number), 7, 9);
         let terms = Terms {
             marker: marker(Lamport(10 * number), number as u32),
             previous: last.map(|it| it.terms.marker),
             number,
             epoch: Epoch(0),
             cut: vector(0..3),
-            dropped: vector(1_000 * number..1_000 * (number + 1)),
+            dropped,
             kept: Vec::new(),
         };
         Fold::encode(&terms, last)
@@ -184,6 +255,11 @@ mod tests {
         let first = Fold::decode(&record(1, None).into()).unwrap();
         let second = Fold::decode(&record(2, Some(&first)).into()).unwrap();
         assert!((0..100_000).all(|it| second.drops(Origin(it)) == (1_000..3_000).contains(&it)));
+        let held = |origin, seq| second.holds(Dot { origin: Origin(origin), seq });
+        assert!(
+            (1_001..2_000).all(|it| held(it, 3) && !held(it, 4)) && !held(1, 1) && !held(5_000, 1)
+        );
+        assert_eq!([3, 4, 9, 10].map(|seq| held(1_000, seq)), [true, false, true, false]);
         let mut held = vector(0..3);
         assert!(!second.succeeds(&held) && second.succeeds(&vector(0..1_001)));
         held.insert(first.terms.marker);
@@ -193,11 +269,14 @@ mod tests {
     #[test]
     fn a_damaged_record_is_refused_or_harmless() {
         let bytes = record(1, None);
-        assert!((0..200).all(|length| Fold::decode(&bytes[..length].into()).is_none()));
-        for at in 0..60 {
+        assert!((0..6_000).all(|length| Fold::decode(&bytes[..length].into()).is_none()));
+        for at in (0..60).chain(bytes.len() - 60..bytes.len()) {
             let mut bytes = bytes.clone();
             bytes[at] = 0xdd;
-            assert!(Fold::decode(&bytes.into()).is_none_or(|it| !it.drops(Origin(50_000))));
+            assert!(Fold::decode(&bytes.into()).is_none_or(|it| {
+                !it.drops(Origin(50_000))
+                    && (1_000..2_000).any(|origin| it.holds(Dot { origin: Origin(origin), seq: 1 }))
+            }));
         }
     }
 }

@@ -200,12 +200,13 @@ impl Recovery {
     /// Puts what is here into the attic, but for the roster.
     fn put_away(&mut self) {
         let cells: Vec<_> = self.store.of_clients().collect();
+        let fold = self.store.fold_record(self.vector.marker());
         self.store.clear();
         let vector = std::mem::take(&mut self.vector);
         let horizon = std::mem::take(&mut self.horizon);
         match &mut self.attic {
             Some(attic) => attic.add(cells),
-            None => self.attic = Some(Attic::of(cells, vector, horizon)),
+            None => self.attic = Some(Attic::of(cells, (vector, fold), horizon)),
         }
     }
 

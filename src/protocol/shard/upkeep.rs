@@ -203,7 +203,7 @@ impl Shard {
             self.retire_the_lost(now, output);
         }
         if !self.leads_folds() {
-            return self.folding.give_up();
+            return self.folding.pause(now);
         }
         let ledger = self.strong.ledger();
         let needed = Needed {
@@ -403,13 +403,14 @@ impl Shard {
         }
         let is_last = self.is_surely_bereft();
         self.gossip.close_all(&mut self.state, output);
-        let mut merge = fill.merge_plan(&self.state, &self.roster, |stamp, dot| {
-            Orphans::fate(&self.state, &self.strong.standing, stamp, dot, is_last)
-        });
+        let mut merge =
+            fill.merge_plan(&self.state, (&self.roster, &captured.vector), |stamp, dot| {
+                Orphans::fate(&self.state, &self.strong.standing, stamp, dot, is_last)
+            });
         if merge.uncounted > 0 {
             self.state.notify(Notice::Warning(format!(
-                "the cluster had forgotten this node; what it added to {} counters while it was cut off, if \
-                 anything, is not counted",
+                "increments that this node made or received while it was cut off are lost for {} counters: the \
+                 cluster has folded their writers meanwhile, and adding them could double a count",
                 merge.uncounted
             )));
         }

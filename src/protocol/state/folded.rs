@@ -5,7 +5,7 @@ use crate::protocol::model::cell::CellWrite;
 use crate::protocol::model::fold::Fold;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::role::{self, Role};
-use crate::protocol::model::stamp::Stamp;
+use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::wire::boundary::Output;
 
@@ -29,11 +29,16 @@ impl Replicated {
         self.fold().is_some_and(|it| stamp.lamport <= it.floor()) && self.has_dropped(stamp.origin)
     }
 
-    /// Whether a count from a backup or from before a resync may be part of a sum that is here.
+    /// Whether a dot was held when its origin was dropped: its cell is here, or was replaced or merged.
+    pub(crate) fn fold_holds(&self, dot: Dot) -> bool {
+        self.has_dropped(dot.origin) && self.fold().is_some_and(|it| it.holds(dot))
+    }
+
+    /// Whether a count that is not held may have an earlier part in a sum that a fold has merged here.
     pub(crate) fn may_have_counted(&self, cell: &CellWrite) -> bool {
         role::role_of(&cell.key, &cell.field) == Role::Count
-            && (role::owner(&cell.key, &cell.field).is_some_and(|it| self.has_dropped(it))
-                || role::is_merged_count(&cell.content) && self.store.has_counts(&cell.key))
+            && role::owner(&cell.key, &cell.field).is_some_and(|it| self.has_dropped(it))
+            && !self.store.counts_with_merged(&cell.key).is_empty()
     }
 
     /// Whether this node holds all of `theirs` that still counts.

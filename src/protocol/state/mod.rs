@@ -344,7 +344,7 @@ impl Replicated {
 
     /// A stamp as it is to be compared with those of this cluster: the least if its writer is none of it.
     pub(crate) fn comparable(&self, stamp: Stamp) -> Stamp {
-        match self.vector.origin(stamp.origin).is_some() || self.is_folded(stamp) {
+        match self.vector.origin(stamp.origin).is_some() || self.has_dropped(stamp.origin) {
             true if stamp.epoch <= self.epoch => stamp,
             _ => Stamp { epoch: Epoch(0), lamport: Lamport(0), ..stamp },
         }

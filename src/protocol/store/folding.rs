@@ -151,11 +151,19 @@ impl Store {
         }
     }
 
-    /// Whether a key has any count.
-    pub(in crate::protocol) fn has_counts(&self, key: &[u8]) -> bool {
-        self.map
+    /// The dots of a key's counts, if a fold has merged any.
+    pub(in crate::protocol) fn counts_with_merged(&self, key: &[u8]) -> Vec<Dot> {
+        let entry = self
+            .map
             .get(key)
-            .is_some_and(|it| it.fields.as_ref().is_some_and(|it| it.live(Role::Count) > 0))
+            .filter(|it| it.fields.as_ref().is_some_and(|it| it.live(Role::Count) > 0));
+        let cells = entry
+            .iter()
+            .flat_map(|it| it.cells())
+            .filter(|(field, _)| Role::of(field) == Role::Count);
+        let cells: Vec<_> = cells.map(|(_, cell)| cell).collect();
+        let has_merged = cells.iter().any(|cell| role::is_merged_count(&cell.content));
+        cells.into_iter().filter(|_| has_merged).map(Cell::dot).collect()
     }
 }
 

@@ -36,7 +36,7 @@ pub(crate) struct MergePlan {
     pub(crate) stay: Vec<Write>,
     pub(crate) orphans: Vec<(Stamp, Dot, CellWrite)>,
     pub(crate) again: Again,
-    /// How many counts of this node were given up, because a sum may hold part of each.
+    /// How many counts were given up, because a sum may hold part of each.
     pub(crate) uncounted: usize,
     /// The donor's cells whose deletion was collected here.
     pub(crate) deleted: Vec<(Stamp, Dot, CellWrite)>,
@@ -63,16 +63,34 @@ impl Fill {
     pub(crate) fn merge_plan(
         &self,
         state: &Replicated,
-        roster: &Roster,
+        (roster, donors): (&Roster, &VersionVector),
         fate: impl Fn(Stamp, Dot) -> Fate,
     ) -> MergePlan {
         let origin = state.config().origin;
+        let is_count =
+            |cell: &CellWrite| role::role_of(&cell.key, &cell.field) == role::Role::Count;
+        let is_merged = |cell: &CellWrite| is_count(cell) && role::is_merged_count(&cell.content);
+        let merged_here: BTreeSet<_> = self
+            .attic
+            .cells
+            .values()
+            .filter(|(_, cell)| is_merged(cell))
+            .map(|(_, cell)| &cell.key)
+            .collect();
+        let fold = self.attic.fold.as_ref();
+        let shares_history = fold.is_some_and(|it| it.is_known_to(donors, state.fold()));
         let gone: Vec<_> = state
             .store()
             .all()
             .filter(|(stamp, dot, cell)| {
-                let had = self.attic.had.contains(*dot) && !self.attic.cells.contains_key(dot);
+                let had = self.attic.had(*dot) && !self.attic.cells.contains_key(dot);
+                let was_merged = || {
+                    is_count(cell)
+                        && merged_here.contains(&cell.key)
+                        && !self.attic.had.contains(*dot)
+                };
                 had && dot.origin != origin
+                    && !was_merged()
                     && !cell.key.is_reserved()
                     && cell.content != Content::Tombstone
                     // What an epoch has begun with, or its log has made, nobody deletes like this.
@@ -102,22 +120,16 @@ impl Fill {
             let (dot, stamp) = (*dot, *stamp);
             let mut cell = cell.clone();
             let is_seen_to = seen_to.get(&dot.origin).is_some_and(|seqs| seqs.contains(&dot.seq));
-            let may_have_counted = state.may_have_counted(&cell);
-            if may_have_counted || state.has_dropped(dot.origin) {
-                // The cluster no longer knows which writes of that origin it had. One that it may lack is kept aside.
-                let may_be_unique = !state.vector().contains(dot)
-                    && roster.was_own(state, dot.origin)
-                    && !self.attic.horizon.contains(dot);
-                if may_be_unique && may_have_counted {
-                    uncounted += 1;
-                } else if may_be_unique && is_news(state, stamp, dot, &cell) {
-                    left_out.push((stamp, dot, cell));
-                }
+            if state.fold_holds(dot) {
                 continue;
             }
             match fate(stamp, dot) {
                 Fate::Orphan => left_out.push((stamp, dot, cell)),
                 Fate::Anew if !state.vector().contains(dot) && !is_seen_to => {
+                    if state.may_have_counted(&cell) || shares_history && is_merged(&cell) {
+                        uncounted += 1;
+                        continue;
+                    }
                     cell.seen.insert(dot);
                     again.entry(stamp).or_default().push((dot, cell));
                 }
@@ -146,7 +158,12 @@ impl Fill {
                     let of_role = role::role_of(&cell.key, &cell.field);
                     whole.is_some_and(|whole| *whole > role::floor(of_role, *of, &cell.content))
                 };
-                let is_ours = |dot: Dot| dots.contains(&dot);
+                // A merged count does not say which of its parts the writer had seen, so all counts give way.
+                let counts =
+                    role::begins(&cell.field).then(|| state.store().counts_with_merged(&cell.key));
+                let is_ours = |dot: Dot| {
+                    dots.contains(&dot) || counts.as_ref().is_some_and(|it| it.contains(&dot))
+                };
                 is_latest && !covered() && !state.store().outranks(*of, dot.seq, cell, is_ours)
             });
         }
@@ -162,14 +179,6 @@ impl Fill {
             begun: BTreeSet::new(),
         }
     }
-}
-
-/// Whether a version would change what shows.
-fn is_news(state: &Replicated, stamp: Stamp, dot: Dot, cell: &CellWrite) -> bool {
-    let store = state.store();
-    store.stamp(dot).is_none()
-        && !store.outranks(stamp, dot.seq, cell, |_| false)
-        && (cell.content != Content::Tombstone || store.reader().remains(&cell.key))
 }
 
 impl Rewrites<'_> {

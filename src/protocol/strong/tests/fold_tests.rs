@@ -41,6 +41,13 @@ impl Fleet {
         assert!(all.iter().all(|it| it.counters().damage + it.counters().quarantined == 0));
     }
 
+    /// Has a node that never met a member use the latest wire level, as a server without peers does.
+    fn stand_alone(&mut self, machine: usize) {
+        self.cluster.step(self.nodes[machine], |shard, _, _| {
+            shard.follow_level(crate::protocol::model::level::LEVEL_0_3)
+        });
+    }
+
     fn resyncs(&self) -> u64 {
         self.cluster.shards.iter().flatten().map(|it| it.counters().rebuilds).sum()
     }
@@ -129,6 +136,21 @@ fn nothing_is_folded_while_a_member_is_down() {
     assert_eq!((fleet.shard(2).vector().len(), fleet.number(2, "n"), fleet.resyncs()), (4, 5, 0));
 }
 
+#[test]
+fn a_member_that_restarts_all_the_time_does_not_prevent_folds() {
+    let (mut fleet, mut dice) = (Fleet::new(3, None, false), fastrand::Rng::with_seed(1));
+    for _ in 0..200 {
+        fleet.stop(2, false);
+        fleet.cluster.pass(SECOND * dice.u32(2..5) / 10);
+        fleet.start(2);
+        fleet.run(2, "incr|n");
+        fleet.cluster.pass(SECOND * dice.u32(3..9) / 10);
+    }
+    assert!(fleet.shard(0).vector().len() < 100, "{}", fleet.shard(0).vector().len());
+    fleet.settle();
+    assert_eq!((fleet.number(1, "n"), fleet.resyncs()), (200, 0));
+}
+
 /// What shows after an old backup, an old directory and a forgotten member have come back: the counter, and whether
 /// a deleted key exists.
 fn after_the_past_returns(careless: Careless) -> (i64, bool, Fleet) {
@@ -143,7 +165,10 @@ fn after_the_past_returns(careless: Careless) -> (i64, bool, Fleet) {
     fleet.cluster.cut.clear();
     fleet.retire(fleet.nodes[3]);
     fleet.run(0, "del|doomed");
-    (0..12).for_each(|_| fleet.visitor());
+    for _ in 0..12 {
+        fleet.settle();
+        fleet.visitor();
+    }
     fleet.settle();
     assert_eq!(fleet.shard(0).members().count(), 3 + 8);
     assert!(fleet.shard(0).roster.member(Cluster::id(fleet.nodes[3])).is_none());
@@ -162,8 +187,7 @@ fn the_past_neither_doubles_a_count_nor_revives_a_delete() {
     let (count, is_revived, mut fleet) = after_the_past_returns(Careless::No);
     assert_eq!((count, is_revived), (17, false));
     fleet.settle();
-    let orphans: BTreeSet<_> = fleet.shard(3).orphans().map(|it| it.cell.key.to_string()).collect();
-    assert!(orphans.contains("offline"), "{orphans:?}");
+    assert_eq!((fleet.number(0, "offline"), fleet.shard(3).orphans().count()), (1, 0));
     let (count, is_revived, _) = after_the_past_returns(Careless::ForgetsFolds);
     assert!(count > 17 || is_revived, "the defect goes unnoticed");
 }
@@ -181,6 +205,111 @@ fn a_recently_retired_member_keeps_what_it_wrote_offline() {
     (0..2).for_each(|other| fleet.cluster.set_cut(2, other, false));
     fleet.settle();
     assert_eq!(fleet.number(0, "n"), 105);
+}
+
+/// Two sides retire each other, write, restart and wait for a fold. Any of their writes may be collected or merged.
+#[test]
+fn what_both_sides_of_a_split_wrote_counts_exactly() {
+    for (size, apart) in [(2, 0), (2, 1), (3, 0), (3, 2)] {
+        let mut fleet = Fleet::new(size, None, false);
+        let other = (apart + 1) % size;
+        for line in ["mset|a|1|b|1", "sadd|members|a|b", "incr|set", "incr|deleted"].repeat(3) {
+            fleet.run(apart, line);
+            fleet.live(apart);
+        }
+        fleet.settle();
+        assert!(fleet.shard(0).vector().floor() > 0);
+        let cut = |fleet: &mut Fleet, is_cut| {
+            (0..size)
+                .filter(|it| *it != apart)
+                .for_each(|it| fleet.cluster.set_cut(apart, it, is_cut));
+        };
+        cut(&mut fleet, true);
+        fleet.cluster.ask(other, Request::Retire { node: Cluster::id(apart) });
+        for node in (0..size).filter(|it| *it != apart) {
+            fleet.cluster.ask(apart, Request::Retire { node: Cluster::id(node) });
+        }
+        for line in ["del|a|deleted", "srem|members|a", "set|set|50", "incr|set"] {
+            fleet.run(apart, line);
+        }
+        fleet.run(other, "del|b");
+        fleet.run(other, "srem|members|b");
+        (0..10).flat_map(|_| [apart, other]).for_each(|it| fleet.live(it));
+        fleet.cluster.pass(60 * SECOND);
+        cut(&mut fleet, false);
+        fleet.settle();
+        let shown = ["n", "set", "deleted", "a", "b"].map(|key| fleet.number(other, key));
+        assert_eq!(
+            (shown, fleet.run(other, "scard|members")),
+            ([32, 51, 0, 0, 0], Answer::Integer(0)),
+            "{size} {apart}"
+        );
+        assert!((0..size).all(|it| fleet.shard(it).orphans().next().is_none()));
+    }
+}
+
+#[test]
+fn an_offline_write_replaces_a_counter_that_was_merged_meanwhile() {
+    let mut fleet = Fleet::new(3, None, false);
+    (0..4).for_each(|_| fleet.live(0));
+    fleet.stop(2, false);
+    fleet.retire(2);
+    (0..9).for_each(|_| fleet.restart(1, None, false));
+    fleet.settle();
+    (0..2).for_each(|other| fleet.cluster.set_cut(2, other, true));
+    fleet.start(2);
+    fleet.cluster.pass(5 * SECOND);
+    fleet.run(2, "set|n|50");
+    (0..2).for_each(|other| fleet.cluster.set_cut(2, other, false));
+    fleet.settle();
+    assert_eq!(fleet.number(0, "n"), 50);
+}
+
+#[test]
+fn two_nodes_that_have_folded_alone_add_up_their_counts() {
+    let mut fleet = Fleet::new(1, None, false);
+    fleet.cluster.cut.push((0, 1));
+    fleet.add(None);
+    (0..18).for_each(|life| fleet.live(life % 2));
+    (0..2).for_each(|it| fleet.stand_alone(it));
+    fleet.cluster.pass(30 * SECOND);
+    assert!((0..2).all(|it| fleet.shard(it).vector().floor() > 0 && fleet.number(it, "n") == 9));
+    fleet.cluster.set_cut(0, 1, false);
+    fleet.settle();
+    assert_eq!(fleet.number(0, "n"), 18);
+}
+
+#[test]
+fn a_backup_brings_back_what_was_lost_before_a_fold() {
+    for mode in [Mode::Eventual, Mode::Strong] {
+        let mut fleet = Fleet::new(1, None, false);
+        (0..10).for_each(|_| fleet.live(0));
+        fleet.run(0, "set|kept|1");
+        let directory = fleet.cluster.disks[0].clone();
+        fleet.run(0, "set|lost|1");
+        let backup = fleet.backup(0);
+        fleet.stop(0, false);
+        fleet.cluster.disks[0] = directory;
+        fleet.start(0);
+        fleet.stand_alone(0);
+        fleet.settle();
+        assert!(fleet.shard(0).vector().floor() > 0);
+        fleet.run(0, "del|kept");
+        if mode == Mode::Strong {
+            let mut cells = VecDeque::from(restore::cells(&backup).unwrap());
+            restore::skip_folded(&fleet.shard(0).state, &mut cells, &mut Restored::default());
+            assert!(
+                cells
+                    .iter()
+                    .map(|it| &it.0.cell.key)
+                    .filter(|it| !it.is_reserved())
+                    .eq([&"lost".into()])
+            );
+        } else {
+            assert_eq!(fleet.restore(0, &backup).restored, 1);
+            assert_eq!(["lost", "kept", "n"].map(|key| fleet.number(0, key)), [1, 0, 10]);
+        }
+    }
 }
 
 #[test]
@@ -268,7 +397,10 @@ fn churn(seed: u64) {
     for machine in 0..4 {
         assert_eq!(fleet.number(machine, "n"), count);
         assert_eq!(fleet.run(machine, "scard|s"), Answer::Integer(members.len() as i64));
-        assert!(fleet.shard(machine).vector().len() <= 4 + 8 + 2);
+        let Shard { state, roster, .. } = fleet.shard(machine);
+        assert!(
+            state.vector().len() <= 4 + 8 + 2 || roster.may_be_minority(state.vector().floor())
+        );
     }
 }
 
@@ -301,7 +433,7 @@ fn footprint(fleet: &mut Fleet) -> [usize; 4] {
 const COUNTERS: usize = 500;
 
 #[test]
-#[ignore = "takes minutes: the figures of docs/performance.md"]
+#[ignore = "takes minutes: the figures of docs/design.md"]
 fn a_year_of_churn() {
     let (mut dice, mut totals) = (fastrand::Rng::with_seed(1), [0; COUNTERS]);
     let [mut fresh, mut aged] = [(); 2].map(|()| Fleet::new(30, None, false));
