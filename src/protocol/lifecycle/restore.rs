@@ -142,7 +142,7 @@ pub fn cells(records: &[u8]) -> Result<Vec<BackedUp>, RecordError> {
     let mut last = None;
     for record in record::read(records, &mut last) {
         match record? {
-            Record::Cells(run) => cells.extend(run.into_cells()?.into_iter().map(BackedUp)),
+            Record::Cells(run) => cells.extend(run.into_iter().map(BackedUp)),
             // What the backed-up node held as a whole, and had come to.
             Record::Held(_) | Record::Counter(_) | Record::Horizon(_) | Record::Doubted => {}
             _ => return Err(RecordError::Impossible),

@@ -32,6 +32,7 @@ use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::{Recording, Recovered, Replicated, hold_beaten, life_after};
 use crate::protocol::store::Store;
+use crate::protocol::store::prefetch::GROUP;
 use crate::protocol::strong::{Orphan, Strong};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::record;
@@ -59,10 +60,31 @@ pub struct Recovery {
     /// The number of the last record of the replicated log, and the records.
     group: (u64, Vec<Bytes>),
     orphans: BTreeMap<Dot, Orphan>,
-    /// The stamp and number of the last cell.
-    last: Option<(Stamp, u64)>,
+    decoder: Decoder,
     /// A unit of which the end has not come.
     unit: Option<Vec<Record>>,
+}
+
+/// Decodes the pieces of one shard's journal, in order.
+#[derive(Default)]
+pub(crate) struct Decoder {
+    /// The stamp and number of the last cell.
+    last: Option<(Stamp, u64)>,
+}
+
+/// Records that were durable together.
+pub(crate) struct Piece(Vec<Record>);
+
+impl Decoder {
+    pub(crate) fn decode(&mut self, records: &[u8]) -> Result<Piece, RecordError> {
+        let checked = record::read(records, &mut self.last).map(|record| match record? {
+            Record::Begin(life) if life.incarnation > 2 * INCARNATION_MAX => {
+                Err(RecordError::Impossible)
+            }
+            record => Ok(record),
+        });
+        checked.collect::<Result<_, _>>().map(Piece)
+    }
 }
 
 impl Recovery {
@@ -83,7 +105,7 @@ impl Recovery {
             standing: Standing::default(),
             group: (0, Vec::new()),
             orphans: BTreeMap::new(),
-            last: None,
+            decoder: Decoder::default(),
             unit: None,
         }
     }
@@ -108,41 +130,46 @@ impl Recovery {
     /// When the bytes are not records of this version: another version wrote them, or they are
     /// damaged in a way that no checksum shows. Nothing more should then be taken in.
     pub fn apply(&mut self, records: &[u8]) -> Result<(), RecordError> {
-        let (mut last, mut is_first) = (self.last, true);
-        let result = record::read(records, &mut last).try_for_each(|record| {
-            let record = record?;
-            if std::mem::take(&mut is_first) && record != Record::UnitGoesOn {
-                // Of a unit before this piece the rest is missing: nobody was told of it.
-                self.unit = None;
-            }
-            self.gather(record)
-        });
-        self.last = last;
-        result
-    }
-
-    /// Takes a record in, at once or when its unit is whole.
-    fn gather(&mut self, record: Record) -> Result<(), RecordError> {
-        match (record, &mut self.unit) {
-            (Record::UnitBegins, unit) => *unit = Some(Vec::new()),
-            (Record::UnitEnds, unit) => {
-                let mut whole = unit.take().into_iter().flatten();
-                return whole.try_for_each(|record| self.take(record));
-            }
-            (record, Some(unit)) => unit.push(record),
-            // Also the rest of a unit whose beginning is in the snapshot before it.
-            (record, None) => return self.take(record),
-        }
+        let piece = self.decoder.decode(records)?;
+        self.take_in(piece);
         Ok(())
     }
 
-    fn take(&mut self, record: Record) -> Result<(), RecordError> {
+    /// The second half of [`Self::apply`], for a caller that decodes on another thread.
+    pub(crate) fn take_in(&mut self, Piece(records): Piece) {
+        if records.first().is_some_and(|first| *first != Record::UnitGoesOn) {
+            // Of a unit before this piece the rest is missing: nobody was told of it.
+            self.unit = None;
+        }
+        let mut records = records.into_iter();
+        while records.len() > 0 {
+            self.store.prefetch(records.as_slice().iter().take(GROUP).filter_map(|record| {
+                match record {
+                    Record::Cell(recorded) => Some(&recorded.cell),
+                    _ => None,
+                }
+            }));
+            records.by_ref().take(GROUP).for_each(|record| self.gather(record));
+        }
+    }
+
+    /// Takes a record in, at once or when its unit is whole.
+    fn gather(&mut self, record: Record) {
+        match (record, &mut self.unit) {
+            (Record::UnitBegins, unit) => *unit = Some(Vec::new()),
+            (Record::UnitEnds, unit) => {
+                unit.take().into_iter().flatten().for_each(|record| self.take(record))
+            }
+            (record, Some(unit)) => unit.push(record),
+            // Also the rest of a unit whose beginning is in the snapshot before it.
+            (record, None) => self.take(record),
+        }
+    }
+
+    fn take(&mut self, record: Record) {
         self.ended = false;
         match record {
             Record::UnitBegins | Record::UnitGoesOn | Record::UnitEnds => {}
-            Record::Begin(life) if life.incarnation > 2 * INCARNATION_MAX => {
-                return Err(RecordError::Impossible);
-            }
             Record::Begin(life) => {
                 // A snapshot names the life in which it was made.
                 if self.life.is_none_or(|before| before.incarnation <= life.incarnation) {
@@ -164,7 +191,13 @@ impl Recovery {
                 self.hold(&cell);
                 self.store.mend(cell.stamp, cell.seq, &cell.cell);
             }
-            Record::Cells(run) => run.into_cells()?.into_iter().for_each(|kept| self.keep(kept)),
+            Record::Cells(run) => {
+                let mut cells = run.into_iter();
+                while cells.len() > 0 {
+                    self.store.prefetch(cells.as_slice().iter().take(GROUP).map(|kept| &kept.cell));
+                    cells.by_ref().take(GROUP).for_each(|kept| self.keep(kept));
+                }
+            }
             Record::Held(held) => self.vector.merge(&held),
             Record::Horizon(horizon) => self.horizon.merge(&horizon),
             Record::Emptied => {
@@ -194,7 +227,6 @@ impl Recovery {
             Record::Dismissed => self.orphans.clear(),
         }
         self.store.forget_displaced();
-        Ok(())
     }
 
     /// Puts what is here into the attic, but for the roster.

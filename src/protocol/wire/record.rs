@@ -135,7 +135,7 @@ pub(crate) enum Record {
     /// A repair put a cell in the place of a damaged one, perhaps under the same stamp.
     Mended(Recorded),
     /// Cells that are kept, of one origin and epoch.
-    Cells(Run),
+    Cells(Vec<KeptCell>),
     /// These dots are held.
     Held(VersionVector),
     /// Tombstones with these dots have been collected, or may be.
@@ -185,7 +185,7 @@ pub(crate) struct Recorded {
 /// Cells of one origin and epoch in the order of their dots, with small numbers instead of great
 /// ones.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Run {
+struct Run {
     epoch: Epoch,
     origin: u64,
     cells: Vec<Kept>,
@@ -480,7 +480,7 @@ impl Append {
 
 impl Run {
     /// The cells, with their own numbers.
-    pub(crate) fn into_cells(self) -> Result<Vec<KeptCell>, RecordError> {
+    fn into_cells(self) -> Result<Vec<KeptCell>, RecordError> {
         let origin = Origin(self.origin);
         let (mut seq, mut lamport) = (0u64, 0u64);
         let cells = self.cells.into_iter().map(|kept| {
@@ -568,7 +568,7 @@ fn decode(kind: u8, body: &[u8], last: Option<(Stamp, u64)>) -> Result<Record, R
         3 => Record::Ceiling(of(body)?),
         4 => Record::Counter(of(body)?),
         5 => Record::Cell(Recorded::of(body)?),
-        6 => Record::Cells(of(body)?),
+        6 => Record::Cells(of::<Run>(body)?.into_cells()?),
         7 => Record::Held(of(body)?),
         8 => Record::Lost(Recorded::of(body)?),
         9 => Record::Cell(Recorded::after(last.ok_or(RecordError::Impossible)?, body)?),

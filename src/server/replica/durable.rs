@@ -50,6 +50,7 @@ pub(crate) mod compact;
 mod lag;
 pub(crate) mod layout;
 pub(crate) mod open;
+mod replay;
 mod tag;
 pub(crate) mod unsynced;
 

@@ -1,7 +1,5 @@
 //! Opens a data directory and recovers its shards.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
@@ -11,7 +9,8 @@ use futures_lite::future;
 
 use super::compact::live_bytes;
 use super::layout::Settled;
-use super::tag::{self, Tagged};
+use super::replay::Replay;
+use super::tag;
 use super::{Durable, Recovered, Replicas, alive};
 use crate::lock::Mutex;
 use crate::net::NodeIdentity;
@@ -24,9 +23,7 @@ use crate::protocol::shard::Shard;
 use crate::server::config::StorageConfig;
 use crate::server::config::error::StartError;
 use crate::server::host::identity::{Identified, Unkept, identify};
-use crate::storage::{
-    Directory, Journal, JournalOptions, Position, RecoveredFrame, Rejected, State, Sync,
-};
+use crate::storage::{Directory, Journal, JournalOptions, Position, RecoveredFrame, State, Sync};
 
 /// How often the progress of a long recovery is told.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -63,14 +60,8 @@ pub(crate) fn rise(
     let config = |shard| config(identity.node_id(), layout.map(|layout| (layout, shard)));
     let home_config = config(CONTROL)?;
     let hash_seed = home_config.hash_seed;
-    let mut recoveries = Recoveries {
-        layout,
-        hash_seed,
-        home: Recovery::new(hash_seed),
-        others: BTreeMap::new(),
-        has_stray: false,
-    };
-    let mut visit = |frame: RecoveredFrame<'_>| recoveries.apply(frame.bytes);
+    let mut replay = Replay::start(layout, hash_seed);
+    let mut visit = |frame: RecoveredFrame<'_>| replay.read(frame.bytes);
     let mut told = Instant::now();
     let mut progress = |progress: crate::storage::Progress| {
         if told.elapsed() >= PROGRESS_INTERVAL {
@@ -95,7 +86,8 @@ pub(crate) fn rise(
         ..JournalOptions::new(Sync::Interval(storage.sync_interval))
     };
     let opened = Journal::open(&directory, options, &mut visit, &mut progress);
-    if recoveries.has_stray {
+    let (has_stray, mut recoveries) = (replay.has_stray, replay.finish());
+    if has_stray {
         // A salvage would skip these records as damage, and its snapshot would drop them.
         return Err(settled.mismatch());
     }
@@ -179,43 +171,4 @@ pub(crate) fn rise(
     };
     let others = others.into_iter().map(|(other, _)| other).collect();
     Ok(Risen { durable, directory, identity, layout, home: shard, others })
-}
-
-/// The shards that are being read from a journal.
-struct Recoveries {
-    layout: Option<Layout>,
-    hash_seed: u64,
-    home: Recovery,
-    others: BTreeMap<ShardId, Recovery>,
-    /// Whether there were records of a shard that the layout does not have.
-    has_stray: bool,
-}
-
-impl Recoveries {
-    fn apply(&mut self, frame: &[u8]) -> Result<(), Rejected> {
-        let (recovery, records) = match tag::read(frame) {
-            Tagged::Home(records) => (&mut self.home, records),
-            Tagged::Deletion(shard) => {
-                self.others.remove(&shard);
-                return Ok(());
-            }
-            Tagged::Records(shard, records) => match self.others.entry(shard) {
-                Entry::Occupied(known) => (known.into_mut(), records),
-                Entry::Vacant(new)
-                    if self.layout.is_some_and(|it| usize::from(shard.0) < it.shards()) =>
-                {
-                    (new.insert(Recovery::new(self.hash_seed)), records)
-                }
-                Entry::Vacant(_) => {
-                    self.has_stray = true;
-                    return Err(Rejected(format!("a record of the unknown shard {shard}")));
-                }
-            },
-        };
-        recovery.apply(records).map_err(|error| Rejected(error.to_string()))
-    }
-
-    fn all(&mut self) -> impl Iterator<Item = &mut Recovery> {
-        self.others.values_mut().chain([&mut self.home])
-    }
 }

@@ -1,0 +1,117 @@
+//! Replays a journal on two threads: the caller reads, checks and decodes frames, and the other merges their cells.
+
+use std::collections::BTreeMap;
+use std::sync::mpsc::{self, SyncSender};
+use std::thread::{self, JoinHandle};
+
+use super::tag::{self, Tagged};
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::id::ShardId;
+use crate::protocol::shard::recovery::{Decoder, Piece, Recovery};
+use crate::storage::Rejected;
+
+/// So many bytes of frames are handed over at once, and so many such batches may wait.
+const BATCH_BYTES: usize = 256 << 10;
+const BATCHES_MAX: usize = 2;
+
+/// The shards that a journal has.
+pub(super) struct Recoveries {
+    pub(super) home: Recovery,
+    pub(super) others: BTreeMap<ShardId, Recovery>,
+}
+
+enum Step {
+    Home(Piece),
+    Other(ShardId, Piece),
+    Delete(ShardId),
+}
+
+/// The reading end.
+pub(super) struct Replay {
+    layout: Option<Layout>,
+    /// By shard; `None` is the home shard.
+    decoders: BTreeMap<Option<ShardId>, Decoder>,
+    /// The steps that are not handed over yet, and the bytes of their frames.
+    batch: (Vec<Step>, usize),
+    batches: SyncSender<Vec<Step>>,
+    merging: JoinHandle<Recoveries>,
+    /// Whether there were records of a shard that the layout does not have.
+    pub(super) has_stray: bool,
+}
+
+impl Recoveries {
+    pub(super) fn all(&mut self) -> impl Iterator<Item = &mut Recovery> {
+        self.others.values_mut().chain([&mut self.home])
+    }
+}
+
+impl Replay {
+    pub(super) fn start(layout: Option<Layout>, hash_seed: u64) -> Self {
+        let (batches, steps) = mpsc::sync_channel::<Vec<Step>>(BATCHES_MAX);
+        let merging = thread::spawn(move || {
+            let (mut home, mut others) = (Recovery::new(hash_seed), BTreeMap::new());
+            for step in steps.into_iter().flatten() {
+                match step {
+                    Step::Home(piece) => home.take_in(piece),
+                    Step::Other(shard, piece) => others
+                        .entry(shard)
+                        .or_insert_with(|| Recovery::new(hash_seed))
+                        .take_in(piece),
+                    Step::Delete(shard) => drop(others.remove(&shard)),
+                }
+            }
+            Recoveries { home, others }
+        });
+        Self {
+            layout,
+            decoders: BTreeMap::new(),
+            batch: (Vec::new(), 0),
+            batches,
+            merging,
+            has_stray: false,
+        }
+    }
+
+    pub(super) fn read(&mut self, frame: &[u8]) -> Result<(), Rejected> {
+        let mut decode = |shard, records| {
+            self.decoders
+                .entry(shard)
+                .or_default()
+                .decode(records)
+                .map_err(|error| Rejected(error.to_string()))
+        };
+        let step = match tag::read(frame) {
+            Tagged::Home(records) => Step::Home(decode(None, records)?),
+            Tagged::Records(shard, records)
+                if self.layout.is_some_and(|it| usize::from(shard.0) < it.shards()) =>
+            {
+                Step::Other(shard, decode(Some(shard), records)?)
+            }
+            Tagged::Records(shard, _) => {
+                self.has_stray = true;
+                return Err(Rejected(format!("a record of the unknown shard {shard}")));
+            }
+            Tagged::Deletion(shard) => {
+                self.decoders.remove(&Some(shard));
+                Step::Delete(shard)
+            }
+        };
+        self.batch.0.push(step);
+        self.batch.1 += frame.len();
+        if self.batch.1 >= BATCH_BYTES {
+            self.hand_over();
+        }
+        Ok(())
+    }
+
+    fn hand_over(&mut self) {
+        // It fails only after a panic of the other thread, which `finish` passes on.
+        let _ = self.batches.send(std::mem::take(&mut self.batch).0);
+    }
+
+    pub(super) fn finish(mut self) -> Recoveries {
+        self.hand_over();
+        drop(self.batches);
+        self.merging.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+}
