@@ -181,13 +181,6 @@ fn start(future: Pin<Box<dyn Future<Output = ()> + Send>>, is_portable: bool) {
     }
 }
 
-/// Lets the threads that answer clients go first where processors are short: one step, with which a push hardly
-/// delays a request any more. With two or three, peers fall behind by a second where clients take all there is.
-/// Threads that it starts have it as well.
-fn give_way() {
-    system::lower_thread_priority();
-}
-
 struct Task {
     future: Mutex<Option<Pin<Box<dyn Future<Output = ()> + Send>>>>,
     /// Whether it stands in the line.
@@ -260,7 +253,6 @@ impl Driver {
     }
 
     fn run(&self, mut poll: mio::Poll) {
-        give_way();
         let mut events = Events::with_capacity(EVENTS_MAX);
         let mut ready = Vec::new();
         // For good: this thread looks at the line by itself.

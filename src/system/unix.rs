@@ -89,15 +89,6 @@ pub(crate) fn open_files_max() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
-/// Lowers the priority of this thread by one step, where that leaves the other threads alone.
-pub(crate) fn lower_thread_priority() {
-    if cfg!(target_os = "linux")
-        && let Err(error) = rustix::process::nice(1)
-    {
-        log::debug!("cannot lower a thread's priority: {error}");
-    }
-}
-
 /// Asks for timers with a resolution of 1 ms, which these systems have by default.
 pub(crate) fn use_fine_timers() {}
 

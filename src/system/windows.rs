@@ -192,9 +192,6 @@ pub(crate) fn open_files_max() -> Option<u64> {
     None
 }
 
-/// Does nothing: Windows would run a thread of lower priority only when the others are idle.
-pub(crate) fn lower_thread_priority() {}
-
 #[cfg(test)]
 mod tests {
     use futures_lite::{StreamExt, future};

@@ -33,6 +33,7 @@ use super::stats::{Counter, Stats};
 use super::thresholds::Thresholds;
 use super::tls::Tls;
 use super::waiting::Waiting;
+use crate::protocol::message::Published;
 use crate::protocol::operation::Answer;
 use crate::protocol::wire::outcome::Outcome;
 use crate::server::redis::RedisListener;
@@ -90,9 +91,9 @@ pub struct Shared {
     /// Who hears what is published at peers.
     pub(super) listener: Arc<Listener>,
     /// Who has subscribed to what.
-    pub(super) subscriptions: Subscriptions,
+    pub(super) subscriptions: Arc<Subscriptions>,
     /// What is published of the changes of keys.
-    pub(super) notify: Notify,
+    pub(super) notify: Arc<Notify>,
     clients_max: AtomicUsize,
     /// Of commands, as `INFO` tells it.
     pub(super) rate: Rate,
@@ -222,11 +223,19 @@ impl Door {
         let take = move |token, reply| answering.note(Completion::Answer(token, reply));
         let post = Arc::new(Post::new(Arc::clone(&completions)));
         let answers = node.host().pending.taker(Box::new(take), Arc::clone(&post).into());
-        let (hearing, noticing) = (Arc::clone(&completions), Arc::clone(&completions));
-        let hearer = node.listen(
-            move |messages| hearing.offer(Completion::Published(messages)),
-            move |changes| noticing.offer(Completion::Changed(changes)),
-        );
+        let (subscriptions, notify) = (Arc::<Subscriptions>::default(), Arc::<Notify>::default());
+        let (hearing, subscribed, events) =
+            (completions.clone(), subscriptions.clone(), notify.clone());
+        // On the thread that brings them, so that the listener wakes only for what has a subscriber.
+        let hear = move |mut messages: Vec<Published>| {
+            messages.retain(|it| !subscribed.receivers(&it.channel).is_empty());
+            if !messages.is_empty() {
+                hearing.offer(Completion::Published(messages));
+            }
+        };
+        let hearer = node.listen(hear.clone(), move |changes| {
+            hear(changes.iter().flat_map(|(key, change)| events.messages(key, *change)).collect());
+        });
         let bulk_bytes_max = settings.bulk_bytes_max.min(BULK_BYTES_MAX);
         let settings = Settings { bulk_bytes_max, ..settings };
         node.redis().scripts.open();
@@ -241,8 +250,8 @@ impl Door {
             inputs: Buffers::new(),
             answers,
             listener: hearer,
-            subscriptions: Subscriptions::default(),
-            notify: Notify::default(),
+            subscriptions,
+            notify,
             rate: Rate::new(Instant::now()),
             stats: Stats::default(),
             slowlog: SlowLog::default(),

@@ -27,6 +27,9 @@ use crate::protocol::wire::member::Standing;
 use crate::protocol::wire::message::Span;
 use crate::protocol::wire::switch::Start;
 
+/// On faster links a relay does not gather: its timer would take longer than the hop.
+const RELAY_WINDOW_MIN: Duration = Duration::from_millis(1);
+
 /// The longest default relay window: nobody should wait longer for fewer messages unasked.
 const RELAY_WINDOW_MAX: Duration = Duration::from_millis(100);
 
@@ -177,7 +180,7 @@ impl Peers {
     /// How long a relay gathers by default: the shortest hop. Load only ever inflates a measured round trip.
     pub(crate) fn relay_window(&self) -> Duration {
         let hop = self.live.values().map(|peer| peer.round_trip / 2).min();
-        hop.unwrap_or_default().min(RELAY_WINDOW_MAX)
+        hop.filter(|hop| *hop >= RELAY_WINDOW_MIN).unwrap_or_default().min(RELAY_WINDOW_MAX)
     }
 
     /// The messages by which a write of `me` reaches everybody.

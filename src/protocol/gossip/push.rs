@@ -3,8 +3,8 @@
 //! See `gossip` for who sends to whom. Here is what waits in between: at a hub, writes that are to
 //! be passed on are gathered per leg until the relay window closes, and then travel as one message.
 //!
-//! A write is pushed at once, unless another push left less than 1 ms ago. It then waits for the end of that
-//! millisecond, or until 256 KiB are waiting, and leaves with the writes made meanwhile.
+//! A write is pushed at once, unless pushes already leave at their highest sustained rate. It then waits for the next
+//! one, or until 256 KiB are waiting.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,9 +24,10 @@ use crate::protocol::wire::message::{Message, Span};
 /// The most bytes that a hub gathers before it passes them on without waiting any longer.
 const GATHERED_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
 
-/// How long pushes are held back after others have left. A message costs its sender and receivers some 80 µs of
-/// processor time together, however little it says, and a busy node makes five in a millisecond.
-const PAUSE: Duration = Duration::from_millis(1);
+/// The sustained time between pushes, for each receiver. A message costs its sender and receiver 80 to 200 µs of
+/// processor time together, however little it says.
+const PAUSE_PER_PEER: Duration = Duration::from_micros(250);
+const PAUSE_PEERS_MAX: usize = 16;
 
 /// How many bytes are held back at most, in messages of [`PUSH_BYTES_MAX`].
 const HELD_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
@@ -80,15 +81,29 @@ impl Pushes {
         if may_wait && bytes < HELD_BYTES_MAX && output.send.iter().all(is_push) {
             self.held.append(&mut output.send);
         } else if output.send.iter().any(is_push) {
-            self.pause_until = now + PAUSE;
+            let peers: usize =
+                output.send.iter().filter(|it| is_push(it)).map(|it| it.to.len()).sum();
+            let pause = PAUSE_PER_PEER * peers.min(PAUSE_PEERS_MAX) as u32;
+            // The pause counts from the end of the last one, so after a quiet time two pushes may follow each other.
+            self.pause_until = (self.pause_until.min(now) + pause).max(now);
         }
     }
 
     /// Keeps a write to be sent with others when the window closes.
-    fn gather(&mut self, closes: Time, leg: &Leg, write: &Write, sender: Sender, out: &mut Output) {
+    fn gather(
+        &mut self,
+        (now, window): (Time, Duration),
+        leg: &Leg,
+        write: &Write,
+        sender: Sender,
+        out: &mut Output,
+    ) {
+        if window.is_zero() {
+            return sender.push(&leg.to, leg.relay, write.clone(), out);
+        }
         self.gathered_bytes += write.bytes();
         self.gathered.push((leg.clone(), write.clone()));
-        self.deadline.get_or_insert(closes);
+        self.deadline.get_or_insert(now + window);
         if self.gathered_bytes > GATHERED_BYTES_MAX {
             self.flush(sender, out);
         }
@@ -138,13 +153,13 @@ impl Gossip {
             return self.tell_rumor(state, write, output);
         }
         let (legs, window) = self.route(state.config());
-        let (sender, closes) = (state.sender(), now + window);
+        let sender = state.sender();
         if !legs.is_empty() {
             state.expose_origin();
         }
         for leg in legs.iter() {
             if leg.gathers {
-                self.pushes.gather(closes, leg, write, sender, output);
+                self.pushes.gather((now, window), leg, write, sender, output);
             } else {
                 sender.push(&leg.to, leg.relay, write.clone(), output);
             }
@@ -175,10 +190,10 @@ impl Gossip {
             state.expose_origin();
         }
         let (_, window) = self.route(state.config());
-        let (sender, closes) = (state.sender(), now + window);
+        let sender = state.sender();
         for leg in self.peers.relay_legs(state.config().node, span, state.config().fanout) {
             for write in &writes {
-                self.pushes.gather(closes, &leg, write, sender, output);
+                self.pushes.gather((now, window), &leg, write, sender, output);
             }
         }
     }
@@ -242,27 +257,26 @@ mod tests {
         (output.send, shard.speaks_at())
     }
 
-    /// Whatever a write changes and however many wait, it leaves 1 ms after the previous push.
     #[test]
-    fn every_write_waits_for_the_same_pause() {
+    fn a_write_waits_only_while_pushes_leave_at_their_highest_rate() {
         let mut shard = shard(1);
         let mut add = |at, name: &str| {
             let (left, speaks_at) = add(&mut shard, at, name);
             (left.len(), speaks_at)
         };
-        assert_eq!(add(after(0), "a"), (1, None));
-        assert_eq!(add(after(100), "a"), (0, Some(after(1_000))));
-        assert_eq!(add(after(1_000), "a"), (1, None));
+        assert_eq!([add(after(0), "a"), add(after(10), "a")], [(1, None); 2]);
         for number in 0..400 {
-            assert_eq!(add(after(1_500), &number.to_string()), (0, Some(after(2_000))));
+            assert_eq!(add(after(20), &number.to_string()), (0, Some(after(250))));
         }
-        assert_eq!(add(after(2_000), "b"), (1, None));
+        assert_eq!(add(after(250), "b"), (1, None));
+        assert_eq!(add(after(300), "b"), (0, Some(after(500))));
+        assert_eq!([add(after(5_000), "a"), add(after(5_010), "a")], [(1, None); 2]);
     }
 
     #[test]
     fn a_full_batch_does_not_wait() {
         let mut shard = shard(1);
-        add(&mut shard, after(0), "a");
+        (0..2).for_each(|_| drop(add(&mut shard, after(0), "a")));
         let name = |number: usize| format!("{number:010000}");
         let sent = (1..100).find(|it| !add(&mut shard, after(100), &name(*it)).0.is_empty());
         assert_eq!(sent, Some(HELD_BYTES_MAX / 10_000 + 1));
