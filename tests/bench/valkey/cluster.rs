@@ -16,6 +16,8 @@ const LAG_POLL: Duration = Duration::from_micros(200);
 #[derive(Clone, Copy)]
 pub(crate) enum System<'a> {
     Eventual(&'a str),
+    /// Another build, in eventual mode.
+    Beside(&'a str),
     Strong(&'a str),
     Valkey(&'a str),
 }
@@ -39,6 +41,7 @@ impl System<'_> {
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Eventual(_) => "Quorumor",
+            Self::Beside(_) => "Other build",
             Self::Strong(_) => "Quorumor, strong mode",
             Self::Valkey(_) => "Valkey",
         }
@@ -47,7 +50,9 @@ impl System<'_> {
     /// Starts nodes and waits until they replicate.
     pub(crate) fn start(self, size: usize) -> Cluster {
         let servers = match self {
-            Self::Eventual(binary) => Quorumor::start(binary, size, "--durability none").servers,
+            Self::Eventual(binary) | Self::Beside(binary) => {
+                Quorumor::start(binary, size, "--durability none").servers
+            }
             Self::Strong(binary) => {
                 let flags = format!("--durability none {}", STRONG.join(" "));
                 let mut servers = Quorumor::start(binary, size, &flags).servers;
@@ -58,7 +63,8 @@ impl System<'_> {
             }
             Self::Valkey(binary) => valkey(binary, size),
         };
-        let cluster = Cluster { servers, reorders: matches!(self, Self::Eventual(_)) };
+        let cluster =
+            Cluster { servers, reorders: matches!(self, Self::Eventual(_) | Self::Beside(_)) };
         cluster.lag_after(|_| ());
         cluster
     }

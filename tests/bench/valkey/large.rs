@@ -26,12 +26,17 @@ pub(crate) fn run(settings: &Settings) {
         "---|".repeat(9)
     );
     for keys in sizes {
-        measure(&settings.binary, keys);
+        measure(&settings.binary, keys, "");
+        settings
+            .given
+            .get("beside")
+            .into_iter()
+            .for_each(|other| measure(other, keys, ", other build"));
     }
     println!();
 }
 
-fn measure(binary: &str, keys: usize) {
+fn measure(binary: &str, keys: usize, label: &str) {
     let mut cluster = Quorumor::start(binary, 1, "--durability interval");
     let first = &mut cluster.servers[0];
     let (rate, wait) = load::longest_wait(first, || {
@@ -52,7 +57,7 @@ fn measure(binary: &str, keys: usize) {
     await_keys(&cluster.servers[1], &size);
     let join = start.elapsed();
     println!(
-        "| {keys} | {rate:.0} | {:.1} | {:.0} | {} | {:.2} | {:.0} | {:.2} | {:.0} |",
+        "| {keys}{label} | {rate:.0} | {:.1} | {:.0} | {} | {:.2} | {:.0} | {:.2} | {:.0} |",
         milliseconds(wait),
         megabytes(loaded),
         loaded / keys as u64,

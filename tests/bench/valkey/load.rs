@@ -106,14 +106,23 @@ pub(crate) fn hashes(server: &Server, count: usize) -> f64 {
 
 /// Writes 16-byte members to the key `set`.
 pub(crate) fn large_set(server: &Server, count: usize) -> f64 {
+    large_key(server, count, [b"SADD", b"set"], 1)
+}
+
+/// Writes 16-byte fields and values to the key `hash`.
+pub(crate) fn large_hash(server: &Server, count: usize) -> f64 {
+    large_key(server, count, [b"HSET", b"hash"], 2)
+}
+
+fn large_key(server: &Server, count: usize, head: [&[u8]; 2], words_each: usize) -> f64 {
     let mut numbers = 0..count;
     drive(server, |batch| {
         let next = numbers.by_ref().take(MEMBERS_PER_REQUEST);
         let members: Vec<_> = next.map(|number| name(b"mem:", scatter(number, count))).collect();
         if !members.is_empty() {
-            let mut words: Vec<&[u8]> = vec![b"SADD", b"set"];
-            words.extend(members.iter().map(|member| member.as_slice()));
-            batch.push(&words);
+            let words =
+                members.iter().flat_map(|it| std::iter::repeat_n(it.as_slice(), words_each));
+            batch.push(&head.into_iter().chain(words).collect::<Vec<_>>());
         }
     })
 }

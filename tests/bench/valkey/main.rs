@@ -5,10 +5,10 @@
 //!
 //! | Part | Names and defaults |
 //! |---|---|
-//! | all | `parts` (speed,memory,pauses,visibility), `binary` (this build), `valkey` (valkey-server), `serf` (serf) |
+//! | all | `parts` (speed,memory,pauses,visibility), `binary` (this build), `beside` (another build), `valkey` (valkey-server), `serf` (serf) |
 //! | `speed` | `runs` (3), `n` (500000 requests), `range` (100000 keys), `hashes` (100000) |
 //! | `memory` | `rounds` (1), `strings` (1000000), `hashes` (100000), `members` (1000000) |
-//! | `pauses` | `runs` (3), `flushed` (500000 keys), `members` (1000000) |
+//! | `pauses` | `runs` (3), `flushed` (500000 keys), `members` (1000000), `fields` (200000) |
 //! | `visibility` | `rounds` (1), `sizes` (5,20), `samples` (300; a third of that for Serf), `range` (100000) |
 //! | `large` | `keys` (1000000,10000000) |
 
@@ -82,10 +82,11 @@ impl Settings {
         self.numbers(name, &usual.to_string())[0]
     }
 
-    /// Quorumor in eventual mode, and Valkey if it is installed.
+    /// Quorumor in eventual mode, another build if one is named, and Valkey if it is installed.
     fn systems(&self) -> Vec<System<'_>> {
         let rival = self.valkey.as_deref().map(System::Valkey);
-        [System::Eventual(&self.binary)].into_iter().chain(rival).collect()
+        let beside = self.given.get("beside").map(|it| System::Beside(it));
+        [System::Eventual(&self.binary)].into_iter().chain(beside).chain(rival).collect()
     }
 }
 
