@@ -21,6 +21,7 @@ use mio::{Registry, Token as Source, Waker};
 use super::session::Found;
 use crate::lock::Mutex;
 use crate::protocol::boundary::Token;
+use crate::protocol::change::Changes;
 use crate::protocol::message::Published;
 use crate::protocol::operation::Answer;
 use crate::protocol::wire::outcome::Outcome;
@@ -43,10 +44,12 @@ pub(super) enum Completion {
     Unblocked(Key, Outcome),
     /// Blocked clients have had their turn, so these connections may try their held commands again.
     Resumed(Vec<Key>),
-    /// Messages from peers or other listeners, or keyspace notifications.
+    /// Clients of peers have published this.
     Published(Vec<Published>),
     /// Messages for these subscribers only.
     Announced(Vec<Key>, Vec<Published>),
+    /// These keys have changed.
+    Changed(Changes),
     /// Connections were closed from outside. On Windows their sockets do not report that.
     Killed,
     /// The door is to close: in order, or at once.
@@ -61,6 +64,7 @@ impl Completion {
     fn bytes(&self) -> usize {
         match self {
             Self::Published(messages) => messages.iter().map(Published::bytes).sum(),
+            Self::Changed(changes) => changes.iter().map(|(key, _)| key.len() + 64).sum(),
             _ => 0,
         }
     }

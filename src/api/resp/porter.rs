@@ -37,6 +37,7 @@ use super::reply::Replies;
 use super::session::{Found, Wait};
 use super::{failover, pubsub};
 use crate::protocol::boundary::Token;
+use crate::protocol::change::Changes;
 use crate::protocol::message::Published;
 use crate::protocol::wire::outcome::Outcome;
 use crate::server::requests::batch::Batch;
@@ -227,6 +228,7 @@ impl Porter {
                 Completion::Announced(keys, messages) => {
                     self.deliver_to(&messages, |key| keys.contains(&key))
                 }
+                Completion::Changed(changes) => self.notify(&changes),
                 Completion::Killed => {
                     for place in 0..self.connections.len() {
                         if self.connections[place].as_ref().is_some_and(|it| it.card.is_closing()) {
@@ -480,6 +482,18 @@ impl Porter {
         }
         for place in touched {
             self.go_on(place);
+        }
+    }
+
+    /// Publishes, to clients at this door, what has changed at this peer.
+    fn notify(&mut self, changes: &Changes) {
+        let shared = Arc::clone(&self.shared);
+        if shared.subscriptions.is_empty() {
+            return;
+        }
+        for (key, change) in changes {
+            let messages: Vec<Published> = shared.notify.messages(key, *change).collect();
+            self.deliver(&messages);
         }
     }
 

@@ -170,7 +170,9 @@ impl Fold {
     pub(crate) fn succeeds(&self, held: &VersionVector) -> bool {
         match held.marker() {
             Some(marker) => self.drops(marker.origin),
-            None => held.iter().any(|(origin, _)| self.drops(origin)),
+            None => held
+                .iter()
+                .any(|(origin, _)| self.drops(origin) || self.terms.cut.origin(origin).is_some()),
         }
     }
 
@@ -260,8 +262,9 @@ mod tests {
             (1_001..2_000).all(|it| held(it, 3) && !held(it, 4)) && !held(1, 1) && !held(5_000, 1)
         );
         assert_eq!([3, 4, 9, 10].map(|seq| held(1_000, seq)), [true, false, true, false]);
-        let mut held = vector(0..3);
-        assert!(!second.succeeds(&held) && second.succeeds(&vector(0..1_001)));
+        let mut held = vector(5..9);
+        assert!(!second.succeeds(&held) && second.succeeds(&vector(5..1_001)));
+        assert!(second.succeeds(&vector(0..1)), "it left before the dropped origins began");
         held.insert(first.terms.marker);
         assert!(second.succeeds(&held) && !first.succeeds(&held));
     }

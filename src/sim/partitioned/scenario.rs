@@ -355,10 +355,9 @@ mod tests {
         let fault = (1..=40).find_map(|seed| {
             let mut script = scenario.script(seed, None);
             script.setup.careless = Careless::LosesMerges;
-            trial::run(&script, None).fault.map(|fault| (seed, fault))
+            trial::run(&script, None).fault.map(|_| seed)
         });
-        let (seed, fault) = fault.expect("the defect goes unnoticed");
-        println!("{fault}");
+        let seed = fault.expect("the defect goes unnoticed");
         assert!(scenario.run(seed, None, None).fault.is_none());
     }
 }

@@ -1,5 +1,11 @@
 //! Folding finished origins, on machines that restart, visit and return.
 
+#![allow(
+    clippy::disallowed_macros,
+    clippy::disallowed_methods,
+    reason = "long runs take their seeds and print figures"
+)]
+
 use std::collections::{BTreeSet, VecDeque};
 
 use super::operator_tests::Fleet;

@@ -54,20 +54,20 @@ pub(in crate::sim::partitioned) fn mark_dead(
     records: &mut [Record],
 ) {
     for (id, vector) in lost {
-        // A replica that has folded an origin holds its writes without naming them.
-        let vectors: Vec<_> = (0..world.plan().nodes)
+        let of = |shard: &Shard| (shard.vector().clone(), shard.state.fold().cloned());
+        let others: Vec<_> = (0..world.plan().nodes)
             .filter_map(|at| match world.host(at) {
-                Some(other) => other.shard(id).map(|shard| shard.vector().clone()),
-                None => world.durable_copy(at, id).map(|shard| shard.vector().clone()),
+                Some(other) => other.shard(id).map(of),
+                None => world.durable_copy(at, id).as_ref().map(of),
             })
             .collect();
         for record in records.iter_mut() {
             let is_eventual = record.written.is_some_and(|(stamp, _)| stamp.epoch.0 % 2 == 0);
-            let holds = |it: &VersionVector, dot| match it.floor() > vector.floor() {
-                true => record.written.is_some_and(|(stamp, _)| it.includes(stamp, dot)),
-                false => it.contains(dot),
+            let is_last = |dot| {
+                !others.iter().any(|(vector, fold)| {
+                    vector.contains(dot) || fold.as_ref().is_some_and(|it| it.holds(dot))
+                })
             };
-            let is_last = |dot| !vectors.iter().any(|vector| holds(vector, dot));
             record.has_died |=
                 is_eventual && held(layout, (id, &vector), record).is_some_and(is_last);
         }
@@ -92,7 +92,7 @@ fn has_or_overwrites(copy: &Shard, write: &Record) -> bool {
     write.written.is_some_and(|(stamp, dot)| {
         let is_register = write.stores().is_some();
         copy.vector().contains(dot)
-            || copy.state.has_dropped(dot.origin)
+            || copy.state.fold_holds(dot)
             || is_register && shown.is_some_and(|(later, _)| later > stamp)
     })
 }

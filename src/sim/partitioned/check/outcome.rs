@@ -1,10 +1,11 @@
 //! Checks what the cluster holds in the end against what was acknowledged.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Violation;
 use crate::protocol::cell;
 use crate::protocol::event::Event;
+use crate::protocol::id::Origin;
 use crate::protocol::stamp::Stamp;
 use crate::sim::linearizable::{Action, Answer};
 use crate::sim::partitioned::clients::{COUNTER, DOOMED};
@@ -13,8 +14,8 @@ use crate::sim::records::{Orphans, Record, by_key};
 /// The writes whose stamp no longer decides whether they show.
 #[derive(Debug, Default)]
 pub(in crate::sim::partitioned) struct Exceptions {
-    /// What a resync wrote or deleted again under a new stamp.
-    rewritten: BTreeSet<(cell::Key, Stamp)>,
+    /// What a resync wrote or deleted again under a new stamp, and the origin of that stamp.
+    rewritten: BTreeMap<(cell::Key, Stamp), Origin>,
     redeleted: BTreeSet<cell::Key>,
     pub(in crate::sim::partitioned) orphans: Orphans,
 }
@@ -22,8 +23,8 @@ pub(in crate::sim::partitioned) struct Exceptions {
 impl Exceptions {
     pub(in crate::sim::partitioned) fn note(&mut self, event: &Event) {
         match event {
-            Event::Rewritten { of, keys, .. } => {
-                self.rewritten.extend(keys.iter().map(|key| (key.clone(), *of)));
+            Event::Rewritten { of, keys, stamp, .. } => {
+                self.rewritten.extend(keys.iter().map(|key| ((key.clone(), *of), stamp.origin)));
             }
             Event::Redeleted { key, .. } => _ = self.redeleted.insert(key.clone()),
             _ => {}
@@ -32,7 +33,19 @@ impl Exceptions {
 
     /// Whether the write must have taken effect.
     fn counts(&self, record: &Record) -> bool {
-        record.is_acknowledged() && !record.has_died && !self.orphans.has(record)
+        record.is_acknowledged() && !record.has_died && !self.is_orphan(record)
+    }
+
+    /// Whether the write, or a later one of its origin to its key, is an orphan, perhaps under the stamp of a resync.
+    fn is_orphan(&self, record: &Record) -> bool {
+        let (key, Some((stamp, _))) = (name(record), record.written) else { return false };
+        let mut later = self
+            .rewritten
+            .range((key.clone(), stamp)..)
+            .take_while(|((other, _), _)| *other == key);
+        self.orphans.has(record)
+            || later
+                .any(|((_, of), new)| of.origin == stamp.origin && self.orphans.has_any(&key, *new))
     }
 }
 
@@ -91,10 +104,10 @@ fn register(
     let winner = certain().filter(|it| it.written.is_some()).max_by_key(|it| stamp(it));
     let may_win = |it: &Record| {
         it.is_unknown()
-            || exceptions.orphans.has(it)
+            || exceptions.is_orphan(it)
             || stamp(it).is_some_and(|own| {
                 Some(own) >= winner.and_then(|winner| stamp(winner))
-                    || exceptions.rewritten.contains(&(name(it), own))
+                    || exceptions.rewritten.contains_key(&(name(it), own))
             })
     };
     let may_be_absent = winner.is_none() || exceptions.redeleted.contains(&name(read));
