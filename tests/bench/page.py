@@ -20,7 +20,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs/performance.md"
-BLOCK = re.compile(r"```sh\n(?P<command>[^`]*)\n```\n\n<!-- result(?P<table>[^>]*) -->\n(?P<result>.*?)<!-- end -->", re.S)
+BLOCK = re.compile(r"```sh\n(?P<command>[^`]*)\n```\n\n<!-- result(?P<table>[^>]*) -->\n(?P<result>.*?)<!-- end -->", re.DOTALL)
 # What the test harness and the benches print beside their figures.
 CHATTER = re.compile(r"^(running \d+ test|test result: |test \S+ (\.\.\.|has been)|run \d+: |This part took |## )")
 
@@ -52,7 +52,7 @@ def table(text: str, layout: str) -> str:
 def measure(command: str, layout: str) -> str | None:
     path = f"{ROOT / 'target/release'}{os.pathsep}{os.environ['PATH']}"
     shell = ["bash", "-o", "pipefail", "-c", command + (" --csv -" if layout else "")]
-    done = subprocess.run(shell, cwd=ROOT, env=os.environ | {"PATH": path}, capture_output=True, text=True)
+    done = subprocess.run(shell, cwd=ROOT, env=os.environ | {"PATH": path}, capture_output=True, text=True, check=False)
     if done.returncode != 0 or not done.stdout.strip() or "skipped" in done.stdout.lower():
         print(done.stdout[-2000:], done.stderr[-2000:], sep="\n", file=sys.stderr)
         return None
@@ -63,7 +63,7 @@ def measure(command: str, layout: str) -> str | None:
 
 
 def heading(block: re.Match[str]) -> str:
-    return re.findall(r"^#+ (.*)", block.string[: block.start()], re.M)[-1]
+    return re.findall(r"^#+ (.*)", block.string[: block.start()], re.MULTILINE)[-1]
 
 
 def main(wanted: list[str]) -> int:

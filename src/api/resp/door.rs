@@ -224,18 +224,27 @@ impl Door {
         let post = Arc::new(Post::new(Arc::clone(&completions)));
         let answers = node.host().pending.taker(Box::new(take), Arc::clone(&post).into());
         let (subscriptions, notify) = (Arc::<Subscriptions>::default(), Arc::<Notify>::default());
-        let (hearing, subscribed, events) =
-            (completions.clone(), subscriptions.clone(), notify.clone());
-        // On the thread that brings them, so that the listener wakes only for what has a subscriber.
-        let hear = move |mut messages: Vec<Published>| {
-            messages.retain(|it| !subscribed.receivers(&it.channel).is_empty());
-            if !messages.is_empty() {
-                hearing.offer(Completion::Published(messages));
-            }
-        };
-        let hearer = node.listen(hear.clone(), move |changes| {
-            hear(changes.iter().flat_map(|(key, change)| events.messages(key, *change)).collect());
-        });
+        let (hearing, noticing) = (Arc::clone(&completions), Arc::clone(&completions));
+        let (subscribed, events) = (Arc::clone(&subscriptions), Arc::clone(&notify));
+        // The listener wakes only for what may have a subscriber.
+        let is_wanted = move |message: &Published| subscribed.may_want(&message.channel);
+        let is_event_wanted = is_wanted.clone();
+        let hearer = node.listen(
+            move |messages| {
+                if messages.iter().any(&is_wanted) {
+                    hearing.offer(Completion::Published(messages));
+                }
+            },
+            move |changes| {
+                if changes
+                    .iter()
+                    .flat_map(|(key, change)| events.messages(key, *change))
+                    .any(|it| is_event_wanted(&it))
+                {
+                    noticing.offer(Completion::Changed(changes));
+                }
+            },
+        );
         let bulk_bytes_max = settings.bulk_bytes_max.min(BULK_BYTES_MAX);
         let settings = Settings { bulk_bytes_max, ..settings };
         node.redis().scripts.open();

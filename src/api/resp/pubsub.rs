@@ -176,6 +176,14 @@ impl Subscriptions {
         self.0.lock().bytes == 0
     }
 
+    /// False if a channel surely has no subscriber. It neither waits nor matches patterns, so any thread may ask.
+    pub(super) fn may_want(&self, channel: &[u8]) -> bool {
+        self.0.try_lock().is_none_or(|table| match channel.strip_prefix(SHARD_PREFIX) {
+            Some(channel) => table.shard_channels.contains_key(channel),
+            None => !table.patterns.is_empty() || table.channels.contains_key(channel),
+        })
+    }
+
     /// Who gets what is published on a channel, in Redis' order: first who subscribed to it, then, for
     /// each pattern that it matches, who subscribed to that.
     pub(super) fn receivers(&self, channel: &[u8]) -> Vec<(Key, Option<Name>)> {
@@ -354,5 +362,13 @@ mod tests {
             table.remove(topic, &name, Key { place: 0, id });
         }
         assert_eq!((table.bytes, table.channels.len(), table.patterns.len()), (0, 0, 0));
+    }
+
+    #[test]
+    fn asking_for_subscribers_does_not_wait_for_the_listener() {
+        let subscriptions = Subscriptions::default();
+        assert!(!subscriptions.may_want(b"news"));
+        let _matching = subscriptions.0.lock();
+        assert!(subscriptions.may_want(b"news"));
     }
 }

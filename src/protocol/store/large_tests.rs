@@ -49,6 +49,26 @@ fn a_large_key_is_replaced_at_once_and_freed_in_slices() {
 }
 
 #[test]
+fn a_large_key_is_purged_at_once_unless_part_of_it_is_newer() {
+    for (last, left) in [(300, 0), (290, 10)] {
+        let mut writer = Writer::new();
+        (0..299).for_each(|at| writer.put(1, field(at), (at % 7 > 0).then_some(b"v")));
+        writer.put(1, role::deadline_field(), Some(&role::deadline_value(5)));
+        let store = &mut writer.store;
+        store.forget(
+            &Key::from("k"),
+            Stamp { epoch: Epoch(0), lamport: Lamport(last), origin: Origin(1) },
+        );
+        assert_eq!(
+            (store.cells(), store.displaced().len(), store.has_garbage()),
+            (left, 300 - left, left == 0)
+        );
+        assert_eq!((store.keys_live(), store.keys_with_deadline()), (left.min(1), left.min(1)));
+        assert_eq!(store.fingerprint(), from_scratch(store));
+    }
+}
+
+#[test]
 fn the_layout_stays_small() {
     assert_eq!(
         [size_of::<Option<Cell>>(), size_of::<Option<Entry>>(), size_of::<Fields>()],

@@ -6,7 +6,8 @@ use super::version::Cell;
 #[derive(Clone, Default)]
 pub(super) struct NamedPlaces {
     cells: Places<Cell>,
-    names: Vec<Block>,
+    #[allow(clippy::vec_box, reason = "growth must not copy megabytes")]
+    names: Vec<Box<Block>>,
 }
 
 /// The names of [`BLOCK`] places, one after the other. That of a free place stays until the place is taken again.
@@ -21,6 +22,11 @@ impl Block {
     #[inline]
     fn span(&self, at: usize) -> std::ops::Range<usize> {
         self.starts[at] as usize..self.starts[at + 1] as usize
+    }
+
+    #[inline]
+    fn name(&self, place: u32) -> &[u8] {
+        &self.bytes[self.span(place as usize % BLOCK)]
     }
 
     fn append(&mut self, at: usize, name: &[u8]) {
@@ -56,26 +62,20 @@ impl NamedPlaces {
     }
 
     #[inline]
-    fn name(names: &[Block], place: u32) -> &[u8] {
-        let block = &names[place as usize / BLOCK];
-        &block.bytes[block.span(place as usize % BLOCK)]
-    }
-
-    #[inline]
     pub(super) fn get(&self, place: u32) -> Option<(&[u8], &Cell)> {
-        self.cells.get(place).map(|cell| (Self::name(&self.names, place), cell))
+        self.cells.get(place).map(|cell| (self.names[place as usize / BLOCK].name(place), cell))
     }
 
     #[inline]
     pub(super) fn get_mut(&mut self, place: u32) -> Option<(&[u8], &mut Cell)> {
-        self.cells.get_mut(place).map(|cell| (Self::name(&self.names, place), cell))
+        self.cells.get_mut(place).map(|cell| (self.names[place as usize / BLOCK].name(place), cell))
     }
 
     pub(super) fn put(&mut self, name: &[u8], cell: Cell) {
         let (before, place) = (self.len(), self.cells.put(cell) as usize);
         let (number, at) = (place / BLOCK, place % BLOCK);
         if number == self.names.len() {
-            self.names.push(Block { bytes: Vec::new(), starts: [0; BLOCK + 1] });
+            self.names.push(Box::new(Block { bytes: Vec::new(), starts: [0; BLOCK + 1] }));
         }
         match place == before {
             true => self.names[number].append(at, name),
@@ -97,7 +97,7 @@ impl NamedPlaces {
     pub(super) fn iter_from(&self, first: u32) -> impl Iterator<Item = (u32, &[u8], &Cell)> {
         self.cells
             .iter_from(first)
-            .map(|(place, cell)| (place, Self::name(&self.names, place), cell))
+            .map(|(place, cell)| (place, self.names[place as usize / BLOCK].name(place), cell))
     }
 }
 

@@ -138,6 +138,9 @@ pub(super) fn pack(entry: &Entry, record: &mut Packer) -> bool {
 #[derive(Clone, Copy)]
 pub(super) struct Record<'a>(pub(super) &'a [u8]);
 
+/// The flags, name and value of a cell.
+type Head<'a> = (u8, &'a [u8], Option<&'a [u8]>);
+
 /// Reads the cells of a record one by one.
 struct Reading<'a> {
     rest: Packed<'a>,
@@ -145,9 +148,9 @@ struct Reading<'a> {
 }
 
 impl<'a> Reading<'a> {
-    /// The flags, name and value of the next cell. Its numbers are in `last` afterwards.
+    /// The next cell. Its numbers are in `last` afterwards.
     #[inline]
-    fn head(&mut self, has_name: bool) -> Option<(u8, &'a [u8], Option<&'a [u8]>)> {
+    fn head(&mut self, has_name: bool) -> Option<Head<'a>> {
         let Self { rest, last: (stamp, seq) } = self;
         let flags = rest.byte()?;
         let name = if has_name { rest.string()? } else { &[] };
