@@ -111,7 +111,8 @@ pub struct Config {
     /// The most peers that get a push straight from here; see [`FANOUT_DEFAULT`].
     pub fanout: usize,
     /// How long a relay gathers writes before it passes them on; `None`: as long as a hop takes,
-    /// judged by the measured round trips, so that gathering at the most doubles that hop.
+    /// judged by the measured round trips, so that gathering at the most doubles that hop. Not at all if
+    /// a hop takes less than 1 ms.
     pub relay_window: Option<Duration>,
     /// See [`DELTA_BYTES_MAX_DEFAULT`].
     pub delta_bytes_max: usize,

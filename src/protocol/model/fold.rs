@@ -166,14 +166,10 @@ impl Fold {
         self.position(origin).is_some()
     }
 
-    /// Whether a vector is from this cluster's past.
+    /// Whether a vector is from this cluster's past, or has a fold that only its leader applied before it went away.
     pub(crate) fn succeeds(&self, held: &VersionVector) -> bool {
-        match held.marker() {
-            Some(marker) => self.drops(marker.origin),
-            None => held
-                .iter()
-                .any(|(origin, _)| self.drops(origin) || self.terms.cut.origin(origin).is_some()),
-        }
+        let is_known = |origin| self.drops(origin) || self.terms.cut.origin(origin).is_some();
+        held.floor() < self.floor().0 && held.iter().any(|(origin, _)| is_known(origin))
     }
 
     /// Takes the dropped origins out of a vector.
@@ -267,6 +263,9 @@ mod tests {
         assert!(second.succeeds(&vector(0..1)), "it left before the dropped origins began");
         held.insert(first.terms.marker);
         assert!(second.succeeds(&held) && !first.succeeds(&held));
+        let mut abandoned = vector(0..1);
+        abandoned.insert(marker(Lamport(15), 99));
+        assert!(second.succeeds(&abandoned) && !first.succeeds(&abandoned));
     }
 
     #[test]

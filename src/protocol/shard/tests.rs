@@ -306,15 +306,22 @@ fn damage_is_found_and_mended() {
 
 #[test]
 fn beyond_the_fan_out_hubs_pass_writes_on() {
-    let mut cluster = Cluster::new(30, |config| config.fanout = 4);
-    for node in 0..30 {
-        cluster.set(node, &format!("k{node}"), "v");
+    for window in [None, Some(Duration::from_millis(1))] {
+        let mut cluster =
+            Cluster::new(30, |config| (config.fanout, config.relay_window) = (4, window));
+        for node in 0..30 {
+            cluster.set(node, &format!("k{node}"), "v");
+        }
+        cluster.deliver();
+        assert_eq!(cluster.is_converged(), window.is_none(), "on fast links nobody waits unasked");
+        cluster.pass(Duration::from_millis(10));
+        assert!(cluster.is_converged());
+        let pushes = cluster.sent.iter().filter(|kind| **kind == "push").count();
+        assert!(
+            window.is_none() || pushes < 30 * 29 / 2,
+            "{pushes} messages for 30 writes to 29 others"
+        );
     }
-    cluster.deliver();
-    cluster.pass(Duration::from_millis(10));
-    assert!(cluster.is_converged());
-    let pushes = cluster.sent.iter().filter(|kind| **kind == "push").count();
-    assert!(pushes < 30 * 29 / 2, "{pushes} messages for 30 writes to 29 others");
 }
 
 fn sent(to: u128, message: Message) -> Envelope {

@@ -1,10 +1,6 @@
 //! Folding finished origins, on machines that restart, visit and return.
 
-#![allow(
-    clippy::disallowed_macros,
-    clippy::disallowed_methods,
-    reason = "long runs take their seeds and print figures"
-)]
+#![allow(clippy::disallowed_macros, reason = "prints a failing seed, and figures")]
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -412,10 +408,7 @@ fn churn(seed: u64) {
 
 #[test]
 fn faults_during_folds_change_no_count_and_no_member() {
-    let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
-    for seed in
-        (number("QUORUMOR_TEST_SEED_FIRST", 1)..).take(number("QUORUMOR_TEST_SEEDS", 20) as usize)
-    {
+    for seed in 1..=40 {
         println!("seed {seed}");
         churn(seed);
     }
