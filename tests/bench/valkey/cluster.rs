@@ -51,7 +51,8 @@ impl System<'_> {
     pub(crate) fn start(self, size: usize) -> Cluster {
         let servers = match self {
             Self::Eventual(binary) | Self::Beside(binary) => {
-                Quorumor::start(binary, size, "--durability none").servers
+                Quorumor::start(binary, size, "--durability none --conditional-writes local")
+                    .servers
             }
             Self::Strong(binary) => {
                 let flags = format!("--durability none {}", STRONG.join(" "));

@@ -25,9 +25,7 @@ pub(crate) fn run(settings: &Settings) {
         drop(cluster);
         let cluster = systems[at].start(3);
         cluster.lag_after(|server| load::large_set(server, members));
-        if matches!(systems[at], System::Strong(_) | System::Valkey(_)) {
-            time(&cluster, "WATCH set", &format!("`WATCH` of {members} members"), column);
-        }
+        time(&cluster, "WATCH set", &format!("`WATCH` of {members} members"), column);
         time(&cluster, "SSCAN set 0", &format!("First `SSCAN` of {members} members"), column);
         time(&cluster, "UNLINK set", &format!("`UNLINK` of {members} members"), column);
         cluster.lag_after(|server| load::large_hash(server, fields));
