@@ -43,7 +43,10 @@ fn time(cluster: &Cluster, request: &str, name: &str, column: &mut Column) {
     let (took, wait) = load::longest_wait(server, || {
         let start = Instant::now();
         let (reply, took) = (server.ask(request), start.elapsed());
-        assert!(!matches!(reply, Reply::Error(_) | Reply::Integer(0)), "{request}: {reply:?}");
+        assert!(
+            matches!(reply, Reply::Simple(_) | Reply::Integer(1) | Reply::List(_)),
+            "{request}: {reply:?}"
+        );
         thread::sleep(AFTERMATH);
         took
     });
