@@ -21,7 +21,6 @@
 
 use crate::protocol::model::cell::{CellWrite, Content, Key};
 use crate::protocol::model::role;
-use crate::protocol::model::role::{Role, role_of};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::state::Replicated;
 use crate::protocol::store::Store;
@@ -29,7 +28,7 @@ use crate::protocol::store::Store;
 /// Has a count begin with the write in which it is made anew: what it counts from is made anew as well.
 pub(crate) fn count_from_now(cell: &mut CellWrite) {
     if let Some(value) = cell.content.value()
-        && role_of(&cell.key, &cell.field) == Role::Count
+        && role::is_count(cell)
     {
         cell.content = role::count_value(role::count_sum(value), None);
     }

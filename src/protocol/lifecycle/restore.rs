@@ -194,9 +194,7 @@ pub(crate) fn missing(
     // Part of it may be counted here already, and nobody knows how much.
     let overlaps = |cell: &CellWrite| {
         state.may_have_counted(cell)
-            || role::role_of(&cell.key, &cell.field) == role::Role::Count
-                && role::is_merged_count(&cell.content)
-                && state.store().reader().remains(&cell.key)
+            || role::is_merged(cell) && state.store().reader().remains(&cell.key)
     };
     let live: Vec<_> = cells.iter().filter(|it| !it.is_deletion()).map(|it| &it.0).collect();
     let is_other_key = !live.iter().all(|kept| is_known(kept))

@@ -95,6 +95,10 @@ pub(crate) fn deserialize<'a, D: Deserializer<'a>>(
     packed.writes().ok_or_else(|| D::Error::custom("invalid packed writes"))
 }
 
+pub(in crate::protocol) fn flag(flag: u8, is_set: bool) -> u8 {
+    if is_set { flag } else { 0 }
+}
+
 /// Writes as they are packed.
 #[derive(Default)]
 pub(in crate::protocol) struct Packer(pub(in crate::protocol) Vec<u8>);
@@ -128,11 +132,10 @@ impl Packer {
         let writer = (epoch, origin);
         let names = expected.writer != Some(writer);
         let known = if names { Expected::first(writer) } else { expected };
-        let tells = |what, told| if told { what } else { 0 };
         let covers = write.covers > 0;
         let many = write.cells.len() != 1;
-        let apart = tells(APART, write.apart);
-        self.0.push(tells(WRITER, names) | tells(COVERS, covers) | tells(COUNT, many) | apart);
+        let apart = flag(APART, write.apart);
+        self.0.push(flag(WRITER, names) | flag(COVERS, covers) | flag(COUNT, many) | apart);
         if names {
             self.number(epoch.0.into());
             self.0.extend(origin.0.to_le_bytes());
@@ -148,7 +151,7 @@ impl Packer {
         for CellWrite { key, field, content, seen } in &write.cells {
             let (names, value) = (last.replace(key) != Some(key), content.value());
             let has_seen = !seen.entries().is_empty();
-            self.0.push(tells(KEY, names) | tells(VALUE, value.is_some()) | tells(SEEN, has_seen));
+            self.0.push(flag(KEY, names) | flag(VALUE, value.is_some()) | flag(SEEN, has_seen));
             if names {
                 self.string(key);
             }

@@ -32,7 +32,7 @@
 //!
 //! Journals and messages hold these bytes: to change the table is to change their versions.
 
-use super::cell::{Content, ENDS_MAX, Field, KEY_BYTES_MAX, Key};
+use super::cell::{CellWrite, Content, ENDS_MAX, Field, KEY_BYTES_MAX, Key};
 use super::id::Origin;
 use super::stamp::{Epoch, Lamport, Stamp};
 use super::time::WallTime;
@@ -360,6 +360,15 @@ pub(crate) fn merged_count(sum: i64) -> Content {
 /// Whether a value is that of a count that holds what several origins added.
 pub(crate) fn is_merged_count(content: &Content) -> bool {
     content.value().is_some_and(|value| merged_count(count_sum(value)) == *content)
+}
+
+pub(crate) fn is_count(cell: &CellWrite) -> bool {
+    role_of(&cell.key, &cell.field) == Role::Count
+}
+
+/// Whether a cell is a count that a fold has merged.
+pub(crate) fn is_merged(cell: &CellWrite) -> bool {
+    is_count(cell) && is_merged_count(&cell.content)
 }
 
 /// The origin in the name of a count or of a set's add.

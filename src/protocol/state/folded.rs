@@ -4,7 +4,7 @@ use super::Replicated;
 use crate::protocol::model::cell::CellWrite;
 use crate::protocol::model::fold::Fold;
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::role::{self, Role};
+use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::wire::boundary::Output;
@@ -36,7 +36,7 @@ impl Replicated {
 
     /// Whether a count that is not held may have an earlier part in a sum that a fold has merged here.
     pub(crate) fn may_have_counted(&self, cell: &CellWrite) -> bool {
-        role::role_of(&cell.key, &cell.field) == Role::Count
+        role::is_count(cell)
             && role::owner(&cell.key, &cell.field).is_some_and(|it| self.has_dropped(it))
             && !self.store.counts_with_merged(&cell.key).is_empty()
     }

@@ -122,7 +122,10 @@ impl Store {
     /// Takes dropped origins out of what the live cells in these slots remember as seen.
     pub(in crate::protocol) fn prune_seen(&mut self, slots: Range<usize>, fold: &Fold) {
         for slot in slots {
-            let Some(entry) = self.entry_in(slot) else { continue };
+            // A plain string remembers nothing, so it stays packed.
+            let Some(entry) = self.entry_in(slot).filter(|it| it.stored().plain().is_none()) else {
+                continue;
+            };
             let (key, provenances) = (entry.key.clone(), &mut Provenances::default());
             let pruned =
                 entry.cells().filter(|(_, cell)| cell.shows()).filter_map(|(field, cell)| {

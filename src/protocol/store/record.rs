@@ -9,7 +9,7 @@ use super::index::Slot;
 use super::version::Cell;
 use crate::protocol::model::cell::{Content, Field, Key, Seen};
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::packed::{Packed, Packer};
+use crate::protocol::model::packed::{Packed, Packer, flag};
 use crate::protocol::model::role::Role;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 
@@ -34,10 +34,6 @@ const KNOWN: u8 = 1 << 4;
 
 /// The numbers that the first cell is counted from.
 const START: (Stamp, u64) = (Stamp { epoch: Epoch(0), lamport: Lamport(0), origin: Origin(0) }, 0);
-
-fn flag(flag: u8, is_set: bool) -> u8 {
-    if is_set { flag } else { 0 }
-}
 
 /// The distance between two numbers, with its sign in the lowest bit.
 fn step(from: u64, to: u64) -> u64 {

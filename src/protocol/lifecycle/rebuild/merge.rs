@@ -67,14 +67,11 @@ impl Fill {
         fate: impl Fn(Stamp, Dot) -> Fate,
     ) -> MergePlan {
         let origin = state.config().origin;
-        let is_count =
-            |cell: &CellWrite| role::role_of(&cell.key, &cell.field) == role::Role::Count;
-        let is_merged = |cell: &CellWrite| is_count(cell) && role::is_merged_count(&cell.content);
         let merged_here: BTreeSet<_> = self
             .attic
             .cells
             .values()
-            .filter(|(_, cell)| is_merged(cell))
+            .filter(|(_, cell)| role::is_merged(cell))
             .map(|(_, cell)| &cell.key)
             .collect();
         let fold = self.attic.fold.as_ref();
@@ -85,7 +82,7 @@ impl Fill {
             .filter(|(stamp, dot, cell)| {
                 let had = self.attic.had(*dot) && !self.attic.cells.contains_key(dot);
                 let was_merged = || {
-                    is_count(cell)
+                    role::is_count(cell)
                         && merged_here.contains(&cell.key)
                         && !self.attic.had.contains(*dot)
                 };
@@ -126,7 +123,7 @@ impl Fill {
             match fate(stamp, dot) {
                 Fate::Orphan => left_out.push((stamp, dot, cell)),
                 Fate::Anew if !state.vector().contains(dot) && !is_seen_to => {
-                    if state.may_have_counted(&cell) || shares_history && is_merged(&cell) {
+                    if state.may_have_counted(&cell) || shares_history && role::is_merged(&cell) {
                         uncounted += 1;
                         continue;
                     }

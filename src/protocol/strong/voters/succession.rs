@@ -35,8 +35,7 @@ use crate::protocol::model::stamp::{Epoch, Lamport};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::strong::LOOK_INTERVAL;
-use crate::protocol::strong::context::note_answer;
-use crate::protocol::strong::context::{Answers, Context, Effect, View, join};
+use crate::protocol::strong::context::{Answers, Context, Effect, View, join, note_answer};
 use crate::protocol::wire::ledger::{Charter, Ledger, Opened, log_origin};
 use crate::protocol::wire::word::{Proposal, StrongEvent, Word};
 
