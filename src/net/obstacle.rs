@@ -17,8 +17,11 @@ use super::socket::pause;
 
 /// How long a diagnosis waits for an ICMP error. Linux gives up on ARP after 3 seconds.
 const DIAGNOSIS_MAX: Duration = Duration::from_secs(5);
-/// The time between UDP probes. Hosts limit their ICMP errors, so one probe may get none.
-const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// The time between UDP probes. A host sends about one ICMP error per second, to the first packet that comes, so
+/// the probes must outnumber the retransmissions of all handshakes.
+const PROBE_INTERVAL: Duration = Duration::from_millis(50);
+/// How long only the UDP probes may decide, because a firewall's rejection looks like a missing host to TCP.
+const UDP_FIRST: Duration = Duration::from_secs(2);
 
 /// A cause with its remedy. The cause may quote a peer, without control characters.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -155,9 +158,8 @@ async fn udp_error(local: IpAddr, address: SocketAddr) -> io::Error {
 
 /// Completes if no host has the address. Linux reports that to TCP sockets, but not to UDP sockets.
 async fn missing_host(address: SocketAddr) -> Obstacle {
-    // A firewall's rejection looks the same to TCP, so the UDP probe goes first.
-    pause(2 * PROBE_INTERVAL).await;
-    match Async::<TcpStream>::connect(address).await.map(drop) {
+    let connected = async { Async::<TcpStream>::connect(address).await.map(drop) };
+    match future::zip(connected, pause(UDP_FIRST)).await.0 {
         Err(error) if error.kind() == ErrorKind::HostUnreachable => Obstacle::new(
             "no_host",
             "no host has this address",
