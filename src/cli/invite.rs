@@ -109,7 +109,8 @@ async fn invite(args: &InviteArgs) -> Result<Exit, Exit> {
     let code = Code::generate().map_err(|error| Exit::Failed.because(error))?;
     let invitation = Invitation::open(member.listen, code).await.map_err(|error| {
         Exit::Failed.because(format!(
-            "cannot listen on TCP {}: {error}; run this on the member's machine, one invitation at a time",
+            "cannot listen on TCP {}: {error}; run this on the member's machine, one invitation at a time. \
+             If another program has that port, restart the member with another --listen",
             member.listen
         ))
     })?;

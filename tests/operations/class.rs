@@ -8,7 +8,7 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use crate::common::{eventually, finish, quorumor, succeed};
+use crate::common::{eventually, finish, free_port, quorumor, succeed};
 use crate::web::{Server, call, events, open};
 
 fn start_class(flags: &str) -> (Server, String) {
@@ -217,17 +217,16 @@ fn a_new_code_does_not_bring_older_data_into_the_group() {
     for secret in ["class.secret", "other.secret"] {
         succeed(quorumor().arg("keygen").arg(folder.join(secret)));
     }
-    let (inviter, flags) =
-        (laptop(folder, "A", None), "facetwit --page 0 --http 0 --listen 127.0.0.1:0");
+    // An invitation needs the member's port for TCP too, where the system's choice for UDP may be taken.
+    let inviter = format!("--listen 127.0.0.1:{} --secret-file class.secret --data A", free_port());
+    let inviter = Server::start(folder, &format!("facetwit --page 0 --http 0 {inviter}"));
+    let flags = "facetwit --page 0 --http 0 --listen 127.0.0.1:0";
     // Like a directory of 0.2.0, this one does not say whose it is.
     drop(Server::start(folder, &format!("{flags} --secret-file other.secret")));
     let _ = fs::remove_file(folder.join("quorumor-data/cluster.blob"));
     let http = inviter.word_after("dashboard  http://");
     let mut invite = quorumor();
-    invite
-        .args(["invite", "--http", http.trim_end_matches('/')])
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null());
+    invite.args(["invite", "--http", http.trim_end_matches('/')]).stdout(Stdio::piped());
     let mut invite = invite.spawn().unwrap();
     let mut lines = BufReader::new(invite.stdout.take().unwrap()).lines().map_while(Result::ok);
     let code = lines

@@ -189,7 +189,7 @@ fn another_machine_needs_the_password_and_learns_the_slowest_peer() {
         fs::set_permissions(password, fs::Permissions::from_mode(0o600)).expect("a file of ours");
         let flags: &[&str] = match name {
             "bob" => &["--http=0.0.0.0:7402", "--requirepass-file=../password"],
-            "cyd" => &["--profile=wan"],
+            "cyd" => &["--profile=glomers"],
             _ => &["--http=0.0.0.0:7402"],
         };
         world.start(name, "secret", flags);
