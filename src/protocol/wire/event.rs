@@ -158,7 +158,7 @@ pub enum Event {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Distrust {
     /// The others have collected tombstones that never came here.
-    #[error("its peers have purged tombstones that this node never received")]
+    #[error("this node is new, or has missed history that its peers have purged")]
     Behind,
     /// Others hold writes of this origin that it does not know: the directory was rolled back, or
     /// there is a second one.

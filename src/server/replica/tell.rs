@@ -9,7 +9,7 @@ use log::Level;
 use super::Replica;
 use super::advice::{TO_BEGIN, awaited};
 use crate::protocol::cluster::layout::CONTROL;
-use crate::protocol::event::Event;
+use crate::protocol::event::{Distrust, Event};
 use crate::protocol::roster::{MEMBERS_MAX, State};
 use crate::protocol::strong::StrongEvent;
 use crate::protocol::time::Time;
@@ -109,7 +109,8 @@ impl Replica {
             Event::Renewed { origin } => say!(self, Info, "continuing as origin {origin:?}"),
             Event::Rebuilding { why } => {
                 self.filling.store(true, Ordering::Release);
-                say!(self, Warn, "starting a resync: {why}");
+                let level = if *why == Distrust::Behind { Level::Info } else { Level::Warn };
+                self.log(level, format_args!("starting a resync: {why}"));
             }
             Event::Refilling => say!(self, Info, "resyncing from another peer"),
             Event::Rewritten { of, stamp, .. } => {
