@@ -33,16 +33,21 @@ pub(super) struct Records {
     open: BTreeMap<Token, Range<usize>>,
 }
 
-/// The last orphan of each key and origin; it stands for the earlier ones.
+/// The last orphan of each key and origin. It stands for the earlier ones, and for what it replaced before that
+/// had reached another node.
 #[derive(Debug, Default)]
 pub(super) struct Orphans(BTreeMap<(Key, Origin), u64>);
 
 impl Orphans {
     pub(super) fn of<'a>(shards: impl Iterator<Item = &'a Shard>) -> Self {
         let mut orphans = Self::default();
-        for orphan in shards.flat_map(Shard::orphans) {
-            let last = orphans.0.entry((orphan.cell.key.clone(), orphan.dot.origin)).or_default();
-            *last = orphan.dot.seq.max(*last);
+        for (shard, orphan) in shards.flat_map(|it| it.orphans().map(move |orphan| (it, orphan))) {
+            let is_lost =
+                |dot: &Dot| !shard.vector().contains(*dot) && !shard.state.fold_holds(*dot);
+            for dot in orphan.cell.seen.iter().filter(is_lost).chain([orphan.dot]) {
+                let last = orphans.0.entry((orphan.cell.key.clone(), dot.origin)).or_default();
+                *last = dot.seq.max(*last);
+            }
         }
         orphans
     }
