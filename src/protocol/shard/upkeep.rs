@@ -403,10 +403,10 @@ impl Shard {
         }
         let is_last = self.is_surely_bereft();
         self.gossip.close_all(&mut self.state, output);
-        let mut merge =
-            fill.merge_plan(&self.state, (&self.roster, &captured.vector), |stamp, dot| {
-                Orphans::fate(&self.state, &self.strong.standing, stamp, dot, is_last)
-            });
+        let known = (&self.roster, self.strong.ledger(), &captured.vector);
+        let mut merge = fill.merge_plan(&self.state, known, |stamp, dot| {
+            Orphans::fate(&self.state, &self.strong.standing, stamp, dot, is_last)
+        });
         if merge.uncounted > 0 {
             self.state.notify(Notice::Warning(format!(
                 "increments that this node made or received while it was cut off are lost for {} counters: the \

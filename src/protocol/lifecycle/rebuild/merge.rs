@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Fill, writes_of};
+use crate::protocol::command::operation::Mode;
 use crate::protocol::lifecycle::anew;
 use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::model::cell::{CellWrite, Content, Field, Key, VALUE_BYTES_MAX, Write};
@@ -12,6 +13,7 @@ use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::store::Store;
+use crate::protocol::wire::ledger::Ledger;
 
 /// What becomes of a write that was put away and that the donor does not have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,7 +65,7 @@ impl Fill {
     pub(crate) fn merge_plan(
         &self,
         state: &Replicated,
-        (roster, donors): (&Roster, &VersionVector),
+        (roster, ledger, donors): (&Roster, &Ledger, &VersionVector),
         fate: impl Fn(Stamp, Dot) -> Fate,
     ) -> MergePlan {
         let origin = state.config().origin;
@@ -76,24 +78,6 @@ impl Fill {
             .collect();
         let fold = self.attic.fold.as_ref();
         let shares_history = fold.is_some_and(|it| it.is_known_to(donors, state.fold()));
-        let gone: Vec<_> = state
-            .store()
-            .all()
-            .filter(|(stamp, dot, cell)| {
-                let had = self.attic.had(*dot) && !self.attic.cells.contains_key(dot);
-                let was_merged = || {
-                    role::is_count(cell)
-                        && merged_here.contains(&cell.key)
-                        && !self.attic.had.contains(*dot)
-                };
-                had && dot.origin != origin
-                    && !was_merged()
-                    && !cell.key.is_reserved()
-                    && cell.content != Content::Tombstone
-                    // What an epoch has begun with, or its log has made, nobody deletes like this.
-                    && fate(*stamp, *dot) == Fate::Anew
-            })
-            .collect();
         let mut stay = Vec::new();
         let mut again: Again = BTreeMap::new();
         let (mut left_out, mut uncounted) = (Vec::new(), 0);
@@ -136,6 +120,27 @@ impl Fill {
                 Fate::Anew | Fate::Stays | Fate::Dropped => {}
             }
         }
+        // The deletes of a node that a switch left out must not reach what the epoch began with.
+        let took_part = ledger.mode() == Mode::Eventual
+            && left_out.is_empty()
+            && [&self.attic.had, donors].into_iter().all(|held| ledger.is_ready(held));
+        let gone: Vec<_> = state
+            .store()
+            .all()
+            .filter(|(stamp, dot, cell)| {
+                let had = self.attic.had(*dot) && !self.attic.cells.contains_key(dot);
+                let was_merged = || {
+                    role::is_count(cell)
+                        && merged_here.contains(&cell.key)
+                        && !self.attic.had.contains(*dot)
+                };
+                had && dot.origin != origin
+                    && !was_merged()
+                    && !cell.key.is_reserved()
+                    && cell.content != Content::Tombstone
+                    && (took_part || fate(*stamp, *dot) == Fate::Anew)
+            })
+            .collect();
         MergePlan { stay, orphans: left_out, again, uncounted, deleted: gone }
     }
 

@@ -212,12 +212,21 @@ fn a_recently_retired_member_keeps_what_it_wrote_offline() {
 /// Two sides retire each other, write, restart and wait for a fold. Any of their writes may be collected or merged.
 #[test]
 fn what_both_sides_of_a_split_wrote_counts_exactly() {
-    for (size, apart) in [(2, 0), (2, 1), (3, 0), (3, 2)] {
+    let splits = [(2, 0), (2, 1), (3, 0), (3, 2)].into_iter();
+    for ((size, apart), strong) in
+        splits.flat_map(|it| [None, Some(0), Some(6), Some(12)].map(|at| (it, at)))
+    {
         let mut fleet = Fleet::new(size, None, false);
         let other = (apart + 1) % size;
-        for line in ["mset|a|1|b|1", "sadd|members|a|b", "incr|set", "incr|deleted"].repeat(3) {
-            fleet.run(apart, line);
-            fleet.live(apart);
+        let lines = ["mset|a|1|b|1", "sadd|members|a|b", "incr|set", "incr|deleted"].repeat(3);
+        // The lines from `strong` on go through the log.
+        let (early, late) = lines.split_at(strong.unwrap_or(lines.len()));
+        for (lines, mode) in [(early, Mode::Strong), (late, Mode::Eventual)] {
+            for line in lines {
+                fleet.run(apart, line);
+                fleet.live(apart);
+            }
+            strong.into_iter().for_each(|_| fleet.command(0, mode));
         }
         fleet.settle();
         assert!(fleet.shard(0).vector().floor() > 0);
@@ -244,7 +253,7 @@ fn what_both_sides_of_a_split_wrote_counts_exactly() {
         assert_eq!(
             (shown, fleet.run(other, "scard|members")),
             ([32, 51, 0, 0, 0], Answer::Integer(0)),
-            "{size} {apart}"
+            "{size} {apart} {strong:?}"
         );
         assert!((0..size).all(|it| fleet.shard(it).orphans().next().is_none()));
     }
