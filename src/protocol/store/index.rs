@@ -6,6 +6,9 @@
 //! so what the index takes depends on the cells that are kept and not on how often they were
 //! overwritten. A tree of single dots takes five times the memory and twice the time.
 //!
+//! New keys get consecutive slots, and new cells of a large key consecutive places. A block of nothing else stores
+//! one [`Run`] instead of its homes.
+//!
 //! A number that is taken out leaves its home behind until half of them are left: the dots of keys that are
 //! overwritten lie all over the index, and to move what comes after each was a tenth of a merge.
 
@@ -39,7 +42,7 @@ impl Slot {
 }
 
 /// Where a cell is kept.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Home {
     /// The slot of its key.
     pub(crate) slot: Slot,
@@ -65,8 +68,29 @@ struct Block {
     kept: Bits,
     /// The same for the numbers that have homes: those that are kept, and some that no longer are.
     housed: Bits,
-    /// The homes of those, in their order.
+    /// The homes of those, in their order. Both are empty while `run` gives all homes.
     homes: Vec<Home>,
+    run: Run,
+}
+
+/// Homes that go up by one with each number of a block.
+#[derive(Clone, Copy, Debug, Default)]
+struct Run {
+    /// One number within the block, and its home.
+    known: (u32, Home),
+    /// Whether the place goes up, rather than the slot.
+    is_one_key: bool,
+}
+
+impl Run {
+    fn home(self, seq: u64) -> Home {
+        let (number, Home { slot, place }) = self.known;
+        let step = ((seq % BLOCK) as u32).wrapping_sub(number);
+        match self.is_one_key {
+            true => slot.home(place.wrapping_add(step)),
+            false => Slot(slot.0.wrapping_add(step)).home(place),
+        }
+    }
 }
 
 type Bits = [u64; (BLOCK / WORD) as usize];
@@ -103,22 +127,49 @@ impl Block {
         self.kept == Bits::default()
     }
 
+    fn len(&self) -> usize {
+        self.kept.iter().map(|word| word.count_ones() as usize).sum()
+    }
+
+    /// Keeps a number, or gives it another home.
     fn insert(&mut self, seq: u64, home: Home) {
-        let ((word, bit), at) = (Self::bit(seq), self.place(seq));
-        match self.homes.get_mut(at) {
-            Some(left) if self.housed[word] & bit != 0 => *left = home,
-            _ => self.homes.insert(at, home),
+        let (word, bit) = Self::bit(seq);
+        if !(self.homes.is_empty() && self.continues_run(seq, home)) {
+            let at = self.place(seq);
+            match self.homes.get_mut(at) {
+                Some(left) if self.housed[word] & bit != 0 => *left = home,
+                _ => self.homes.insert(at, home),
+            }
+            self.housed[word] |= bit;
         }
         self.kept[word] |= bit;
-        self.housed[word] |= bit;
+    }
+
+    /// Whether the run gives this home. If not, all homes are stored from now on.
+    fn continues_run(&mut self, seq: u64, home: Home) -> bool {
+        let (number, first) = self.run.known;
+        match self.len() {
+            0 => self.run.known = ((seq % BLOCK) as u32, home),
+            1 if self.keeps(number.into()) => self.run.is_one_key = home.slot == first.slot,
+            _ => {}
+        }
+        if self.run.home(seq) == home {
+            return true;
+        }
+        let mut homes = Vec::with_capacity((self.len() + 1).next_power_of_two());
+        let numbers = (0..).zip(self.kept).flat_map(|(at, word)| {
+            ones(word).map(move |bit| at * WORD + u64::from(bit.trailing_zeros()))
+        });
+        homes.extend(numbers.map(|number| self.run.home(number)));
+        (self.homes, self.housed) = (homes, self.kept);
+        false
     }
 
     fn remove(&mut self, dots: &[Dot]) {
         for (word, bit) in dots.iter().map(|dot| Self::bit(dot.seq)) {
             self.kept[word] &= !bit;
         }
-        let kept: u32 = self.kept.iter().map(|word| word.count_ones()).sum();
-        if kept > 0 && self.homes.len() >= LEFT_MAX && kept as usize * 2 <= self.homes.len() {
+        if self.homes.len() >= LEFT_MAX && (1..=self.homes.len() / 2).contains(&self.len()) {
             self.tighten();
         }
     }
@@ -134,12 +185,8 @@ impl Block {
     }
 
     fn home(&self, seq: u64) -> Option<Home> {
-        if self.keeps(seq) { self.homes.get(self.place(seq)).copied() } else { None }
-    }
-
-    fn home_mut(&mut self, seq: u64) -> Option<&mut Home> {
-        let at = self.place(seq);
-        if self.keeps(seq) { self.homes.get_mut(at) } else { None }
+        let stored = || self.homes.get(self.place(seq)).copied();
+        self.keeps(seq).then(|| stored().unwrap_or_else(|| self.run.home(seq)))
     }
 
     /// The first kept number at or after number `from` of the block, counted within it.
@@ -199,8 +246,10 @@ impl Index {
     /// Takes note that the cell of a dot has another place in its key, if the dot is listed.
     pub(crate) fn place(&mut self, dot: Dot, place: u32) {
         let block = self.blocks.find_mut(hash(name(dot)), |it| it.0 == name(dot));
-        if let Some(home) = block.and_then(|(_, block)| block.home_mut(dot.seq)) {
-            home.place = place;
+        if let Some((_, block)) = block
+            && let Some(home) = block.home(dot.seq)
+        {
+            block.insert(dot.seq, home.slot.home(place));
         }
     }
 
@@ -272,16 +321,35 @@ mod tests {
         (0..3u64, seq).prop_map(|(origin, seq)| Dot { origin: Origin(origin), seq })
     }
 
+    #[test]
+    fn a_run_stores_no_homes() {
+        for home in [|it| Slot(it).home(0), |it| Slot(3).home(it)] {
+            let (mut index, dot) =
+                (Index::default(), |it| Dot { origin: Origin(1), seq: u64::from(it) + 9 });
+            (0..1_000u32).for_each(|it| index.insert(dot(it), home(it)));
+            (0..1_000).step_by(3).for_each(|it| index.remove(dot(it)));
+            assert_eq!(index.home(dot(500)), Some(home(500)));
+            assert!(index.blocks.iter().all(|(_, block)| block.homes.capacity() == 0));
+        }
+    }
+
     proptest! {
         /// Whatever is put in and taken out, the index is an ordered map of dots.
         #[test]
         fn the_index_is_an_ordered_map(
-            steps in proptest::collection::vec((dots(), 0..4u8, any::<u32>()), 0..300),
+            steps in proptest::collection::vec((dots(), 0..4u8, 0..12u32), 0..300),
+            is_one_key in any::<bool>(),
             probes in proptest::collection::vec(dots(), 20),
         ) {
             let (mut index, mut model) = (Index::default(), BTreeMap::new());
             for (dot, step, number) in steps {
-                let home = Home { slot: Slot(number), place: number / 2 };
+                // Most homes continue a run.
+                let next = dot.seq as u32;
+                let home = match number {
+                    0 => Slot(next / 2).home(next / 3),
+                    _ if is_one_key != (number == 1) => Slot(7).home(next),
+                    _ => Slot(next).home(0),
+                };
                 match step {
                     0 => {
                         index.remove(dot);
@@ -300,10 +368,9 @@ mod tests {
                 }
             }
             for (_, block) in &index.blocks {
-                let kept: u32 = block.kept.iter().map(|word| word.count_ones()).sum();
-                prop_assert!(block.homes.len() <= LEFT_MAX.max(2 * kept as usize));
+                prop_assert!(block.homes.len() <= LEFT_MAX.max(2 * block.len()));
             }
-            for dot in probes {
+            for dot in probes.into_iter().chain(model.keys().copied()) {
                 prop_assert_eq!(index.home(dot), model.get(&dot).copied());
                 let end = Dot { seq: u64::MAX, ..dot };
                 let next = model.range(dot..=end).next().map(|(dot, _)| dot.seq);
