@@ -25,7 +25,7 @@ use bytes::Bytes;
 use super::Shard;
 use crate::protocol::lifecycle::rebuild::Attic;
 use crate::protocol::lifecycle::roster::INCARNATION_MAX;
-use crate::protocol::model::cell::KeptCell;
+use crate::protocol::model::cell::{CellWrite, KeptCell};
 use crate::protocol::model::config::Config;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
@@ -149,24 +149,27 @@ impl Recovery {
                     _ => None,
                 }
             }));
-            records.by_ref().take(GROUP).for_each(|record| self.gather(record));
+            for _ in 0..GROUP {
+                let Some(record) = records.next() else { break };
+                self.gather(record, records.as_slice().first());
+            }
         }
     }
 
     /// Takes a record in, at once or when its unit is whole.
-    fn gather(&mut self, record: Record) {
+    fn gather(&mut self, record: Record, next: Option<&Record>) {
         match (record, &mut self.unit) {
             (Record::UnitBegins, unit) => *unit = Some(Vec::new()),
             (Record::UnitEnds, unit) => {
-                unit.take().into_iter().flatten().for_each(|record| self.take(record))
+                unit.take().into_iter().flatten().for_each(|record| self.take(record, None))
             }
             (record, Some(unit)) => unit.push(record),
             // Also the rest of a unit whose beginning is in the snapshot before it.
-            (record, None) => self.take(record),
+            (record, None) => self.take(record, next),
         }
     }
 
-    fn take(&mut self, record: Record) {
+    fn take(&mut self, record: Record, next: Option<&Record>) {
         self.ended = false;
         match record {
             Record::UnitBegins | Record::UnitGoesOn | Record::UnitEnds => {}
@@ -181,7 +184,10 @@ impl Recovery {
             Record::Counter(counter) => self.lamport = self.lamport.max(counter),
             Record::Cell(cell) => {
                 self.hold(&cell);
-                self.store.merge(cell.stamp, cell.seq, cell.cell);
+                let (numbers, CellWrite { key, field, content, seen }) =
+                    ((cell.stamp, cell.seq), cell.cell);
+                let is_last = !matches!(next, Some(Record::Cell(next)) if next.cell.key == key);
+                self.store.merge_cell((&key, &field), numbers, (content, seen), is_last);
             }
             Record::Lost(cell) => {
                 self.hold(&cell);
@@ -195,7 +201,10 @@ impl Recovery {
                 let mut cells = run.into_iter();
                 while cells.len() > 0 {
                     self.store.prefetch(cells.as_slice().iter().take(GROUP).map(|kept| &kept.cell));
-                    cells.by_ref().take(GROUP).for_each(|kept| self.keep(kept));
+                    for _ in 0..GROUP {
+                        let Some(kept) = cells.next() else { break };
+                        self.keep(kept, cells.as_slice().first());
+                    }
                 }
             }
             Record::Held(held) => self.vector.merge(&held),
@@ -248,11 +257,12 @@ impl Recovery {
         self.pass(cell.stamp);
     }
 
-    fn keep(&mut self, kept: KeptCell) {
+    fn keep(&mut self, kept: KeptCell, next: Option<&KeptCell>) {
         let KeptCell { stamp, seq, .. } = kept;
         self.vector.insert(Dot { origin: stamp.origin, seq });
         self.pass(stamp);
-        self.store.restore(kept);
+        let is_last = next.is_none_or(|next| next.cell.key != kept.cell.key);
+        self.store.restore(kept, is_last);
     }
 
     fn pass(&mut self, stamp: Stamp) {

@@ -59,8 +59,8 @@ impl Shard {
                 append.cell(stamp, dot.seq, covers, &cell);
             }
             let CellWrite { key, field, content, seen } = cell;
+            let is_last = cells.peek().is_none_or(|(_, next)| next.key != key);
             let change = self.state.tells_changes().then(|| {
-                let is_last = cells.peek().is_none_or(|(_, next)| next.key != key);
                 (
                     Change::hinted(hint, &field, &content, is_last),
                     self.state.store().reader().remains(&key),
@@ -68,8 +68,9 @@ impl Shard {
             });
             self.waiters.note(&key);
             let reserved = key.is_reserved().then(|| content.clone());
+            let store = self.state.store_mut();
             let merged =
-                self.state.store_mut().merge_cell((&key, &field), (stamp, dot.seq), content, seen);
+                store.merge_cell((&key, &field), (stamp, dot.seq), (content, seen), is_last);
             match (lost, &merged) {
                 (Some(seen), Merged::Ended { .. }) => {
                     append.take_back(mark);

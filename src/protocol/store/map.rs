@@ -50,6 +50,8 @@ pub(super) struct GuardMut<'a> {
     unpacked: Option<Entry>,
     /// The last use of a new key.
     first_use: LastUse,
+    /// Whether another change follows at once, so that packing can wait for that.
+    pub(super) stays_unpacked: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -146,6 +148,7 @@ impl Map {
             handle,
             unpacked,
             first_use: LastUse::default(),
+            stays_unpacked: false,
         }
     }
 
@@ -247,12 +250,14 @@ impl Drop for GuardMut<'_> {
             handle,
             unpacked,
             first_use,
+            stays_unpacked,
         } = self;
         let Some(entry) = unpacked.as_mut().or_else(|| partition.unpacked_mut((*handle)?)) else {
             return;
         };
         let is_empty = entry.whole.is_none() && entry.fields.is_none();
-        let record = (!is_empty && record::pack(entry, scratch)).then_some(&scratch.0[..]);
+        let packs = !is_empty && !*stays_unpacked && record::pack(entry, scratch);
+        let record = packs.then_some(&scratch.0[..]);
         let entry = match (unpacked.take(), *handle, record) {
             (None, _, None) if !is_empty => return,
             (_, Some(handle), Some(record)) if partition.fits(handle, record) => {

@@ -71,6 +71,7 @@ use entry::Fields;
 use flushed::Marks;
 use index::{Home, Index, Slot};
 use map::{Guard, Map, Slots};
+use partition::Stored;
 use record::Plain;
 use version::{Cell, Provenances};
 
@@ -288,16 +289,16 @@ impl Store {
     /// What it displaces is added to `Store::displaced`.
     pub fn merge(&mut self, stamp: Stamp, seq: u64, cell: CellWrite) -> Merged {
         let CellWrite { key, field, content, seen } = cell;
-        self.merge_cell((&key, &field), (stamp, seq), content, seen)
+        self.merge_cell((&key, &field), (stamp, seq), (content, seen), true)
     }
 
-    /// The same for a cell whose name its caller has a use for.
+    /// The same for a cell whose name its caller has a use for. `is_last`: no cell of the same key follows at once.
     pub(super) fn merge_cell(
         &mut self,
         (key, field): (&Key, &Field),
         (stamp, seq): (Stamp, u64),
-        content: Content,
-        seen: Seen,
+        (content, seen): (Content, Seen),
+        is_last: bool,
     ) -> Merged {
         if field.is_whole_key()
             && seen.entries().is_empty()
@@ -307,18 +308,19 @@ impl Store {
         {
             return Merged::Won { lost: Vec::new() };
         }
-        self.merge_unpacked((key, field), (stamp, seq), content, seen)
+        self.merge_unpacked((key, field), (stamp, seq), (content, seen), is_last)
     }
 
     fn merge_unpacked(
         &mut self,
         (key, field): (&Key, &Field),
         (stamp, seq): (Stamp, u64),
-        content: Content,
-        seen: Seen,
+        (content, seen): (Content, Seen),
+        is_last: bool,
     ) -> Merged {
         let Self { map, slots, books, reader, provenances, .. } = self;
         let mut entry = map.open(slots, key);
+        entry.stays_unpacked = !is_last;
         reader.usage.advance(|| entry.last_use());
         let before = Before::of(&entry, books);
         let merged = entry.merge(key, field, provenances.cell(stamp, seq, content, seen), books);
@@ -371,11 +373,11 @@ impl Store {
     }
 
     /// Puts a cell back as [`Store::kept`] handed it out.
-    pub(super) fn restore(&mut self, kept: KeptCell) {
-        let KeptCell { stamp, seq, cell, known } = kept;
-        let name = (!known.is_empty()).then(|| (cell.key.clone(), cell.field.clone()));
-        let merged = self.merge(stamp, seq, cell);
-        if let (Some((key, field)), Merged::Won { .. }) = (name, merged)
+    pub(super) fn restore(&mut self, kept: KeptCell, is_last: bool) {
+        let KeptCell { stamp, seq, cell: CellWrite { key, field, content, seen }, known } = kept;
+        let merged = self.merge_cell((&key, &field), (stamp, seq), (content, seen), is_last);
+        if matches!(merged, Merged::Won { .. })
+            && !known.is_empty()
             && let Some(cell) = self.map.open(&mut self.slots, &key).cell_mut(&field)
         {
             cell.learn(&known);
@@ -454,9 +456,9 @@ impl Store {
 
     /// The end that covers the cell that `dot` names, if that is kept all the same.
     pub(super) fn end_over(&self, dot: Dot) -> Option<Dot> {
-        self.find_in(
+        self.find(
             dot,
-            |_, entry, field, cell| {
+            |entry, field, cell| {
                 if cell.shows() { None } else { entry.end_of(field, cell) }
             },
         )?
@@ -474,27 +476,27 @@ impl Store {
 
     /// The cell that `dot` names with its stamp, if it is kept.
     pub(super) fn cell(&self, dot: Dot) -> Option<(Stamp, CellWrite)> {
-        self.find(dot, |key, field, cell| {
-            let field = Field::new(field);
-            let (key, content, seen) = (key.clone(), cell.content.clone(), cell.seen().clone());
-            (cell.stamp(), CellWrite { key, field, content, seen })
-        })
+        let (entry, place) = self.entry_of(dot)?;
+        if let Stored::Packed(record, _) = entry.stored() {
+            return record.cell(dot);
+        }
+        let (field, cell) = entry.find(dot, place)?;
+        let (key, content, seen) = (entry.key.clone(), cell.content.clone(), cell.seen().clone());
+        Some((cell.stamp(), CellWrite { key, field: Field::new(field), content, seen }))
     }
 
-    fn find<T>(&self, dot: Dot, read: impl FnOnce(&Key, &[u8], &Cell) -> T) -> Option<T> {
-        self.find_in(dot, |key, _, field, cell| read(key, field, cell))
+    fn find<T>(&self, dot: Dot, read: impl FnOnce(&Entry, &[u8], &Cell) -> T) -> Option<T> {
+        let (entry, place) = self.entry_of(dot)?;
+        entry.find(dot, place).map(|(field, cell)| read(&entry, field, cell))
     }
 
-    fn find_in<T>(
-        &self,
-        dot: Dot,
-        read: impl FnOnce(&Key, &Entry, &[u8], &Cell) -> T,
-    ) -> Option<T> {
-        let home = self.books.index.home(dot)?;
-        let entry =
-            self.entry_in(home.slot.0 as usize).expect("the index names only keys that are kept");
-        let (field, cell) = entry.find(dot, home.place)?;
-        Some(read(&entry.key, &entry, field, cell))
+    /// The key that has the cell of a dot, and the cell's place there.
+    fn entry_of(&self, dot: Dot) -> Option<(Guard<'_>, u32)> {
+        let Home { slot, place } = self.books.index.home(dot)?;
+        Some((
+            self.entry_in(slot.0 as usize).expect("the index names only keys that are kept"),
+            place,
+        ))
     }
 
     /// Of the cells of `key` whose fields `wanted` names, the one with the greatest stamp: its numbers,

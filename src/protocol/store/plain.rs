@@ -66,8 +66,8 @@ mod tests {
                 let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(lamport), origin: Origin(origin) };
                 let content = length.map_or(Content::Tombstone, |length| Content::from(vec![seq as u8; length]));
                 prop_assert_eq!(
-                    short.merge_cell((&key, &field), (stamp, seq), content.clone(), Seen::default()),
-                    general.merge_unpacked((&key, &field), (stamp, seq), content, Seen::default())
+                    short.merge_cell((&key, &field), (stamp, seq), (content.clone(), Seen::default()), true),
+                    general.merge_unpacked((&key, &field), (stamp, seq), (content, Seen::default()), true)
                 );
             }
             let books = |it: &Store| {

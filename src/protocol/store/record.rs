@@ -7,7 +7,7 @@ use super::Fingerprint;
 use super::entry::{Entry, Fields};
 use super::index::Slot;
 use super::version::Cell;
-use crate::protocol::model::cell::{Content, Field, Key, Seen};
+use crate::protocol::model::cell::{CellWrite, Content, Field, Key, Seen};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::packed::{Packed, Packer, flag};
 use crate::protocol::model::role::Role;
@@ -162,13 +162,19 @@ impl<'a> Reading<'a> {
         Some((flags, name, value))
     }
 
+    /// What follows a head: the dots that are seen, and those that are known.
+    #[inline]
+    fn context(&mut self, flags: u8) -> Option<(Seen, Seen)> {
+        let mut dots =
+            |flag| if flags & flag == 0 { Some(Seen::default()) } else { self.rest.seen() };
+        Some((dots(SEEN)?, dots(KNOWN)?))
+    }
+
     #[inline]
     fn cell(&mut self, has_name: bool, before: Option<&Cell>) -> Option<(&'a [u8], Cell)> {
         let (flags, name, value) = self.head(has_name)?;
-        let mut dots =
-            |flag| if flags & flag == 0 { Some(Seen::default()) } else { self.rest.seen() };
         let (context, content) =
-            ((dots(SEEN)?, dots(KNOWN)?), value.map_or(Content::Tombstone, Content::from));
+            (self.context(flags)?, value.map_or(Content::Tombstone, Content::from));
         Some((name, Cell::beside(before, self.last, content, context)))
     }
 }
@@ -206,6 +212,23 @@ impl<'a> Record<'a> {
         let (_, flags, mut cells) = self.open()?;
         cells.head(flags & WHOLE == 0)?;
         Some(Dot { origin: cells.last.0.origin, seq: cells.last.1 })
+    }
+
+    /// The cell with this dot, without unpacking the others.
+    pub(super) fn cell(self, dot: Dot) -> Option<(Stamp, CellWrite)> {
+        let (key, flags, mut cells) = self.open()?;
+        for at in u8::from(flags & WHOLE == 0)..=flags & COUNT {
+            let (flags, name, value) = cells.head(at > 0)?;
+            let ((seen, _), (stamp, seq)) = (cells.context(flags)?, cells.last);
+            if dot == (Dot { origin: stamp.origin, seq }) {
+                let content = value.map_or(Content::Tombstone, Content::from);
+                return Some((
+                    stamp,
+                    CellWrite { key: key.into(), field: Field::new(name), content, seen },
+                ));
+            }
+        }
+        None
     }
 
     pub(super) fn unpack(self, slot: Slot) -> Entry {
@@ -301,6 +324,11 @@ mod tests {
             let record = Record(&bytes.0);
             prop_assert_eq!(describe(&record.unpack(Slot(0))), describe(&entry));
             prop_assert_eq!(record.first_dot(), entry.cells().next().map(|(_, cell)| cell.dot()));
+            for dot in entry.cells().map(|(_, cell)| cell.dot()) {
+                let (name, cell) = entry.find(dot, 0).unwrap();
+                let (key, content, seen) = (entry.key.clone(), cell.content.clone(), cell.seen().clone());
+                prop_assert_eq!(record.cell(dot), Some((cell.stamp(), CellWrite { key, field: Field::new(name), content, seen })));
+            }
             let plain = entry.whole.as_ref().filter(|_| !has_fields).and_then(|it| it.content.value());
             prop_assert_eq!(record.string(), plain);
         }
