@@ -4,6 +4,12 @@
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// How long freed memory stays resident. With mimalloc's 1 s, the buffers of a burst stay until the next one.
+const PURGE_DELAY_MILLISECONDS: std::ffi::c_long = 30;
+
 fn main() -> std::process::ExitCode {
+    if std::env::var_os("MIMALLOC_PURGE_DELAY").is_none() {
+        mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, PURGE_DELAY_MILLISECONDS);
+    }
     quorumor::cli::main()
 }
