@@ -349,6 +349,15 @@ mod tests {
     use super::*;
     use crate::protocol::shard::Careless;
 
+    /// In these runs it returns while its seat in the control shard changes hands.
+    #[test]
+    fn a_replaced_voter_becomes_ready() {
+        let scenario = Scenario::named("shards-orphans").unwrap();
+        for seed in [84, 224] {
+            assert!(scenario.run(seed, None, None).fault.is_none(), "{seed}");
+        }
+    }
+
     #[test]
     fn a_fold_that_a_restart_undoes_is_noticed() {
         let scenario = Scenario::named("shards-fold").unwrap();

@@ -140,9 +140,16 @@ impl Voters {
             || seat_of_gone(cx.view()).or_else(|| self.seat_of_away(cx.view(), cx.now)).is_some();
         let room = has_free_seat(cx.view()) || may_replace();
         if own.is_none() && !room {
-            if cx.log.group().is_some_and(|group| !group.is_needed()) {
-                // Somebody else was seated: without a seat the log tells it nothing.
-                cx.forget_voter(StrongEvent::Unseated);
+            // Somebody else was seated: without a seat the log tells it nothing.
+            match cx.log.group().map(Group::is_needed) {
+                Some(false) => cx.forget_voter(StrongEvent::Unseated),
+                // A handshake says whether the others still need its records.
+                Some(true) => {
+                    let mut linked: Vec<_> = ledger.seats.values().copied().collect();
+                    linked.retain(|it| cx.gossip.peers().live(*it).is_some());
+                    linked.into_iter().for_each(|voter| cx.then(Effect::AskGreeting(voter)));
+                }
+                None => {}
             }
             return;
         }

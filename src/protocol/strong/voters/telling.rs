@@ -75,7 +75,7 @@ impl Voters {
         let standing = &*cx.standing;
         let is_removed = |voter: &Voter| {
             standing.seated
-                && theirs.slot > standing.ledger.slot
+                && theirs.slot >= standing.ledger.slot
                 && !theirs.seats.contains_key(voter)
         };
         match standing.voter.filter(is_removed) {
