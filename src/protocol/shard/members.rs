@@ -313,7 +313,8 @@ impl Shard {
         if self.state.judge_claim(held).is_err() {
             return self.rebuild(now, Distrust::Amnesia, output);
         }
-        let covered = self.collection.is_covered_by(&self.state, (peer, origin), held);
+        let covered = self.collection.is_covered_by(&self.state, (peer, origin), held)
+            && !self.has_collected_outside(&greet);
         if !self.roster.is_over(peer, greet.incarnation)
             && (covered || greet.filling)
             && let Some(entry) = greet.entry.take()
@@ -326,6 +327,14 @@ impl Shard {
         if let Some(enrolled) = self.hear_own_standing(now, peer, &greet, output) {
             self.open_link(now, (peer, origin), &greet, (standing, new_life, enrolled), output);
         }
+    }
+
+    /// Whether a peer has collected tombstones that this node lacks, but is itself without the last switch to strong
+    /// mode. Each is then behind the other, and the weaker side resyncs.
+    fn has_collected_outside(&self, greet: &Greet) -> bool {
+        let opened = self.strong.ledger().opened.as_ref();
+        greet.standing_of(self.state.config().origin) == Some(Standing::Behind)
+            && opened.is_some_and(|it| !greet.digest.0.spans(&it.base.0))
     }
 
     /// Acts on what a peer says of this node. Returns whether this node has enrolled again; `None` if the
@@ -351,6 +360,7 @@ impl Shard {
             Some(Standing::Behind)
                 if !self.state.is_resyncing()
                     && (greet.digest.0.covers(self.state.horizon())
+                        && !self.has_collected_outside(greet)
                         || self.roster.rank(&self.state) < greet.rank) =>
             {
                 self.rebuild(now, Distrust::Behind, output);

@@ -126,7 +126,7 @@ impl Replica {
                     _ => say!(
                         self,
                         Warn,
-                        "resync complete; reapplied {kept} writes that only this node held"
+                        "resync complete; reapplied {kept} writes or deletes that only this node held"
                     ),
                 }
             }

@@ -13,7 +13,7 @@ use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::store::Store;
-use crate::protocol::wire::ledger::Ledger;
+use crate::protocol::wire::ledger::{Ledger, Opened};
 
 /// What becomes of a write that was put away and that the donor does not have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -121,9 +121,15 @@ impl Fill {
             }
         }
         // The deletes of a node that a switch left out must not reach what the epoch began with.
+        // It may hold the whole base too, but no write that came after.
+        let has_later = |opened: &Opened| {
+            let mut held = self.attic.cells.iter().filter(|(dot, _)| self.attic.had(**dot));
+            opened.count > 0 || held.any(|(_, (stamp, _))| stamp.epoch > opened.epoch)
+        };
         let took_part = ledger.mode() == Mode::Eventual
             && left_out.is_empty()
-            && [&self.attic.had, donors].into_iter().all(|held| ledger.is_ready(held));
+            && [&self.attic.had, donors].into_iter().all(|held| ledger.is_ready(held))
+            && ledger.opened.as_ref().is_some_and(has_later);
         let gone: Vec<_> = state
             .store()
             .all()

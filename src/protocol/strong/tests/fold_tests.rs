@@ -259,6 +259,37 @@ fn what_both_sides_of_a_split_wrote_counts_exactly() {
     }
 }
 
+/// Whether or not the others write before the switch, collect tombstones after it, or stay in strong mode.
+#[test]
+fn the_collected_delete_of_a_member_that_was_left_out_does_not_count() {
+    let cases =
+        [("get|k", "del|z", false), ("set|a|1", "get|k", false), ("set|a|1", "set|a|2", true)];
+    for (before, after, stays_strong) in cases {
+        let mut fleet = Fleet::new(3, None, false);
+        fleet.run(0, "mset|k|1|z|1");
+        fleet.settle();
+        (0..2).for_each(|other| fleet.cluster.set_cut(2, other, true));
+        fleet.run(2, "del|k");
+        (0..2)
+            .for_each(|node| _ = fleet.cluster.ask(2, Request::Retire { node: Cluster::id(node) }));
+        fleet.run(0, before);
+        fleet.cluster.pass(10 * SECOND);
+        assert!(matches!(fleet.cluster.switch(0, Mode::Strong, &[2]), Switched::Done { .. }));
+        if !stays_strong {
+            assert!(matches!(fleet.cluster.switch(0, Mode::Eventual, &[]), Switched::Done { .. }));
+        }
+        fleet.run(0, after);
+        fleet.cluster.pass(if after == "del|z" { 10 * SECOND } else { SECOND / 10 });
+        (0..2).for_each(|other| fleet.cluster.set_cut(2, other, false));
+        fleet.settle();
+        assert_eq!(
+            (fleet.number(2, "k"), fleet.shard(0).counters().rebuilds),
+            (1, 0),
+            "{before} {after}"
+        );
+    }
+}
+
 #[test]
 fn an_offline_write_replaces_a_counter_that_was_merged_meanwhile() {
     let mut fleet = Fleet::new(3, None, false);
