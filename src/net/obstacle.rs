@@ -17,9 +17,6 @@ use super::socket::pause;
 
 /// How long a diagnosis waits for an ICMP error. Linux gives up on ARP after 3 seconds.
 const DIAGNOSIS_MAX: Duration = Duration::from_secs(5);
-/// The time between UDP probes. A host sends about one ICMP error per second, to the first packet that comes, so
-/// the probes must outnumber the retransmissions of all handshakes.
-const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// How long only the UDP probes may decide, because a firewall's rejection looks like a missing host to TCP.
 const UDP_FIRST: Duration = Duration::from_secs(2);
 
@@ -83,8 +80,9 @@ impl Obstacle {
         )
     }
 
-    /// Finds out why `address` does not answer a node that listens on `local`.
-    pub(super) async fn diagnose(local: IpAddr, address: SocketAddr) -> Self {
+    /// Finds out why `address` does not answer a node that listens on `local`. A UDP probe leaves every `interval`,
+    /// because a host sends only about one ICMP error per second.
+    pub(super) async fn diagnose(local: IpAddr, address: SocketAddr, interval: Duration) -> Self {
         let silence = async {
             pause(DIAGNOSIS_MAX).await;
             Self::new(
@@ -93,7 +91,7 @@ impl Obstacle {
                 "open this UDP port in the peer's firewall; `quorumor doctor` there shows how",
             )
         };
-        let rejection = async { Self::of_udp(&udp_error(local, address).await) };
+        let rejection = async { Self::of_udp(&udp_error(local, address, interval).await) };
         future::or(rejection, future::or(missing_host(address), silence)).await
     }
 
@@ -134,7 +132,7 @@ pub(super) fn bind_towards(local: IpAddr, address: SocketAddr) -> io::Result<Udp
 }
 
 /// Sends one-byte datagrams, which a node ignores, until the connected socket reports an error.
-async fn udp_error(local: IpAddr, address: SocketAddr) -> io::Error {
+async fn udp_error(local: IpAddr, address: SocketAddr, interval: Duration) -> io::Error {
     let connect = |socket: UdpSocket| {
         socket.connect(address)?;
         socket.set_nonblocking(true).map(|()| socket)
@@ -148,7 +146,7 @@ async fn udp_error(local: IpAddr, address: SocketAddr) -> io::Error {
             result.err().filter(|it| it.kind() != ErrorKind::WouldBlock)
         };
         let sent = failure(socket.send(&[0]));
-        pause(PROBE_INTERVAL).await;
+        pause(interval).await;
         // Windows reports an ICMP error only to a read.
         if let Some(error) = sent.or_else(|| failure(socket.recv(&mut [0; 2048]))) {
             return error;

@@ -6,6 +6,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_lite::future;
 use quinn::{Connection, ConnectionError, Endpoint};
@@ -24,6 +25,9 @@ use crate::protocol::wire::level::Levels;
 
 /// Identities drawn to find one below a peer's id. One peer in this many has a lower id than all.
 const DRAWS_MAX: usize = 1 << 16;
+
+/// The time between the probes of a diagnosis. They compete for ICMP errors with the handshake and with a running node.
+const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The node on whose behalf peers are tried.
 pub(crate) struct Trial {
@@ -68,7 +72,8 @@ impl Trial {
         for _ in 0..2 {
             let mut draws = (0..DRAWS_MAX).filter_map(|_| NodeIdentity::fresh().ok());
             let Some(identity) = draws.find(|it| it.node_id() < below) else { break };
-            let silence = async { Err(Obstacle::diagnose(self.listen.ip(), address).await) };
+            let silence =
+                async { Err(Obstacle::diagnose(self.listen.ip(), address, PROBE_INTERVAL).await) };
             let dialled = future::or(self.connect(&identity, address), silence).await?;
             let peer = peer_of(&dialled.1).map_err(refusal)?;
             let verdict = match identity.node_id() < peer {

@@ -28,6 +28,8 @@ const LIFETIME: Duration = Duration::from_secs(160);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The shortest time between two diagnoses of an address.
 const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(20);
+/// The time between the probes of a diagnosis. Forged announcements must not cause much traffic.
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Diagnoses that run at once; each holds two sockets.
 const DIAGNOSES_MAX: usize = 8;
 
@@ -142,7 +144,8 @@ impl Net {
         let Some(permit) = self.inner.unlinked.diagnoses.try_acquire_arc() else { return };
         let (net, began) = (self.unguarded(), self.now());
         async_std::task::spawn(async move {
-            let obstacle = Obstacle::diagnose(net.local_address().ip(), address).await;
+            let obstacle =
+                Obstacle::diagnose(net.local_address().ip(), address, PROBE_INTERVAL).await;
             drop(permit);
             let is_cut = net.inner.faults.as_ref().is_some_and(|it| it.at(address).drops_all());
             let is_emulated = net.inner.emulation.is_some() && obstacle.kind == Obstacle::NO_ANSWER;
