@@ -29,10 +29,6 @@ const GATHERED_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
 const PAUSE_PER_PEER: Duration = Duration::from_micros(250);
 const PAUSE_PEERS_MAX: usize = 16;
 
-/// So many bytes in one push show a load under which processor time matters more than a short pause.
-const BACKLOG_BYTES: usize = 4_096;
-const BACKLOG_PAUSE_MIN: Duration = Duration::from_millis(1);
-
 /// How many bytes are held back at most, in messages of [`PUSH_BYTES_MAX`].
 const HELD_BYTES_MAX: usize = 4 * PUSH_BYTES_MAX;
 
@@ -87,8 +83,7 @@ impl Pushes {
         } else if output.send.iter().any(is_push) {
             let peers: usize =
                 output.send.iter().filter(|it| is_push(it)).map(|it| it.to.len()).sum();
-            let least = if bytes < BACKLOG_BYTES { Duration::ZERO } else { BACKLOG_PAUSE_MIN };
-            let pause = least.max(PAUSE_PER_PEER * peers.min(PAUSE_PEERS_MAX) as u32);
+            let pause = PAUSE_PER_PEER * peers.min(PAUSE_PEERS_MAX) as u32;
             // The pause counts from the end of the last one, so after a quiet time two pushes may follow each other.
             self.pause_until = (self.pause_until.min(now) + pause).max(now);
         }
@@ -274,10 +269,7 @@ mod tests {
             assert_eq!(add(after(20), &number.to_string()), (0, Some(after(250))));
         }
         assert_eq!(add(after(250), "b"), (1, None));
-        // That push was a backlog.
-        assert_eq!(add(after(300), "b"), (0, Some(after(1_250))));
-        assert_eq!(add(after(1_250), "b"), (1, None));
-        assert_eq!(add(after(1_300), "b"), (0, Some(after(1_500))));
+        assert_eq!(add(after(300), "b"), (0, Some(after(500))));
         assert_eq!([add(after(5_000), "a"), add(after(5_010), "a")], [(1, None); 2]);
     }
 
