@@ -294,7 +294,7 @@ fn dev_prints_each_fault_once_and_in_words() {
     }
     let output = dev.output();
     let logged: Vec<_> = output.lines().filter_map(|line| Some(line.split_once("] ")?.1)).collect();
-    let link = "the link between dev2 and dev1 is";
+    let link = "the link between dev1 and dev2 is";
     assert_eq!(
         logged,
         [

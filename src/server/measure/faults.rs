@@ -56,7 +56,9 @@ pub(super) fn set_link(home: &Replica, peer: NodeId, fault: LinkFault) -> Result
             || Some(home.enter().shard().members().find(|it| it.0 == peer)?.1.name.clone());
         let name = linked.or_else(member);
         let name = name.map_or_else(|| format!("{peer:?}"), |name| printable(&name));
-        log::info!("the link between {} and {name} {}", host.config.name, describe(fault));
+        // Either end may enforce the fault; the link has the same name at both.
+        let (a, b) = (host.config.name.as_str(), name.as_str());
+        log::info!("the link between {} and {} {}", a.min(b), a.max(b), describe(fault));
     }
     Ok(())
 }
