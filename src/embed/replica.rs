@@ -13,7 +13,7 @@ use crate::protocol::id::NodeId;
 use crate::protocol::lifecycle::startup::Unready;
 use crate::protocol::operation::{Answer, Operation, Text, When};
 use crate::protocol::stamp::{Dot, Stamp};
-use crate::protocol::store::availability::Availability;
+use crate::protocol::store::availability::{Availability, Condition};
 use crate::server::requests::writes::Writes;
 use crate::server::{Cluster, Node, PeerError};
 
@@ -112,12 +112,11 @@ impl Replica {
         let mut held_since = None;
         loop {
             self.check_running()?;
-            if self.admits(operation) {
-                let result = self.perform(operation).await;
-                // A resync that began during a read may have hidden keys from it.
-                if operation.is_write() || self.admits(operation) {
-                    return result;
-                }
+            let condition = self.node.router().progress();
+            if self.admits(operation, condition)
+                && let Some(executed) = self.perform(operation, condition).await?
+            {
+                return Ok(executed);
             }
             if held_since.get_or_insert_with(Instant::now).elapsed() >= HOLD_MAX {
                 return Err(Error::Loading);
@@ -126,7 +125,12 @@ impl Replica {
         }
     }
 
-    async fn perform(&self, operation: &Operation<'_>) -> Result<Executed, Error> {
+    /// `None` if the operation has to be admitted again.
+    async fn perform(
+        &self,
+        operation: &Operation<'_>,
+        admitted: Condition,
+    ) -> Result<Option<Executed>, Error> {
         let node = &self.node;
         if node.home().availability() == Availability::Halted {
             return Err(Error::Unavailable(node.halted().await));
@@ -135,10 +139,13 @@ impl Replica {
             if operation.is_write() {
                 node.home().uncrowded().await;
             }
-            let outcome = node.requests().execute(operation.clone()).await;
+            let Some(outcome) = node.requests().execute_admitted(operation.clone(), admitted).await
+            else {
+                return Ok(None);
+            };
             self.writes.lock().note(&outcome);
             let written = outcome.last_write();
-            outcome.checked().map(|answer| (answer, written)).map_err(Error::of_failure)
+            outcome.checked().map(|answer| Some((answer, written))).map_err(Error::of_failure)
         };
         let Route::Owned(lifetime) = &self.route else { return perform.await };
         lifetime.run(perform).await.unwrap_or_else(|| match operation.is_write() {
@@ -148,19 +155,18 @@ impl Replica {
     }
 
     /// Whether the node's data is complete enough for the operation.
-    fn admits(&self, operation: &Operation<'_>) -> bool {
+    fn admits(&self, operation: &Operation<'_>, condition: Condition) -> bool {
         let node = &self.node;
         let overwrites =
             matches!(operation, Operation::Text(Text::Set { when: When::Always, get: false, .. }));
-        let (availability, is_filling) = node.router().progress();
-        match availability {
+        match condition.availability() {
             // The node does not know the cluster's mode yet.
             Availability::Starting => false,
             // Voters or other replicas answer, whatever this node holds.
             _ if overwrites || !node.home().is_direct() => true,
             Availability::Loading => false,
             // A resync without a donor has nothing to read, but keeps taking writes.
-            _ if is_filling => operation.is_write(),
+            _ if condition.is_resyncing() => operation.is_write(),
             _ => !self.is_catching_up(),
         }
     }
@@ -184,5 +190,32 @@ impl Replica {
                 false
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::operation::{Keys, Word};
+    use crate::server::race_with_resync;
+
+    #[test]
+    fn no_operation_sees_the_store_that_a_resync_has_emptied() {
+        let keys = || vec![Word(b"k")];
+        let mut wrong = Vec::new();
+        for keys in [Keys::Exists(keys()), Keys::Size, Keys::Delete(keys())] {
+            let operation = &Operation::Keys(keys);
+            for is_request_first in [false, true] {
+                let result = race_with_resync(is_request_first, |node| {
+                    let replica = Replica::new(node.clone(), Route::Local);
+                    replica.has_caught_up.store(true, Ordering::Relaxed);
+                    move || task::block_on(replica.execute(operation)).unwrap().0
+                });
+                if result != Answer::count(1) {
+                    wrong.push(format!("{operation:?}, {is_request_first}: {result:?}"));
+                }
+            }
+        }
+        assert!(wrong.is_empty(), "{wrong:#?}");
     }
 }

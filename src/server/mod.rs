@@ -61,6 +61,8 @@ pub use host::pending::Answers;
 pub use host::stopping::GaveWay;
 pub use measure::faults::FaultError;
 pub use node::Node;
+#[cfg(test)]
+pub(crate) use node::tests::race_with_resync;
 pub use replica::ask::{Agreement, Opinion};
 pub use replica::durable::Journaled;
 pub use replica::entered::Entered;

@@ -240,4 +240,4 @@ impl fmt::Debug for Node {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -163,8 +163,8 @@ fn memory(lines: &mut Lines, shared: &Shared, node: &Status) {
 
 fn persistence(lines: &mut Lines, shared: &Shared) {
     // A partitioned node forwards requests while its own replicas load.
-    let (availability, is_filling) = shared.node().router().progress();
-    let is_loading = availability == Availability::Loading || is_filling;
+    let condition = shared.node().router().progress();
+    let is_loading = condition.availability() == Availability::Loading || condition.is_resyncing();
     lines.line("loading", u8::from(is_loading));
     lines.line("aof_enabled", 0);
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::clients::Card;
 use super::command::{Command, Flags, Verb};
 use crate::protocol::operation::Mode;
-use crate::protocol::store::availability::Availability;
+use crate::protocol::store::availability::{Availability, Condition};
 use crate::server::placement::Router;
 
 /// The error, with Redis' code, on which client libraries retry.
@@ -36,6 +36,8 @@ pub(super) enum Admission {
 pub(super) struct LoadingGate {
     held_since: Option<Instant>,
     last: Admission,
+    /// The node's condition when the last request was decided on.
+    pub(super) condition: Condition,
 }
 
 impl LoadingGate {
@@ -48,9 +50,11 @@ impl LoadingGate {
         command: &Command,
         arguments: usize,
     ) -> Admission {
-        let (availability, is_filling) = router.progress();
+        self.condition = router.progress();
+        let (availability, is_filling) =
+            (self.condition.availability(), self.condition.is_resyncing());
         if availability == Availability::Serving && !is_filling {
-            *self = Self::default();
+            (self.held_since, self.last) = (None, Admission::Execute);
             return Admission::Execute;
         }
         let reads = command.flags.has(Flags::READONLY);

@@ -37,16 +37,37 @@ impl Session {
         let Some(gathered) = self.gathered.admit(kind, path, batch.stay()) else {
             return Next::NotYet;
         };
-        let database = self.card.database();
-        if path == Path::Local
-            && database == Database::DEFAULT
-            && self.shortcut(batch, call, replies)
-        {
-            return Next::Go;
-        }
+        let (database, start) = (self.card.database(), replies.place());
         let client =
             Client { id: self.card.id(), accepts_stale, is_writing: gathered.is_writing() };
-        let is_later = match kind {
+        let may_shortcut = path == Path::Local && database == Database::DEFAULT;
+        let ran = batch.run_admitted((self.loading.condition, path), kind == Kind::Read, |batch| {
+            if may_shortcut && self.shortcut(batch, call, replies) {
+                return;
+            }
+            // After a refusal, what follows has nothing to wait for: reads go on while writes are refused.
+            if self.perform(shared, (batch, client), kind, call, replies) {
+                self.gathered = gathered.selecting(self.card.database() != database);
+            }
+        });
+        if ran.is_none() {
+            replies.silence(start);
+            return Next::NotYet;
+        }
+        Next::Go
+    }
+
+    /// Submits the request's task. Returns whether its reply comes later.
+    #[inline]
+    fn perform(
+        &mut self,
+        shared: &Shared,
+        (batch, client): (&mut Batch<'_>, Client),
+        kind: Kind,
+        call: Call<'_, '_>,
+        replies: &mut Replies,
+    ) -> bool {
+        match kind {
             Kind::Transaction => self.exec(shared, (batch, client), replies),
             Kind::Watch => {
                 let context = self.context(batch);
@@ -61,12 +82,7 @@ impl Session {
                 };
                 self.with_task((shared, batch), call, replies, submit).unwrap_or(false)
             }
-        };
-        // After a refusal, what follows has nothing to wait for: reads go on while writes are refused.
-        if is_later {
-            self.gathered = gathered.selecting(self.card.database() != database);
         }
-        Next::Go
     }
 
     /// What this connection adds to a task.

@@ -146,7 +146,7 @@ pub struct Session {
     subscribed: Subscribed,
     recent: Recent,
     pub(super) recorder: Recorder,
-    loading: LoadingGate,
+    pub(super) loading: LoadingGate,
     script_lookup: ScriptLookup,
     /// The class of the commands executed in this turn, if any.
     pub(super) executed: Option<CommandClass>,

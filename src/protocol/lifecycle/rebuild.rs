@@ -235,6 +235,13 @@ impl Resync {
         self.fill.as_ref()?.donor()
     }
 
+    /// Whether a resync is likely to get a donor in one of the next rounds.
+    pub(crate) fn expects_donor(&self, gossip: &Gossip, now: Time) -> bool {
+        let peers = gossip.peers();
+        self.fill.as_ref().is_some_and(|fill| now.since(fill.lonely) < CHOOSY_MAX)
+            && peers.ids().any(|peer| peers.live(peer).is_some_and(|link| !link.filling))
+    }
+
     /// Prefers `donor`, and otherwise peers whose horizon has so many dots.
     pub(crate) fn prefer(&mut self, donor: NodeId, horizon_dots: u64) {
         if let Some(fill) = &mut self.fill {

@@ -444,9 +444,12 @@ impl Shard {
             () if self.state.config().hesitates.is_some() && self.mode() == Mode::Eventual => {
                 Availability::Starting
             }
+            () if self.resync.expects_donor(&self.gossip, self.state.now()) => {
+                Availability::Loading
+            }
             () => Availability::Serving,
         };
-        self.state.store().reader().availability().set(state);
+        self.state.store().reader().availability().set(state, self.state.is_resyncing());
     }
 
     /// What this node holds, in short.

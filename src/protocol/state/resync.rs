@@ -32,6 +32,9 @@ impl Replicated {
     /// Begins a resync. The horizon and the doubt belong to the old data, so they are returned and reset.
     pub(crate) fn begin_resync(&mut self) -> (VersionVector, bool) {
         (self.is_resyncing, self.fold) = (true, None);
+        // Readers take no lock, so they must know before the store is emptied.
+        let shared = self.store.reader().availability();
+        shared.set(shared.load(), true);
         self.counters.rebuilds += 1;
         (take(&mut self.horizon), take(&mut self.doubted))
     }

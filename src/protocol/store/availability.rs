@@ -1,7 +1,7 @@
 //! Whether the local copy is fit to answer clients, in a form that is read without the shard's lock.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The state of the local copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -16,26 +16,53 @@ pub(crate) enum Availability {
     Halted,
 }
 
-/// An [`Availability`] that the shard writes and its readers share.
-#[derive(Clone, Default, Debug)]
-pub(crate) struct SharedAvailability(Arc<AtomicU8>);
+/// The availability at one instant, and how often a resync has begun or ended until then.
+///
+/// If two are equal, no resync has emptied the store in between.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Condition(u64);
 
-impl SharedAvailability {
+impl Condition {
+    /// The lowest bit of the count. The [`Availability`] is below it.
+    const RESYNC: u64 = 4;
+
     #[inline]
-    pub(crate) fn load(&self) -> Availability {
-        match self.0.load(Ordering::Acquire) {
+    pub(crate) fn availability(self) -> Availability {
+        match self.0 % Self::RESYNC {
             0 => Availability::Serving,
             1 => Availability::Starting,
             2 => Availability::Loading,
             _ => Availability::Halted,
         }
     }
+
+    #[inline]
+    pub(crate) fn is_resyncing(self) -> bool {
+        self.0 & Self::RESYNC != 0
+    }
 }
 
+/// A [`Condition`] that the shard writes and its readers share.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct SharedAvailability(Arc<AtomicU64>);
+
 impl SharedAvailability {
-    pub(crate) fn set(&self, state: Availability) {
-        if self.load() != state {
-            self.0.store(state as u8, Ordering::Release);
+    #[inline]
+    pub(crate) fn condition(&self) -> Condition {
+        Condition(self.0.load(Ordering::Acquire))
+    }
+
+    #[inline]
+    pub(crate) fn load(&self) -> Availability {
+        self.condition().availability()
+    }
+
+    pub(crate) fn set(&self, state: Availability, is_resyncing: bool) {
+        let old = self.condition();
+        let count = old.0 / Condition::RESYNC + u64::from(old.is_resyncing() != is_resyncing);
+        let new = count * Condition::RESYNC + state as u64;
+        if new != old.0 {
+            self.0.store(new, Ordering::Release);
         }
     }
 }

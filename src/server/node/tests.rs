@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::Node;
 use crate::net::{NodeIdentity, Secret};
-use crate::protocol::boundary::Reply;
+use crate::protocol::boundary::{Reply, Request};
 use crate::protocol::config::Durability;
 use crate::server::config::{NodeConfig, StorageConfig};
 
@@ -24,6 +24,38 @@ fn pair() -> (Node, Node) {
         let second = start(vec![first.address()]).await;
         (first, second)
     })
+}
+
+/// Starts a resync at a node that holds `k` = `5`, while the request that `prepare` returns is under way there.
+/// The shard stays locked from before the first of the two until after the second.
+pub(crate) fn race_with_resync<T: Send, F: FnOnce() -> T + Send>(
+    is_request_first: bool,
+    prepare: impl FnOnce(&Node) -> F,
+) -> T {
+    let (donor, node) = pair();
+    let deadline = Instant::now() + Duration::from_secs(30);
+    donor.enter().set(b"k", b"5");
+    while node.get("k").is_none() || node.is_loading() {
+        assert!(Instant::now() < deadline, "the write did not arrive");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    let request = prepare(&node);
+    let result = std::thread::scope(|scope| {
+        let mut entered = node.enter();
+        let mut resync = || assert_eq!(entered.request(Request::Rebuild), Reply::Begun);
+        if !is_request_first {
+            resync();
+        }
+        let request = scope.spawn(request);
+        std::thread::sleep(Duration::from_millis(50));
+        if is_request_first {
+            resync();
+        }
+        drop(entered);
+        request.join().unwrap()
+    });
+    async_std::task::block_on(futures_lite::future::zip(donor.close(), node.close()));
+    result
 }
 
 /// An answer that is given to whoever comes along, as those to requests that a switch has held, does

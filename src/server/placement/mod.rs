@@ -17,7 +17,7 @@ use super::replica::list::Replicas;
 use crate::protocol::cluster::table::Stored;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Mode;
-use crate::protocol::store::availability::Availability;
+use crate::protocol::store::availability::Condition;
 
 /// A node's way to each shard. The provided methods are those of a cluster without a placement table.
 pub(crate) trait Router: Send + Sync {
@@ -41,7 +41,7 @@ pub(crate) trait Router: Send + Sync {
     fn fewest_replicas(&self) -> usize;
 
     /// How far the data is that requests would meet, and whether a resync is replacing it.
-    fn progress(&self) -> (Availability, bool);
+    fn progress(&self) -> Condition;
 
     /// The placement table as this node last saw it.
     fn table(&self) -> Arc<Stored> {
@@ -99,7 +99,7 @@ impl Router for Unpartitioned {
         1 + self.0.home.peers().count()
     }
 
-    fn progress(&self) -> (Availability, bool) {
-        (self.0.home.availability(), self.0.home.is_filling())
+    fn progress(&self) -> Condition {
+        self.0.home.condition()
     }
 }

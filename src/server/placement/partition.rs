@@ -31,7 +31,7 @@ use crate::protocol::cluster::table::{Role, Stored};
 use crate::protocol::cluster::template::Template;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Mode;
-use crate::protocol::store::availability::Availability;
+use crate::protocol::store::availability::Condition;
 use crate::protocol::time::Time;
 use crate::server::host::Host;
 use crate::server::replica::list::Replicas;
@@ -178,8 +178,8 @@ impl Router for Partition {
     }
 
     /// A replica that is loading declines, and another takes the request.
-    fn progress(&self) -> (Availability, bool) {
-        (Availability::Serving, false)
+    fn progress(&self) -> Condition {
+        Condition::default()
     }
 
     fn table(&self) -> Arc<Stored> {

@@ -21,7 +21,7 @@ mod tell;
 mod timers;
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -47,7 +47,7 @@ use crate::protocol::lifecycle::budget::Usage;
 use crate::protocol::message::Envelope;
 use crate::protocol::shard::Shard;
 use crate::protocol::store::Reader;
-use crate::protocol::store::availability::Availability;
+use crate::protocol::store::availability::{Availability, Condition};
 use crate::protocol::strong::Posture;
 use crate::protocol::time::Time;
 use crate::storage::Position;
@@ -81,8 +81,7 @@ pub(crate) struct Replica {
     /// When its batched pushes are due.
     speaks_at: AtomicU64,
     wakeup: Wakeup,
-    /// Copies of the shard's state that can be read without its lock.
-    filling: AtomicBool,
+    /// A copy of the shard's posture that can be read without its lock.
     posture: AtomicU8,
     sync_log: SyncLog,
     convergence: Convergence,
@@ -126,7 +125,6 @@ impl Replica {
             wake_at: AtomicU64::new(NEVER),
             speaks_at: AtomicU64::new(NEVER),
             wakeup: Wakeup::new(),
-            filling: AtomicBool::new(slot.shard.is_filling()),
             posture: AtomicU8::new(slot.shard.posture() as u8),
             sync_log: SyncLog::default(),
             convergence,
@@ -249,8 +247,13 @@ impl Replica {
     }
 
     #[inline]
+    pub(crate) fn condition(&self) -> Condition {
+        self.reader.availability().condition()
+    }
+
+    #[inline]
     pub(crate) fn availability(&self) -> Availability {
-        self.reader.availability().load()
+        self.condition().availability()
     }
 
     /// Whether it is catching up with a peer that is far ahead, or resyncing.
@@ -267,7 +270,7 @@ impl Replica {
     /// Whether it is resyncing, and shows only what has arrived so far.
     #[inline]
     pub(crate) fn is_filling(&self) -> bool {
-        self.filling.load(Ordering::Acquire)
+        self.condition().is_resyncing()
     }
 
     /// Whether requests are answered in this way now.

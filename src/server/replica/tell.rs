@@ -1,7 +1,6 @@
 //! What a node prints of the story of its shard, and whom else it tells.
 
 use std::fmt;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use log::Level;
@@ -108,7 +107,6 @@ impl Replica {
             }
             Event::Renewed { origin } => say!(self, Info, "continuing as origin {origin:?}"),
             Event::Rebuilding { why } => {
-                self.filling.store(true, Ordering::Release);
                 let level = if *why == Distrust::Behind { Level::Info } else { Level::Warn };
                 self.log(level, format_args!("starting a resync: {why}"));
             }
@@ -119,17 +117,14 @@ impl Replica {
             Event::Redeleted { of, stamp, .. } => {
                 say!(self, Debug, "{of} was deleted anew by {stamp}")
             }
-            Event::Rebuilt { kept } => {
-                self.filling.store(false, Ordering::Release);
-                match kept {
-                    0 => say!(self, Info, "resync complete"),
-                    _ => say!(
-                        self,
-                        Warn,
-                        "resync complete; reapplied {kept} writes or deletes that only this node held"
-                    ),
-                }
-            }
+            Event::Rebuilt { kept } => match kept {
+                0 => say!(self, Info, "resync complete"),
+                _ => say!(
+                    self,
+                    Warn,
+                    "resync complete; reapplied {kept} writes or deletes that only this node held"
+                ),
+            },
             Event::Strong(event) => self.tell_strong(event),
             Event::Quarantined { peer, why } => {
                 say!(self, Warn, "{peer:?} is quarantined for {QUARANTINE:?}: {why}");

@@ -1,0 +1,33 @@
+//! Requests that meet the start of a resync.
+
+use super::*;
+use crate::server::race_with_resync;
+
+#[test]
+fn no_request_sees_the_store_that_a_resync_has_emptied() {
+    let mut wrong = Vec::new();
+    for (request, reply) in [
+        ("GET k", "$1"),
+        ("STRLEN k", ":1"),
+        ("DBSIZE", ":1"),
+        ("KEYS *", "*1"),
+        ("INCR k", ":6"),
+        ("DEL k", ":1"),
+    ] {
+        for is_request_first in [false, true] {
+            let heard = race_with_resync(is_request_first, |node| {
+                let door = open_at(node, Settings::default());
+                let mut client = Client::to(&door);
+                client.says("PING", "+PONG\r\n");
+                move || {
+                    let _open = door;
+                    client.send(format!("{request}\r\n")).line()
+                }
+            });
+            if heard != reply && !heard.starts_with("-LOADING ") {
+                wrong.push((request, is_request_first, heard));
+            }
+        }
+    }
+    assert_eq!(wrong, []);
+}
