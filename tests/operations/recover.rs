@@ -156,14 +156,20 @@ fn assert_whole(node: &NodeProcess, name: &str) {
 
 #[test]
 fn released_directories_open_whole() {
-    for name in ["0.1.0/eventual", "0.1.0/snapshot", "0.2.0/eventual", "0.2.0/snapshot"] {
-        assert_whole(&start_on(unpacked(name), None).0, name);
+    for name in ["0.1.0", "0.2.0", "0.3.0"]
+        .map(|it| [format!("{it}/eventual"), format!("{it}/snapshot")])
+        .concat()
+    {
+        assert_whole(&start_on(unpacked(&name), None).0, &name);
     }
     for (name, mode, flags) in [
         ("0.1.0/strong", "strong", &[][..]),
         ("0.2.0/strong", "strong", &[]),
         ("0.2.0/sharded-eventual", "eventual", &["--shards=3", "--replicas=2"]),
         ("0.2.0/sharded-strong", "strong", &["--shards=2", "--replicas=3"]),
+        ("0.3.0/strong", "strong", &[]),
+        ("0.3.0/sharded-eventual", "eventual", &["--shards=3", "--replicas=2"]),
+        ("0.3.0/sharded-strong", "strong", &["--shards=2", "--replicas=3"]),
     ] {
         let start = |at, peer| start_with(unpacked(&format!("{name}-{at}")), peer, flags);
         let first = start(0, None);
@@ -172,7 +178,7 @@ fn released_directories_open_whole() {
         for (node, _) in &others {
             wait_for(node, "GET counter", "43");
             assert_eq!(node.status()["strong"]["mode"], mode);
-            eventually("wire level 22", || (node.status()["wire"]["level"] == 22).then_some(()));
+            eventually("wire level 23", || (node.status()["wire"]["level"] == 23).then_some(()));
         }
     }
 }
@@ -186,6 +192,10 @@ fn released_backups_restore_into_a_directory_and_a_cluster_in_either_mode() {
         "0.2.0/strong",
         "0.2.0/sharded-eventual",
         "0.2.0/sharded-strong",
+        "0.3.0/eventual",
+        "0.3.0/strong",
+        "0.3.0/sharded-eventual",
+        "0.3.0/sharded-strong",
     ] {
         let file = fixture(&format!("{name}.backup")).display().to_string();
         if !name.contains("sharded") {

@@ -6,5 +6,8 @@ pub(crate) const LEVEL_FIRST: u8 = 21;
 /// The level of 0.3.0.
 pub(crate) const LEVEL_0_3: u8 = 22;
 
+/// The level of 0.4.0.
+pub(crate) const LEVEL_0_4: u8 = 23;
+
 /// The highest level of this build.
-pub(crate) const LEVEL_MAX: u8 = LEVEL_0_3;
+pub(crate) const LEVEL_MAX: u8 = LEVEL_0_4;

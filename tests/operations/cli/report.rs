@@ -12,6 +12,10 @@ const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/comp
 /// Written by release 0.2.0, in format 2.
 const WITH_PLOTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/compare-0.2.0.json");
 
+/// Written by release 0.3.0, in format 3.
+const WITH_CONDITION: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/compare-0.3.0.json");
+
 fn output(words: &str, more: &[&str]) -> String {
     let finished = run(&[&words.split_whitespace().collect::<Vec<_>>(), more].concat());
     assert!(finished.status.success(), "{words}: {}", finished.stderr);
@@ -81,9 +85,11 @@ fn a_released_report_is_drawn_and_compared() {
     let page = output("report --html -", &[RELEASED, RELEASED]);
     assert_eq!(page.matches("<figure>").count(), 3);
     assert!(page.contains("no plot data") && page.contains("<td>1.00</td>"));
-    let page = output("report --html -", &[WITH_PLOTS, WITH_PLOTS]);
-    assert!(page.matches("<figure>").count() > 3);
-    assert!(!page.contains("no plot data") && page.contains("<td>1.00</td>"));
+    for file in [WITH_PLOTS, WITH_CONDITION] {
+        let page = output("report --html -", &[file, file]);
+        assert!(page.matches("<figure>").count() > 3);
+        assert!(!page.contains("no plot data") && page.contains("<td>1.00</td>"));
+    }
 }
 
 #[test]

@@ -16,10 +16,10 @@ use crate::common::{
     Client, Launch, NodeProcess, PROGRAM, Reply, eventually, free_port, quorumor, succeed,
 };
 
-/// The commit of 0.2.0.
-const COMMIT: &str = "160cfcd";
-const OLD_LEVEL: u8 = 21;
-const NEW_LEVEL: u8 = 22;
+/// The commit of 0.3.0.
+const COMMIT: &str = "775ffca";
+const OLD_LEVEL: u8 = 22;
+const NEW_LEVEL: u8 = 23;
 
 /// One more than the replicas and the voters, so that some shards are held by upgraded nodes only.
 const NODES: usize = 4;
