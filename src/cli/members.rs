@@ -58,9 +58,10 @@ pub struct LeaveArgs {
     address: Option<HttpAddress>,
 }
 
-/// Permanently removes unreachable members, so that the cluster stops waiting for them.
+/// Retires unreachable members, so that the cluster stops waiting for them.
 ///
-/// If a member returns, it resyncs from its peers. A partitioned cluster replaces its replicas.
+/// They no longer count towards majorities, and what is kept for them is limited by --backlog-size.
+/// A retired member can return with its writes. A partitioned cluster replaces its replicas.
 #[derive(Debug, Args)]
 #[command(override_usage = "quorumor retire [OPTIONS] <NODE>... [ADDR]")]
 pub struct RetireArgs {

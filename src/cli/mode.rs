@@ -37,7 +37,7 @@ pub struct ModeArgs {
     peer: HttpArgs,
 
     /// Excludes an unreachable member (name, id or id prefix); may be repeated. The member is
-    /// retired, and its unreplicated writes become orphans.
+    /// retired. Its unreplicated writes are applied when it returns, or set aside if they conflict.
     #[arg(long, value_name = "NODE", value_delimiter = ',', value_parser = super::members::member, requires = "to")]
     without: Vec<String>,
 
@@ -263,7 +263,7 @@ pub(super) fn strong_text(strong: &Value) -> Vec<String> {
     }
     if number("orphans") > 0 {
         lines.push(format!(
-            "orphans      {} came too late for this epoch: list or apply them with `quorumor orphans`",
+            "orphans      {} set aside here: list or apply them with `quorumor orphans`",
             counted(number("orphans"), "write")
         ));
     }

@@ -263,11 +263,14 @@ fn node_config(settings: &Settings) -> Result<NodeConfig, Exit> {
     config.interval = settings.interval.map_or(INTERVAL_DEFAULT, |interval| interval.0);
     config.fanout = settings.fanout.map_or(FANOUT_DEFAULT, |fanout| fanout.0);
     config.storage = storage_config(settings)?;
-    let bytes = |size: ByteSize| usize::try_from(size.as_u64()).unwrap_or(usize::MAX);
     // As with Redis' maxmemory, 0 is no limit.
     config.memory_bytes_max = settings.max_memory.map(bytes).filter(|most| *most > 0);
     config.value_bytes_max = value_limit(settings)?.map_or(config.value_bytes_max, bytes);
     Ok(config)
+}
+
+fn bytes(size: ByteSize) -> usize {
+    usize::try_from(size.as_u64()).unwrap_or(usize::MAX)
 }
 
 fn value_limit(settings: &Settings) -> Result<Option<ByteSize>, Invalid> {
@@ -332,6 +335,7 @@ fn start_options(settings: &Settings) -> Result<StartOptions, Exit> {
         merge: settings.merge,
         wire_level: settings.wire_level,
         layout: layout(settings)?,
+        backlog_size: settings.backlog_size.map(bytes),
         ..StartOptions::default()
     })
 }

@@ -1,4 +1,4 @@
-//! `quorumor orphans`: the writes that a switch did not wait for, and what came of them.
+//! `quorumor orphans`: the writes that a returning member has set aside.
 //!
 //! The peer tells one on each line, and each line is printed as it comes: there may be more than fit into memory.
 
@@ -25,13 +25,12 @@ const SHOWN_CHARS_MAX: usize = 256;
 /// The longest line: the longest write, in which each byte may take two.
 const LINE_BYTES_MAX: usize = 2 * WRITE_BYTES_MAX;
 
-/// Lists, applies or dismisses a node's orphans: acknowledged writes that strong mode did not include.
+/// Lists, applies or dismisses a node's orphans: acknowledged writes that it has set aside.
 ///
-/// They come from a member that was excluded from a switch, or that joined a strong cluster with
-/// its own data. Run this against that member. An orphan is reapplied if it is the only one for its
-/// key, the key still exists, and its writer had seen the key's current contents. Others are kept
-/// until you apply or dismiss them. Each is shown as a Redis command; long values are truncated unless you pass
-/// --json.
+/// A returning member applies its writes by itself. It sets aside those that conflict with writes
+/// made since a switch to strong mode, and those that it cannot decide. `quorumor status` names the
+/// members that have some; run this against such a member. Each is shown as a Redis command; long
+/// values are truncated unless you pass --json.
 #[derive(Debug, Args)]
 pub struct OrphansArgs {
     #[command(flatten)]

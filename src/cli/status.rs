@@ -140,10 +140,12 @@ fn status_text(status: &Value) -> String {
     }
     lines.extend(memory_text(status));
     if status.get("filling").and_then(Value::as_bool) == Some(true) {
-        lines.push("resync       in progress; reads see only the data received so far".to_owned());
+        lines.push("resync       in progress".to_owned());
     }
     lines.extend(fill_text(status));
     lines.extend(collection_text(status));
+    lines.extend(backlog_text(status));
+    lines.extend(set_aside_text(status));
     if status.get("roster_full").and_then(Value::as_bool) == Some(true) {
         lines.push(
             "members      the list is full: new members are rejected; see the log".to_owned(),
@@ -212,6 +214,32 @@ fn fill_text(status: &Value) -> Option<String> {
         number("seconds"),
         fill.get("from").and_then(Value::as_str).unwrap_or("?")
     ))
+}
+
+/// What is kept for absent members, and for which of them.
+fn backlog_text(status: &Value) -> Vec<String> {
+    let Some(backlog) = status.get("backlog") else { return Vec::new() };
+    let bytes = |name: &str| ByteSize::b(backlog[name].as_u64().unwrap_or_default());
+    let members = backlog["members"].as_array().into_iter().flatten().map(|member| {
+        let state = match member["past"].as_bool() {
+            Some(true) => "past the backlog; it joins by a full sync when it returns",
+            _ => "within the backlog",
+        };
+        format!("  {:<12} {state}", printable(member["name"].as_str().unwrap_or("?")))
+    });
+    let used = format!("backlog      {} of {}", bytes("bytes"), bytes("size_bytes"));
+    [used].into_iter().chain(members).collect()
+}
+
+/// The other members that have set writes aside. `strong_text` has this node's.
+fn set_aside_text(status: &Value) -> Vec<String> {
+    let members = status["set_aside"].as_array().into_iter().flatten();
+    let lines = members.filter(|member| member["node"] != status["node"]).map(|member| {
+        let writes = counted(member["count"].as_u64().unwrap_or_default(), "write");
+        let name = printable(member["name"].as_str().unwrap_or("?"));
+        format!("orphans      {writes} set aside at {name}: run `quorumor orphans` there")
+    });
+    lines.collect()
 }
 
 /// Whom the collection of tombstones, and of keys that have ended, waits for.

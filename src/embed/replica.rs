@@ -13,7 +13,7 @@ use crate::protocol::id::NodeId;
 use crate::protocol::lifecycle::startup::Unready;
 use crate::protocol::operation::{Answer, Operation, Text, When};
 use crate::protocol::stamp::{Dot, Stamp};
-use crate::protocol::store::availability::{Availability, Condition};
+use crate::protocol::store::availability::Availability;
 use crate::server::requests::writes::Writes;
 use crate::server::{Cluster, Node, PeerError};
 
@@ -112,11 +112,8 @@ impl Replica {
         let mut held_since = None;
         loop {
             self.check_running()?;
-            let condition = self.node.router().progress();
-            if self.admits(operation, condition)
-                && let Some(executed) = self.perform(operation, condition).await?
-            {
-                return Ok(executed);
+            if self.admits(operation) {
+                return self.perform(operation).await;
             }
             if held_since.get_or_insert_with(Instant::now).elapsed() >= HOLD_MAX {
                 return Err(Error::Loading);
@@ -125,12 +122,7 @@ impl Replica {
         }
     }
 
-    /// `None` if the operation has to be admitted again.
-    async fn perform(
-        &self,
-        operation: &Operation<'_>,
-        admitted: Condition,
-    ) -> Result<Option<Executed>, Error> {
+    async fn perform(&self, operation: &Operation<'_>) -> Result<Executed, Error> {
         let node = &self.node;
         if node.home().availability() == Availability::Halted {
             return Err(Error::Unavailable(node.halted().await));
@@ -139,13 +131,10 @@ impl Replica {
             if operation.is_write() {
                 node.home().uncrowded().await;
             }
-            let Some(outcome) = node.requests().execute_admitted(operation.clone(), admitted).await
-            else {
-                return Ok(None);
-            };
+            let outcome = node.requests().execute(operation.clone()).await;
             self.writes.lock().note(&outcome);
             let written = outcome.last_write();
-            outcome.checked().map(|answer| Some((answer, written))).map_err(Error::of_failure)
+            outcome.checked().map(|answer| (answer, written)).map_err(Error::of_failure)
         };
         let Route::Owned(lifetime) = &self.route else { return perform.await };
         lifetime.run(perform).await.unwrap_or_else(|| match operation.is_write() {
@@ -155,18 +144,16 @@ impl Replica {
     }
 
     /// Whether the node's data is complete enough for the operation.
-    fn admits(&self, operation: &Operation<'_>, condition: Condition) -> bool {
+    fn admits(&self, operation: &Operation<'_>) -> bool {
         let node = &self.node;
         let overwrites =
             matches!(operation, Operation::Text(Text::Set { when: When::Always, get: false, .. }));
-        match condition.availability() {
+        match node.router().progress().availability() {
             // The node does not know the cluster's mode yet.
             Availability::Starting => false,
             // Voters or other replicas answer, whatever this node holds.
             _ if overwrites || !node.home().is_direct() => true,
             Availability::Loading => false,
-            // A resync without a donor has nothing to read, but keeps taking writes.
-            _ if condition.is_resyncing() => operation.is_write(),
             _ => !self.is_catching_up(),
         }
     }
@@ -200,7 +187,7 @@ mod tests {
     use crate::server::race_with_resync;
 
     #[test]
-    fn no_operation_sees_the_store_that_a_resync_has_emptied() {
+    fn no_operation_sees_a_partial_store() {
         let keys = || vec![Word(b"k")];
         let mut wrong = Vec::new();
         for keys in [Keys::Exists(keys()), Keys::Size, Keys::Delete(keys())] {

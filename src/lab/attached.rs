@@ -183,8 +183,8 @@ impl Attached<'_> {
         if self.switches(cluster) {
             let sentence = format!(
                 "The switch to strong mode leaves out {names} ({count} of {members} members). \
-                 Writes that only they hold become orphans: run `quorumor orphans` there when \
-                 they return."
+                 Writes that only they hold are applied when they return, or set aside if they \
+                 conflict."
             );
             self.announce(sentence, into);
         }

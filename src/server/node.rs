@@ -13,7 +13,7 @@ use super::admin::cluster_file::{self, ClusterFile, ClusterRecord};
 use super::admin::members::Members;
 use super::admin::partitioned::Partitioned;
 use super::admin::unpartitioned::SingleShard;
-use super::admin::{Admin, Procedures};
+use super::admin::{Admin, Procedures, absence};
 use super::config::NodeConfig;
 use super::config::error::StartError;
 use super::config::options::StartOptions;
@@ -168,6 +168,7 @@ impl Node {
         partitioned.iter().for_each(Partitioned::start);
         stored.addresses().for_each(|(member, address)| home.host.net().recall(member, address));
         task::spawn(cluster_file::keep_recorded(Arc::downgrade(&parts.cluster_file)));
+        task::spawn(absence::keep_shared(Arc::downgrade(&parts.admin.replicas)));
         Ok(Self(parts))
     }
 

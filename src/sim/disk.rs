@@ -107,6 +107,12 @@ impl Disk {
         recoveries
     }
 
+    /// The records from position `from` on.
+    #[cfg(test)]
+    pub(super) fn records(&self, from: usize) -> impl Iterator<Item = &[u8]> {
+        self.frames.iter().skip(from).filter_map(|(_, records)| records.as_deref())
+    }
+
     fn keep(&mut self, frames: usize) {
         self.frames.truncate(frames);
         (self.durable, self.syncing) = (self.end(), self.end());

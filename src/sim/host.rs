@@ -341,6 +341,7 @@ impl Running<'_> {
             initial_voters: self.setup.layout.map(|layout| layout.replicas()),
             is_placed: false,
             folds: self.setup.folds,
+            backlog_size: self.setup.backlog_size,
             dialect: None,
             entropy: std::array::from_fn(|_| self.host.rng.u8(..)),
         }

@@ -4,8 +4,7 @@
 //! in `check`:
 //! - `linearizable`: all that clients were told, in a cluster that stays in strong mode;
 //! - `kept`: in one that switches, what was acknowledged is there in the end, or what the same node's clients have
-//!   written over it, unless the member that had acknowledged it was left out by name, and then it is kept as an orphan.
-//!   Of a key that somebody has made anew, who filled itself while it was parted from the writer, an older write may show;
+//!   written over it, unless the member that had acknowledged it was left out by name, and has set it aside;
 //! - `sees`: in one that switches, a client is shown what was acknowledged before it asked, while strong mode holds,
 //!   and what the node claims to hold otherwise;
 //! - `forgets`: where keys have deadlines, nothing is left of those that have ended;
@@ -28,7 +27,6 @@ use super::scenario::ENDING_MAX;
 use super::trial::{Judge, Trial, Verdict};
 use super::world::World;
 use crate::protocol::boundary::Token;
-use crate::protocol::cell::Key;
 use crate::protocol::event::Event;
 use crate::protocol::expiry::GRACE;
 use crate::protocol::shard::Shard;
@@ -56,8 +54,6 @@ pub(super) struct Judged {
     records: Records,
     /// What voters held at each point of the log, and who said so first.
     points: BTreeMap<(u32, u64), (usize, Fingerprint)>,
-    /// The keys that were made anew by who has filled itself.
-    made_anew: BTreeSet<Key>,
     /// Whether members are left out: what they acknowledge then does not count, and is kept as orphans.
     leaves_out: bool,
     /// The epochs that have begun.
@@ -117,9 +113,7 @@ impl Judge for Judged {
 
     fn after(trial: &mut Trial<'_, Self>, told: Vec<(Token, Told)>) -> Result<(), Fault> {
         for event in &trial.world.output().events {
-            if let Event::Rewritten { keys, .. } = event {
-                trial.judge.made_anew.extend(keys.iter().cloned());
-            } else if let Event::Strong(event) = event
+            if let Event::Strong(event) = event
                 && let StrongEvent::Entered { epoch, .. } = **event
             {
                 trial.judge.epochs.insert(epoch.0);
@@ -217,8 +211,7 @@ impl Trial<'_, Judged> {
     fn may_see(&self, read: &Record, shown: Option<&str>, writes: &[&Record]) -> bool {
         let (judge, asked) = (&self.judge, read.operation.asked);
         let Some(shard) = self.world.shard(read.operation.client) else { return true };
-        let is_made_anew = judge.made_anew.contains(read.key().as_bytes());
-        if writes.is_empty() || is_made_anew || shard.is_filling() || judge.leaves_out {
+        if writes.is_empty() || shard.is_filling() || judge.leaves_out {
             return true;
         }
         // Held requests are answered in one go with what changes the answers of others.
@@ -256,10 +249,7 @@ impl Trial<'_, Judged> {
             let read = self.insist(node, |_| ClientRequest::Get(key.clone().into_bytes()))?;
             let (read, writes) = (&self.judge.records.all[read], self.judge.writes_to(key));
             let shown = read.shown().flatten();
-            // What was never deleted cannot be gone by that.
-            let is_gone = shown.is_none() && writes.iter().all(|it| it.stores() != Some(None));
-            let may_be_old = self.judge.made_anew.contains(key.as_bytes()) && !is_gone;
-            let counts = |it: &Record| !may_be_old && !orphans.has(it);
+            let counts = |it: &Record| !orphans.has(it);
             if !is_always_strong && !writes.is_empty() && !may_show(&writes, shown, counts) {
                 let what = format!("{read}, after {}", listed(&writes));
                 return Err(self.fault(Some(node), "kept", what));

@@ -52,10 +52,6 @@ impl Orphans {
         orphans
     }
 
-    pub(super) fn has_any(&self, key: &Key, origin: Origin) -> bool {
-        self.0.contains_key(&(key.clone(), origin))
-    }
-
     pub(super) fn has(&self, write: &Record) -> bool {
         write.written.is_some_and(|(_, dot)| {
             let last = self.0.get(&(Key::from(write.key().as_bytes()), dot.origin));

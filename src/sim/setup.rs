@@ -17,6 +17,9 @@ use crate::protocol::shard::Careless;
 /// One trial in this many holds its nodes at the oldest wire level.
 const OLD_LEVEL_EVERY: u64 = 4;
 
+/// One trial in this many has the default backlog. The others have none, so that retired members must join.
+const BACKLOG_EVERY: u64 = 3;
+
 #[derive(Clone, Debug)]
 pub(super) struct Setup {
     /// `None` is one shard on every node.
@@ -35,6 +38,8 @@ pub(super) struct Setup {
     pub(super) has_startup: bool,
     /// How often nodes look for origins to fold.
     pub(super) folds: Option<Duration>,
+    /// `--backlog-size`.
+    pub(super) backlog_size: Option<usize>,
     /// Whether some commands are sent as scripts and transactions.
     pub(super) varies_forms: bool,
     /// Whether every request runs in strong mode.
@@ -68,6 +73,7 @@ impl Setup {
             level: LEVEL_MAX,
             has_startup: false,
             folds: None,
+            backlog_size: None,
             varies_forms: false,
             is_always_strong: plan.settings.strong.is_some_and(|strong| strong.is_judged),
             clock: Clock::default(),
@@ -86,7 +92,9 @@ impl Setup {
     /// For a run under checkers.
     pub(super) fn trial(plan: &Plan) -> Self {
         let level = if plan.seed.is_multiple_of(OLD_LEVEL_EVERY) { LEVEL_FIRST } else { LEVEL_MAX };
-        Self { level, has_startup: plan.settings.roster, varies_forms: true, ..Self::plain(plan) }
+        let backlog_size = (!plan.seed.is_multiple_of(BACKLOG_EVERY)).then_some(0);
+        let has_startup = plan.settings.roster;
+        Self { level, backlog_size, has_startup, varies_forms: true, ..Self::plain(plan) }
     }
 
     pub(super) fn has(&self, defect: Defect) -> bool {

@@ -303,16 +303,12 @@ impl Story {
             Event::Claimed { dot } => format!("writes {dot}: by when deadlines have passed"),
             Event::Expired { count } => format!("forgets {count} keys that have expired"),
             Event::Renewed { .. } => "goes on as a new origin".to_owned(),
-            Event::Rebuilding { why } => format!("REBUILDS itself: {why}"),
-            Event::Refilling => "drops what it was filled with".to_owned(),
-            Event::Redeleted { key, of, stamp, .. } => {
-                let (of, stamp) = (self.stamp(*of), self.stamp(*stamp));
-                format!("deletes {of} of {key} anew by {stamp}")
+            Event::Rebuilding { why } => format!("RESYNCS: {why}"),
+            Event::Refilling => "asks another peer for a copy".to_owned(),
+            Event::Redeleted { .. } | Event::Rewritten { .. } => return None,
+            Event::Rebuilt { kept } => {
+                format!("has joined a copy, and keeps {kept} cells of its own")
             }
-            Event::Rewritten { of, stamp, .. } => {
-                format!("makes {} anew as {}", self.stamp(*of), self.stamp(*stamp))
-            }
-            Event::Rebuilt { kept } => format!("is rebuilt, with {kept} writes made anew"),
             Event::Quarantined { peer, why } => format!("QUARANTINE of {}: {why}", name(*peer)),
         })
     }
@@ -416,7 +412,7 @@ fn describe_act(world: &World, act: &Act) -> String {
         Act::Retire { node, member } => format!("n{} is to retire n{}", node + 1, member + 1),
         Act::Leave(node) => format!("n{} is to leave", node + 1),
         Act::Go(node) => format!("n{} goes, or stays if its vote is needed", node + 1),
-        Act::Rebuild(node) => format!("n{} is to fill itself anew", node + 1),
+        Act::Rebuild(node) => format!("n{} is told to resync", node + 1),
         Act::Tell { node, counter, value } => {
             let value = value.escape_ascii();
             format!("n{} hears late of a write of {value} with counter {counter}", node + 1)

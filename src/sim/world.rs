@@ -59,7 +59,7 @@ pub(super) struct Node {
     incarnation: u32,
     /// The number of the last incarnation under which it has written.
     last_life: u64,
-    disk: Disk,
+    pub(super) disk: Disk,
     pub(super) paused: bool,
     /// Whether it has left or was destroyed, and never starts again.
     is_gone: bool,
@@ -217,8 +217,7 @@ impl World {
         (self.tally, self.routed) = Default::default();
     }
 
-    /// Whether all nodes are up and hold the same, by their own account, and show all that they have:
-    /// two that fill themselves anew both hold nothing at first.
+    /// Whether all nodes are up and hold the same, by their own account, and none resyncs.
     pub fn is_converged(&self) -> bool {
         let mut summaries = self.shards().map(|(_, shard)| shard.summary());
         let first = summaries.next();
@@ -227,10 +226,10 @@ impl World {
         is_done && summaries.all(|summary| Some(summary) == first)
     }
 
-    /// Whether no node that is up has any tombstone left, nor any key with a deadline.
+    /// Whether no node that is up has any tombstone left, nor any key with a deadline, except in a backlog.
     pub fn has_collected(&self) -> bool {
         let left = |store: &Store| store.tombstones() + store.keys_with_deadline();
-        self.shards().all(|(_, shard)| left(shard.store()) == 0)
+        self.shards().all(|(_, shard)| left(shard.store()) == 0 || keeps_backlog(shard))
     }
 
     /// The id of a node.
@@ -759,6 +758,11 @@ const ID_SHIFT: u32 = 96;
 /// The id of a node.
 pub(super) fn id_of(node: usize) -> NodeId {
     NodeId((node as u128 + 1) << ID_SHIFT)
+}
+
+/// Whether a replica waits for a retired member before it forgets anything.
+pub(super) fn keeps_backlog(shard: &Shard) -> bool {
+    shard.members().any(|(node, _)| shard.has_backlog(node))
 }
 
 /// The node of an id.

@@ -77,7 +77,7 @@ test("a refused switch offers to leave out a stopped replica, which rejoins", as
     await press(page, "Strong");
     await expect(offer).toBeVisible({ timeout: 5000 });
   }).toPass();
-  await expect(offer).toHaveAccessibleDescription(/become orphans/);
+  await expect(offer).toHaveAccessibleDescription(/applied when they return/);
   await offer.click();
   await expect(page.locator(".badges", { hasText: "primary" })).toHaveCount(1);
   await expect(offer).toBeHidden();

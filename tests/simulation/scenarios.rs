@@ -180,3 +180,13 @@ fn a_lost_primary_does_not_hold_up_a_move() {
         assert!(verdict.fault.is_none(), "{}", verdict.replay());
     }
 }
+
+/// Replicas move while the mode switches and nodes are retired.
+#[test]
+fn a_move_during_a_switch_keeps_every_increment_and_finishes() {
+    let scenario = partitioned::Scenario::named("shards-mixed").unwrap();
+    for (seed, nodes) in [(77_100_039, 5), (918_273_035, 3)] {
+        let verdict = scenario.run(seed, Some(nodes), None);
+        assert_eq!(verdict.fault, None, "{}", verdict.replay());
+    }
+}

@@ -187,7 +187,7 @@ tests:
           - exp_labels: { job: quorumor, instance: bad, severity: warning }
             exp_annotations:
               summary: >-
-                bad holds writes that a mode switch left out.
+                bad has set aside writes that conflict with the cluster's.
               remedy: >-
                 List them with `quorumor orphans`, write again those that you need, then dismiss them.
 

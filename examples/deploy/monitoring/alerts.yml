@@ -122,7 +122,7 @@ groups:
           severity: warning
         annotations:
           summary: >-
-            {{ $labels.instance }} holds writes that a mode switch left out.
+            {{ $labels.instance }} has set aside writes that conflict with the cluster's.
           remedy: >-
             List them with `quorumor orphans`, write again those that you need, then dismiss them.
 

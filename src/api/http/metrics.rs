@@ -17,6 +17,7 @@ use prometheus_client::registry::Registry;
 use self::format::Format;
 use super::answer::{Body, respond};
 use crate::protocol::membership::PeerState;
+use crate::server::admin::absence::{self, BacklogStatus, SetAside};
 use crate::server::admin::partitioned::counts::ShardCounts;
 use crate::server::redis::latency::CommandLatency;
 use crate::server::replica::convergence::samples::ConvergenceMetrics;
@@ -27,6 +28,8 @@ pub(super) fn answer(node: &Node, headers: &HeaderMap) -> Response<Body> {
     let mut registry = Registry::with_prefix("quorumor");
     registry.register_collector(Box::new(Scrape {
         status: node.status(),
+        backlog: absence::backlog(node.replicas()),
+        set_aside: absence::set_aside(node.replicas()),
         shards: node.admin().procedures.shard_counts(),
         convergence: node.replicas().sampler.metrics(),
         commands: node.redis().latency.clone(),
@@ -42,6 +45,8 @@ pub(super) fn answer(node: &Node, headers: &HeaderMap) -> Response<Body> {
 #[derive(Debug)]
 struct Scrape {
     status: Status,
+    backlog: BacklogStatus,
+    set_aside: Vec<SetAside>,
     shards: ShardCounts,
     convergence: ConvergenceMetrics,
     commands: CommandLatency,
@@ -52,6 +57,7 @@ impl Collector for Scrape {
         let mut out = Output(encoder);
         gauges(&self.status, &mut out)?;
         shards(self.shards, &mut out)?;
+        absent(&self.backlog, &self.set_aside, &mut out)?;
         counters(&self.status, &mut out)?;
         if let Some(status) = &self.status.storage {
             storage(status, &mut out)?;
@@ -105,7 +111,7 @@ fn gauges(status: &Status, out: &mut Output<'_>) -> fmt::Result {
             strong.applied.map_or(f64::NAN, |applied| applied as f64),
         ),
         ("log_committed", "Slots of the log known to be decided.", strong.committed as f64),
-        ("orphans", "Orphaned writes excluded by a mode switch.", strong.orphans as f64),
+        ("orphans", "Writes that this node has set aside.", strong.orphans as f64),
         ("uptime_seconds", "Time since the start.", status.uptime_seconds),
     ];
     out.gauges(&gauges)
@@ -133,6 +139,18 @@ fn shards(counts: ShardCounts, out: &mut Output<'_>) -> fmt::Result {
         ),
     ];
     out.gauges(&gauges.map(|(name, help, count)| (name, help, count as f64)))
+}
+
+fn absent(backlog: &BacklogStatus, set_aside: &[SetAside], out: &mut Output<'_>) -> fmt::Result {
+    let past = backlog.members.iter().filter(|it| it.past).count();
+    out.gauges(&[
+        ("backlog_bytes", "Estimated memory kept for absent members.", backlog.bytes as f64),
+        ("backlog_limit_bytes", "The limit of the backlog.", backlog.size_bytes as f64),
+        ("members_past_backlog", "Retired members for which no backlog is kept.", past as f64),
+    ])?;
+    let help = "Writes that each member has set aside and that were not applied.";
+    let members = set_aside.iter().map(|it| (&*it.node, Gauge(it.count as f64)));
+    out.family(("set_aside_writes", help, MetricType::Gauge), "peer", members)
 }
 
 fn counters(status: &Status, out: &mut Output<'_>) -> fmt::Result {

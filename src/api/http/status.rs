@@ -4,6 +4,7 @@ use hyper::{Response, StatusCode};
 
 use super::answer::{Body, json};
 use crate::net::UnlinkedPeer;
+use crate::server::admin::absence::{self, BacklogStatus, SetAside};
 use crate::server::{Layout, Node, Status, WireStatus};
 
 /// The body of `/status`. [`Status`] is exhaustive, so later additions stand beside it.
@@ -13,11 +14,16 @@ struct FullStatus {
     status: Status,
     wire: WireStatus,
     unlinked: Vec<UnlinkedPeer>,
+    backlog: BacklogStatus,
+    set_aside: Vec<SetAside>,
     #[serde(skip_serializing_if = "Option::is_none")]
     layout: Option<Layout>,
 }
 
 pub(super) fn answer(node: &Node) -> Response<Body> {
     let (status, wire, layout) = (node.status(), node.wire_status(), node.layout());
-    json(StatusCode::OK, &FullStatus { status, wire, unlinked: node.net().unlinked(), layout })
+    let (backlog, set_aside) =
+        (absence::backlog(node.replicas()), absence::set_aside(node.replicas()));
+    let unlinked = node.net().unlinked();
+    json(StatusCode::OK, &FullStatus { status, wire, unlinked, backlog, set_aside, layout })
 }

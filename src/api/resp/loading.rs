@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::clients::Card;
 use super::command::{Command, Flags, Verb};
 use crate::protocol::operation::Mode;
-use crate::protocol::store::availability::{Availability, Condition};
+use crate::protocol::store::availability::Availability;
 use crate::server::placement::Router;
 
 /// The error, with Redis' code, on which client libraries retry.
@@ -36,8 +36,6 @@ pub(super) enum Admission {
 pub(super) struct LoadingGate {
     held_since: Option<Instant>,
     last: Admission,
-    /// The node's condition when the last request was decided on.
-    pub(super) condition: Condition,
 }
 
 impl LoadingGate {
@@ -50,10 +48,8 @@ impl LoadingGate {
         command: &Command,
         arguments: usize,
     ) -> Admission {
-        self.condition = router.progress();
-        let (availability, is_filling) =
-            (self.condition.availability(), self.condition.is_resyncing());
-        if availability == Availability::Serving && !is_filling {
+        let availability = router.progress().availability();
+        if availability == Availability::Serving {
             (self.held_since, self.last) = (None, Admission::Execute);
             return Admission::Execute;
         }
@@ -67,8 +63,6 @@ impl LoadingGate {
             _ if !reads && !updates => Admission::Execute,
             Availability::Starting if !accepts_stale => Admission::Hold,
             Availability::Loading if is_local => self.wait(),
-            // A resync without a donor has nothing to read, but keeps taking writes.
-            _ if is_local && reads && is_filling => self.wait(),
             _ => Admission::Execute,
         };
         self.last

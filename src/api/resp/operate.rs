@@ -37,22 +37,16 @@ impl Session {
         let Some(gathered) = self.gathered.admit(kind, path, batch.stay()) else {
             return Next::NotYet;
         };
-        let (database, start) = (self.card.database(), replies.place());
+        let database = self.card.database();
         let client =
             Client { id: self.card.id(), accepts_stale, is_writing: gathered.is_writing() };
         let may_shortcut = path == Path::Local && database == Database::DEFAULT;
-        let ran = batch.run_admitted((self.loading.condition, path), kind == Kind::Read, |batch| {
-            if may_shortcut && self.shortcut(batch, call, replies) {
-                return;
-            }
-            // After a refusal, what follows has nothing to wait for: reads go on while writes are refused.
-            if self.perform(shared, (batch, client), kind, call, replies) {
-                self.gathered = gathered.selecting(self.card.database() != database);
-            }
-        });
-        if ran.is_none() {
-            replies.silence(start);
-            return Next::NotYet;
+        if may_shortcut && self.shortcut(batch, call, replies) {
+            return Next::Go;
+        }
+        // After a refusal, what follows has nothing to wait for: reads go on while writes are refused.
+        if self.perform(shared, (batch, client), kind, call, replies) {
+            self.gathered = gathered.selecting(self.card.database() != database);
         }
         Next::Go
     }

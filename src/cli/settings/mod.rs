@@ -128,6 +128,12 @@ pub struct Settings {
     #[serde(deserialize_with = "file::size")]
     pub(super) max_memory: Option<ByteSize>,
 
+    /// How much memory to spend on deletes, expired keys and counts that retired members have missed; 0 forgets
+    /// them at once [default: 64MiB, or a tenth of --max-memory if that is less].
+    #[arg(long, value_name = "SIZE", env = "QUORUMOR_BACKLOG_SIZE", value_parser = parse::size)]
+    #[serde(deserialize_with = "file::size")]
+    pub(super) backlog_size: Option<ByteSize>,
+
     /// Which keys to delete near `--max-memory`: noeviction, allkeys-lru, allkeys-random, volatile-lru,
     /// volatile-random or volatile-ttl [default: noeviction].
     #[arg(long, value_name = "POLICY", env = "QUORUMOR_MAXMEMORY_POLICY")]
@@ -469,6 +475,7 @@ impl Settings {
             merge: self.merge || file.merge,
             allow_faults: self.allow_faults || file.allow_faults,
             max_memory: self.max_memory.or(file.max_memory),
+            backlog_size: self.backlog_size.or(file.backlog_size),
             maxmemory_policy: self.maxmemory_policy.or(file.maxmemory_policy),
             conditional_writes: self.conditional_writes.or(file.conditional_writes),
             max_value: self.max_value.or(file.max_value),

@@ -1,4 +1,4 @@
-//! Applies orphans on an operator's request: the step behind `quorumor orphans --apply`.
+//! Applies orphans as new writes: those that a returning member applies by itself, and `quorumor orphans --apply`.
 //!
 //! The step writes a key's orphans as gossip would have merged them, but under a new stamp. It skips what the key
 //! already shows, so a second run changes nothing. It reads only visible cells, because the replicas of a log collect
@@ -9,11 +9,12 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::operation::{self, Answer, Desk, Operation, Refused, Sets, Word};
-use crate::protocol::model::cell::{Content, Field, is_reserved};
+use crate::protocol::model::cell::{Content, Field, Seen, is_reserved};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::Origin;
+use crate::protocol::model::number::integer;
 use crate::protocol::model::role::{self, Role, floor};
-use crate::protocol::model::stamp::Stamp;
+use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::store::{Kind, Shown};
 
 /// All unapplied orphans of one key. Part of the log's format from wire level 22.
@@ -23,6 +24,18 @@ pub(crate) struct OrphanedKey<'a> {
     #[serde(borrow)]
     pub(crate) key: Word<'a>,
     pub(crate) cells: Vec<(Stamp, Field, Content)>,
+    /// From wire level 23.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) history: Option<History>,
+}
+
+/// The causal history of a key's orphans.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct History {
+    /// The dot of each. The new cell names it, so that no count is added twice.
+    pub(crate) dots: Vec<Dot>,
+    /// What their writers had seen of the key. That is not newer than they are, whatever its stamp.
+    pub(crate) seen: Seen,
 }
 
 /// Why a key is left alone. The step answers with this number, or with nil for a key that it applied.
@@ -32,7 +45,7 @@ pub(crate) enum Conflict {
     Newer = 1,
     /// The key has another type now.
     OtherType = 2,
-    /// A newer string has replaced the counter, and may include part of the orphaned count.
+    /// A newer string or a merged sum may include part of the orphaned count.
     Counter = 3,
 }
 
@@ -51,11 +64,12 @@ pub(super) fn perform(
     overwrites: bool,
 ) -> Result<Answer, Refused> {
     desk.stage();
-    let answers = keys.iter().map(|OrphanedKey { key, cells }| {
+    let answers = keys.iter().map(|OrphanedKey { key, cells, history }| {
         if is_reserved(key) {
             return Ok(Answer::Nil);
         }
-        let ((database, name), target) = (Database::split(key), Target::of(cells));
+        let ((database, name), target) =
+            (Database::split(key), Target::of(cells, history.as_ref()));
         desk.within(database, |desk| {
             let plan = desk.look(name, |shown| target.plan(shown));
             match plan.conflict.filter(|_| !overwrites) {
@@ -73,6 +87,9 @@ struct Target<'a> {
     cells: BTreeMap<Field, (Stamp, &'a Content)>,
     /// The type of the newest value; `None` if they only delete or change the TTL.
     kind: Option<Kind>,
+    /// From wire level 23: the dots by field, and what the writers had seen.
+    dots: BTreeMap<&'a Field, Dot>,
+    seen: Option<&'a Seen>,
 }
 
 /// What applying a [`Target`] does to the key as it is now.
@@ -86,7 +103,7 @@ struct Plan {
 }
 
 impl<'a> Target<'a> {
-    fn of(orphans: &'a [(Stamp, Field, Content)]) -> Self {
+    fn of(orphans: &'a [(Stamp, Field, Content)], history: Option<&'a History>) -> Self {
         let whole = orphans.iter().filter(|(_, field, _)| field.is_whole_key());
         let whole = whole.map(|(stamp, ..)| *stamp).max();
         let mut live: Vec<_> = orphans
@@ -107,13 +124,58 @@ impl<'a> Target<'a> {
             let is_hidden = kind_of(field).is_some_and(|own| Some(own) != kind);
             (canonical(field), (*stamp, if is_hidden { &Content::Tombstone } else { content }))
         });
-        Self { cells: cells.collect(), kind }
+        // Orphans come in the order of their dots, so a field's last one is its owner's latest.
+        let dots = history
+            .into_iter()
+            .flat_map(|it| orphans.iter().map(|(_, field, _)| field).zip(it.dots.iter().copied()));
+        Self {
+            cells: cells.collect(),
+            kind,
+            dots: dots.collect(),
+            seen: history.map(|it| &it.seen),
+        }
+    }
+
+    /// The stamp of a visible cell, unless the orphans' writers had seen it.
+    fn unseen(&self, shown: Shown<'_>, field: &Field, stamp: Stamp) -> Option<Stamp> {
+        let is_seen = self.seen.zip(shown.dot(field)).is_some_and(|(seen, dot)| seen.contains(dot));
+        (!is_seen).then_some(stamp)
+    }
+
+    /// Whether the key shows this orphan already, or a later version of its count.
+    fn is_applied(&self, shown: Shown<'_>, field: &Field, content: &Content) -> bool {
+        let is_own =
+            |dot: &&Dot| *field == role::count_field(dot.origin) && content.value().is_some();
+        match self.dots.get(field).filter(is_own) {
+            Some(dot) if !role::is_merged_count(content) => shown.has_counted(*dot),
+            _ => is_same(field, visible(shown, field).map(|(value, _)| value), content.value()),
+        }
+    }
+
+    /// Whether adding a count could add part of it again, or would hide a string that is no number.
+    fn may_double(shown: Shown<'_>, field: &Field, stamp: Stamp, content: &Content) -> bool {
+        let is_merged = |value: &[u8]| role::is_merged_count(&Content::from(value));
+        let whole = shown.cell(&Field::whole_key());
+        match shown.cell(field) {
+            _ if role::is_merged_count(content) => true,
+            Some((value, _)) => is_merged(value),
+            None if role::is_first_count(content) => {
+                whole.is_some_and(|(text, _)| integer(text).is_none())
+            }
+            None => {
+                whole.is_some_and(|(_, set)| set > floor(Role::Count, stamp, content))
+                    || shown
+                        .cells()
+                        .any(|(field, value, _)| role_of(&field) == Role::Count && is_merged(value))
+            }
+        }
     }
 
     fn plan(&self, shown: Shown<'_>) -> Plan {
-        let changes = self.cells.iter().filter(|(field, (_, content))| {
-            !is_same(field, visible(shown, field).map(|(value, _)| value), content.value())
-        });
+        let changes = self
+            .cells
+            .iter()
+            .filter(|(field, (_, content))| !self.is_applied(shown, field, content));
         let changes: Vec<_> = changes.collect();
         // The stamp of the newest visible cell that is not a copy of an orphan.
         let newest_other = || {
@@ -121,7 +183,7 @@ impl<'a> Target<'a> {
                 let orphan = self.cells.get(&canonical(field));
                 !orphan.is_some_and(|(_, content)| is_same(field, Some(value), content.value()))
             });
-            others.map(|(.., stamp)| stamp).max()
+            others.filter_map(|(field, _, stamp)| self.unseen(shown, &field, stamp)).max()
         };
         let replace = |conflict| Plan {
             replaces: true,
@@ -134,9 +196,14 @@ impl<'a> Target<'a> {
                 newest => replace((newest > Some(*stamp)).then_some(Conflict::Newer)),
             };
         }
-        let stamp_of = |field: &Field| visible(shown, field).map(|(_, stamp)| stamp);
+        let stamp_of = |field: &Field| {
+            visible(shown, field).and_then(|(_, stamp)| self.unseen(shown, field, stamp))
+        };
         let conflict = changes.iter().find_map(|(field, (stamp, content))| match role_of(field) {
             Role::Deadline => (newest_other() > Some(*stamp)).then_some(Conflict::Newer),
+            Role::Count if self.seen.is_some() && content.value().is_some() => {
+                Self::may_double(shown, field, *stamp, content).then_some(Conflict::Counter)
+            }
             Role::Count
                 if stamp_of(&Field::whole_key()) > Some(floor(Role::Count, *stamp, content)) =>
             {
@@ -160,7 +227,12 @@ impl<'a> Target<'a> {
         if plan.replaces {
             let whole = self.cells.get(&Field::whole_key());
             let content = whole.map_or(Content::Tombstone, |(_, content)| (*content).clone());
-            desk.put(key, Field::whole_key(), content);
+            desk.put_over(
+                key,
+                Field::whole_key(),
+                content,
+                self.dots.get(&Field::whole_key()).copied(),
+            );
         } else if self.kind.is_some() {
             desk.begin(key);
         }
@@ -171,7 +243,7 @@ impl<'a> Target<'a> {
             elements.partition(|(_, content)| content.value().is_some());
         let removals = removals.into_iter().filter(|_| !plan.replaces);
         for (field, content) in values.into_iter().chain(removals) {
-            write_element(desk, key, field, content)?;
+            write_element(desk, key, field, content, self.dots.get(field).copied())?;
         }
         let deadline = cells.clone().find(|(field, _)| role_of(field) == Role::Deadline);
         match deadline.map(|(_, content)| content.value()) {
@@ -188,6 +260,7 @@ fn write_element(
     key: &[u8],
     field: &Field,
     content: &Content,
+    dot: Option<Dot>,
 ) -> Result<(), Refused> {
     match (member_of(field), content.value()) {
         // A member's cells belong to the origins that added it, so the set's own operations choose them.
@@ -202,9 +275,15 @@ fn write_element(
         }
         // The count starts at this write, or a string that is written with it would cover it.
         (None, Some(value)) if role_of(field) == Role::Count => {
-            desk.put(key, field.clone(), role::count_value(role::count_sum(value), None));
+            // A merged sum in its place holds the counts of others too.
+            let merged =
+                desk.look(key, |shown| shown.cell(field).map(|(value, _)| Content::from(value)));
+            let merged = merged.filter(|it| dot.is_some() && role::is_merged_count(it));
+            let others = merged.as_ref().and_then(Content::value).map_or(0, role::count_sum);
+            let sum = role::count_sum(value).saturating_add(others);
+            desk.put_over(key, field.clone(), role::count_value(sum, None), dot);
         }
-        (None, _) => desk.put(key, field.clone(), content.clone()),
+        (None, _) => desk.put_over(key, field.clone(), content.clone(), dot),
     }
     Ok(())
 }

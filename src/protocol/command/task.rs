@@ -20,7 +20,7 @@ use super::script::Invocation;
 use crate::protocol::model::cell::Cells;
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::level::{LEVEL_0_3, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_0_3, LEVEL_0_4, LEVEL_MAX};
 use crate::protocol::model::packed::DEPTH_MAX;
 use crate::protocol::store::{Reader, Store};
 
@@ -339,10 +339,11 @@ impl<'a> Task<'a> {
         self.encode_at(self.context.level.unwrap_or_default(), is_full)
     }
 
-    /// The same for a log of this wire level. A plain operation means the same at every level, and carries none.
+    /// The same for a log of this wire level. A plain operation carries no level, unless it depends on it.
     pub(crate) fn encode_at(&self, level: u8, is_full: bool) -> Vec<u8> {
         if let Step::Operation(operation) = &self.step
             && self.context == Context::default()
+            && (level < LEVEL_0_4 || !operation.increments())
         {
             return operation.encode();
         }

@@ -6,6 +6,7 @@ use super::Gossip;
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::time::Time;
+use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::{Event, Misdeed};
@@ -41,25 +42,30 @@ impl Gossip {
         standing: Standing,
         is_new_life: bool,
     ) -> Option<Opened> {
+        let is_filling = self.is_filling(state, peer);
         let link = self.peers.live_mut(peer)?;
-        (link.standing, link.filling) = (standing, greet.filling);
-        (link.start, link.collected) = (greet.start, greet.rank.collected);
+        (link.standing, link.filling, link.start) = (standing, greet.filling, greet.start);
+        // A peer gives up its deltas when it folds.
+        let has_folded = link.floor != greet.digest.0.floor();
         (link.floor, link.is_stale) = (greet.digest.0.floor(), false);
         let before = (link.takes, link.gives);
         let cleared = standing == Standing::Active;
         let is_cleared_there = greet.standing_of(state.config().origin) == Some(Standing::Active);
         link.takes = cleared && !greet.filling;
         // What a node holds by its vector may be lost, if its records have a hole.
-        link.gives = cleared && !state.is_resyncing() && !state.is_doubted() && is_cleared_there;
+        link.gives = cleared && !is_filling && !state.is_doubted() && is_cleared_there;
         let (takes, gives) = (link.takes, link.gives);
         if takes && gives || is_new_life {
             link.asked_in_vain = 0;
         }
-        let is_untold = link.told != Some((origin, standing, state.is_resyncing()));
+        let is_untold = link.told != Some((origin, standing, is_filling));
         let has_changed = before != (takes, gives);
-        if has_changed {
+        if takes && !before.0 && state.store().tombstones() > 0 {
+            link.held.clone_from(&greet.digest.0);
+        }
+        if has_changed || has_folded {
             self.pushes.reroute();
-            self.exchanges.drop_directions(peer, !takes, !gives);
+            self.exchanges.drop_directions(peer, !takes || has_folded, !gives);
         }
         Some(Opened { is_untold, is_newly_open: has_changed && takes && gives })
     }
@@ -144,6 +150,7 @@ impl Gossip {
     fn part_from(&mut self, state: &mut Replicated, peer: NodeId, output: &mut Output) {
         self.give_up(state, |other, _| other == peer, output);
         self.exchanges.forget(peer);
+        self.source.take_if(|source| *source == peer);
         self.backlog.forget(peer);
         self.asked.retain(|(_, _, asked)| *asked != peer);
         if !self.peers.down(peer) {
@@ -159,10 +166,12 @@ impl Gossip {
     pub(crate) fn close(&mut self, state: &mut Replicated, peer: NodeId, output: &mut Output) {
         self.give_up(state, |other, _| other == peer, output);
         self.exchanges.forget(peer);
+        self.source.take_if(|source| *source == peer);
         self.pushes.reroute();
         if let Some(link) = self.peers.live_mut(peer) {
             (link.takes, link.gives) = (false, false);
             (link.standing, link.reported) = (Standing::Unknown, None);
+            link.held = VersionVector::default();
         }
     }
 
@@ -197,8 +206,9 @@ impl Gossip {
         (peer, origin): (NodeId, Option<Origin>),
         asks: bool,
     ) -> Option<Standing> {
+        let is_filling = self.is_filling(state, peer);
         let link = self.peers.live_mut(peer)?;
-        link.told = origin.map(|origin| (origin, link.standing, state.is_resyncing()));
+        link.told = origin.map(|origin| (origin, link.standing, is_filling));
         if asks {
             (link.asked, link.asked_in_vain) = (Some(now), link.asked_in_vain.saturating_add(1));
         }
@@ -244,7 +254,6 @@ impl Gossip {
 mod tests {
     use super::*;
     use crate::protocol::model::config::Config;
-    use crate::protocol::wire::message::Message;
 
     const PEER: NodeId = NodeId(2);
 
@@ -263,16 +272,5 @@ mod tests {
         assert!(!gossip.is_linked(&state, PEER));
         gossip.link_down(&mut state, Time::START, PEER, &mut output);
         assert_eq!(gossip.link_up(&state, Time::START, PEER, Duration::ZERO), Some(true));
-    }
-
-    #[test]
-    fn a_resyncing_node_only_takes() {
-        let ((mut state, mut gossip), mut output) = (linked(), Output::default());
-        state.begin_resync();
-        gossip.open_round(&mut state, Time::START, PEER, &mut output);
-        let Message::Open { wish, .. } = output.send[0].envelope.message else {
-            panic!("no round")
-        };
-        assert!(wish.take && !wish.give);
     }
 }

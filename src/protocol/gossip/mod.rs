@@ -46,6 +46,8 @@ pub(crate) struct Gossip {
     pushes: Pushes,
     next_round: Option<Time>,
     exchanges: Exchanges,
+    /// The peer whose full copy this node fetches. Closing the link ends that.
+    source: Option<NodeId>,
     /// Questions to peers, and who waits for each answer.
     asked: VecDeque<(RoundId, Token, NodeId)>,
     repair: Repair,
@@ -119,7 +121,25 @@ impl Gossip {
         self.exchanges.incoming.iter().any(|(from, _)| *from == peer)
     }
 
-    /// Whether a peer is being filled from here.
+    pub(crate) fn source(&self) -> Option<NodeId> {
+        self.source
+    }
+
+    pub(crate) fn set_source(&mut self, source: Option<NodeId>) {
+        self.source = source;
+    }
+
+    /// Whether this node takes nothing but a full copy from a peer, and gives it nothing.
+    pub(crate) fn is_filling(&self, state: &Replicated, peer: NodeId) -> bool {
+        state.is_resyncing() || self.source == Some(peer)
+    }
+
+    /// Whether a delta of this round is coming in.
+    pub(crate) fn is_receiving(&self, round: RoundId) -> bool {
+        self.exchanges.incoming.iter().any(|(_, delta)| delta.round == round)
+    }
+
+    /// Whether a peer is being sent a full copy.
     pub(crate) fn is_donor(&self) -> bool {
         self.exchanges.fills()
     }

@@ -23,6 +23,7 @@ use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::slack::Slack;
 use crate::protocol::model::time::Time;
+use crate::protocol::model::version::VersionVector;
 use crate::protocol::wire::member::Standing;
 use crate::protocol::wire::message::Span;
 use crate::protocol::wire::switch::Start;
@@ -42,7 +43,7 @@ pub(crate) struct Peer {
     /// Whether its writes are taken, and whether ours are given to it.
     pub(crate) takes: bool,
     pub(crate) gives: bool,
-    /// Whether it fills itself anew.
+    /// Whether it wants a full copy, and gives nothing meanwhile.
     pub(crate) filling: bool,
     /// How it stands here, under its present origin.
     pub(crate) standing: Standing,
@@ -56,11 +57,11 @@ pub(crate) struct Peer {
     pub(crate) even: u8,
     /// How the cluster is to begin, as far as it knew when it last greeted.
     pub(crate) start: Start,
-    /// How many dots its horizon had when it last greeted.
-    pub(crate) collected: u64,
     /// The floor of its vector when it last greeted.
     pub(crate) floor: u64,
-    /// Whether it has missed a fold of this cluster.
+    /// What it held when the link opened, if this node had tombstones then. Every later delta was made after that.
+    pub(crate) held: VersionVector,
+    /// Whether it has to take over this node's fold.
     pub(crate) is_stale: bool,
     /// The hash of what was last reported to it.
     pub(crate) reported: Option<DigestHash>,
@@ -102,8 +103,8 @@ impl Peers {
             asked_in_vain: 0,
             even: 0,
             start: Start::Untold,
-            collected: 0,
             floor: 0,
+            held: VersionVector::default(),
             is_stale: false,
             reported: None,
             lacked: None,

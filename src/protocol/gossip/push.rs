@@ -154,9 +154,6 @@ impl Gossip {
         }
         let (legs, window) = self.route(state.config());
         let sender = state.sender();
-        if !legs.is_empty() {
-            state.expose_origin();
-        }
         for leg in legs.iter() {
             if leg.gathers {
                 self.pushes.gather((now, window), leg, write, sender, output);
@@ -185,10 +182,6 @@ impl Gossip {
             let mut merged = merged.into_iter();
             writes.retain(|_| merged.next() == Some(Merge::Stands));
         }
-
-        if !writes.is_empty() {
-            state.expose_origin();
-        }
         let (_, window) = self.route(state.config());
         let sender = state.sender();
         for leg in self.peers.relay_legs(state.config().node, span, state.config().fanout) {
@@ -216,7 +209,6 @@ impl Gossip {
         write: &Write,
         output: &mut Output,
     ) {
-        state.expose_origin();
         state.sender().push(to, None, write.clone(), output);
     }
 }

@@ -76,7 +76,7 @@ impl Gossip {
             }
             let dots = (write.seq..).map(|seq| Dot { seq, ..write.dot() });
             for (dot, cell) in dots.zip(&write.cells) {
-                if !state.vector().contains(dot) && !state.is_folded(write.stamp) {
+                if !state.context().contains(dot) {
                     continue;
                 }
                 if state.store_mut().mend(write.stamp, dot.seq, cell) {
@@ -124,20 +124,31 @@ impl Gossip {
         is_new
     }
 
-    /// Asks a peer for all its cells.
+    /// Compares all cells with those of a peer.
     pub(crate) fn begin_comparison(
         &mut self,
         state: &mut Replicated,
         peer: NodeId,
         output: &mut Output,
     ) {
-        let round = RoundId(state.rng().u64(..));
+        let round = self.ask_for_all(state, peer, output);
         (self.repair.round, self.repair.mended) = (Some((peer, round)), 0);
+    }
+
+    /// Opens a round as if this node held nothing.
+    pub(crate) fn ask_for_all(
+        &mut self,
+        state: &mut Replicated,
+        peer: NodeId,
+        output: &mut Output,
+    ) -> RoundId {
+        let round = RoundId(state.rng().u64(..));
         let nothing = VersionVector::default();
         self.exchanges.tell(peer, round, DigestHash::of(&nothing));
         let wish = Wish { take: true, give: false };
         let message = Message::Digest { round, digest: Digest(nothing), wish };
         state.sender().send(peer, Lane::Exchange { round, last: true }, message, output);
+        round
     }
 
     /// Notes that a peer has other cells. Returns false if only this node's fingerprint was wrong.

@@ -68,17 +68,15 @@ impl Gossip {
         peer: NodeId,
         output: &mut Output,
     ) {
+        if self.is_filling(state, peer) {
+            return;
+        }
         let round = RoundId(state.rng().u64(..));
         let short = state.vector().ranges() <= INLINE_RANGES_MAX;
         let digest = short.then(|| self.tell(state, peer, round));
         let strategy = state.config().strategy;
-        let wish = match state.is_resyncing() {
-            true => Wish { take: true, give: false },
-            false => {
-                let take = strategy.takes() && self.exchanges.may_ask(peer, now);
-                Wish { take, give: strategy.gives() }
-            }
-        };
+        let take = strategy.takes() && self.exchanges.may_ask(peer, now);
+        let wish = Wish { take, give: strategy.gives() };
         let (hash, fingerprint) = state.summary();
         let open = Message::Open { round, hash, fingerprint, digest, wish };
         self.peers.met(peer);
@@ -109,7 +107,7 @@ impl Gossip {
     ) -> bool {
         let ours = state.summary();
         // Who fills itself waits for the end of a delta, even of an empty one.
-        let filling = state.is_resyncing() || self.peers.live(peer).is_some_and(|it| it.filling);
+        let filling = self.peers.live(peer).is_some_and(|it| it.filling);
         if ours.0 == hash && !filling {
             self.note_lag(now, peer, 0);
             state.counters_mut().rounds_equal += 1;
@@ -122,7 +120,7 @@ impl Gossip {
             Some(digest) => self.receive_digest(state, now, (peer, round), digest, wish, output),
             None => {
                 // The opener's wishes, seen from here.
-                let asks = state.is_resyncing() || self.exchanges.may_ask(peer, now);
+                let asks = self.exchanges.may_ask(peer, now);
                 let wish = Wish { take: wish.give && asks, give: wish.take };
                 if wish.take || wish.give {
                     self.send_digest(state, peer, round, wish, output);
@@ -182,8 +180,7 @@ impl Gossip {
             self.note_lag(now, peer, state.vector().without(&theirs).dots());
         }
         // "Give" needs our digest, and only where the peer has something that we lack.
-        let lacks = state.is_resyncing()
-            || !state.vector().covers(&theirs) && self.exchanges.may_ask(peer, now);
+        let lacks = !state.vector().covers(&theirs) && self.exchanges.may_ask(peer, now);
         let tells = wish.give && lacks;
         if wish.take && self.send_delta(state, now, (peer, round), &theirs, tells, output) {
             return;
@@ -225,7 +222,6 @@ impl Gossip {
         if !last && !self.exchanges.has_room(peer, now) {
             return false;
         }
-        state.expose_origin();
         let digest = tells.then(|| self.tell(state, peer, round));
         let message = Message::Delta { round, chunk, digest };
         state.sender().send(peer, Lane::Exchange { round, last }, message, output);
@@ -313,7 +309,7 @@ impl Gossip {
 
     /// Asks those that were not to be asked, as a long delta came in, for what is still missing.
     fn ask_postponed(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
-        if state.is_resyncing() || self.exchanges.is_served(now) {
+        if self.exchanges.is_served(now) {
             return;
         }
         for peer in self.exchanges.take_postponed() {

@@ -38,9 +38,9 @@
 //! greatest time that any member claims to be ripe: claims are cells, so with equal vectors it is the same
 //! time (`store`).
 //!
-//! # Who fills itself
-//! takes over what its donor claims, as it holds what that one held. The donor claims nothing new while it
-//! fills somebody.
+//! # After a join
+//! A node takes over what its peer claims, unless its own claim goes further. The peer claims nothing new while it
+//! sends a full copy.
 //!
 //! # Strong mode
 //! The log writes, and judges by its own time, which a strong epoch begins above all claims. A voter claims
@@ -49,9 +49,9 @@
 //! that shows nothing begins with a deletion, whether there is anything to delete or not.
 //!
 //! Left out:
-//! - dropping values earlier, while a member is away. Until it is back or retired it may have taken a deadline away, and
+//! - dropping values earlier, while a member is away. Until it is back or past the `backlog` it may have taken a deadline away, and
 //!   the values are needed then;
-//! - a node that fills itself may write an end for a key that others have just forgotten, which covers what they have
+//! - a node that has joined may write an end for a key that others have just forgotten, which covers what they have
 //!   written with lower stamps since.
 //!
 //! Sources: as of `stability`; Redis for what a deadline means.
@@ -290,7 +290,7 @@ impl Expiry {
                 known.remove(&node);
             }
         }
-        let others = roster.actives().filter(|(node, _)| *node != state.config().node);
+        let others = roster.awaited().filter(|(node, _)| *node != state.config().node);
         let members: Vec<_> =
             others.chain([(state.config().node, state.config().origin)]).collect();
         known.retain(|node, _| members.iter().any(|(member, _)| member == node));
@@ -377,19 +377,22 @@ impl Expiry {
         (useful || self.claim_is_old(state)).then_some(claim)
     }
 
-    /// Takes over what a donor claimed when it began to fill this node, which has just ended. Returns the claim to write.
+    /// Takes over what a peer claimed when it began the copy that this node has just joined. Returns the claim to write.
     pub(crate) fn take_over_claim(
         &mut self,
         state: &Replicated,
         donor: Option<NodeId>,
-        captured: &VersionVector,
+        is_relied_on: bool,
     ) -> Option<Claim> {
         let claims = state.store().claims().into_iter();
         // One of an earlier life of the donor may name what died with that.
-        let mut of_donor = claims.filter(|(node, _, dot, claim)| {
-            Some(*node) == donor && captured.contains(*dot) && captured.spans(&claim.held)
-        });
+        let mut of_donor = claims
+            .filter(|(node, .., claim)| Some(*node) == donor && state.vector().spans(&claim.held));
         let taken = of_donor.next().map(|(.., claim)| claim).unwrap_or_default();
+        // Other members may rely on this node's claim.
+        if is_relied_on && taken.ripe.until <= self.own.ripe.until {
+            return None;
+        }
         let judged = taken.judged.max(self.own.judged);
         let claim = Claim { judged, ..taken };
         self.slice = None;

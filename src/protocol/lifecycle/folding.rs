@@ -2,17 +2,17 @@
 //!
 //! # The invariant
 //! Replicas exchange writes only while they have the same marker. All replicas with one marker had the same cells
-//! of the origins that it drops, and every write that they can still receive is above its floor. So they derive the
-//! same cells from the fold, and none of them takes a write of a dropped origin again.
+//! of the origins that it drops, and no write below its floor was under way. So they derive the
+//! same cells from the fold, and none of them takes a write that it held again.
 //!
 //! # Steps
-//! The active member with the lowest id leads. Each step waits until the one before it is stable (`stability`).
+//! The active member with the lowest id leads, once no absent member has a `backlog`. Each step waits until the one before it is stable (`stability`).
 //! 1. It picks the origins that no member writes under. Once all hold them, a remover has seen all their adds.
 //! 2. It writes an announcement, whose counter is the floor. Once all hold that, they write above the floor.
 //! 3. It writes the record, with all that it holds as the cut.
 //! 4. It applies the fold and greets everybody. A member applies it when a handshake shows the marker.
 //!
-//! A member that has missed a fold, or holds what the record did not foresee, resyncs. A crash of the leader before
+//! A member that has missed a fold, or holds what the record did not foresee, must `join`. A crash of the leader before
 //! step 4 leaves only a cell that the next fold removes.
 //!
 //! Source: the pruning of removed nodes in Apache Pekko's Distributed Data.
@@ -38,7 +38,7 @@ pub(crate) const FOLD_INTERVAL: Duration = Duration::from_secs(10);
 const POLLS: u32 = 40;
 const PAUSED_POLLS: u32 = 10;
 
-/// A node without other members folds after so many starts. Until then it can join a cluster without a resync.
+/// A node without other members folds after so many starts.
 const ALONE_ORIGINS_MIN: usize = 8;
 
 /// The smaller side of a split folds after so many starts: by then the other side is taken to be gone.
@@ -221,7 +221,7 @@ impl Folding {
 pub(crate) fn can_apply(state: &Replicated, fold: &Fold) -> bool {
     let (held, terms) = (state.vector(), &fold.terms);
     let is_same = |(origin, dots)| held.origin(origin) == Some(dots);
-    // A write below the floor may cover some of the counts, and a resync may have written one again.
+    // A write below the floor may cover some of the counts, and a reapplied orphan may be one of them.
     let interferes = |(stamp, cell): (Stamp, CellWrite)| {
         let owner = role::owner(&cell.key, &cell.field).filter(|_| cell.content.value().is_some());
         !cell.key.is_reserved()

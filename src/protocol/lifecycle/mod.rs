@@ -1,10 +1,11 @@
-//! The life of members and of data: roster, tombstone collection, expiry, folding, resync and start-up.
+//! The life of members and of data: roster, tombstone collection, expiry, folding, returning members and start-up.
 
-pub(crate) mod anew;
+pub(crate) mod backlog;
 pub(crate) mod budget;
 pub(crate) mod eviction;
 pub mod expiry;
 pub(crate) mod folding;
+pub(crate) mod join;
 pub mod rebuild;
 pub mod restore;
 pub mod roster;

@@ -23,7 +23,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::anew;
 use crate::protocol::model::cell::{CellWrite, Content, KeptCell, Key};
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Epoch};
@@ -212,7 +211,7 @@ pub(crate) fn missing(
             counts.known += 1;
         } else if is_other_key
             || overlaps(&kept.cell)
-            || state.store().outranks(state.comparable(kept.stamp), kept.seq, &kept.cell, |_| false)
+            || state.store().outranks(state.comparable(kept.stamp), kept.seq, &kept.cell)
         {
             counts.older += 1;
         } else {
@@ -224,13 +223,27 @@ pub(crate) fn missing(
     let deadline = role::deadline_field();
     let decides = missing.iter().any(|kept| kept.cell.field == deadline);
     let beginning = match missing.first() {
-        Some(first) if !begins => anew::beginning(state, wall, &first.cell.key, None, decides),
+        Some(first) if !begins => beginning(state, wall, &first.cell.key, decides),
         _ => Vec::new(),
     };
     if begins || !beginning.is_empty() {
-        missing.iter_mut().for_each(|kept| anew::count_from_now(&mut kept.cell));
+        missing.iter_mut().for_each(|kept| role::count_from_now(&mut kept.cell));
     }
     (beginning, missing)
+}
+
+/// What a restored key begins with if it has expired here: a delete, and its deadline unless the backup `decides` that.
+/// Some members may have purged the rest of the key and others not.
+fn beginning(state: &Replicated, wall: WallTime, key: &Key, decides: bool) -> Vec<CellWrite> {
+    let Some(at) = state.store().ended(key, wall) else { return Vec::new() };
+    let mut cells = vec![state.cell_write(key, Content::Tombstone, wall)];
+    if !decides {
+        let field = role::deadline_field();
+        let (key, seen) = state.store().prepare(key, &field, state.config().origin);
+        let content = Content::from(&role::deadline_value(at)[..]);
+        cells.push(CellWrite { key, field, content, seen });
+    }
+    cells
 }
 
 /// Whether the `live` cells of a key in a backup may complete the key that exists here. They must have its type

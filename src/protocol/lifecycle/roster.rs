@@ -7,11 +7,11 @@
 //! writes is what makes collection safe (`stability`): whoever holds all that a member had written
 //! or seen also knows whom that member had let in by then.
 //!
-//! Who is let in, and who gives way, is decided when a link comes up: see `gate`.
+//! Who is let in is decided when a link comes up: see `gate`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
+use std::num::NonZeroUsize;
 
 use crate::protocol::gossip::Gossip;
 use crate::protocol::model::cell;
@@ -22,7 +22,6 @@ use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::level::LEVEL_0_3;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
-use crate::protocol::model::version::{Intervals, VersionVector};
 use crate::protocol::state::Replicated;
 use crate::protocol::store::Store;
 use crate::protocol::wire::declaration;
@@ -85,6 +84,8 @@ pub(crate) struct Roster {
     rest: Rest,
     /// See [`Declaration::fixes_voters`].
     fixes_voters: bool,
+    /// See [`Declaration::orphans`].
+    orphans: Option<NonZeroUsize>,
     /// The active members that give up their votes, as the placement table says.
     pub(crate) abstaining: BTreeSet<NodeId>,
     /// Since when members are away.
@@ -135,12 +136,25 @@ impl Roster {
         self.members.keys().filter_map(|node| Some((*node, self.active(*node)?)))
     }
 
-    /// Which writes of former origins their members have seen to, for one that holds this.
-    pub(crate) fn seen_to(&self, vector: &VersionVector) -> BTreeMap<Origin, RangeInclusive<u64>> {
-        let former = self.members.values().flat_map(|(_, member)| &member.former);
-        let dense = |origin| vector.origin(origin).map_or(0, Intervals::dense);
-        let former = former.filter(|former| former.by.seq <= dense(former.by.origin));
-        former.map(|former| (former.origin, former.first..=former.last)).collect()
+    /// The retired members for which the cluster keeps a backlog, the longest absent first.
+    pub(crate) fn backlogged(&self) -> Vec<NodeId> {
+        let mut nodes: Vec<_> =
+            self.members.keys().copied().filter(|it| self.has_backlog(*it)).collect();
+        nodes.sort_by_key(|node| (self.away_since(*node), self.stamp(*node)));
+        nodes
+    }
+
+    pub(crate) fn has_backlog(&self, node: NodeId) -> bool {
+        self.member(node).is_some_and(|it| it.state == State::Retired)
+            && self.declaration(node).is_some_and(|it| it.has_backlog)
+    }
+
+    /// The members without which nothing is forgotten, with their origins: the active ones, and those with a backlog.
+    pub(crate) fn awaited(&self) -> impl Iterator<Item = (NodeId, Origin)> {
+        let members = self
+            .members()
+            .filter(|(node, it)| it.state == State::Active || self.has_backlog(*node));
+        members.map(|(node, member)| (node, member.origin))
     }
 
     /// Whether `origin` is the present life of a peer.
@@ -188,7 +202,7 @@ impl Roster {
         }
         if let Some(own) = roster.declarations.get(&config.node) {
             roster.rest = if own.is_resting { Rest::Returned } else { Rest::Counts };
-            roster.fixes_voters = own.fixes_voters;
+            (roster.fixes_voters, roster.orphans) = (own.fixes_voters, own.orphans);
         }
         roster
     }
@@ -205,6 +219,12 @@ pub(crate) enum Consequence {
     Renew { after: u64 },
     /// This node's entry names an earlier incarnation.
     Enroll,
+}
+
+/// The highest wire level that a cell declares in use, if it is an entry of the roster.
+pub(crate) fn declared_level(cell: &CellWrite) -> Option<u8> {
+    let value = cell.content.value().filter(|_| &*cell.key == ROSTER_KEY)?;
+    declaration::decode(value).map(|(.., levels)| levels.in_use)
 }
 
 /// The cell that writes a member's entry.
@@ -329,33 +349,9 @@ impl Roster {
         former
     }
 
-    /// The entry, if one is needed, which tells that this node has seen to what it `had` written under its former origins, as far as its
-    /// donor did not hold that.
-    pub(crate) fn entry_after_resync(
-        &self,
-        state: &Replicated,
-        had: &VersionVector,
-        donors: &VersionVector,
-    ) -> Option<Member> {
-        let by = state.last_dot();
-        let (mut former, mut is_news) = (self.former_origins(state), false);
-        for former in former.iter_mut().filter(|former| former.last == 0) {
-            let dense = |of: &VersionVector| of.origin(former.origin).map_or(0, Intervals::dense);
-            let (first, last) = (dense(donors) + 1, dense(had));
-            if first <= last {
-                (former.first, former.last, former.by, is_news) = (first, last, by, true);
-            }
-        }
-        is_news.then(|| self.entry_with(state, former))
-    }
-
     /// What this node's entry should say now.
     pub(crate) fn own_entry(&self, state: &Replicated) -> Member {
-        self.entry_with(state, self.former_origins(state))
-    }
-
-    fn entry_with(&self, state: &Replicated, former: Vec<Former>) -> Member {
-        let config = state.config();
+        let (config, former) = (state.config(), self.former_origins(state));
         Member {
             state: if self.leaving { State::Left } else { State::Active },
             origin: config.origin,
@@ -407,7 +403,18 @@ impl Roster {
     /// Completes this node's declaration with what outlives a restart in its entry.
     pub(crate) fn declare(&self, declaration: Declaration) -> Declaration {
         let is_resting = self.rest != Rest::Counts;
-        Declaration { is_resting, fixes_voters: self.fixes_voters, ..declaration }
+        Declaration {
+            is_resting,
+            fixes_voters: self.fixes_voters,
+            orphans: self.orphans,
+            ..declaration
+        }
+    }
+
+    /// Notes how many orphans this node has set aside. Returns whether that is news.
+    pub(crate) fn count_orphans(&mut self, count: usize) -> bool {
+        let count = NonZeroUsize::new(count);
+        std::mem::replace(&mut self.orphans, count) != count
     }
 
     /// The operator has asked this node for a number of voters.
@@ -483,55 +490,13 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::protocol::gossip::delta::Captured;
-    use crate::protocol::model::stamp::Lamport;
-    use crate::protocol::model::time::WallTime;
     use crate::protocol::shard::Shard;
     use crate::protocol::wire::boundary::Output;
-    use crate::protocol::wire::event::Distrust;
     use crate::protocol::wire::event::Event;
 
     fn member(state: State, origin: u64) -> Member {
         let origin = Origin(origin);
         Member { state, origin, incarnation: 1, name: String::new(), former: Vec::new() }
-    }
-
-    /// Story: a node that was retired goes on with all that it has, and is told that it is behind. It fills itself at
-    /// once, but does not begin anew a third time before a pause.
-    #[test]
-    fn who_was_retired_and_is_behind_begins_anew_once() {
-        let mut shard = Shard::new(Config::new(NodeId(0), Origin(0), 0));
-        let mut output = Output::default();
-        assert!(shard.renew(Time::START, 0, &mut output));
-        shard.rebuild(Time::START, Distrust::Behind, &mut output);
-        assert!(shard.is_filling());
-        let nothing = (&VersionVector::default(), VersionVector::default());
-        assert!(shard.resync.end(&mut shard.state, nothing, &mut output).is_some());
-        shard.rebuild(Time::START, Distrust::Behind, &mut output);
-        assert!(!shard.is_filling());
-    }
-
-    /// Story: a node fills itself, takes a write, and is retired. It goes on filling itself, and does not bring what
-    /// it had written back under the life that is over: in the end all of it is made anew.
-    #[test]
-    fn what_was_written_before_a_life_ended_is_made_anew() {
-        for why in [Distrust::Asked, Distrust::Behind] {
-            let mut shard = Shard::new(Config::new(NodeId(0), Origin(0), 0));
-            let mut output = Output::default();
-            shard.take_set(b"before", b"v", &mut output);
-            shard.rebuild(Time::START, why, &mut output);
-            shard.take_set(b"meanwhile", b"v", &mut output);
-            let shown = |shard: &Shard| {
-                [&b"before"[..], b"meanwhile"].map(|key| shard.reader().contains(key, WallTime(0)))
-            };
-            assert_eq!(shown(&shard), [why == Distrust::Behind, true]);
-            assert!(shard.renew(Time::START + Duration::from_secs(9), 0, &mut output));
-            assert!(shard.is_filling() && shown(&shard) == [false; 2]);
-            let (vector, horizon) = (VersionVector::default(), Some(VersionVector::default()));
-            let nothing = Captured { vector, lamport: Lamport(0), horizon };
-            shard.finish_filling(Time::START + Duration::from_secs(9), nothing, &mut output);
-            assert_eq!(shown(&shard), [true; 2], "{why:?}");
-        }
     }
 
     /// Story: a member that cannot be reached says through others that it takes part: it is not lost, and is
@@ -542,7 +507,7 @@ mod tests {
         let (node, later) = (NodeId(1), Time::START + Duration::from_secs(9));
         let mut hear = |state, now| {
             shard.roster.away.entry(node).or_insert(Time::START);
-            shard.enroll(now, node, member(state, 1), &mut Output::default());
+            shard.enroll(now, node, member(state, 1), false, &mut Output::default());
             shard.settle_roster(now, &mut Output::default());
             shard.away_since(node)
         };
@@ -559,7 +524,7 @@ mod tests {
             assert_eq!(shard.is_roster_full(), node > MEMBERS_MAX as u64 + 1);
             let member = member(State::Active, node);
             let mut output = Output::default();
-            shard.enroll(Time::START, NodeId(node.into()), member, &mut output);
+            shard.enroll(Time::START, NodeId(node.into()), member, false, &mut output);
             shard.settle_roster(Time::START, &mut output);
             unlisted.extend(output.events.into_iter().filter_map(|event| match event {
                 Event::Unlisted { node } => Some(node),

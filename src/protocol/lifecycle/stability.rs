@@ -4,9 +4,9 @@
 //! anybody may still send one. Time says nothing about that; what members report does.
 //!
 //! # The rule
-//! Every active member of the roster reports what it holds (its *row*). What is in all rows, this
+//! Every member reports what it holds (its *row*). A retired member counts while it has a `backlog`. What is in all rows, this
 //! node's own included, is *stable*. A tombstone may go when its dot is stable **and** this node
-//! holds all that is in any row. Then every active member has it or something greater, so none has
+//! holds all that is in any row. Then every member has it or something greater, so none has
 //! an older version; and what a member had sent before it had it is in its row, hence known here:
 //! when that comes late, it is passed over. The entries of the roster are writes, too: whom a member
 //! had let in before its report is known here, and asked for a row as well.
@@ -16,7 +16,7 @@
 //!
 //! # The horizon
 //! What was stable when tombstones were collected is added to the *horizon*. Who does not hold all
-//! of it may have versions that those tombstones would have beaten, and is not let in (`roster`).
+//! of it may have versions that those tombstones would have beaten, and must `join` first.
 //!
 //! # Who wrote after a deletion
 //! Of a tombstone that a writer has collected its write cannot say that it had been seen. Where the
@@ -43,7 +43,7 @@ use crate::protocol::model::digest::{Digest, DigestHash};
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
-use crate::protocol::model::version::VersionVector;
+use crate::protocol::model::version::{Intervals, VersionVector};
 #[cfg(test)]
 use crate::protocol::state::Careless;
 use crate::protocol::state::Replicated;
@@ -115,7 +115,7 @@ impl Collection {
         self.slice.is_some()
     }
 
-    /// Forgets the reports from before a fold.
+    /// Forgets the reports from before a fold or a join.
     pub(crate) fn forget_reports(&mut self, roster: &Roster) {
         (self.rows, self.slice) = (BTreeMap::new(), None);
         self.evicted.retain(|node| roster.member(*node).is_some());
@@ -219,7 +219,6 @@ impl Collection {
         }
         if vector.is_some() {
             gossip.note_report(peer, hash);
-            state.expose_origin();
         }
         state.sender().send(peer, Lane::Push, Message::Report { vector, wants }, output);
     }
@@ -269,9 +268,6 @@ impl Collection {
             return false;
         }
         self.next = Some(now + Self::interval(state));
-        if state.is_resyncing() {
-            self.slice = None;
-        }
         !state.is_resyncing()
     }
 
@@ -284,6 +280,10 @@ impl Collection {
         now: Time,
         output: &mut Output,
     ) {
+        // A full copy names the horizon that it began with.
+        if gossip.is_donor() {
+            return;
+        }
         if self.slice.is_none() {
             // Where there is nobody to report to, nobody asks for it.
             state.make_reportable(output);
@@ -292,9 +292,13 @@ impl Collection {
             self.slice = Some(Slice { stable, from, told: false });
         }
         let Some(Slice { stable, from, mut told }) = self.slice.take() else { return };
-        let slice: Vec<Dot> = state.store().tombstones_from(from).take(SLICE_MAX).collect();
-        let is_stable = |dot: &Dot| stable.contains(*dot) || state.has_dropped(dot.origin);
-        let ready: Vec<Dot> = slice.iter().copied().filter(is_stable).collect();
+        let ranges = |origin| match state.has_dropped(origin) {
+            true => &[(1, u64::MAX)][..],
+            false => stable.origin(origin).map_or(&[][..], Intervals::ranges),
+        };
+        let ready: Vec<Dot> =
+            state.store().tombstones_among(ranges, from).take(SLICE_MAX).collect();
+        let last = ready.get(SLICE_MAX - 1).copied();
         if !ready.is_empty() {
             if !std::mem::replace(&mut told, true) {
                 let peers: Vec<_> = gossip.peers().ids().collect();
@@ -313,8 +317,8 @@ impl Collection {
             state.counters_mut().tombstones_collected += count as u64;
             output.events.push(Event::Collected { count });
         }
-        if let Some(last) = slice.get(SLICE_MAX - 1) {
-            let next = Dot { seq: last.seq.saturating_add(1), ..*last };
+        if let Some(last) = last {
+            let next = Dot { seq: last.seq.saturating_add(1), ..last };
             self.slice = Some(Slice { stable, from: next, told });
             self.next = Some(now + SLICE_PERIOD);
         }
@@ -330,14 +334,14 @@ impl Collection {
         })
     }
 
-    /// What every active member holds, if all of what they hold is here.
+    /// What every awaited member holds, if all of what they hold is here.
     pub(crate) fn stable(&self, state: &Replicated, roster: &Roster) -> Option<VersionVector> {
         let mut stable = state.reportable().clone();
         #[cfg(test)]
         if state.is_careless(Careless::CollectsEarly) {
             return Some(stable);
         }
-        for (node, origin) in roster.actives() {
+        for (node, origin) in roster.awaited() {
             if node == state.config().node {
                 continue;
             }

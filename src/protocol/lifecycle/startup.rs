@@ -34,6 +34,8 @@ pub(crate) struct Launch {
     pub(crate) is_placed: bool,
     /// How often it looks for origins to fold; `None` if it only follows the folds of others.
     pub(crate) folds: Option<Duration>,
+    /// `--backlog-size`.
+    pub(crate) backlog_size: Option<usize>,
     /// Random bytes from the system, which seed the consensus library.
     pub(crate) entropy: [u8; 32],
     pub(crate) dialect: Option<&'static Dialect>,
@@ -221,6 +223,7 @@ mod tests {
                 initial_voters: None,
                 is_placed: false,
                 folds: None,
+                backlog_size: None,
                 entropy: [0; 32],
                 dialect: None,
             },

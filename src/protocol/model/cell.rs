@@ -112,6 +112,9 @@ pub struct CellWrite {
     pub seen: Seen,
 }
 
+/// One version of a cell, with its stamp and dot.
+pub(crate) type Stamped = (Stamp, Dot, CellWrite);
+
 /// The cells of a write: nearly all have one, which needs no memory of its own.
 pub type Cells = SmallVec<[CellWrite; 1]>;
 

@@ -1,7 +1,10 @@
 //! The record of a fold, and its marker in version vectors. `lifecycle::folding` has the protocol.
 //!
 //! A fold drops finished origins from all vectors. In their place stands one *marker*: a dot of a reserved origin,
-//! whose number is the fold's *floor*. No cell of a dropped origin has a counter above the floor.
+//! whose number is the fold's *floor*. No cell that the fold held has a counter above the floor.
+//!
+//! A vector and its fold together are a replica's causal [`Context`]. A returning member may bring a dot of a dropped
+//! origin that the fold did not hold. That origin is then back in the vectors, with all its dots, until the next fold.
 
 use std::cmp::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -61,7 +64,7 @@ pub(crate) struct Fold {
     /// The value of the record's cell, and where its tags are.
     bytes: Arc<[u8]>,
     tags: std::ops::Range<usize>,
-    /// Where the dots of each tag begin. Only a resync or a restore asks.
+    /// Where the dots of each tag begin. They are found at the first use.
     starts: OnceLock<Vec<usize>>,
 }
 
@@ -82,15 +85,44 @@ fn encode_dots(dots: &Intervals) -> Vec<u8> {
 
 const DENSE_MAX: u64 = u64::MAX / 2;
 
-/// Reads the dots of one origin, and returns whether `seq` is among them.
-fn read_dots(rest: &mut Packed<'_>, seq: u64) -> Option<bool> {
+/// Reads the dots of one origin, and shows each range to `found`.
+fn read_dots(rest: &mut Packed<'_>, mut found: impl FnMut(u64, u64)) -> Option<()> {
     let number = rest.number()?;
     if number.is_multiple_of(2) {
-        return Some(seq <= number / 2);
+        found(1, number / 2);
+        return Some(());
     }
-    (0..number / 2).try_fold(false, |is_held, _| {
-        Some((rest.number()?..=rest.number()?).contains(&seq) || is_held)
+    (0..number / 2).try_for_each(|_| {
+        found(rest.number()?, rest.number()?);
+        Some(())
     })
+}
+
+/// All dots that a replica has seen.
+#[derive(Clone, Copy)]
+pub(crate) struct Context<'a> {
+    pub(crate) vector: &'a VersionVector,
+    /// The fold whose marker is in the vector.
+    pub(crate) fold: Option<&'a Fold>,
+}
+
+impl Context<'_> {
+    pub(crate) fn contains(self, dot: Dot) -> bool {
+        self.vector.contains(dot) || self.fold.is_some_and(|it| it.holds(dot))
+    }
+
+    /// Whether it contains all of `dots`. A marker counts if the fold has replaced it.
+    pub(crate) fn covers(self, dots: &VersionVector) -> bool {
+        let mut rest = dots.without(self.vector);
+        self.fold.inspect(|it| it.strip(&mut rest));
+        rest.is_empty()
+    }
+
+    /// The number of an origin's latest dot, or 0.
+    pub(crate) fn last(self, origin: Origin) -> u64 {
+        let last = |vector: &VersionVector| vector.origin(origin).map_or(0, Intervals::last);
+        last(self.vector).max(self.fold.map_or(0, |it| last(&it.held(origin))))
+    }
 }
 
 impl Fold {
@@ -101,7 +133,8 @@ impl Fold {
         let old = last
             .into_iter()
             .flat_map(|last| (0..).zip(last.tags()).map(|(at, tag)| (*tag, last.dots(at))));
-        let mut all: Vec<_> = old.chain(new.iter().map(|(tag, dots)| (*tag, &dots[..]))).collect();
+        // An origin that is dropped again replaces its earlier entry.
+        let mut all: Vec<_> = new.iter().map(|(tag, dots)| (*tag, &dots[..])).chain(old).collect();
         all.sort_by_key(|(tag, _)| *tag);
         all.dedup_by_key(|(tag, _)| *tag);
         let mut bytes =
@@ -131,7 +164,7 @@ impl Fold {
         let starts = self.starts.get_or_init(|| {
             let mut rest = Packed::new(&self.bytes[self.tags.end..]);
             let ends = self.tags().iter().map(|_| {
-                read_dots(&mut rest, 0);
+                read_dots(&mut rest, |_, _| ());
                 self.bytes.len() - rest.len()
             });
             std::iter::once(self.tags.end).chain(ends).collect()
@@ -141,8 +174,24 @@ impl Fold {
 
     /// Whether a dot was held when its origin was dropped.
     pub(crate) fn holds(&self, dot: Dot) -> bool {
-        let dots = self.position(dot.origin).map(|at| Packed::new(self.dots(at)));
-        dots.and_then(|mut dots| read_dots(&mut dots, dot.seq)) == Some(true)
+        let mut holds = false;
+        self.each_range(dot.origin, |first, last| holds |= (first..=last).contains(&dot.seq));
+        holds
+    }
+
+    /// The dots of an origin that were held when it was dropped.
+    pub(crate) fn held(&self, origin: Origin) -> VersionVector {
+        let mut held = VersionVector::default();
+        self.each_range(origin, |first, last| {
+            if 0 < first && first <= last {
+                held.insert_all(origin, first, last);
+            }
+        });
+        held
+    }
+
+    fn each_range(&self, origin: Origin, found: impl FnMut(u64, u64)) {
+        self.position(origin).and_then(|at| read_dots(&mut Packed::new(self.dots(at)), found));
     }
 
     fn position(&self, origin: Origin) -> Option<usize> {
@@ -172,11 +221,17 @@ impl Fold {
         held.floor() < self.floor().0 && held.iter().any(|(origin, _)| is_known(origin))
     }
 
-    /// Takes the dropped origins out of a vector.
+    /// Takes the dropped origins out of a vector. One with a dot that the fold did not hold stays, with all its dots.
     pub(crate) fn strip(&self, vector: &mut VersionVector) {
         let origins = vector.iter().map(|(origin, _)| origin);
         let dropped: Vec<_> = origins.filter(|origin| self.drops(*origin)).collect();
-        dropped.into_iter().for_each(|origin| vector.forget(origin));
+        for origin in dropped {
+            let held = self.held(origin);
+            vector.merge(&held);
+            if MARKERS.contains(&origin) || vector.origin(origin) == held.origin(origin) {
+                vector.forget(origin);
+            }
+        }
     }
 
     /// Whether it merges counts and adds. Strong mode writes none per origin, and its voters must not differ.
@@ -191,6 +246,11 @@ impl VersionVector {
     /// The floor of its latest fold, or 0.
     pub(crate) fn floor(&self) -> u64 {
         self.marker().map_or(0, |marker| marker.seq)
+    }
+
+    /// Orders folds. Of two replicas, the one with the earlier fold takes over the other's.
+    pub(crate) fn fold_order(&self) -> Option<(u64, Origin)> {
+        self.marker().map(|marker| (marker.seq, marker.origin))
     }
 
     /// Whether it holds a kept cell, by its dot or by a fold.
@@ -266,6 +326,20 @@ mod tests {
         let mut abandoned = vector(0..1);
         abandoned.insert(marker(Lamport(15), 99));
         assert!(second.succeeds(&abandoned) && !first.succeeds(&abandoned));
+    }
+
+    #[test]
+    fn a_late_dot_keeps_its_origin_in_the_vector_until_the_next_fold() {
+        let first = Fold::decode(&record(1, None).into()).unwrap();
+        let (mut held, late) = (vector(1_002..1_004), Dot { origin: Origin(1_001), seq: 4 });
+        held.insert(late);
+        first.strip(&mut held);
+        assert_eq!((held.len(), held.dots()), (1, 4));
+        let marker = marker(Lamport(20), 2);
+        let terms = Terms { marker, dropped: held.clone(), ..first.terms.clone() };
+        let second = Fold::decode(&Fold::encode(&terms, Some(&first)).into()).unwrap();
+        second.strip(&mut held);
+        assert!(held.is_empty() && second.holds(late) && !first.holds(late));
     }
 
     #[test]

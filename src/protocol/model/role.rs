@@ -341,6 +341,18 @@ pub(crate) fn count_from(value: &[u8], own: Stamp) -> Stamp {
     from.map_or(own, |from| from.min(own))
 }
 
+/// Has a count begin with the write that carries it.
+pub(crate) fn count_from_now(cell: &mut CellWrite) {
+    if let Some(value) = cell.content.value().filter(|_| is_count(cell)) {
+        cell.content = count_value(count_sum(value), None);
+    }
+}
+
+/// Whether a count begins with its own write, so that no earlier version of it exists.
+pub(crate) fn is_first_count(content: &Content) -> bool {
+    content.value().is_some_and(|value| value.len() == 8)
+}
+
 /// The bytes of a score, of which zero has no sign.
 pub(crate) fn score_value(score: f64) -> [u8; 8] {
     (score + 0.0).to_bits().to_be_bytes()

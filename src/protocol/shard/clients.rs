@@ -96,14 +96,14 @@ impl Shard {
                 let changed = Answer::count(cells.len());
                 Reply::of_write(answered(self.write(now, cells, output), changed))
             }
-            Request::Retire { node } => self.retire(now, node, output),
+            Request::Retire { node } => self.retire(now, node, true, output),
             Request::Leave => {
                 self.roster.leave();
                 self.enroll_self(now, output)
             }
             Request::Stay => self.stay(now, output),
             Request::Rebuild => {
-                self.rebuild(now, Distrust::Asked, output);
+                self.rebuild(now, Distrust::Asked, None, output);
                 if self.state.is_resyncing() { Reply::Begun } else { Reply::Nothing }
             }
             Request::Ask { peer, dot } => {
@@ -353,7 +353,6 @@ impl Shard {
         if self.state.config().eager {
             self.gossip.push(&mut self.state, now, &write, output);
         }
-        self.resync.keep(&write);
         self.merge(write, output);
         (stamp, dot)
     }

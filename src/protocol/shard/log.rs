@@ -10,20 +10,21 @@ use bytes::Bytes;
 use super::Shard;
 use crate::protocol::command::flush;
 use crate::protocol::command::operation::{Answer, Mode, Moment, Refused};
+use crate::protocol::command::task::{Context, Step, Task};
 use crate::protocol::lifecycle::restore::Restored;
 use crate::protocol::model::cell::{CellWrite, Cells, Key, Seen};
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::{NodeId, Origin};
-use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
+use crate::protocol::model::stamp::{Dot, Epoch, Lamport};
 use crate::protocol::model::time::Time;
 #[cfg(test)]
 use crate::protocol::state::Careless;
 use crate::protocol::store::Fingerprint;
 use crate::protocol::strong::group::Done;
 use crate::protocol::strong::log::{Action, Base, Installed, Log};
-use crate::protocol::strong::requests::Asker;
+use crate::protocol::strong::requests::{Asker, Shape};
 use crate::protocol::strong::{Batch, LogRecords, Posture, StrongStatus};
-use crate::protocol::wire::boundary::{Input, Output, Reply};
+use crate::protocol::wire::boundary::{Input, Output, Reply, Token};
 use crate::protocol::wire::chunk::Chunk;
 use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::event::Distrust;
@@ -214,14 +215,8 @@ impl Shard {
             Word::Switch { id, order } => self.receive_switch(now, peer, id, order, output),
             Word::Switched { id, outcome } => self.receive_switched(peer, id, outcome, output),
             Word::Seat { voter } => self.receive_seat(now, peer, voter, output),
-            Word::Offer { orphans } => self.receive_offer(now, peer, orphans, output),
-            Word::Decided { orphans } => self.strong.orphans.receive_decided(
-                &self.state,
-                &self.strong.standing,
-                peer,
-                orphans,
-                output,
-            ),
+            // A member of an earlier release keeps its orphans for an operator.
+            Word::Offer { .. } | Word::Decided { .. } => {}
         }
     }
 
@@ -312,6 +307,7 @@ impl Shard {
         self.strong.log.settle_ready(&self.state, &self.strong.standing);
         self.strong.settle_hesitation(&mut self.state, now);
         self.settle_posture(now, output);
+        self.settle_orphans(output);
         if self.strong.log.next_poll().is_some_and(|at| at <= now) {
             self.strong.log.cancel_poll();
             self.look(now, output);
@@ -353,7 +349,7 @@ impl Shard {
         self.strong.requests.waits()
             || self.switch_waits()
             || self.is_starting()
-            || self.strong.orphans.waits() && self.strong.standing.has_log()
+            || self.strong.orphans.has_pending()
             || self.strong.log.waits(&self.state, &self.strong.standing)
     }
 
@@ -390,8 +386,7 @@ impl Shard {
             output,
         );
         self.look_at_log_time(now, output);
-        self.look_at_orphans(now, output);
-        self.look_at_what_was_left_out(now, output);
+        self.apply_orphans(now, output);
         self.strong.log.refresh_primary();
         self.strong.log.take_over(&self.state, self.gossip.peers(), &self.strong.standing, now);
         self.with_requests(|requests, cx| requests.send_forwarded(cx, output));
@@ -604,7 +599,11 @@ impl Shard {
             Entry::Relax { epoch } => self.apply_relax(now, epoch, output),
             Entry::Seats { changes, after } => self.apply_seats(now, &changes, after, output),
             Entry::Adopt { stamp, dot, cell } => {
-                self.apply_adopt((stamp, dot), cell, output);
+                if Log::adopts(&self.state, &self.strong.standing, (stamp, dot), &cell)
+                    == Some(true)
+                {
+                    self.write_log([CellWrite { seen: Seen::default(), ..cell }], output);
+                }
             }
             Entry::Voters { wanted, before } => {
                 self.apply_voters(now, wanted, before, output);
@@ -738,25 +737,6 @@ impl Shard {
         self.enter(now, output);
     }
 
-    /// A write of an earlier epoch that only one member had: it is made if its writer had seen all that
-    /// its key shows now, and that is something.
-    fn apply_adopt(&mut self, (stamp, dot): (Stamp, Dot), cell: CellWrite, output: &mut Output) {
-        let Some(adopted) = Log::adopts(&self.state, &self.strong.standing, (stamp, dot), &cell)
-        else {
-            return;
-        };
-        if adopted {
-            self.write_log([CellWrite { seen: Seen::default(), ..cell }], output);
-        }
-        self.strong.orphans.note_decided(
-            &mut self.state,
-            &mut self.strong.log,
-            dot,
-            adopted,
-            output,
-        );
-    }
-
     /// Makes writes of the log: one, unless that would be longer than members take.
     fn write_log(
         &mut self,
@@ -778,15 +758,11 @@ impl Shard {
         written
     }
 
-    /// An epoch has begun here: what does not count in it is put away.
+    /// An epoch has begun here. A member that it has left out resyncs.
     pub(crate) fn enter(&mut self, now: Time, output: &mut Output) {
-        self.strong.log.enter(&mut self.state, &self.strong.standing, output);
+        self.strong.log.enter(&mut self.state, &mut self.strong.standing, output);
         self.end_switch(output);
-        if self.strong.log.judge_cells(&self.state, &mut self.strong.standing, output) {
-            // Written here since it fills itself: the others do not take it.
-            self.resync.put_away_own(&mut self.state, &mut self.gossip, output);
-        }
-        self.look_at_what_was_left_out(now, output);
+        self.resync_if_left_out(now, output);
         self.gossip.drop_exchanges();
         self.gossip.give_up_repair();
         self.tell_ledger(now, output);
@@ -859,30 +835,17 @@ impl Shard {
         self.advance_log(now, output);
     }
 
-    /// Puts away cells that are not those of the voters, of which `voter` is one: nothing may be applied to them.
+    /// Resyncs because the cells are not those of the voters, of which `voter` is one.
     pub(crate) fn begin_as_the_others(
         &mut self,
         now: Time,
         voter: Option<NodeId>,
         output: &mut Output,
     ) {
-        self.rebuild(now, Distrust::Differs, output);
+        self.rebuild(now, Distrust::Differs, voter, output);
         if self.state.is_resyncing() {
-            voter.into_iter().for_each(|voter| self.resync.prefer(voter, 0));
             // What differed from the cells that were here says nothing of those to come.
             self.gossip.give_up_repair();
-        }
-    }
-
-    /// Begins anew if what is here does not all count, as soon as that may be.
-    fn look_at_what_was_left_out(&mut self, now: Time, output: &mut Output) {
-        if !self.strong.standing.left_out {
-            return;
-        }
-        self.rebuild(now, Distrust::LeftOut, output);
-        if self.state.is_resyncing() {
-            self.strong.standing.left_out = false;
-            self.record_standing(output);
         }
     }
 
@@ -904,9 +867,12 @@ impl Shard {
         self.is_resync_pending() || is_unmet
     }
 
-    /// Whether a resync is under way, or is due because a switch left this member out.
+    /// Whether a resync or a join is under way or due, or its pending orphans are not applied yet.
     pub(crate) fn is_resync_pending(&self) -> bool {
-        self.state.is_resyncing() || self.strong.standing.left_out
+        self.state.is_resyncing()
+            || self.strong.standing.left_out
+            || self.gossip.source().is_some()
+            || self.strong.orphans.has_pending()
     }
 
     /// About how many bytes the orphans take in a snapshot.
@@ -926,8 +892,8 @@ impl Shard {
         self.strong.orphans.export(from, bytes_max, append)
     }
 
-    /// Forgets the orphans, as somebody has looked after so many; says whether it did, as more may have come since. Of
-    /// those that were offered the log may still make some.
+    /// Forgets the orphans, as somebody has looked after so many; says whether it did, as more may have come since. Some
+    /// that were pending may still be applied.
     pub fn dismiss_orphans(&mut self, count: usize, output: &mut Output) -> bool {
         let are_all = self.strong.orphans.dismiss_all(&mut self.state, count, output);
         output.wake = self.next_wake();
@@ -949,57 +915,32 @@ impl Shard {
 
     /// Records that these orphans were applied.
     pub(crate) fn mark_orphans_adopted(&mut self, dots: &[Dot], output: &mut Output) {
-        dots.iter().for_each(|dot| self.strong.orphans.close(&self.state, *dot, true, output));
+        dots.iter().for_each(|dot| self.strong.orphans.mark_adopted(&mut self.state, *dot, output));
         output.wake = self.next_wake();
     }
 
-    /// Offers orphans to the log, or to a voter.
-    fn look_at_orphans(&mut self, now: Time, output: &mut Output) {
-        match self.posture() {
-            Posture::Log if self.strong.orphans.begin_offer(now) => self.strong.orphans.propose(
-                &self.state,
-                self.gossip.peers(),
-                &self.strong.standing,
-                &mut self.strong.log,
-                now,
-            ),
-            Posture::Forward if self.strong.orphans.begin_offer(now) => {
-                if let Some(voter) = self.strong.requests.voter_for_requests(
-                    &self.state,
-                    self.gossip.peers(),
-                    &self.strong.standing,
-                    &self.strong.log,
-                ) {
-                    self.strong.orphans.offer(
-                        &mut self.state,
-                        &self.strong.standing,
-                        &mut self.strong.log,
-                        voter,
-                        output,
-                    );
-                }
-            }
-            _ => {}
+    /// Applies the next batch of pending orphans, as a client's write.
+    fn apply_orphans(&mut self, now: Time, output: &mut Output) {
+        self.settle_orphans(output);
+        if self.state.is_resyncing() || self.posture() == Posture::Held || !self.reaches_voters() {
+            return;
+        }
+        let level = self.wire_level();
+        let encode = |step: Step<'_>| Task::new(Context::default(), step).encode_at(level, false);
+        if let Some(operation) = self.strong.orphans.next_batch(now, encode) {
+            let call = Call {
+                operation,
+                moment: Moment { wall: self.state.wall(), dice: 0 },
+                in_order: false,
+            };
+            self.dispatch(now, Asker::Client(Token::default(), Shape::Reapplied), call, output);
+            self.settle_orphans(output);
         }
     }
 
-    /// A member that does not vote offers orphans.
-    fn receive_offer(
-        &mut self,
-        now: Time,
-        peer: NodeId,
-        orphans: Vec<Orphan>,
-        output: &mut Output,
-    ) {
-        if self.posture() == Posture::Log && self.roster.active(peer).is_some() {
-            self.strong.orphans.receive_offer(
-                &mut self.state,
-                &mut self.strong.log,
-                now,
-                peer,
-                orphans,
-                output,
-            );
+    fn settle_orphans(&mut self, output: &mut Output) {
+        if let Some(outcome) = self.strong.requests.take_reapplied() {
+            self.strong.orphans.end_batch(&mut self.state, outcome, output);
         }
     }
 }

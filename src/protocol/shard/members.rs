@@ -5,11 +5,12 @@ use crate::protocol::lifecycle::roster::is_entry_of;
 use crate::protocol::lifecycle::roster::{Consequence, INCARNATION_MAX, entry_cell};
 use crate::protocol::lifecycle::startup::{Launch, Startup, StartupView, Unready};
 use crate::protocol::model::cell::Write;
-use crate::protocol::model::digest::Digest;
+use crate::protocol::model::digest::{Digest, DigestHash};
 use crate::protocol::model::id::{NodeId, Origin, ShardId};
 use crate::protocol::model::level::LEVEL_0_3;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
+use crate::protocol::model::version::VersionVector;
 use crate::protocol::strong::Posture;
 use crate::protocol::wire::boundary::{Lane, Output, Reply};
 use crate::protocol::wire::declaration::Declaration;
@@ -49,12 +50,16 @@ impl Shard {
             _ => self.gossip.peers().live(peer),
         };
         let Some(peer_now) = standing else { return false };
-        let is_whole = !self.state.is_resyncing();
+        let is_whole = !self.gossip.is_filling(&self.state, peer);
         match message {
             Message::Push { .. } | Message::Report { .. } => peer_now.takes && is_whole,
             Message::Delta { round, chunk, .. } => {
-                let follows = || self.gossip.would_follow(peer, *round, chunk);
-                peer_now.takes && (is_whole || self.resync.donor() == Some(peer) && follows())
+                let is_copy = || {
+                    self.gossip.source() == Some(peer)
+                        && chunk.against == DigestHash::of(&VersionVector::default())
+                        && self.gossip.would_follow(peer, *round, chunk)
+                };
+                peer_now.takes && (is_whole || is_copy())
             }
             Message::Open { .. } => peer_now.gives || peer_now.takes && is_whole,
             _ => peer_now.gives || peer_now.takes,
@@ -66,18 +71,24 @@ impl Shard {
         self.roster.away_since(node)
     }
 
-    /// Writes an entry of the roster.
+    /// Writes an entry of the roster. A retired member's says whether it `has_backlog`.
     pub(crate) fn enroll(
         &mut self,
         now: Time,
         node: NodeId,
         member: Member,
+        has_backlog: bool,
         output: &mut Output,
     ) -> Reply {
         let state = member.state;
         let is_own = node == self.state.config().node;
-        let declaration =
-            if is_own { self.declaration() } else { self.roster.declaration(node).cloned() };
+        let declaration = match is_own {
+            true => self.declaration(),
+            false => Some(Declaration {
+                has_backlog,
+                ..self.roster.declaration(node).cloned().unwrap_or_default()
+            }),
+        };
         let levels = if is_own { self.state.level().declared() } else { self.roster.levels(node) };
         let cell = entry_cell(&self.state, node, &member, declaration.as_ref().zip(Some(levels)));
         let Some((stamp, dot)) = self.write_own(now, [cell], output) else {
@@ -93,7 +104,7 @@ impl Shard {
     /// Writes this node's own entry.
     pub(crate) fn enroll_self(&mut self, now: Time, output: &mut Output) -> Reply {
         let member = self.roster.own_entry(&self.state);
-        self.enroll(now, self.state.config().node, member, output)
+        self.enroll(now, self.state.config().node, member, false, output)
     }
 
     /// Takes part again after it was told to leave.
@@ -108,12 +119,24 @@ impl Shard {
         self.enroll_self(now, output)
     }
 
-    /// Retires another member.
-    pub(crate) fn retire(&mut self, now: Time, node: NodeId, output: &mut Output) -> Reply {
+    /// Retires another member. If it `may_return`, the cluster keeps a backlog for it.
+    pub(crate) fn retire(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        may_return: bool,
+        output: &mut Output,
+    ) -> Reply {
         match self.roster.member(node) {
             Some(member) if member.state == State::Active && node != self.state.config().node => {
                 let member = Member { state: State::Retired, ..member.clone() };
-                self.enroll(now, node, member, output)
+                self.enroll(
+                    now,
+                    node,
+                    member,
+                    may_return && self.backlog.size(&self.state) > 0,
+                    output,
+                )
             }
             _ => Reply::Unknown,
         }
@@ -124,12 +147,10 @@ impl Shard {
     /// Answers whether it may begin now; if not, nothing has changed. A life that has been left is not
     /// followed by another one.
     pub(crate) fn renew(&mut self, now: Time, after: u64, output: &mut Output) -> bool {
-        if self.roster.is_leaving() || !self.resync.may_begin_anew(now) {
+        if self.roster.is_leaving() || !self.resync.may_renew(now) {
             return false;
         }
         self.begin_life(after, output);
-        self.resync.put_away_own(&mut self.state, &mut self.gossip, output);
-        self.resync.keep_all();
         output.events.push(Event::Renewed { origin: self.state.config().origin });
         self.gossip.close_all(&mut self.state, output);
         self.enroll_self(now, output);
@@ -180,6 +201,23 @@ impl Shard {
         {
             self.enroll_self(now, output);
         }
+    }
+
+    /// Tells the members how many orphans this node has set aside.
+    pub(crate) fn declare_orphans(&mut self, now: Time, count: usize, output: &mut Output) {
+        let own = self.state.config();
+        let is_enrolled = self.roster.active(own.node) == Some(own.origin);
+        if self.roster.count_orphans(count) && is_enrolled {
+            self.state.set_now(now);
+            self.gossip.take_up_pushes(output);
+            self.enroll_self(now, output);
+        }
+    }
+
+    /// The members that have set orphans aside, and how many.
+    pub(crate) fn orphans_by_member(&self) -> impl Iterator<Item = (NodeId, usize)> {
+        let staying = self.members().filter(|(_, member)| member.state != State::Left);
+        staying.filter_map(|(node, _)| Some((node, self.roster.declaration(node)?.orphans?.get())))
     }
 
     /// The active members that stopped in order and are not linked.
@@ -261,7 +299,9 @@ impl Shard {
         }
         if !self.meet_generation(now, (peer, epoch), &greet, output) {
             self.gossip.close(&mut self.state, peer, output);
-            if greet.asks {
+            // A node that was seeded from a backup cannot tell by itself that this cluster has folded its writers.
+            let is_stale = self.state.fold().is_some_and(|it| it.succeeds(&greet.digest.0));
+            if self.gossip.suspend(&mut self.state, (peer, is_stale), output) || greet.asks {
                 self.greet(now, peer, false, output);
             }
             return;
@@ -306,15 +346,23 @@ impl Shard {
         if new_life {
             self.gossip.close(&mut self.state, peer, output);
         }
-        if !self.meet_fold(now, peer, &mut greet, output) {
+        if self.is_stranger_to(&greet) && self.rebuild(now, Distrust::Behind, Some(peer), output) {
+            return self.resync.note_stranger();
+        }
+        if greet.filling && self.gossip.source() == Some(peer) {
+            // It has no copy to give.
+            self.gossip.close(&mut self.state, peer, output);
+        }
+        if !self.meet_fold(now, (peer, epoch), &mut greet, output) {
             return;
         }
         let Digest(held) = &greet.digest;
         if self.state.judge_claim(held).is_err() {
-            return self.rebuild(now, Distrust::Amnesia, output);
+            self.rebuild(now, Distrust::Amnesia, None, output);
+            return;
         }
-        let covered = self.collection.is_covered_by(&self.state, (peer, origin), held)
-            && !self.has_collected_outside(&greet);
+        let covered = self.gossip.is_filling(&self.state, peer)
+            || self.collection.is_covered_by(&self.state, (peer, origin), held);
         if !self.roster.is_over(peer, greet.incarnation)
             && (covered || greet.filling)
             && let Some(entry) = greet.entry.take()
@@ -324,17 +372,18 @@ impl Shard {
         self.read_clocks(now);
         let standing = self.roster.standing((peer, origin), &greet, covered);
         self.gossip.note_backlog(&self.state, peer, &greet, standing);
-        if let Some(enrolled) = self.hear_own_standing(now, peer, &greet, output) {
+        if let Some(enrolled) = self.hear_own_standing(now, (peer, epoch), &greet, output) {
             self.open_link(now, (peer, origin), &greet, (standing, new_life, enrolled), output);
         }
     }
 
-    /// Whether a peer has collected tombstones that this node lacks, but is itself without the last switch to strong
-    /// mode. Each is then behind the other, and the weaker side resyncs.
-    fn has_collected_outside(&self, greet: &Greet) -> bool {
-        let opened = self.strong.ledger().opened.as_ref();
-        greet.standing_of(self.state.config().origin) == Some(Standing::Behind)
-            && opened.is_some_and(|it| !greet.digest.0.spans(&it.base.0))
+    /// Whether this node has forgotten deletes, has never had a peer, and shares no history with a peer's cluster.
+    fn is_stranger_to(&self, greet: &Greet) -> bool {
+        !self.state.horizon().is_empty()
+            && greet.rank.members > 1
+            && !greet.filling
+            && self.members().all(|(node, _)| node == self.state.config().node)
+            && greet.digest.0.iter().all(|(origin, _)| self.state.context().last(origin) == 0)
     }
 
     /// Acts on what a peer says of this node. Returns whether this node has enrolled again; `None` if the
@@ -342,7 +391,7 @@ impl Shard {
     pub(crate) fn hear_own_standing(
         &mut self,
         now: Time,
-        peer: NodeId,
+        (peer, epoch): (NodeId, Epoch),
         greet: &Greet,
         output: &mut Output,
     ) -> Option<bool> {
@@ -358,14 +407,11 @@ impl Shard {
                 None
             }
             Some(Standing::Behind)
-                if !self.state.is_resyncing()
+                if !self.gossip.is_filling(&self.state, peer)
                     && (greet.digest.0.covers(self.state.horizon())
-                        && !self.has_collected_outside(greet)
                         || self.roster.rank(&self.state) < greet.rank) =>
             {
-                self.rebuild(now, Distrust::Behind, output);
-                self.resync.prefer(peer, greet.rank.collected);
-                None
+                (!self.ask_for_copy(now, (peer, epoch), greet, output)).then_some(false)
             }
             _ => Some(false),
         }
@@ -380,7 +426,7 @@ impl Shard {
         (standing, new_life, enrolled): (Standing, bool, bool),
         output: &mut Output,
     ) {
-        let filling = self.state.is_resyncing();
+        let filling = self.gossip.is_filling(&self.state, peer);
         let Some(opened) = self.gossip.open(&self.state, (peer, origin), greet, standing, new_life)
         else {
             return;
@@ -388,10 +434,10 @@ impl Shard {
         if greet.asks || enrolled || opened.is_untold {
             self.greet(now, peer, false, output);
         }
-        if self.state.is_doubted() && standing == Standing::Active {
-            self.rebuild(now, Distrust::Asked, output);
+        if self.state.is_doubted() && standing == Standing::Active && !self.state.is_resyncing() {
+            self.rebuild(now, Distrust::Asked, None, output);
         } else if filling {
-            self.resync.seek_donor(&mut self.state, &mut self.gossip, now, output);
+            self.resync.fetch(&mut self.state, &mut self.gossip, now, output);
         } else if opened.is_newly_open {
             self.gossip.open_first_round(&mut self.state, now, peer, output);
         }
@@ -419,7 +465,8 @@ impl Shard {
             return false;
         };
         for node in replaced {
-            self.retire(now, node, output);
+            let may_return = self.launched().is_none_or(|it| self.roster.may_return(node, it.site));
+            self.retire(now, node, may_return, output);
             self.state.notify(Notice::Info(format!(
                 "this node replaces member {node}, which is now retired"
             )));
@@ -493,6 +540,7 @@ impl Shard {
         let is_new = self.roster.member(self.state.config().node).is_none();
         self.startup = Some(Startup::new(now, launch, is_new));
         self.folding.start(now, launch.folds);
+        self.backlog.set_size(launch.backlog_size);
         self.store_flag(output);
     }
 
@@ -539,7 +587,9 @@ impl Shard {
             has_members: self.roster.actives().count() > 1,
             has_data: !self.state.vector().is_empty(),
             is_durable: self.state.keeps_records(),
-            is_catching_up: self.state.is_resyncing() || self.gossip.backlog(&self.state) > 0,
+            is_catching_up: self.state.is_resyncing()
+                || self.gossip.source().is_some()
+                || self.gossip.backlog(&self.state) > 0,
             owes_vote: self.owes_vote(),
             is_strong: self.has_log(),
             is_switch_due: self.is_switch_due(),

@@ -12,7 +12,7 @@
 //! # Components
 //! The shard owns the replicated state and one value of each component, and routes between them: a component
 //! decides, and the shard does what involves several. `clients` takes requests, `replication` merges writes,
-//! `members` runs handshakes, `upkeep` runs collection, expiry, folding and resync, and `log`, `voters` and `switch` serve
+//! `members` runs handshakes, `upkeep` runs collection, expiry, folding and joins, and `log`, `voters` and `switch` serve
 //! strong mode.
 //!
 //! # Eventual mode
@@ -30,10 +30,11 @@ use std::time::Duration;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::gossip::Gossip;
 use crate::protocol::gossip::overlay::{Arrival, Overlay};
+use crate::protocol::lifecycle::backlog::Backlog;
 use crate::protocol::lifecycle::eviction::Eviction;
 use crate::protocol::lifecycle::expiry::Expiry;
 use crate::protocol::lifecycle::folding::Folding;
-use crate::protocol::lifecycle::rebuild::{Attic, Resync};
+use crate::protocol::lifecycle::rebuild::{Need, Resync};
 use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::lifecycle::stability::Collection;
 use crate::protocol::lifecycle::startup::Startup;
@@ -76,6 +77,7 @@ pub struct Shard {
     pub(super) gossip: Gossip,
     pub(super) roster: Roster,
     pub(super) collection: Collection,
+    pub(super) backlog: Backlog,
     pub(super) expiry: Expiry,
     pub(super) folding: Folding,
     pub(super) resync: Resync,
@@ -90,8 +92,8 @@ pub struct Shard {
 
 impl Shard {
     /// A shard with what an earlier one held.
-    pub(super) fn risen(mut state: Replicated, attic: Option<Attic>, strong: Strong) -> Self {
-        state.resume(strong.epoch(), strong.orphan_bytes(), attic.is_some());
+    pub(super) fn risen(mut state: Replicated, need: Option<Need>, strong: Strong) -> Self {
+        state.resume(strong.epoch(), strong.orphan_bytes(), need.is_some());
         let expiry = Expiry::of(state.config(), state.store());
         expiry.go_on_claiming(&mut state);
         let mut shard = Self {
@@ -99,9 +101,10 @@ impl Shard {
             state,
             gossip: Gossip::default(),
             collection: Collection::default(),
+            backlog: Backlog::default(),
             expiry,
             folding: Folding::default(),
-            resync: Resync::resumed(attic),
+            resync: Resync::resumed(need),
             strong,
             eviction: Eviction::default(),
             sweep: Sweep::default(),
@@ -225,11 +228,9 @@ impl Shard {
         self.state.note_arrivals(now);
         if self.state.config().roster {
             if self.state.take_amnesia() {
-                self.rebuild(now, Distrust::Amnesia, output);
+                self.rebuild(now, Distrust::Amnesia, None, output);
             }
-            if self.has_void_fold() {
-                self.resync_for_fold(now, None, output);
-            }
+            self.resync_if_left_out(now, output);
             self.settle_roster(now, output);
             self.settle_level(now, output);
             self.collection.schedule(&self.state, now);
@@ -395,11 +396,12 @@ impl Shard {
             .left_alone(&self.state, &self.gossip, &self.roster)
             .is_some_and(|at| at <= now)
         {
-            self.finish_alone(now, output);
+            self.join(now, None, output);
         }
         if self.gossip.is_round_due(now) {
+            self.resync.fetch(&mut self.state, &mut self.gossip, now, output);
             if self.state.is_resyncing() {
-                self.go_on_filling(now, output);
+                self.seek_source(now, output);
             } else if let Some(partner) = self.gossip.next_partner(&mut self.state) {
                 let link = self.gossip.peers().live(partner).map(|link| (link.takes, link.gives));
                 if link != Some((false, false)) {
@@ -437,15 +439,15 @@ impl Shard {
 
     /// Makes the current state visible to readers.
     pub(crate) fn publish_availability(&self) {
-        let has_donor = self.resync.donor().is_some();
         let state = match () {
             () if self.halted().is_some() => Availability::Halted,
-            () if has_donor || self.gossip.is_far_behind() => Availability::Loading,
+            () if self.resync.is_loading(&self.gossip, self.state.now())
+                || self.gossip.is_far_behind() =>
+            {
+                Availability::Loading
+            }
             () if self.state.config().hesitates.is_some() && self.mode() == Mode::Eventual => {
                 Availability::Starting
-            }
-            () if self.resync.expects_donor(&self.gossip, self.state.now()) => {
-                Availability::Loading
             }
             () => Availability::Serving,
         };

@@ -18,22 +18,24 @@
 //! it was the very life that the copy's original had lived, and what was written in it was taken for
 //! known.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
 use super::Shard;
-use crate::protocol::lifecycle::rebuild::Attic;
+use crate::protocol::lifecycle::rebuild::Need;
 use crate::protocol::lifecycle::roster::INCARNATION_MAX;
 use crate::protocol::model::cell::{CellWrite, KeptCell};
 use crate::protocol::model::config::Config;
+use crate::protocol::model::fold::Context;
 use crate::protocol::model::id::Origin;
+use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::{Recording, Recovered, Replicated, hold_beaten, life_after};
 use crate::protocol::store::Store;
 use crate::protocol::store::prefetch::GROUP;
-use crate::protocol::strong::{Orphan, Strong};
+use crate::protocol::strong::Strong;
+use crate::protocol::strong::log::holds_what_does_not_count;
+use crate::protocol::strong::orphans::Orphans;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::record;
 use crate::protocol::wire::record::{Append, Begin, Record, RecordError, Recorded};
@@ -50,8 +52,11 @@ pub struct Recovery {
     life: Option<Begin>,
     ended: bool,
     horizon: VersionVector,
-    /// What was put away when the node began to fill itself anew, if it has not finished.
-    attic: Option<Attic>,
+    /// The greatest stamp of a tombstone.
+    last_delete: Option<Stamp>,
+    /// The state before an `Emptied` whose `Filled` has not come.
+    before: Option<Box<Before>>,
+    hash_seed: u64,
     /// Whether part of the records was lost.
     doubted: bool,
     /// Whether the records of the replicated log are not all there.
@@ -59,10 +64,17 @@ pub struct Recovery {
     standing: Standing,
     /// The number of the last record of the replicated log, and the records.
     group: (u64, Vec<Bytes>),
-    orphans: BTreeMap<Dot, Orphan>,
+    orphans: Orphans,
     decoder: Decoder,
     /// A unit of which the end has not come.
     unit: Option<Vec<Record>>,
+}
+
+/// What a replica held when a resync began. Releases before 0.4.0 emptied the store then.
+struct Before {
+    store: Store,
+    vector: VersionVector,
+    horizon: VersionVector,
 }
 
 /// Decodes the pieces of one shard's journal, in order.
@@ -99,24 +111,25 @@ impl Recovery {
             life: None,
             ended: false,
             horizon: VersionVector::default(),
-            attic: None,
+            last_delete: None,
+            before: None,
+            hash_seed,
             doubted: false,
             has_holes: false,
             standing: Standing::default(),
             group: (0, Vec::new()),
-            orphans: BTreeMap::new(),
+            orphans: Orphans::default(),
             decoder: Decoder::default(),
             unit: None,
         }
     }
 
-    /// Takes note that part of the records was lost. The shard shows what there is, and fills itself
-    /// anew as soon as it meets a peer that can tell what is missing. As a voter it has forgotten what it
+    /// Takes note that part of the records was lost. The shard shows what there is, and resyncs
+    /// as soon as it meets a peer that can tell what is missing. As a voter it has forgotten what it
     /// has said, and comes back under another number.
     pub fn doubt(&mut self) {
         self.doubted = true;
         self.has_holes = true;
-        self.attic.iter_mut().for_each(Attic::doubt);
     }
 
     /// How many cells have been found so far.
@@ -184,6 +197,7 @@ impl Recovery {
             Record::Counter(counter) => self.lamport = self.lamport.max(counter),
             Record::Cell(cell) => {
                 self.hold(&cell);
+                self.make_way(&cell);
                 let (numbers, CellWrite { key, field, content, seen }) =
                     ((cell.stamp, cell.seq), cell.cell);
                 let is_last = !matches!(next, Some(Record::Cell(next)) if next.cell.key == key);
@@ -209,14 +223,9 @@ impl Recovery {
             }
             Record::Held(held) => self.vector.merge(&held),
             Record::Horizon(horizon) => self.horizon.merge(&horizon),
-            Record::Emptied => {
-                self.put_away();
-                if std::mem::take(&mut self.doubted) {
-                    self.attic.iter_mut().for_each(Attic::doubt);
-                }
-            }
+            Record::Emptied => self.put_away(),
             Record::Doubted => self.doubted = true,
-            Record::Filled => self.attic = None,
+            Record::Filled => (self.before, self.doubted) = (None, false),
             // What stands in a snapshot and in the journal behind it counts once.
             Record::Group(number, ..) if number <= self.group.0 => {}
             Record::Group(number, replace, records) => {
@@ -232,23 +241,61 @@ impl Recovery {
             Record::Forgotten(keys) => {
                 keys.iter().for_each(|(key, last)| self.store.forget(key, *last));
             }
-            Record::Orphan(orphan) => drop(self.orphans.insert(orphan.dot, *orphan)),
-            Record::Dismissed => self.orphans.clear(),
+            Record::Orphan(orphan) => self.orphans.keep(*orphan, false),
+            Record::Pending(orphan) => self.orphans.keep(*orphan, true),
+            Record::Reapplied(dots) => dots.into_iter().for_each(|dot| self.orphans.remove(dot)),
+            Record::Dismissed => self.orphans = Orphans::default(),
         }
         self.store.forget_displaced();
     }
 
-    /// Puts what is here into the attic, but for the roster.
-    fn put_away(&mut self) {
-        let cells: Vec<_> = self.store.of_clients().collect();
-        let fold = self.store.fold_record(self.vector.marker());
-        self.store.clear();
-        let vector = std::mem::take(&mut self.vector);
-        let horizon = std::mem::take(&mut self.horizon);
-        match &mut self.attic {
-            Some(attic) => attic.add(cells),
-            None => self.attic = Some(Attic::of(cells, (vector, fold), horizon)),
+    /// Collects the tombstones that were gone when a cell with a lower stamp took its place.
+    fn make_way(&mut self, Recorded { stamp, seq, cell, .. }: &Recorded) {
+        let floor = role::floor(role::role_of(&cell.key, &cell.field), *stamp, &cell.content);
+        if self.last_delete > Some(floor) {
+            for dot in self.store.tombstones_over(*stamp, *seq, cell) {
+                let is_folded =
+                    || self.store.fold_record(self.vector.marker()).is_some_and(|it| it.holds(dot));
+                if self.horizon.contains(dot) || is_folded() {
+                    self.store.collect(dot);
+                }
+            }
         }
+        self.note_delete(*stamp, cell);
+    }
+
+    fn note_delete(&mut self, stamp: Stamp, cell: &CellWrite) {
+        if cell.content.value().is_none() {
+            self.last_delete = self.last_delete.max(Some(stamp));
+        }
+    }
+
+    /// Begins again with nothing, and keeps what is here until `Filled`.
+    fn put_away(&mut self) {
+        self.take_back();
+        let store = std::mem::replace(&mut self.store, Store::new(self.hash_seed));
+        let (vector, horizon) =
+            (std::mem::take(&mut self.vector), std::mem::take(&mut self.horizon));
+        self.before = Some(Box::new(Before { store, vector, horizon }));
+    }
+
+    /// Goes back to what was put away, with the cells that have come since. Returns whether that had clients' data.
+    fn take_back(&mut self) -> Option<bool> {
+        let Before { mut store, mut vector, horizon } = *self.before.take()?;
+        let (fold, had_data) = (store.fold_record(vector.marker()), store.has_data());
+        for (stamp, dot, cell) in self.store.all() {
+            if !(Context { vector: &vector, fold: fold.as_ref() }).contains(dot) {
+                vector.insert(dot);
+                store.merge(stamp, dot.seq, cell);
+                store.forget_displaced();
+            }
+        }
+        // A marker says that a resync of 0.3.0 had the whole copy. The next join brings it again.
+        if self.vector.marker().is_none() {
+            vector.merge(&self.vector);
+        }
+        (self.store, self.vector, self.horizon) = (store, vector, horizon);
+        Some(had_data)
     }
 
     fn hold(&mut self, cell: &Recorded) {
@@ -261,6 +308,7 @@ impl Recovery {
         let KeptCell { stamp, seq, .. } = kept;
         self.vector.insert(Dot { origin: stamp.origin, seq });
         self.pass(stamp);
+        self.note_delete(stamp, &kept.cell);
         let is_last = next.is_none_or(|next| next.cell.key != kept.cell.key);
         self.store.restore(kept, is_last);
     }
@@ -274,7 +322,7 @@ impl Recovery {
     ///
     /// `config` may name any origin and incarnation: they follow from the records. `dice` is random.
     pub fn into_shard(mut self, mut config: Config, dice: u32) -> (Shard, Append) {
-        let fills = self.attic.is_some();
+        let had_data = self.take_back();
         let incarnation = life_after(self.life.map_or(0, |life| life.incarnation), dice);
         if !self.ended {
             self.lamport = self.lamport.max(self.ceiling);
@@ -290,23 +338,14 @@ impl Recovery {
         // So that the next life is above this one, however early this one dies.
         let mut recording = Recording::default();
         recording.reserve(self.lamport, &mut append);
-        if fills {
-            let roster: Vec<_> = self.store.of_members().collect();
-            self.put_away();
-            append.emptied();
-            for (stamp, dot, cell) in roster {
-                self.vector.insert(dot);
-                append.cell(stamp, dot.seq, 0, &cell);
-                self.store.merge(stamp, dot.seq, cell);
-            }
-        }
         // The horizon is recorded before the first tombstone goes, and covers those whose turn had
         // not come: what they had beaten is marked here, as it would have been then.
         let mut beaten = VersionVector::default();
         let fold = self.store.fold_record(self.vector.marker());
         let is_dropped = |origin| fold.as_ref().is_some_and(|it| it.drops(origin));
-        for seen in
-            self.store.collect_all(|dot| self.horizon.contains(dot) || is_dropped(dot.origin))
+        for seen in self
+            .store
+            .collect_all(|dot| Context { vector: &self.horizon, fold: fold.as_ref() }.contains(dot))
         {
             let seen = seen.without(is_dropped).unwrap_or(seen);
             beaten.merge(&hold_beaten(&seen, config.origin, self.lamport, &mut self.vector));
@@ -315,7 +354,7 @@ impl Recovery {
             append.held(&beaten);
         }
         self.store.forget_displaced();
-        let Self { store, vector, lamport, horizon, attic, doubted, mut standing, .. } = self;
+        let Self { store, vector, lamport, horizon, doubted, mut standing, .. } = self;
         if self.has_holes && standing.votes() {
             // What it has said it does not know, so it could contradict itself.
             standing.forget_voter();
@@ -329,12 +368,15 @@ impl Recovery {
             // What was brought back from another cluster may be of later epochs.
             standing.begin_at(Epoch(self.epoch.0.next_multiple_of(2)));
         }
-        let strong = Strong::risen(standing, self.group, self.orphans);
-        // Who fills itself need not do so once more.
-        let doubted = doubted && !fills;
         let recovered = Recovered { vector, horizon, lamport, doubted, recording };
         let state = Replicated::recovered(config, store, recovered);
-        let (mut shard, mut output) = (Shard::risen(state, attic, strong), Output::default());
+        // 0.3.0 forgot that it was left out when its resync began.
+        standing.left_out |= had_data == Some(true) && holds_what_does_not_count(&state, &standing);
+        let is_partial = had_data == Some(false) && state.store().has_data();
+        let need = (had_data.is_some() || standing.left_out)
+            .then(|| Need::resumed(had_data.is_some(), is_partial));
+        let strong = Strong::risen(standing, self.group, self.orphans);
+        let (mut shard, mut output) = (Shard::risen(state, need, strong), Output::default());
         output.append = append;
         shard.retire_backed_up_members(&mut output);
         (shard, output.append)
@@ -354,7 +396,6 @@ mod tests {
     use crate::protocol::store::Cursor;
     use crate::protocol::store::prevails;
     use crate::protocol::wire::boundary::{Input, Output, Request, Token};
-    use crate::protocol::wire::event::Distrust;
 
     impl Recovery {
         /// What these pieces of a journal come to.
@@ -493,31 +534,6 @@ mod tests {
             let recovery = Recovery::of(7, export.pieces().chain(pieces[from..].iter().copied()));
             let (again, _) = recovery.into_shard(config(Durability::Always), 2);
             assert_eq!(again.store().keys_live(), 14);
-        }
-    }
-
-    /// Of a node that begins anew under its own name all that it has written stays: also where that is far
-    /// more than the journal takes in one piece, and however far the disk had come in a crash.
-    #[test]
-    fn what_stays_when_a_node_begins_anew_is_there_as_a_whole_or_not_at_all() {
-        let (mut shard, begin) = Recovery::new(7).into_shard(config(Durability::Always), 1);
-        let mut output = Output::default();
-        let value = vec![5; 1 << 20];
-        for key in 0..80u8 {
-            shard.take_set(&[key], &value, &mut output);
-        }
-        let written = std::mem::take(&mut output).append;
-        shard.rebuild(Time::START, Distrust::Behind, &mut output);
-        assert!(shard.is_filling() && shard.store().keys_live() == 80);
-        let pieces: Vec<_> = output.append.pieces().collect();
-        let (count, longest) = (pieces.len(), pieces.iter().map(|it| it.len()).max().unwrap());
-        assert!(count > 10 && longest < 6 << 20, "{count} of {longest} bytes");
-        for durable in [0, 1, 2, count - 2, count - 1, count] {
-            let pieces = pieces[..durable].iter().copied();
-            let recovery = Recovery::of(7, begin.pieces().chain(written.pieces()).chain(pieces));
-            assert_eq!(recovery.store.keys_live(), 80, "{durable} of {count}");
-            assert!(recovery.attic.is_none() || durable >= count - 1);
-            assert!(recovery.attic.is_some() || durable < count);
         }
     }
 

@@ -4,6 +4,7 @@ use super::Shard;
 use crate::protocol::command::change::Change;
 use crate::protocol::gossip::load_of;
 use crate::protocol::gossip::overlay::Carrier;
+use crate::protocol::lifecycle::join::Peer;
 use crate::protocol::model::cell::{CellWrite, Content, Write};
 use crate::protocol::model::digest::{Digest, DigestHash};
 use crate::protocol::model::id::NodeId;
@@ -27,9 +28,19 @@ const PREFETCHED_WRITES: usize = 64;
 impl Shard {
     /// Marks and merges the cells of a write that are missing.
     pub(crate) fn merge(&mut self, write: Write, output: &mut Output) -> Merge {
-        if self.state.is_folded(write.stamp) {
-            return Merge::Known;
+        match self.state.is_folded_or_reopens(&write) {
+            true => Merge::Known,
+            false => self.merge_cells(write, false, output),
         }
+    }
+
+    /// A `join` merges cells whatever the vector says, and keeps readers out by itself.
+    pub(super) fn merge_cells(
+        &mut self,
+        write: Write,
+        is_join: bool,
+        output: &mut Output,
+    ) -> Merge {
         let dots = write.dot()..=write.last_dot();
         self.state.hold_covered(&write);
         let Write { stamp, seq: first, cells, covers, apart } = write;
@@ -37,14 +48,14 @@ impl Shard {
         let (mut missing, mut stands) = (false, true);
         let whole = (2..=WHOLE_CELLS_MAX).contains(&cells.len()) && !apart
             || cells.first().is_some_and(|cell| is_mark(&cell.key));
-        let several = whole.then(|| self.state.store().reader().several());
+        let several = (whole && !is_join).then(|| self.state.store().reader().several());
         output.append.hold();
         let mut cells = (0..).zip(cells).peekable();
         while let Some((more, mut cell)) = cells.next() {
             let hint = cell.seen.take_event();
             output.append.go_on();
             let dot = Dot { origin: stamp.origin, seq: first + more };
-            if !self.state.hold_dot(dot) {
+            if !self.state.hold_dot(dot) && !is_join {
                 stands = false;
                 continue;
             }
@@ -222,11 +233,14 @@ impl Shard {
         output: &mut Output,
     ) {
         let mut writes = std::mem::take(&mut chunk.writes);
+        if self.gossip.source() == Some(peer) {
+            return self.receive_copy(now, (peer, round), chunk, writes, output);
+        }
         Log::sift(&self.strong.standing, &mut writes);
         let load = load_of(&writes);
         self.gossip.compare(&mut self.state, peer, round, &writes, output);
-        self.resync.look_beneath(&writes, self.state.config().hash_seed);
-        let is_short = chunk.number == 0 && chunk.captured.is_some() && !self.state.is_resyncing();
+        let has_forgotten = self.forget_deletes((peer, round), &chunk, &writes, output);
+        let is_short = chunk.is_only();
         let Some(merged) = self.take_in((peer, Carrier::Round), writes, is_short, output) else {
             return;
         };
@@ -249,24 +263,83 @@ impl Shard {
             (load, missing),
             output,
         );
-        let Some((mut captured, delta)) = complete else { return };
-        self.strong.log.sift_captured(&self.state, &self.strong.standing, &mut captured);
-        if !self.gossip.trusts(&mut self.state, peer, &captured, output) {
+        if let Some((mut captured, delta)) = complete {
+            self.strong.log.sift_captured(&self.state, &self.strong.standing, &mut captured);
+            if self.gossip.trusts(&mut self.state, peer, &captured, output) {
+                self.state.hold(&captured.vector, output);
+                self.gossip.end_delta(&mut self.state, now, delta, output);
+            }
+        }
+        if has_forgotten {
+            // The horizon has risen without the members' reports.
+            let others: Vec<_> = self.gossip.peers().ids().filter(|it| *it != peer).collect();
+            for other in others {
+                self.gossip.close(&mut self.state, other, output);
+                self.greet(now, other, true, output);
+            }
+        }
+    }
+
+    /// Forgets the deletes that a delta's sender has forgotten, where its cells have survived them. Returns whether
+    /// there were any.
+    fn forget_deletes(
+        &mut self,
+        (peer, round): (NodeId, RoundId),
+        chunk: &Chunk,
+        writes: &[Write],
+        output: &mut Output,
+    ) -> bool {
+        if self.state.store().tombstones() == 0
+            || self.has_log()
+            || !self.gossip.would_follow(peer, round, chunk)
+        {
+            return false;
+        }
+        let Some(link) = self.gossip.peers().live(peer) else { return false };
+        let seen = chunk.captured.as_ref().map_or(&link.held, |it| &it.vector);
+        let mut has_forgotten = false;
+        for write in writes {
+            for (seq, cell) in (write.seq..).zip(&write.cells) {
+                let dot = Dot { origin: write.stamp.origin, seq };
+                if cell.content.value().is_some() && !self.state.context().contains(dot) {
+                    has_forgotten |=
+                        self.state.forget_deletes_over((write.stamp, seq), cell, seen, output);
+                }
+            }
+        }
+        has_forgotten
+    }
+
+    /// Takes a chunk of the source's full copy, and joins the copy once it is complete.
+    fn receive_copy(
+        &mut self,
+        now: Time,
+        (peer, round): (NodeId, RoundId),
+        chunk: Chunk,
+        writes: Vec<Write>,
+        output: &mut Output,
+    ) {
+        if let Some(why) = writes.iter().find_map(|write| self.state.judge(write).err()) {
+            return self.gossip.distrust(&mut self.state, peer, why, output);
+        }
+        let (load, count) = (load_of(&writes), writes.len());
+        let Some(copy) = self.resync.copy_of(&self.state, &self.gossip, round, output) else {
             return;
+        };
+        let streamed = copy.add(&self.state, writes);
+        self.publish_availability();
+        self.take_in((peer, Carrier::Round), streamed, false, output);
+        let complete =
+            self.gossip.follow_chunk(&self.state, now, (peer, round), chunk, (load, count), output);
+        let Some((captured, delta)) = complete else { return };
+        let copy = self.resync.take_copy();
+        if self.gossip.trusts(&mut self.state, peer, &captured, output) {
+            self.gossip.end_delta(&mut self.state, now, delta, output);
+            // Without a horizon, the peer had not heard yet that this node wants a copy.
+            if let Some((copy, horizon)) = copy.zip(captured.horizon.as_ref()) {
+                self.join(now, Some(Peer { copy, vector: &captured.vector, horizon }), output);
+            }
         }
-        if self.resync.restart_after_fold(
-            &mut self.state,
-            &mut self.gossip,
-            &captured.vector,
-            output,
-        ) {
-            return self.greet(now, peer, true, output);
-        }
-        match self.state.is_resyncing() {
-            true => self.finish_filling(now, captured, output),
-            false => self.state.hold(&captured.vector, output),
-        }
-        self.gossip.end_delta(&mut self.state, now, delta, output);
     }
 
     /// A peer holds the same dots but other cells.
@@ -294,7 +367,7 @@ impl Shard {
         }
     }
 
-    /// In strong mode a peer has other cells: begins anew if it is this node that is damaged.
+    /// In strong mode a peer has other cells: resyncs if it is this node that is damaged.
     pub(crate) fn differ_from_voter(&mut self, now: Time, peer: NodeId, output: &mut Output) {
         if !self.votes(peer) || !self.gossip.confirms_damage(&mut self.state, peer) {
             return;

@@ -110,15 +110,15 @@ impl Shard {
         if !without.is_empty() {
             let names = without.iter().map(|(node, _)| self.roster.describe_member(*node));
             self.state.notify(Notice::Warning(format!(
-                "strong mode began without {}. A member that was left out rejoins by itself; \
-                 `quorumor orphans` there lists the writes that only it held",
+                "strong mode began without {}. A member that was left out rejoins by itself, with \
+                 the writes that only it held",
                 names.collect::<Vec<_>>().join(", ")
             )));
         }
         for (node, life) in without {
             let member = self.roster.member(*node);
             if member.is_some_and(|member| member.incarnation <= *life) {
-                self.retire(now, *node, output);
+                self.retire(now, *node, true, output);
             }
         }
     }

@@ -1,25 +1,26 @@
-//! Background work: clocks, tombstone collection, expiry, folding and resync.
+//! Background work: clocks, tombstone collection, expiry, folding, the backlog and joins.
+
+use std::time::Duration;
 
 use super::Shard;
 use crate::protocol::lifecycle::expiry::{LogView, claim_cell};
 use crate::protocol::lifecycle::folding::{Needed, Step, can_apply};
+use crate::protocol::lifecycle::join::{Obstacle, Peer, Plan, Trust, plan};
 use crate::protocol::lifecycle::stability::{Collection, CollectionStatus};
-use crate::protocol::model::cell::{CellWrite, Content, Key};
+use crate::protocol::model::cell::Write;
 use crate::protocol::model::fold::Fold;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::LEVEL_0_3;
-use crate::protocol::model::stamp::Stamp;
+use crate::protocol::model::level::{LEVEL_0_3, LEVEL_0_4};
+use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::clock::Clock;
 use crate::protocol::store::claim::{Claim, GRACE};
 use crate::protocol::store::deadlines::bound_before;
 use crate::protocol::strong::STEP_MILLISECONDS_MIN;
-use crate::protocol::strong::orphans::Orphans;
 use crate::protocol::wire::boundary::Output;
-use crate::protocol::wire::chunk::Captured;
 use crate::protocol::wire::event::{Distrust, Event};
-use crate::protocol::wire::member::{Greet, Rank, State};
+use crate::protocol::wire::member::{Greet, State};
 use crate::protocol::wire::notice::Notice;
 
 impl Shard {
@@ -101,11 +102,9 @@ impl Shard {
         }
     }
 
-    /// Retires members that have been away too long.
+    /// Retires members that have been away too long, and gives up the backlog of retired ones once it is full.
     ///
-    /// Only where a majority is linked (`roster/majority`): of two sides of a partition that retired
-    /// each other, one has to begin anew, and deletions that it has collected meanwhile are lost. So
-    /// at the most one side does it by itself; where neither can, a person decides.
+    /// Only where a majority is linked (`roster/majority`), so that at most one side of a partition does it by itself.
     ///
     /// For how long somebody has been away is not recorded: it counts anew after a start, and whichever
     /// member has counted long enough retires it for all.
@@ -124,9 +123,41 @@ impl Shard {
                 && (absence >= self.state.config().retire_after
                     || self.collection.evicts(&mut self.state, &self.roster, node, absence))
             {
-                self.retire(now, node, output);
+                self.retire(now, node, true, output);
             }
         }
+        // Taking back a claim after the clocks were set back needs every awaited member.
+        let must_forget = self.state.is_full() || self.expiry.claim_is_ahead(&self.state);
+        for node in self.backlog.step(&self.state, &self.roster, must_forget) {
+            if let Some(member) = self.roster.member(node).filter(|_| retires).cloned() {
+                self.enroll(now, node, member, false, output);
+                self.state.notify(Notice::Warning(format!(
+                    "the backlog is full (--backlog-size): forgetting deleted and expired keys that were kept for {}. \
+                     It can still return, with its own writes",
+                    self.roster.describe_member(node)
+                )));
+            }
+        }
+    }
+
+    /// About how many bytes of the node's backlog this replica has, and the node's limit.
+    pub(crate) fn backlog_bytes(&self) -> (usize, usize) {
+        (self.backlog.bytes(&self.state, &self.roster), self.backlog.size(&self.state))
+    }
+
+    /// Takes how many bytes of the node's backlog its other replicas have.
+    pub(crate) fn share_backlog(&mut self, other_bytes: usize) {
+        self.backlog.set_other_bytes(other_bytes);
+    }
+
+    /// The peer whose full copy this replica fetches.
+    pub(crate) fn source(&self) -> Option<NodeId> {
+        self.gossip.source()
+    }
+
+    /// Whether the cluster keeps a backlog for this retired member.
+    pub(crate) fn has_backlog(&self, node: NodeId) -> bool {
+        self.roster.has_backlog(node)
     }
 
     /// Forgets what is ripe for everybody, and claims what can be claimed, if the time has come.
@@ -235,11 +266,13 @@ impl Shard {
         // A member that has left is still handing over its writes.
         let has_left = |peer| self.roster.member(peer).is_some_and(|it| it.state == State::Left);
         self.wire_level() >= LEVEL_0_3
-            && self.roster.actives().all(|(node, _)| node >= own && self.is_open_to(node))
+            && self.roster.awaited().all(|(node, _)| node >= own && self.is_open_to(node))
             && !self.peers().any(|peer| has_left(peer) || self.fills_itself(peer))
             && ledger.opened.as_ref().is_none_or(|it| self.state.vector().spans(&it.base.0))
             && ledger.is_ready(self.state.vector())
-            && !(self.state.is_resyncing() || self.roster.is_leaving() || self.has_void_fold())
+            && !(self.state.is_resyncing()
+                || self.roster.is_leaving()
+                || self.gossip.source().is_some())
             && !(self.is_switching()
                 || self.is_recovering()
                 || self.strong.standing.is_superseded())
@@ -261,7 +294,7 @@ impl Shard {
     }
 
     /// Whether strong mode began without the fold that this node has applied.
-    pub(crate) fn has_void_fold(&self) -> bool {
+    fn has_void_fold(&self) -> bool {
         let (Some(fold), Some(opened)) = (self.state.fold(), &self.strong.ledger().opened) else {
             return false;
         };
@@ -274,199 +307,223 @@ impl Shard {
     pub(crate) fn meet_fold(
         &mut self,
         now: Time,
-        peer: NodeId,
+        (peer, epoch): (NodeId, Epoch),
         greet: &mut Greet,
         output: &mut Output,
     ) -> bool {
-        let theirs = &greet.digest.0;
-        if greet.filling
-            || self.state.is_resyncing()
-            || theirs.marker() == self.state.vector().marker()
-        {
+        let (theirs, ours) = (greet.digest.0.fold_order(), self.state.vector().fold_order());
+        if greet.filling || self.gossip.is_filling(&self.state, peer) || theirs == ours {
             return true;
         }
-        let is_stale = self.state.fold().is_some_and(|it| it.succeeds(theirs));
         // A fold from outside the fence would not be part of the switch's base.
-        if is_stale || !self.fence_admits(peer) {
-            let is_stale = is_stale && !self.has_void_fold();
-            if self.gossip.suspend(&mut self.state, (peer, is_stale), output) || greet.asks {
-                self.greet(now, peer, false, output);
+        if theirs > ours && self.fence_admits(peer) {
+            let opened = self.strong.ledger().opened.as_ref().map(|it| it.epoch);
+            let fold = self.state.store().fold_record(greet.digest.0.marker());
+            if let Some(fold) =
+                fold.filter(|it| Some(it.terms.epoch) >= opened && can_apply(&self.state, it))
+            {
+                self.apply_fold(now, fold, Some(peer), output);
+                greet.asks = true;
+                return true;
             }
-            return false;
+            if self.ask_for_copy(now, (peer, epoch), greet, output) {
+                return false;
+            }
         }
-        let opened = self.strong.ledger().opened.as_ref().map(|it| it.epoch);
-        let fold = self.state.store().fold_record(theirs.marker());
-        if let Some(fold) =
-            fold.filter(|it| Some(it.terms.epoch) >= opened && can_apply(&self.state, it))
+        if self.gossip.suspend(&mut self.state, (peer, theirs < ours), output) || greet.asks {
+            self.greet(now, peer, false, output);
+        }
+        false
+    }
+
+    /// Begins to fetch a peer's copy for a join, unless another is being fetched. Returns whether it did.
+    pub(crate) fn ask_for_copy(
+        &mut self,
+        now: Time,
+        (peer, epoch): (NodeId, Epoch),
+        greet: &Greet,
+        output: &mut Output,
+    ) -> bool {
+        // A peer in an earlier epoch may have been left out.
+        if self.gossip.source().is_some()
+            || greet.filling
+            || epoch != self.state.epoch()
+            || self.roster.is_leaving()
         {
-            self.apply_fold(now, fold, Some(peer), output);
-            greet.asks = true;
-        } else if greet.rank.members == Rank::SUCCESSOR {
-            self.gossip.close(&mut self.state, peer, output);
-            self.resync_for_fold(now, Some((peer, greet.rank.collected)), output);
             return false;
         }
+        if !self.state.store().has_data() {
+            return self.rebuild(now, Distrust::Behind, Some(peer), output);
+        }
+        self.gossip.close(&mut self.state, peer, output);
+        self.resync.choose(&mut self.gossip, now, peer);
+        output.events.push(Event::Rebuilding { why: Distrust::Behind });
+        self.greet(now, peer, true, output);
         true
     }
 
-    /// Resyncs under a new origin, as the present one may have been dropped.
-    pub(crate) fn resync_for_fold(
-        &mut self,
-        now: Time,
-        donor: Option<(NodeId, u64)>,
-        output: &mut Output,
-    ) {
-        self.state.expose_origin();
-        self.rebuild(now, Distrust::Behind, output);
-        donor.into_iter().for_each(|(donor, collected)| self.resync.prefer(donor, collected));
-    }
-
-    /// Whether this node fills itself anew: reads show only what has come so far.
+    /// Whether this node resyncs: it gives nothing to its peers until it has joined the data of one.
     pub fn is_filling(&self) -> bool {
         self.state.is_resyncing()
     }
 
-    /// Whether a live peer fills itself anew, as far as it has said so.
+    /// Whether a live peer wants a full copy, as far as it has said so.
     pub fn fills_itself(&self, peer: NodeId) -> bool {
         self.gossip.peers().live(peer).is_some_and(|peer| peer.filling)
     }
 
-    /// Puts away what is here and begins to fill itself, unless it is about to leave.
-    pub(crate) fn rebuild(&mut self, now: Time, why: Distrust, output: &mut Output) {
-        if self.roster.is_leaving() || !self.resync.admits(now, why) {
-            return;
+    /// Begins a resync under a new origin, unless this node is about to leave. Returns whether it did.
+    pub(crate) fn rebuild(
+        &mut self,
+        now: Time,
+        why: Distrust,
+        preferred: Option<NodeId>,
+        output: &mut Output,
+    ) -> bool {
+        if self.roster.is_leaving() || !self.resync.begin(now, why, preferred) {
+            return false;
         }
         self.strong.log.stop_following(&self.state, &mut self.strong.standing, output);
-        let keeps_origin = self.resync.begin(&mut self.state, now, why);
-        self.roster.forget_own_entry();
-        // Under its old origin, a new replica would take a slow peer's verdict on its empty state for news.
-        // It would resync again, and restamp other members' writes over their later ones.
-        let is_new_replica = || {
-            self.launched().is_some_and(|launch| launch.is_placed)
-                && self.state.store().all().all(|(_, _, cell)| cell.key.is_reserved())
-        };
-        if !keeps_origin || is_new_replica() {
-            self.begin_life(0, output);
-        }
-        self.resync.empty(&mut self.state, &mut self.gossip, output);
+        self.state.begin_resync();
+        self.state.counters_mut().rebuilds += 1;
+        self.begin_life(0, output);
         self.gossip.close_all(&mut self.state, output);
-        self.collection = Collection::default();
         output.events.push(Event::Rebuilding { why });
         self.enroll_self(now, output);
         self.greet_all(now, output);
+        true
     }
 
-    /// What a node that fills itself does from time to time, instead of a round.
-    pub(crate) fn go_on_filling(&mut self, now: Time, output: &mut Output) {
-        self.resync.seek_donor(&mut self.state, &mut self.gossip, now, output);
-        if let Some(donor) = self.resync.donor() {
-            if !self.gossip.is_receiving_from(donor) {
-                self.gossip.open_round(&mut self.state, now, donor, output);
-            }
+    /// Resyncs if a switch has gone on without this member's writes, or without its fold.
+    pub(crate) fn resync_if_left_out(&mut self, now: Time, output: &mut Output) {
+        if !self.strong.standing.left_out && self.has_void_fold() {
+            self.strong.standing.left_out = true;
+            self.record_standing(output);
+        }
+        if self.strong.standing.left_out {
+            self.rebuild(now, Distrust::LeftOut, None, output);
+        }
+    }
+
+    /// What a resyncing node does instead of a round, while it has no source.
+    pub(crate) fn seek_source(&mut self, now: Time, output: &mut Output) {
+        if self.gossip.source().is_some() {
             return;
         }
         let peers: Vec<_> = self.gossip.peers().ids().collect();
-        let all_fill = peers.iter().all(|peer| self.fills_itself(*peer));
-        if all_fill && !peers.is_empty() && self.resync.has_waited_enough(now) {
-            return self.finish_alone(now, output);
+        // Any member may have the base that a left-out one needs.
+        let has_all_links =
+            self.roster.actives().all(|(node, _)| self.gossip.is_linked(&self.state, node));
+        let is_hopeless = peers.iter().all(|peer| self.fills_itself(*peer))
+            && (!self.strong.standing.left_out || has_all_links);
+        if is_hopeless && !peers.is_empty() && self.resync.has_waited_enough(now) {
+            return self.join(now, None, output);
         }
         peers.into_iter().for_each(|peer| self.ask_greeting(now, peer, output));
     }
 
-    /// Goes on with what this node had, without a donor.
-    pub(crate) fn finish_alone(&mut self, now: Time, output: &mut Output) {
-        let (lamport, horizon) = (self.state.lamport(), Some(VersionVector::default()));
-        let nothing = Captured { vector: VersionVector::default(), lamport, horizon };
-        self.finish_filling(now, nothing, output);
-    }
-
-    /// Takes over what a donor held when it began to answer, now that all of it has come.
-    pub(crate) fn finish_filling(&mut self, now: Time, captured: Captured, output: &mut Output) {
-        let Some(horizon) = captured.horizon else { return };
-        // A node that has promised to write nothing makes nothing anew before the switch has ended: what it has
-        // put away counts or not by what that comes to. Not for long, and not if the switch waits for it.
-        if !self.resync.has_waited_enough(now) && self.is_fenced() && !self.is_bereft() {
-            return;
+    /// Joins the source's copy with this replica's data. Without one, a resync goes on with what is here.
+    pub(crate) fn join(&mut self, now: Time, peer: Option<Peer<'_>>, output: &mut Output) {
+        let (need, source) = (self.resync.need(), self.gossip.source());
+        let Some(plan) = self.plan_join(now, peer) else { return };
+        let Plan { removed, taken, orphans, kept, vector, horizon, shrinks } = plan;
+        if self.has_log() {
+            self.strong.log.stop_following(&self.state, &mut self.strong.standing, output);
         }
-        let Some(fill) = self.resync.end(&mut self.state, (&captured.vector, horizon), output)
-        else {
-            return;
-        };
-        if self.state.fold().is_some() {
-            self.roster.forget_past(&self.state, &self.gossip);
-            self.folding.prune_anew(now);
+        self.gossip.close_all(&mut self.state, output);
+        self.gossip.drop_exchanges();
+        self.gossip.give_up_repair();
+        output.append.hold();
+        let several = self.state.store().reader().several();
+        removed.iter().for_each(|(key, dots)| self.state.remove_cells(key, dots, output));
+        for (stamp, dot, cell) in taken {
+            self.merge_cells(Write::new(stamp, dot.seq, [cell]), true, output);
         }
-        if let Some(claim) =
-            self.expiry.take_over_claim(&self.state, fill.donor(), &captured.vector)
-        {
+        self.state.end_join(
+            vector,
+            horizon,
+            shrinks || need.is_some_and(|it| it.is_resumed),
+            output,
+        );
+        drop(several);
+        self.strong.orphans.keep_all(&mut self.state, orphans, output);
+        if std::mem::take(&mut self.strong.standing.left_out) {
+            self.record_standing(output);
+        }
+        output.append.release();
+        self.resync.end();
+        self.state.counters_mut().rebuilds += u64::from(need.is_none());
+        self.roster.forget_past(&self.state, &self.gossip);
+        self.collection.forget_reports(&self.roster);
+        self.gossip.forget_reports();
+        self.folding.prune_anew(now);
+        // A dropped origin writes no more, and its counts may be orphans now.
+        let origin = self.state.config().origin;
+        if self.state.fold().is_some_and(|it| it.drops(origin)) {
+            self.begin_life(0, output);
+        }
+        if self.roster.active(self.state.config().node) != Some(self.state.config().origin) {
+            self.enroll_self(now, output);
+        }
+        if let Some(claim) = self.expiry.take_over_claim(&self.state, source, need.is_none()) {
             self.make_claim(now, claim, output);
         }
-        let is_last = self.is_surely_bereft();
-        self.gossip.close_all(&mut self.state, output);
-        let known = (&self.roster, self.strong.ledger(), &captured.vector);
-        let mut merge = fill.merge_plan(&self.state, known, |stamp, dot| {
-            Orphans::fate(&self.state, &self.strong.standing, stamp, dot, is_last)
-        });
-        if merge.uncounted > 0 {
-            self.state.notify(Notice::Warning(format!(
-                "increments that this node made or received while it was cut off are lost for {} counters: the \
-                 cluster has folded their writers meanwhile, and adding them could double a count",
-                merge.uncounted
-            )));
-        }
-        for write in std::mem::take(&mut merge.stay) {
-            self.merge(write, output);
-        }
-        self.strong.orphans.keep_all(&mut self.state, std::mem::take(&mut merge.orphans), output);
-        let (mut kept, mut exhausted) = (0, false);
-        let mut rewrites = fill.rewrites(&self.state, merge.again);
-        while let Some((of, writes)) =
-            rewrites.next(&self.state, self.expiry.judged_at(&self.state, self.state.wall()))
-        {
-            for cells in writes {
-                let keys: Vec<Key> = cells.iter().map(|cell| cell.key.clone()).collect();
-                let Some((stamp, dot)) = self.write_own(now, cells, output) else {
-                    exhausted = true;
-                    continue;
-                };
-                kept += 1;
-                output.events.push(Event::Rewritten { of, stamp, dot, keys });
-            }
-        }
-        for (of, dot, cell) in merge.deleted {
-            // What replaced it here has done so again, if it was not a deletion.
-            if self.state.store().shows(dot) {
-                kept += usize::from(self.delete_anew(now, of, cell, output));
-            }
-        }
-        // What could not be made anew stays in the attic on disk.
-        if !exhausted {
-            if self.state.keeps_records() {
-                output.append.filled();
-            }
-            if let Some(member) =
-                self.roster.entry_after_resync(&self.state, fill.had(), &captured.vector)
-            {
-                self.enroll(now, self.state.config().node, member, output);
-            }
-        }
-        output.events.push(Event::Rebuilt { kept });
+        self.expiry.go_on_claiming(&mut self.state);
+        output
+            .events
+            .push(Event::Rebuilt { kept: usize::try_from(kept.dots()).unwrap_or(usize::MAX) });
         self.greet_all(now, output);
     }
 
-    /// Deletes a version once more, of which the deletion has been collected; says whether it did.
-    pub(crate) fn delete_anew(
-        &mut self,
-        now: Time,
-        of: Stamp,
-        cell: CellWrite,
-        output: &mut Output,
-    ) -> bool {
-        let (key, seen) =
-            self.state.store().prepare(&cell.key, &cell.field, self.state.config().origin);
-        let cell = CellWrite { key: key.clone(), content: Content::Tombstone, seen, ..cell };
-        let Some((stamp, dot)) = self.write_own(now, [cell], output) else { return false };
-        output.events.push(Event::Redeleted { key, of, stamp, dot });
-        true
+    /// Plans a join, or postpones it.
+    fn plan_join(&mut self, now: Time, peer: Option<Peer<'_>>) -> Option<Plan> {
+        let (need, standing) = (self.resync.need(), &self.strong.standing);
+        let is_damaged = self.state.is_doubted() || need.is_some_and(|it| it.is_damaged);
+        let left_out = standing.left_out.then_some(&standing.ledger);
+        let trust =
+            Trust { is_damaged, is_stranger: need.is_some_and(|it| it.is_stranger), left_out };
+        let Some(peer) = peer else {
+            let is_sound = !is_damaged && left_out.is_none();
+            return need.and_then(|_| {
+                if is_sound {
+                    Some(Plan::unchanged(&self.state))
+                } else {
+                    plan(&self.state, trust, None).ok()
+                }
+            });
+        };
+        self.state.raise_level(peer.copy.level());
+        // Only the base tells a left-out member what the cluster had of its writes. Folds only go forwards.
+        let is_behind = match left_out {
+            Some(ledger) => ledger.opened.as_ref().is_some_and(|it| !peer.vector.spans(&it.base.0)),
+            None => {
+                !trust.is_stranger
+                    && !is_damaged
+                    && peer.vector.fold_order() < self.state.vector().fold_order()
+            }
+        };
+        let planned = match (is_behind, left_out) {
+            (false, _) => plan(&self.state, trust, Some(peer)),
+            (true, None) if need.is_some() => Ok(Plan::unchanged(&self.state)),
+            (true, _) => Err(Obstacle::Incomplete),
+        };
+        match planned {
+            Ok(plan) => return Some(plan),
+            Err(Obstacle::Incomplete) if need.is_none() => self.gossip.set_source(None),
+            Err(Obstacle::Incomplete) => {
+                _ = self.resync.postpone(&mut self.gossip, now, self.state.config().interval)
+            }
+            Err(Obstacle::Level) if self.resync.postpone(&mut self.gossip, now, UPGRADE_PAUSE) => {
+                self.state.notify(Notice::Warning(format!(
+                    "this node has writes that the cluster can take only at wire level {LEVEL_0_4}. It serves its own \
+                     data, and rejoins once every member runs 0.4.0 or later without --wire-level"
+                )));
+            }
+            Err(Obstacle::Level) => {}
+        }
+        None
     }
 }
+
+/// How often a node that waits for an upgrade fetches the copy again.
+const UPGRADE_PAUSE: Duration = Duration::from_secs(10);

@@ -132,7 +132,7 @@ impl Shard {
         self.view().is_bereft()
     }
 
-    pub(in crate::protocol) fn is_open_to(&self, node: NodeId) -> bool {
+    pub(crate) fn is_open_to(&self, node: NodeId) -> bool {
         self.view().is_open_to(node)
     }
 
@@ -147,7 +147,7 @@ impl Shard {
     pub(in crate::protocol) fn retire_backed_up_members(&mut self, output: &mut Output) {
         if std::mem::take(&mut self.strong.standing.lineage.has_old_roster) {
             for node in self.view().members_without(&[self.state.config().node]) {
-                self.retire(Time::START, node, output);
+                self.retire(Time::START, node, false, output);
             }
             self.record_standing(output);
         }
@@ -269,10 +269,6 @@ impl Shard {
         output: &mut Output,
     ) {
         self.with_voters(now, output, |voters, cx| voters.apply_seats(cx, changes, after));
-    }
-
-    pub(in crate::protocol) fn is_surely_bereft(&self) -> bool {
-        voters::is_surely_bereft(self.view())
     }
 
     pub(in crate::protocol) fn look_at_succession(&mut self, now: Time, output: &mut Output) {
@@ -443,9 +439,9 @@ impl Shard {
         if merging.coordinator == self.state.config().node {
             // No donor is left for a salvaged or resyncing coordinator: what it has is all there is.
             if self.state.is_doubted() {
-                self.rebuild(now, Distrust::Asked, output);
+                self.rebuild(now, Distrust::Asked, None, output);
             }
-            self.finish_alone(now, output);
+            self.join(now, None, output);
         }
         self.with_context(now, output, |cx| cx.be_fenced(Epoch(epoch.0 | 1), &merging.survivors));
         self.enter(now, output);
@@ -465,7 +461,7 @@ impl Shard {
             }
         }
         for node in self.strong.generations.left_behind(self.view()) {
-            self.retire(now, node, output);
+            self.retire(now, node, false, output);
         }
         self.with_context(now, output, |cx| voters::begin_recovered_log(cx, mode));
         output.append.release();

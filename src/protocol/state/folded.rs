@@ -1,16 +1,16 @@
 //! The latest fold, and what follows from it for writes of dropped origins.
 
 use super::Replicated;
-use crate::protocol::model::cell::CellWrite;
-use crate::protocol::model::fold::Fold;
+use crate::protocol::model::cell::{CellWrite, Write};
+use crate::protocol::model::fold::{Context, Fold};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::role;
-use crate::protocol::model::stamp::{Dot, Stamp};
+use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::wire::boundary::Output;
 
 impl Replicated {
-    /// The fold whose marker is in the vector. There is none during a resync.
+    /// The fold whose marker is in the vector.
     pub(crate) fn fold(&self) -> Option<&Fold> {
         self.fold.as_ref()
     }
@@ -23,10 +23,22 @@ impl Replicated {
         self.fold().is_some_and(|it| self.vector.origin(origin).is_none() && it.drops(origin))
     }
 
-    /// Whether a write is settled by a fold: it is here, was replaced or merged, or will never count.
+    /// All dots that this replica has seen.
+    pub(crate) fn context(&self) -> Context<'_> {
+        Context { vector: &self.vector, fold: self.fold() }
+    }
+
+    /// Whether the fold held all dots of a write. If it did not, their dropped origin returns to the vector.
     #[inline]
-    pub(crate) fn is_folded(&self, stamp: Stamp) -> bool {
-        self.fold().is_some_and(|it| stamp.lamport <= it.floor()) && self.has_dropped(stamp.origin)
+    pub(crate) fn is_folded_or_reopens(&mut self, write: &Write) -> bool {
+        let origin = write.stamp.origin;
+        let Some(fold) = self.fold().filter(|_| self.has_dropped(origin)) else { return false };
+        let is_folded =
+            (write.seq..=write.last_dot().seq).all(|seq| fold.holds(Dot { origin, seq }));
+        if !is_folded {
+            self.vector.merge(&fold.held(origin));
+        }
+        is_folded
     }
 
     /// Whether a dot was held when its origin was dropped: its cell is here, or was replaced or merged.
@@ -37,13 +49,15 @@ impl Replicated {
     /// Whether a count that is not held may have an earlier part in a sum that a fold has merged here.
     pub(crate) fn may_have_counted(&self, cell: &CellWrite) -> bool {
         role::is_count(cell)
-            && role::owner(&cell.key, &cell.field).is_some_and(|it| self.has_dropped(it))
-            && !self.store.counts_with_merged(&cell.key).is_empty()
+            && role::owner(&cell.key, &cell.field)
+                .zip(self.fold())
+                .is_some_and(|(it, fold)| fold.drops(it))
+            && self.store.has_merged_count(&cell.key)
     }
 
     /// Whether this node holds all of `theirs` that still counts.
     pub(crate) fn has_all(&self, theirs: &VersionVector) -> bool {
-        theirs.minus(&self.vector).iter().all(|(origin, _)| self.has_dropped(*origin))
+        self.context().covers(theirs)
     }
 
     /// Carries out a fold whose cut is held. The journal gets the merged cells and the marker as one unit.
@@ -70,7 +84,7 @@ impl Replicated {
         self.adopt_fold(fold);
     }
 
-    /// Removes what the vector's fold has dropped and a replay or a full sync has brought back.
+    /// Removes what the vector's fold has dropped and a replay or a join has brought back.
     pub(super) fn resume_fold(&mut self) {
         if let Some(fold) = self.store.fold_record(self.vector.marker()) {
             self.adopt_fold(fold);

@@ -58,14 +58,12 @@ pub(crate) struct Replicated {
     /// Up to where tombstones were collected; never more than the vector.
     horizon: VersionVector,
     fold: Option<Fold>,
-    /// Whether the store is being filled from a peer, and so is incomplete.
+    /// Whether this replica gives nothing to its peers until it has joined the data of one.
     is_resyncing: bool,
     /// Whether the vector may name what the store lacks, as part of the records was lost.
     doubted: bool,
     /// Whether somebody showed more of this origin than is known here.
     forgot: bool,
-    /// Whether anybody was given or told anything under this origin.
-    gave: bool,
     /// The memory of the orphans, which counts towards the limit.
     orphan_bytes: usize,
     /// The memory of the node's other replicas, which counts as well.
@@ -121,7 +119,6 @@ impl Replicated {
             epoch: Epoch::default(),
             is_resyncing: false,
             forgot: false,
-            gave: false,
             orphan_bytes: 0,
             other_bytes: 0,
             can_evict: false,
@@ -299,7 +296,7 @@ impl Replicated {
     /// Whether this node holds a dot and all before it of its origin.
     pub(crate) fn holds(&self, dot: Dot) -> bool {
         self.vector.origin(dot.origin).is_some_and(|held| held.dense() >= dot.seq)
-            || self.has_dropped(dot.origin)
+            || self.fold_holds(dot)
     }
 
     /// When the input that is being handled came.
@@ -352,7 +349,7 @@ impl Replicated {
 
     /// Marks the versions that a collected tombstone had beaten, which may never have come here: when
     /// they have died with those who had them, only the tombstone names them, and a node that comes
-    /// back with one would take it for unseen and make it anew.
+    /// back with one would take it for unseen and keep it.
     ///
     /// Every active member has the tombstone, so none has any of these or ever will.
     pub(crate) fn hold_beaten(&mut self, beaten: &Seen, output: &mut Output) {

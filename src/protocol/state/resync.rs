@@ -1,12 +1,14 @@
-//! The horizon, and how a resync changes the state: it begins, empties the store once per donor, and ends.
-
-use std::mem::take;
+//! The horizon, and the changes that a join makes to the cells and the vector.
 
 use super::Replicated;
-use crate::protocol::model::cell::CellWrite;
-use crate::protocol::model::stamp::{Dot, Stamp};
+use crate::protocol::model::cell::{CellWrite, Key};
+use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::version::VersionVector;
+use crate::protocol::store::Cursor;
 use crate::protocol::wire::boundary::Output;
+
+/// How many bytes of cells are recorded in one go when the journal begins again.
+const REWRITE_BYTES: usize = 1 << 20;
 
 impl Replicated {
     pub(crate) fn horizon(&self) -> &VersionVector {
@@ -29,65 +31,88 @@ impl Replicated {
         }
     }
 
-    /// Begins a resync. The horizon and the doubt belong to the old data, so they are returned and reset.
-    pub(crate) fn begin_resync(&mut self) -> (VersionVector, bool) {
-        (self.is_resyncing, self.fold) = (true, None);
-        // Readers take no lock, so they must know before the store is emptied.
-        let shared = self.store.reader().availability();
-        shared.set(shared.load(), true);
-        self.counters.rebuilds += 1;
-        (take(&mut self.horizon), take(&mut self.doubted))
+    pub(crate) fn begin_resync(&mut self) {
+        self.is_resyncing = true;
     }
 
-    /// Drops all cells but `stays`, from the store, the vector and the journal alike. This origin's dots stay held.
-    pub(crate) fn keep_only(&mut self, stays: Vec<(Stamp, Dot, CellWrite)>, output: &mut Output) {
-        let origin = self.config.origin;
-        self.store.clear();
-        // Nobody else has any of these, nor ever will: what is not kept was replaced by what is.
-        let old = take(&mut self.vector);
-        self.nothing_is_durable();
-        for (first, last) in old.origin(origin).iter().flat_map(|written| written.ranges()) {
-            self.vector.insert_all(origin, *first, *last);
+    /// Collects the tombstones that would beat a peer's cell although that peer has `seen` them. It has forgotten
+    /// them, so the cell has survived there, and must here. Returns whether there were any.
+    pub(crate) fn forget_deletes_over(
+        &mut self,
+        (stamp, seq): (Stamp, u64),
+        cell: &CellWrite,
+        seen: &VersionVector,
+        output: &mut Output,
+    ) -> bool {
+        let mut forgotten = VersionVector::default();
+        for dot in self.store.tombstones_over(stamp, seq, cell) {
+            if seen.contains(dot) && self.store.collect(dot).is_some() {
+                forgotten.insert(dot);
+            }
         }
+        if !forgotten.is_empty() {
+            self.advance_horizon(&forgotten, output);
+        }
+        !forgotten.is_empty()
+    }
+
+    /// Takes cells out of a key and leaves nothing in their place. The journal gets the rest of the key again.
+    pub(crate) fn remove_cells(&mut self, key: &Key, dots: &VersionVector, output: &mut Output) {
+        let cells = self.store.cells_of(key);
+        let Some(last) = cells.iter().map(|(stamp, ..)| *stamp).max() else { return };
         let keeps_records = self.keeps_records();
-        // As one unit: of what stays nothing is in the attic, and a crash must leave all of it.
-        output.append.hold();
         if keeps_records {
-            output.append.emptied();
+            output.append.go_on();
+            output.append.forgotten(&[(key.clone(), last)]);
         }
-        for (stamp, dot, cell) in stays {
-            self.vector.insert(dot);
+        self.store.forget(key, last);
+        for (stamp, dot, cell) in cells.into_iter().filter(|(_, dot, _)| !dots.contains(*dot)) {
             if keeps_records {
                 output.append.go_on();
                 output.append.cell(stamp, dot.seq, 0, &cell);
             }
             self.store.merge(stamp, dot.seq, cell);
         }
-        if keeps_records {
-            output.append.held(&self.vector);
-        }
-        output.append.release();
         self.store.forget_displaced();
     }
 
-    /// Ends a resync with the donor's vector and horizon. The `former` horizon counts again only if the vector
-    /// covers it, so the horizon never exceeds the vector.
-    pub(crate) fn end_resync(
+    /// Ends a join with the new vector and horizon. Records only add to those, so if either `shrinks`, the journal
+    /// begins again. Call it within a unit.
+    pub(crate) fn end_join(
         &mut self,
-        (held, horizon): (&VersionVector, VersionVector),
-        former: &VersionVector,
+        vector: VersionVector,
+        horizon: VersionVector,
+        shrinks: bool,
         output: &mut Output,
     ) {
-        self.is_resyncing = false;
-        self.vector.merge(held);
-        self.horizon = horizon;
+        (self.vector, self.horizon, self.fold) = (vector, horizon, None);
+        (self.is_resyncing, self.doubted) = (false, false);
+        self.nothing_is_durable();
         self.resume_fold();
-        if self.vector.covers(former) {
-            self.horizon.merge(former);
-        }
-        if self.keeps_records() {
-            output.append.held(held);
+        if shrinks {
+            self.record_again(output);
+        } else if self.keeps_records() {
+            output.append.held(&self.vector);
             output.append.horizon(&self.horizon);
         }
+        if self.keeps_records() {
+            output.append.filled();
+        }
+    }
+
+    /// Records the whole state again. A start before the next [`Self::end_join`] goes on with a resync.
+    pub(crate) fn record_again(&self, output: &mut Output) {
+        if !self.keeps_records() {
+            return;
+        }
+        output.append.hold();
+        output.append.emptied();
+        self.export_head(&mut output.append);
+        let mut cursor = Some(Cursor::default());
+        while let Some(from) = cursor {
+            output.append.go_on();
+            cursor = self.export_cells(&from, REWRITE_BYTES, &mut output.append);
+        }
+        output.append.release();
     }
 }

@@ -27,7 +27,7 @@ impl Replicated {
     pub(crate) fn judge_origins(&self, writes: &[Write]) -> Result<(), Misdeed> {
         // A full sync brings the cells of dropped origins too, which leave the vector when it ends.
         let writes =
-            writes.iter().filter(|write| !self.is_resyncing && !self.is_folded(write.stamp));
+            writes.iter().filter(|write| !self.is_resyncing && !self.fold_holds(write.dot()));
         let origins = writes.map(|write| write.stamp.origin);
         let unknown = origins.filter(|origin| self.vector.origin(*origin).is_none());
         // Nearly every message names none that is unknown.

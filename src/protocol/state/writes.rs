@@ -38,15 +38,6 @@ impl Replicated {
         Dot { origin: self.config.origin, seq: self.seq }
     }
 
-    /// Notes that a peer may know this origin. That holds until the next incarnation, which a resync then needs.
-    pub(crate) fn expose_origin(&mut self) {
-        self.gave = true;
-    }
-
-    pub(crate) fn is_origin_exposed(&self) -> bool {
-        self.gave
-    }
-
     /// Goes on under a new origin, of an incarnation above `after` that no copy of the data directory takes.
     pub(crate) fn begin_incarnation(&mut self, after: u64, output: &mut Output) {
         let before = self.config.incarnation;
@@ -56,7 +47,7 @@ impl Replicated {
         if self.keeps_records() {
             self.export_life(&mut output.append);
         }
-        (self.seq, self.gave) = (0, false);
+        self.seq = 0;
     }
 
     /// The next write of this node; `None` if the counters are exhausted.

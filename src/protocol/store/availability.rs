@@ -10,20 +10,18 @@ pub(crate) enum Availability {
     Serving,
     /// The node waits, for a bounded time, for its first handshake.
     Starting,
-    /// The node is catching up with a reachable peer that is far ahead.
+    /// The node is catching up with a reachable peer that is far ahead, or has only part of its first copy.
     Loading,
     /// The node cannot read the replicated log and has stopped.
     Halted,
 }
 
-/// The availability at one instant, and how often a resync has begun or ended until then.
-///
-/// If two are equal, no resync has emptied the store in between.
+/// The availability at one instant, and whether a resync is under way.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Condition(u64);
 
 impl Condition {
-    /// The lowest bit of the count. The [`Availability`] is below it.
+    /// The bit for a resync. The [`Availability`] is below it.
     const RESYNC: u64 = 4;
 
     #[inline]
@@ -58,10 +56,8 @@ impl SharedAvailability {
     }
 
     pub(crate) fn set(&self, state: Availability, is_resyncing: bool) {
-        let old = self.condition();
-        let count = old.0 / Condition::RESYNC + u64::from(old.is_resyncing() != is_resyncing);
-        let new = count * Condition::RESYNC + state as u64;
-        if new != old.0 {
+        let new = u64::from(is_resyncing) * Condition::RESYNC + state as u64;
+        if new != self.condition().0 {
             self.0.store(new, Ordering::Release);
         }
     }

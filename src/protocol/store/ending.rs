@@ -3,13 +3,13 @@
 //! Whoever changes the cells of a key looks at it before and has the books settled afterwards. When a key
 //! may be forgotten is decided in `expiry`.
 
-use super::claim::{CLAIMS_KEY, Claim, Ripe};
+use super::claim::{CLAIMS_KEY, Claim, Ripe, is_claim};
 use super::deadlines::Ending;
 use super::entry::Entry;
-use super::flushed::Newer;
+use super::flushed::{Newer, is_mark};
 use super::index::Slot;
 use super::version::Cell;
-use super::{Books, Fingerprint, Store, hash_cell};
+use super::{Books, CELL_BYTES_EXTRA, Fingerprint, Store, bytes_of, hash_cell};
 use crate::protocol::model::cell::{Content, Field, Key};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::NodeId;
@@ -228,6 +228,30 @@ impl Store {
             }
         }
         self.books.settle(&mut entry, before);
+        drop(entry);
+        if is_claim(key) {
+            self.books.bounds.clear();
+            for (.., cell) in self.cells_of(key) {
+                self.books.take_bound(cell.field, cell.content.value());
+            }
+        } else if is_mark(key) {
+            self.read_marks();
+        }
+    }
+
+    /// How many cells the key in a slot has, and about how much memory they take.
+    pub(in crate::protocol) fn weigh(&self, slot: Slot) -> (usize, usize) {
+        let Some(entry) = self.entry_in(slot.0 as usize) else { return (0, 0) };
+        entry.cells().fold((0, 0), |(cells, bytes), (field, cell)| {
+            let own =
+                if cell.shows() { CELL_BYTES_EXTRA + bytes_of(&entry.key, field, cell) } else { 0 };
+            (cells + 1, bytes + own)
+        })
+    }
+
+    /// The least memory that the keys take that have expired by `now`: each has a value and a deadline.
+    pub(in crate::protocol) fn expired_bytes_min(&self, now: WallTime) -> usize {
+        2 * CELL_BYTES_EXTRA * self.books.deadlines.expired(now)
     }
 
     /// What members claim about deadlines: the numbers of the cell, and what is in it.

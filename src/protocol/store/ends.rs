@@ -81,6 +81,11 @@ impl Entry {
         self.fields.as_ref().is_some_and(|fields| fields.live(Role::End) > 0)
     }
 
+    /// The cells that say that the key has ended.
+    pub(super) fn end_cells(&self) -> impl Iterator<Item = &Cell> {
+        self.fields.iter().flat_map(|fields| fields.ends()).map(|(.., cell)| cell)
+    }
+
     /// The last end that there is a cell of.
     pub(super) fn last_end(&self) -> WallTime {
         let ends = self.fields.iter().flat_map(|fields| fields.ends());
@@ -97,21 +102,6 @@ impl Entry {
         fields.cells.get_mut(&field)
     }
 
-    /// Whether an end of the key, which would cover them if it came with a greater stamp, leaves cells standing; what
-    /// `but` names does not count.
-    pub(super) fn has_outlived(&self, field: &[u8], end: &Cell, but: impl Fn(Dot) -> bool) -> bool {
-        let at = role::end(field);
-        // Where the key has ended, the end is right.
-        let has_ended = self.deadline().is_some_and(|deadline| deadline <= at.0);
-        if Role::of(field) != Role::End || has_ended {
-            return false;
-        }
-        self.cells().any(|(other, cell)| {
-            let known = cell.knows_ends(Role::of(other), other);
-            known < at && cell.stamp() > end.stamp() && !but(cell.dot())
-        })
-    }
-
     /// The end that covers one of the cells.
     pub(super) fn end_of(&self, field: &[u8], cell: &Cell) -> Option<Dot> {
         let (of_role, mut ends) =
@@ -120,15 +110,15 @@ impl Entry {
         end.map(|(.., end)| end.dot())
     }
 
-    /// Whether there is one; what `but` names does not count.
+    /// Whether there is one among those whose dots count.
     pub(super) fn has_end_over(
         &self,
         known: WallTime,
         floor: Stamp,
-        but: impl Fn(Dot) -> bool,
+        counts: impl Fn(Dot) -> bool,
     ) -> bool {
         let mut ends = self.fields.iter().flat_map(|fields| fields.ends());
-        ends.any(|(end, _, cell)| end > known && cell.stamp() > floor && !but(cell.dot()))
+        ends.any(|(end, _, cell)| end > known && cell.stamp() > floor && counts(cell.dot()))
     }
 
     /// An end that nothing covers is up against its own earlier version; then it covers what it is to.

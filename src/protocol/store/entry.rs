@@ -331,24 +331,29 @@ impl Entry {
         }
     }
 
-    /// Whether something stands that this version would lose to; what `but` names does not count.
-    pub(super) fn beats(
-        &self,
-        key: &Key,
-        field: &[u8],
-        new: &Cell,
-        but: impl Fn(Dot) -> bool,
-    ) -> bool {
+    /// Whether something stands that this version would lose to.
+    pub(super) fn beats(&self, key: &Key, field: &[u8], new: &Cell) -> bool {
+        self.beats_by(key, field, new, |_| true)
+    }
+
+    /// Whether the cell with this dot would beat a version, or take its value.
+    pub(super) fn covers(&self, key: &Key, field: &[u8], new: &Cell, dot: Dot) -> bool {
+        let is_it = |other| other == dot;
+        self.beats_by(key, field, new, is_it)
+            || field.is_empty() && self.has_end_over(new.seen().ends(), new.stamp(), is_it)
+    }
+
+    fn beats_by(&self, key: &Key, field: &[u8], new: &Cell, counts: impl Fn(Dot) -> bool) -> bool {
         let of_role = role_of(key, field);
-        let mut whole = self.whole.iter().filter(|whole| !but(whole.dot()));
+        let mut whole = self.whole.iter().filter(|whole| counts(whole.dot()));
         let floor = new.floor(of_role);
         if !field.is_empty()
             && (whole.any(|whole| whole.stamp() > floor)
-                || self.has_end_over(new.knows_ends(of_role, field), floor, &but))
+                || self.has_end_over(new.knows_ends(of_role, field), floor, &counts))
         {
             return true;
         }
-        let own = self.cell(field).filter(|own| !but(own.dot()));
+        let own = self.cell(field).filter(|own| counts(own.dot()));
         own.is_some_and(|own| own.stamp() != new.stamp() && own.prevails(new, of_role, field))
     }
 

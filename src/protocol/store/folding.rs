@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::claim::{CLAIMS_KEY, is_claim};
+use super::entry::Entry;
+use super::index::Slot;
 use super::version::Cell;
-use super::{Provenances, Store};
-use crate::protocol::model::cell::{CellWrite, Content, Field, Key, RESERVED_PREFIX};
+use super::{CELL_BYTES_EXTRA, Provenances, Store};
+use crate::protocol::model::cell::{CellWrite, Content, Field, Key, RESERVED_PREFIX, Stamped};
 use crate::protocol::model::fold::{FOLD_KEY, Fold};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::version::VersionVector;
-
-type Version = (Stamp, Dot, CellWrite);
 
 impl Store {
     /// The record of the fold with this marker.
@@ -77,7 +77,7 @@ impl Store {
     }
 
     /// The cells of a key that can become one. An end covers counts by what their writers knew, so those stay apart.
-    fn groups(&self, key: &Key, fold: &Fold) -> Vec<Vec<Version>> {
+    fn groups(&self, key: &Key, fold: &Fold) -> Vec<Vec<Stamped>> {
         let Some(entry) = self.map.get(key) else { return Vec::new() };
         let mut groups = BTreeMap::<_, Vec<(&[u8], &Cell)>>::new();
         for (field, cell) in entry.cells() {
@@ -102,7 +102,7 @@ impl Store {
     /// Removes the entries and claims of past members, and earlier records.
     pub(in crate::protocol) fn drop_past(&mut self, fold: &Fold) {
         let is_past = |dot: &Dot| {
-            (fold.terms.cut.contains(*dot) || fold.drops(dot.origin))
+            (fold.terms.cut.contains(*dot) || fold.holds(*dot))
                 && fold.terms.kept.binary_search(dot).is_err()
         };
         for key in [RESERVED_PREFIX, CLAIMS_KEY, FOLD_KEY] {
@@ -154,24 +154,34 @@ impl Store {
         }
     }
 
-    /// The dots of a key's counts, if a fold has merged any.
-    pub(in crate::protocol) fn counts_with_merged(&self, key: &[u8]) -> Vec<Dot> {
-        let entry = self
-            .map
-            .get(key)
-            .filter(|it| it.fields.as_ref().is_some_and(|it| it.live(Role::Count) > 0));
-        let cells = entry
-            .iter()
-            .flat_map(|it| it.cells())
-            .filter(|(field, _)| Role::of(field) == Role::Count);
-        let cells: Vec<_> = cells.map(|(_, cell)| cell).collect();
-        let has_merged = cells.iter().any(|cell| role::is_merged_count(&cell.content));
-        cells.into_iter().filter(|_| has_merged).map(Cell::dot).collect()
+    /// Whether a key has a count that a fold has merged.
+    pub(in crate::protocol) fn has_merged_count(&self, key: &[u8]) -> bool {
+        let has_counts = |it: &Entry| it.fields.as_ref().is_some_and(|it| it.live(Role::Count) > 0);
+        let is_merged = |(field, cell): (&[u8], &Cell)| {
+            Role::of(field) == Role::Count && role::is_merged_count(&cell.content)
+        };
+        self.map.get(key).is_some_and(|entry| has_counts(&entry) && entry.cells().any(is_merged))
+    }
+
+    /// About how much memory a fold would free of the key at or after `from` that several origins wrote, if `writers`
+    /// origins stay. Returns its slot too.
+    pub(in crate::protocol) fn next_foldable(
+        &self,
+        from: Slot,
+        writers: usize,
+    ) -> Option<(Slot, usize)> {
+        let slot = *self.books.shared.range(from..).next()?;
+        let cells = self.entry_in(slot.0 as usize).and_then(|entry| {
+            let fields = entry.fields.as_ref()?;
+            let counts = fields.live(Role::Count).saturating_sub(writers);
+            Some(counts + fields.live(Role::Set).saturating_sub(fields.members() * writers))
+        });
+        Some((slot, CELL_BYTES_EXTRA * cells.unwrap_or(0)))
     }
 }
 
 /// The new versions of a group: its latest cell stays, with the sum of all, and the others are deleted.
-fn merged(mut group: Vec<Version>) -> Vec<Version> {
+fn merged(mut group: Vec<Stamped>) -> Vec<Stamped> {
     group.sort_unstable_by_key(|(stamp, dot, _)| (*stamp, *dot));
     let Some(mut latest) = group.pop() else { return group };
     let is_count = Role::of(&latest.2.field) == Role::Count;

@@ -182,12 +182,6 @@ impl Map {
         }
         is_admitted
     }
-
-    pub(super) fn clear(&self, slots: &mut Slots) {
-        self.partitions.clear();
-        self.note_marks(false);
-        *slots = Slots::default();
-    }
 }
 
 impl Guard<'_> {

@@ -256,9 +256,14 @@ impl Store {
         self.books.tombstones.len()
     }
 
-    /// The dots of the tombstones that are kept, in order, from `from` on.
-    pub(super) fn tombstones_from(&self, from: Dot) -> impl Iterator<Item = Dot> {
-        self.books.tombstones.range(from..).copied()
+    /// About how much memory the tombstones take.
+    pub(super) fn tombstone_bytes(&self) -> usize {
+        self.books.tombstone_bytes
+    }
+
+    /// Whether any cell of a client's key is kept.
+    pub(super) fn has_data(&self) -> bool {
+        self.keys_live() + self.tombstones() > 0
     }
 
     /// Bytes of the keys and values of all cells kept.
@@ -349,27 +354,19 @@ impl Store {
     pub(super) fn would_lose(&self, stamp: Stamp, seq: u64, cell: &CellWrite) -> bool {
         let Some(entry) = self.map.get(&cell.key) else { return false };
         let (content, seen) = (cell.content.clone(), cell.seen.clone());
-        entry.beats(&cell.key, &cell.field, &Cell::new(stamp, seq, content, seen), |_| false)
+        entry.beats(&cell.key, &cell.field, &Cell::new(stamp, seq, content, seen))
     }
 
-    /// Whether anything with a greater stamp stands that a later version of this cell would lose to,
-    /// replace or cover; what `but` names does not count.
-    pub(super) fn outranks(
-        &self,
-        stamp: Stamp,
-        seq: u64,
-        cell: &CellWrite,
-        but: impl Fn(Dot) -> bool,
-    ) -> bool {
-        let Some(entry) = self.map.get(&cell.key) else { return false };
-        if cell.field.is_whole_key() {
-            let mut others = entry.cells().map(|(_, other)| other);
-            return others.any(|other| other.stamp() > stamp && !but(other.dot()));
+    /// Whether anything with a greater stamp stands that a later version of this cell would lose to, replace or cover.
+    pub(super) fn outranks(&self, stamp: Stamp, seq: u64, cell: &CellWrite) -> bool {
+        match cell.field.is_whole_key() {
+            true => self.greatest_stamp(&cell.key) > Some(stamp),
+            false => self.would_lose(stamp, seq, cell),
         }
-        let (content, seen) = (cell.content.clone(), cell.seen.clone());
-        let new = Cell::new(stamp, seq, content, seen);
-        entry.has_outlived(&cell.field, &new, &but)
-            || entry.beats(&cell.key, &cell.field, &new, but)
+    }
+
+    fn greatest_stamp(&self, key: &[u8]) -> Option<Stamp> {
+        self.map.get(key)?.cells().map(|(_, cell)| cell.stamp()).max()
     }
 
     /// Puts a cell back as [`Store::kept`] handed it out.
@@ -464,11 +461,6 @@ impl Store {
         )?
     }
 
-    /// Whether the cell that `dot` names is kept and has a value.
-    pub(super) fn shows(&self, dot: Dot) -> bool {
-        self.find(dot, |_, _, cell| cell.shows()).unwrap_or_default()
-    }
-
     /// The stamp of the cell that `dot` names, if it is kept.
     pub(super) fn stamp(&self, dot: Dot) -> Option<Stamp> {
         self.find(dot, |_, _, cell| cell.stamp())
@@ -550,7 +542,7 @@ impl Store {
     /// slots are passed that show nothing.
     ///
     /// Returns the cursor to go on with, or 0 at the end. A key that lives through the whole scan
-    /// is handed out exactly once. The cursor is valid only for this store, until it resyncs.
+    /// is handed out exactly once. The cursor is valid only for this store.
     pub fn scan(
         &self,
         cursor: u64,

@@ -199,6 +199,14 @@ impl<'a> Record<'a> {
         (flags == WHOLE && rest.byte()? & VALUE != 0).then(|| rest.string())?
     }
 
+    /// Whether the key has nothing but a tombstone.
+    #[inline]
+    pub(super) fn is_deleted(self) -> bool {
+        self.open().is_some_and(|(_, flags, Reading { mut rest, .. })| {
+            flags == WHOLE && rest.byte().is_some_and(|cell| cell & VALUE == 0)
+        })
+    }
+
     #[inline]
     pub(super) fn plain(self) -> Option<Plain<'a>> {
         let (_, _, mut cells) = self.open().filter(|(_, flags, _)| *flags == WHOLE)?;

@@ -1,28 +1,19 @@
-//! Taking cells out of the store: tombstones that have done their work, and all that is there when a
-//! node fills itself anew. The books are kept as for merges; see the laws in `store`.
+//! Taking cells out of the store: tombstones that have done their work, and cells that a repair replaces. The books are kept as for merges; see the laws in `store`.
 
 use twox_hash::XxHash3_64;
 
-use super::claim::Ripe;
 use super::ending::Before;
-use super::flushed::is_mark;
 use super::index::Slot;
-use super::{Books, Fingerprint, Merged, Store};
-use crate::protocol::model::cell::{CellWrite, Field, Seen};
+use super::version::Cell;
+use super::{Fingerprint, Merged, Store};
 #[cfg(test)]
-use crate::protocol::model::cell::{Content, Key};
-use crate::protocol::model::fold::FOLD_KEY;
+use crate::protocol::model::cell::Content;
+use crate::protocol::model::cell::{CellWrite, Field, Key, Seen};
+use crate::protocol::model::id::Origin;
 use crate::protocol::model::role::{Role, role_of};
 use crate::protocol::model::stamp::{Dot, Stamp};
 
 impl Store {
-    /// Forgets every cell, in place: readers see the empty store.
-    pub(in crate::protocol) fn clear(&mut self) {
-        self.map.clear(&mut self.slots);
-        self.books = Books::new(self.books.hasher.clone());
-        self.agreed = Ripe::default();
-    }
-
     /// Removes the tombstone that `dot` names, if it is kept; answers which versions it had beaten, as
     /// far as it names them: none if it is that of a field but an end, whose writer may have seen what it leaves
     /// standing.
@@ -49,6 +40,43 @@ impl Store {
             }
         }
         Some(beaten)
+    }
+
+    /// The tombstones of a key that a version of a cell would lose to.
+    pub(in crate::protocol) fn tombstones_over(
+        &self,
+        stamp: Stamp,
+        seq: u64,
+        cell: &CellWrite,
+    ) -> Vec<Dot> {
+        let Some(entry) = self.map.get(&cell.key) else { return Vec::new() };
+        let new = Cell::new(stamp, seq, cell.content.clone(), cell.seen.clone());
+        let rivals = entry.whole.iter().chain(entry.cell(&cell.field)).chain(entry.end_cells());
+        let tombstones = rivals.filter(|it| !it.shows()).map(Cell::dot);
+        let beats = |dot: &Dot| entry.covers(&cell.key, &cell.field, &new, *dot);
+        tombstones.filter(beats).collect()
+    }
+
+    /// The dots of the tombstones among `dots`, in order, from `from` on. Others are skipped a range at a time.
+    pub(in crate::protocol) fn tombstones_among<'a>(
+        &'a self,
+        dots: impl Fn(Origin) -> &'a [(u64, u64)] + 'a,
+        mut from: Dot,
+    ) -> impl Iterator<Item = Dot> + 'a {
+        std::iter::from_fn(move || {
+            loop {
+                let dot = *self.books.tombstones.range(from..).next()?;
+                let ranges = dots(dot.origin);
+                match ranges.get(ranges.partition_point(|range| range.1 < dot.seq)) {
+                    Some((first, _)) if *first > dot.seq => from = Dot { seq: *first, ..dot },
+                    Some(_) => {
+                        from = Dot { seq: dot.seq.checked_add(1)?, ..dot };
+                        return Some(dot);
+                    }
+                    None => from = Dot { origin: Origin(dot.origin.0.checked_add(1)?), seq: 0 },
+                }
+            }
+        })
     }
 
     /// Puts a cell where it should be already: if it is lacking, or an older version is there, or
@@ -143,18 +171,9 @@ impl Store {
         self.keys().flat_map(|key| self.cells_of(&key))
     }
 
-    /// The cells that are about members rather than clients' keys. They stay when a node fills itself anew.
-    pub(in crate::protocol) fn of_members(&self) -> impl Iterator<Item = (Stamp, Dot, CellWrite)> {
-        self.keys()
-            .filter(|key| key.is_reserved() && !is_mark(key) && **key != *FOLD_KEY)
-            .flat_map(|key| self.cells_of(&key))
-    }
-
-    /// The cells of clients' keys. Keys that a flush hides count as deleted.
-    pub(in crate::protocol) fn of_clients(&self) -> impl Iterator<Item = (Stamp, Dot, CellWrite)> {
-        self.keys()
-            .filter(|key| !key.is_reserved() && !self.is_flushed(key))
-            .flat_map(|key| self.cells_of(&key))
+    /// The dots of the cells that belong to the store's owner.
+    pub(in crate::protocol) fn reserved_dots(&self) -> Vec<Dot> {
+        self.keys().filter(Key::is_reserved).flat_map(|key| self.dots_at(&key)).collect()
     }
 
     /// The cells that are kept of a key, in the order of the fields.

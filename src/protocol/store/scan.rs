@@ -10,6 +10,7 @@ use std::ops::Range;
 
 use twox_hash::XxHash3_64;
 
+use super::partition::Stored;
 use super::{Kind, PASSED_MAX, Store};
 use crate::protocol::model::cell::Key;
 use crate::protocol::model::time::WallTime;
@@ -25,6 +26,9 @@ const CURSOR_MARK: u64 = 1 << (POSITION_BITS + CURSOR_SHARD_BITS);
 
 /// A page takes at least this share of a partition, so a full scan visits each key at most this often.
 const PAGES_PER_PARTITION: usize = 32;
+
+/// So many deleted keys cost a page as much as one that must be unpacked to see that it is hidden.
+const DELETED_PER_HIDDEN: usize = 16;
 
 /// A place in the order of keys.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -78,10 +82,19 @@ impl Store {
         let (mut keys, mut end, mut hidden) = (Vec::new(), Position::END, 0);
         for number in from.partition()..=u8::MAX {
             let Some(partition) = self.map.numbered(number) else { continue };
-            let ahead = partition.handles().map(|it| (Position::of(partition.get(it).key()), it));
+            let (mut ahead, mut deleted) = (Vec::new(), 0);
+            for handle in partition.handles() {
+                match partition.get(handle) {
+                    Stored::Packed(record, _) if record.is_deleted() => deleted += 1,
+                    stored => {
+                        let at = Position::of(stored.key());
+                        ahead.extend((at >= from).then_some(Reverse((at, handle))));
+                    }
+                }
+            }
+            hidden += deleted / DELETED_PER_HIDDEN;
             // A heap, so that only the keys of the page are ordered and unpacked.
-            let mut ahead: BinaryHeap<_> =
-                ahead.filter(|(at, _)| *at >= from).map(Reverse).collect();
+            let mut ahead = BinaryHeap::from(ahead);
             let count = count.max(partition.len() / PAGES_PER_PARTITION).clamp(1, count_max);
             while let Some(Reverse((at, handle))) = ahead.pop().filter(|it| it.0.0 < end) {
                 let shown = partition

@@ -287,6 +287,17 @@ impl<'a> Shown<'a> {
         Some((cell.content.value()?, cell.stamp()))
     }
 
+    /// The dot of a visible cell.
+    pub(in crate::protocol) fn dot(&self, field: &[u8]) -> Option<Dot> {
+        self.entry?.cell(field).filter(|cell| cell.shows()).map(Cell::dot)
+    }
+
+    /// Whether the visible count of a dot's origin includes the increment with that dot.
+    pub(in crate::protocol) fn has_counted(&self, dot: Dot) -> bool {
+        let count = self.entry.and_then(|entry| entry.cell(&role::count_field(dot.origin)));
+        count.is_some_and(|cell| cell.shows() && cell.latest_of(dot.origin) >= dot.seq)
+    }
+
     /// All visible cells, in an order that differs between replicas.
     pub(in crate::protocol) fn cells(
         &self,

@@ -241,7 +241,7 @@ proptest! {
             store.merge(stamp, seq, cell);
             model = merged(model.into_iter().chain([(new, now)]));
             let tombstones: Vec<Dot> =
-                store.tombstones_from(Dot { origin: Origin(0), seq: 0 }).collect();
+                store.tombstones_among(|_| &[(1, u64::MAX)], Dot { origin: Origin(0), seq: 0 }).collect();
             let listed: BTreeSet<Dot> = model
                 .values()
                 .filter(|(_, _, content)| content.value().is_none())
@@ -273,9 +273,6 @@ proptest! {
                 prop_assert_eq!(store.stamp(*dot), Some(*stamp));
             }
         }
-        store.clear();
-        prop_assert_eq!((store.cells(), store.bytes(), store.tombstones()), (0, 0, 0));
-        prop_assert_eq!(store.fingerprint(), Fingerprint::default());
     }
 
     /// A version is called lost exactly if the writer of the one that stands had not seen it.

@@ -170,11 +170,15 @@ impl Cell {
 
     /// The order of the versions of a member of a set that `owner` added.
     fn rank(&self, owner: Origin) -> (u64, bool, Stamp) {
-        let known = match self.origin() == owner {
+        (self.latest_of(owner), !self.shows(), self.stamp())
+    }
+
+    /// The number of the latest dot of `owner` that this version is or has seen.
+    pub(super) fn latest_of(&self, owner: Origin) -> u64 {
+        match self.origin() == owner {
             true => self.seq(),
             false => self.seen().iter().find(|dot| dot.origin == owner).map_or(0, |dot| dot.seq),
-        };
-        (known, !self.shows(), self.stamp())
+        }
     }
 
     /// Whether the writer of this version had seen `other`: who writes in an epoch has all that counts

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::command::operation::Mode;
-use crate::protocol::lifecycle::roster::{Greet, MEMBERS_MAX};
+use crate::protocol::lifecycle::roster::{Greet, MEMBERS_MAX, Rank};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
@@ -82,6 +82,8 @@ struct Side<'a> {
     lineage: &'a Lineage,
     ledger: Option<&'a Ledger>,
     held: &'a VersionVector,
+    /// Whether its fold has dropped origins that the other end holds.
+    has_folded_other: bool,
 }
 
 impl BackupSource {
@@ -149,7 +151,7 @@ impl Side<'_> {
         if ours.kind == Kind::Seeded && ours.parent == theirs.id {
             let is_eventual =
                 |it: &Ledger| it.mode() == Mode::Eventual && it.phase == Phase::Settled;
-            return other.predates(ours)
+            return (other.predates(ours) || other.has_folded_other)
                 && other.ledger.is_none_or(is_eventual)
                 && other.last_strong_epoch() < Some(ours.epoch);
         }
@@ -306,12 +308,14 @@ pub(crate) fn compare(view: View<'_>, peer: NodeId, greet: &Greet) -> (Relation,
     let (knows, original) = (greet.knows.as_deref(), Lineage::default());
     let lineage = knows.map_or(&original, |knows| &knows.lineage);
     let ledger = knows.and_then(|knows| knows.ledger.as_ref());
-    let theirs = Side { node: peer, lineage, ledger, held: &greet.digest.0 };
+    let has_folded_other = greet.rank.members == Rank::SUCCESSOR;
+    let theirs = Side { node: peer, lineage, ledger, held: &greet.digest.0, has_folded_other };
     let ours = Side {
         node: view.state.config().node,
         lineage: &view.standing.lineage,
         ledger: view.standing.has_group().then_some(&view.standing.ledger),
         held: view.state.vector(),
+        has_folded_other: view.state.fold().is_some_and(|it| it.succeeds(&greet.digest.0)),
     };
     (relate(&ours, &theirs), ours.superseded_by(&theirs))
 }

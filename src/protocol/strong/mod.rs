@@ -27,7 +27,7 @@
 //! - No write of a client is acknowledged in an eventual epoch by a member that is *fenced*, and no
 //!   strong epoch opens before all members are fenced, but for those left out by name. What they had
 //!   acknowledged by then is in the base, which a majority of the voters hold durably.
-//! - Nothing of an earlier epoch that is not in the base counts; it is an *orphan* (`orphans`).
+//! - In strong mode nothing of an earlier epoch counts that is not in the base. It is an *orphan* (`orphans`).
 //! - Whoever answers past the log is not fenced, so the next strong epoch has not begun.
 //!
 //! Sources: Schneider 1990, "Implementing Fault-Tolerant Services Using the State Machine Approach";
@@ -46,12 +46,11 @@ mod tests;
 mod thrift;
 pub(crate) mod voters;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::protocol::model::stamp::{Dot, Epoch};
+use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::ledger::Ledger;
@@ -109,10 +108,9 @@ impl Strong {
     pub(crate) fn risen(
         standing: Standing,
         recovered: (u64, Vec<Bytes>),
-        orphans: BTreeMap<Dot, Orphan>,
+        orphans: orphans::Orphans,
     ) -> Self {
-        let (log, orphans) = (log::Log::of(recovered), orphans::Orphans::of(orphans));
-        Self { standing, log, orphans, ..Self::default() }
+        Self { standing, log: log::Log::of(recovered), orphans, ..Self::default() }
     }
 
     pub(crate) fn ledger(&self) -> &Ledger {

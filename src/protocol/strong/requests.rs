@@ -92,6 +92,8 @@ pub(crate) enum Shape {
     Operated,
     /// The reply to a plain write.
     Written,
+    /// The outcome of this member's own batch of orphans, for [`Requests::take_reapplied`].
+    Reapplied,
 }
 
 /// What a client's request comes to.
@@ -131,6 +133,7 @@ fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
 /// What waits.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
+    reapplied: Option<Outcome>,
     writes: Waiting,
     /// Whether they are what an entry had no room for.
     writes_left: bool,
@@ -431,11 +434,16 @@ impl Requests {
             Asker::Client(token, Shape::Written) => {
                 output.reply.push((token, Reply::of_write(outcome)));
             }
+            Asker::Client(_, Shape::Reapplied) => self.reapplied = Some(outcome),
             Asker::Peer(peer, number) => {
                 self.outcomes.entry(peer).or_default().push((number, outcome.into()));
             }
             Asker::Nobody => {}
         }
+    }
+
+    pub(crate) fn take_reapplied(&mut self) -> Option<Outcome> {
+        self.reapplied.take()
     }
 
     /// The outcomes that the shard's caller has yet to take.

@@ -11,9 +11,9 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::command::operation::{Answer, Moment};
-use crate::protocol::lifecycle::anew;
 use crate::protocol::lifecycle::restore::{BackedUp, RestoreRefused, Restored};
 use crate::protocol::model::cell::{CellWrite, Content, Key, Seen};
+use crate::protocol::model::role;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::store::Store;
 use crate::protocol::wire::ledger::{Call, Ledger};
@@ -58,7 +58,7 @@ impl Batch {
             taken += of_key.clone().count();
             for BackedUp(kept) in of_key.filter(|_| !key.is_reserved()) {
                 let mut cell = CellWrite { seen: Seen::default(), ..kept.cell.clone() };
-                anew::count_from_now(&mut cell);
+                role::count_from_now(&mut cell);
                 match cell.content.value() {
                     None => counts.deleted += 1,
                     Some(value) if value.len() > value_bytes_max || !cell.fits() => {

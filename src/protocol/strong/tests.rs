@@ -1,7 +1,7 @@
 //! Stories of the replicated log and the switch, with shards in memory.
 
 mod absence_tests;
-mod anew_tests;
+mod backlog_tests;
 mod clock_tests;
 mod cluster_tests;
 mod command_tests;
@@ -17,6 +17,7 @@ mod operator_tests;
 mod orphans_tests;
 mod recover_tests;
 mod requests_tests;
+mod resync_tests;
 mod slow_tests;
 mod start_tests;
 mod strangers_tests;
@@ -35,7 +36,7 @@ use crate::protocol::command::operation::{
 };
 use crate::protocol::model::config::Config;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::stamp::Lamport;
+use crate::protocol::model::stamp::{Dot, Lamport};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::shard::Shard;
@@ -124,7 +125,7 @@ fn a_minority_may_fail() {
     assert_eq!(cluster.value(2, "a").as_deref(), Some("8"));
 }
 
-/// A member that was left out of a switch keeps what only it had, to be shown.
+/// A member that was left out of a switch applies its writes, and keeps those that conflict.
 #[test]
 fn what_was_left_out_is_an_orphan() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
@@ -142,10 +143,10 @@ fn what_was_left_out_is_an_orphan() {
     (0..3).for_each(|other| cluster.set_cut(3, other, false));
     cluster.converge_after(Duration::from_secs(10));
     let kept: Vec<_> = cluster.shard(3).orphans().cloned().collect();
-    assert_eq!(kept.len(), 3, "{kept:?}");
+    assert_eq!(kept.len(), 1, "{kept:?}");
     assert_eq!(cluster.value(0, "a").as_deref(), Some("orphan"), "it had not been touched since");
     assert_eq!(cluster.value(0, "b").as_deref(), Some("strong"));
-    assert_eq!(cluster.value(0, "new"), None);
+    assert_eq!(cluster.value(0, "new").as_deref(), Some("orphan"));
 }
 
 /// A voter whose disk is gone votes under a new number, and holds all of it again.

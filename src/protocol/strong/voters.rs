@@ -28,7 +28,7 @@ pub(crate) use seats::{
     claim_primary, has_two_voters, has_vote, is_short_of_voters, links_most_voters, voters_missed,
     votes_of_gone,
 };
-pub(crate) use succession::{begin_recovered_log, is_surely_bereft, receive_succeed};
+pub(crate) use succession::{begin_recovered_log, receive_succeed};
 #[cfg(test)]
 pub(crate) use telling::votes_alone;
 pub(crate) use telling::{knows, reach_epoch};

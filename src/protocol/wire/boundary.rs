@@ -107,7 +107,7 @@ pub enum Request<'a> {
     Leave,
     /// Takes part after all, under a new origin: what is known of the old one is that it has left.
     Stay,
-    /// Puts away what this node has and fills it anew from the others.
+    /// Fetches a peer's full copy, and joins it with this node's data.
     Rebuild,
     /// Switches the consistency mode of the cluster; the reply comes when that is done, or cannot be.
     Switch(&'a SwitchOrder),
@@ -277,7 +277,7 @@ pub struct Counters {
     pub tombstones_collected: u64,
     /// Keys that were forgotten because their deadlines had passed for everybody.
     pub keys_expired: u64,
-    /// How often this node has filled itself anew.
+    /// How often this node has resynced, or joined a full copy.
     pub rebuilds: u64,
     /// Peers quarantined.
     pub quarantined: u64,

@@ -4,6 +4,7 @@
 //! it. The member's wire levels follow it. Cells written by 0.1.0 have neither.
 
 use std::net::SocketAddr;
+use std::num::NonZeroUsize;
 use std::ops::Not;
 
 use serde::{Deserialize, Serialize};
@@ -51,6 +52,12 @@ pub(crate) struct Declaration {
     pub(crate) fixes_voters: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) dialect: Option<Dialect>,
+    /// Whether it is retired, and the cluster still keeps what it needs for its return.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(crate) has_backlog: bool,
+    /// How many orphans its node has set aside.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) orphans: Option<NonZeroUsize>,
 }
 
 /// Encodes the value of a roster cell.

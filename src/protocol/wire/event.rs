@@ -101,14 +101,14 @@ pub enum Event {
         /// The new origin.
         origin: Origin,
     },
-    /// This node puts away what it has, and fills itself anew from the others.
+    /// This node fetches a copy of a peer's data, to join it with its own.
     Rebuilding {
         /// Why.
         why: Distrust,
     },
-    /// What a donor had brought so far was dropped, as it will not bring the rest.
+    /// A resync goes on with another peer.
     Refilling,
-    /// A write that only this node had, or made while it was filling itself, was made anew.
+    /// No longer emitted: a join keeps the stamps.
     Rewritten {
         /// The stamp that it had.
         of: Stamp,
@@ -119,8 +119,7 @@ pub enum Event {
         /// The keys of its cells, in their order.
         keys: Vec<Key>,
     },
-    /// A deletion that was collected here, and never came to those from whom this node filled itself,
-    /// was made anew.
+    /// No longer emitted: a join repeats no deletes.
     Redeleted {
         /// The key.
         key: Key,
@@ -131,9 +130,9 @@ pub enum Event {
         /// The name of its cell.
         dot: Dot,
     },
-    /// This node has filled itself anew.
+    /// This node has joined a peer's data with its own.
     Rebuilt {
-        /// How many writes were made anew.
+        /// How many cells of its own the peer had not seen.
         kept: usize,
     },
     /// Everything has been compared with what a peer has, and mended.

@@ -174,7 +174,7 @@ pub(crate) enum Entry<'a> {
     /// others: an entry may be decided long after it was proposed, and several to the same end.
     Seats { changes: Vec<(Voter, Option<NodeId>)>, after: u64 },
     /// A write of an earlier epoch that nobody else had: written now if its writer had seen all that its
-    /// key shows.
+    /// key shows. Only releases before 0.4.0 propose it.
     Adopt { stamp: Stamp, dot: Dot, cell: CellWrite },
     /// There should be so many voters from now on. It is passed over unless there should be so many `before`.
     Voters { wanted: u32, before: u32 },

@@ -20,7 +20,7 @@ pub const MEMBERS_MAX: usize = 4_096;
 pub enum State {
     /// It takes part: no tombstone is collected without it.
     Active,
-    /// It was away too long, or somebody said so: it comes back anew.
+    /// It was away too long, or somebody said so: it counts in no majority until it returns.
     Retired,
     /// It has left for good.
     Left,
@@ -42,9 +42,7 @@ pub struct Member {
     pub former: Vec<Former>,
 }
 
-/// A former origin of a member, and which of its writes the member has seen to when it began anew, as nobody had
-/// them: it has made them anew, or had replaced or deleted them before. So nobody else need bring one of them, which
-/// would bring back what its writer, perhaps alone, has deleted.
+/// A former origin of a member. Only releases before 0.4.0 use the other fields.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Former {
     /// The origin.
@@ -70,7 +68,7 @@ pub enum Standing {
     Behind,
 }
 
-/// How strong the side is that a node belongs to; the greater one stays as it is.
+/// How strong the side is that a node belongs to. Of two that must join each other's data, the lesser begins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Rank {
     pub(crate) members: u32,
@@ -96,7 +94,7 @@ pub struct Greet {
     pub digest: Digest,
     /// Its Lamport counter.
     pub lamport: Lamport,
-    /// Whether it fills itself anew.
+    /// Whether it wants a full copy from the receiver, and gives it nothing meanwhile.
     pub filling: bool,
     /// How strong its side is.
     pub rank: Rank,

@@ -1,8 +1,7 @@
-//! A write that missed a switch to strong mode.
+//! A write that a join could not merge.
 
 use serde::{Deserialize, Serialize};
 
-use super::ledger::{CALL_BYTES_MAX, Entry};
 use crate::protocol::model::cell::CellWrite;
 use crate::protocol::model::stamp::{Dot, Stamp};
 
@@ -23,18 +22,6 @@ impl Orphan {
     /// About how many bytes it takes in a message or record.
     pub(crate) fn bytes(&self) -> usize {
         ORPHAN_BYTES_EXTRA + self.cell.bytes()
-    }
-
-    /// Whether the log could make it: what stands for part of a key cannot be judged by itself, and what is
-    /// longer than an entry it does not take.
-    pub(crate) fn may_be_made(&self) -> bool {
-        let fits = self.cell.bytes() <= CALL_BYTES_MAX;
-        !self.adopted && self.cell.field.is_whole_key() && fits
-    }
-
-    pub(crate) fn into_entry(self) -> Entry<'static> {
-        let Self { stamp, dot, cell, .. } = self;
-        Entry::Adopt { stamp, dot, cell }
     }
 }
 

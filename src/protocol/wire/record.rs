@@ -26,7 +26,7 @@ use super::standing::{Applied, Standing};
 use crate::protocol::model::cell::{CellWrite, Content, Field, KeptCell, Key, Seen};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::packed::DEPTH_MAX;
-use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
+use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::version::VersionVector;
 
 /// The number of the format of records; told with the beginning of every life. Older ones are read as well.
@@ -140,9 +140,9 @@ pub(crate) enum Record {
     Held(VersionVector),
     /// Tombstones with these dots have been collected, or may be.
     Horizon(VersionVector),
-    /// The node has begun to fill itself anew: what it had is in the attic.
+    /// The cells, vector and horizon begin again. Until `Filled`, the earlier ones count too, and a resync is due.
     Emptied,
-    /// The node has filled itself: the attic is of no more use.
+    /// What came before `Emptied` no longer counts.
     Filled,
     /// Part of the records was lost: the node may claim to hold what it lacks.
     Doubted,
@@ -154,9 +154,13 @@ pub(crate) enum Record {
     Applied(Applied),
     /// A write that does not count.
     Orphan(Box<Orphan>),
+    /// An orphan that is to be applied without an operator. Level 23.
+    Pending(Box<Orphan>),
+    /// Pending orphans were applied, and are kept no longer. Level 23.
+    Reapplied(Vec<Dot>),
     /// The orphans so far are kept no longer.
     Dismissed,
-    /// Keys had expired: of each, nothing with a stamp up to this is kept.
+    /// Keys had expired, or a join removed cells: of each, nothing with a stamp up to this is kept.
     Forgotten(Vec<(Key, Stamp)>),
     /// What follows counts when it is there to the end: a unit in several pieces begins.
     UnitBegins,
@@ -361,6 +365,14 @@ impl Append {
     /// A write that does not count.
     pub(crate) fn orphan(&mut self, orphan: &Orphan) {
         self.add(18, orphan);
+    }
+
+    pub(crate) fn pending(&mut self, orphan: &Orphan) {
+        self.add(24, orphan);
+    }
+
+    pub(crate) fn reapplied(&mut self, dots: &[Dot]) {
+        self.add(25, &dots);
     }
 
     /// The orphans so far are kept no longer.
@@ -589,6 +601,8 @@ fn decode(kind: u8, body: &[u8], last: Option<(Stamp, u64)>) -> Result<Record, R
         UNIT_GOES_ON => Record::UnitGoesOn,
         UNIT_ENDS => Record::UnitEnds,
         23 => Record::Dismissed,
+        24 => Record::Pending(Box::new(of(body)?)),
+        25 => Record::Reapplied(of(body)?),
         kind => return Err(RecordError::Kind(kind)),
     })
 }

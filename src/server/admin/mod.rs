@@ -3,6 +3,7 @@
 //! Most of it is written once, over the list of replicas. Where the layouts need different steps, [`Procedures`]
 //! names them, and `unpartitioned` and `partitioned` implement them.
 
+pub(crate) mod absence;
 pub(super) mod backup;
 pub(crate) mod cluster_file;
 pub(super) mod drain;

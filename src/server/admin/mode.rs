@@ -122,8 +122,8 @@ impl StrongStatus {
 /// Options of a mode switch.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SwitchOptions {
-    /// Members to leave out, by name or id prefix. Strong mode retires them, and writes that only they hold become
-    /// orphans.
+    /// Members to leave out, by name or id prefix. Strong mode retires them. Writes that only they hold are applied
+    /// when they return, or set aside as orphans if they conflict.
     pub without: Vec<String>,
     /// How many members vote in strong mode from then on; none if as many as before.
     pub voters: Option<usize>,
@@ -297,7 +297,7 @@ impl SwitchReport {
                 "unreachable",
                 format!(
                     "cannot reach {who}; nothing was changed. Start them, or leave them out \
-                     with --without NODE: writes that only they hold become orphans"
+                     with --without NODE: writes that only they hold are applied when they return"
                 ),
             ),
             Switched::CannotLeaveOut { .. } => (

@@ -1,4 +1,4 @@
-//! Lists and dismisses orphans: writes that an epoch began without.
+//! Lists and dismisses orphans: writes that this node has set aside.
 
 pub(crate) mod apply;
 
@@ -31,7 +31,7 @@ pub enum Exact {
     },
 }
 
-/// An orphan: a write that the other members did not have when the next epoch began.
+/// An orphan: a write that this node made while it was away, and could not merge when it returned.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct OrphanStatus {
     /// The key.

@@ -237,7 +237,7 @@ pub struct Status {
     pub memory_bytes: usize,
     /// How much they may take before clients' writes are refused.
     pub memory_bytes_max: Option<usize>,
-    /// Whether it is resyncing, and shows only what has arrived.
+    /// Whether it is resyncing.
     pub filling: bool,
     /// The progress of a full sync or a long catch-up.
     pub fill: Option<FillStatus>,

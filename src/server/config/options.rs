@@ -37,6 +37,9 @@ pub struct StartOptions {
     pub layout: Option<Layout>,
     /// Links with peers even if the data directory comes from another cluster, which merges their data.
     pub merge: bool,
+    /// How many bytes of deletes, expired keys and unfolded counts the node keeps for retired members.
+    /// `None`: 64 MiB, or a tenth of the memory limit if that is less.
+    pub backlog_size: Option<usize>,
     /// For upgrade tests: the lowest and highest wire level to claim in place of this build's.
     #[doc(hidden)]
     pub simulated_wire_levels: Option<(u8, u8)>,

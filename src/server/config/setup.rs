@@ -57,6 +57,7 @@ pub(crate) fn launch(
         initial_voters: layout.map(Layout::replicas).or(options.initial_voters),
         is_placed: false,
         folds: Some(FOLD_INTERVAL),
+        backlog_size: options.backlog_size,
         dialect: Some(&DIALECT),
     })
 }

@@ -255,7 +255,7 @@ impl Node {
         mode::absent_members(&self.admin().members, options, report)
     }
 
-    /// The orphans of all its replicas, read lazily: writes that an epoch began without.
+    /// The orphans of all its replicas, read lazily: writes that it has set aside.
     pub fn orphans(&self) -> impl Iterator<Item = OrphanStatus> + Send + use<> {
         orphans::list(self.replicas())
     }

@@ -163,8 +163,8 @@ impl Partition {
         nodes.retain(|node| *node != self.host.id && !self.links.lock().contains_key(node));
         for node in nodes.into_iter().filter(|_| table.mode == Mode::Strong) {
             log::warn!(
-                "strong mode begins without {}. It rejoins by itself; `quorumor orphans` there lists \
-                 the writes that only it held",
+                "strong mode begins without {}. It rejoins by itself, and the writes that only it \
+                 holds are applied then",
                 called(&self.replicas.home.inside().shard, node)
             );
         }

@@ -111,20 +111,15 @@ impl Replica {
                 self.log(level, format_args!("starting a resync: {why}"));
             }
             Event::Refilling => say!(self, Info, "resyncing from another peer"),
-            Event::Rewritten { of, stamp, .. } => {
-                say!(self, Debug, "{of} was made anew as {stamp}")
-            }
-            Event::Redeleted { of, stamp, .. } => {
-                say!(self, Debug, "{of} was deleted anew by {stamp}")
-            }
-            Event::Rebuilt { kept } => match kept {
-                0 => say!(self, Info, "resync complete"),
-                _ => say!(
+            Event::Rewritten { .. } | Event::Redeleted { .. } => {}
+            Event::Rebuilt { kept: 0 } => say!(self, Info, "resync complete"),
+            Event::Rebuilt { kept } => {
+                say!(
                     self,
-                    Warn,
-                    "resync complete; reapplied {kept} writes or deletes that only this node held"
-                ),
-            },
+                    Info,
+                    "resync complete; kept {kept} writes or deletes that only this node held"
+                )
+            }
             Event::Strong(event) => self.tell_strong(event),
             Event::Quarantined { peer, why } => {
                 say!(self, Warn, "{peer:?} is quarantined for {QUARANTINE:?}: {why}");
@@ -202,7 +197,7 @@ impl Replica {
             StrongEvent::Orphaned { count } => say!(
                 self,
                 Warn,
-                "the cluster began an epoch without this node; writes that only it held are kept \
+                "writes that this node made while it was away conflict with the cluster's, and are set aside \
                  as orphans (entries: {count}): see `quorumor orphans`"
             ),
             StrongEvent::Differing => say!(

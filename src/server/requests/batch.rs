@@ -11,7 +11,6 @@ use crate::protocol::cluster::outbound::Outbound;
 use crate::protocol::command::task::Task;
 use crate::protocol::operation::Moment;
 use crate::protocol::store::Reader;
-use crate::protocol::store::availability::Condition;
 use crate::protocol::time::WallTime;
 use crate::protocol::wire::outcome::Outcome;
 use crate::server::host::wall;
@@ -96,27 +95,6 @@ impl<'a> Batch<'a> {
             None if is_stale_read || self.home().is_direct() => Path::Local,
             None => Path::Logged,
         }
-    }
-
-    /// Runs a request that was `admitted` in that condition of the node. `None` if the request would use this node's
-    /// data and the condition has changed: it has to be admitted again. Only a read may have run by then.
-    #[inline]
-    pub(crate) fn run_admitted<T>(
-        &mut self,
-        (admitted, path): (Condition, Path),
-        is_read: bool,
-        run: impl FnOnce(&mut Self) -> T,
-    ) -> Option<T> {
-        let home = self.home();
-        let is_unchanged = || path != Path::Local || home.condition() == admitted;
-        if is_read {
-            return Some(run(self)).filter(|_| is_unchanged());
-        }
-        if path == Path::Local {
-            // The condition changes only under the lock.
-            self.enter();
-        }
-        is_unchanged().then(|| run(self))
     }
 
     /// Submits a task. `token` is called if the outcome may come later.

@@ -24,7 +24,6 @@ use super::placement::Router;
 use super::replica::Replica;
 use crate::protocol::command::task::Task;
 use crate::protocol::operation::{Expiry, Operation};
-use crate::protocol::store::availability::Condition;
 use crate::protocol::wire::outcome::Outcome;
 
 /// Takes a node's tasks.
@@ -55,24 +54,6 @@ impl Requests {
     /// Executes an operation for the node itself or a program.
     pub(crate) async fn execute(&self, operation: Operation<'_>) -> Outcome {
         self.submit(Client::default(), &operation.into()).await
-    }
-
-    /// Executes an operation that was `admitted` in that condition of the node; see [`Batch::run_admitted`].
-    pub(crate) async fn execute_admitted(
-        &self,
-        operation: Operation<'_>,
-        admitted: Condition,
-    ) -> Option<Outcome> {
-        let (task, mut mailbox) = (Task::from(operation), None);
-        let (submitted, position) = {
-            let mut batch = Batch::new(self, false);
-            let token = || mailbox.insert(self.home.host.pending.open()).token;
-            let submit =
-                |batch: &mut Batch<'_>| batch.submit(Client::default(), &task, token).outcome();
-            let admitted = (admitted, batch.path(false));
-            (batch.run_admitted(admitted, !task.step.is_write(), submit), batch.finish())
-        };
-        Some(self.home.complete((submitted?, position), mailbox).await)
     }
 
     /// Does what a client's `SET` does.

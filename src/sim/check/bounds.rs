@@ -7,6 +7,8 @@
 use std::collections::BTreeSet;
 
 use super::Fault;
+use super::oracle::Oracle;
+use crate::protocol::cell::Key;
 use crate::protocol::event::Event;
 use crate::protocol::shard::Shard;
 use crate::sim::world::World;
@@ -27,10 +29,11 @@ pub(super) fn check(world: &World, node: usize, exchanges_max: usize) -> Result<
 
 /// The cells that only one of two nodes has, the first few; without what ended so long ago that anybody may have
 /// forgotten it.
-fn difference(one: &Shard, other: &Shard) -> Vec<String> {
+fn difference(one: &Shard, other: &Shard, oracle: &Oracle) -> Vec<String> {
     let cells = |shard: &Shard| -> BTreeSet<String> {
         let store = shard.store();
-        let stays = |key: &[u8]| store.ended(key, store.bound()).is_none();
+        let stays =
+            |key: &Key| store.ended(key, store.bound()).is_none() && !oracle.may_have_survivor(key);
         let cells = store.all().filter(|(_, _, cell)| stays(&cell.key));
         cells.map(|(stamp, _, cell)| format!("{} {:?} {stamp}", cell.key, cell.field)).collect()
     };
@@ -38,13 +41,19 @@ fn difference(one: &Shard, other: &Shard) -> Vec<String> {
 }
 
 /// Looks at what a node said of others in a step.
-pub(super) fn check_alarms(world: &World, node: usize) -> Result<(), Fault> {
+pub(super) fn check_alarms(world: &World, node: usize, oracle: &Oracle) -> Result<(), Fault> {
     let Some(shard) = world.shard(node) else { return Ok(()) };
     for event in &world.output().events {
         match event {
             Event::Damage { peer, hash } => {
                 let other = world.node(*peer);
-                let differ = world.shard(other).map_or_else(Vec::new, |it| difference(shard, it));
+                let differ =
+                    world.shard(other).map_or_else(Vec::new, |it| difference(shard, it, oracle));
+                // A write has met a tombstone at one node, and none at another. The repair settles that.
+                if differ.is_empty() && oracle.keys().any(|(_, key)| oracle.may_have_survivor(key))
+                {
+                    continue;
+                }
                 let peer = other + 1;
                 let text =
                     format!("holds what n{peer} holds ({hash}), but other cells: {differ:?}");

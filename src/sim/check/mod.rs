@@ -103,8 +103,8 @@ struct Expected {
     conflicts: Vec<Conflict>,
     /// The node that dies.
     dies: Option<usize>,
-    /// Nodes that may start.
-    starts: Vec<usize>,
+    /// The writes and keys in a chunk of a full copy. They reach the node at once only if it was empty.
+    copied: Vec<(usize, usize)>,
 }
 
 impl Fault {
@@ -181,12 +181,6 @@ impl Checks {
         if let Some(node) = self.expected.dies {
             self.death(world, node);
         }
-        for node in std::mem::take(&mut self.expected.starts) {
-            // What it had put away does not show.
-            if let Some(shard) = world.shard(node).filter(|shard| shard.is_filling()) {
-                self.oracle.put_away(node, shard);
-            }
-        }
         let result = self.follow(world);
         for token in world.released() {
             if let Some(record) = self.made.remove(token) {
@@ -210,13 +204,12 @@ impl Checks {
             let result = self.acknowledge(world, node, token, &request);
             self.heard(world, result)?;
         }
-        let told = self.tell(world, node);
-        self.heard(world, told)?;
+        self.tell(world, node);
         let answers = self.answers.check(world, node, &self.oracle);
         self.heard(world, answers)?;
         let Expected { conflicts, touched, writes, .. } = &self.expected;
         self.heard(world, bounds::check(world, node, self.exchanges_max))?;
-        self.heard(world, bounds::check_alarms(world, node))?;
+        self.heard(world, bounds::check_alarms(world, node, &self.oracle))?;
         self.heard(world, conflict::check(world, node, &self.oracle, conflicts))?;
         let shown = self.shown.check(world, node, &self.oracle, touched);
         self.heard(world, shown)?;
@@ -252,38 +245,19 @@ impl Checks {
     }
 
     /// Tells the oracle what a node did of its own accord.
-    fn tell(&mut self, world: &World, node: usize) -> Result<(), Fault> {
-        let Some(shard) = world.shard(node) else { return Ok(()) };
+    fn tell(&mut self, world: &World, node: usize) {
+        let Some(shard) = world.shard(node) else { return };
+        for &(number, key) in &self.expected.copied {
+            self.oracle.copied(node, shard, number, key);
+        }
         for event in &world.output().events {
             match event {
                 Event::Enrolled { dot, .. } | Event::Claimed { dot } => self.oracle.reserve(*dot),
-                Event::Rewritten { dot, keys, .. } if keys.iter().any(|key| is_ending(key)) => {
-                    self.oracle.leave_out(*dot);
-                }
-                Event::Redeleted { key, dot, .. } if is_ending(key) => self.oracle.leave_out(*dot),
-                Event::Rebuilding { .. } | Event::Refilling => {
-                    self.oracle.put_away(node, shard);
+                Event::Rebuilt { .. } => {
+                    self.oracle.join(node, shard);
                     self.shown.forget(node);
                     self.vectors.forget(node);
-                    self.expected.conflicts.clear();
-                }
-                Event::Rewritten { of, stamp, dot, keys } => {
-                    let result =
-                        resurrection::check_made_anew(shard, node, &self.oracle, *of, keys);
-                    self.heard(world, result)?;
-                    let conflicts = self.oracle.rewritten(node, *of, (*stamp, *dot), keys)?;
-                    self.expected.conflicts.extend(conflicts);
-                    let keys = keys.iter().map(|key| self.oracle.number(key));
-                    self.expected.touched.extend(keys.collect::<Vec<_>>());
-                    if let Some(record) = self.oracle.records().last() {
-                        self.acknowledged.add(record);
-                    }
-                }
-                Event::Redeleted { key, stamp, dot, .. } => {
-                    let key = self.oracle.number(key);
-                    let cells = vec![(key, Content::Tombstone)];
-                    self.oracle.written(node, (*stamp, *dot), cells)?;
-                    self.expected.touched.push(key);
+                    self.expected.touched = self.oracle.keys().map(|(key, _)| key).collect();
                 }
                 Event::Collected { .. } => {
                     self.oracle.collect(shard);
@@ -292,7 +266,7 @@ impl Checks {
                 _ => {}
             }
         }
-        Ok(())
+        self.oracle.note_survivors(node, shard, &self.expected.touched);
     }
 
     fn expect(&mut self, world: &World, happening: &Happening) -> Result<(), Fault> {
@@ -308,15 +282,23 @@ impl Checks {
                     shard.admits(world.id(*from), envelope.origin, &envelope.message)
                 });
                 if let Message::Greet(greet) = &envelope.message {
-                    self.expect_writes(world, *to, greet.entry.as_slice())?;
+                    self.expect_writes(world, *to, greet.entry.as_slice(), false)?;
                 }
                 if !taken {
                     return Ok(());
                 }
                 match &envelope.message {
-                    Message::Push { writes, .. } => self.expect_writes(world, *to, writes)?,
+                    Message::Push { writes, .. } => {
+                        self.expect_writes(world, *to, writes, false)?
+                    }
                     Message::Delta { chunk, .. } => {
-                        self.expect_writes(world, *to, &chunk.writes)?;
+                        let source = world.shard(*to).and_then(|shard| shard.source());
+                        self.expect_writes(
+                            world,
+                            *to,
+                            &chunk.writes,
+                            source == Some(world.id(*from)),
+                        )?;
                     }
                     _ => {}
                 }
@@ -336,17 +318,19 @@ impl Checks {
             Happening::Act(Act::Retire { node, .. } | Act::Rebuild(node)) => {
                 self.expected.node = Some(*node);
             }
-            Happening::Act(Act::Restart(_) | Act::FaultsEnd) => {
-                let nodes = 0..world.plan().nodes;
-                self.expected.starts = nodes.filter(|it| world.shard(*it).is_none()).collect();
-            }
             Happening::Act(_) => {}
         }
         Ok(())
     }
 
     /// Tells the oracle what reaches a node, and foresees the conflicts.
-    fn expect_writes(&mut self, world: &World, node: usize, writes: &[Write]) -> Result<(), Fault> {
+    fn expect_writes(
+        &mut self,
+        world: &World,
+        node: usize,
+        writes: &[Write],
+        is_copy: bool,
+    ) -> Result<(), Fault> {
         let Some(shard) = world.shard(node) else { return Ok(()) };
         for write in writes {
             if write.cells.iter().any(|cell| cell.key.is_reserved()) {
@@ -362,6 +346,11 @@ impl Checks {
                 recognised => Some(recognised?),
             };
             let Some(number) = number else { continue };
+            if is_copy {
+                let keys = write.cells.iter().map(|cell| (number, self.oracle.number(&cell.key)));
+                self.expected.copied.extend(keys);
+                continue;
+            }
             self.expected.writes.push(number);
             let origin = write.stamp.origin;
             // What a write covers is held with it, and met no more.

@@ -12,7 +12,6 @@ use std::ops::Bound;
 use super::Fault;
 use crate::protocol::cell::{Content, Key, Write};
 use crate::protocol::event::Conflict;
-use crate::protocol::id::Origin;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::{Dot, Stamp};
 
@@ -46,9 +45,8 @@ struct Model {
     shows: BTreeMap<usize, usize>,
     /// Per key what came together there.
     known: BTreeMap<usize, Known>,
-    /// Whether the node has filled itself anew: it holds what others had, without each of their
-    /// writes having come.
-    refilled: bool,
+    /// Whether the node has joined a copy: it holds what others had, without each of their writes having come.
+    has_joined: bool,
 }
 
 /// The truth. See the module's documentation.
@@ -70,10 +68,8 @@ pub(super) struct Oracle {
     reserved: BTreeSet<Dot>,
     /// Per node what it was like after each frame that its disk has.
     checkpoints: Vec<Vec<(usize, Model)>>,
-    /// Who wrote under each origin.
-    writers: BTreeMap<Origin, usize>,
-    /// Nodes whose disks have ever lost something.
-    forgetful: BTreeSet<usize>,
+    /// Whether any node has joined a copy. From then on a write may survive a delete that had not seen it.
+    has_joined: bool,
 }
 
 impl Known {
@@ -169,7 +165,12 @@ impl Oracle {
     /// Whether a node may have nothing of a key in place of a version: a deletion as great as that
     /// was collected there.
     pub(super) fn is_collected(&self, shard: &Shard, key: usize, stamp: Stamp) -> bool {
-        self.deletions(key).any(|(at, cell)| at >= stamp && shard.horizon().contains(cell.dot))
+        // A node that never had a peer drops its horizon when it joins.
+        let is_gone = |dot| {
+            shard.horizon().contains(dot)
+                || self.has_joined && self.collected.contains(&dot) && shard.vector().contains(dot)
+        };
+        self.deletions(key).any(|(at, cell)| at >= stamp && is_gone(cell.dot))
     }
 
     /// Whether a node may show this of a key, nothing or less than an acknowledged write: nothing after a
@@ -209,64 +210,55 @@ impl Oracle {
         records.filter_map(move |record| Some((record.stamp, record.cell(key)?)))
     }
 
-    /// Whether the message that a node gets with this dot is passed over because of what it was
-    /// filled with.
-    pub(super) fn is_passed_over(&self, node: usize, shard: &Shard, dot: Dot) -> bool {
-        self.models[node].refilled && shard.vector().contains(dot)
+    /// Whether any node has joined a copy.
+    pub(super) fn has_joined(&self) -> bool {
+        self.has_joined
     }
 
-    /// A node has put away what it had, but for what it still shows.
-    pub(super) fn put_away(&mut self, node: usize, shard: &Shard) {
-        self.models[node] = Model { refilled: true, ..Model::default() };
-        let reader = shard.reader();
-        for key in 0..self.keys.len() {
-            let Some((stamp, _)) = reader.stamp(&self.keys[key]) else { continue };
-            let Some(number) = self.by_stamp(stamp) else { continue };
+    /// Whether the message that a node gets with this dot is passed over because of a join.
+    pub(super) fn is_passed_over(&self, node: usize, shard: &Shard, dot: Dot) -> bool {
+        self.models[node].has_joined && shard.vector().contains(dot)
+    }
+
+    /// A cell of a full copy has come. An empty node shows it at once.
+    pub(super) fn copied(&mut self, node: usize, shard: &Shard, number: usize, key: usize) {
+        self.has_joined = true;
+        if shard
+            .reader()
+            .stamp(&self.keys[key])
+            .is_some_and(|it| it.0 == self.records[number].stamp)
+        {
             self.reach(node, number, key, true);
         }
     }
 
-    /// A node has made a write, or what is left of it, anew; `last` is the dot of its last cell.
-    pub(super) fn rewritten(
-        &mut self,
-        node: usize,
-        of: Stamp,
-        (stamp, last): (Stamp, Dot),
-        keys: &[Key],
-    ) -> Result<Vec<Conflict>, Fault> {
-        let unknown = || Fault::at(node, "invented", format!("made {of} anew, which nobody wrote"));
-        let old = self.by_stamp(of).ok_or_else(unknown)?;
-        self.writers.insert(last.origin, node);
-        let number = self.records.len();
-        let first = (last.seq + 1).saturating_sub(keys.len() as u64);
-        let mut record = Record { stamp, cells: Vec::new() };
-        for (at, key) in keys.iter().enumerate() {
-            let key = *self.numbers.get(key).ok_or_else(unknown)?;
-            let cell = self.records[old].cell(key).ok_or_else(unknown)?;
-            let mut past = cell.past.clone();
-            past.insert(cell.place);
-            // A writer knows of its own earlier writes, whatever the writer of what it makes anew knew.
-            let own = self.records.iter().filter_map(|record| record.cell(key));
-            own.filter(|cell| cell.dot.origin == last.origin)
-                .for_each(|cell| past.insert(cell.place));
-            let content = cell.content.clone();
-            let place = self.lengths[key];
-            self.lengths[key] += 1;
-            let dot = Dot { origin: last.origin, seq: first + at as u64 };
-            if self.by_dot.insert(dot, (number, at)).is_some() {
-                return Err(Fault::at(node, "dots", format!("{dot} was given to two cells")));
+    /// A node has joined a copy. The model goes on from what it shows, which `vector` and `resurrection` then judge.
+    pub(super) fn join(&mut self, node: usize, shard: &Shard) {
+        (self.has_joined, self.models[node].has_joined) = (true, true);
+        (0..self.keys.len()).for_each(|key| self.reload(node, shard, key));
+    }
+
+    /// Follows a node in those of `keys` that [may have a survivor](Self::may_have_survivor).
+    pub(super) fn note_survivors(&mut self, node: usize, shard: &Shard, keys: &[usize]) {
+        for &key in keys {
+            if self.may_have_survivor(&self.keys[key]) {
+                self.reload(node, shard, key);
             }
-            if content == Content::Tombstone {
-                self.deletions.entry(key).or_default().push(number);
-            }
-            record.cells.push(CellRecord { dot, key, place, content, past });
         }
-        if self.by_stamp.insert(stamp, number).is_some() {
-            return Err(Fault::at(node, "dots", format!("{stamp} was given to two writes")));
+    }
+
+    /// Whether a join may have brought a write that survives a forgotten delete of this key. Stamps then no longer say
+    /// what shows, and only `resurrection`, `acknowledged` and `same` judge it.
+    pub(super) fn may_have_survivor(&self, key: &Key) -> bool {
+        self.has_joined && self.was_collected(key)
+    }
+
+    fn reload(&mut self, node: usize, shard: &Shard, key: usize) {
+        self.models[node].shows.remove(&key);
+        let shown = shard.reader().stamp(&self.keys[key]);
+        if let Some(number) = shown.and_then(|(stamp, _)| self.by_stamp(stamp)) {
+            self.reach(node, number, key, true);
         }
-        let keys: Vec<_> = record.cells.iter().map(|cell| cell.key).collect();
-        self.records.push(record);
-        Ok(keys.into_iter().filter_map(|key| self.reach(node, number, key, true)).collect())
     }
 
     /// A node's disk has `frames` now: this is what they stand for.
@@ -280,17 +272,8 @@ impl Oracle {
     /// A node has died and lost all but the first `frames` of its disk.
     pub(super) fn lose(&mut self, node: usize, frames: usize) {
         let checkpoints = &mut self.checkpoints[node];
-        let before = checkpoints.len();
         checkpoints.retain(|(after, _)| *after <= frames);
-        if checkpoints.len() < before {
-            self.forgetful.insert(node);
-        }
         self.models[node] = checkpoints.last().map_or_else(Model::default, |last| last.1.clone());
-    }
-
-    /// Whether a node wrote this cell and may have lost what it wrote after it.
-    pub(super) fn may_have_forgotten(&self, node: usize, cell: &CellRecord) -> bool {
-        self.forgetful.contains(&node) && self.writers.get(&cell.dot.origin) == Some(&node)
     }
 
     /// A client was told that its write was done; `last` is the dot of its last cell.
@@ -300,7 +283,6 @@ impl Oracle {
         (stamp, last): (Stamp, Dot),
         cells: Vec<(usize, Content)>,
     ) -> Result<(), Fault> {
-        self.writers.insert(last.origin, node);
         let number = self.records.len();
         let first = (last.seq + 1).saturating_sub(cells.len() as u64);
         let mut record = Record { stamp, cells: Vec::new() };

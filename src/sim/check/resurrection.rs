@@ -5,43 +5,10 @@
 //! tombstone or has collected it makes no difference, so this is what collection must not break. That
 //! a node which lacks the deletion may show the value for a while is as it should be; in the end all
 //! hold the same, and are all looked at.
-//!
-//! Nor does a node that has filled itself anew make such a value anew, under a later stamp. Excused is what
-//! the node has written itself, if its disk has lost what it wrote afterwards: where others had that, but never the
-//! value, nobody can tell it from one that was not replaced and deleted, and it is better kept than lost.
 
 use super::Fault;
 use super::oracle::Oracle;
-use crate::protocol::cell::{Content, Key};
-use crate::protocol::shard::Shard;
-use crate::protocol::stamp::Stamp;
 use crate::sim::world::World;
-
-/// Looks at a write that a node makes anew.
-pub(super) fn check_made_anew(
-    shard: &Shard,
-    node: usize,
-    oracle: &Oracle,
-    of: Stamp,
-    keys: &[Key],
-) -> Result<(), Fault> {
-    let Some(old) = oracle.by_stamp(of) else { return Ok(()) };
-    for cell in &oracle.record(old).cells {
-        let key = oracle.key(cell.key);
-        if !keys.contains(key) || cell.content == Content::Tombstone {
-            continue;
-        }
-        for (deleted, deletion) in oracle.deletions(cell.key) {
-            let is_held = shard.vector().contains(deletion.dot);
-            let is_excused = oracle.may_have_forgotten(node, cell);
-            if deleted > of && deletion.knew(cell) && is_held && !is_excused {
-                let text = format!("makes {of} of {key} anew, which was deleted by {deleted}");
-                return Err(Fault::at(node, "resurrection", text));
-            }
-        }
-    }
-    Ok(())
-}
 
 /// Looks at some keys of a node.
 pub(super) fn check(

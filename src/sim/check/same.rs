@@ -12,7 +12,7 @@ use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Stamp;
 use crate::protocol::time::WallTime;
 use crate::sim::plan::is_ending;
-use crate::sim::world::World;
+use crate::sim::world::{World, keeps_backlog};
 
 /// Compares every node with the first.
 pub(super) fn check(world: &World, oracle: &Oracle) -> Result<(), Fault> {
@@ -100,7 +100,7 @@ pub(super) fn check_quiet(world: &World) -> Result<(), Fault> {
         }
     }
     if world.plan().settings.roster {
-        for (node, shard) in world.shards() {
+        for (node, shard) in world.shards().filter(|(_, shard)| !keeps_backlog(shard)) {
             let status = shard.collection();
             if status.tombstones > 0 {
                 let text = format!("tombstones are left: {status:?}");

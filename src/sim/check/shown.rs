@@ -54,7 +54,7 @@ impl Shown {
             let collected = before.is_some_and(|(stamp, value)| {
                 !value && now.is_none() && oracle.is_collected(shard, key, stamp)
             });
-            only_up(before.filter(|_| !collected), now)
+            only_up(before.filter(|_| !collected && !oracle.may_have_survivor(name)), now)
                 .map_err(|what| Fault::at(node, "order", format!("{name}: {what}")))?;
             let Some((record, cell)) = oracle.shown(node, key) else { continue };
             match now {

@@ -42,7 +42,9 @@ impl Script {
         let settings =
             Settings { roster: true, durability: Durability::Interval, ..Settings::default() };
         let plan = Plan::idle(name, seed, nodes, settings, Wires::Uniform(Arc::new(link)));
-        let setup = Setup { layout: Some(layout), has_startup: true, ..Setup::plain(&plan) };
+        let backlog_size = seed.is_multiple_of(2).then_some(0);
+        let setup =
+            Setup { layout: Some(layout), has_startup: true, backlog_size, ..Setup::plain(&plan) };
         Self { plan, setup, layout, orders: Vec::new(), move_crashes: 0.0, starts_unformed: false }
     }
 

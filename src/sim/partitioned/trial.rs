@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::check::outcome::{self, Exceptions};
+use super::check::outcome;
 use super::check::status::Watch;
 use super::check::{Violation, copies, replies, rest};
 use super::clients::{Clients, DOOMED, FIXED, PRELOADED_KEYS, Request};
@@ -64,7 +64,6 @@ struct Partitioned<'a> {
     latest: Arc<Stored>,
     /// Whether clients are busy and faults may happen.
     is_loaded: bool,
-    exceptions: Exceptions,
     watch: Watch,
     /// What each replica held when it left its roster.
     owed: BTreeMap<(usize, ShardId), VersionVector>,
@@ -85,7 +84,6 @@ pub(super) fn run(script: &Script, story: Option<&mut Story>) -> Verdict {
         operator: Operator::default(),
         latest: Arc::default(),
         is_loaded: false,
-        exceptions: Exceptions::default(),
         watch: Watch::default(),
         owed: BTreeMap::new(),
         at_risk: Vec::new(),
@@ -241,11 +239,10 @@ impl Trial<'_, Partitioned<'_>> {
 
     /// Judges the reads from record `last` on, and the stream.
     fn check_outcome(&mut self, last: usize) -> Result<(), Violation> {
-        let (world, Partitioned { script, clients, exceptions, latest, .. }) =
-            (&self.world, &mut self.judge);
+        let (world, Partitioned { script, clients, latest, .. }) = (&self.world, &mut self.judge);
         let shards = world.hosts().flat_map(|(_, host)| host.data_shards());
-        exceptions.orphans = Orphans::of(shards.map(|(_, shard)| shard));
-        outcome::check(&clients.records.all, last, exceptions)?;
+        let orphans = Orphans::of(shards.map(|(_, shard)| shard));
+        outcome::check(&clients.records.all, last, &orphans)?;
         replies::check(script, &clients.records)?;
         let id = script.layout.shard_of(streams::KEY.as_bytes());
         let serving = latest.table.placement(id).into_iter().flat_map(|it| it.serving());
@@ -307,7 +304,6 @@ impl Trial<'_, Partitioned<'_>> {
             }
         }
         for (event, (at, shard)) in world.output().events.iter().zip(&world.effects.sources) {
-            judge.exceptions.note(event);
             if let Event::Enrolled { state: State::Left, .. } = event
                 && let Some(replica) = world.host(*at).and_then(|host| host.shard(*shard))
             {

@@ -1,4 +1,4 @@
-//! `quorumor orphans --apply`, in both modes and layouts.
+//! The writes of a member that missed a switch, and `quorumor orphans --apply`, in both modes and layouts.
 
 use std::path::Path;
 use std::process::Command;
@@ -82,16 +82,16 @@ const SHARED: &str = "SET old 1; SET gone 1; HSET hash a 1 b 2; SADD set a b; RP
     HSET turned a 1; HSET swapped a 1; EXPIRE swapped 9000; \
     SET newer 1; HSET field a 1; SET deleted 1; SET ttl 1; SADD member a; INCRBY folded 3";
 
-/// 36 orphans, of which the last 8 conflict with [`LATER`].
+/// The writes from `SET newer` on meet those of [`LATER`].
 const ALONE: &str = "SET old 2 EX 9000; DEL gone; HSET hash c 3; HDEL hash a; SADD set c; \
     SREM set a; RPUSH list d; LREM list 1 a; ZADD sorted 5 c; ZREM sorted a; INCRBY count 2; \
     EXPIRE ends 9000; PERSIST stays; DEL anew; HSET anew b 2; HDEL turned a; SADD turned m; \
     HSET swapped b 2; HDEL swapped a; SET new 1; SET based 10; INCR based; SADD fresh a; \
-    INCRBY visits 4; SET same 1; SELECT 3; SET new 3; HSET hash x y; SELECT 0; \
+    INCRBY visits 4; SELECT 3; SET new 3; HSET hash x y; SELECT 0; \
     SET newer 2; HSET field a 2 b 2; DEL deleted; EXPIRE ttl 9000; SREM member a; \
     INCRBY folded 2; SELECT 3; SADD typed a";
 
-const LATER: &str = "HSET hash d 4; RPUSH list z; SADD set z; SET same 1; SET newer 3; \
+const LATER: &str = "HSET hash d 4; RPUSH list z; SADD set z; SET newer 3; \
     HSET field a 3; SET deleted 3; SET ttl 3; SREM member a; SADD member a; INCR folded; \
     SELECT 3; SET typed text";
 
@@ -119,32 +119,37 @@ const APPLIED: &[(&str, &str)] = &[
 fn orphans_are_applied(flags: &[&str], mode: &str) {
     let mut fleet = orphaned(flags, SHARED, |node| drop(send(node, ALONE)));
     send(&fleet.nodes[0], LATER);
-    rejoin(&mut fleet, 36);
     eventually("the mode", || {
         command(&fleet.nodes[0], &["mode", mode]).status.success().then_some(())
     });
-    await_orphans(&fleet, 36);
+    rejoin(&mut fleet, 5);
+    expect(&fleet.nodes[0], APPLIED);
+
+    // Every node names the member, also while that is down.
+    let is_told = |node: &NodeProcess| run(node, &["status"]).contains("5 writes set aside at n2");
+    eventually("the report", || fleet.nodes[..2].iter().all(is_told).then_some(()));
+    let id = fleet.nodes[2].status()["node"].as_str().map(str::to_owned).unwrap();
+    fleet.nodes[2].end();
+    let metric = format!("quorumor_set_aside_writes{{peer=\"{id}\"}} 5");
+    assert!(is_told(&fleet.nodes[0]) && fleet.nodes[1].get("/metrics").contains(&metric));
+    rejoin(&mut fleet, 5);
 
     let first = command(&fleet.nodes[2], &["orphans", "--apply"]);
     assert_eq!(first.status.code(), Some(7), "{}{}", first.stdout, first.stderr);
-    assert!(first.stderr.contains("8 orphans not applied"), "{}{}", first.stdout, first.stderr);
-    for line in [
-        "\"newer\": it has a newer write",
-        "\"folded\": the counter was written since",
-        "\"typed\" in database 3: it has another type",
-    ] {
+    assert!(first.stderr.contains("5 orphans not applied"), "{}{}", first.stdout, first.stderr);
+    for line in ["\"newer\": it has a newer write", "\"typed\" in database 3: it has another type"]
+    {
         assert!(first.stdout.contains(line), "{}", first.stdout);
     }
     let untouched = [
         ("GET newer", "3"),
-        ("HGETALL field", "a 3"),
+        ("HMGET field a b", "3 2"),
         ("GET deleted", "3"),
         ("TTL ttl", "-1"),
         ("SMEMBERS member", "a"),
-        ("GET folded", "4"),
+        ("GET folded", "6"),
         ("SELECT 3; GET typed", "text"),
     ];
-    expect(&fleet.nodes[0], APPLIED);
     expect(&fleet.nodes[0], &untouched);
     for key in ["old", "ends", "swapped"] {
         expect(&fleet.nodes[0], &[(&format!("PERSIST {key}"), "1")]);
@@ -157,18 +162,16 @@ fn orphans_are_applied(flags: &[&str], mode: &str) {
     fleet.await_serving();
     let second = command(&fleet.nodes[2], &["orphans", "--apply", "--json"]);
     let totals: Value = serde_json::from_str(second.stdout.lines().last().unwrap()).unwrap();
-    assert_eq!(totals, json!({"applied": 0, "remaining": 8, "error": null}));
-    assert_eq!((second.status.code(), second.stdout.lines().count()), (Some(7), 8));
+    assert_eq!(totals, json!({"applied": 0, "remaining": 5, "error": null}));
+    assert_eq!((second.status.code(), second.stdout.lines().count()), (Some(7), 6));
 
-    assert_eq!(run(&fleet.nodes[2], &["orphans", "--apply", "--overwrite"]), "8 orphans applied\n");
+    assert_eq!(run(&fleet.nodes[2], &["orphans", "--apply", "--overwrite"]), "5 orphans applied\n");
     let overwritten = [
         ("GET newer", "2"),
         ("HMGET field a b", "2 2"),
         ("EXISTS deleted", "0"),
         ("PERSIST ttl", "1"),
-        ("EXISTS member", "0"),
-        // Strong mode has merged the 3 replicated increments into its string, so they count twice.
-        ("GET folded", "9"),
+        ("GET folded", "6"),
         ("SELECT 3; SMEMBERS typed", "a"),
         ("EXISTS fresh", "0"),
         ("GET count", "5"),
@@ -176,6 +179,9 @@ fn orphans_are_applied(flags: &[&str], mode: &str) {
     expect(&fleet.nodes[1], &overwritten);
     assert_eq!(send(&fleet.nodes[1], "INCR count"), "6");
     assert_eq!(run(&fleet.nodes[2], &["orphans"]), "no orphans at this peer\n");
+    eventually("the report to end", || {
+        (fleet.nodes[0].status()["set_aside"] == json!([])).then_some(())
+    });
     // Right after its restart a node cannot tell that it has none, and says so.
     let last = eventually("the node to catch up", || {
         let last = command(&fleet.nodes[2], &["orphans", "--apply"]);
@@ -204,25 +210,23 @@ fn in_eventual_mode_with_shards() {
     orphans_are_applied(PARTITIONED, "eventual");
 }
 
-/// A copy of the directory has the same orphans, unmarked, as a node that crashed before it marked them.
+/// A copy of the directory has the same writes, unapplied, as a node that crashed before it recorded the outcome.
 #[test]
 fn applying_twice_changes_nothing() {
     let mut fleet = orphaned(&[], SHARED, |node| drop(send(node, ALONE)));
-    rejoin(&mut fleet, 36);
-    fleet.nodes[2].end();
     let (folder, copy) = (fleet.nodes[2].folder(), tempfile::tempdir().unwrap());
     let copy_files = |from: &Path, to: &Path| {
         succeed(Command::new("cp").arg("-aT").arg(from).arg(to));
     };
     copy_files(&folder, copy.path());
-    for is_rerun in [false, true] {
-        rejoin(&mut fleet, 36);
-        let written = || fleet.nodes[0].status()["strong"]["written"].clone();
-        send(&fleet.nodes[0], "SET barrier 1");
-        let before = written();
-        run(&fleet.nodes[2], &["orphans", "--apply"]);
+    for _ in 0..2 {
+        fleet.nodes[2].start_again(&[]);
+        eventually("strong mode", || {
+            (fleet.nodes[2].status()["consistency"] == "strong").then_some(())
+        });
+        run(&fleet.nodes[2], &["status", "--wait-converged=50s"]);
+        await_orphans(&fleet, 0);
         expect(&fleet.nodes[0], &[("GET count", "5"), ("LRANGE list 0 -1", "b c d")]);
-        assert_eq!(written() == before, is_rerun);
         fleet.nodes[2].end();
         std::fs::remove_dir_all(&folder).unwrap();
         copy_files(copy.path(), &folder);
@@ -239,7 +243,7 @@ fn large_keys_are_applied(flags: &[&str]) {
         }
         send(node, "SET expired 1 PX 1500");
     });
-    rejoin(&mut fleet, 3022);
+    rejoin(&mut fleet, 17);
     // On a busy machine a large write can time out, and the command then says to try again.
     let first = eventually("a complete run", || {
         let run = command(&fleet.nodes[2], &["orphans", "--apply"]);
@@ -271,6 +275,7 @@ fn large_keys_with_shards() {
 #[test]
 fn orphans_of_a_replica_that_has_moved_away() {
     let mut fleet = orphaned(PARTITIONED, "SET shared 1", |node| load(node, 0..30));
+    (0..20).for_each(|n| drop(send(&fleet.nodes[0], &format!("SET key:{n} newer"))));
     fleet.add();
     eventually("n3 to hold every shard", || {
         let status = shards(&fleet.nodes[0]);
@@ -278,11 +283,14 @@ fn orphans_of_a_replica_that_has_moved_away() {
         (status["at_rest"] == true && status["shards"].as_array()?.iter().all(is_full))
             .then_some(())
     });
-    rejoin(&mut fleet, 30);
+    rejoin(&mut fleet, 20);
     fleet.await_rest();
     let keeps_copy = || shards(&fleet.nodes[2]).to_string().contains("keeps its old copy");
     eventually("the notice", || keeps_copy().then_some(()));
-    assert_eq!(run(&fleet.nodes[2], &["orphans", "--apply"]), "30 orphans applied\n");
+    assert_eq!(
+        run(&fleet.nodes[2], &["orphans", "--apply", "--overwrite"]),
+        "20 orphans applied\n"
+    );
     assert_loaded(&fleet.nodes[3], 0..30);
     eventually("the old copy to go", || (!keeps_copy()).then_some(()));
 }
@@ -290,6 +298,7 @@ fn orphans_of_a_replica_that_has_moved_away() {
 #[test]
 fn without_a_quorum_the_orphans_stay() {
     let mut fleet = orphaned(&[], "SET shared 1", |node| load(node, 0..3));
+    send(&fleet.nodes[0], "MSET key:0 newer key:1 newer key:2 newer");
     rejoin(&mut fleet, 3);
     fleet.nodes[..2].iter_mut().for_each(NodeProcess::kill);
     let failed = command(&fleet.nodes[2], &["orphans", "--apply"]);

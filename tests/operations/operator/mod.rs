@@ -4,6 +4,7 @@
 mod absence;
 pub(crate) mod attach;
 mod lan;
+mod weeks;
 
 use std::fs;
 use std::process::Command;

@@ -10,6 +10,7 @@ use crate::net::UnlinkedPeer;
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::Mode;
 use crate::server::Presence;
+use crate::server::admin::absence::SetAside;
 use crate::server::rpc::member::Snapshot;
 
 /// How long a difference must last to be reported. Snapshots are not simultaneous, and members purge
@@ -89,25 +90,33 @@ pub(super) fn of(all: &[Observed], is_local: bool, diverged: BTreeSet<NodeId>) -
         let text = format!(
             "Collection is blocked: deleted and expired keys stay in memory until they reach {who}."
         );
-        let remedy =
-            format!("{start} and heal the links, or run `quorumor retire NODE` for a lost member.");
+        let remedy = format!(
+            "{start} and heal the links, or run `quorumor retire NODE` to limit them to --backlog-size."
+        );
         add("collection-blocked", text, remedy);
     }
     if let Some(whom) = live().find_map(|it| it.waits.as_ref()) {
         let remedy = "`quorumor status` shows the progress.";
         add("waiting", format!("Strong mode is waiting for {whom}."), remedy.to_owned());
     }
-    if let Some(who) = at(&|it| it.orphans > 0) {
-        let text = format!("Writes at {who} missed a switch to strong mode.");
-        add(
-            "orphans",
-            text,
-            "List them with `quorumor orphans` at that peer, then put them back with \
-             `quorumor orphans --apply` or discard them."
-                .to_owned(),
-        );
-    }
     alerts
+}
+
+/// The alert for writes that are set aside. Members below wire level 23 tell of them only in their snapshots.
+pub(super) fn orphans(all: &[Observed], set_aside: Vec<SetAside>) -> Option<Alert> {
+    let live = all.iter().filter(|it| it.live().is_some_and(|it| it.orphans > 0));
+    let live = live.map(|it| it.peer.name.clone());
+    let who: BTreeSet<_> = live.chain(set_aside.into_iter().map(|it| it.name)).collect();
+    let who = listed(&Vec::from_iter(who))?;
+    Some(Alert {
+        kind: "orphans",
+        text: format!(
+            "Writes made at {who} while away conflict with the cluster's and are set aside."
+        ),
+        remedy: "List them with `quorumor orphans` at that peer, then put them back with \
+                 `quorumor orphans --apply` or discard them."
+            .to_owned(),
+    })
 }
 
 /// One alert for each cause that keeps peers from linking with the observer.

@@ -17,6 +17,7 @@ use crate::protocol::operation::Mode;
 use crate::protocol::overlay::Overlay;
 use crate::protocol::profile::topology::Topology;
 use crate::protocol::version::VersionVector;
+use crate::server::admin::absence;
 use crate::server::rpc::member::Snapshot;
 use crate::server::{Link, LinkFault, Node, Peer, Presence};
 
@@ -153,6 +154,7 @@ impl View {
             map
         });
         let mut alerts = alerts::of(&all, cluster.is_local(), diverged.clone());
+        alerts.extend(alerts::orphans(&all, absence::set_aside(node.replicas())));
         alerts.extend(alerts::unlinked(node.net().unlinked()));
         let view = Self {
             cluster: node.config().cluster.clone(),

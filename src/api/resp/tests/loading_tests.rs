@@ -4,7 +4,7 @@ use super::*;
 use crate::server::race_with_resync;
 
 #[test]
-fn no_request_sees_the_store_that_a_resync_has_emptied() {
+fn no_request_sees_a_partial_store() {
     let mut wrong = Vec::new();
     for (request, reply) in [
         ("GET k", "$1"),
@@ -13,18 +13,19 @@ fn no_request_sees_the_store_that_a_resync_has_emptied() {
         ("KEYS *", "*1"),
         ("INCR k", ":6"),
         ("DEL k", ":1"),
+        ("BLMOVE k other LEFT RIGHT 0.01", "-WRONGTYPE"),
     ] {
         for is_request_first in [false, true] {
             let heard = race_with_resync(is_request_first, |node| {
                 let door = open_at(node, Settings::default());
                 let mut client = Client::to(&door);
-                client.says("PING", "+PONG\r\n");
+                client.says("CONFIG SET conditional-writes local", "+OK\r\n");
                 move || {
                     let _open = door;
                     client.send(format!("{request}\r\n")).line()
                 }
             });
-            if heard != reply && !heard.starts_with("-LOADING ") {
+            if !heard.starts_with(reply) && !heard.starts_with("-LOADING ") {
                 wrong.push((request, is_request_first, heard));
             }
         }

@@ -312,6 +312,14 @@ impl<'a> Operation<'a> {
         }
     }
 
+    /// Whether it adds to an integer.
+    pub(super) fn increments(&self) -> bool {
+        match self {
+            Self::Batch { operations, .. } => operations.iter().any(Self::increments),
+            operation => matches!(operation, Self::Text(Text::Add { .. })),
+        }
+    }
+
     /// The bytes of an operation, as an entry of the log has them.
     pub fn encode(&self) -> Vec<u8> {
         if let Self::Text(Text::Set { key, value, expiry, when, get }) = self

@@ -13,6 +13,7 @@ use super::desk::Desk;
 use super::keys::Ends;
 use super::{Answer, Mode, Refused, TEXT_BYTES_MAX, Why, Word};
 use crate::protocol::model::cell::{Content, Field};
+use crate::protocol::model::level::LEVEL_0_4;
 use crate::protocol::model::number::{NoSum, count_shown, integer};
 use crate::protocol::model::{number, role};
 use crate::protocol::store::Kind;
@@ -386,7 +387,7 @@ fn count_bits(text: &[u8], bits: Range<usize>) -> usize {
 }
 
 fn add(desk: &mut Desk<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
-    let (before, counted, nothing) = desk.look_for(key, Kind::Text, |shown| {
+    let (before, counted, nothing, is_counter) = desk.look_for(key, Kind::Text, |shown| {
         let before = match (shown.sum(), desk.mode()) {
             // Peers may have counted beyond what shows, and from there it goes on.
             (Some(sum), Mode::Eventual) => Some(sum),
@@ -395,27 +396,27 @@ fn add(desk: &mut Desk<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
         };
         let before = before.ok_or(Refused::NotInteger);
         let nothing = shown.kind().is_none();
-        (before, shown.count(desk.origin()).filter(|_| !nothing), nothing)
+        let is_counter = shown.sum().is_some_and(|sum| i64::try_from(sum).is_ok());
+        (before, shown.count(desk.origin()).filter(|_| !nothing), nothing, is_counter)
     })?;
     let sum = before? + i128::from(by);
     let after = count_shown(sum);
     if sum != after.into() && sum.signum() == i128::from(by).signum() {
         return Err(Refused::Overflow);
     }
-    match desk.mode() {
-        Mode::Strong => write(desk, key, after.to_string().as_bytes(), Expiry::Keep),
-        Mode::Eventual => {
-            if nothing {
-                desk.begin(key);
-            }
-            // A count that began before a string that has been set since is covered, so what shows
-            // here goes on.
-            let (sum, from) = match counted {
-                Some((sum, from)) => (sum.checked_add(by).ok_or(Refused::Overflow)?, Some(from)),
-                None => (by, None),
-            };
-            desk.put(key, role::count_field(desk.origin()), role::count_value(sum, from));
+    // A count that began before a string that has been set since is covered, so what shows here goes on.
+    let count =
+        counted.map_or(Some((by, None)), |(sum, from)| Some((sum.checked_add(by)?, Some(from))));
+    // The counts of eventual mode stay in strong mode: a member that is away may have added to its own.
+    let keeps_counts = is_counter && count.is_some() && desk.context.level >= Some(LEVEL_0_4);
+    if desk.mode() == Mode::Strong && !keeps_counts {
+        write(desk, key, after.to_string().as_bytes(), Expiry::Keep);
+    } else {
+        let (sum, from) = count.ok_or(Refused::Overflow)?;
+        if nothing {
+            desk.begin(key);
         }
+        desk.put(key, role::count_field(desk.origin()), role::count_value(sum, from));
     }
     Ok(Answer::Integer(after))
 }

@@ -30,7 +30,7 @@ enum Step {
     Lose,
     /// A node crashes and starts again.
     Crash(usize),
-    /// A node puts away what it has and fills itself anew.
+    /// A node resyncs.
     Rebuild(usize),
     /// A node is retired by another.
     Retire(usize, usize),

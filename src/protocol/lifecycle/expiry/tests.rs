@@ -107,6 +107,7 @@ fn a_deadline_that_was_taken_away_in_time_does_not_pass() {
 #[test]
 fn who_is_lost_for_good_is_retired_where_there_are_only_deadlines() {
     let mut cluster = Cluster::with(3, Careless::No, |config| config.retire_after = 2 * LONG);
+    cluster.keep_no_backlog();
     cluster.set(0, "key", 10);
     cluster.deliver();
     cluster.stop(2);
@@ -289,6 +290,7 @@ fn what_was_begun_after_a_deadline_outlives_a_rebuild() {
 #[test]
 fn who_returns_does_not_end_what_was_written_since() {
     let mut cluster = Cluster::new(3);
+    cluster.keep_no_backlog();
     cluster.hset(0, "key", "old");
     cluster.expire(0, "key", 10);
     cluster.deliver();

@@ -1,24 +1,19 @@
-//! The gate: who is let in, and who gives way.
+//! The gate: who is let in.
 //!
 //! When a link comes up, both sides greet: each says which life it lives, what it holds, and how the
 //! other stands with it. From a peer only what it sends *after* it was told that it is cleared is
 //! worth anything; until then it sends nothing, and nothing is taken. A peer is cleared when
 //! - its life is not over: it has not been retired, and no later one is known;
-//! - it holds all up to where tombstones were collected here (the *horizon*), or begins anew;
+//! - it holds all up to where tombstones were collected here (the *horizon*), or asks for a full copy;
 //! - its entry, with its present origin, is in the roster.
 //!
 //! So a node gives writes only to members, and whoever gets any is known to whoever gave them. A
-//! node that fills itself anew gives nothing, and gets everything.
+//! node that asks for a full copy gives nothing on that link, and joins the copy with its data (`join`).
 //!
 //! What a message says counts only under the sender's present origin. A late message of an earlier
 //! life is passed over.
 //!
-//! # Who gives way
-//! Of two nodes of which neither holds up to the other's horizon (both sides of a partition have
-//! retired the other), one has to begin anew: the one whose roster has fewer active members, or at
-//! a tie the one with the higher first id. Members of one side agree on both, so that all give way
-//! in the same direction. Where even these are equal, because one of the two has begun anew beside a
-//! node that knew nothing, the one gives way that has collected less.
+//! If neither of two nodes holds the other's horizon, each joins the other's data, and the lesser rank begins.
 
 use super::Roster;
 use crate::protocol::gossip::Gossip;
@@ -74,7 +69,7 @@ impl Roster {
             incarnation: state.config().incarnation,
             digest: Digest(state.vector().to_send()),
             lamport: state.lamport(),
-            filling: state.is_resyncing(),
+            filling: gossip.is_filling(state, peer),
             rank: self.rank(state),
             entry: entry.map(|(dot, (stamp, cell))| Write::new(stamp, dot.seq, vec![cell])),
             you: origin.map(|origin| (origin, standing)),

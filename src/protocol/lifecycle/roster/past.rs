@@ -63,7 +63,7 @@ impl Roster {
         (rivals.len(), Reverse(rivals.first())) > (actives.len(), Reverse(actives.first()))
     }
 
-    /// Forgets the members whose entries a fold has removed from the store.
+    /// Forgets the members whose entries a fold or a join has removed from the store.
     pub(crate) fn forget_past(&mut self, state: &Replicated, gossip: &Gossip) {
         let Self { members, declarations, levels, is_full, .. } =
             Self::of(state.config(), state.store());

@@ -2,7 +2,7 @@
 //!
 //! A node that restarts without its data directory has a new identity. Its old one would block tombstone
 //! collection and count towards every majority, so the new node retires it. Retiring a member by mistake
-//! loses nothing: it rejoins, resyncs and keeps the writes that only it had.
+//! loses nothing: it rejoins with the writes that only it had.
 
 use super::Roster;
 use crate::protocol::gossip::Gossip;
@@ -42,6 +42,12 @@ impl Roster {
                     || by_address && same_address(it)
             })
             .collect()
+    }
+
+    /// Whether a member that the node at `site` replaces can have kept its data.
+    pub(crate) fn may_return(&self, node: NodeId, site: Site) -> bool {
+        let theirs = self.declaration(node).and_then(|it| it.site);
+        theirs.is_none_or(|it| it.directory.is_some() && it != site)
     }
 
     /// The active members among `nodes`; `None` if there are any, and no majority of the rest is linked.

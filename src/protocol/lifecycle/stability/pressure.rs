@@ -1,8 +1,8 @@
 //! Memory pressure: when deleted and expired keys must go sooner than usual.
 //!
 //! Purging them needs every active member (`stability`, `expiry`). Near the memory limit a majority
-//! retires an absent member after seconds instead of `retire_after`. The member resyncs when it
-//! returns and writes again what only it had (`rebuild`).
+//! retires an absent member after seconds instead of `retire_after`. The `backlog` then decides
+//! whether they go.
 //!
 //! A full cache makes a tombstone for every write, so it does not wait for gossip rounds to collect them.
 
@@ -23,7 +23,7 @@ const ABSENCE_MAX: Duration = Duration::from_secs(2);
 /// The same when a purge would free little: long enough for a restart.
 const RESTART_TIME: Duration = Duration::from_secs(60);
 
-/// Below the limit, a resync is worth its cost only if at least one cell in so many can be purged.
+/// Below the limit, a retirement is worth its cost only if at least one cell in so many can be purged.
 const GARBAGE_RATIO: usize = 16;
 
 /// From this share on, a node that evicts asks all peers for their reports and collects at this interval.
@@ -57,8 +57,8 @@ impl Collection {
         }
         state.notify(Notice::Warning(format!(
             "retiring {}, which is down: deleted and expired keys kept for it are filling \
-             --max-memory. It does not vote until it has returned and resynced, and keeps the writes \
-             that only it has",
+             --max-memory. It does not vote until it has returned, and keeps the writes that only \
+             it has",
             roster.describe_member(node)
         )));
         true

@@ -261,7 +261,7 @@ impl Log {
         ledger.mode() == Mode::Strong && ledger.epoch.0.checked_add(1) == Some(epoch.0)
     }
 
-    /// Whether an orphan is adopted; `None` outside a strong epoch.
+    /// Whether the orphan of an [`Entry::Adopt`] is written; `None` outside a strong epoch.
     pub(crate) fn adopts(
         state: &Replicated,
         standing: &Standing,

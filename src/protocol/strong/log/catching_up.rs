@@ -21,6 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Log;
+use crate::protocol::command::operation::Mode;
 use crate::protocol::gossip::delta::{Captured, Chunk, Outgoing};
 use crate::protocol::gossip::{Gossip, Peers};
 use crate::protocol::model::cell::Write;
@@ -63,8 +64,6 @@ pub(super) struct CatchUp {
     pub(super) lags_since: Option<Time>,
     /// Whether all that happened before the present epoch is here.
     pub(super) ready: bool,
-    /// The strong epoch of which was looked whether all counts that is here.
-    pub(super) judged: Option<Epoch>,
 }
 
 impl Log {
@@ -98,7 +97,9 @@ impl Log {
         let log = Self::origin(standing).filter(|_| Self::is_bound(standing));
         let counts = |write: &Write| {
             let is_own = || write.cells.iter().all(|cell| cell.key.is_reserved());
-            ledger.admits_held(write.stamp, write.dot()) || is_own()
+            ledger.mode() == Mode::Eventual
+                || ledger.admits_held(write.stamp, write.dot())
+                || is_own()
         };
         writes.retain(|write| Some(write.stamp.origin) != log && counts(write));
     }
@@ -248,7 +249,6 @@ impl Log {
         let Some(chunk) = chunk.filter(|chunk| chunk.captured.is_some()) else { return };
         let fingerprint = self.point(state, standing).map(|(_, _, fingerprint)| fingerprint);
         let install = Install { ledger: ledger.clone(), core: group.core(), chunk, fingerprint };
-        state.expose_origin();
         self.say(state, peer, Word::Install(Box::new(install)), output);
     }
 
@@ -338,41 +338,26 @@ impl Log {
         Installed::Follows
     }
 
-    /// Enters the epoch that the ledger names.
+    /// Enters the epoch that the ledger names, and notes if a switch has left this member out.
     pub(crate) fn enter(
         &mut self,
         state: &mut Replicated,
-        standing: &Standing,
+        standing: &mut Standing,
         output: &mut Output,
     ) {
         let (epoch, mode) = (standing.ledger.epoch, standing.ledger.mode());
         self.applier.changed = true;
+        if let Some(opened) = standing.ledger.opened.as_ref().filter(|it| it.epoch > state.epoch())
+        {
+            // Deletes that it has collected left no cell.
+            let has_forgotten =
+                standing.fenced < opened.epoch && !opened.base.0.covers(state.horizon());
+            standing.left_out |= has_forgotten || holds_what_does_not_count(state, standing);
+        }
         state.begin_epoch(epoch);
         self.catch_up.ready = false;
         self.settle_ready(state, standing);
         output.tell_strong(StrongEvent::Entered { epoch, mode });
-    }
-
-    /// Checks that all cells count in the new epoch, and stops following if not. During a resync it returns
-    /// whether this node's own writes have to be put away instead.
-    pub(crate) fn judge_cells(
-        &mut self,
-        state: &Replicated,
-        standing: &mut Standing,
-        output: &mut Output,
-    ) -> bool {
-        if state.is_resyncing() {
-            standing.left_out = false;
-            return holds_what_does_not_count(state, standing);
-        }
-        let opened = standing.ledger.opened.as_ref().map(|opened| opened.epoch);
-        if std::mem::replace(&mut self.catch_up.judged, opened) != opened {
-            standing.left_out = holds_what_does_not_count(state, standing);
-        }
-        if standing.left_out {
-            self.stop_following(state, standing, output);
-        }
-        false
     }
 }
 
@@ -380,7 +365,8 @@ fn is_alone_in_group(state: &Replicated, standing: &Standing) -> bool {
     standing.ledger.seats.values().all(|node| *node == state.config().node)
 }
 
-fn holds_what_does_not_count(state: &Replicated, standing: &Standing) -> bool {
+/// Whether a client's cell is here that the last switch to strong mode went on without.
+pub(crate) fn holds_what_does_not_count(state: &Replicated, standing: &Standing) -> bool {
     Log::beyond_base(state, standing).any(|dot| !counts(state, standing, dot))
 }
 

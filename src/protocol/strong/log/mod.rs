@@ -27,7 +27,7 @@ mod takeover;
 mod tests;
 
 pub(crate) use apply::{Action, Base};
-pub(crate) use catching_up::Installed;
+pub(crate) use catching_up::{Installed, holds_what_does_not_count};
 pub(crate) use clock::STEP_MILLISECONDS_MIN;
 #[cfg(test)]
 pub(super) use driving::{CUT_BYTES, RECORDS_BYTES_MAX};
@@ -348,7 +348,6 @@ impl Log {
         standing.votes() && (!standing.following || standing.ledger.phase != Phase::Settled)
             || !self.catch_up.ready
             || standing.ledger.seat_of(state.config().node) != standing.voter
-            || standing.left_out
             || self.is_behind(standing)
             || self.log_time.is_ahead()
             || self.syncs.unhurried

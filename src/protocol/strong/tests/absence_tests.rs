@@ -58,7 +58,7 @@ fn a_majority_with_a_changed_flag_leaves_out_who_is_away() {
         (0..away).for_each(|it| fleet.start(it));
         fleet.cluster.pass(10 * SECOND);
         fleet.check(Strong);
-        assert_eq!(fleet.shard(0).orphans().count(), 1);
+        fleet.cluster.assert_all_show_without_orphans("only here", "1");
     }
 }
 
@@ -236,6 +236,7 @@ fn a_number_of_voters_that_was_asked_for_stays() {
 fn those_who_stay_retire_any_number_of_visitors() {
     for (servers, visitors) in [(3, 3), (1, 3), (2, 5)] {
         let mut fleet = eventual(servers + visitors, false);
+        fleet.cluster.keep_no_backlog();
         (servers..servers + visitors).for_each(|it| fleet.interrupt(it));
         fleet.outwait_absentees(&[0]);
         assert_eq!((actives(&fleet, 0), fleet.shard(0).store().tombstones()), (servers, 0));

@@ -9,6 +9,7 @@ use crate::protocol::lifecycle::startup::Launch;
 use crate::protocol::model::config::{Config, Durability};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::id::Origin;
+use crate::protocol::model::level::LEVEL_MAX;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::shard::Shard;
 use crate::protocol::shard::recovery::Recovery;
@@ -18,6 +19,7 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::boundary::{Input, Reply, Request, Token};
 use crate::protocol::wire::codec;
 use crate::protocol::wire::event::Event;
+use crate::protocol::wire::level::Levels;
 use crate::protocol::wire::message::Envelope;
 use crate::protocol::wire::message::Message;
 
@@ -67,6 +69,8 @@ pub(super) struct Cluster {
     pub(super) refused: Vec<String>,
     /// How the operator starts each node.
     pub(super) launches: BTreeMap<usize, Launch>,
+    /// `--wire-level` of the nodes that are started from now on.
+    pub(super) level: u8,
     change: Box<dyn Fn(&mut Config)>,
 }
 
@@ -95,11 +99,17 @@ impl Cluster {
             other_version: None,
             refused: Vec::new(),
             launches: BTreeMap::new(),
+            level: LEVEL_MAX,
             change: Box::new(change),
         };
         (0..started).for_each(|at| cluster.start(at));
         cluster.pass(Duration::from_millis(100));
         cluster
+    }
+
+    /// Has the running nodes forget at once what retired members have missed.
+    pub(super) fn keep_no_backlog(&mut self) {
+        self.shards.iter_mut().flatten().for_each(|shard| shard.backlog.set_size(Some(0)));
     }
 
     pub(super) fn wall(&self, at: usize) -> WallTime {
@@ -143,9 +153,12 @@ impl Cluster {
         }
         let (mut shard, append) = recovery.into_shard(config, seed as u32);
         self.disks[at].push(append.records);
+        shard.support_levels(Levels { max: self.level, ..Levels::BUILD });
         let mut output = Output::default();
         if let Some(launch) = launch {
             shard.launch(self.now, launch, &mut output);
+        } else {
+            shard.follow_level(self.level);
         }
         self.shards[at] = Some(shard);
         self.disks[at]
@@ -376,7 +389,13 @@ impl Cluster {
                 let (sender, at) = (from.0 as usize - 1, to.0 as usize - 1);
                 if self.shards[sender].is_some() && !self.is_cut(sender, at) {
                     match codec::decode(&frame) {
-                        Ok(envelope) => self.handle(at, Input::Message(from, envelope)),
+                        Ok(mut envelope) => {
+                            // A link uses a level that both ends speak.
+                            let receiver = self.shards[at].as_ref();
+                            let max = receiver.map_or(0, |it| it.state.level().supported().max);
+                            envelope.version = envelope.version.min(max);
+                            self.handle(at, Input::Message(from, envelope));
+                        }
                         Err(why) => self.refused.push(why.to_string()),
                     }
                 }

@@ -359,7 +359,7 @@ fn the_gossip_of_a_straggler_after_the_fence() {
 }
 
 /// A token that a client got in an earlier epoch says the truth in later ones: whoever claims to hold it
-/// shows that write or what has replaced it, and nobody claims to hold that of an orphan.
+/// shows that write or what has replaced it.
 #[test]
 fn clients_with_old_tokens() {
     let mut cluster = Cluster::new(5, by_rounds);
@@ -374,14 +374,14 @@ fn clients_with_old_tokens() {
     tokens.push(("from 4", written(&mut cluster, 4, "from 4", "value")));
     cluster.converge();
     (0..4).for_each(|other| cluster.set_cut(4, other, true));
-    let orphan = written(&mut cluster, 4, "orphan", "value");
+    tokens.push(("orphan", written(&mut cluster, 4, "orphan", "value")));
     tokens.push(("late", written(&mut cluster, 2, "late", "value")));
     assert_eq!(cluster.switch(0, Mode::Strong, &[4]), Switched::Done { epoch: Epoch(1) });
     tokens.push(("e1", written(&mut cluster, 3, "e1", "value")));
+    cluster.write(3, "orphan", "newer");
     let truth = |cluster: &Cluster, tokens: &[(&str, Dot)]| {
         for at in 0..5 {
             let shard = cluster.shard(at);
-            assert!(shard.state.epoch() == Epoch(0) || !shard.holds(orphan), "the orphan at {at}");
             for (key, dot) in tokens.iter().filter(|(_, dot)| shard.holds(*dot)) {
                 let shows = shard.reader().contains(key.as_bytes(), WallTime(0));
                 assert!(shows || shard.is_filling(), "{key} {dot:?} at {at}");
@@ -412,6 +412,7 @@ fn clients_with_old_tokens() {
 #[test]
 fn tombstones_are_collected_across_the_fence() {
     let mut cluster = Cluster::new(4, by_rounds);
+    cluster.keep_no_backlog();
     for number in 0..20 {
         cluster.write(number % 4, &format!("k{number}"), "value");
     }

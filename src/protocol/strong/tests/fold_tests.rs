@@ -14,16 +14,21 @@ use crate::protocol::wire::record::Append;
 const SECOND: Duration = Duration::from_secs(1);
 
 impl Fleet {
-    fn run(&mut self, machine: usize, line: &str) -> Answer {
+    /// An eventual cluster with `--backlog-size 0`.
+    pub(super) fn forgetful(size: usize) -> Self {
+        Self::with_backlog(size, None, false, Some(0))
+    }
+
+    pub(super) fn run(&mut self, machine: usize, line: &str) -> Answer {
         self.cluster.run(self.nodes[machine], 0, line)
     }
 
-    fn number(&mut self, machine: usize, key: &str) -> i64 {
+    pub(super) fn number(&mut self, machine: usize, key: &str) -> i64 {
         self.cluster.value(self.nodes[machine], key).map_or(0, |it| it.parse().unwrap())
     }
 
     /// Restarts a machine, which then counts, adds a member and overwrites a string.
-    fn live(&mut self, machine: usize) {
+    pub(super) fn live(&mut self, machine: usize) {
         self.restart(machine, None, false);
         for line in ["incr|n", "sadd|s|m", "set|last|x"] {
             self.run(machine, line);
@@ -32,7 +37,7 @@ impl Fleet {
     }
 
     /// Waits the 30 s that a quiet cluster may take, and checks that all replicas are alike.
-    fn settle(&mut self) {
+    pub(super) fn settle(&mut self) {
         self.cluster.pass(30 * SECOND);
         let all: Vec<_> = self.cluster.shards.iter().flatten().collect();
         assert!(
@@ -46,11 +51,11 @@ impl Fleet {
     /// Has a node that never met a member use the latest wire level, as a server without peers does.
     fn stand_alone(&mut self, machine: usize) {
         self.cluster.step(self.nodes[machine], |shard, _, _| {
-            shard.follow_level(crate::protocol::model::level::LEVEL_0_3)
+            shard.follow_level(crate::protocol::model::level::LEVEL_MAX)
         });
     }
 
-    fn resyncs(&self) -> u64 {
+    pub(super) fn resyncs(&self) -> u64 {
         self.cluster.shards.iter().flatten().map(|it| it.counters().rebuilds).sum()
     }
 
@@ -78,12 +83,12 @@ impl Fleet {
         self.cluster.disks[self.nodes[machine]] = append.pieces().map(<[u8]>::to_vec).collect();
     }
 
-    fn retire(&mut self, node: usize) {
+    pub(super) fn retire(&mut self, node: usize) {
         self.cluster.ask(self.nodes[0], Request::Retire { node: Cluster::id(node) });
     }
 
     /// A new machine counts once, vanishes and is retired.
-    fn visitor(&mut self) {
+    pub(super) fn visitor(&mut self) {
         self.visit_with("incr|n");
     }
 
@@ -156,7 +161,7 @@ fn a_member_that_restarts_all_the_time_does_not_prevent_folds() {
 /// What shows after an old backup, an old directory and a forgotten member have come back: the counter, and whether
 /// a deleted key exists.
 fn after_the_past_returns(careless: Careless) -> (i64, bool, Fleet) {
-    let mut fleet = Fleet::new(4, None, false);
+    let mut fleet = Fleet::forgetful(4);
     fleet.live(3);
     fleet.run(3, "set|doomed|1");
     (0..4).for_each(|life| fleet.live(life % 3));
@@ -196,7 +201,7 @@ fn the_past_neither_doubles_a_count_nor_revives_a_delete() {
 
 #[test]
 fn a_recently_retired_member_keeps_what_it_wrote_offline() {
-    let mut fleet = Fleet::new(3, None, false);
+    let mut fleet = Fleet::forgetful(3);
     fleet.live(2);
     (0..2).for_each(|other| fleet.cluster.set_cut(2, other, true));
     fleet.run(2, "incrby|n|100");
@@ -216,7 +221,7 @@ fn what_both_sides_of_a_split_wrote_counts_exactly() {
     for ((size, apart), strong) in
         splits.flat_map(|it| [None, Some(0), Some(6), Some(12)].map(|at| (it, at)))
     {
-        let mut fleet = Fleet::new(size, None, false);
+        let mut fleet = Fleet::forgetful(size);
         let other = (apart + 1) % size;
         let lines = ["mset|a|1|b|1", "sadd|members|a|b", "incr|set", "incr|deleted"].repeat(3);
         // The lines from `strong` on go through the log.
@@ -261,11 +266,11 @@ fn what_both_sides_of_a_split_wrote_counts_exactly() {
 
 /// Whether or not the others write before the switch, collect tombstones after it, or stay in strong mode.
 #[test]
-fn the_collected_delete_of_a_member_that_was_left_out_does_not_count() {
+fn the_collected_delete_of_a_member_that_was_left_out_counts() {
     let cases =
         [("get|k", "del|z", false), ("set|a|1", "get|k", false), ("set|a|1", "set|a|2", true)];
     for (before, after, stays_strong) in cases {
-        let mut fleet = Fleet::new(3, None, false);
+        let mut fleet = Fleet::forgetful(3);
         fleet.run(0, "mset|k|1|z|1");
         fleet.settle();
         (0..2).for_each(|other| fleet.cluster.set_cut(2, other, true));
@@ -283,8 +288,8 @@ fn the_collected_delete_of_a_member_that_was_left_out_does_not_count() {
         (0..2).for_each(|other| fleet.cluster.set_cut(2, other, false));
         fleet.settle();
         assert_eq!(
-            (fleet.number(2, "k"), fleet.shard(0).counters().rebuilds),
-            (1, 0),
+            (fleet.number(0, "k"), fleet.shard(0).counters().rebuilds),
+            (0, 0),
             "{before} {after}"
         );
     }
@@ -292,7 +297,7 @@ fn the_collected_delete_of_a_member_that_was_left_out_does_not_count() {
 
 #[test]
 fn an_offline_write_replaces_a_counter_that_was_merged_meanwhile() {
-    let mut fleet = Fleet::new(3, None, false);
+    let mut fleet = Fleet::forgetful(3);
     (0..4).for_each(|_| fleet.live(0));
     fleet.stop(2, false);
     fleet.retire(2);
@@ -387,7 +392,7 @@ fn keys_of_dropped_origins_expire() {
 
 /// Crashes, cuts, switches, visitors, snapshots and restores at random instants of the folds.
 fn churn(seed: u64) {
-    let (mut dice, mut fleet) = (fastrand::Rng::with_seed(seed), Fleet::new(4, None, false));
+    let (mut dice, mut fleet) = (fastrand::Rng::with_seed(seed), Fleet::forgetful(4));
     let (mut mode, mut count, mut backups) = (Mode::Eventual, 0, Vec::new());
     let (mut members, mut has_log) = (BTreeSet::new(), false);
     for _ in 0..40 {
@@ -475,7 +480,7 @@ const COUNTERS: usize = 500;
 #[ignore = "takes minutes: the figures of docs/design.md"]
 fn a_year_of_churn() {
     let (mut dice, mut totals) = (fastrand::Rng::with_seed(1), [0; COUNTERS]);
-    let [mut fresh, mut aged] = [(); 2].map(|()| Fleet::new(30, None, false));
+    let [mut fresh, mut aged] = [(); 2].map(|()| Fleet::forgetful(30));
     for start in 0..15_000 {
         let (machine, counter) = (dice.usize(..30), dice.usize(..COUNTERS));
         totals[counter] += 1;

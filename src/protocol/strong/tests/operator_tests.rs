@@ -12,18 +12,35 @@ pub(super) struct Fleet {
     pub(super) nodes: Vec<usize>,
     pub(super) flags: Vec<Option<Mode>>,
     in_memory: bool,
+    backlog_size: Option<usize>,
     /// Keys written so far; every third was deleted again.
     keys: usize,
 }
 
 impl Fleet {
     pub(super) fn new(size: usize, flag: Option<Mode>, in_memory: bool) -> Self {
+        Self::with_backlog(size, flag, in_memory, None)
+    }
+
+    pub(super) fn with_backlog(
+        size: usize,
+        flag: Option<Mode>,
+        in_memory: bool,
+        backlog_size: Option<usize>,
+    ) -> Self {
         let cluster = Cluster::of(0, 0, |config| {
             config.name = format!("node-{}", config.node.0);
             (config.interval, config.hesitates) = (INTERVAL_DEFAULT, Some(HESITATION));
             config.alone_after = None;
         });
-        let mut fleet = Self { cluster, nodes: Vec::new(), flags: Vec::new(), in_memory, keys: 0 };
+        let mut fleet = Self {
+            cluster,
+            nodes: Vec::new(),
+            flags: Vec::new(),
+            in_memory,
+            backlog_size,
+            keys: 0,
+        };
         (0..size).for_each(|_| fleet.add(flag));
         fleet
     }
@@ -91,6 +108,7 @@ impl Fleet {
             initial_voters: Some(3),
             is_placed: false,
             folds: Some(FOLD_INTERVAL),
+            backlog_size: self.backlog_size,
             entropy: [0; 32],
             dialect: None,
         };

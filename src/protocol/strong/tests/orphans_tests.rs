@@ -39,120 +39,102 @@ fn left_out_with(count: usize, write: impl FnOnce(&mut Cluster)) -> Cluster {
     cluster
 }
 
-fn adopted(cluster: &Cluster, at: usize) -> usize {
-    cluster.shard(at).orphans().filter(|orphan| orphan.adopted).count()
+fn reconnect(cluster: &mut Cluster) {
+    (0..3).for_each(|other| cluster.set_cut(3, other, false));
+    cluster.converge_after(Duration::from_secs(10));
 }
 
-/// Whoever keeps orphans offers them, all of them in the end, also where it does not vote; those whose keys
-/// were touched are not made.
 #[test]
-fn all_orphans_are_offered_also_by_who_does_not_vote() {
+fn a_member_that_does_not_vote_applies_its_orphans_unless_their_keys_were_written() {
     let mut cluster = left_out(200);
     for number in 190..200 {
         cluster.write(1, &format!("k{number}"), "strong");
     }
-    (0..3).for_each(|other| cluster.set_cut(3, other, false));
-    cluster.converge_after(Duration::from_secs(20));
+    reconnect(&mut cluster);
     assert!(cluster.shard(3).strong.standing.voter.is_none(), "it does not vote");
-    assert_eq!((cluster.shard(3).orphans().count(), adopted(&cluster, 3)), (200, 190));
+    assert_eq!(
+        (cluster.shard(3).orphans().count(), cluster.shard(3).unapplied_orphans()),
+        (10, 10)
+    );
     for number in [0, 100, 189] {
         assert_eq!(cluster.value(0, &format!("k{number}")).as_deref(), Some("orphan"));
     }
     assert_eq!(cluster.value(0, "k195").as_deref(), Some("strong"));
-    assert!(!cluster.shard(3).strong.orphans.waits(), "nothing is left to be offered");
 }
 
-/// What was written together, or one after the other to one key, is not made in part: a lock would lose its deadline,
-/// and a hash that was written anew would be empty.
+/// A lock must not lose its deadline, nor give it to another's value.
 #[test]
-fn an_orphan_is_not_made_in_part() {
-    let mut cluster = left_out_with(1, |cluster| {
-        let (hash, number) = (Argument::from("hash"), Argument::from("number"));
-        let operations = [
-            Operation::set("lock", "mine", Expiry::Ends(Ends::At(1 << 50))),
-            Operation::Keys(Keys::Delete(vec![hash])),
-            Operation::Hash(Hash::Set(hash, vec![("field".into(), "new".into())])),
-            Operation::set(number, "100", Expiry::None),
-            Operation::Text(Text::Add { key: number, by: 5 }),
-            Operation::Text(Text::SetMany(vec![
-                ("from".into(), "new".into()),
-                ("to".into(), "new".into()),
-            ])),
-        ];
-        for operation in operations {
-            cluster.operate(3, &operation);
+fn the_orphans_of_a_key_that_was_set_go_together() {
+    for is_written in [false, true] {
+        let mut cluster = left_out_with(0, |cluster| {
+            let (hash, number) = (Argument::from("hash"), Argument::from("number"));
+            let operations = [
+                Operation::set("lock", "mine", Expiry::Ends(Ends::At(1 << 50))),
+                Operation::Keys(Keys::Delete(vec![hash])),
+                Operation::Hash(Hash::Set(hash, vec![("field".into(), "new".into())])),
+                Operation::set(number, "100", Expiry::None),
+                Operation::Text(Text::Add { key: number, by: 5 }),
+            ];
+            for operation in operations {
+                cluster.operate(3, &operation);
+            }
+        });
+        for key in ["lock", "hash", "number"].into_iter().filter(|_| is_written) {
+            cluster.write(0, key, "7");
         }
-    });
-    cluster.write(0, "to", "strong");
-    (0..3).for_each(|other| cluster.set_cut(3, other, false));
-    cluster.converge_after(Duration::from_secs(20));
-    for key in ["lock", "hash", "number", "from"] {
-        assert_eq!(cluster.value(3, key).as_deref(), Some("old"), "{key}");
+        reconnect(&mut cluster);
+        let shown = ["lock", "number"].map(|key| cluster.value(0, key).unwrap());
+        let (field, store) = (cluster.run(0, 0, "hget|hash|field"), cluster.shard(0).store());
+        let rest = (
+            field == Answer::bulk("new"),
+            store.keys_with_deadline(),
+            cluster.shard(3).orphans().count(),
+        );
+        match is_written {
+            true => assert_eq!((shown, rest), (["7", "7"].map(String::from), (false, 0, 6))),
+            false => assert_eq!((shown, rest), (["mine", "105"].map(String::from), (true, 1, 0))),
+        }
     }
-    assert_eq!(cluster.value(3, "k0").as_deref(), Some("orphan"), "it was written by itself");
-    assert_eq!((cluster.shard(3).orphans().count(), adopted(&cluster, 3)), (9, 1));
-    assert!(!cluster.shard(3).strong.orphans.waits(), "nothing is left to be offered");
 }
 
-/// What the log can make does not wait for new keys, which it never makes.
 #[test]
-fn new_keys_hold_up_no_other() {
-    let mut cluster = left_out_with(0, |cluster| {
-        (0..2_000).for_each(|number| cluster.write(3, &format!("new{number}"), "orphan"));
-        cluster.write(3, "lock", "orphan");
-    });
-    (0..3).for_each(|other| cluster.set_cut(3, other, false));
-    cluster.pass(Duration::from_secs(5));
-    assert_eq!(cluster.value(0, "lock").as_deref(), Some("orphan"));
-    assert_eq!((cluster.shard(3).orphans().count(), adopted(&cluster, 3)), (2_001, 1));
-    assert!(!cluster.shard(3).strong.orphans.waits(), "nothing is left to be offered");
-}
-
-/// An orphan that is longer than an entry of the log is shown, and not offered for ever.
-#[test]
-fn an_orphan_that_no_entry_can_hold_is_not_offered() {
+fn an_orphan_that_no_entry_can_hold_is_set_aside() {
     let mut cluster = left_out(1);
     cluster.write(3, "lock", &"v".repeat(17 << 20));
-    (0..3).for_each(|other| cluster.set_cut(3, other, false));
-    cluster.converge_after(Duration::from_secs(10));
-    assert_eq!((cluster.shard(3).orphans().count(), adopted(&cluster, 3)), (2, 1));
-    assert!(!cluster.shard(3).strong.orphans.waits(), "nothing is left to be offered");
+    reconnect(&mut cluster);
+    assert_eq!((cluster.shard(3).orphans().count(), cluster.shard(3).unapplied_orphans()), (1, 1));
+    assert_eq!(cluster.value(0, "k0").as_deref(), Some("orphan"));
 }
 
-/// An orphan that is offered again and again, since the answers are lost, and by a voter with whom it was
-/// never offered, is made once. Its keeper is told that it was made.
+/// The answers are lost, and the member restarts, so it sends the same batch again and again.
 #[test]
-fn an_orphan_that_is_offered_twice_is_made_once() {
-    let mut cluster = left_out(1);
-    cluster.on_words(|_, to, word| match word {
-        Word::Decided { .. } if to == 3 => Passing::Lost,
-        Word::Offer { .. } => Passing::Twice,
-        _ => Passing::Arrives,
-    });
-    (0..3).for_each(|other| cluster.set_cut(3, other, false));
+fn an_increment_that_is_sent_twice_counts_once() {
+    let mut cluster =
+        left_out_with(0, |cluster| (0..5).for_each(|_| _ = cluster.run(3, 0, "incr|n")));
+    cluster.lose(|_, to, word| to == 3 && matches!(word, Word::Forwarded { .. }));
+    reconnect(&mut cluster);
+    assert_eq!(cluster.run(0, 0, "incr|n"), Answer::Integer(6));
+    cluster.restart(3);
     cluster.pass(Duration::from_secs(10));
-    assert_eq!(cluster.value(0, "k0").as_deref(), Some("orphan"));
-    let written = |cluster: &Cluster| cluster.status()[0].written;
-    let before = written(&cluster);
-    // It has been touched since: the same orphan must not come again.
-    cluster.write(0, "k0", "strong");
-    let now = cluster.now;
-    let orphan = cluster.shard(3).orphans().next().unwrap().clone();
-    for at in 0..3 {
-        let Orphan { stamp, dot, cell, .. } = orphan.clone();
-        let shard = cluster.shards[at].as_mut().unwrap();
-        for _ in 0..2 {
-            shard.strong.log.propose_entry(now, &Entry::Adopt { stamp, dot, cell: cell.clone() });
-        }
-        cluster.handle(at, Input::Wake(WallTime(0)));
-    }
-    cluster.pass(Duration::from_secs(10));
-    assert_eq!(written(&cluster), before + 1, "only what a client has written");
-    cluster.assert_all_show("k0", "strong");
-    assert_eq!(adopted(&cluster, 3), 0);
+    assert!(cluster.shard(3).strong.orphans.has_pending());
     cluster.let_go();
-    cluster.pass(Duration::from_secs(5));
-    assert_eq!(adopted(&cluster, 3), 1, "it was made the first time");
+    cluster.pass(Duration::from_secs(10));
+    cluster.assert_all_show_without_orphans("n", "6");
+}
+
+/// The log of an earlier release may hold such entries.
+#[test]
+fn an_adoption_by_an_earlier_release_is_applied_once() {
+    let mut cluster = left_out(1);
+    let (stamp, dot, cell) = cluster.shard(3).store().cells_of(b"k0").remove(0);
+    for value in ["orphan", "strong"] {
+        let entry = Entry::Adopt { stamp, dot, cell: cell.clone() };
+        cluster.step(0, |shard, now, _| shard.strong.log.propose_entry(now, &entry));
+        cluster.handle(0, Input::Wake(WallTime(0)));
+        cluster.pass(Duration::from_secs(1));
+        assert_eq!(cluster.value(1, "k0").as_deref(), Some(value));
+        cluster.write(0, "k0", "strong");
+    }
 }
 
 /// What does not count is found by looking at what the base lacks only, which is next to nothing.
@@ -197,12 +179,12 @@ fn keep(shard: &mut Shard, numbers: RangeInclusive<u64>, bytes: usize, output: &
     let orphans = numbers.map(|seq| {
         let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(seq), origin };
         let cell = CellWrite::whole_key(seq.to_string().as_str(), Content::from(&value[..]));
-        (stamp, Dot { origin, seq }, cell)
+        ((stamp, Dot { origin, seq }, cell), false)
     });
     shard.strong.orphans.keep_all(&mut shard.state, orphans.collect(), output);
 }
 
-/// Very many orphans at once, and what the log has decided of them, are recorded in pieces that the journal
+/// Very many orphans at once, and that they were applied, are recorded in pieces that the journal
 /// takes, and come back from them.
 #[test]
 fn very_many_orphans_are_recorded_in_short_pieces() {
@@ -211,14 +193,8 @@ fn very_many_orphans_are_recorded_in_short_pieces() {
     let shard = cluster.shards[0].as_mut().unwrap();
     let mut output = Output::default();
     keep(shard, 1..=80, 1 << 20, &mut output);
-    let dots = (1..=80).map(|seq| (Dot { origin: Origin(9), seq }, true)).collect();
-    shard.strong.orphans.receive_decided(
-        &shard.state,
-        &shard.strong.standing,
-        Cluster::id(1),
-        dots,
-        &mut output,
-    );
+    let dots: Vec<_> = (1..=80).map(|seq| Dot { origin: Origin(9), seq }).collect();
+    shard.mark_orphans_adopted(&dots, &mut output);
     let longest = output.append.pieces().map(<[u8]>::len).max().unwrap();
     assert!(longest < 3 << 20, "{longest} bytes");
     let (risen, _) = Recovery::of(1, output.append.pieces()).into_shard(shard.config().clone(), 9);
@@ -270,15 +246,12 @@ fn all_orphans_are_kept_and_told_of_at_once() {
     assert_eq!(shard.orphans().count() as u64, MANY);
     let told = |count| Event::Strong(Box::new(StrongEvent::Orphaned { count }));
     assert_eq!(output.events, [told(MANY as usize)]);
-    output.clear();
-    keep(shard, MANY..=MANY + 2, 100, &mut output);
-    assert_eq!(output.events, [told(2)], "one was there already");
     shard.limit_memory(Some(before + 100 * MANY as usize));
     assert!(shard.is_full());
 }
 
 /// Orphans that somebody has looked after are dismissed for good: they are not in the records any more either, and
-/// one that comes later is. What the log had decided by then holds.
+/// one that comes later is.
 #[test]
 fn dismissed_orphans_are_gone() {
     let mut cluster = Cluster::new(1, strong);
@@ -286,18 +259,10 @@ fn dismissed_orphans_are_gone() {
     let mut output = Output::default();
     let before = (shard.memory_bytes(), shard.orphan_bytes());
     keep(shard, 1..=10, 100, &mut output);
-    let later = Dot { origin: Origin(9), seq: 20 };
-    let decide = |Shard { state, strong, .. }: &mut Shard, is_adopted, output: &mut Output| {
-        strong.orphans.note_decided(state, &mut strong.log, later, is_adopted, output);
-    };
-    decide(shard, true, &mut output);
     assert!(!shard.dismiss_orphans(9, &mut output), "one has come since");
     assert!(shard.dismiss_orphans(10, &mut output));
     assert_eq!((shard.memory_bytes(), shard.orphan_bytes()), before);
-    assert!(!shard.strong.orphans.waits(), "none is offered any more");
     keep(shard, 20..=20, 100, &mut output);
-    decide(shard, false, &mut output);
-    assert!(shard.orphans().all(|orphan| orphan.adopted), "it was made before");
     let (risen, _) = Recovery::of(1, output.append.pieces()).into_shard(shard.config().clone(), 9);
     assert_eq!(risen.orphans().map(|orphan| orphan.dot.seq).collect::<Vec<_>>(), [20]);
     assert!(risen.orphans().eq(shard.orphans()));

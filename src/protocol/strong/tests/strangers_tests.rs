@@ -53,8 +53,8 @@ fn two_strong_clusters_that_meet_stay_apart() {
     assert_eq!(cluster.value(4, "k").as_deref(), Some("of the second"));
 }
 
-/// A cluster that has never been in strong mode joins one that has. What it had written before does not count,
-/// since somebody may have read in the other one that it is not there, and is kept as orphans.
+/// A cluster that has never been in strong mode joins one that has. Its writes go through the log, and those
+/// that conflict are set aside.
 #[test]
 fn a_cluster_that_was_never_strong_joins_one_that_was() {
     let mut cluster = halves(plain);
@@ -67,11 +67,10 @@ fn a_cluster_that_was_never_strong_joins_one_that_was() {
     cluster.converge_after(Duration::from_secs(30));
     for at in 0..6 {
         assert_eq!(cluster.value(at, "k").as_deref(), Some("of the first"), "at {at}");
-        assert_eq!(cluster.value(at, "other"), None, "at {at}");
+        assert_eq!(cluster.value(at, "other").as_deref(), Some("of the second"), "at {at}");
     }
     let kept: Vec<_> = (3..6).flat_map(|at| cluster.shard(at).orphans()).collect();
-    assert!(kept.iter().any(|it| &*it.cell.key == b"k"), "{kept:?}");
-    assert!(kept.iter().any(|it| &*it.cell.key == b"other"), "{kept:?}");
+    assert!(!kept.is_empty() && kept.iter().all(|it| &*it.cell.key == b"k"), "{kept:?}");
     cluster.write(5, "k", "of all");
     assert_eq!(cluster.value(1, "k").as_deref(), Some("of all"));
 }

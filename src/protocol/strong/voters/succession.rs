@@ -200,17 +200,6 @@ impl Voters {
     }
 }
 
-/// Whether it was for certain: its records are whole, or each active member has told what it knows.
-pub(crate) fn is_surely_bereft(view: View<'_>) -> bool {
-    let standing = view.standing;
-    let has_told = |node: &NodeId| {
-        *node == view.state.config().node
-            || view.gossip.peers().live(*node).is_some_and(|link| link.takes || link.filling)
-    };
-    view.is_bereft()
-        && (standing.sits(&standing.ledger) || view.members_without(&[]).iter().all(has_told))
-}
-
 /// Enters `epoch` as the only voter of a new group. Its log has the epoch `log` and starts from
 /// what this node holds.
 fn begin_log_alone(cx: &mut Context<'_>, (log, epoch): (Epoch, Epoch)) {

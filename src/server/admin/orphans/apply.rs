@@ -9,19 +9,16 @@ use serde::Serialize;
 
 use super::Exact;
 use crate::protocol::cell::{Key, WRITE_BYTES_MAX};
-use crate::protocol::command::adopt::{Conflict, OrphanedKey};
+use crate::protocol::command::adopt::Conflict;
 use crate::protocol::command::task::{Context, Step, Task};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::level::LEVEL_0_3;
-use crate::protocol::operation::{Answer, Refused, Word};
-use crate::protocol::strong::{Orphan, Refusal};
-use crate::protocol::wire::outcome::Failure;
+use crate::protocol::operation::Answer;
+use crate::protocol::strong::Orphan;
+use crate::protocol::strong::orphans::{BATCH_BYTES, is_too_large, orphaned_key};
 use crate::server::admin::Admin;
 use crate::server::replica::Replica;
 use crate::server::requests::Client;
-
-/// The size of a batch, unless one key is larger. Clients' writes wait behind it in the log.
-const BATCH_BYTES: usize = 1 << 20;
 
 const NOT_CAUGHT_UP: &str =
     "this node has not caught up with its cluster yet, so it does not know its orphans";
@@ -30,6 +27,7 @@ const NOT_CAUGHT_UP: &str =
 pub(crate) struct Apply {
     admin: Arc<Admin>,
     overwrites: bool,
+    level: u8,
     /// The replicas that are not finished. The last is the current one.
     replicas: Vec<Arc<Replica>>,
     /// The last key that was tried at the current replica.
@@ -75,7 +73,7 @@ impl Apply {
             return Err(LevelTooLow(level));
         }
         let (admin, replicas) = (Arc::clone(admin), admin.replicas.data());
-        Ok(Self { admin, overwrites, replicas, after: None, applied: 0, error: None })
+        Ok(Self { admin, overwrites, level, replicas, after: None, applied: 0, error: None })
     }
 
     /// Applies the next batch and returns the keys that it left alone; `None` at the end.
@@ -148,21 +146,13 @@ impl Apply {
         if batch.iter().any(|(_, orphans)| orphans.is_empty()) {
             return Ok(None);
         }
-        let cell = |it: &Orphan| (it.stamp, it.cell.field.clone(), it.cell.content.clone());
-        let keys = batch.iter().map(|(key, orphans)| OrphanedKey {
-            key: Word(key),
-            cells: orphans.iter().map(cell).collect(),
-        });
+        let keys = batch.iter().map(|(key, orphans)| orphaned_key(key, orphans, self.level));
         let step = Step::Adopt { keys: keys.collect(), overwrites: self.overwrites };
         let task = Task::new(Context::default(), step);
         match self.admin.requests.submit(Client::default(), &task).await.checked() {
             Ok(Answer::Array(answers)) => Ok(Some(answers)),
             Ok(_) => Err("the reply is malformed".to_owned()),
-            Err(
-                Failure::TooLarge { .. }
-                | Failure::Refused(Refusal::TooLarge)
-                | Failure::Command(Refused::TooLong),
-            ) => Ok(None),
+            Err(failure) if is_too_large(&failure) => Ok(None),
             Err(failure) => Err(failure.to_string()),
         }
     }

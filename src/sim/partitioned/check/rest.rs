@@ -9,7 +9,7 @@ use crate::protocol::cluster::table::{Placement, Role, Table};
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Mode;
 use crate::protocol::roster::State;
-use crate::sim::world::{World, id_of, number_of};
+use crate::sim::world::{World, id_of, keeps_backlog, number_of};
 
 /// Says what keeps the running nodes from being at rest with `table`, the latest.
 pub(in crate::sim::partitioned) fn check(
@@ -86,7 +86,7 @@ fn replicas(
         has(!shard.is_filling(), "resyncs")?;
         let mut active = shard.members().filter(|(_, member)| member.state == State::Active);
         has(active.all(|(node, _)| members.contains(&node)), "lists a former member")?;
-        has(shard.store().tombstones() == 0, "has tombstones")?;
+        has(shard.store().tombstones() == 0 || keeps_backlog(shard), "has tombstones")?;
         has(shard.counters().damage + shard.counters().quarantined == 0, "has raised an alarm")?;
         if mode == Mode::Strong {
             // A replica without a vote knows the primary only from its last handshake.

@@ -1,0 +1,331 @@
+//! The join of this replica's data with a peer's full copy, by causal context.
+//!
+//! A cell that the other side has seen and no longer holds is gone. Every other cell keeps its dot and stamp, and
+//! merges as usual. The replica takes over the peer's fold. A [`Plan`] is carried out in one step, so an interrupted
+//! join changes nothing, and a repeated one changes nothing more.
+//!
+//! `verdict` decides about the cells that cannot merge by their stamps, and become orphans.
+//!
+//! Sources: Almeida, Shoker and Baquero 2018, "Delta State Replicated Data Types"; Gonçalves et al. 2017, "DottedDB".
+
+mod verdict;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::roster::declared_level;
+use crate::protocol::model::cell::{CellWrite, Content, Key, Stamped, Write};
+use crate::protocol::model::fold::{Context, FOLD_KEY, Fold};
+use crate::protocol::model::id::Origin;
+use crate::protocol::model::level::LEVEL_0_4;
+use crate::protocol::model::role;
+use crate::protocol::model::stamp::{Dot, Lamport};
+use crate::protocol::model::version::VersionVector;
+use crate::protocol::state::Replicated;
+use crate::protocol::wire::ledger::Ledger;
+use verdict::{Sides, Verdict};
+
+/// A peer's cells, as far as they have come.
+#[derive(Debug, Default)]
+pub(crate) struct FullCopy {
+    /// Whether new cells of clients are merged as they come.
+    is_streamed: bool,
+    /// The dots of those that this replica holds too.
+    shared: VersionVector,
+    /// The others.
+    cells: BTreeMap<Key, Vec<Stamped>>,
+    /// The number and counter of each origin's latest cell.
+    latest: BTreeMap<Origin, (u64, Lamport)>,
+}
+
+/// How far this replica's own state can be relied on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Trust<'a> {
+    /// Whether it may lack cells that its vector names. Its context then deletes nothing.
+    pub(crate) is_damaged: bool,
+    /// Whether nobody else has had the cells that it has forgotten.
+    pub(crate) is_stranger: bool,
+    /// The ledger, if a switch has left this replica out. What it has deleted then counts only as an orphan.
+    pub(crate) left_out: Option<&'a Ledger>,
+}
+
+/// What a join changes.
+#[derive(Debug, Default)]
+pub(crate) struct Plan {
+    /// The cells that go, by key.
+    pub(crate) removed: Vec<(Key, VersionVector)>,
+    /// The peer's cells that are merged after that.
+    pub(crate) taken: Vec<Stamped>,
+    /// The new orphans, each with whether it is to be applied without an operator.
+    pub(crate) orphans: Vec<(Stamped, bool)>,
+    /// The cells of clients that stay although the peer has not seen them.
+    pub(crate) kept: VersionVector,
+    pub(crate) vector: VersionVector,
+    pub(crate) horizon: VersionVector,
+    /// Whether the vector or the horizon lacks something that a replay of the old and the new ones would have.
+    pub(crate) shrinks: bool,
+}
+
+/// Why a copy cannot be joined now.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Obstacle {
+    /// It lacks the record of its fold, or data that this replica depends on.
+    Incomplete,
+    /// This replica has cells of an origin that the peer has dropped, which members below level 23 would not take.
+    Level,
+}
+
+/// The peer's side of a join.
+pub(crate) struct Peer<'a> {
+    pub(crate) copy: FullCopy,
+    pub(crate) vector: &'a VersionVector,
+    pub(crate) horizon: &'a VersionVector,
+}
+
+/// What the keys of one join have in common.
+struct Join<'a> {
+    state: &'a Replicated,
+    trust: Trust<'a>,
+    theirs: Context<'a>,
+    copy: &'a FullCopy,
+    /// This replica's fold, if the peer's neither is it nor follows it.
+    foreign: Option<&'a Fold>,
+    /// Whether there is no peer, so that nothing is known of what the cluster has.
+    is_blind: bool,
+}
+
+impl Plan {
+    /// The plan of a resync that has nothing to join.
+    pub(crate) fn unchanged(state: &Replicated) -> Self {
+        Self { vector: state.vector().clone(), horizon: state.horizon().clone(), ..Self::default() }
+    }
+}
+
+impl FullCopy {
+    pub(crate) fn new(is_streamed: bool) -> Self {
+        Self { is_streamed, ..Self::default() }
+    }
+
+    /// Takes the writes of a chunk, and returns those that are to be merged at once.
+    pub(crate) fn add(&mut self, state: &Replicated, writes: Vec<Write>) -> Vec<Write> {
+        let mut streamed = Vec::new();
+        for write in writes {
+            let (stamp, last) = (write.stamp, write.last_dot());
+            let latest = self.latest.entry(stamp.origin).or_insert((0, stamp.lamport));
+            *latest = (*latest).max((last.seq, stamp.lamport));
+            let dots = (write.seq..=last.seq).map(|seq| Dot { seq, ..last });
+            let is_new = |(dot, cell): (Dot, &CellWrite)| {
+                !cell.key.is_reserved() && !state.context().contains(dot)
+            };
+            if self.is_streamed && dots.clone().zip(&write.cells).all(is_new) {
+                self.shared.insert_all(stamp.origin, write.seq, last.seq);
+                streamed.push(write);
+                continue;
+            }
+            for (dot, cell) in dots.zip(write.cells) {
+                match holds(state, &(stamp, dot, cell.clone())) {
+                    true => _ = self.shared.insert(dot),
+                    false => {
+                        self.cells.entry(cell.key.clone()).or_default().push((stamp, dot, cell))
+                    }
+                }
+            }
+        }
+        streamed
+    }
+
+    /// The wire level that the peer's roster says is in use.
+    pub(crate) fn level(&self) -> u8 {
+        let reserved =
+            self.cells.iter().filter(|(key, _)| key.is_reserved()).flat_map(|(_, cells)| cells);
+        reserved.filter_map(|(.., cell)| declared_level(cell)).max().unwrap_or_default()
+    }
+
+    fn fold(&self, state: &Replicated, marker: Dot) -> Option<Fold> {
+        let decode = |(.., cell): &Stamped| match &cell.content {
+            Content::Value(bytes) => Fold::decode(bytes),
+            Content::Tombstone => None,
+        };
+        let mut records =
+            self.cells.get(&Key::from(FOLD_KEY)).into_iter().flatten().filter_map(decode);
+        records
+            .find(|it| it.terms.marker == marker)
+            .or_else(|| state.store().fold_record(Some(marker)))
+    }
+}
+
+/// Whether this replica holds this very version.
+fn holds(state: &Replicated, (stamp, dot, cell): &Stamped) -> bool {
+    state.store().cell(*dot).is_some_and(|(own_stamp, own)| {
+        (own_stamp, &own.key, &own.field, &own.content)
+            == (*stamp, &cell.key, &cell.field, &cell.content)
+    })
+}
+
+/// Decides what a join changes. Without a `peer`, the replica goes on with what it has.
+pub(crate) fn plan(
+    state: &Replicated,
+    trust: Trust<'_>,
+    peer: Option<Peer<'_>>,
+) -> Result<Plan, Obstacle> {
+    let (nothing, is_blind) = (VersionVector::default(), peer.is_none());
+    let Peer { mut copy, vector, horizon } =
+        peer.unwrap_or(Peer { copy: FullCopy::default(), vector: &nothing, horizon: &nothing });
+    let fold = vector
+        .marker()
+        .map(|marker| copy.fold(state, marker).ok_or(Obstacle::Incomplete))
+        .transpose()?;
+    let theirs = Context { vector, fold: fold.as_ref() };
+    let follows = |own: &&Fold| {
+        let marker = own.terms.marker;
+        vector.contains(marker) || theirs.fold.is_some_and(|it| it.drops(marker.origin))
+    };
+    let foreign = state.fold().filter(|own| !follows(own));
+    let mut cells = std::mem::take(&mut copy.cells);
+    let unshared = state.store().folded_dots(&nothing).without(&copy.shared);
+    for (_, cell) in state.store().cells_among(&unshared) {
+        cells.entry(cell.key).or_default();
+    }
+    let origins: BTreeSet<_> = cells.values().flatten().map(|(stamp, ..)| stamp.origin).collect();
+    let join = Join { state, trust, theirs, copy: &copy, foreign, is_blind };
+    let mut plan = Plan::default();
+    for (key, cells) in cells {
+        join.plan_key(key, cells, &mut plan);
+    }
+    join.plan_context(origins, horizon, &mut plan)?;
+    Ok(plan)
+}
+
+impl Join<'_> {
+    /// Whether a cell of the peer is gone if this replica has seen it and no longer holds it.
+    fn deletes(&self) -> bool {
+        !self.trust.is_damaged && self.trust.left_out.is_none()
+    }
+
+    fn plan_key(&self, key: Key, cells: Vec<Stamped>, plan: &mut Plan) {
+        let (held, only_theirs): (Vec<_>, Vec<_>) =
+            cells.into_iter().partition(|it| holds(self.state, it));
+        let held: BTreeSet<_> = held.into_iter().map(|(_, dot, _)| dot).collect();
+        let is_shared =
+            |(_, dot, _): &Stamped| self.copy.shared.contains(*dot) || held.contains(dot);
+        let (shared, only_ours): (Vec<_>, Vec<_>) =
+            self.state.store().cells_of(&key).into_iter().partition(is_shared);
+        let sides = Sides::new(self, &key, shared, only_ours, only_theirs);
+        let (verdicts, mut removed) = (sides.verdicts(), VersionVector::default());
+        // A key with orphans is as the peer has it.
+        let is_contested =
+            verdicts.iter().any(|(_, verdict)| !matches!(verdict, Verdict::Stays | Verdict::Gone));
+        let deletes =
+            self.deletes() && !is_contested && (self.foreign.is_none() || !key.is_reserved());
+        let mut emptied = BTreeSet::new();
+        for (stamp, dot, cell) in &sides.only_theirs {
+            let own = self.state.store().cell(*dot);
+            // An end that the peer has not seen may have taken the value.
+            if deletes
+                && own
+                    .as_ref()
+                    .is_some_and(|(of, it)| of == stamp && it.content == Content::Tombstone)
+            {
+                emptied.insert(*dot);
+            } else if !deletes
+                || own.is_some()
+                || !self.state.context().contains(*dot)
+                || sides.may_be_folded(cell)
+            {
+                plan.taken.push((*stamp, *dot, cell.clone()));
+            }
+        }
+        let is_ours: BTreeSet<_> = sides.only_ours.iter().map(|(_, dot, _)| *dot).collect();
+        for (version, verdict) in verdicts {
+            let dot = version.1;
+            match verdict {
+                Verdict::Stays if !key.is_reserved() => _ = plan.kept.insert(dot),
+                Verdict::Stays => {}
+                _ if is_ours.contains(&dot) && !emptied.contains(&dot) => _ = removed.insert(dot),
+                _ => {}
+            }
+            if matches!(verdict, Verdict::Pending | Verdict::Aside) {
+                plan.orphans.push((version, verdict == Verdict::Pending));
+            }
+        }
+        if !removed.is_empty() {
+            plan.removed.push((key, removed));
+        }
+    }
+
+    /// Makes the new vector and horizon. `origins` are those of the peer's cells.
+    fn plan_context(
+        &self,
+        origins: BTreeSet<Origin>,
+        horizon: &VersionVector,
+        plan: &mut Plan,
+    ) -> Result<(), Obstacle> {
+        let Self { state, trust, theirs, foreign, .. } = self;
+        let (nothing, store) = (VersionVector::default(), state.store());
+        let (mut ours, mut forgotten) = (state.vector().clone(), state.horizon().clone());
+        if trust.is_damaged {
+            ours = plan.kept.clone();
+            ours.merge(&self.copy.shared);
+            let own = state.last_dot();
+            (1..=own.seq).for_each(|seq| _ = ours.insert(Dot { seq, ..own }));
+            store.reserved_dots().into_iter().for_each(|dot| _ = ours.insert(dot));
+        } else if let Some(fold) = foreign {
+            // The record has only hashes of its origins, so those without a cell on either side are lost.
+            let own = store.folded_dots(&nothing);
+            origins
+                .into_iter()
+                .chain(own.iter().map(|(origin, _)| origin))
+                .for_each(|it| ours.merge(&fold.held(it)));
+        }
+        if !self.deletes() || trust.is_stranger {
+            forgotten = nothing.clone();
+        }
+        if let Some(marker) = state.vector().marker() {
+            ours.forget(marker.origin);
+            forgotten.forget(marker.origin);
+        }
+        ours.merge(theirs.vector);
+        plan.taken.iter().for_each(|(_, dot, _)| _ = ours.insert(*dot));
+        forgotten.merge(horizon);
+        for vector in [&mut ours, &mut forgotten] {
+            theirs.fold.inspect(|fold| fold.strip(vector));
+        }
+        plan.shrinks = trust.is_damaged
+            || foreign.is_some()
+            || !Context { vector: &forgotten, ..*theirs }.covers(state.horizon());
+        if let Some(fold) = theirs.fold.filter(|_| state.level().get() < LEVEL_0_4) {
+            let late: Vec<_> =
+                ours.iter().map(|(origin, _)| origin).filter(|it| fold.drops(*it)).collect();
+            if late.iter().any(|origin| plan.kept.origin(*origin).is_some()) {
+                return Err(Obstacle::Level);
+            }
+            plan.shrinks |= !late.is_empty();
+            late.into_iter().for_each(|origin| {
+                [&mut ours, &mut forgotten].into_iter().for_each(|it| it.forget(origin))
+            });
+        }
+        (plan.vector, plan.horizon) = (ours, forgotten);
+        Ok(())
+    }
+
+    /// Whether the peer has seen no version of this count of ours. If that is not certain, it may have.
+    fn is_new_count(&self, (stamp, dot, cell): &Stamped) -> bool {
+        let Some(owner) = role::owner(&cell.key, &cell.field).filter(|_| !self.is_blind) else {
+            return false;
+        };
+        let seen = self.theirs.last(owner);
+        if seen == 0 || dot.origin != owner {
+            return seen == 0;
+        }
+        // The first version came after the peer's last dot if its counter is higher. Each dot takes at least one count.
+        let store = self.state.store();
+        let bound =
+            |(seq, lamport): (u64, Lamport)| Some(lamport.0.saturating_sub(seq.checked_sub(seen)?));
+        let next = store
+            .next_seq(owner, seen)
+            .and_then(|seq| Some((seq, store.stamp(Dot { seq, ..*dot })?.lamport)));
+        let known = [next, self.copy.latest.get(&owner).copied(), Some((dot.seq, stamp.lamport))];
+        let first = role::floor(role::Role::Count, *stamp, &cell.content).lamport.0;
+        role::is_first_count(&cell.content)
+            || known.into_iter().flatten().filter_map(bound).any(|it| it < first)
+    }
+}

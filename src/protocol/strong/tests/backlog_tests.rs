@@ -1,0 +1,90 @@
+//! What is kept for retired members, and when it is given up.
+
+use super::operator_tests::Fleet;
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+const SIZE: usize = 256 << 10;
+
+/// Five machines, of which 3 and then 4 are stopped and retired.
+fn two_retired(mode: Mode, between: impl FnOnce(&mut Fleet)) -> Fleet {
+    let mut fleet = Fleet::with_backlog(5, Some(mode), false, Some(SIZE));
+    fleet.settle();
+    fleet.stop(3, false);
+    fleet.retire(3);
+    between(&mut fleet);
+    fleet.cluster.pass(5 * SECOND);
+    fleet.stop(4, false);
+    fleet.retire(4);
+    fleet.cluster.pass(SECOND);
+    fleet
+}
+
+fn have_backlog(fleet: &Fleet) -> [bool; 2] {
+    [3, 4].map(|it| fleet.shard(1).has_backlog(Cluster::id(it)))
+}
+
+/// Sets and deletes keys until the backlog has grown by `bytes`.
+fn delete(fleet: &mut Fleet, prefix: &str, bytes: usize) {
+    let goal = fleet.shard(0).backlog_bytes().0 + bytes;
+    for key in (0..).map(|number| format!("{prefix}{number}")) {
+        if fleet.shard(0).backlog_bytes().0 >= goal {
+            return;
+        }
+        fleet.run(0, &format!("set|{key}|1"));
+        fleet.run(0, &format!("del|{key}"));
+    }
+}
+
+#[test]
+fn the_longest_absent_member_loses_its_backlog_first() {
+    for mode in [Mode::Eventual, Mode::Strong] {
+        let mut fleet = two_retired(mode, |fleet| delete(fleet, "early", SIZE * 3 / 4));
+        fleet.settle();
+        assert_eq!(have_backlog(&fleet), [true, true], "{mode}");
+        delete(&mut fleet, "late", SIZE / 4);
+        fleet.settle();
+        assert_eq!(have_backlog(&fleet), [false, true], "{mode}");
+        assert!((1..SIZE / 2).contains(&fleet.shard(0).backlog_bytes().0));
+        fleet.start(4);
+        fleet.settle();
+        assert_eq!(fleet.resyncs(), 0, "{mode}");
+        fleet.start(3);
+        fleet.settle();
+        assert_eq!((fleet.resyncs(), fleet.shard(3).store().tombstones()), (1, 0), "{mode}");
+    }
+}
+
+#[test]
+fn memory_stays_bounded_with_members_gone_for_good() {
+    let loads: [fn(&mut Fleet, usize); 3] = [
+        |fleet, step| delete(fleet, &format!("{step}:"), SIZE / 50),
+        |fleet, step| {
+            (0..5).for_each(|it| _ = fleet.run(0, &format!("set|{step}:{it}|{:>1000}|px|1", "v")))
+        },
+        |fleet, step| fleet.live(step % 3),
+    ];
+    for (number, load) in loads.into_iter().enumerate() {
+        let mut fleet = two_retired(Mode::Eventual, |fleet| {
+            fleet.cluster.ahead = vec![0; 5];
+        });
+        let before = fleet.shard(1).memory_bytes();
+        for step in 0..200 {
+            load(&mut fleet, step);
+            fleet.cluster.pass(2 * SECOND);
+            assert!(fleet.shard(1).memory_bytes() < before + 2 * SIZE, "{number} {step}");
+        }
+        fleet.settle();
+        assert_eq!(have_backlog(&fleet), [false, false], "{number}");
+        assert!(fleet.shard(1).backlog_bytes().0 < SIZE / 2, "{number}");
+    }
+}
+
+#[test]
+fn the_default_size_follows_the_memory_limit() {
+    for (limit, size) in [(None, 64 << 20), (Some(1 << 40), 64 << 20), (Some(10_000), 1_000)] {
+        let cluster = Cluster::new(1, move |config| config.memory_bytes_max = limit);
+        assert_eq!(cluster.shard(0).backlog_bytes().1, size);
+    }
+}

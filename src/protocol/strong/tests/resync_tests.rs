@@ -1,0 +1,168 @@
+//! Members that resync.
+
+use super::operator_tests::Fleet;
+use super::*;
+use crate::protocol::lifecycle::rebuild::LONELY_MAX;
+use crate::protocol::model::level::{LEVEL_0_3, LEVEL_MAX};
+use crate::protocol::wire::record::Append;
+
+/// All voters resync, one after the other, before any of them follows the log again. Nobody is
+/// left who could send them its state, and still they go on.
+#[test]
+fn all_voters_resync() {
+    let mut cluster = Cluster::new(3, strong);
+    cluster.write(0, "k", "1");
+    cluster.converge();
+    cluster.lose(|_, _, word| matches!(word, Word::Install(_)));
+    for at in 0..3 {
+        cluster.ask(at, Request::Rebuild);
+        cluster.until("it is filled", |cluster| !cluster.shard(at).is_filling());
+    }
+    assert!(!cluster.shards.iter().flatten().any(Shard::follows));
+    cluster.let_go();
+    cluster.until("a voter", |cluster| cluster.shards.iter().flatten().any(Shard::follows));
+    cluster.write(1, "k", "2");
+    cluster.converge();
+    (0..3).for_each(|at| assert_eq!(cluster.value(at, "k").as_deref(), Some("2")));
+}
+
+/// A member that resyncs while nobody else is a member any more goes on with what it had.
+#[test]
+fn the_last_member_resyncs() {
+    for mode in [Mode::Eventual, Mode::Strong] {
+        let mut cluster = Cluster::new(2, |config| config.voters = 1);
+        cluster.switch(0, mode, &[]);
+        let stays = cluster.status()[0].voter.map_or(1, |_| 0);
+        let goes = 1 - stays;
+        cluster.write(stays, "k", "v");
+        cluster.stop(goes);
+        let node = Cluster::id(goes);
+        let retired = cluster.ask(stays, Request::Retire { node });
+        cluster.answer(retired);
+        cluster.ask(stays, Request::Rebuild);
+        cluster.pass(LONELY_MAX + Duration::from_secs(5));
+        assert!(!cluster.shard(stays).is_filling(), "{mode}");
+        assert_eq!(cluster.value(stays, "k").as_deref(), Some("v"), "{mode}");
+    }
+}
+
+/// What a member writes while it resyncs, and the others have gone on to another epoch without it, returns
+/// through the log.
+#[test]
+fn what_was_written_meanwhile_is_applied() {
+    let mut cluster = Cluster::new(2, |config| config.voters = 1);
+    cluster.write(1, "k", "1");
+    cluster.converge();
+    cluster.set_cut(0, 1, true);
+    cluster.ask(0, Request::Rebuild);
+    cluster.ask(1, Request::Retire { node: Cluster::id(0) });
+    assert_eq!(cluster.switch(1, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
+    cluster.set(0, "k", "2");
+    cluster.set(0, "late", "2");
+    cluster.set_cut(0, 1, false);
+    cluster.until("it is filled", |cluster| !cluster.shard(0).is_filling());
+    cluster.converge_after(Duration::from_secs(2));
+    ["k", "late"].into_iter().for_each(|key| cluster.assert_all_show_without_orphans(key, "2"));
+}
+
+/// A resync during a switch loses nothing.
+#[test]
+fn a_fenced_member_resyncs() {
+    let mut cluster = Cluster::new(3, |config| config.eager = false);
+    cluster.found_group(Mode::Eventual);
+    cluster.converge();
+    cluster.lose(|from, _, word| from == 2 && matches!(word, Word::Fenced { .. }));
+    cluster.write(0, "k", "v");
+    let wish = cluster.wish(1, Mode::Strong, &[]);
+    cluster.until("the fence", |cluster| cluster.shard(0).is_fenced());
+    cluster.ask(0, Request::Rebuild);
+    cluster.pass(Duration::from_millis(500));
+    assert!(cluster.shard(0).is_fenced());
+    cluster.let_go();
+    cluster.switched(wish);
+    cluster.until("it is filled", |cluster| !cluster.shard(0).is_filling());
+    cluster.converge();
+    cluster.assert_all_show_without_orphans("k", "v");
+}
+
+/// 0.3.0 recorded that it had emptied its store when a resync began.
+#[test]
+fn a_resync_that_an_older_release_began_shows_and_keeps_all_data() {
+    let mut fleet = Fleet::forgetful(3);
+    fleet.run(0, "mset|kept|1|deleted|1");
+    fleet.settle();
+    (0..2).for_each(|other| fleet.cluster.set_cut(2, other, true));
+    fleet.run(2, "incrby|offline|5");
+    fleet.retire(2);
+    fleet.run(0, "del|deleted");
+    fleet.cluster.pass(Duration::from_secs(30));
+    fleet.stop(2, false);
+    let mut append = Append::default();
+    append.emptied();
+    fleet.cluster.disks[2].push(append.records);
+    fleet.start(2);
+    fleet.await_ready(2);
+    assert_eq!(fleet.run(2, "incr|offline"), Answer::Integer(6));
+    (0..2).for_each(|other| fleet.cluster.set_cut(2, other, false));
+    fleet.settle();
+    assert_eq!(["kept", "deleted", "offline"].map(|key| fleet.number(0, key)), [1, 0, 6]);
+}
+
+#[test]
+fn a_damaged_directory_deletes_nothing() {
+    let mut fleet = Fleet::forgetful(3);
+    for key in 0..40 {
+        fleet.run(0, &format!("set|k{key}|1"));
+        fleet.cluster.pass(Duration::from_millis(50));
+    }
+    fleet.settle();
+    let held = fleet.shard(2).store().keys_live();
+    fleet.stop(2, false);
+    (0..2).for_each(|other| fleet.cluster.set_cut(2, other, true));
+    let mentions = |piece: &Vec<u8>| piece.windows(3).any(|it| it == b"k17");
+    fleet.cluster.disks[2].retain(|piece| !mentions(piece));
+    fleet.cluster.rise(2, true);
+    assert!(fleet.shard(2).store().keys_live() < held);
+    (0..2).for_each(|other| fleet.cluster.set_cut(2, other, false));
+    fleet.settle();
+    assert_eq!([0, 2].map(|it| fleet.shard(it).store().keys_live()), [held; 2]);
+}
+
+/// Members at level 22 take no cell of an origin that they have dropped.
+#[test]
+fn a_forgotten_member_with_writes_waits_for_the_upgrade() {
+    let mut fleet = Fleet::forgetful(0);
+    fleet.cluster.level = LEVEL_0_3;
+    (0..3).for_each(|_| fleet.add(None));
+    fleet.live(2);
+    fleet.settle();
+    (0..2).for_each(|other| fleet.cluster.set_cut(2, other, true));
+    fleet.run(2, "set|offline|1");
+    fleet.stop(2, false);
+    fleet.cluster.cut.clear();
+    fleet.retire(2);
+    for _ in 0..12 {
+        fleet.settle();
+        fleet.visitor();
+    }
+    fleet.settle();
+    fleet.start(2);
+    fleet.cluster.pass(Duration::from_secs(30));
+    assert_eq!([0, 2].map(|it| fleet.number(it, "offline")), [0, 1]);
+    fleet.cluster.level = LEVEL_MAX;
+    (0..3).for_each(|it| fleet.restart(it, None, false));
+    fleet.settle();
+    assert_eq!([0, 2].map(|it| (fleet.number(it, "offline"), fleet.number(it, "n"))), [(1, 13); 2]);
+}
+
+#[test]
+fn a_member_that_resyncs_often_does_not_wait_longer() {
+    let mut cluster = Cluster::new(3, plain);
+    cluster.write(0, "k", "v");
+    for resyncs in 1..=20 {
+        cluster.ask(2, Request::Rebuild);
+        cluster.pass(Duration::from_secs(2));
+        let shard = cluster.shard(2);
+        assert_eq!((shard.counters().rebuilds, shard.is_filling()), (resyncs, false));
+    }
+}

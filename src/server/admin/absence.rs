@@ -1,0 +1,102 @@
+//! What absent members cost and leave behind, summed over a node's replicas: the backlog, and orphans.
+
+use std::collections::BTreeMap;
+use std::sync::Weak;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::protocol::id::NodeId;
+use crate::protocol::roster::State;
+use crate::server::replica::advice::name_in;
+use crate::server::replica::list::Replicas;
+
+/// How often the replicas learn the node's sums.
+const SHARE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What a node keeps for absent members.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct BacklogStatus {
+    pub(crate) bytes: usize,
+    /// `--backlog-size`.
+    pub(crate) size_bytes: usize,
+    /// The retired members.
+    pub(crate) members: Vec<Absent>,
+}
+
+/// A retired member.
+#[derive(Debug, Serialize)]
+pub(crate) struct Absent {
+    pub(crate) node: String,
+    pub(crate) name: String,
+    /// Whether some replica of this node no longer keeps a backlog for it.
+    pub(crate) past: bool,
+}
+
+/// A member that has set writes aside, as it last reported. It need not be up.
+#[derive(Debug, Serialize)]
+pub(crate) struct SetAside {
+    pub(crate) node: String,
+    pub(crate) name: String,
+    pub(crate) count: usize,
+}
+
+pub(crate) fn backlog(replicas: &Replicas) -> BacklogStatus {
+    let (mut status, mut retired) = (BacklogStatus::default(), BTreeMap::<NodeId, Absent>::new());
+    // The home replica comes last, and knows which members are absent from the whole cluster.
+    for replica in replicas.all() {
+        let entered = replica.enter();
+        let shard = entered.shard();
+        let (bytes, size) = shard.backlog_bytes();
+        (status.bytes, status.size_bytes) = (status.bytes + bytes, size);
+        for (node, member) in shard.members() {
+            if member.state == State::Retired {
+                let (id, name) = (node.to_string(), member.name.clone());
+                let absent = retired.entry(node).or_insert(Absent { node: id, name, past: false });
+                absent.past |= !shard.has_backlog(node);
+            } else if !replica.is_placed {
+                retired.remove(&node);
+            }
+        }
+    }
+    BacklogStatus { members: retired.into_values().collect(), ..status }
+}
+
+pub(crate) fn set_aside(replicas: &Replicas) -> Vec<SetAside> {
+    let (host, own) = (&replicas.home.host, own_orphans(replicas));
+    let entered = replicas.home.enter();
+    let others = entered.shard().orphans_by_member().filter(|(node, _)| *node != host.id);
+    let others = others.map(|(node, count)| SetAside {
+        node: node.to_string(),
+        name: name_in(entered.shard(), node).unwrap_or_default().to_owned(),
+        count,
+    });
+    let own = SetAside { node: host.id.to_string(), name: host.config.name.clone(), count: own };
+    [own].into_iter().chain(others).filter(|it| it.count > 0).collect()
+}
+
+fn own_orphans(replicas: &Replicas) -> usize {
+    replicas.data().iter().map(|it| it.inside().shard.unapplied_orphans()).sum()
+}
+
+/// Until the node closes: tells each replica how much backlog the others have, and the members how many orphans this
+/// node has.
+pub(crate) async fn keep_shared(replicas: Weak<Replicas>) {
+    let running = || replicas.upgrade().filter(|it| !it.home.host.is_closed());
+    while running().map(|replicas| share(&replicas)).is_some() {
+        async_std::task::sleep(SHARE_INTERVAL).await;
+    }
+}
+
+fn share(replicas: &Replicas) {
+    let all = replicas.all();
+    let bytes: Vec<_> = all.iter().map(|it| it.inside().shard.backlog_bytes().0).collect();
+    let total: usize = bytes.iter().sum();
+    for (replica, own) in all.iter().zip(bytes) {
+        replica.inside().shard.share_backlog(total - own);
+    }
+    let (home, count) = (&replicas.home, own_orphans(replicas));
+    if home.takes_writes() {
+        home.enter().change(|shard, now, output| shard.declare_orphans(now, count, output));
+    }
+}

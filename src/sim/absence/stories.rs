@@ -1,0 +1,283 @@
+//! Scripted histories. [`Lan::meet`] compares every replica with the reference; each story also names its result.
+
+use std::time::Duration;
+
+use super::lan::{Conditions, DAYS, Lan, OFFICE, SECOND, WEEKS};
+use crate::protocol::clock::Clock;
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::operation::Mode;
+use crate::sim::plan::Act;
+
+const LAPTOP: usize = 3;
+const OTHER: usize = 4;
+const HOME: u8 = 1;
+
+/// The default backlog and none, with both clocks.
+fn unpartitioned() -> impl Iterator<Item = Conditions> {
+    [None, Some(0)].into_iter().flat_map(|backlog| {
+        [Clock::Lamport, Clock::Hybrid].map(|clock| Conditions {
+            backlog,
+            clock,
+            ..Conditions::default()
+        })
+    })
+}
+
+/// The same in both layouts. Every node holds every shard at first, so that a laptop can write any key.
+fn all_conditions() -> impl Iterator<Item = Conditions> {
+    let layout = Some(Layout::new(2, 5).unwrap());
+    unpartitioned().flat_map(move |it| [it, Conditions { layout, ..it }])
+}
+
+impl Lan {
+    /// Runs commands that must succeed.
+    #[track_caller]
+    fn all(&mut self, node: usize, lines: &[&str]) {
+        for line in lines {
+            if self.run(node, line).to_lowercase().contains("refused") {
+                self.fail("the command was refused");
+            }
+        }
+    }
+
+    fn leave(&mut self, laptops: &[usize]) {
+        self.meet();
+        self.carry(laptops, HOME);
+        self.pass(3 * SECOND);
+    }
+
+    /// Lets days pass in which a server restarts, so that there is something to fold.
+    fn work(&mut self) {
+        self.pass(DAYS);
+        self.restart(1);
+        self.pass(DAYS);
+    }
+
+    #[track_caller]
+    fn expect(&self, values: &[(&str, &str)], orphans: usize) {
+        let shown: Vec<_> = values.iter().map(|(key, _)| (*key, self.shown(key))).collect();
+        if shown.iter().zip(values).any(|(shown, value)| shown.1 != value.1)
+            || self.orphans() != orphans
+        {
+            self.fail(&format!(
+                "{shown:?} with {} orphans, not {values:?} with {orphans}",
+                self.orphans()
+            ));
+        }
+    }
+
+    #[track_caller]
+    fn toggle(&mut self, to: Mode) {
+        if !self.switch(to) {
+            self.fail("no switch");
+        }
+    }
+}
+
+#[test]
+fn an_interrupted_return_leaves_the_store_whole() {
+    for conditions in unpartitioned() {
+        let mut lan = Lan::new(conditions);
+        (0..40).for_each(|key| lan.all(0, &[&format!("SET k{key} 1")]));
+        lan.leave(&[LAPTOP]);
+        lan.all(0, &["DEL k0"]);
+        lan.work();
+        for (count, pause) in (2..).zip((0..600).step_by(30)) {
+            lan.carry(&[LAPTOP], OFFICE);
+            lan.pass(Duration::from_millis(pause));
+            lan.carry(&[LAPTOP], HOME);
+            lan.restart(LAPTOP);
+            assert_eq!(lan.run(LAPTOP, "INCRBY k39 1"), count.to_string());
+        }
+        lan.meet();
+        lan.expect(&[("k0", "nil"), ("k39", "21")], 0);
+    }
+}
+
+#[test]
+fn a_second_laptop_brings_back_nothing_that_the_first_one_brought() {
+    for conditions in all_conditions() {
+        let mut lan = Lan::new(conditions);
+        lan.leave(&[LAPTOP, OTHER]);
+        lan.work();
+        (0..12).for_each(|key| lan.all(LAPTOP + key % 2, &[&format!("SET k{key} 1")]));
+        lan.pass(3 * SECOND);
+        lan.carry(&[LAPTOP], OFFICE);
+        lan.pass(DAYS);
+        (0..12).for_each(|key| assert_eq!(lan.run(0, &format!("DEL k{key}")), "1"));
+        lan.work();
+        lan.meet();
+        (0..12).for_each(|key| lan.expect(&[(&format!("k{key}"), "nil")], 0));
+    }
+}
+
+#[test]
+fn an_offline_write_keeps_its_stamp() {
+    for conditions in all_conditions() {
+        let mut lan = Lan::new(conditions);
+        lan.all(0, &["SET deleted 0", "SET edited 0"]);
+        lan.leave(&[LAPTOP]);
+        lan.all(LAPTOP, &["SET deleted day1", "SET edited day1"]);
+        lan.pass(DAYS);
+        (0..20).for_each(|_| lan.all(0, &["SET edited day2"]));
+        lan.all(0, &["DEL deleted"]);
+        lan.work();
+        lan.meet();
+        // A write survives a forgotten delete that it had not seen.
+        let deleted = if conditions.backlog.is_none() { "nil" } else { "day1" };
+        lan.expect(&[("deleted", deleted), ("edited", "day2")], 0);
+        assert!(lan.count(|it| it.counters().conflicts) > 0);
+        assert_eq!(lan.count(|it| it.counters().damage), 0);
+    }
+}
+
+#[test]
+fn offline_writes_to_counters_and_ttls_keep_their_meaning() {
+    for conditions in all_conditions() {
+        let mut lan = Lan::new(conditions);
+        lan.all(1, &["INCRBY n 60", "HSET hash a 1", "SET kept 1"]);
+        lan.all(2, &["INCRBY n 40"]);
+        lan.meet();
+        lan.all(0, &["PEXPIRE hash 20000", "PEXPIRE kept 20000"]);
+        lan.leave(&[LAPTOP]);
+        lan.all(LAPTOP, &["DEL n", "INCRBY n 5", "HSET hash b 2", "PERSIST kept"]);
+        lan.restart(2);
+        lan.work();
+        lan.pass(WEEKS);
+        lan.meet();
+        // A forgotten expiry counts as a delete.
+        let (hash, kept) = if conditions.backlog.is_none() { ("nil", "1") } else { ("b=2", "nil") };
+        lan.expect(&[("n", "5"), ("hash", hash), ("kept", kept)], 0);
+    }
+}
+
+#[test]
+fn strong_mode_removes_a_member_that_a_laptop_added() {
+    for conditions in all_conditions() {
+        let mut lan = Lan::new(conditions);
+        lan.leave(&[LAPTOP]);
+        lan.all(LAPTOP, &["SADD set a", "SADD set b"]);
+        lan.all(0, &["SET gone 1", "DEL gone"]);
+        lan.work();
+        lan.meet();
+        lan.toggle(Mode::Strong);
+        assert_eq!([(); 2].map(|()| lan.run(0, "SREM set a")), ["1", "0"]);
+        lan.meet();
+        lan.expect(&[("set", "b")], 0);
+    }
+}
+
+#[test]
+fn twelve_laptops_count_at_home() {
+    let mut lan = Lan::new(Conditions { laptops: 12, ..Conditions::default() });
+    (0..15).for_each(|node| lan.all(node, &["INCRBY n 1"]));
+    lan.meet();
+    for laptop in LAPTOP..15 {
+        lan.carry(&[laptop], laptop as u8);
+        lan.act(Act::Retire { node: 0, member: laptop });
+        lan.all(laptop, &["INCRBY n 100"]);
+        lan.pass(DAYS / 4);
+    }
+    lan.work();
+    lan.meet();
+    lan.expect(&[("n", "1215")], 0);
+}
+
+#[test]
+fn deletes_last_when_both_sides_retire_each_other() {
+    for (conditions, deleter) in unpartitioned().flat_map(|it| [(it, 0), (it, LAPTOP)]) {
+        let mut lan = Lan::new(conditions);
+        (0..20).for_each(|key| lan.all(0, &[&format!("SET k{key} 1")]));
+        lan.toggle(Mode::Strong);
+        lan.toggle(Mode::Eventual);
+        lan.leave(&[LAPTOP, OTHER]);
+        lan.retire_others(0);
+        lan.retire_others(LAPTOP);
+        (0..20).for_each(|key| lan.all(deleter, &[&format!("DEL k{key}")]));
+        lan.all(LAPTOP - deleter, &["SET other 1", "DEL other"]);
+        lan.work();
+        lan.meet();
+        (0..20).for_each(|key| lan.expect(&[(&format!("k{key}"), "nil")], 0));
+        assert_eq!(lan.count(|it| it.counters().damage), 0);
+    }
+}
+
+#[test]
+fn writes_that_missed_a_switch_return_by_themselves() {
+    for (conditions, stays_strong) in all_conditions().flat_map(|it| [(it, false), (it, true)]) {
+        let mut lan = Lan::new(conditions);
+        lan.all(
+            LAPTOP,
+            &["INCRBY n 100", "SET plain 10", "SET old 1", "SET both 0", "HSET hash a 1"],
+        );
+        lan.leave(&[LAPTOP]);
+        let lines = [
+            "INCRBY n 5",
+            "INCRBY plain 1",
+            "INCRBY plain 1",
+            "DEL old",
+            "SET new 1",
+            "SET both laptop",
+        ];
+        lan.all(LAPTOP, &lines);
+        lan.all(
+            LAPTOP,
+            &["HSET hash b 2", "SADD set m", "RPUSH list x", "INCRBY fresh 1", "INCRBY fresh 1"],
+        );
+        lan.all(0, &["INCRBY n 1"]);
+        lan.toggle(Mode::Strong);
+        lan.all(
+            0,
+            &[
+                "INCRBY n 1000",
+                "INCRBY plain 100",
+                "INCRBY fresh 100",
+                "SET both office",
+                "HSET hash c 3",
+            ],
+        );
+        if !stays_strong {
+            lan.toggle(Mode::Eventual);
+        }
+        lan.work();
+        lan.meet();
+        let counters = [("n", "1106"), ("plain", "112"), ("fresh", "102")];
+        let others =
+            [("old", "nil"), ("new", "1"), ("hash", "a=1 b=2 c=3"), ("set", "m"), ("list", "x")];
+        lan.expect(&[&counters[..], &others, &[("both", "office")]].concat(), 1);
+        // Exactly once.
+        lan.all(0, &["DEL new", "SET n 0"]);
+        lan.restart(LAPTOP);
+        lan.work();
+        lan.meet();
+        lan.expect(&[("n", "0"), ("new", "nil")], 1);
+    }
+}
+
+#[test]
+fn a_backup_seeds_a_member_after_a_fold() {
+    let mut lan = Lan::new(Conditions::default());
+    lan.all(1, &["INCRBY n 1", "SET gone 1"]);
+    lan.meet();
+    let backup = lan.back_up(0);
+    (0..5).for_each(|node| lan.restart(node));
+    lan.pass(3 * SECOND);
+    lan.all(1, &["INCRBY n 1", "DEL gone"]);
+    lan.work();
+    lan.seed(&backup);
+    lan.meet();
+    assert_eq!((lan.run(5, "GET n"), lan.run(5, "GET gone")), ("2".to_owned(), "nil".to_owned()));
+}
+
+#[test]
+fn a_member_that_returns_often_does_not_wait() {
+    let mut lan = Lan::new(Conditions { backlog: Some(0), ..Conditions::default() });
+    for day in 0..12 {
+        lan.carry(&[LAPTOP], HOME);
+        lan.all(0, &["SET gone 1", "DEL gone", &format!("SET day {day}")]);
+        lan.pass(DAYS / 2);
+        lan.carry(&[LAPTOP], OFFICE);
+        lan.pass(2 * SECOND);
+        assert_eq!(lan.run(LAPTOP, "GET day"), day.to_string());
+    }
+}
