@@ -1,5 +1,5 @@
 //! An empty node beside a loaded one: it says how far it is while it is being filled. And one that has
-//! to fill itself anew: it answers no reads until it has.
+//! to fetch a full copy: it answers no reads until it has.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop at once")]
 
@@ -106,11 +106,11 @@ fn an_empty_node_says_how_far_it_is() {
     assert!(!text.contains("full sync "), "{text}");
 }
 
-/// A node that joins others which have forgotten deletions that it never heard of fills itself anew. As
+/// A node that joins others which have forgotten deletions that it never heard of fetches a full copy. As
 /// long as that takes, here over a link of a megabyte per second, it answers reads with -LOADING; then with all that
 /// both held.
 #[test]
-fn a_node_that_fills_itself_anew_answers_no_reads() {
+fn a_node_that_fetches_a_copy_answers_no_reads() {
     let folder = tempfile::tempdir().unwrap();
     let narrow = folder.path().join("narrow.toml");
     let text =
@@ -141,8 +141,8 @@ fn a_node_that_fills_itself_anew_answers_no_reads() {
             None
         }
     });
-    assert_eq!(other.status()["filling"], true);
-    eventually("the end of it", || (other.status()["filling"] == false).then_some(()));
+    assert!(other.get("/ready").starts_with("HTTP/1.1 503"));
+    other.await_ready();
     assert_eq!(other.ask(&["GET", "own"]), Reply::Bulk("v".into()));
     assert_eq!(other.ask(&["GET", "key:99"]), Reply::Bulk(value.clone()));
     assert_eq!(other.ask(&["GET", "gone"]), Reply::Nothing);

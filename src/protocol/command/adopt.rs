@@ -177,23 +177,24 @@ impl<'a> Target<'a> {
             .iter()
             .filter(|(field, (_, content))| !self.is_applied(shown, field, content));
         let changes: Vec<_> = changes.collect();
-        // The stamp of the newest visible cell that is not a copy of an orphan.
-        let newest_other = || {
-            let others = shown.cells().filter(|(field, value, _)| {
+        // The visible cells that are not copies of orphans.
+        let others = || {
+            shown.cells().filter(|(field, value, _)| {
                 let orphan = self.cells.get(&canonical(field));
                 !orphan.is_some_and(|(_, content)| is_same(field, Some(value), content.value()))
-            });
-            others.filter_map(|(field, _, stamp)| self.unseen(shown, &field, stamp)).max()
+            })
         };
+        let newest_other =
+            || others().filter_map(|(field, _, stamp)| self.unseen(shown, &field, stamp)).max();
         let replace = |conflict| Plan {
             replaces: true,
             fields: self.cells.keys().cloned().collect(),
             conflict,
         };
         if let Some((stamp, _)) = self.cells.get(&Field::whole_key()) {
-            return match newest_other() {
-                None if changes.is_empty() => Plan::default(),
-                newest => replace((newest > Some(*stamp)).then_some(Conflict::Newer)),
+            return match changes.is_empty() && others().next().is_none() {
+                true => Plan::default(),
+                false => replace((newest_other() > Some(*stamp)).then_some(Conflict::Newer)),
             };
         }
         let stamp_of = |field: &Field| {

@@ -40,6 +40,9 @@ pub(crate) struct Resync {
     resumes: Time,
     began: Option<Time>,
     renewed: Option<Time>,
+    /// The token that says when the last join's orphans are durable. Until then no peer may learn that their dots are
+    /// seen: after a crash, the next join would take them for deleted.
+    unsynced: Option<u64>,
 }
 
 /// Why a replica resyncs, and how far it has come.
@@ -196,6 +199,20 @@ impl Resync {
             gossip.set_source(None);
         }
         std::mem::replace(&mut self.resumes, now + pause) == Time::START
+    }
+
+    pub(crate) fn await_sync(&mut self, token: u64) {
+        self.unsynced = Some(token);
+    }
+
+    /// Whether handshakes wait for the disk.
+    pub(crate) fn is_unsynced(&self) -> bool {
+        self.unsynced.is_some()
+    }
+
+    /// Returns whether that ends the wait.
+    pub(crate) fn note_durable(&mut self, token: u64) -> bool {
+        self.unsynced.take_if(|awaited| *awaited <= token).is_some()
     }
 
     pub(crate) fn end(&mut self) {

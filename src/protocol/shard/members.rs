@@ -237,6 +237,9 @@ impl Shard {
 
     /// Greets a peer.
     pub(crate) fn greet(&mut self, now: Time, peer: NodeId, asks: bool, output: &mut Output) {
+        if self.resync.is_unsynced() {
+            return;
+        }
         let Some(greet) = self.roster.greeting(&self.state, &mut self.gossip, now, peer, asks)
         else {
             return;
@@ -294,7 +297,10 @@ impl Shard {
         mut greet: Greet,
         output: &mut Output,
     ) {
-        if !self.state.config().roster || self.gossip.peers().live(peer).is_none() {
+        if !self.state.config().roster
+            || self.gossip.peers().live(peer).is_none()
+            || self.resync.is_unsynced()
+        {
             return;
         }
         if !self.meet_generation(now, (peer, epoch), &greet, output) {

@@ -212,7 +212,12 @@ impl Shard {
             Input::Message(peer, envelope) => self.receive(now, peer, envelope, output),
             Input::PeerUp(peer, round_trip) => self.peer_up(now, peer, round_trip, output),
             Input::PeerDown(peer) => self.peer_down(now, peer, output),
-            Input::Durable(token) => self.made_durable(now, token, output),
+            Input::Durable(token) => {
+                self.made_durable(now, token, output);
+                if self.resync.note_durable(token) {
+                    self.greet_all(now, output);
+                }
+            }
             Input::Wake(wall) => {
                 self.hear_time(now, wall);
                 self.read_clocks(now);

@@ -446,6 +446,10 @@ impl Shard {
             output,
         );
         drop(several);
+        if !orphans.is_empty() && self.state.keeps_records() {
+            self.resync.await_sync(self.state.be_told(output));
+            output.append.urgent = true;
+        }
         self.strong.orphans.keep_all(&mut self.state, orphans, output);
         if std::mem::take(&mut self.strong.standing.left_out) {
             self.record_standing(output);

@@ -255,6 +255,23 @@ fn writes_that_missed_a_switch_return_by_themselves() {
 }
 
 #[test]
+fn deletes_that_missed_a_switch_remove_keys_of_every_type() {
+    let keys = ["hash", "set", "list", "sorted", "count"];
+    for conditions in all_conditions() {
+        let mut lan = Lan::new(conditions);
+        lan.all(
+            0,
+            &["HSET hash a 1", "SADD set a", "RPUSH list a", "ZADD sorted 1 a", "INCRBY count 1"],
+        );
+        lan.leave(&[LAPTOP]);
+        keys.iter().for_each(|key| lan.all(LAPTOP, &[&format!("DEL {key}")]));
+        lan.toggle(Mode::Strong);
+        lan.meet();
+        lan.expect(&keys.map(|key| (key, "nil")), 0);
+    }
+}
+
+#[test]
 fn a_backup_seeds_a_member_after_a_fold() {
     let mut lan = Lan::new(Conditions::default());
     lan.all(1, &["INCRBY n 1", "SET gone 1"]);

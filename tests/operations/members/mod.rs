@@ -230,7 +230,7 @@ fn who_comes_to_a_strong_cluster_answers_as_it_does() {
 /// come back with it.
 #[test]
 fn who_was_retired_joins_anew() {
-    let stays = NodeProcess::start("stays", &[]);
+    let stays = NodeProcess::start_with("stays", &[], &["--backlog-size=0"]);
     let mut away = NodeProcess::start("away", &[stays.listen]);
     let value = |node: &NodeProcess, key: &str| node.ask(&["GET", key]);
     for key in ["deleted", "kept"] {
@@ -248,6 +248,8 @@ fn who_was_retired_joins_anew() {
     eventually("the deletion to be forgotten", || {
         (stays.status()["tombstones_collected"] == 1).then_some(())
     });
+    let status = common::succeed(common::quorumor().args(["status", &stays.http.to_string()]));
+    assert!(status.contains("away         past the backlog"), "{status}");
     away.start_again(&[]);
     eventually("it to have joined anew", || {
         let is_gone = value(&away, "deleted") == common::Reply::Nothing;

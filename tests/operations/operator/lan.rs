@@ -146,11 +146,6 @@ fn two_of_six_peers_are_switched_off_and_return() {
     fay.start_again(&[]);
     await_cluster(&nodes, "eventual");
     write_everywhere(&nodes, "after", &mut keys);
-    let [ada, .., fay] = &nodes;
-    await_reply(ada, "EXISTS lone", "0");
-    eventually("an orphan", || run(fay, PROGRAM, "orphans").stdout.contains("lone").then_some(()));
-    let applied = run(fay, PROGRAM, "orphans --apply");
-    assert!(applied.status.success(), "{}{}", applied.stdout, applied.stderr);
     for node in &nodes {
         await_reply(node, "GET lone", "lone");
         await_reply(node, "DBSIZE", &(keys.len() + 1).to_string());

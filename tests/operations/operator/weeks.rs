@@ -1,6 +1,7 @@
 //! Six peers, of which two laptops are away for weeks. A single node that gets every acknowledged write is the reference.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use super::attach::{assert_measured, await_links, compare};
 use crate::common::fleet::{Fleet, command};
@@ -35,7 +36,7 @@ fn list(reply: Reply) -> Option<Vec<String>> {
 }
 
 /// All keys, with their sorted contents and whether they have a TTL.
-fn dump(node: &NodeProcess) -> Option<BTreeMap<String, (Vec<String>, bool)>> {
+fn dump(node: &NodeProcess) -> Option<BTreeSet<(String, Vec<String>, bool)>> {
     let entry = |key: String| {
         let contents = match node.ask(&["TYPE", &key]).text().as_str() {
             "string" => node.ask(&["MGET", &key]),
@@ -45,19 +46,19 @@ fn dump(node: &NodeProcess) -> Option<BTreeMap<String, (Vec<String>, bool)>> {
             _ => node.ask(&["ZRANGE", &key, "0", "-1", "WITHSCORES"]),
         };
         let has_ttl = node.ask(&["TTL", &key]) != Reply::Integer(-1);
-        Some((key, (list(contents)?, has_ttl)))
+        Some((key, list(contents)?, has_ttl))
     };
     list(node.ask(&["KEYS", "*"]))?.into_iter().map(entry).collect()
 }
 
 fn await_reference(nodes: &[NodeProcess], reference: &NodeProcess) {
+    let deadline = Instant::now() + Duration::from_secs(45);
     for node in nodes {
-        let mut attempts = 0;
         eventually(&format!("the reference's data at {}", node.name()), || {
-            let (held, wanted) = (dump(node), dump(reference));
-            attempts += 1;
-            assert!(attempts < 500 || held == wanted, "{held:?}\nis not\n{wanted:?}");
-            (held == wanted).then_some(())
+            let (held, wanted) = (dump(node)?, dump(reference)?);
+            let differences: Vec<_> = held.symmetric_difference(&wanted).collect();
+            assert!(differences.is_empty() || Instant::now() < deadline, "{differences:?}");
+            differences.is_empty().then_some(())
         });
     }
 }
@@ -67,7 +68,7 @@ fn restart(node: &mut NodeProcess, flags: &[&str]) {
     node.start_again(flags);
 }
 
-/// Runs one side's days, while the other side is switched off.
+/// One side's days pass while the other side is switched off.
 fn away_for_weeks(flags: &[&str]) {
     let reference = NodeProcess::start("reference", &[]);
     let is_partitioned = flags.iter().any(|flag| flag.starts_with("--shards"));

@@ -251,8 +251,9 @@ impl<'a> Sides<'a> {
             _ => is_covered || self.news.contains(&cell.field),
         };
         match is_written {
+            // A removal conflicts only with values. It may have to remove one that the log has made of an orphan.
             true if !is_live(cell) && !self.has_new_value && !role::begins(&cell.field) => {
-                Verdict::Void
+                Verdict::Pending
             }
             true => Verdict::Aside,
             false

@@ -166,3 +166,27 @@ fn a_member_that_resyncs_often_does_not_wait_longer() {
         assert_eq!((shard.counters().rebuilds, shard.is_filling()), (resyncs, false));
     }
 }
+
+/// The disk loses a join after the others have had time to hear of it.
+#[test]
+fn a_crash_after_a_join_loses_no_orphan() {
+    let mut cluster = Cluster::new(4, |config| config.voters = 3);
+    (0..3).for_each(|other| cluster.set_cut(3, other, true));
+    cluster.write(3, "k", "offline");
+    assert_eq!(cluster.switch(0, Mode::Strong, &[3]), Switched::Done { epoch: Epoch(1) });
+    cluster.write(0, "k", "newer");
+    cluster.network = Box::new(|_, to, envelope| match envelope.message {
+        Message::Delta { .. } if to == 3 => Passing::Waits,
+        _ => Passing::Arrives,
+    });
+    (0..3).for_each(|other| cluster.set_cut(3, other, false));
+    cluster.until("a copy", |cluster| !cluster.waiting.is_empty());
+    cluster.slow.insert(3);
+    cluster.let_go();
+    cluster.pass(Duration::from_secs(3));
+    assert_eq!(cluster.shard(3).orphans().count(), 1);
+    cluster.slow.clear();
+    cluster.restart(3);
+    cluster.converge_after(Duration::from_secs(5));
+    assert_eq!(cluster.shard(3).orphans().count(), 1);
+}
