@@ -110,11 +110,11 @@ enum Command {
     /// Needs `quorumor dev`, or nodes that were started with --allow-faults. A fault affects both
     /// directions of a link and lasts until it is healed or the node that enforces it restarts.
     Link(link::LinkArgs),
-    /// Lists or discards writes that missed a switch to strong mode.
+    /// Lists, applies or discards writes that a returning member has set aside.
     Orphans(orphans::OrphansArgs),
     /// Removes a running node from the cluster and stops it.
     Leave(members::LeaveArgs),
-    /// Removes a member that is permanently down.
+    /// Stops waiting for a member that is down.
     Retire(members::RetireArgs),
     /// Backs up a running node to a file.
     Backup(backup::BackupArgs),

@@ -122,21 +122,21 @@ fn orphans_are_applied(flags: &[&str], mode: &str) {
     eventually("the mode", || {
         command(&fleet.nodes[0], &["mode", mode]).status.success().then_some(())
     });
-    rejoin(&mut fleet, 5);
+    rejoin(&mut fleet, 6);
     expect(&fleet.nodes[0], APPLIED);
 
     // Every node names the member, also while that is down.
-    let is_told = |node: &NodeProcess| run(node, &["status"]).contains("5 writes set aside at n2");
+    let is_told = |node: &NodeProcess| run(node, &["status"]).contains("6 writes set aside at n2");
     eventually("the report", || fleet.nodes[..2].iter().all(is_told).then_some(()));
     let id = fleet.nodes[2].status()["node"].as_str().map(str::to_owned).unwrap();
     fleet.nodes[2].end();
-    let metric = format!("quorumor_set_aside_writes{{peer=\"{id}\"}} 5");
+    let metric = format!("quorumor_set_aside_writes{{peer=\"{id}\"}} 6");
     assert!(is_told(&fleet.nodes[0]) && fleet.nodes[1].get("/metrics").contains(&metric));
-    rejoin(&mut fleet, 5);
+    rejoin(&mut fleet, 6);
 
     let first = command(&fleet.nodes[2], &["orphans", "--apply"]);
     assert_eq!(first.status.code(), Some(7), "{}{}", first.stdout, first.stderr);
-    assert!(first.stderr.contains("5 orphans not applied"), "{}{}", first.stdout, first.stderr);
+    assert!(first.stderr.contains("6 orphans not applied"), "{}{}", first.stdout, first.stderr);
     for line in ["\"newer\": it has a newer write", "\"typed\" in database 3: it has another type"]
     {
         assert!(first.stdout.contains(line), "{}", first.stdout);
@@ -162,15 +162,16 @@ fn orphans_are_applied(flags: &[&str], mode: &str) {
     fleet.await_serving();
     let second = command(&fleet.nodes[2], &["orphans", "--apply", "--json"]);
     let totals: Value = serde_json::from_str(second.stdout.lines().last().unwrap()).unwrap();
-    assert_eq!(totals, json!({"applied": 0, "remaining": 5, "error": null}));
-    assert_eq!((second.status.code(), second.stdout.lines().count()), (Some(7), 6));
+    assert_eq!(totals, json!({"applied": 0, "remaining": 6, "error": null}));
+    assert_eq!((second.status.code(), second.stdout.lines().count()), (Some(7), 7));
 
-    assert_eq!(run(&fleet.nodes[2], &["orphans", "--apply", "--overwrite"]), "5 orphans applied\n");
+    assert_eq!(run(&fleet.nodes[2], &["orphans", "--apply", "--overwrite"]), "6 orphans applied\n");
     let overwritten = [
         ("GET newer", "2"),
         ("HMGET field a b", "2 2"),
         ("EXISTS deleted", "0"),
         ("PERSIST ttl", "1"),
+        ("EXISTS member", "0"),
         ("GET folded", "6"),
         ("SELECT 3; SMEMBERS typed", "a"),
         ("EXISTS fresh", "0"),

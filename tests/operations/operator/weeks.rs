@@ -88,6 +88,8 @@ fn away_for_weeks(flags: &[&str]) {
 
     // The laptops meet each other at home. With shards, they take only the keys that they hold.
     let (servers, laptops) = fleet.nodes.split_at_mut(SERVERS);
+    // A kill may lose what is not yet journaled.
+    std::thread::sleep(Duration::from_secs(1));
     servers.iter_mut().for_each(NodeProcess::kill);
     let mut offline = 0;
     for day in 0..DAYS {
@@ -103,7 +105,7 @@ fn away_for_weeks(flags: &[&str]) {
         offline += write(laptop, &reference, &commands);
     }
     assert!(offline >= if is_partitioned { DAYS } else { 8 * DAYS }, "{offline} offline writes");
-    laptops.iter_mut().for_each(NodeProcess::kill);
+    laptops.iter_mut().for_each(NodeProcess::end);
 
     servers.iter_mut().for_each(|node| node.start_again(&[]));
     await_links(servers);
