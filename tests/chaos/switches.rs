@@ -240,9 +240,7 @@ fn opposites_are_asked_for_at_once() {
     accounts.must_be_at(&all);
 }
 
-/// What a member has acknowledged while it was alone does not count in an epoch that began without it. When
-/// it comes back it says so, until it is told that somebody has looked after that; the log makes again what nobody has
-/// touched since.
+/// A member that was left out applies its writes when it returns, and shows those that conflict until they are dismissed.
 #[test]
 fn who_was_left_out_shows_its_orphans() {
     let site = Site::loopback(3);
@@ -265,28 +263,25 @@ fn who_was_left_out_shows_its_orphans() {
         assert!(may_be.contains(&told.outcome.as_str()), "{told:?}");
         (told.code == Some(0)).then_some(())
     });
+    assert_eq!(nodes[0].ask(&["SET", "known", "newer"]), ok);
     nodes[2].start_again(&[]);
     let http = nodes[2].http.to_string();
     let lines = eventually("its orphans", || {
         let text = succeed(quorumor().args(["orphans", "--http", &http]));
-        let says = |state, key| {
-            text.lines()
-                .any(|line| line.contains(state) && line.ends_with(&format!("{key:?} \"alone\"")))
-        };
-        (says("reapplied", "known") && says("not applied", "unknown")).then_some(text)
+        let is_applied = nodes[0].ask(&["GET", "unknown"]) == Reply::Bulk("alone".into());
+        let is_listed = text.contains("not applied     set \"known\" \"alone\"\n1 orphan;");
+        (is_applied && is_listed && !text.contains("unknown")).then_some(text)
     });
     println!("{lines}");
-    assert_eq!(nodes[2].status()["strong"]["orphans"], 2);
+    assert_eq!(nodes[2].status()["strong"]["orphans"], 1);
     let told = succeed(quorumor().args(["orphans", "--json", "--http", &http]));
     let told: serde_json::Value = serde_json::from_str(&told).unwrap();
-    assert_eq!((&told[1]["value"], &told[2]), (&"alone".into(), &serde_json::Value::Null));
-    for node in &nodes {
-        assert_eq!(node.ask(&["GET", "known"]), Reply::Bulk("alone".into()));
-        assert_eq!(node.ask(&["GET", "unknown"]), Reply::Nothing);
-    }
-    succeed(quorumor().args(["orphans", "--dismiss", "2", "--http", &http]));
+    assert_eq!((&told[0]["value"], &told[1]), (&"alone".into(), &serde_json::Value::Null));
+    succeed(quorumor().args(["orphans", "--dismiss", "1", "--http", &http]));
     assert_eq!(nodes[2].status()["strong"]["orphans"], 0);
-    assert_eq!(nodes[2].ask(&["GET", "known"]), Reply::Bulk("alone".into()), "it was made again");
+    for node in &nodes {
+        assert_eq!(node.ask(&["MGET", "known", "unknown"]).text(), "newer alone");
+    }
 }
 
 /// The primary that is up, and the node that is asked, cannot be left out of a switch: that is said, with

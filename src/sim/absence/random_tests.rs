@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::lan::{Conditions, DAYS, Lan, OFFICE, SECOND, SERVERS, WEEKS};
+use super::lan_tests::{Conditions, DAYS, Lan, OFFICE, SECOND, SERVERS, WEEKS};
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::operation::Mode;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::reference::{Reference, Tolerance, Version, show, words};
+use super::reference_tests::{Reference, Tolerance, Version, show, words};
 use crate::protocol::boundary::{Request, Token};
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
