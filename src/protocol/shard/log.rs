@@ -599,9 +599,7 @@ impl Shard {
             Entry::Relax { epoch } => self.apply_relax(now, epoch, output),
             Entry::Seats { changes, after } => self.apply_seats(now, &changes, after, output),
             Entry::Adopt { stamp, dot, cell } => {
-                if Log::adopts(&self.state, &self.strong.standing, (stamp, dot), &cell)
-                    == Some(true)
-                {
+                if Log::adopts(&self.state, &self.strong.standing, (stamp, dot), &cell) {
                     self.write_log([CellWrite { seen: Seen::default(), ..cell }], output);
                 }
             }

@@ -212,12 +212,7 @@ impl Shard {
             Input::Message(peer, envelope) => self.receive(now, peer, envelope, output),
             Input::PeerUp(peer, round_trip) => self.peer_up(now, peer, round_trip, output),
             Input::PeerDown(peer) => self.peer_down(now, peer, output),
-            Input::Durable(token) => {
-                self.made_durable(now, token, output);
-                if self.resync.note_durable(token) {
-                    self.greet_all(now, output);
-                }
-            }
+            Input::Durable(token) => self.made_durable(now, token, output),
             Input::Wake(wall) => {
                 self.hear_time(now, wall);
                 self.read_clocks(now);
@@ -440,6 +435,9 @@ impl Shard {
     pub(crate) fn made_durable(&mut self, now: Time, token: u64, output: &mut Output) {
         self.state.note_durable(token);
         self.log_durable(now, token, output);
+        if self.resync.note_durable(token) {
+            self.greet_all(now, output);
+        }
     }
 
     /// Makes the current state visible to readers.

@@ -261,15 +261,15 @@ impl Log {
         ledger.mode() == Mode::Strong && ledger.epoch.0.checked_add(1) == Some(epoch.0)
     }
 
-    /// Whether the orphan of an [`Entry::Adopt`] is written; `None` outside a strong epoch.
+    /// Whether the orphan of an [`Entry::Adopt`] is written. Outside a strong epoch none is.
     pub(crate) fn adopts(
         state: &Replicated,
         standing: &Standing,
         (stamp, dot): (Stamp, Dot),
         cell: &CellWrite,
-    ) -> Option<bool> {
+    ) -> bool {
         let ledger = &standing.ledger;
-        let (Mode::Strong, Some(opened)) = (ledger.mode(), &ledger.opened) else { return None };
+        let (Mode::Strong, Some(opened)) = (ledger.mode(), &ledger.opened) else { return false };
         let is_whole = cell.field.is_whole_key() && !cell.key.is_reserved();
         let is_orphan = is_whole && !ledger.admits(stamp, dot) && stamp.epoch < opened.epoch;
         let live = state.store().live_dots(&cell.key);
@@ -278,7 +278,7 @@ impl Log {
         };
         // What has expired may have been forgotten by one voter and not by another.
         let shows = state.store().reader().contains(&cell.key, ledger.wall);
-        Some(is_orphan && shows && live.iter().all(knew))
+        is_orphan && shows && live.iter().all(knew)
     }
 
     /// Decodes a slot and begins to apply it. Halts if any of it is unreadable.
