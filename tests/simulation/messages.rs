@@ -13,6 +13,7 @@ use quorumor::protocol::boundary::{Input, Output, Request, Token};
 use quorumor::protocol::cell::{CellWrite, Content, Field, Key, RESERVED_PREFIX, Seen, Write};
 use quorumor::protocol::codec;
 use quorumor::protocol::config::{Config, Strategy as Direction};
+use quorumor::protocol::digest::Digest;
 use quorumor::protocol::event::{Event, Misdeed};
 use quorumor::protocol::id::{NodeId, Origin, ShardId};
 use quorumor::protocol::message::{Envelope, Message, Scope, WIRE_VERSION};
@@ -485,6 +486,25 @@ proptest! {
             }
         });
     }
+}
+
+/// A member that holds less than it has reported joins once, and is then taken at its word.
+#[test]
+fn a_report_of_more_than_is_held_ends_in_one_join() {
+    let mut pair = Pair::with_roster(Direction::PushPull, true, true);
+    pair.settle();
+    let mut claimed = pair.two.vector().clone();
+    claimed.insert(Dot { origin: Origin(77), seq: 1 });
+    let report = pair.two.wrap(Message::Report { vector: Some(Digest(claimed)), wants: None });
+    pair.handle(ONE, Input::Message(TWO, report));
+    for (at, peer) in [(ONE, TWO), (TWO, ONE)] {
+        pair.handle(at, Input::PeerDown(peer));
+        pair.handle(at, Input::PeerUp(peer, Duration::from_millis(1)));
+    }
+    pair.converse(|_, _, _| ());
+    pair.settle();
+    assert!(pair.agree());
+    assert_eq!(pair.two.counters().rebuilds, 1);
 }
 
 /// A member may write about as many nodes as it likes: only so many are remembered.

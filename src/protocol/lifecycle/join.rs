@@ -312,7 +312,8 @@ impl Join<'_> {
         let Some(owner) = role::owner(&cell.key, &cell.field).filter(|_| !self.is_blind) else {
             return false;
         };
-        let seen = self.theirs.last(owner);
+        // A handshake may have brought the peer later dots.
+        let seen = self.theirs.last(owner, if dot.origin == owner { dot.seq } else { u64::MAX });
         if seen == 0 || dot.origin != owner {
             return seen == 0;
         }

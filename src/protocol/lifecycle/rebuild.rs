@@ -20,8 +20,8 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::{Distrust, Event};
 use crate::protocol::wire::message::RoundId;
 
-/// The least time between two resyncs, or two new incarnations. Two copies of a directory would otherwise outbid each
-/// other without a pause.
+/// The least time between two resyncs, two joins or two new incarnations. Two copies of a directory would otherwise
+/// outbid each other without a pause.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a node waits for a copy while all that it is linked with resync as well, or nobody else is
@@ -39,6 +39,7 @@ pub(crate) struct Resync {
     /// No copy is asked for before then.
     resumes: Time,
     began: Option<Time>,
+    asked: Option<Time>,
     renewed: Option<Time>,
     /// The token that says when the last join's orphans are durable. Until then no peer may learn that their dots are
     /// seen: after a crash, the next join would take them for deleted.
@@ -98,6 +99,11 @@ impl Resync {
     /// Whether a new incarnation may begin now; takes note that it does.
     pub(crate) fn may_renew(&mut self, now: Time) -> bool {
         take_turn(&mut self.renewed, now)
+    }
+
+    /// Whether a join may begin now, outside a resync; takes note that it does.
+    pub(crate) fn may_ask(&mut self, now: Time) -> bool {
+        take_turn(&mut self.asked, now)
     }
 
     /// Begins a resync, unless one is under way or has just begun. Returns whether it did.

@@ -118,9 +118,12 @@ impl Context<'_> {
         rest.is_empty()
     }
 
-    /// The number of an origin's latest dot, or 0.
-    pub(crate) fn last(self, origin: Origin) -> u64 {
-        let last = |vector: &VersionVector| vector.origin(origin).map_or(0, Intervals::last);
+    /// The number of an origin's latest dot up to `seq_max`, or 0.
+    pub(crate) fn last(self, origin: Origin, seq_max: u64) -> u64 {
+        let last = |vector: &VersionVector| {
+            let ranges = vector.origin(origin).map_or(&[][..], Intervals::ranges);
+            ranges.iter().rfind(|(first, _)| *first <= seq_max).map_or(0, |it| it.1.min(seq_max))
+        };
         last(self.vector).max(self.fold.map_or(0, |it| last(&it.held(origin))))
     }
 }

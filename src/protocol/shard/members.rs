@@ -389,7 +389,11 @@ impl Shard {
             && greet.rank.members > 1
             && !greet.filling
             && self.members().all(|(node, _)| node == self.state.config().node)
-            && greet.digest.0.iter().all(|(origin, _)| self.state.context().last(origin) == 0)
+            && greet
+                .digest
+                .0
+                .iter()
+                .all(|(origin, _)| self.state.context().last(origin, u64::MAX) == 0)
     }
 
     /// Acts on what a peer says of this node. Returns whether this node has enrolled again; `None` if the

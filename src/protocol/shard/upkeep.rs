@@ -355,6 +355,9 @@ impl Shard {
         if !self.state.store().has_data() {
             return self.rebuild(now, Distrust::Behind, Some(peer), output);
         }
+        if !self.resync.may_ask(now) {
+            return false;
+        }
         self.gossip.close(&mut self.state, peer, output);
         self.resync.choose(&mut self.gossip, now, peer);
         output.events.push(Event::Rebuilding { why: Distrust::Behind });
@@ -461,9 +464,9 @@ impl Shard {
         self.collection.forget_reports(&self.roster);
         self.gossip.forget_reports();
         self.folding.prune_anew(now);
-        // A dropped origin writes no more, and its counts may be orphans now.
+        // What the old origin has reported may no longer hold, and its counts may be orphans. A resync began a new one.
         let origin = self.state.config().origin;
-        if self.state.fold().is_some_and(|it| it.drops(origin)) {
+        if need.is_none() || self.state.fold().is_some_and(|it| it.drops(origin)) {
             self.begin_life(0, output);
         }
         if self.roster.active(self.state.config().node) != Some(self.state.config().origin) {

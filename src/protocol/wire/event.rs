@@ -157,7 +157,7 @@ pub enum Event {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Distrust {
     /// The others have collected tombstones that never came here.
-    #[error("this node is new, or has missed history that its peers have purged")]
+    #[error("this node is new, or was away for longer than the backlog lasts (--backlog-size)")]
     Behind,
     /// Others hold writes of this origin that it does not know: the directory was rolled back, or
     /// there is a second one.

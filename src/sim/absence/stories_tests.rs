@@ -152,6 +152,27 @@ fn offline_writes_to_counters_and_ttls_keep_their_meaning() {
 }
 
 #[test]
+fn an_increment_never_brings_back_a_deleted_count() {
+    for (conditions, restarts) in all_conditions().flat_map(|it| [(it, false), (it, true)]) {
+        let mut lan = Lan::new(conditions);
+        lan.all(LAPTOP, &["INCRBY n 100"]);
+        lan.leave(&[LAPTOP]);
+        lan.all(0, &["DEL n"]);
+        if restarts {
+            lan.restart(LAPTOP);
+        }
+        lan.all(LAPTOP, &["INCRBY n 5", "INCRBY new 1", "INCRBY new 1"]);
+        lan.work();
+        lan.meet();
+        assert!(["nil", "5"].contains(&&*lan.shown("n")), "{} in {conditions:?}", lan.shown("n"));
+        // Hybrid stamps do not always tell that a count began offline. It is then set aside.
+        if conditions.clock == Clock::Lamport || conditions.backlog.is_none() {
+            assert_eq!(lan.shown("new"), "2", "{conditions:?}");
+        }
+    }
+}
+
+#[test]
 fn strong_mode_removes_a_member_that_a_laptop_added() {
     for conditions in all_conditions() {
         let mut lan = Lan::new(conditions);

@@ -100,25 +100,32 @@ fn lost_shards_start_empty_only_on_request() {
     }
 }
 
-/// A retired node returns to a cluster that has turned strong, with writes in every shard.
+/// A retired node returns to a cluster that has turned strong and written the same keys, in every shard.
 #[test]
 fn orphans_of_all_replicas_are_listed_and_dismissed() {
     let mut fleet = Fleet::start(3, &["--shards=3", "--replicas=3", "--durability=always"]);
     fleet.await_rest();
     fleet.nodes[..2].iter_mut().for_each(NodeProcess::kill);
-    load(&fleet.nodes[2], 0..30);
+    load(&fleet.nodes[2], 0..31);
     fleet.nodes[2].kill();
     fleet.nodes[..2].iter_mut().for_each(|node| node.start_again(&["--consistency=strong"]));
     eventually("n2 to be retired", || {
         try_run(&fleet.nodes[0], &["retire", "n2"]).status.success().then_some(())
     });
     await_log(&fleet.nodes[0], "shards are open, in strong mode");
+    for number in 0..30 {
+        let reply = fleet.nodes[0].ask(&["SET", &format!("key:{number}"), "later"]);
+        assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
+    }
     fleet.nodes[2].start_again(&[]);
     let node = &fleet.nodes[2];
+    eventually("the write without a conflict", || {
+        (fleet.nodes[0].ask(&["GET", "key:30"]).text() == "30").then_some(())
+    });
     eventually("the orphans", || run(node, &["orphans"]).contains("30 orphans;").then_some(()));
     assert_refused(node, &["orphans", "--dismiss=29"], "has changed");
     assert!(run(node, &["orphans"]).contains("30 orphans;"));
     run(node, &["orphans", "--dismiss=30"]);
     assert_eq!(run(node, &["orphans"]), "no orphans at this peer\n");
-    assert_eq!(fleet.nodes[0].ask(&["GET", "key:1"]), Reply::Nothing);
+    assert_eq!(fleet.nodes[0].ask(&["GET", "key:1"]).text(), "later");
 }

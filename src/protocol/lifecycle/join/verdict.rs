@@ -2,7 +2,7 @@
 //!
 //! Two kinds cannot merge by their stamps:
 //! - A write that *missed a switch*. It counts if nobody has written the same cells since, and an increment always does.
-//! - A write to a counter of which a fold has *merged* the counts. The sum does not say which parts it holds.
+//! - An increment of a count that the peer has *merged* into a sum, or deleted. The count does not say which part is new.
 //!
 //! They become orphans, which are either applied by themselves as new writes, or set aside for an operator.
 
@@ -186,7 +186,7 @@ impl<'a> Sides<'a> {
                 self.join.has_dropped(*dot) && self.join.state.level().get() < LEVEL_0_4;
             return if is_refused { Verdict::Gone } else { Verdict::Stays };
         }
-        if is_live_count(cell) && self.may_be_in_sum(version) {
+        if is_live_count(cell) && self.has_unknown_part(version) {
             return Verdict::Aside;
         }
         let is_below_sum = role::begins(&cell.field) && self.merged > Some(*stamp);
@@ -198,18 +198,20 @@ impl<'a> Sides<'a> {
         }
     }
 
-    /// Whether an earlier version of a count may be part of a sum that the peer has merged.
-    fn may_be_in_sum(&self, version: &Stamped) -> bool {
-        let cell = &version.2;
-        match self.theirs().find(|(.., it)| it.field == cell.field && is_live(it)) {
-            Some((.., theirs)) => role::is_merged(theirs),
-            None => {
-                let owner = role::owner(&cell.key, &cell.field).zip(self.join.theirs.fold);
-                owner.is_some_and(|(owner, fold)| fold.drops(owner))
-                    && self.merged.is_some()
-                    && !self.join.is_new_count(version)
-            }
+    /// Whether the peer may have merged an earlier version of a count into a sum, or deleted it and forgotten that.
+    fn has_unknown_part(&self, version: &Stamped) -> bool {
+        let (stamp, dot, cell) = version;
+        if let Some((.., theirs)) =
+            self.theirs().find(|(.., it)| it.field == cell.field && is_live(it))
+        {
+            return role::is_merged(theirs);
         }
+        let owner = role::owner(&cell.key, &cell.field);
+        let is_dropped = owner.zip(self.join.theirs.fold).is_some_and(|(it, fold)| fold.drops(it));
+        let floor = role::floor(Role::Count, *stamp, &cell.content);
+        let is_covered = self.theirs().any(|(of, _, it)| role::begins(&it.field) && *of > floor);
+        let may_be_deleted = owner == Some(dot.origin) && !is_covered && !self.join.is_blind;
+        (is_dropped && self.merged.is_some() || may_be_deleted) && !self.join.is_new_count(version)
     }
 
     /// Decides about a write that missed a switch. In eventual mode one that `may_stay` merges as it is.
