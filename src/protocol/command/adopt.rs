@@ -32,7 +32,7 @@ pub(crate) struct OrphanedKey<'a> {
 /// The causal history of a key's orphans.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct History {
-    /// The dot of each. The new cell names it, so that no count is added twice.
+    /// The dot of each. The new cells name it, so that another member with the same orphan knows them for its own.
     pub(crate) dots: Vec<Dot>,
     /// What their writers had seen of the key. That is not newer than they are, whatever its stamp.
     pub(crate) seen: Seen,
@@ -88,7 +88,7 @@ struct Target<'a> {
     /// The type of the newest value; `None` if they only delete or change the TTL.
     kind: Option<Kind>,
     /// From wire level 23: the dots by field, and what the writers had seen.
-    dots: BTreeMap<&'a Field, Dot>,
+    dots: BTreeMap<Field, Dot>,
     seen: Option<&'a Seen>,
 }
 
@@ -125,9 +125,9 @@ impl<'a> Target<'a> {
             (canonical(field), (*stamp, if is_hidden { &Content::Tombstone } else { content }))
         });
         // Orphans come in the order of their dots, so a field's last one is its owner's latest.
-        let dots = history
-            .into_iter()
-            .flat_map(|it| orphans.iter().map(|(_, field, _)| field).zip(it.dots.iter().copied()));
+        let dots = history.into_iter().flat_map(|it| {
+            orphans.iter().map(|(_, field, _)| canonical(field)).zip(it.dots.iter().copied())
+        });
         Self {
             cells: cells.collect(),
             kind,
@@ -136,10 +136,15 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// The stamp of a visible cell, unless the orphans' writers had seen it.
+    /// The stamp of a visible cell, unless the orphans' writers had seen it, or the orphan that it is made from.
     fn unseen(&self, shown: Shown<'_>, field: &Field, stamp: Stamp) -> Option<Stamp> {
-        let is_seen = self.seen.zip(shown.dot(field)).is_some_and(|(seen, dot)| seen.contains(dot));
-        (!is_seen).then_some(stamp)
+        let is_seen = |dot: Dot| {
+            self.seen.is_some_and(|seen| seen.contains(dot))
+                || self.dots.values().any(|own| own.origin == dot.origin && own.seq >= dot.seq)
+        };
+        let is_known =
+            shown.dot(field).is_some_and(is_seen) || shown.source(field).is_some_and(is_seen);
+        (!is_known).then_some(stamp)
     }
 
     /// Whether the key shows this orphan already, or a later version of its count.
@@ -191,7 +196,9 @@ impl<'a> Target<'a> {
             fields: self.cells.keys().cloned().collect(),
             conflict,
         };
-        if let Some((stamp, _)) = self.cells.get(&Field::whole_key()) {
+        let whole = Field::whole_key();
+        let is_logged = shown.source(&whole).is_some_and(|dot| self.dots.get(&whole) == Some(&dot));
+        if let Some((stamp, _)) = self.cells.get(&whole).filter(|_| !is_logged) {
             return match changes.is_empty() && others().next().is_none() {
                 true => Plan::default(),
                 false => replace((newest_other() > Some(*stamp)).then_some(Conflict::Newer)),
@@ -228,14 +235,12 @@ impl<'a> Target<'a> {
         if plan.replaces {
             let whole = self.cells.get(&Field::whole_key());
             let content = whole.map_or(Content::Tombstone, |(_, content)| (*content).clone());
-            desk.put_over(
-                key,
-                Field::whole_key(),
-                content,
-                self.dots.get(&Field::whole_key()).copied(),
-            );
+            let source = self.dots.get(&Field::whole_key()).copied();
+            desk.made_from(source, |desk| desk.put(key, Field::whole_key(), content));
         } else if self.kind.is_some() {
-            desk.begin(key);
+            let first = self.cells.iter().min_by_key(|(_, (stamp, _))| *stamp);
+            let source = first.and_then(|(field, _)| self.dots.get(field).copied());
+            desk.made_from(source, |desk| desk.begin(key));
         }
         let cells = plan.fields.iter().filter_map(|field| Some((field, self.cells.get(field)?.1)));
         let elements =
@@ -244,7 +249,10 @@ impl<'a> Target<'a> {
             elements.partition(|(_, content)| content.value().is_some());
         let removals = removals.into_iter().filter(|_| !plan.replaces);
         for (field, content) in values.into_iter().chain(removals) {
-            write_element(desk, key, field, content, self.dots.get(field).copied())?;
+            let source = self.dots.get(field).copied();
+            desk.made_from(source, |desk| {
+                write_element(desk, key, field, content, source.is_some())
+            })?;
         }
         let deadline = cells.clone().find(|(field, _)| role_of(field) == Role::Deadline);
         match deadline.map(|(_, content)| content.value()) {
@@ -261,7 +269,7 @@ fn write_element(
     key: &[u8],
     field: &Field,
     content: &Content,
-    dot: Option<Dot>,
+    has_history: bool,
 ) -> Result<(), Refused> {
     match (member_of(field), content.value()) {
         // A member's cells belong to the origins that added it, so the set's own operations choose them.
@@ -279,12 +287,12 @@ fn write_element(
             // A merged sum in its place holds the counts of others too.
             let merged =
                 desk.look(key, |shown| shown.cell(field).map(|(value, _)| Content::from(value)));
-            let merged = merged.filter(|it| dot.is_some() && role::is_merged_count(it));
+            let merged = merged.filter(|it| has_history && role::is_merged_count(it));
             let others = merged.as_ref().and_then(Content::value).map_or(0, role::count_sum);
             let sum = role::count_sum(value).saturating_add(others);
-            desk.put_over(key, field.clone(), role::count_value(sum, None), dot);
+            desk.put(key, field.clone(), role::count_value(sum, None));
         }
-        (None, _) => desk.put_over(key, field.clone(), content.clone(), dot),
+        (None, _) => desk.put(key, field.clone(), content.clone()),
     }
     Ok(())
 }

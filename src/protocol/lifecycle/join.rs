@@ -91,6 +91,8 @@ struct Join<'a> {
     foreign: Option<&'a Fold>,
     /// Whether there is no peer, so that nothing is known of what the cluster has.
     is_blind: bool,
+    /// Whether the peer has forgotten deletes that this replica has not seen.
+    has_forgotten: bool,
 }
 
 impl Plan {
@@ -186,7 +188,9 @@ pub(crate) fn plan(
         cells.entry(cell.key).or_default();
     }
     let origins: BTreeSet<_> = cells.values().flatten().map(|(stamp, ..)| stamp.origin).collect();
-    let join = Join { state, trust, theirs, copy: &copy, foreign, is_blind };
+    let is_new = |fold: &Fold| state.vector().marker() != Some(fold.terms.marker);
+    let has_forgotten = !state.context().covers(horizon) || theirs.fold.is_some_and(is_new);
+    let join = Join { state, trust, theirs, copy: &copy, foreign, is_blind, has_forgotten };
     let mut plan = Plan::default();
     for (key, cells) in cells {
         join.plan_key(key, cells, &mut plan);

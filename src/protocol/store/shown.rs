@@ -292,6 +292,12 @@ impl<'a> Shown<'a> {
         self.entry?.cell(field).filter(|cell| cell.shows()).map(Cell::dot)
     }
 
+    /// The orphan that the log has made a visible cell from. Its other values name nothing that they replace.
+    pub(in crate::protocol) fn source(&self, field: &[u8]) -> Option<Dot> {
+        let is_logged = |cell: &&Cell| cell.shows() && !cell.stamp().epoch.0.is_multiple_of(2);
+        self.entry?.cell(field).filter(is_logged)?.seen().iter().next()
+    }
+
     /// Whether the visible count of a dot's origin includes the increment with that dot.
     pub(in crate::protocol) fn has_counted(&self, dot: Dot) -> bool {
         let count = self.entry.and_then(|entry| entry.cell(&role::count_field(dot.origin)));

@@ -291,6 +291,17 @@ impl Lan {
                 |it: Dot| vector.contains(it) || fold.as_ref().is_some_and(|fold| fold.holds(it));
             let knew = |it: Dot| holds(it) && !late.contains(it);
             self.reference.add(&command, cells, wall, is_hidden, knew);
+            if node >= SERVERS && ["DEL", "HDEL", "SREM", "ZREM"].contains(&command[0]) {
+                let vectors = self.replicas(key).filter(|(of, _)| *of != node);
+                let (laptops, servers): (Vec<_>, Vec<_>) = vectors
+                    .map(|(of, it)| (of, it.vector().clone()))
+                    .partition(|(of, _)| *of >= SERVERS);
+                let is_in = |all: &[(usize, VersionVector)], dot| {
+                    all.iter().any(|(_, it)| it.contains(dot))
+                };
+                self.reference
+                    .note_removal(key, |dot| is_in(&laptops, dot) && !is_in(&servers, dot));
+            }
         }
         reply
     }

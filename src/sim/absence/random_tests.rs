@@ -120,6 +120,12 @@ fn history(seed: u64) {
     lan.meet();
 }
 
+/// Two left-out laptops hold the same writes, and one of them has gone on from there.
+#[test]
+fn histories_with_shared_offline_writes_match_the_reference() {
+    [2_000_126, 2_001_285, 2_001_645, 2_002_586, 2_002_793].into_iter().for_each(history);
+}
+
 #[test]
 fn random_histories_match_the_reference() {
     let number = |name| std::env::var(name).ok().map(|it| it.parse::<u64>().expect("a number"));

@@ -25,6 +25,8 @@ struct History {
     writes: Vec<Acknowledged>,
     /// Whether two writers did not know of each other.
     is_contended: bool,
+    /// Whether a laptop has removed an offline write that another laptop still holds.
+    may_return: bool,
 }
 
 struct Acknowledged {
@@ -57,7 +59,12 @@ impl Reference {
         is_hidden: bool,
         knew: impl Fn(Dot) -> bool,
     ) {
-        let new = || History { store: Store::new(0), writes: Vec::new(), is_contended: false };
+        let new = || History {
+            store: Store::new(0),
+            writes: Vec::new(),
+            is_contended: false,
+            may_return: false,
+        };
         let history = self.keys.entry(command[1].to_owned()).or_insert_with(new);
         for earlier in &mut history.writes {
             let is_known = knew(earlier.dot) && !is_hidden;
@@ -94,6 +101,13 @@ impl Reference {
         history.writes.push(Acknowledged { command, dot, is_followed: false });
     }
 
+    /// Notes that a write which a left-out member has just removed may come back, if another one `carries` it.
+    pub(super) fn note_removal(&mut self, key: &str, carries: impl Fn(Dot) -> bool) {
+        if let Some(history) = self.keys.get_mut(key) {
+            history.may_return |= history.writes.iter().any(|it| carries(it.dot));
+        }
+    }
+
     /// Says what is wrong with what a replica shows for a key. `orphans` are the fields that are set aside.
     pub(super) fn judge(
         &self,
@@ -103,7 +117,7 @@ impl Reference {
         tolerance: Tolerance,
         wall: WallTime,
     ) -> Result<(), String> {
-        let History { store, writes, is_contended } = &self.keys[key];
+        let History { store, writes, is_contended, may_return } = &self.keys[key];
         let expected = show(store, key, wall);
         let are_all = |names: &[&str]| writes.iter().all(|it| names.contains(&&*it.command[0]));
         let has_ttl = writes.iter().any(|it| it.command[0] == "PEXPIRE");
@@ -114,6 +128,8 @@ impl Reference {
             let count = shown.parse::<i64>().unwrap_or(0);
             let is_undecided = tolerance.has_forgotten && !orphans.is_empty();
             if is_undecided { count <= total } else { count == total && orphans.is_empty() }
+        } else if *may_return && tolerance.has_left_out {
+            true
         } else if is_exact || !is_contended && !has_ttl {
             let has_counts = writes.iter().any(|it| it.command[0] == "INCRBY");
             let may_be_undecided = tolerance.has_forgotten && has_counts;

@@ -365,6 +365,20 @@ impl<'a> Desk<'a> {
         self.put_stored(&self.stored(key), field, content, over);
     }
 
+    /// Runs `write`, whose cells then name the version that they are made from.
+    pub(in crate::protocol::command) fn made_from<T>(
+        &mut self,
+        source: Option<Dot>,
+        write: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let (first, own) = (self.cells.len(), self.origin());
+        let result = write(self);
+        if let Some(source) = source.filter(|it| it.origin != own) {
+            self.cells[first..].iter_mut().for_each(|cell| cell.seen.insert(source));
+        }
+        result
+    }
+
     /// Writes one cell under a stored name, which may be reserved.
     pub(in crate::protocol::command) fn put_stored(
         &mut self,

@@ -177,7 +177,13 @@ impl<'a> Sides<'a> {
                 Verdict::Aside
             };
         }
-        if theirs.contains(*dot) {
+        // Another member may have had the same orphan.
+        let is_logged = |(of, _, it): &Stamped| {
+            !of.epoch.0.is_multiple_of(2) && it.field == cell.field && it.seen.contains(*dot)
+        };
+        if theirs.contains(*dot)
+            || trust.left_out.is_some() && self.only_theirs.iter().any(is_logged)
+        {
             return Verdict::Gone;
         }
         if self.key.is_reserved() {
@@ -210,7 +216,7 @@ impl<'a> Sides<'a> {
         let is_dropped = owner.zip(self.join.theirs.fold).is_some_and(|(it, fold)| fold.drops(it));
         let floor = role::floor(Role::Count, *stamp, &cell.content);
         let is_covered = self.theirs().any(|(of, _, it)| role::begins(&it.field) && *of > floor);
-        let may_be_deleted = owner == Some(dot.origin) && !is_covered && !self.join.is_blind;
+        let may_be_deleted = owner == Some(dot.origin) && !is_covered && self.join.has_forgotten;
         (is_dropped && self.merged.is_some() || may_be_deleted) && !self.join.is_new_count(version)
     }
 
@@ -331,7 +337,7 @@ impl Join<'_> {
     fn knows(&self, (stamp, dot, cell): &Stamped) -> bool {
         let ours = self.state.context();
         let is_reapplied = !stamp.epoch.0.is_multiple_of(2)
-            && role::role_of(&cell.key, &cell.field) != Role::Set
+            && (is_live(cell) || role::role_of(&cell.key, &cell.field) != Role::Set)
             && !cell.seen.is_empty();
         ours.contains(*dot) || is_reapplied && cell.seen.iter().all(|it| ours.contains(it))
     }
