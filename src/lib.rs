@@ -49,20 +49,30 @@
 //! - [`cli`]: the command line.
 
 #![cfg_attr(not(windows), forbid(unsafe_code))]
+// The lower layers have items that only the program uses. The default build finds what nobody uses.
+#![cfg_attr(
+    not(feature = "cli"),
+    allow(dead_code, unused_imports, reason = "the program is left out")
+)]
 
 // FaceTwit names the public API by the paths that another crate would use.
 extern crate self as quorumor;
 
 pub mod api;
+#[cfg(feature = "cli")]
 mod classroom;
+#[cfg(feature = "cli")]
 pub mod cli;
 mod embed;
+#[cfg(feature = "cli")]
 mod facetwit;
+#[cfg(feature = "cli")]
 pub mod lab;
 mod lock;
 pub mod net;
 pub mod protocol;
 pub mod server;
+#[cfg(feature = "cli")]
 pub mod sim;
 pub mod storage;
 mod system;

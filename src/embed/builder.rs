@@ -147,7 +147,7 @@ impl Builder {
         Self { redis: Some(address), ..self }
     }
 
-    /// Serves the dashboard, metrics and the HTTP API at this address.
+    /// Serves metrics and the HTTP API at this address, and with the feature `cli` the dashboard.
     pub fn http(self, address: SocketAddr) -> Self {
         Self { http: Some(address), ..self }
     }

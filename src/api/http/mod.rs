@@ -41,6 +41,7 @@ mod connection;
 mod dashboard;
 mod faults;
 mod metrics;
+#[cfg(feature = "cli")]
 mod mounted;
 mod probe;
 mod recover;
@@ -61,6 +62,7 @@ use connection::Shared;
 pub use access::HttpAccess;
 pub use answer::{HEADER, WITHIN_MAX};
 pub(crate) use dashboard::{Comparer, Progress};
+#[cfg(feature = "cli")]
 pub(crate) use mounted::MountedDashboard;
 
 /// How a door is to work.

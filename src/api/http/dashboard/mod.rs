@@ -6,6 +6,7 @@
 //! `timeline` has the messages and logs. The JSON here is private to the page of the same build.
 
 mod alerts;
+#[cfg(feature = "cli")]
 mod assets;
 mod comparison;
 mod events;
@@ -98,6 +99,12 @@ pub(super) async fn answer(
     result.unwrap_or_else(Into::into)
 }
 
+#[cfg(not(feature = "cli"))]
+fn asset(_: &str) -> Response<Body> {
+    text(StatusCode::NOT_FOUND, "this build has no dashboard: enable the cargo feature `cli`\n")
+}
+
+#[cfg(feature = "cli")]
 fn asset(name: &str) -> Response<Body> {
     match assets::find(name) {
         Some((kind, content)) => respond(StatusCode::OK, kind, content.into()),
