@@ -11,9 +11,9 @@ use super::error::Error;
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 use crate::protocol::lifecycle::startup::Unready;
+use crate::protocol::model::replica_state::{Admission, Need, ReplicaState};
 use crate::protocol::operation::{Answer, Operation, Text, When};
 use crate::protocol::stamp::{Dot, Stamp};
-use crate::protocol::store::availability::Availability;
 use crate::server::requests::writes::Writes;
 use crate::server::{Cluster, Node, PeerError};
 
@@ -124,7 +124,7 @@ impl Replica {
 
     async fn perform(&self, operation: &Operation<'_>) -> Result<Executed, Error> {
         let node = &self.node;
-        if node.home().availability() == Availability::Halted {
+        if node.home().state() == ReplicaState::Halted {
             return Err(Error::Unavailable(node.halted().await));
         }
         let perform = async {
@@ -148,17 +148,18 @@ impl Replica {
         let node = &self.node;
         let overwrites =
             matches!(operation, Operation::Text(Text::Set { when: When::Always, get: false, .. }));
-        match node.router().progress().availability() {
-            // The node does not know the cluster's mode yet.
-            Availability::Starting => false,
-            // Voters or other replicas answer, whatever this node holds.
-            _ if overwrites || !node.home().is_direct() => true,
-            Availability::Loading => false,
-            _ => !self.is_catching_up(),
+        let need = match node.home().is_direct() {
+            _ if overwrites => Need::Nothing,
+            true => Need::Copy,
+            false => Need::Log,
+        };
+        match node.router().state().admit(need) {
+            Admission::Hold | Admission::Loading => false,
+            _ => need != Need::Copy || !self.is_catching_up(),
         }
     }
 
-    /// Whether start-up still misses data. Unlike [`Availability::Loading`] this counts a small
+    /// Whether start-up still misses data. Unlike [`ReplicaState::CatchingUp`] this counts a small
     /// backlog too, because a program reads within microseconds of starting its node.
     fn is_catching_up(&self) -> bool {
         if self.has_caught_up.load(Ordering::Relaxed) {

@@ -12,7 +12,6 @@ use super::clients::Card;
 use super::door::Shared;
 use super::own;
 use super::parse::Arguments;
-use crate::protocol::store::availability::Availability;
 use crate::server::Status;
 use crate::system;
 use crate::text::printable;
@@ -163,9 +162,7 @@ fn memory(lines: &mut Lines, shared: &Shared, node: &Status) {
 
 fn persistence(lines: &mut Lines, shared: &Shared) {
     // A partitioned node forwards requests while its own replicas load.
-    let condition = shared.node().router().progress();
-    let is_loading = condition.availability() == Availability::Loading || condition.is_resyncing();
-    lines.line("loading", u8::from(is_loading));
+    lines.line("loading", u8::from(shared.node().router().state().is_behind()));
     lines.line("aof_enabled", 0);
 }
 

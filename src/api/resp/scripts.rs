@@ -10,7 +10,7 @@ use async_std::task;
 
 use super::command::Command;
 use super::door::Shared;
-use super::loading::Admission;
+use super::loading::Gate;
 use super::parse::Arguments;
 use super::reply::Replies;
 use crate::protocol::command::parse::{Call, Misread, Run};
@@ -40,19 +40,19 @@ pub(super) struct ScriptLookup {
 impl ScriptLookup {
     /// Holds a request until the peers were asked for the scripts that it names.
     #[inline]
-    pub(super) fn admit(&mut self, scripts: &Arc<Scripts>, call: Call<'_, '_>) -> Admission {
+    pub(super) fn admit(&mut self, scripts: &Arc<Scripts>, call: Call<'_, '_>) -> Gate {
         let was_holding = std::mem::take(&mut self.is_holding);
         let (first, count) = match call.command.run {
             Some(Run::Eval { by_sha: true }) => (1, 1),
             Some(Run::Script) if call.command.own_name() == "exists" => (2, usize::MAX),
-            _ => return Admission::Execute,
+            _ => return Gate::Execute,
         };
         let names = call.arguments.skip(first);
         let shas = names.iter().take(count).filter_map(Sha::parse);
         let missing: Vec<_> =
             shas.filter(|sha| scripts.get(sha).is_none()).take(LOOKUP_SHAS_MAX).collect();
         self.is_holding = !missing.is_empty() && self.waits_for(scripts, missing, was_holding);
-        if self.is_holding { Admission::Hold } else { Admission::Execute }
+        if self.is_holding { Gate::Hold } else { Gate::Execute }
     }
 
     /// Whether the last request is held.

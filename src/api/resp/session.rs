@@ -19,7 +19,7 @@ use super::clients::{Card, NAME_BYTES_MAX, valid_name};
 use super::command::{Command, Flags, Recent, Refusal, Variant, Verb, quoting};
 use super::completions::{Completion, Key};
 use super::door::Shared;
-use super::loading::{Admission, LOADING, LoadingGate};
+use super::loading::{Gate, LOADING, LoadingGate};
 use super::ordered::{Ahead, Gathered};
 use super::own::{self, Awaited};
 use super::parse::{Arguments, Requests, Trust, integer};
@@ -307,10 +307,10 @@ impl Session {
             Ok(command) if self.authenticated => {
                 self.loading.admit(&*batch.requests.router, &self.card, command, arguments.len())
             }
-            _ => Admission::Execute,
+            _ => Gate::Execute,
         };
         let admission = match found {
-            Ok(command) if self.authenticated && admission == Admission::Execute => self
+            Ok(command) if self.authenticated && admission == Gate::Execute => self
                 .script_lookup
                 .admit(&shared.node().redis().scripts, Call { command, arguments }),
             _ => admission,
@@ -320,8 +320,8 @@ impl Session {
             Err(_) => None,
         });
         let next = match found {
-            _ if admission == Admission::Hold => Next::NotYet,
-            Ok(command) if admission == Admission::Refuse => {
+            _ if admission == Gate::Hold => Next::NotYet,
+            Ok(command) if admission == Gate::Refuse => {
                 self.transaction.abort(command);
                 replies.error(LOADING);
                 Next::Go

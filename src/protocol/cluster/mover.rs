@@ -14,8 +14,8 @@ use super::replica::Step;
 use super::table::{Placement, Role};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::model::time::Time;
-use crate::protocol::store::availability::Availability;
 use crate::protocol::wire::boundary::Request;
 use crate::protocol::wire::member::State;
 use crate::protocol::wire::switch::SwitchOrder;
@@ -109,8 +109,7 @@ impl Mover {
         draft: &mut Draft,
         outbox: &mut Vec<Outgoing>,
     ) {
-        let is_current = step.shard.store().reader().availability().load() == Availability::Serving
-            && !step.shard.is_filling()
+        let is_current = step.shard.replica_state() == ReplicaState::Serving
             && step.shard.state.epoch() >= draft.placement(step.shard).epoch;
         if !is_current {
             return;

@@ -8,6 +8,7 @@ use super::planner;
 use super::table::{Placement, Stored, Table};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::{NodeId, ShardId};
+use crate::protocol::model::majority::majority_of;
 use crate::protocol::shard::Shard;
 use crate::protocol::wire::member::State;
 
@@ -46,7 +47,8 @@ impl Overview {
         };
         // While this node becomes a voter, it has no working majority although the others do.
         let voters = strong.voters;
-        let links_most = 2 * voters.iter().filter(|voter| voter.up).count() > voters.len();
+        let links_most =
+            voters.iter().filter(|voter| voter.up).count() >= majority_of(voters.len());
         Self {
             me,
             layout,

@@ -13,7 +13,7 @@ use super::table::{Placement, Role, Table};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_3;
-use crate::protocol::strong::mode::STAYING_MIN;
+use crate::protocol::model::majority::Tally;
 
 /// How many replicas a node catches up at once, so that its clients are still served.
 const JOINS_PER_NODE_MAX: usize = 2;
@@ -95,14 +95,12 @@ pub(crate) fn keep_copies(table: &mut Table, layout: Layout) {
 /// Before the cluster has formed, one node's `strong` is enough. `resting` nodes need not be counted.
 pub(crate) fn follow_flags(table: &mut Table, resting: &BTreeSet<NodeId>) {
     for mode in [Mode::Eventual, Mode::Strong] {
-        let count = table.nodes.values().filter(|entry| entry.flag == Some(mode)).count();
+        let asks = |node: &NodeId| table.nodes[node].flag == Some(mode);
         let is_asked = if table.shards.is_empty() {
-            count > 0 && table.flag != Some(Mode::Strong)
+            table.nodes.keys().any(asks) && table.flag != Some(Mode::Strong)
         } else {
-            let staying = || table.nodes.iter().filter(|(node, _)| !resting.contains(node));
-            let asking = staying().filter(|(_, entry)| entry.flag == Some(mode)).count();
-            let are_most_staying = asking >= STAYING_MIN && 2 * asking > staying().count();
-            (2 * count > table.nodes.len() || are_most_staying) && table.flag != Some(mode)
+            Tally::of(table.nodes.keys(), |node| resting.contains(node), asks).switches_mode()
+                && table.flag != Some(mode)
         };
         if is_asked && table.switch_to(mode) {
             table.flag = Some(mode);

@@ -1,4 +1,4 @@
-//! Whether a node of a partitioned cluster is ready.
+//! Whether a [`replica`] is ready, and a node of a partitioned cluster.
 //!
 //! Start-up ends when the cluster can lose the next node. It never begins again, so a rebalance or a failure
 //! elsewhere does not take healthy nodes out of a load balancer.
@@ -14,7 +14,6 @@ use super::table::Role;
 use crate::protocol::lifecycle::startup::Unready;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
-use crate::protocol::store::availability::Availability;
 use crate::protocol::strong::Posture;
 
 /// The fewest voters whose majority survives a failure.
@@ -76,14 +75,12 @@ pub(crate) fn voters_starting(overview: &Overview, reports: &Reports) -> Option<
 
 /// Whether a serving replica can answer requests now. If it is undecided, a linearizable read decides.
 pub(crate) fn replica(replica: &Shard) -> Readiness {
-    let availability = replica.store().reader().availability().load();
+    let is_placed = replica.launched().is_some_and(|launch| launch.is_placed);
     let why = match replica.halted() {
         Some(why) => why,
-        None if availability == Availability::Loading || replica.is_filling() => {
-            "catching up with a peer"
-        }
+        None if replica.replica_state().is_behind() => "catching up with a peer",
         None if replica.posture() == Posture::Direct => return Readiness::Ready,
-        None if replica.is_short_of_voters() => "not all its replicas vote yet",
+        None if is_placed && replica.is_short_of_voters() => "not all its replicas vote yet",
         None => return Readiness::Undecided,
     };
     Readiness::Unready(why.to_owned())

@@ -11,10 +11,10 @@ use crate::protocol::lifecycle::startup::Unready;
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::level::LEVEL_0_3;
+use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::shard::Shard;
 use crate::protocol::store::Fingerprint;
-use crate::protocol::store::availability::Availability;
 
 /// One node's replicas.
 #[derive(Debug, Serialize, Deserialize)]
@@ -94,8 +94,7 @@ impl ReplicaReport {
             has_quorum: strong.voters.is_empty() || shard.has_working_majority(),
             owes_vote: shard.unready(now) == Some(Unready::NotVoting) || shard.is_short_of_voters(),
             peers: shard.peers().collect(),
-            is_loading: shard.is_filling()
-                || shard.store().reader().availability().load() != Availability::Serving,
+            is_loading: shard.replica_state() != ReplicaState::Serving,
         }
     }
 }

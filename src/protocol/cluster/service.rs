@@ -11,10 +11,10 @@ use crate::protocol::command::task::{self, Task};
 use crate::protocol::model::cell::VALUE_BYTES_MAX;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_3;
+use crate::protocol::model::replica_state::{Admission, Need};
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
-use crate::protocol::store::availability::Availability;
 use crate::protocol::strong::Posture;
 use crate::protocol::wire::boundary::Token;
 use crate::protocol::wire::compat::Relayed;
@@ -147,16 +147,11 @@ impl Service {
     }
 
     fn obstacle(&self, shard: &Shard, from: NodeId, batch: &Batch) -> Option<Decline> {
-        let is_direct = shard.posture() == Posture::Direct;
-        // In strong mode the voters answer, whatever this replica holds.
-        let is_local =
-            || is_direct || batch.calls.iter().any(|call| call.kind == CallKind::StaleRead);
-        match shard.store().reader().availability().load() {
+        let is_local = shard.posture() == Posture::Direct
+            || batch.calls.iter().any(|call| call.kind == CallKind::StaleRead);
+        match shard.replica_state().admit(if is_local { Need::Copy } else { Need::Log }) {
             _ if !self.is_serving => Some(Decline::Moved),
-            Availability::Starting | Availability::Halted => Some(Decline::Loading),
-            state if (state == Availability::Loading || shard.is_filling()) && is_local() => {
-                Some(Decline::Loading)
-            }
+            admission if admission != Admission::Serve => Some(Decline::Loading),
             _ if is_unknown_to_voters(shard) => Some(Decline::Loading),
             _ if lacks_earlier_writes(shard, batch) => Some(Decline::Behind),
             _ if self.forwarded.get(&from).is_some_and(|(dot, _)| !shard.holds(*dot)) => {

@@ -23,11 +23,11 @@ use crate::protocol::model::cell::{
     CellWrite, Cells, Content, KeptCell, Key, RESERVED_PREFIX, Write,
 };
 use crate::protocol::model::id::Origin;
+use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::why::{Why, Writer};
 use crate::protocol::store::Cursor;
-use crate::protocol::store::availability::Availability;
 use crate::protocol::store::flushed::is_mark;
 use crate::protocol::strong::requests::{Asker, Intake, RequestContext, Requests, Shape};
 use crate::protocol::strong::{Batch, Posture, Strong};
@@ -246,8 +246,7 @@ impl Shard {
     }
 
     fn may_evict(&self) -> bool {
-        self.state.store().reader().availability().load() == Availability::Serving
-            && !self.state.is_resyncing()
+        self.replica_state() == ReplicaState::Serving
             && self.posture() != Posture::Held
             && self.reaches_voters()
     }

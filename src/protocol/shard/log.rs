@@ -546,7 +546,7 @@ impl Shard {
             &entries,
             output,
         ) else {
-            return self.publish_availability();
+            return self.publish_state();
         };
         for (entry, operations) in entries {
             self.apply_entry(now, entry, &operations, output);

@@ -42,13 +42,13 @@ use crate::protocol::lifecycle::sweep::Sweep;
 use crate::protocol::model::config::{Config, Tuning};
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::replica_state::{Facts, ReplicaState};
 use crate::protocol::model::stamp::{Dot, Lamport};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::state::clock::Clock;
 use crate::protocol::state::waiters::Waiters;
-use crate::protocol::store::availability::Availability;
 use crate::protocol::store::{Cursor, Fingerprint, Reader, Store};
 use crate::protocol::strong::Strong;
 use crate::protocol::wire::boundary::{Counters, Input, Output, Reply};
@@ -113,7 +113,7 @@ impl Shard {
             is_unsettled: false,
         };
         shard.strong.log.settle_ready(&shard.state, &shard.strong.standing);
-        shard.publish_availability();
+        shard.publish_state();
         shard
     }
 
@@ -242,7 +242,7 @@ impl Shard {
         self.state.store_mut().free_garbage();
         self.settle_waiters(now);
         self.gossip.advance_backlog(&self.state, now);
-        self.publish_availability();
+        self.publish_state();
         output.wake = self.next_wake();
     }
 
@@ -440,21 +440,20 @@ impl Shard {
         }
     }
 
-    /// Makes the current state visible to readers.
-    pub(crate) fn publish_availability(&self) {
-        let state = match () {
-            () if self.halted().is_some() => Availability::Halted,
-            () if self.resync.is_loading(&self.gossip, self.state.now())
-                || self.gossip.is_far_behind() =>
-            {
-                Availability::Loading
-            }
-            () if self.state.config().hesitates.is_some() && self.mode() == Mode::Eventual => {
-                Availability::Starting
-            }
-            () => Availability::Serving,
-        };
-        self.state.store().reader().availability().set(state, self.state.is_resyncing());
+    /// Brings the [`ReplicaState`] up to date.
+    pub(crate) fn publish_state(&self) {
+        self.state.store().reader().replica_state().update(Facts {
+            is_halted: self.halted().is_some(),
+            is_fetching: self.resync.is_loading(&self.gossip, self.state.now())
+                || self.gossip.is_far_behind(),
+            awaits_mode: self.state.config().hesitates.is_some() && self.mode() == Mode::Eventual,
+            is_resyncing: self.state.is_resyncing(),
+        });
+    }
+
+    /// What this replica may do, as of its last input.
+    pub(crate) fn replica_state(&self) -> ReplicaState {
+        self.state.store().reader().replica_state().get()
     }
 
     /// What this node holds, in short.

@@ -327,7 +327,7 @@ impl Shard {
             return;
         };
         let streamed = copy.add(&self.state, writes);
-        self.publish_availability();
+        self.publish_state();
         self.take_in((peer, Carrier::Round), streamed, false, output);
         let complete =
             self.gossip.follow_chunk(&self.state, now, (peer, round), chunk, (load, count), output);

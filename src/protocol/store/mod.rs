@@ -20,7 +20,6 @@
 //!
 //! When a tombstone may be collected is not decided here but in `stability`.
 
-pub(crate) mod availability;
 mod cells;
 pub(crate) mod claim;
 pub(super) mod deadlines;

@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 
-use super::availability::SharedAvailability;
 use super::map::Guard;
 use super::partition::Stored;
 use super::usage::Recency;
 use super::{Entry, Kind, Map, Shown, Text};
 use crate::protocol::model::cell::{Content, Field, Key, Seen};
 use crate::protocol::model::id::Origin;
+use crate::protocol::model::replica_state::SharedState;
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::time::WallTime;
 
@@ -35,7 +35,7 @@ pub struct Reader {
     pub(super) usage: Recency,
     /// How often the merging of a write of several cells has begun or ended: odd while one is under way.
     several: Arc<AtomicU64>,
-    availability: SharedAvailability,
+    replica_state: SharedState,
 }
 
 impl Reader {
@@ -45,14 +45,14 @@ impl Reader {
             map,
             usage: Recency::default(),
             several: Arc::default(),
-            availability: SharedAvailability::default(),
+            replica_state: SharedState::default(),
         }
     }
 
     /// Whether the cells are fit to answer clients.
     #[inline]
-    pub(crate) fn availability(&self) -> &SharedAvailability {
-        &self.availability
+    pub(crate) fn replica_state(&self) -> &SharedState {
+        &self.replica_state
     }
 
     /// Says that a write of several cells is being merged, while the value is kept.

@@ -12,6 +12,7 @@ use crate::protocol::gossip::Gossip;
 use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::lifecycle::startup::{Launch, Startup};
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::majority::Tally;
 use crate::protocol::model::stamp::{Epoch, Lamport};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
@@ -110,6 +111,11 @@ impl<'a> View<'a> {
         let members = self.roster.actives().map(|(node, _)| node).chain([self.state.config().node]);
         let members: BTreeSet<_> = members.filter(|node| !without.contains(node)).collect();
         members.into_iter().collect()
+    }
+
+    /// Counts the members, this one included, for which `is_in` holds.
+    pub(crate) fn tally(self, is_in: impl Fn(NodeId) -> bool) -> Tally {
+        Tally::of(self.members_without(&[]), |node| self.roster.rests(node), is_in)
     }
 
     /// Whether writes go both ways between a member and this one.

@@ -18,8 +18,7 @@ use switch::{Drive, Fencing};
 use wishes::Wishes;
 
 pub(crate) use flag::{
-    LEAVE_OUT_AFTER, STAYING_MIN, cancel_requests, flag_declaration, inherit_flag, is_flag_pending,
-    is_switching,
+    LEAVE_OUT_AFTER, cancel_requests, flag_declaration, inherit_flag, is_flag_pending, is_switching,
 };
 pub(crate) use switch::receive_fence;
 pub(crate) use wishes::conclude;

@@ -20,6 +20,7 @@ use crate::protocol::command::operation::{Mode, Moment};
 use crate::protocol::model::cell::CellWrite;
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::majority::majority_of;
 use crate::protocol::model::packed::DEPTH_MAX;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::time::WallTime;
@@ -224,7 +225,7 @@ impl Ledger {
 
     /// How many voters are a majority.
     pub(crate) fn majority(&self) -> usize {
-        self.seats.len() / 2 + 1
+        majority_of(self.seats.len())
     }
 }
 

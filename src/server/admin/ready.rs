@@ -8,8 +8,9 @@ use async_std::task;
 
 use super::Admin;
 use crate::net::RefusedReason;
+use crate::protocol::cluster::readiness::{self, Readiness};
+use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::operation::{Keys, Mode, Operation};
-use crate::protocol::store::availability::Availability;
 use crate::server::replica::Replica;
 use crate::server::replica::list::Replicas;
 
@@ -19,16 +20,42 @@ const PROBE_TIME: Duration = Duration::from_secs(2);
 /// How often [`halted`] looks. A halted node already refuses requests, so it need not be often.
 const HALT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Why the node is not ready.
+/// Why the node is not ready. It is ready when nothing waits for an operator, its start-up has ended, and each
+/// replica that it serves from can answer.
 pub(crate) async fn unready(admin: &Admin) -> Option<String> {
-    match blocked(&admin.replicas.home) {
-        None => admin.procedures.unready(admin).await,
-        blocked => blocked,
+    if let Some(why) = blocked(&admin.replicas.home) {
+        return Some(why);
     }
+    match admin.procedures.startup(admin).await {
+        Readiness::Ready => return None,
+        Readiness::Unready(why) => return Some(why),
+        Readiness::Undecided => {}
+    }
+    let serving = admin.requests.router.serving();
+    let checks: Vec<_> = serving.into_iter().map(|it| task::spawn(not_serving(it))).collect();
+    let mut first = None;
+    for check in checks {
+        first = first.or(check.await);
+    }
+    first
+}
+
+/// Why a serving replica cannot answer requests now.
+async fn not_serving(replica: Arc<Replica>) -> Option<String> {
+    let readiness = readiness::replica(replica.enter().shard());
+    let why = match readiness {
+        Readiness::Ready => return None,
+        Readiness::Unready(why) => why,
+        Readiness::Undecided => probe_quorum(&replica).await?,
+    };
+    Some(match replica.host.layout {
+        Some(_) => format!("shard {}: {why}", replica.id.0),
+        None => why,
+    })
 }
 
 /// Says why a linearizable read at this replica fails.
-pub(super) async fn probe_quorum(replica: &Replica) -> Option<String> {
+async fn probe_quorum(replica: &Replica) -> Option<String> {
     match timeout(PROBE_TIME, replica.execute(Operation::Keys(Keys::Exists(Vec::new())))).await {
         Ok(outcome) => outcome.answer.err().map(|why| why.to_string()),
         Err(_) => {
@@ -40,7 +67,7 @@ pub(super) async fn probe_quorum(replica: &Replica) -> Option<String> {
 /// Waits until a replica cannot read its log. Returns the reason.
 pub(crate) async fn halted(replicas: &Replicas) -> String {
     loop {
-        let is_halted = |it: &Arc<Replica>| it.availability() == Availability::Halted;
+        let is_halted = |it: &Arc<Replica>| it.state() == ReplicaState::Halted;
         if let Some(halted) = replicas.all().into_iter().find(is_halted) {
             return halted.enter().shard().halted().unwrap_or_default().to_owned();
         }

@@ -2,6 +2,7 @@
 
 use super::backup::RestoreError;
 use super::backup::write::write;
+use crate::protocol::cluster::readiness::Readiness;
 use crate::protocol::restore::{BackedUp, Restored};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,7 +11,7 @@ use super::members::{LeaveError, Members};
 use super::mode::{StrongStatus, SwitchReport};
 use super::partitioned::counts::ShardCounts;
 use super::recover::{self, RecoverError, RecoverOptions, RecoveryReport};
-use super::{Admin, Procedures, Running, drain, ready, status};
+use super::{Admin, Procedures, Running, drain, status};
 use crate::protocol::strong::SwitchOrder;
 use crate::server::replica::advice;
 use crate::server::replica::ask::Agreement;
@@ -39,16 +40,14 @@ impl Procedures for SingleShard {
         ShardCounts { total: 1, held: 1, ..ShardCounts::default() }
     }
 
-    fn unready<'a>(&'a self, admin: &'a Admin) -> Running<'a, Option<String>> {
-        Box::pin(async move {
-            let home = &self.replicas.home;
-            let starting = || Some(home.enter().shard().unready(home.host.now())?.to_string());
-            let reason = status::of(admin).unready().or_else(starting);
-            if reason.is_some() || home.is_direct() || self.waits_to_begin().is_some() {
-                return reason;
-            }
-            ready::probe_quorum(home).await
-        })
+    fn startup<'a>(&'a self, admin: &'a Admin) -> Running<'a, Readiness> {
+        let home = &self.replicas.home;
+        let starting = || Some(home.enter().shard().unready(home.host.now())?.to_string());
+        Box::pin(std::future::ready(match status::of(admin).unready().or_else(starting) {
+            Some(why) => Readiness::Unready(why),
+            None if self.waits_to_begin().is_some() => Readiness::Ready,
+            None => Readiness::Undecided,
+        }))
     }
 
     fn agreement(&self, deadline: Instant) -> Running<'_, Agreement> {

@@ -16,8 +16,8 @@ use super::replica::Replica;
 use super::replica::list::Replicas;
 use crate::protocol::cluster::table::Stored;
 use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::operation::Mode;
-use crate::protocol::store::availability::Condition;
 
 /// A node's way to each shard. The provided methods are those of a cluster without a placement table.
 pub(crate) trait Router: Send + Sync {
@@ -40,8 +40,8 @@ pub(crate) trait Router: Send + Sync {
     /// The number of live, serving replicas in the shard that has the fewest.
     fn fewest_replicas(&self) -> usize;
 
-    /// How far the data is that requests would meet, and whether a resync is replacing it.
-    fn progress(&self) -> Condition;
+    /// The state of the data that requests would meet.
+    fn state(&self) -> ReplicaState;
 
     /// The placement table as this node last saw it.
     fn table(&self) -> Arc<Stored> {
@@ -99,7 +99,7 @@ impl Router for Unpartitioned {
         1 + self.0.home.peers().count()
     }
 
-    fn progress(&self) -> Condition {
-        self.0.home.condition()
+    fn state(&self) -> ReplicaState {
+        self.0.home.state()
     }
 }

@@ -30,8 +30,8 @@ use crate::protocol::cluster::route::{Route, Routed};
 use crate::protocol::cluster::table::{Role, Stored};
 use crate::protocol::cluster::template::Template;
 use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::operation::Mode;
-use crate::protocol::store::availability::Condition;
 use crate::protocol::time::Time;
 use crate::server::host::Host;
 use crate::server::replica::list::Replicas;
@@ -178,8 +178,8 @@ impl Router for Partition {
     }
 
     /// A replica that is loading declines, and another takes the request.
-    fn progress(&self) -> Condition {
-        Condition::default()
+    fn state(&self) -> ReplicaState {
+        ReplicaState::Serving
     }
 
     fn table(&self) -> Arc<Stored> {

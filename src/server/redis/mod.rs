@@ -113,7 +113,6 @@ impl Redis {
     /// Whether clients should be sent to this node: `/ready` would succeed without delay, and it is not cut off.
     pub(crate) async fn is_ready_for_clients(&self) -> bool {
         self.host.is_serving()
-            && !self.admin.requests.router.serving().iter().any(|replica| replica.is_loading())
             && !self.is_cut_off().await
             && timeout(READINESS_TIME, ready::unready(&self.admin)).await == Ok(None)
     }

@@ -16,7 +16,7 @@ use async_std::{channel, task};
 use crate::lock::Mutex;
 use crate::protocol::command::script::Script;
 use crate::protocol::model::level::LEVEL_0_3;
-use crate::protocol::store::availability::Availability;
+use crate::protocol::model::replica_state::ReplicaState;
 use crate::server::host::wall;
 use crate::server::replica::Replica;
 use crate::server::rpc;
@@ -203,7 +203,7 @@ impl Scripts {
     fn expects_links(&self) -> bool {
         self.is_starting() && {
             let members = self.home.enter().shard().member_levels().count();
-            self.home.availability() == Availability::Starting
+            self.home.state() == ReplicaState::Starting
                 || self.home.host.net().addresses().len() < members
         }
     }

@@ -5,11 +5,11 @@ use super::{Replica, Slot};
 use crate::protocol::boundary::{Input, Output, Reply, Request, Token};
 use crate::protocol::cell::Key;
 use crate::protocol::command::task::{Step, Task};
+use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::operation::Moment;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Dot;
 use crate::protocol::store::Kind;
-use crate::protocol::store::availability::Availability;
 use crate::protocol::strong::Posture;
 use crate::protocol::time::{Time, WallTime};
 use crate::protocol::wire::outcome::{Failure, Outcome};
@@ -158,10 +158,7 @@ impl Entered<'_> {
     /// False for a data shard's replica that is moving or catching up.
     pub(crate) fn is_serving(&self) -> bool {
         self.slot.placed.as_ref().is_none_or(|placed| {
-            let availability = self.shard().store().reader().availability().load();
-            placed.is_serving()
-                && availability == Availability::Serving
-                && !self.shard().is_filling()
+            placed.is_serving() && self.shard().replica_state() == ReplicaState::Serving
         })
     }
 

@@ -45,9 +45,9 @@ use crate::protocol::cluster::layout::CONTROL;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::lifecycle::budget::Usage;
 use crate::protocol::message::Envelope;
+use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::shard::Shard;
 use crate::protocol::store::Reader;
-use crate::protocol::store::availability::{Availability, Condition};
 use crate::protocol::strong::Posture;
 use crate::protocol::time::Time;
 use crate::storage::Position;
@@ -247,30 +247,14 @@ impl Replica {
     }
 
     #[inline]
-    pub(crate) fn condition(&self) -> Condition {
-        self.reader.availability().condition()
-    }
-
-    #[inline]
-    pub(crate) fn availability(&self) -> Availability {
-        self.condition().availability()
-    }
-
-    /// Whether it is catching up with a peer that is far ahead, or resyncing.
-    pub(crate) fn is_loading(&self) -> bool {
-        self.availability() == Availability::Loading || self.is_filling()
+    pub(crate) fn state(&self) -> ReplicaState {
+        self.reader.replica_state().get()
     }
 
     /// Whether it answers requests at once, by itself: in eventual mode, unless a switch is under way.
     #[inline]
     pub(crate) fn is_direct(&self) -> bool {
         self.has_posture(Posture::Direct)
-    }
-
-    /// Whether it is resyncing, and shows only what has arrived so far.
-    #[inline]
-    pub(crate) fn is_filling(&self) -> bool {
-        self.condition().is_resyncing()
     }
 
     /// Whether requests are answered in this way now.

@@ -11,6 +11,7 @@
 use super::Roster;
 use crate::protocol::gossip::Gossip;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::majority::Tally;
 use crate::protocol::state::Replicated;
 
 /// Whether this node counts.
@@ -29,13 +30,10 @@ impl Roster {
         self.declaration(node).is_some_and(|it| it.is_resting)
     }
 
-    /// Whether `is_in` holds for most of the members that count, apart from those in `without`. If all rest,
-    /// as after a simultaneous shutdown, all count.
+    /// Whether `is_in` holds for most of the members that count, apart from those in `without`.
     pub(crate) fn is_majority(&self, without: &[NodeId], is_in: impl Fn(NodeId) -> bool) -> bool {
-        let members = || self.actives().map(|(node, _)| node).filter(|it| !without.contains(it));
-        let all_rest = members().all(|node| self.rests(node));
-        let counting = || members().filter(|node| all_rest || !self.rests(*node));
-        2 * counting().filter(|node| is_in(*node)).count() > counting().count()
+        let members = self.actives().map(|(node, _)| node).filter(|it| !without.contains(it));
+        Tally::of(members, |node| self.rests(node), is_in).is_majority()
     }
 
     /// Whether this node and its peers are a majority, apart from the members in `without`.

@@ -104,9 +104,7 @@ impl Generations {
             node == view.state.config().node || self.peers(view).any(|it| it == node)
         };
         if !view.standing.has_group() {
-            let members = view.members_without(&[]);
-            let up = members.iter().filter(|node| is_up(**node)).count();
-            return 2 * up > members.len() && !view.standing.is_superseded();
+            return view.tally(is_up).missing() == 0 && !view.standing.is_superseded();
         }
         let votes = |(voter, node): &(&Voter, &NodeId)| {
             let seen = self.peers.get(node);

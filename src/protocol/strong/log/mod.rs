@@ -46,6 +46,7 @@ use super::{LOOK_INTERVAL, Posture};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::majority::majority_of;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::boundary::Output;
@@ -137,7 +138,8 @@ impl Log {
         let up = ledger.seats.values().filter(|node| here(**node)).count();
         // Who has a seat may not be taken in by the log yet, and who has lost its own may still vote.
         let may_vote = |voter: &&Voter| standing.node_of(**voter).is_none_or(here);
-        let decides = |voters: &[Voter]| 2 * voters.iter().filter(may_vote).count() > voters.len();
+        let decides =
+            |voters: &[Voter]| voters.iter().filter(may_vote).count() >= majority_of(voters.len());
         let mut orders = self.group().into_iter().flat_map(|group| group.orders(ledger.slot));
         up >= ledger.majority()
             && orders.all(decides)

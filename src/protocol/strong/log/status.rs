@@ -5,6 +5,7 @@ use super::driving::RECORDS_BYTES_MAX;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::majority::majority_of;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::state::Replicated;
@@ -95,7 +96,7 @@ impl Log {
         count: usize,
     ) -> bool {
         let seats = &standing.ledger.seats;
-        if count * 2 > seats.len() {
+        if count >= majority_of(seats.len()) {
             return true;
         }
         let is_full = |group: &Group| group.records_bytes() > RECORDS_BYTES_MAX;

@@ -13,6 +13,7 @@ use super::Switch;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::lifecycle::roster::Declaration;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::majority::STAYING_MIN;
 use crate::protocol::strong::context::{Context, View};
 use crate::protocol::strong::voters::{Voters, needs_quorum};
 use crate::protocol::wire::declaration::ModeRequest;
@@ -23,9 +24,6 @@ use crate::protocol::wire::switch::SwitchOrder;
 
 /// How long a switch to strong mode waits for a member before it leaves it out: long enough for a restart.
 pub(crate) const LEAVE_OUT_AFTER: Duration = Duration::from_secs(7);
-
-/// The fewest members that may switch without being a majority of all, because the others rest.
-pub(crate) const STAYING_MIN: usize = 3;
 
 /// What a requested switch waits for.
 #[derive(Debug)]
@@ -123,26 +121,23 @@ impl Switch {
 
     /// Whether the mode known here is the cluster's, rather than that from before the restart.
     fn knows_mode(&self, view: View<'_>) -> bool {
-        let members = view.members_without(&[]);
-        let linked = members.iter().filter(|node| view.is_open_to(**node)).count();
+        let are_most_open = || view.tally(|node| view.is_open_to(node)).missing() == 0;
         let is_with_most = || view.roster.is_with_most(view.state, view.gossip, &[]);
-        match members.len() {
+        match view.members_without(&[]).len() {
             1 => view.standing.has_group() || self.starting.is_declined,
-            all => view.has_joined() && (2 * linked > all || is_with_most()),
+            _ => view.has_joined() && (are_most_open() || is_with_most()),
         }
     }
 
     fn obstacle(&self, view: View<'_>) -> Option<Obstacle> {
         let mut members = view.members_without(&[]);
         let asking = requesters(view);
-        let are_most_staying =
-            asking.len() >= STAYING_MIN && view.roster.is_majority(&[], |it| asking.contains(&it));
-        let missing = (members.len() / 2 + 1).saturating_sub(asking.len());
+        let asking = view.tally(|node| asking.contains(&node));
         members.retain(|node| !view.is_open_to(*node));
         if !self.knows_mode(view) {
             Some(Obstacle::Contact)
-        } else if missing > 0 && !are_most_staying {
-            Some(Obstacle::Restarts(missing))
+        } else if !asking.switches_mode() {
+            Some(Obstacle::Restarts(asking.missing()))
         } else if !view.standing.has_log() && !members.is_empty() {
             Some(Obstacle::Members(members))
         } else {

@@ -21,6 +21,7 @@ use super::{PATIENCE, RequestContext, Requests, Waiting};
 use crate::protocol::command::operation::{Moment, Refused as Declined};
 use crate::protocol::command::task::Task;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::majority::majority_of;
 use crate::protocol::model::time::Time;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Voter;
@@ -141,7 +142,7 @@ impl Requests {
         }
         let is_majority = |voters: &[Voter]| {
             let answered = voters.iter().filter(|voter| question.answered.contains(voter));
-            2 * answered.count() > voters.len()
+            answered.count() >= majority_of(voters.len())
         };
         if !group.orders(applied).all(is_majority) {
             return;

@@ -11,6 +11,7 @@ use super::founding::begin_group;
 use super::replacement::{Verdict, judge};
 use super::succession::{is_succeeded_by, lift_fence};
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::majority::majority_of;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::state::clock::Clock;
 use crate::protocol::strong::context::{Context, Effect, View};
@@ -139,7 +140,7 @@ pub(crate) fn votes_alone(view: View<'_>) -> BTreeSet<Voter> {
         **voter == group.voter() || heard.is_some_and(|(_, applied)| applied >= since)
     };
     let now = group.orders(slot).next().unwrap_or_default();
-    let alone = now.iter().filter(has_come).count() > now.len() / 2;
+    let alone = now.iter().filter(has_come).count() >= majority_of(now.len());
     group.orders(slot).flatten().copied().filter(|_| alone).collect()
 }
 

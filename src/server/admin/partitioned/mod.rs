@@ -19,6 +19,7 @@ mod switch;
 
 use super::backup::RestoreError;
 use super::backup::distribute::distribute;
+use crate::protocol::cluster::readiness::Readiness;
 use crate::protocol::restore::{BackedUp, Restored};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -80,8 +81,8 @@ impl Procedures for Partitioned {
         ShardCounts::of(&self.partition)
     }
 
-    fn unready<'a>(&'a self, _: &'a Admin) -> Running<'a, Option<String>> {
-        Box::pin(self.replicas_unready())
+    fn startup<'a>(&'a self, _: &'a Admin) -> Running<'a, Readiness> {
+        Box::pin(self.readiness())
     }
 
     fn agreement(&self, deadline: Instant) -> Running<'_, Agreement> {
