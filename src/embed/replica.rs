@@ -167,7 +167,7 @@ impl Replica {
         }
         let (now, expects_peers) = (self.node.now(), self.node.config().expects_peers);
         let entered = self.node.enter();
-        match entered.shard().unready(now) {
+        match entered.shard().view().unready(now) {
             Some(Unready::Behind) => true,
             Some(Unready::Alone) if self.began_empty => expects_peers,
             Some(Unready::Alone | Unready::Linking) => {

@@ -370,11 +370,11 @@ impl Running<'_> {
             shard.support_levels(self.levels());
             match self.setup.has_startup {
                 true => shard.launch(self.now, launch, &mut output),
-                false => shard.follow_level(self.setup.level),
+                false => _ = shard.state.raise_level(self.setup.level),
             }
         }
         if let Some(overlay) = self.setup.overlay.as_ref().filter(|_| id != CONTROL) {
-            shard.use_overlay(overlay.clone());
+            shard.gossip.use_overlay(overlay.clone());
         }
         #[cfg(test)]
         let shard = shard.breaking(self.setup.careless);
@@ -440,7 +440,7 @@ impl Running<'_> {
             replica.shard.finish(now, &mut replica.output);
             Vec::new()
         });
-        replica.shard.take_notices();
+        replica.shard.state.take_notices();
         let Output { append, send, reply, events, wake, .. } = &mut replica.output;
         replica.wake_at = wake.iter().copied().chain(replica.shard.speaks_at()).min();
         if self.plan.has_disks() && !append.records.is_empty() {

@@ -762,7 +762,7 @@ pub(super) fn id_of(node: usize) -> NodeId {
 
 /// Whether a replica waits for a retired member before it forgets anything.
 pub(super) fn keeps_backlog(shard: &Shard) -> bool {
-    shard.members().any(|(node, _)| shard.has_backlog(node))
+    shard.members().any(|(node, _)| shard.view().roster.has_backlog(node))
 }
 
 /// The node of an id.

@@ -1,7 +1,7 @@
 //! The parts inside `protocol/` and `server/`: which may import which, and how far their main types spread.
 
 use crate::source::{self, code, paths, without_tests};
-use crate::{files, from_root, judge, modules_of, none};
+use crate::{files, from_root, judge, modules_of, none, read};
 
 /// The parts of `protocol/`, lowest first.
 const PROTOCOL: &[&str] = &[
@@ -75,12 +75,17 @@ fn lines_with(needles: &[&str], file: &str, text: &str) -> Vec<String> {
     found.map(|(_, line)| format!("{file}:{line}")).collect()
 }
 
-/// The files below `folder` that have an `impl` block for the type.
-fn implementing(name: &str, folder: &str) -> Vec<String> {
-    let block = format!("impl {name} ");
-    judge(&product_files(folder), |file, text| {
-        lines_with(&[&block], file, text).into_iter().take(1).collect()
-    })
+/// The functions of a text that are methods of the type, or take it by a mutable reference.
+fn methods(name: &str, text: &str) -> usize {
+    let code = without_tests(&code(text));
+    let (block, parameter) = (format!("impl {name} {{"), format!(": &mut {name}"));
+    let mut is_inside = false;
+    let mut counts = |line: &&str| {
+        is_inside = *line == block || is_inside && *line != "}";
+        let takes_it = line.split(&parameter).skip(1).any(|rest| rest.starts_with([',', ')']));
+        takes_it || is_inside && line.contains(" fn ")
+    };
+    code.lines().filter(&mut counts).count()
 }
 
 #[test]
@@ -117,11 +122,21 @@ fn an_upward_import_in_the_server_is_seen() {
     assert_eq!(complaints("use super::host::Host; use crate::protocol::shard::Shard;"), 0);
 }
 
+/// New logic belongs to the component that owns its state. The released methods are part of these numbers.
 #[test]
-fn the_shard_and_the_node_are_implemented_in_few_files() {
-    let (shard, node) = (implementing("Shard", "src/protocol"), implementing("Node", "src/server"));
-    assert!((1..=8).contains(&shard.len()), "{shard:?}");
-    assert!((1..=6).contains(&node.len()), "{node:?}");
+fn the_shard_and_the_node_have_few_methods() {
+    for (name, folder, most) in [("Shard", "src/protocol", 150), ("Node", "src/server", 80)] {
+        let count: usize = product_files(folder).iter().map(|it| methods(name, &read(it))).sum();
+        assert!((1..=most).contains(&count), "{name} has {count} methods");
+    }
+}
+
+#[test]
+fn a_function_that_takes_the_shard_counts_as_a_method() {
+    let block =
+        "impl Shard {\n    fn a() {\n    }\n    pub fn b() {}\n}\nimpl Log {\n    fn c() {}\n}\n";
+    assert_eq!(methods("Shard", block), 2);
+    assert_eq!(methods("Shard", "fn a(it: &mut Shard) {}\nfn b(it: &mut ShardId) {}"), 1);
 }
 
 /// What differs between the layouts belongs behind `Router` or `Procedures`.

@@ -80,7 +80,7 @@ impl Mover {
     ) {
         // Peers confirm writes that a switch left out without keeping them. Only the resync makes orphans of those.
         let mut is_copied = |step: &Step<'_>| {
-            !step.shard.is_resync_pending()
+            !step.shard.view().is_resync_pending()
                 && self.confirmation.poll(step, placement.changed_in, placement.serving(), outbox)
         };
         self.stage = match self.stage {
@@ -88,7 +88,7 @@ impl Mover {
             // The vote goes first too: peers take no writes from a former member, so a successor could not catch up.
             Stage::Member
                 if !step.shard.has_vote()
-                    && placement.serving().all(|node| step.shard.is_open_to(node))
+                    && placement.serving().all(|node| step.shard.view().is_open_to(node))
                     && is_copied(step) =>
             {
                 step.request(Request::Leave);
@@ -118,7 +118,7 @@ impl Mover {
         self.follow_mode(step, draft);
         let placement = draft.placement(step.shard);
         let version = placement.changed_in;
-        let has_met = |node| step.shard.is_open_to(node);
+        let has_met = |node| step.shard.view().is_open_to(node);
         let joining = placement.joining().find(|(node, _)| has_met(*node));
         if !placement.is_open {
             placement.is_open = placement.is_settled
@@ -143,7 +143,7 @@ impl Mover {
     }
 
     fn follow_mode(&mut self, step: &mut Step<'_>, draft: &mut Draft) {
-        let (mode, is_switching) = (draft.table.mode, step.shard.is_switching());
+        let (mode, is_switching) = (draft.table.mode, step.shard.view().is_switching());
         let awaits_copy = draft.repairable.contains(&step.shard.config().shard);
         let placement = draft.placement(step.shard);
         if step.shard.mode() == mode {
@@ -156,7 +156,7 @@ impl Mover {
         let is_possible = mode == Mode::Eventual
             || !awaits_copy
                 && !placement.is_moving()
-                && placement.nodes().all(|node| step.shard.is_open_to(node));
+                && placement.nodes().all(|node| step.shard.view().is_open_to(node));
         if is_possible && !is_switching && self.switch_at <= step.now && draft.is_current() {
             self.switch_at = step.now + SWITCH_INTERVAL;
             step.request(Request::Switch(&SwitchOrder::to(mode)));

@@ -137,8 +137,10 @@ impl ReplicaAgent {
     /// Follows the table, and notes in `draft` what this replica has achieved.
     pub(crate) fn tend(&mut self, step: &mut Step<'_>, draft: &mut Draft) -> Fate {
         let me = step.shard.config().node;
-        step.shard.follow_level(draft.level);
-        step.shard.require_voters(draft.nodes);
+        step.shard.state.raise_level(draft.level);
+        // With one voter less than all, a majority is still as large.
+        let voters = step.shard.config().voters.saturating_sub(1).min(draft.nodes);
+        step.shard.strong.log.require_voters(voters);
         let Some(placement) = draft.table.placement(step.shard.config().shard) else {
             return Fate::Keep;
         };
@@ -157,7 +159,10 @@ impl ReplicaAgent {
         let peers = peers(step.shard, placement, driver);
         self.link(step, peers);
         let abstaining = mover::abstaining(placement, step.shard.config().voters);
-        step.shard.set_abstaining(step.now, abstaining);
+        if step.shard.roster.abstaining != abstaining {
+            step.shard.roster.abstaining = abstaining;
+            step.shard.strong.poll_voters(step.now);
+        }
         match role {
             None | Some(Role::Leaving) if self.mover.is_done() => {
                 // Orphans exist nowhere else: the replica stays, unlinked, until they are dismissed.
@@ -173,7 +178,7 @@ impl ReplicaAgent {
             }
             None | Some(Role::Leaving) => {}
             // A recovery has missed it. It has only copies, and an empty one can join the new generation.
-            Some(Role::Joining { .. }) if step.shard.is_superseded() => return Fate::Delete,
+            Some(Role::Joining { .. }) if step.shard.view().is_superseded() => return Fate::Delete,
             // Its source is lost, and the shard starts empty.
             Some(Role::Joining { .. }) if is_volatile && placement.serving().next().is_none() => {
                 draft.placement(step.shard).remove(me);

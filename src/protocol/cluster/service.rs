@@ -260,17 +260,17 @@ impl Service {
 
 /// Declines writes that the node cannot store, so that another replica takes them. 0.2.0 does not understand that.
 fn unwritable(step: &Step<'_>, batch: &Batch) -> Option<Decline> {
-    let why = step.unwritable.filter(|_| step.shard.wire_level() >= LEVEL_0_3)?;
+    let why = step.unwritable.filter(|_| step.shard.view().wire_level() >= LEVEL_0_3)?;
     let writes = batch.calls.iter().any(|call| call.kind == CallKind::Write);
     writes.then(|| Decline::Unwritable(why.to_owned()))
 }
 
 /// Whether this replica would forward to a voter that has not completed a handshake with it, and gets no answer.
 fn is_unknown_to_voters(shard: &Shard) -> bool {
-    let voters = || shard.peers().filter(|peer| shard.votes(*peer));
+    let voters = || shard.peers().filter(|peer| shard.view().votes(*peer));
     shard.posture() == Posture::Forward
         && voters().next().is_some()
-        && !voters().any(|voter| shard.is_open_to(voter))
+        && !voters().any(|voter| shard.view().is_open_to(voter))
 }
 
 /// Whether a read here, now or after a switch, could miss the sender's earlier writes. A strong epoch covers

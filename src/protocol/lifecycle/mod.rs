@@ -12,3 +12,4 @@ pub mod roster;
 pub mod stability;
 pub(crate) mod startup;
 pub(crate) mod sweep;
+pub(crate) mod write_path;

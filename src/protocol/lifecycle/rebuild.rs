@@ -9,16 +9,19 @@
 
 use std::time::Duration;
 
-use super::join::FullCopy;
+use super::join::{FullCopy, Obstacle, Peer, Plan, Trust, plan};
 use super::roster::Roster;
 use crate::protocol::gossip::Gossip;
 use crate::protocol::gossip::delta::PATIENCE;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::level::LEVEL_0_4;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::{Distrust, Event};
+use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::message::RoundId;
+use crate::protocol::wire::notice::Notice;
 
 /// The least time between two resyncs, two joins or two new incarnations. Two copies of a directory would otherwise
 /// outbid each other without a pause.
@@ -27,6 +30,9 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// How long a node waits for a copy while all that it is linked with resync as well, or nobody else is
 /// a member any more.
 pub const LONELY_MAX: Duration = Duration::from_secs(30);
+
+/// How often a node that waits for an upgrade fetches the copy again.
+const UPGRADE_PAUSE: Duration = Duration::from_secs(10);
 
 /// The copy that this replica fetches, and its resync.
 #[derive(Debug, Default)]
@@ -198,8 +204,56 @@ impl Resync {
         self.copy.take().map(|(_, copy)| copy)
     }
 
+    /// Plans a join, or postpones it.
+    pub(crate) fn plan(
+        &mut self,
+        state: &mut Replicated,
+        gossip: &mut Gossip,
+        left_out: Option<&Ledger>,
+        peer: Option<Peer<'_>>,
+    ) -> Option<Plan> {
+        let (need, now) = (self.need, state.now());
+        let is_damaged = state.is_doubted() || need.is_some_and(|it| it.is_damaged);
+        let trust =
+            Trust { is_damaged, is_stranger: need.is_some_and(|it| it.is_stranger), left_out };
+        let Some(peer) = peer else {
+            let is_sound = !is_damaged && left_out.is_none();
+            return need.and_then(|_| {
+                if is_sound { Some(Plan::unchanged(state)) } else { plan(state, trust, None).ok() }
+            });
+        };
+        state.raise_level(peer.copy.level());
+        // Only the base tells a left-out member what the cluster had of its writes. Folds only go forwards.
+        let is_behind = match left_out {
+            Some(ledger) => ledger.opened.as_ref().is_some_and(|it| !peer.vector.spans(&it.base.0)),
+            None => {
+                !trust.is_stranger
+                    && !is_damaged
+                    && peer.vector.fold_order() < state.vector().fold_order()
+            }
+        };
+        let planned = match (is_behind, left_out) {
+            (false, _) => plan(state, trust, Some(peer)),
+            (true, None) if need.is_some() => Ok(Plan::unchanged(state)),
+            (true, _) => Err(Obstacle::Incomplete),
+        };
+        match planned {
+            Ok(plan) => return Some(plan),
+            Err(Obstacle::Incomplete) if need.is_none() => gossip.set_source(None),
+            Err(Obstacle::Incomplete) => _ = self.postpone(gossip, now, state.config().interval),
+            Err(Obstacle::Level) if self.postpone(gossip, now, UPGRADE_PAUSE) => {
+                state.notify(Notice::Warning(format!(
+                    "this node has writes that the cluster can take only at wire level {LEVEL_0_4}. It serves its own \
+                     data, and rejoins once every member runs 0.4.0 or later without --wire-level"
+                )));
+            }
+            Err(Obstacle::Level) => {}
+        }
+        None
+    }
+
     /// Asks for no copy for a while, as the last one could not be used. Returns whether it was the first of those.
-    pub(crate) fn postpone(&mut self, gossip: &mut Gossip, now: Time, pause: Duration) -> bool {
+    fn postpone(&mut self, gossip: &mut Gossip, now: Time, pause: Duration) -> bool {
         if let Some(need) = &mut self.need {
             need.preferred = None;
             gossip.set_source(None);

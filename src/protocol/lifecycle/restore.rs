@@ -329,7 +329,7 @@ mod tests {
         let value = shard.lamport().0.to_le_bytes();
         let content = if delete { Content::Tombstone } else { Content::from(&value[..]) };
         let cell = CellWrite { key, field, content, seen };
-        shard.write(Time::START, [cell].into(), &mut Output::default()).unwrap();
+        shard.writer().write(Time::START, [cell].into(), &mut Output::default()).unwrap();
     }
 
     fn backup(shard: &Shard) -> Vec<Vec<u8>> {

@@ -153,7 +153,7 @@ impl World {
                 CellWrite { key, field, content, seen }
             })
             .collect();
-        let reply = shard.write(self.now, cells.clone().into(), output);
+        let reply = shard.writer().write(self.now, cells.clone().into(), output);
         output.wake = shard.next_wake();
         let Ok(Some(Written { stamp, dot, .. })) = reply else { panic!("{reply:?}") };
         for (back, cell) in (0..).zip(cells.into_iter().rev()) {

@@ -8,11 +8,10 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::Shard;
-use crate::protocol::command::flush;
-use crate::protocol::command::operation::{Answer, Mode, Moment, Refused};
+use crate::protocol::command::operation::{Mode, Moment};
 use crate::protocol::command::task::{Context, Step, Task};
-use crate::protocol::lifecycle::restore::Restored;
-use crate::protocol::model::cell::{CellWrite, Cells, Key, Seen};
+use crate::protocol::lifecycle::write_path::WritePath;
+use crate::protocol::model::cell::{CellWrite, Seen};
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport};
@@ -20,17 +19,18 @@ use crate::protocol::model::time::Time;
 #[cfg(test)]
 use crate::protocol::state::Careless;
 use crate::protocol::store::Fingerprint;
+use crate::protocol::strong::applier::Applier;
+use crate::protocol::strong::context::Effect;
 use crate::protocol::strong::group::Done;
 use crate::protocol::strong::log::{Action, Base, Installed, Log};
 use crate::protocol::strong::requests::{Asker, Shape};
-use crate::protocol::strong::{Batch, LogRecords, Posture, StrongStatus};
-use crate::protocol::wire::boundary::{Input, Output, Reply, Token};
+use crate::protocol::strong::{LogRecords, Posture, Strong, StrongStatus};
+use crate::protocol::wire::boundary::{Output, Token};
 use crate::protocol::wire::chunk::Chunk;
-use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::event::Distrust;
-use crate::protocol::wire::ledger::{Call, CallRef, Entry, Phase, Rewind};
+use crate::protocol::wire::ledger::{Call, Entry};
+use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::orphan::Orphan;
-use crate::protocol::wire::outcome::{Outcome, Refusal, Written};
 use crate::protocol::wire::record::Append;
 use crate::protocol::wire::word::{Install, StrongEvent, Word};
 
@@ -39,80 +39,17 @@ impl Shard {
 
     /// How requests are answered here now.
     pub fn posture(&self) -> Posture {
-        self.strong.log.posture(&self.state, &self.strong.standing, || self.awaits_strong())
-    }
-
-    /// Whether this voter is the primary, as far as it knows.
-    pub(crate) fn is_primary(&self) -> bool {
-        self.strong.log.is_primary(&self.strong.standing)
+        self.view().posture()
     }
 
     /// How writes are ordered.
     pub fn mode(&self) -> Mode {
-        match self.posture() {
-            Posture::Direct => Mode::Eventual,
-            Posture::Held if !self.awaits_strong() => self.strong.ledger().mode(),
-            _ => Mode::Strong,
-        }
-    }
-
-    /// Whether this voter applies what the log decides.
-    pub(crate) fn follows(&self) -> bool {
-        self.strong.log.follows(&self.strong.standing)
-    }
-
-    /// Whether a majority of the voters can be reached, as far as links tell.
-    pub(crate) fn has_quorum(&self) -> bool {
-        self.view().has_quorum()
-    }
-
-    /// Whether a log writes for clients in this epoch.
-    pub(crate) fn has_log(&self) -> bool {
-        self.strong.standing.has_log()
-    }
-
-    /// Whether a member votes.
-    pub(crate) fn votes(&self, node: NodeId) -> bool {
-        self.view().votes(node)
-    }
-
-    /// Whether this member has promised to write nothing more in the present epoch.
-    pub(crate) fn is_fenced(&self) -> bool {
-        self.view().is_fenced()
-    }
-
-    /// Why this shard has stopped and what to do, if it has.
-    pub(crate) fn halted(&self) -> Option<&str> {
-        self.strong.log.halted()
+        self.view().mode()
     }
 
     /// How the log and the mode stand here.
     pub fn strong_status(&self) -> StrongStatus {
-        let standing = &self.strong.standing;
-        let ledger = &standing.ledger;
-        let (written, held) = Log::cell_counts(&self.state, &self.strong.standing);
-        StrongStatus {
-            mode: self.mode(),
-            epoch: ledger.epoch.0,
-            posture: self.posture(),
-            switching: self.is_switching(),
-            waiting_for: self.waits_for(),
-            is_awaited: self.is_awaited(),
-            missing_to_start: self.missing_to_start(),
-            primary: self.strong.log.primary_node(&self.strong.standing),
-            voters: self.strong.log.voter_statuses(
-                &self.state,
-                self.gossip.peers(),
-                &self.strong.standing,
-            ),
-            voter: standing.voter,
-            following: standing.following,
-            applied: self.follows().then_some(ledger.slot),
-            committed: self.strong.log.committed(&self.strong.standing),
-            written,
-            held,
-            orphans: self.strong.orphans.count(),
-        }
+        self.view().strong_status()
     }
 
     /// How far this voter has applied the log of a strong epoch, and the fingerprint of clients' cells
@@ -127,11 +64,6 @@ impl Shard {
         self.strong.log.export(&self.strong.standing, append)
     }
 
-    /// Records the standing.
-    pub(crate) fn record_standing(&self, output: &mut Output) {
-        self.state.record_standing(&self.strong.standing, output);
-    }
-
     // Messages.
 
     /// Takes in what a member says.
@@ -143,7 +75,7 @@ impl Shard {
         word: Word,
         output: &mut Output,
     ) {
-        if !self.shares_generation(peer, epoch) {
+        if !self.strong.control.generations.shares_generation(*self.view(), peer, epoch) {
             return;
         }
         match word {
@@ -182,23 +114,6 @@ impl Shard {
                     requests.receive_mark(cx, peer, from, (number, mark), output)
                 });
             }
-            Word::Found { charter } => self.receive_found(now, peer, charter, output),
-            Word::Founded { id } => self.receive_founded(now, peer, id, output),
-            Word::Unfound { id } => self.receive_unfound(id, output),
-            Word::Fence { epoch, members } => self.receive_fence(now, peer, epoch, members, output),
-            Word::Succeed(proposal) => self.receive_succeed(now, peer, proposal, output),
-            Word::Consent { number, held: Digest(held), lamport } => {
-                self.receive_consent(now, (peer, number), held, lamport);
-            }
-            Word::Fenced { epoch, held: Digest(held), lamport } => {
-                self.receive_fenced(now, peer, epoch, held, lamport, output);
-            }
-            Word::Drain { epoch, base: Digest(base) } => {
-                self.receive_drain(now, peer, epoch, base, output);
-            }
-            Word::Drained { epoch, base, fingerprint } => {
-                self.receive_drained(now, peer, epoch, (base, fingerprint), output);
-            }
             Word::Catch { held: Digest(held) } => self.strong.log.receive_catch(
                 &mut self.state,
                 self.gossip.peers(),
@@ -208,57 +123,27 @@ impl Shard {
                 output,
             ),
             Word::Install(install) => self.receive_install(now, (peer, epoch), *install, output),
-            Word::Forward { calls, anew } => {
-                self.receive_forward(now, (peer, origin), (calls, anew), output);
+            Word::Forward { calls, anew } if self.roster.is_life(peer, origin) => {
+                if anew {
+                    self.strong.requests.stop_returning(peer);
+                }
+                for (number, call) in calls {
+                    if self.strong.requests.takes(peer, origin, number) {
+                        self.dispatch(now, Asker::Peer(peer, number), call, output);
+                    }
+                }
             }
-            Word::Forwarded { outcomes } => self.receive_forwarded(now, peer, outcomes, output),
-            Word::Switch { id, order } => self.receive_switch(now, peer, id, order, output),
-            Word::Switched { id, outcome } => self.receive_switched(peer, id, outcome, output),
-            Word::Seat { voter } => self.receive_seat(now, peer, voter, output),
-            // A member of an earlier release keeps its orphans for an operator.
-            Word::Offer { .. } | Word::Decided { .. } => {}
-        }
-    }
-
-    /// Tells whether the node's journal takes records.
-    pub(crate) fn set_unwritable(&mut self, is_unwritable: bool) {
-        self.strong.requests.set_unwritable(is_unwritable);
-    }
-
-    fn receive_forward(
-        &mut self,
-        now: Time,
-        (peer, origin): (NodeId, Origin),
-        (calls, anew): (Vec<(u64, Call)>, bool),
-        output: &mut Output,
-    ) {
-        if !self.roster.is_life(peer, origin) {
-            return;
-        }
-        if anew {
-            self.strong.requests.stop_returning(peer);
-        }
-        for (number, call) in calls {
-            if self.strong.requests.takes(peer, origin, number) {
-                self.dispatch(now, Asker::Peer(peer, number), call, output);
+            Word::Forwarded { outcomes } => {
+                for outcome in outcomes {
+                    if self
+                        .with_requests(|it, cx| it.receive_outcome(cx, now, peer, outcome, output))
+                    {
+                        // It knows better who votes.
+                        self.ask_greeting(now, peer, output);
+                    }
+                }
             }
-        }
-    }
-
-    fn receive_forwarded(
-        &mut self,
-        now: Time,
-        peer: NodeId,
-        outcomes: Vec<(u64, Relayed)>,
-        output: &mut Output,
-    ) {
-        for outcome in outcomes {
-            if self.with_requests(|requests, cx| {
-                requests.receive_outcome(cx, now, peer, outcome, output)
-            }) {
-                // It knows better who votes.
-                self.ask_greeting(now, peer, output);
-            }
+            word => self.step(now, output, |control, cx| control.receive(cx, peer, word)),
         }
     }
 
@@ -273,25 +158,11 @@ impl Shard {
         }
     }
 
-    /// Says a word once everything recorded so far is durable.
-    pub(crate) fn say_durably(&mut self, now: Time, to: NodeId, word: Word, output: &mut Output) {
-        match self.state.keeps_records() {
-            true => self.strong.log.say_durably(&mut self.state, to, word, output),
-            false => self.say_or_hear(now, to, word, output),
-        }
-    }
-
-    /// Tells all backups what is decided, and goes on doing so at once for a while: somebody asks who holds a write, the
-    /// ledger has changed, or this node is about to end.
-    pub(crate) fn tell_decisions(&mut self, now: Time, output: &mut Output) {
-        self.strong.log.tell_decisions(&mut self.state, now, output);
-    }
-
     // Timers and syncs.
 
     /// What the log and the mode want after anything has happened.
     pub(crate) fn settle_strong(&mut self, now: Time, output: &mut Output) {
-        let entropy = self.launched().map(|launch| launch.entropy).unwrap_or_default();
+        let entropy = self.view().launched().map(|launch| launch.entropy).unwrap_or_default();
         self.strong.log.begin_voting(
             &mut self.state,
             self.gossip.peers(),
@@ -300,7 +171,7 @@ impl Shard {
             entropy,
         );
         self.advance_log(now, output);
-        if self.halted().is_some() {
+        if self.view().halted().is_some() {
             return;
         }
         self.strong.log.settle_thrift(&mut self.state, now, output);
@@ -325,32 +196,17 @@ impl Shard {
         if !self.strong.requests.is_idle() {
             self.propose_all(now, output);
         }
-        if self.waiters.has_changes() && self.halted().is_none() {
+        if self.waiters.has_changes() && self.view().halted().is_none() {
             self.settle_waiters(now);
         }
         self.gossip.hold_back_pushes(now, output);
         output.wake = self.next_wake();
     }
 
-    /// Looks at what waits with every round as well: there may be a seat to be taken.
-    pub(crate) fn strong_round(&mut self, now: Time) {
-        if self.strong.standing.has_group() {
-            self.strong.log.poll_now(now);
-        }
-    }
-
     pub(super) fn schedule_look(&mut self, now: Time) {
-        if self.strong.log.next_poll().is_none() && self.has_to_look() {
+        if self.strong.log.next_poll().is_none() && self.view().has_to_look() {
             self.strong.log.poll_later(now);
         }
-    }
-
-    fn has_to_look(&self) -> bool {
-        self.strong.requests.waits()
-            || self.switch_waits()
-            || self.is_starting()
-            || self.strong.orphans.has_pending()
-            || self.strong.log.waits(&self.state, &self.strong.standing)
     }
 
     /// Looks at what waits.
@@ -369,15 +225,18 @@ impl Shard {
         self.give_up_requests(now, output);
         self.advance_startup(now, output);
         self.follow_flag(now, output);
-        self.look_at_founding(now, output);
-        self.look_at_succession(now, output);
+        self.step(now, output, |it, cx| it.voters.look_at_founding(cx));
+        self.step(now, output, |it, cx| it.voters.look_at_succession(cx));
         self.look_at_recovery(now, output);
         self.look_at_switch(now, output);
-        self.look_at_fence(now, output);
-        self.look_for_state(now, output);
-        self.catch_up(now, output);
+        self.step(now, output, |it, cx| it.switch.look_at_fence(cx));
+        let Strong { log, standing, .. } = &mut self.strong;
+        if log.poll_state(&mut self.state, &mut self.gossip, standing, now, output) {
+            self.go_on_following(now, output);
+        }
+        self.with_requests(|requests, cx| requests.catch_up(cx, now, output));
         self.with_requests(|requests, cx| requests.ask_marks_again(cx, now, output));
-        self.look_at_seats(now, output);
+        self.step(now, output, |it, cx| it.voters.look_at_seats(cx));
         self.strong.log.tell_applied(
             &mut self.state,
             self.gossip.peers(),
@@ -385,26 +244,15 @@ impl Shard {
             now,
             output,
         );
-        self.look_at_log_time(now, output);
+        let posture = self.posture();
+        let Strong { log, standing, .. } = &mut self.strong;
+        if let Some(rewound) = log.poll_time(&self.state, &self.roster, standing, now, posture) {
+            self.propose_time(now, rewound, output);
+        }
         self.apply_orphans(now, output);
         self.strong.log.refresh_primary();
         self.strong.log.take_over(&self.state, self.gossip.peers(), &self.strong.standing, now);
         self.with_requests(|requests, cx| requests.send_forwarded(cx, output));
-    }
-
-    /// Handles an input after a halt. Requests that were under way time out as usual.
-    pub(crate) fn handle_halted(&mut self, input: &Input<'_>, output: &mut Output) {
-        let now = self.state.now();
-        if let Input::Request(token, _) = input {
-            output.reply.push((*token, Reply::Refused(Refusal::NoQuorum)));
-        }
-        self.give_up_requests(now, output);
-        self.waiters.release_all(self.strong.requests.answered());
-        self.strong.log.cancel_poll();
-        if self.strong.requests.waits() {
-            self.strong.log.poll_later(now);
-        }
-        output.wake = self.next_wake();
     }
 
     /// Does what the log wants done.
@@ -418,7 +266,7 @@ impl Shard {
             todo.extend(self.strong.log.take_work());
             let Some(done) = todo.pop_front() else {
                 if !self.strong.log.cut(self.gossip.peers(), &self.strong.standing, now)
-                    && !self.hasten_seating(now, output)
+                    && !self.with_requests(|requests, cx| requests.hasten_seating(cx, now, output))
                 {
                     return self.with_requests(|requests, cx| requests.settle_question(cx, output));
                 }
@@ -428,8 +276,15 @@ impl Shard {
         }
     }
 
-    fn carry_on(&mut self, now: Time, done: Done, todo: &mut VecDeque<Done>, output: &mut Output) {
-        if self.halted().is_some() && !matches!(done, Done::Persist { .. } | Done::Send(..)) {
+    pub(super) fn carry_on(
+        &mut self,
+        now: Time,
+        done: Done,
+        todo: &mut VecDeque<Done>,
+        output: &mut Output,
+    ) {
+        if self.view().halted().is_some() && !matches!(done, Done::Persist { .. } | Done::Send(..))
+        {
             return;
         }
         match done {
@@ -461,74 +316,20 @@ impl Shard {
                 self.strong.log.stop_following(&self.state, &mut self.strong.standing, output)
             }
             Done::Seated(voters) => {
-                self.seated(&voters, output);
+                let nodes = voters.iter().filter_map(|voter| self.strong.standing.node_of(*voter));
+                output.tell_strong(StrongEvent::Seated { nodes: nodes.collect() });
                 self.with_requests(|requests, cx| requests.ask_voters(cx, now, output));
             }
         }
     }
 
-    /// Records up to those with this token are durable.
-    pub(crate) fn log_durable(&mut self, now: Time, token: u64, output: &mut Output) {
-        while let Some((to, word)) = self.strong.log.take_gated(token) {
-            self.say_or_hear(now, to, word, output);
-        }
-        let mut todo = VecDeque::from(self.strong.log.note_durable(now, token));
-        while let Some(done) = todo.pop_front() {
-            self.carry_on(now, done, &mut todo, output);
-        }
-    }
-
-    /// Proposes an entry without anything in it while a change of the voters waits for slots to pass, of which
-    /// the primary drives one at a time; says whether it did.
-    fn hasten_seating(&mut self, now: Time, output: &mut Output) -> bool {
-        let is_due = self.strong.log.awaits_seating(&self.strong.standing)
-            && self.strong.requests.is_answered();
-        if is_due {
-            self.with_requests(|requests, cx| {
-                requests.propose_calls(cx, now, Vec::new(), Vec::new(), output)
-            });
-        }
-        is_due && !self.strong.requests.is_answered()
-    }
-
-    /// Proposes an entry without anything in it, if others have come further and nothing more arrives: the
-    /// answers to that bring what is missing.
-    fn catch_up(&mut self, now: Time, output: &mut Output) {
-        if self.strong.log.is_stuck(
-            self.gossip.peers(),
-            &self.strong.standing,
-            now,
-            self.strong.requests.is_answered(),
-        ) {
-            self.with_requests(|requests, cx| {
-                requests.propose_calls(cx, now, Vec::new(), Vec::new(), output)
-            });
-        }
-    }
-
-    /// Proposes a rewind if the log has stayed ahead of the clocks.
-    fn look_at_log_time(&mut self, now: Time, output: &mut Output) {
-        let posture = self.posture();
-        if let Some(to) = self.strong.log.poll_time(
-            &self.state,
-            &self.roster,
-            &mut self.strong.standing,
-            now,
-            posture,
-        ) {
-            self.propose_time(now, to, output);
-        }
-    }
-
     // Applying slots.
 
-    /// Applies what has waited until this voter follows again.
-    fn apply_pending(&mut self, now: Time, output: &mut Output) {
-        while let Some((slot, entries)) =
-            self.strong.log.next_pending(&self.state, &mut self.strong.standing, output)
-        {
-            self.apply_slot(now, slot, entries, output);
-        }
+    fn applier(&mut self) -> Applier<'_> {
+        let Self { state, gossip, roster, expiry, collection, waiters, strong, .. } = self;
+        let Strong { standing, log, requests, .. } = strong;
+        let writer = WritePath { state, gossip, roster, expiry, collection, waiters };
+        Applier { writer, standing, log, requests }
     }
 
     pub(crate) fn apply_slot(
@@ -550,22 +351,13 @@ impl Shard {
         };
         for (entry, operations) in entries {
             self.apply_entry(now, entry, &operations, output);
-            if !self.follows() {
+            if !self.view().follows() {
                 break;
             }
         }
         if self.strong.log.end_slot(&self.state, &mut self.strong.standing, slot, output) {
             // Voters believe the log only, and refuse what is pushed in an epoch that they do not know.
-            self.tell_decisions(now, output);
-            self.greet_all(now, output);
-        }
-    }
-
-    /// Tells all peers what the ledger is now; once for a slot, when all of it has been applied. A slot has
-    /// several entries, and whoever took over what is between two of them would take over nothing more of
-    /// the same slot.
-    pub(crate) fn tell_ledger(&mut self, now: Time, output: &mut Output) {
-        if !self.strong.log.defer_announcement() {
+            self.strong.log.tell_decisions(&mut self.state, now, output);
             self.greet_all(now, output);
         }
     }
@@ -578,112 +370,35 @@ impl Shard {
         output: &mut Output,
     ) {
         match entry {
-            Entry::Rewind(rewind) => self.apply_rewind(now, rewind, output),
+            Entry::Rewind(rewind) => self.applier().apply_rewind(now, rewind, output),
             Entry::Calls { by, number, epoch, mut calls, rewinds } => {
                 Log::follow_rewinds(&self.strong.standing, rewinds, &mut calls);
-                self.apply_calls(now, (by, number), epoch, (calls, operations), output);
-            }
-            Entry::Prepare { epoch, members, by, without } => {
-                if self.strong.log.prepare(
-                    &mut self.strong.standing,
-                    epoch,
-                    Phase::Preparing { members, by, without },
-                ) {
-                    self.prepare_begins(now);
+                let undone =
+                    self.applier().apply_calls((by, number), epoch, (calls, operations), output);
+                if !undone.is_empty() {
+                    // They go before those that came after them.
+                    let later = self.strong.requests.take_writes();
+                    undone
+                        .into_iter()
+                        .for_each(|(asker, call)| self.dispatch(now, asker, call, output));
+                    self.strong.requests.put_back_writes(later);
                 }
             }
             Entry::Open { epoch, base, lamport, fingerprint } => {
                 self.apply_open(now, epoch, (base, lamport), fingerprint, output);
             }
-            Entry::Abort { epoch } => self.apply_abort(now, epoch, output),
-            Entry::Relax { epoch } => self.apply_relax(now, epoch, output),
-            Entry::Seats { changes, after } => self.apply_seats(now, &changes, after, output),
-            Entry::Adopt { stamp, dot, cell } => {
-                if Log::adopts(&self.state, &self.strong.standing, (stamp, dot), &cell) {
-                    self.write_log([CellWrite { seen: Seen::default(), ..cell }], output);
+            Entry::Relax { epoch } => {
+                if self.applier().apply_relax(epoch, output) {
+                    self.enter(now, output);
                 }
             }
-            Entry::Voters { wanted, before } => {
-                self.apply_voters(now, wanted, before, output);
+            Entry::Adopt { stamp, dot, cell } => {
+                if Log::adopts(&self.state, &self.strong.standing, (stamp, dot), &cell) {
+                    self.applier().write_log([CellWrite { seen: Seen::default(), ..cell }], output);
+                }
             }
+            entry => self.step(now, output, |control, cx| control.apply(cx, entry)),
         }
-    }
-
-    fn apply_calls(
-        &mut self,
-        now: Time,
-        (by, number): (u64, u64),
-        epoch: Epoch,
-        (calls, operations): (Vec<CallRef<'_>>, &[Action<'_>]),
-        output: &mut Output,
-    ) {
-        let askers = match by == self.strong.log.life() {
-            true => self.strong.requests.decided(number),
-            false => None,
-        };
-        let mut askers = askers.into_iter().flatten();
-        let ledger = self.strong.ledger();
-        let is_late = ledger.epoch != epoch || ledger.mode() != Mode::Strong;
-        let mut calls = calls.into_iter().zip(operations);
-        // What comes after the end of its epoch is not done.
-        while !is_late && self.strong.log.has_room_in_slot() {
-            let Some((call, operation)) = calls.next() else { return };
-            let asker = askers.next();
-            let outcome = self.apply_call(operation, call.moment, asker.is_some(), output);
-            if let Some(asker) = asker {
-                self.strong.requests.answer(asker, outcome, output);
-            }
-        }
-        self.go_on_anew(now, askers.zip(calls.map(|(call, action)| action.alone(call))), output);
-    }
-
-    /// Does what a call asks for. Of one that only reads all voters take the time, and only the one whose
-    /// client waits reads.
-    fn apply_call(
-        &mut self,
-        action: &Action<'_>,
-        moment: Moment,
-        is_asked: bool,
-        output: &mut Output,
-    ) -> Outcome {
-        let Some((origin, moment)) =
-            self.strong.log.begin_call(&self.state, &mut self.strong.standing, moment)
-        else {
-            return Outcome::answered(Refused::Syntax.into());
-        };
-        let (outcome, cells) = match action {
-            Action::Restore(batch) => return self.apply_restore(batch, output),
-            Action::Operate(task) if is_asked || task.step.is_write() => {
-                self.strong.log.execute(&self.state, task, origin, moment)
-            }
-            Action::Operate(_) => (Outcome::answered(Answer::Nil), Cells::new()),
-        };
-        outcome.with(self.write_log(cells, output))
-    }
-
-    /// Applies a decided batch, one key at a time.
-    fn apply_restore(&mut self, batch: &Batch, output: &mut Output) -> Outcome {
-        let (mut counts, mut written) = (Restored::default(), None);
-        for cells in batch.keys() {
-            if let Some(cells) =
-                batch.restore(cells, self.state.store(), self.strong.ledger(), &mut counts)
-            {
-                written = self.write_log(cells, output);
-            }
-        }
-        Outcome::answered(Batch::answer(&counts)).with(written)
-    }
-
-    pub(crate) fn apply_rewind(&mut self, now: Time, rewind: Rewind, output: &mut Output) {
-        let Some((cells, notice)) =
-            self.strong.log.rewind(&self.state, &mut self.strong.standing, now, rewind)
-        else {
-            return;
-        };
-        for cell in cells {
-            self.write_log([cell], output);
-        }
-        self.state.notify(notice);
     }
 
     fn apply_open(
@@ -709,78 +424,40 @@ impl Shard {
             self.strong.log.stop_following(&self.state, &mut self.strong.standing, output);
         }
         if held == Base::Differs {
-            self.begin_as_the_others(now, None, output);
+            self.rebuild(now, Distrust::Differs, None, output);
         }
-        self.retire_left_out(now, &without, output);
-    }
-
-    fn apply_relax(&mut self, now: Time, epoch: Epoch, output: &mut Output) {
-        if !Log::relaxes(&self.strong.standing, epoch) {
+        // Every voter retires the members that were left out, since any may fail. A later incarnation is not meant.
+        if self.state.is_resyncing() {
             return;
         }
-        // In eventual mode, deleting a hidden key could undo another node's new write to it.
-        for cells in flush::remainder(self.state.store(), self.strong.ledger().wall) {
-            self.write_log(cells, output);
+        if !without.is_empty() {
+            let names = without.iter().map(|(node, _)| self.roster.describe_member(*node));
+            self.state.notify(Notice::Warning(format!(
+                "strong mode began without {}. A member that was left out rejoins by itself, with \
+                 the writes that only it held",
+                names.collect::<Vec<_>>().join(", ")
+            )));
         }
-        self.strong.standing.ledger.epoch = epoch;
-        self.enter(now, output);
-    }
-
-    fn apply_abort(&mut self, now: Time, epoch: Epoch, output: &mut Output) {
-        let Some(next) = Log::epoch_after_abort(&self.strong.standing, epoch) else { return };
-        self.see_who_is_in_the_way();
-        let ledger = &mut self.strong.standing.ledger;
-        (ledger.epoch, ledger.phase) = (next, Phase::Settled);
-        output.tell_strong(StrongEvent::Aborted { epoch: next });
-        self.enter(now, output);
-    }
-
-    /// Makes writes of the log: one, unless that would be longer than members take.
-    fn write_log(
-        &mut self,
-        cells: impl IntoIterator<Item = CellWrite>,
-        output: &mut Output,
-    ) -> Option<Written> {
-        let mut written = None;
-        let mut cells = cells.into_iter().peekable();
-        while let Some(write) =
-            self.strong.log.next_write(&mut self.state, &mut self.strong.standing, &mut cells)
-        {
-            written = Some(self.state.name(write.stamp, write.last_dot()));
-            self.push_log(&write, output);
-            self.merge(write, output);
+        for (node, life) in &without {
+            let member = self.roster.member(*node);
+            if member.is_some_and(|member| member.incarnation <= *life) {
+                self.retire(now, *node, true, output);
+            }
         }
-        if written.is_some() && self.state.keeps_records() {
-            self.state.reserve_stamps(output);
-        }
-        written
     }
 
     /// An epoch has begun here. A member that it has left out resyncs.
     pub(crate) fn enter(&mut self, now: Time, output: &mut Output) {
         self.strong.log.enter(&mut self.state, &mut self.strong.standing, output);
-        self.end_switch(output);
+        self.step(self.state.now(), output, |it, cx| it.switch.end_epoch(cx));
         self.resync_if_left_out(now, output);
         self.gossip.drop_exchanges();
         self.gossip.give_up_repair();
-        self.tell_ledger(now, output);
+        self.carry_out_effect(now, Effect::TellLedger, output);
         self.settle_posture(now, output);
     }
 
     // Going on from another voter's state.
-
-    /// Asks for another voter's state, if this one needs it.
-    fn look_for_state(&mut self, now: Time, output: &mut Output) {
-        if self.strong.log.poll_state(
-            &mut self.state,
-            &mut self.gossip,
-            &mut self.strong.standing,
-            now,
-            output,
-        ) {
-            self.go_on_following(now, output);
-        }
-    }
 
     fn receive_install(
         &mut self,
@@ -803,7 +480,7 @@ impl Shard {
                 return output.append.release();
             }
             self.state.reach(write.stamp.lamport);
-            self.merge(write, output);
+            self.writer().merge(write, output);
         }
         self.state.hold(&captured.vector, output);
         let installed = self.strong.log.install(
@@ -827,24 +504,14 @@ impl Shard {
     /// Applies what has been decided meanwhile.
     fn go_on_following(&mut self, now: Time, output: &mut Output) {
         // What wishes were to hear of may be among the slots that are passed over.
-        self.strong.switch.ask_anew();
+        self.strong.control.switch.ask_anew();
         self.strong.log.settle_ready(&self.state, &self.strong.standing);
-        self.apply_pending(now, output);
-        self.advance_log(now, output);
-    }
-
-    /// Resyncs because the cells are not those of the voters, of which `voter` is one.
-    pub(crate) fn begin_as_the_others(
-        &mut self,
-        now: Time,
-        voter: Option<NodeId>,
-        output: &mut Output,
-    ) {
-        self.rebuild(now, Distrust::Differs, voter, output);
-        if self.state.is_resyncing() {
-            // What differed from the cells that were here says nothing of those to come.
-            self.gossip.give_up_repair();
+        while let Some((slot, entries)) =
+            self.strong.log.next_pending(&self.state, &mut self.strong.standing, output)
+        {
+            self.apply_slot(now, slot, entries, output);
         }
+        self.advance_log(now, output);
     }
 
     // Orphans.
@@ -857,20 +524,6 @@ impl Shard {
     /// The same from one dot on.
     pub fn orphans_from(&self, from: Dot) -> impl Iterator<Item = &Orphan> {
         self.strong.orphans.iter_from(from)
-    }
-
-    /// Whether this member has yet to learn if it was left out of a switch, or which of its writes are orphans.
-    pub(crate) fn may_gain_orphans(&self) -> bool {
-        let is_unmet = !self.view().has_joined() && self.roster.actives().count() > 1;
-        self.is_resync_pending() || is_unmet
-    }
-
-    /// Whether a resync or a join is under way or due, or its pending orphans are not applied yet.
-    pub(crate) fn is_resync_pending(&self) -> bool {
-        self.state.is_resyncing()
-            || self.strong.standing.left_out
-            || self.gossip.source().is_some()
-            || self.strong.orphans.has_pending()
     }
 
     /// About how many bytes the orphans take in a snapshot.
@@ -898,19 +551,6 @@ impl Shard {
         are_all
     }
 
-    /// How many orphans have not been applied.
-    pub(crate) fn unapplied_orphans(&self) -> usize {
-        self.strong.orphans.unapplied()
-    }
-
-    /// The first key behind `after` that has unapplied orphans, and those orphans.
-    pub(crate) fn next_orphaned_key<'a>(
-        &'a self,
-        after: Option<&Key>,
-    ) -> Option<(&'a Key, impl Iterator<Item = &'a Orphan> + Clone + use<'a>)> {
-        self.strong.orphans.next_key(after)
-    }
-
     /// Records that these orphans were applied.
     pub(crate) fn mark_orphans_adopted(&mut self, dots: &[Dot], output: &mut Output) {
         dots.iter().for_each(|dot| self.strong.orphans.mark_adopted(&mut self.state, *dot, output));
@@ -923,7 +563,7 @@ impl Shard {
         if self.state.is_resyncing() || self.posture() == Posture::Held || !self.reaches_voters() {
             return;
         }
-        let level = self.wire_level();
+        let level = self.view().wire_level();
         let encode = |step: Step<'_>| Task::new(Context::default(), step).encode_at(level, false);
         if let Some(operation) = self.strong.orphans.next_batch(now, encode) {
             let call = Call {

@@ -1,17 +1,15 @@
 //! Membership: roster entries, the handshake on a link, and start-up.
 
 use super::Shard;
-use crate::protocol::lifecycle::roster::is_entry_of;
 use crate::protocol::lifecycle::roster::{Consequence, INCARNATION_MAX, entry_cell};
-use crate::protocol::lifecycle::startup::{Launch, Startup, StartupView, Unready};
-use crate::protocol::model::cell::Write;
+use crate::protocol::lifecycle::startup::{Launch, Startup, Unready};
 use crate::protocol::model::digest::{Digest, DigestHash};
-use crate::protocol::model::id::{NodeId, Origin, ShardId};
+use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::level::LEVEL_0_3;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
-use crate::protocol::strong::Posture;
+use crate::protocol::strong::{Posture, mode, voters};
 use crate::protocol::wire::boundary::{Lane, Output, Reply};
 use crate::protocol::wire::declaration::Declaration;
 use crate::protocol::wire::event::{Distrust, Event, Misdeed};
@@ -24,11 +22,6 @@ impl Shard {
     /// The members of the roster.
     pub fn members(&self) -> impl Iterator<Item = (NodeId, &Member)> {
         self.roster.members()
-    }
-
-    /// Whether `is_in` holds for most of the members that count towards majorities.
-    pub(crate) fn is_majority(&self, is_in: impl Fn(NodeId) -> bool) -> bool {
-        self.roster.is_majority(&[], is_in)
     }
 
     /// Whether there was no room for a member, so that it is not let in.
@@ -83,7 +76,7 @@ impl Shard {
         let state = member.state;
         let is_own = node == self.state.config().node;
         let declaration = match is_own {
-            true => self.declaration(),
+            true => self.view().declaration(),
             false => Some(Declaration {
                 has_backlog,
                 ..self.roster.declaration(node).cloned().unwrap_or_default()
@@ -91,7 +84,7 @@ impl Shard {
         };
         let levels = if is_own { self.state.level().declared() } else { self.roster.levels(node) };
         let cell = entry_cell(&self.state, node, &member, declaration.as_ref().zip(Some(levels)));
-        let Some((stamp, dot)) = self.write_own(now, [cell], output) else {
+        let Some((stamp, dot)) = self.writer().write_own(now, [cell], output) else {
             return Reply::Exhausted;
         };
         if is_own {
@@ -105,18 +98,6 @@ impl Shard {
     pub(crate) fn enroll_self(&mut self, now: Time, output: &mut Output) -> Reply {
         let member = self.roster.own_entry(&self.state);
         self.enroll(now, self.state.config().node, member, false, output)
-    }
-
-    /// Takes part again after it was told to leave.
-    pub(crate) fn stay(&mut self, now: Time, output: &mut Output) -> Reply {
-        if !self.roster.stay() {
-            return Reply::Nothing;
-        }
-        if self.renew(now, 0, output) {
-            return Reply::Begun;
-        }
-        // Whoever knows that it had left says so when it greets, and by then it may begin anew.
-        self.enroll_self(now, output)
     }
 
     /// Retires another member. If it `may_return`, the cluster keeps a backlog for it.
@@ -150,20 +131,12 @@ impl Shard {
         if self.roster.is_leaving() || !self.resync.may_renew(now) {
             return false;
         }
-        self.begin_life(after, output);
+        self.writer().begin_life(after, output);
         output.events.push(Event::Renewed { origin: self.state.config().origin });
         self.gossip.close_all(&mut self.state, output);
         self.enroll_self(now, output);
         self.greet_all(now, output);
         true
-    }
-
-    /// Takes the next origin, of a life with a greater number than `after`, and one that no other copy
-    /// of this node's directory begins: the number of the present life is part of its dice.
-    pub(crate) fn begin_life(&mut self, after: u64, output: &mut Output) {
-        self.state.begin_incarnation(after, output);
-        self.roster.forget_own_entry();
-        self.gossip.forget_reports();
     }
 
     /// Draws the consequences of entries that have changed.
@@ -194,7 +167,7 @@ impl Shard {
     pub(crate) fn rest(&mut self, now: Time, output: &mut Output) {
         self.state.set_now(now);
         self.gossip.take_up_pushes(output);
-        if self.wire_level() >= LEVEL_0_3
+        if self.view().wire_level() >= LEVEL_0_3
             && !self.state.is_resyncing()
             && !self.roster.is_leaving()
             && self.roster.begin_rest(&self.state, &self.gossip)
@@ -214,27 +187,6 @@ impl Shard {
         }
     }
 
-    /// The members that have set orphans aside, and how many.
-    pub(crate) fn orphans_by_member(&self) -> impl Iterator<Item = (NodeId, usize)> {
-        let staying = self.members().filter(|(_, member)| member.state != State::Left);
-        staying.filter_map(|(node, _)| Some((node, self.roster.declaration(node)?.orphans?.get())))
-    }
-
-    /// The active members that stopped in order and are not linked.
-    pub(crate) fn resting(&self) -> impl Iterator<Item = NodeId> {
-        let members = self.roster.actives().map(|(node, _)| node);
-        members.filter(|it| self.roster.rests(*it) && !self.gossip.is_linked(&self.state, *it))
-    }
-
-    /// Meets a peer with which a link has come up.
-    pub(crate) fn meet(&mut self, now: Time, peer: NodeId, output: &mut Output) {
-        self.roster.linked(peer);
-        if self.roster.lacks_own_entry(&self.state) {
-            self.enroll_self(now, output);
-        }
-        self.greet(now, peer, true, output);
-    }
-
     /// Greets a peer.
     pub(crate) fn greet(&mut self, now: Time, peer: NodeId, asks: bool, output: &mut Output) {
         if self.resync.is_unsynced() {
@@ -244,8 +196,9 @@ impl Shard {
         else {
             return;
         };
-        let (knows, direct) = (self.knows(peer), self.posture() == Posture::Direct);
-        let mut greet = Greet { knows, direct, start: self.start(), ..greet };
+        let (view, direct) = (*self.view(), self.posture() == Posture::Direct);
+        let (knows, start) = (voters::knows(view, peer), self.strong.control.switch.start(view));
+        let mut greet = Greet { knows, direct, start, ..greet };
         if self.state.fold().is_some()
             && self.gossip.peers().live(peer).is_some_and(|it| it.is_stale)
         {
@@ -264,28 +217,6 @@ impl Shard {
     pub(crate) fn ask_greeting(&mut self, now: Time, peer: NodeId, output: &mut Output) {
         if self.gossip.is_greeting_due(&self.state, now, peer) {
             self.greet(now, peer, true, output);
-        }
-    }
-
-    /// Asks some peers that are not cleared both ways to greet: a greeting was lost.
-    pub(crate) fn ask_uncleared(&mut self, now: Time, output: &mut Output) {
-        let peers = self.gossip.uncleared(&self.state, now);
-        peers.into_iter().for_each(|peer| self.greet(now, peer, true, output));
-    }
-
-    /// Takes no notice of a message that does not count.
-    pub(crate) fn pass_over(
-        &mut self,
-        now: Time,
-        peer: NodeId,
-        origin: Origin,
-        output: &mut Output,
-    ) {
-        self.state.counters_mut().messages_gated += 1;
-        let late = self.roster.is_other_life(peer, origin);
-        let cleared = self.gossip.peers().live(peer).is_some_and(|link| link.takes && link.gives);
-        if !late && !cleared {
-            self.ask_greeting(now, peer, output);
         }
     }
 
@@ -318,8 +249,11 @@ impl Shard {
             return;
         }
         let meets = match greet.knows.take() {
-            Some(knows) => self.receive_knows(now, (peer, epoch), *knows, output),
-            None => self.reach_epoch(epoch, output),
+            Some(knows) => {
+                self.strong.log.hear_clock(now, peer, knows.wall);
+                self.step(now, output, |it, cx| it.voters.receive_knows(cx, (peer, epoch), *knows))
+            }
+            None => self.step(now, output, |_, cx| voters::reach_epoch(cx, epoch)),
         };
         if !meets {
             return;
@@ -331,7 +265,7 @@ impl Shard {
         if greet.direct {
             self.state.stop_hesitating();
         }
-        self.hear_of_start(peer, greet.start, output);
+        self.step(now, output, |it, cx| it.switch.hear_of_start(cx, peer, greet.start));
         let Some(new_life) = self.roster.meet(peer, origin, &greet) else {
             self.state.counters_mut().messages_gated += 1;
             if self.roster.is_older(peer, greet.incarnation) {
@@ -352,7 +286,9 @@ impl Shard {
         if new_life {
             self.gossip.close(&mut self.state, peer, output);
         }
-        if self.is_stranger_to(&greet) && self.rebuild(now, Distrust::Behind, Some(peer), output) {
+        if self.view().is_stranger_to(&greet)
+            && self.rebuild(now, Distrust::Behind, Some(peer), output)
+        {
             return self.resync.note_stranger();
         }
         if greet.filling && self.gossip.source() == Some(peer) {
@@ -373,7 +309,7 @@ impl Shard {
             && (covered || greet.filling)
             && let Some(entry) = greet.entry.take()
         {
-            self.take_entry(peer, origin, entry, output);
+            self.writer().take_entry(peer, origin, entry, output);
         }
         self.read_clocks(now);
         let standing = self.roster.standing((peer, origin), &greet, covered);
@@ -381,19 +317,6 @@ impl Shard {
         if let Some(enrolled) = self.hear_own_standing(now, (peer, epoch), &greet, output) {
             self.open_link(now, (peer, origin), &greet, (standing, new_life, enrolled), output);
         }
-    }
-
-    /// Whether this node has forgotten deletes, has never had a peer, and shares no history with a peer's cluster.
-    fn is_stranger_to(&self, greet: &Greet) -> bool {
-        !self.state.horizon().is_empty()
-            && greet.rank.members > 1
-            && !greet.filling
-            && self.members().all(|(node, _)| node == self.state.config().node)
-            && greet
-                .digest
-                .0
-                .iter()
-                .all(|(origin, _)| self.state.context().last(origin, u64::MAX) == 0)
     }
 
     /// Acts on what a peer says of this node. Returns whether this node has enrolled again; `None` if the
@@ -453,95 +376,31 @@ impl Shard {
         }
     }
 
-    /// Takes a peer's own entry out of its greeting.
-    pub(crate) fn take_entry(
-        &mut self,
-        peer: NodeId,
-        origin: Origin,
-        entry: Write,
-        output: &mut Output,
-    ) {
-        if !is_entry_of((peer, origin), &entry) || self.state.judge(&entry).is_err() {
-            return;
-        }
-        self.state.reach(entry.stamp.lamport);
-        self.merge(entry, output);
-    }
-
-    /// Retires members that this node replaces, if it is linked with a majority of the rest. Returns
-    /// whether none of them is left.
-    pub(crate) fn replace(&mut self, now: Time, nodes: &[NodeId], output: &mut Output) -> bool {
-        let Some(replaced) = self.roster.replaceable(&self.state, &self.gossip, nodes) else {
-            return false;
-        };
-        for node in replaced {
-            let may_return = self.launched().is_none_or(|it| self.roster.may_return(node, it.site));
-            self.retire(now, node, may_return, output);
-            self.state.notify(Notice::Info(format!(
-                "this node replaces member {node}, which is now retired"
-            )));
-        }
-        true
-    }
-
     /// Sets the wire levels that this node speaks, before its first input.
     pub(crate) fn support_levels(&mut self, levels: Levels) {
         self.state.support_levels(levels, self.roster.level_in_use());
     }
 
-    /// The cluster's wire level. Use a message or log operation of level N only if this is at least N.
-    #[inline]
-    pub(crate) fn wire_level(&self) -> u8 {
-        self.state.level().get()
-    }
-
-    /// The highest wire level of each other active member, whether it is up or down.
-    pub(crate) fn member_levels(&self) -> impl Iterator<Item = (NodeId, u8)> {
-        let others = self.roster.actives().filter(|(node, _)| *node != self.state.config().node);
-        others.map(|(node, _)| (node, self.roster.levels(node).max))
-    }
-
     /// Follows a level that another member has raised, or raises it once all members speak a higher one.
     pub(super) fn settle_level(&mut self, now: Time, output: &mut Output) {
         // A data shard may move to any node, so its own members do not decide.
-        if self.launched().is_some_and(|launch| launch.is_placed) {
+        if self.view().launched().is_some_and(|launch| launch.is_placed) {
             return;
         }
         let mut has_risen = self.state.raise_level(self.roster.level_in_use());
         // A peer that is leaving the roster still has to hand over its vote.
         let linked = self.peers().map(|peer| self.roster.levels(peer).max);
-        let others = self.member_levels().map(|(_, max)| max).chain(linked);
+        let others = self.view().member_levels().map(|(_, max)| max).chain(linked);
         if let Some(next) = self.state.level().next(others)
-            && self.knows_all_members(now)
+            && self.view().knows_all_members(now)
         {
             has_risen |= self.state.raise_level(next);
             self.enroll_self(now, output);
         }
         if has_risen {
-            let level = self.wire_level();
+            let level = self.view().wire_level();
             self.state.notify(Notice::Info(format!("the cluster now uses wire level {level}")));
         }
-    }
-
-    /// Has a data shard rise to the level of the control shard.
-    pub(crate) fn follow_level(&mut self, level: u8) {
-        self.state.raise_level(level);
-    }
-
-    /// Whether the roster is complete: this node has caught up with its cluster, or expects none.
-    fn knows_all_members(&self, now: Time) -> bool {
-        let expects_none = self.launched().is_some() && self.state.config().alone_after.is_some();
-        let has_joined = self.startup.as_ref().is_some_and(Startup::has_joined);
-        (has_joined || expects_none && self.unready(now).is_none())
-            && !self.state.is_resyncing()
-            && !self.roster.is_leaving()
-    }
-
-    /// What this node's roster entry declares.
-    pub(crate) fn declaration(&self) -> Option<Declaration> {
-        let launch = self.launched()?;
-        let (site, dialect) = (Some(launch.site), launch.dialect.cloned());
-        Some(self.roster.declare(Declaration { site, dialect, ..self.flag_declaration() }))
     }
 
     /// Tells a shard how it was started, before its first input. Without this call it follows no flag,
@@ -551,95 +410,37 @@ impl Shard {
         self.startup = Some(Startup::new(now, launch, is_new));
         self.folding.start(now, launch.folds);
         self.backlog.set_size(launch.backlog_size);
-        self.store_flag(output);
-    }
-
-    /// Says why start-up has not finished.
-    pub(crate) fn unready(&self, now: Time) -> Option<Unready> {
-        let startup = self.startup.as_ref().filter(|startup| !startup.is_ready())?;
-        startup.unready(now, &self.startup_view())
-    }
-
-    pub(crate) fn launched(&self) -> Option<&Launch> {
-        self.startup.as_ref().map(Startup::launch)
-    }
-
-    /// Whether [`Self::advance_startup`] has work to do.
-    pub(crate) fn is_starting(&self) -> bool {
-        self.startup.as_ref().is_some_and(|it| it.is_starting(self.peers().next().is_some()))
+        self.step(self.state.now(), output, |it, cx| it.switch.store_flag(cx));
     }
 
     pub(crate) fn advance_startup(&mut self, now: Time, output: &mut Output) {
-        let Some(startup) = self.startup.as_ref().filter(|_| self.is_starting()) else { return };
+        let Some(startup) = self.startup.as_ref().filter(|_| self.view().is_starting()) else {
+            return;
+        };
         // The flag and the greetings below must still see the old stage.
-        let (mut next, view) = (startup.clone(), self.startup_view());
+        let (mut next, view) = (startup.clone(), self.view().startup_view());
         if next.advance(now, self.peers(), &view) && !next.launch().is_placed {
-            let replaces = self.succeed_predecessors(&next, output);
+            let (latest, replaces) = self.view().predecessors(&next);
+            self.step(self.state.now(), output, |_, cx| mode::inherit_flag(cx, latest));
             next.replace(replaces);
         }
-        if self.unready(now) == Some(Unready::NotVoting) {
+        if self.view().unready(now) == Some(Unready::NotVoting) {
             // Only a voter's handshake says that a change of the voter set is complete.
-            let voters: Vec<_> = self.peers().filter(|peer| self.votes(*peer)).collect();
+            let voters: Vec<_> = self.peers().filter(|peer| self.view().votes(*peer)).collect();
             voters.into_iter().for_each(|voter| self.ask_greeting(now, voter, output));
         }
-        if !self.state.is_resyncing() && self.replace(now, next.replaces(), output) {
+        if !self.state.is_resyncing()
+            && let Some(replaced) =
+                self.roster.replaceable(&self.state, &self.gossip, next.replaces())
+        {
+            for node in replaced {
+                self.retire(now, node, self.roster.may_return(node, next.launch().site), output);
+                self.state.notify(Notice::Info(format!(
+                    "this node replaces member {node}, which is now retired"
+                )));
+            }
             next.replace(Vec::new());
         }
         self.startup = Some(next);
-    }
-
-    pub(crate) fn startup_view(&self) -> StartupView {
-        let members = self.roster.actives().map(|(node, _)| node);
-        StartupView {
-            has_peer: self.peers().next().is_some(),
-            has_open_link: self.peers().any(|peer| self.is_open_to(peer)),
-            has_all_links: members.chain(self.peers()).all(|node| self.is_open_to(node)),
-            has_members: self.roster.actives().count() > 1,
-            has_data: !self.state.vector().is_empty(),
-            is_durable: self.state.keeps_records(),
-            is_catching_up: self.state.is_resyncing()
-                || self.gossip.source().is_some()
-                || self.gossip.backlog(&self.state) > 0,
-            owes_vote: self.owes_vote(),
-            is_strong: self.has_log(),
-            is_switch_due: self.is_switch_due(),
-            awaits_strong: self.awaits_strong(),
-        }
-    }
-
-    /// Takes over the flag of the latest predecessor, and returns the members to retire.
-    pub(crate) fn succeed_predecessors(
-        &mut self,
-        startup: &Startup,
-        output: &mut Output,
-    ) -> Vec<NodeId> {
-        let mut nodes = self.roster.predecessors(
-            &self.state,
-            &self.gossip,
-            startup.launch().site,
-            startup.is_new(),
-        );
-        nodes.retain(|node| !startup.has_met(*node));
-        let recency =
-            |node: &NodeId| (self.roster.active(*node).is_some(), self.roster.stamp(*node));
-        let latest = nodes.iter().copied().max_by_key(recency);
-        // A partitioned node that is down may return with data, whatever the control shard's mode is.
-        let keeps_absent =
-            self.state.config().shard == ShardId::CONTROL && self.state.keeps_records();
-        if nodes.is_empty()
-            && !keeps_absent
-            && startup.is_new()
-            && self.has_log()
-            && self.links_most_voters()
-        {
-            // Whatever its name, a newcomer takes the place of a voter that is down. In strong mode that
-            // voter accepts no writes on its own.
-            let mut members = self.roster.actives().map(|(node, _)| node);
-            nodes.extend(members.find(|it| {
-                self.votes(*it) && !self.gossip.is_linked(&self.state, *it) && !startup.has_met(*it)
-            }));
-        }
-        self.inherit_flag(latest, output);
-        nodes
     }
 }

@@ -11,9 +11,8 @@
 //!
 //! # Components
 //! The shard owns the replicated state and one value of each component, and routes between them: a component
-//! decides, and the shard does what involves several. `clients` takes requests, `replication` merges writes,
-//! `members` runs handshakes, `upkeep` runs collection, expiry, folding and joins, and `log`, `voters` and `switch` serve
-//! strong mode.
+//! decides, and the shard does what involves several. `clients` takes requests, `replication` deltas and copies, and
+//! `members` handshakes. `upkeep` runs collection, expiry, folding and joins, and `log` and `control` serve strong mode.
 //!
 //! # Eventual mode
 //! A request is applied at once, stamped above everything seen, and pushed to the peers (`gossip`).
@@ -24,12 +23,12 @@
 //! Sources: Demers et al. 1987 for rounds; van Renesse et al. 2008, "Efficient Reconciliation and
 //! Flow Control for Anti-Entropy Protocols", for budgets; Lamport 1978 for stamps.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::time::Duration;
 
 use crate::protocol::command::operation::Mode;
 use crate::protocol::gossip::Gossip;
-use crate::protocol::gossip::overlay::{Arrival, Overlay};
 use crate::protocol::lifecycle::backlog::Backlog;
 use crate::protocol::lifecycle::eviction::Eviction;
 use crate::protocol::lifecycle::expiry::Expiry;
@@ -39,6 +38,7 @@ use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::lifecycle::stability::Collection;
 use crate::protocol::lifecycle::startup::Startup;
 use crate::protocol::lifecycle::sweep::Sweep;
+use crate::protocol::lifecycle::write_path::WritePath;
 use crate::protocol::model::config::{Config, Tuning};
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::NodeId;
@@ -51,38 +51,40 @@ use crate::protocol::state::clock::Clock;
 use crate::protocol::state::waiters::Waiters;
 use crate::protocol::store::{Cursor, Fingerprint, Reader, Store};
 use crate::protocol::strong::Strong;
+use crate::protocol::strong::context::View;
+use crate::protocol::strong::log::Log;
+use crate::protocol::strong::replica_view::ReplicaView;
 use crate::protocol::wire::boundary::{Counters, Input, Output, Reply};
 use crate::protocol::wire::chunk::Progress;
 use crate::protocol::wire::event::{Conflict, Distrust};
 use crate::protocol::wire::message::{Envelope, Message, Scope};
-use crate::protocol::wire::notice::Notice;
+use crate::protocol::wire::outcome::Refusal;
 use crate::protocol::wire::record::Append;
 
 #[cfg(test)]
 pub(crate) use crate::protocol::state::Careless;
 
 mod clients;
+mod control;
 mod log;
 mod members;
 pub(crate) mod narration;
 pub mod recovery;
 mod replication;
-mod switch;
 mod upkeep;
-mod voters;
 
 /// One partition of the key space at one node. See the module's documentation.
 pub struct Shard {
     pub(crate) state: Replicated,
-    pub(super) gossip: Gossip,
+    pub(crate) gossip: Gossip,
     pub(super) roster: Roster,
     pub(super) collection: Collection,
-    pub(super) backlog: Backlog,
+    pub(crate) backlog: Backlog,
     pub(super) expiry: Expiry,
     pub(super) folding: Folding,
     pub(super) resync: Resync,
-    pub(super) strong: Strong,
-    pub(super) eviction: Eviction,
+    pub(crate) strong: Strong,
+    pub(crate) eviction: Eviction,
     pub(super) sweep: Sweep,
     pub(super) waiters: Waiters,
     startup: Option<Startup>,
@@ -122,6 +124,22 @@ impl Shard {
         Self::risen(Replicated::empty(config), None, Strong::default())
     }
 
+    /// Read access to the components.
+    #[inline]
+    pub(crate) fn view(&self) -> ReplicaView<'_> {
+        let Self { state, gossip, roster, startup, strong, .. } = self;
+        let (standing, log) = (&strong.standing, &strong.log);
+        let view = View { state, gossip, roster, startup: startup.as_ref(), standing, log };
+        ReplicaView { view, strong }
+    }
+
+    /// The way into the store.
+    #[inline]
+    pub(super) fn writer(&mut self) -> WritePath<'_> {
+        let Self { state, gossip, roster, expiry, collection, waiters, .. } = self;
+        WritePath { state, gossip, roster, expiry, collection, waiters }
+    }
+
     /// What the shard was told when it started, or since then.
     pub fn config(&self) -> &Config {
         self.state.config()
@@ -135,16 +153,6 @@ impl Shard {
         if is_retimed {
             self.gossip.retune(&mut self.state);
         }
-    }
-
-    /// Lets writes travel by `overlay` until the next restart.
-    pub(crate) fn use_overlay(&mut self, overlay: Overlay) {
-        self.gossip.use_overlay(overlay);
-    }
-
-    /// How peers' writes came here, if the overlay keeps that.
-    pub(crate) fn arrivals(&self) -> &[Arrival] {
-        self.gossip.arrivals()
     }
 
     /// The cells.
@@ -169,7 +177,7 @@ impl Shard {
 
     /// The peers that are up.
     pub fn peers(&self) -> impl Iterator<Item = NodeId> {
-        self.gossip.peers().ids().filter(|peer| !self.is_foreign(*peer))
+        self.view().peers()
     }
 
     /// What was counted.
@@ -193,8 +201,19 @@ impl Shard {
     pub fn handle(&mut self, now: Time, input: Input<'_>, output: &mut Output) {
         self.state.set_now(now);
         self.gossip.take_up_pushes(output);
-        if self.halted().is_some() {
-            return self.handle_halted(&input, output);
+        if self.view().halted().is_some() {
+            // Requests that were under way time out as usual.
+            if let Input::Request(token, _) = input {
+                output.reply.push((token, Reply::Refused(Refusal::NoQuorum)));
+            }
+            self.give_up_requests(now, output);
+            self.waiters.release_all(self.strong.requests.answered());
+            self.strong.log.cancel_poll();
+            if self.strong.requests.waits() {
+                self.strong.log.poll_later(now);
+            }
+            output.wake = self.next_wake();
+            return;
         }
         match input {
             Input::Request(token, request) => {
@@ -211,7 +230,12 @@ impl Shard {
             }
             Input::Message(peer, envelope) => self.receive(now, peer, envelope, output),
             Input::PeerUp(peer, round_trip) => self.peer_up(now, peer, round_trip, output),
-            Input::PeerDown(peer) => self.peer_down(now, peer, output),
+            Input::PeerDown(peer) => {
+                self.roster.unlinked(peer, now);
+                self.gossip.link_down(&mut self.state, now, peer, output);
+                self.strong.requests.lost_voter(peer, output);
+                self.strong.poll_voters(now);
+            }
             Input::Durable(token) => self.made_durable(now, token, output),
             Input::Wake(wall) => {
                 self.hear_time(now, wall);
@@ -259,7 +283,7 @@ impl Shard {
     }
 
     pub(super) fn next_wake(&self) -> Option<Time> {
-        if self.halted().is_some() {
+        if self.view().halted().is_some() {
             return self.strong.log.next_poll();
         }
         let deadlines = [
@@ -284,18 +308,16 @@ impl Shard {
             return;
         }
         self.collection.linked(peer);
-        match self.state.config().roster {
-            true => self.meet(now, peer, output),
-            false => self.gossip.open_first_round(&mut self.state, now, peer, output),
+        if self.state.config().roster {
+            self.roster.linked(peer);
+            if self.roster.lacks_own_entry(&self.state) {
+                self.enroll_self(now, output);
+            }
+            self.greet(now, peer, true, output);
+        } else {
+            self.gossip.open_first_round(&mut self.state, now, peer, output);
         }
         self.gossip.start_rounds(&mut self.state, now);
-    }
-
-    fn peer_down(&mut self, now: Time, peer: NodeId, output: &mut Output) {
-        self.roster.unlinked(peer, now);
-        self.gossip.link_down(&mut self.state, now, peer, output);
-        self.strong.requests.lost_voter(peer, output);
-        self.strong_round(now);
     }
 
     fn receive(&mut self, now: Time, peer: NodeId, envelope: Envelope, output: &mut Output) {
@@ -316,12 +338,16 @@ impl Shard {
             }
             return;
         }
-        if envelope.message.brings_writes() && !self.fence_admits(peer) {
+        if envelope.message.brings_writes() && !self.view().fence_admits(peer) {
             self.state.counters_mut().messages_gated += 1;
             return;
         }
         if !self.admits(peer, origin, &envelope.message) {
-            return self.pass_over(now, peer, origin, output);
+            self.state.counters_mut().messages_gated += 1;
+            if !self.roster.is_other_life(peer, origin) && !self.view().is_open_to(peer) {
+                self.ask_greeting(now, peer, output);
+            }
+            return;
         }
         match envelope.message {
             Message::Greet(greet) => self.receive_greet(now, peer, (origin, epoch), *greet, output),
@@ -336,7 +362,11 @@ impl Shard {
                     output,
                 );
             }
-            Message::Push { writes, relay } => self.receive_push(now, peer, writes, relay, output),
+            Message::Push { mut writes, relay } => {
+                Log::sift(&self.strong.standing, &mut writes);
+                let has_log = self.view().has_log();
+                self.writer().receive_push(now, peer, writes, relay, has_log, output);
+            }
             Message::Open { round, hash, fingerprint, digest, wish } => {
                 if self.gossip.receive_open(
                     &mut self.state,
@@ -371,7 +401,7 @@ impl Shard {
                 self.gossip.receive_decline(&self.state, peer, round, output)
             }
             Message::Ask { round, dot } => {
-                self.tell_decisions(now, output);
+                self.strong.log.tell_decisions(&mut self.state, now, output);
                 self.gossip.receive_ask(&self.state, peer, round, dot, output);
             }
             // Links and subscribers are the caller's affair.
@@ -422,11 +452,14 @@ impl Shard {
                     self.greet(now, partner, true, output);
                 }
                 if self.state.config().roster {
-                    self.ask_uncleared(now, output);
+                    // A handshake was lost.
+                    for peer in self.gossip.uncleared(&self.state, now) {
+                        self.greet(now, peer, true, output);
+                    }
                 }
             }
             self.gossip.end_round(&self.state, now);
-            self.strong_round(now);
+            self.strong.poll_voters(now);
         }
         self.gossip.give_up_stalled(&mut self.state, now, output);
     }
@@ -434,7 +467,13 @@ impl Shard {
     /// What was there when this number was given out is durable now.
     pub(crate) fn made_durable(&mut self, now: Time, token: u64, output: &mut Output) {
         self.state.note_durable(token);
-        self.log_durable(now, token, output);
+        while let Some((to, word)) = self.strong.log.take_gated(token) {
+            self.say_or_hear(now, to, word, output);
+        }
+        let mut todo = VecDeque::from(self.strong.log.note_durable(now, token));
+        while let Some(done) = todo.pop_front() {
+            self.carry_on(now, done, &mut todo, output);
+        }
         if self.resync.note_durable(token) {
             self.greet_all(now, output);
         }
@@ -443,7 +482,7 @@ impl Shard {
     /// Brings the [`ReplicaState`] up to date.
     pub(crate) fn publish_state(&self) {
         self.state.store().reader().replica_state().update(Facts {
-            is_halted: self.halted().is_some(),
+            is_halted: self.view().halted().is_some(),
             is_fetching: self.resync.is_loading(&self.gossip, self.state.now())
                 || self.gossip.is_far_behind(),
             awaits_mode: self.state.config().hesitates.is_some() && self.mode() == Mode::Eventual,
@@ -464,11 +503,6 @@ impl Shard {
     /// Whether this node holds a dot and all before it of its origin.
     pub fn holds(&self, dot: Dot) -> bool {
         self.state.holds(dot)
-    }
-
-    /// Takes the queued notices, oldest first.
-    pub(crate) fn take_notices(&mut self) -> Vec<Notice> {
-        self.state.take_notices()
     }
 
     /// Whether cells and orphans take as much memory as they may. What peers wrote is taken all the same:
@@ -510,11 +544,6 @@ impl Shard {
     /// The clock that stamps client writes.
     pub fn clock(&self) -> Clock {
         self.state.clock()
-    }
-
-    /// The remembered conflicts with the time of each, newest first.
-    pub(crate) fn latest_conflicts(&self) -> impl Iterator<Item = (Time, &Conflict)> {
-        self.state.latest_conflicts()
     }
 
     /// When pushes that wait for others are to leave: by [`Shard::finish`].

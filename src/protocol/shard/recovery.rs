@@ -29,6 +29,7 @@ use crate::protocol::model::fold::Context;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
+use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::{Recording, Recovered, Replicated, hold_beaten, life_after};
 use crate::protocol::store::Store;
@@ -378,7 +379,13 @@ impl Recovery {
         let strong = Strong::risen(standing, self.group, self.orphans);
         let (mut shard, mut output) = (Shard::risen(state, need, strong), Output::default());
         output.append = append;
-        shard.retire_backed_up_members(&mut output);
+        // The first start of a restored directory retires the members of the backed-up cluster.
+        if std::mem::take(&mut shard.strong.standing.lineage.has_old_roster) {
+            for node in shard.view().members_without(&[shard.config().node]) {
+                shard.retire(Time::START, node, false, &mut output);
+            }
+            shard.state.record_standing(&shard.strong.standing, &mut output);
+        }
         (shard, output.append)
     }
 }
@@ -392,7 +399,7 @@ mod tests {
     use crate::protocol::model::config::Durability;
     use crate::protocol::model::id::NodeId;
     use crate::protocol::model::stamp::Epoch;
-    use crate::protocol::model::time::{Time, WallTime};
+    use crate::protocol::model::time::WallTime;
     use crate::protocol::store::Cursor;
     use crate::protocol::store::prevails;
     use crate::protocol::wire::boundary::{Input, Output, Request, Token};
@@ -571,7 +578,7 @@ mod tests {
         let mut lives: Vec<_> = (1..=3)
             .map(|dice| {
                 let (mut shard, _) = Recovery::new(7).into_shard(config(Durability::Always), dice);
-                shard.begin_life(told, &mut Output::default());
+                shard.writer().begin_life(told, &mut Output::default());
                 shard.config().incarnation
             })
             .chain([told])

@@ -1,26 +1,23 @@
 //! Background work: clocks, tombstone collection, expiry, folding, the backlog and joins.
 
-use std::time::Duration;
-
 use super::Shard;
-use crate::protocol::lifecycle::expiry::{LogView, claim_cell};
-use crate::protocol::lifecycle::folding::{Needed, Step, can_apply};
-use crate::protocol::lifecycle::join::{Obstacle, Peer, Plan, Trust, plan};
+use crate::protocol::lifecycle::folding::Step;
+use crate::protocol::lifecycle::folding::{Needed, can_apply};
+use crate::protocol::lifecycle::join::{Peer, Plan};
 use crate::protocol::lifecycle::stability::{Collection, CollectionStatus};
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::fold::Fold;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::level::{LEVEL_0_3, LEVEL_0_4};
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::clock::Clock;
-use crate::protocol::store::claim::{Claim, GRACE};
+use crate::protocol::store::claim::GRACE;
 use crate::protocol::store::deadlines::bound_before;
 use crate::protocol::strong::STEP_MILLISECONDS_MIN;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::{Distrust, Event};
-use crate::protocol::wire::member::{Greet, State};
+use crate::protocol::wire::member::Greet;
 use crate::protocol::wire::notice::Notice;
 
 impl Shard {
@@ -79,12 +76,6 @@ impl Shard {
         )
     }
 
-    /// Explains an out-of-memory error that an absent member causes, with the command that ends it.
-    pub(crate) fn memory_advice(&self) -> Option<String> {
-        let waits = self.state.store().tombstones() > 0 || self.expiry.has_ended_keys(&self.state);
-        waits.then(|| self.roster.absence_advice(&self.state, &self.gossip)).flatten()
-    }
-
     /// Collects tombstones, if the time has come and everybody has them.
     pub(crate) fn collect(&mut self, now: Time, output: &mut Output) {
         if !self.collection.begin_step(&self.state, now) {
@@ -140,26 +131,6 @@ impl Shard {
         }
     }
 
-    /// About how many bytes of the node's backlog this replica has, and the node's limit.
-    pub(crate) fn backlog_bytes(&self) -> (usize, usize) {
-        (self.backlog.bytes(&self.state, &self.roster), self.backlog.size(&self.state))
-    }
-
-    /// Takes how many bytes of the node's backlog its other replicas have.
-    pub(crate) fn share_backlog(&mut self, other_bytes: usize) {
-        self.backlog.set_other_bytes(other_bytes);
-    }
-
-    /// The peer whose full copy this replica fetches.
-    pub(crate) fn source(&self) -> Option<NodeId> {
-        self.gossip.source()
-    }
-
-    /// Whether the cluster keeps a backlog for this retired member.
-    pub(crate) fn has_backlog(&self, node: NodeId) -> bool {
-        self.roster.has_backlog(node)
-    }
-
     /// Forgets what is ripe for everybody, and claims what can be claimed, if the time has come.
     pub(crate) fn expire(&mut self, now: Time, output: &mut Output) {
         let Some(ended) = self.expiry.begin_step(&mut self.state, &self.gossip, now, output) else {
@@ -169,10 +140,15 @@ impl Shard {
             // There may be no deletion that would see to it.
             self.retire_the_lost(now, output);
         }
-        self.move_the_log(now, output);
+        // An idle log must pass the deadlines too, or a node that is out of memory would never purge a key.
+        let first = self.state.store().first_deadline();
+        let log = self.strong.log.wall(&self.strong.standing);
+        if log.zip(first).is_some_and(|(log, deadline)| bound_before(log) < deadline) {
+            self.propose_time(now, self.state.wall(), output);
+        }
         self.state.make_reportable(output);
         let Some(stable) = self.collection.stable(&self.state, &self.roster) else { return };
-        let log = self.log_view(now);
+        let log = self.view().log_view(now);
         if let Some(claim) = self.expiry.advance(
             &mut self.state,
             &self.gossip,
@@ -181,46 +157,7 @@ impl Shard {
             &log,
             output,
         ) {
-            self.make_claim(now, claim, output);
-        }
-    }
-
-    pub(crate) fn log_view(&self, now: Time) -> LogView {
-        let others = self
-            .roster
-            .actives()
-            .map(|(node, _)| node)
-            .filter(|node| *node != self.state.config().node);
-        LogView {
-            other_voters: self.has_log().then(|| others.filter(|node| self.votes(*node)).collect()),
-            wall: self.strong.log.wall(&self.strong.standing),
-            rewinds: self
-                .strong
-                .log
-                .clocks_behind_log(&self.state, &self.strong.standing, now)
-                .is_some(),
-            is_fenced: self.is_fenced(),
-        }
-    }
-
-    /// Writes what this node claims from now on.
-    pub(crate) fn make_claim(&mut self, now: Time, claim: Claim, output: &mut Output) {
-        let Some((claim, cell)) = claim_cell(&mut self.state, claim, output) else { return };
-        if let Some((stamp, dot)) = self.write_own(now, [cell], output) {
-            output.events.push(Event::Claimed { dot });
-            self.expiry.note_claim(&mut self.state, now, claim, stamp);
-        }
-    }
-
-    /// Sees to it that the log's time goes on where nothing is asked of it while keys have ended: else
-    /// nothing would be forgotten, and who refuses writes for lack of memory would refuse them for ever.
-    pub(crate) fn move_the_log(&mut self, now: Time, output: &mut Output) {
-        let wall = self.state.wall();
-        let behind = |log: WallTime| {
-            self.state.store().first_deadline().is_some_and(|deadline| bound_before(log) < deadline)
-        };
-        if self.strong.log.wall(&self.strong.standing).is_some_and(behind) {
-            self.propose_time(now, wall, output);
+            self.writer().make_claim(now, claim, output);
         }
     }
 
@@ -233,7 +170,7 @@ impl Shard {
         if !self.state.is_resyncing() {
             self.retire_the_lost(now, output);
         }
-        if !self.leads_folds() {
+        if !self.view().leads_folds() {
             return self.folding.pause(now);
         }
         let ledger = self.strong.ledger();
@@ -253,29 +190,12 @@ impl Shard {
                     collection.exchange_reports(state, gossip, roster, peer, true, output);
                 }
             }
-            Step::Write(cell) => match self.write_own(now, [cell], output) {
+            Step::Write(cell) => match self.writer().write_own(now, [cell], output) {
                 Some((stamp, _)) => self.folding.note_written(&self.state, stamp),
                 None => self.folding.give_up(),
             },
             Step::Apply(fold) => self.apply_fold(now, fold, None, output),
         }
-    }
-
-    fn leads_folds(&self) -> bool {
-        let (own, ledger) = (self.state.config().node, self.strong.ledger());
-        // A member that has left is still handing over its writes.
-        let has_left = |peer| self.roster.member(peer).is_some_and(|it| it.state == State::Left);
-        self.wire_level() >= LEVEL_0_3
-            && self.roster.awaited().all(|(node, _)| node >= own && self.is_open_to(node))
-            && !self.peers().any(|peer| has_left(peer) || self.fills_itself(peer))
-            && ledger.opened.as_ref().is_none_or(|it| self.state.vector().spans(&it.base.0))
-            && ledger.is_ready(self.state.vector())
-            && !(self.state.is_resyncing()
-                || self.roster.is_leaving()
-                || self.gossip.source().is_some())
-            && !(self.is_switching()
-                || self.is_recovering()
-                || self.strong.standing.is_superseded())
     }
 
     /// Applies a fold, and greets every peer but the one whose handshake is being answered.
@@ -293,16 +213,6 @@ impl Shard {
         }
     }
 
-    /// Whether strong mode began without the fold that this node has applied.
-    fn has_void_fold(&self) -> bool {
-        let (Some(fold), Some(opened)) = (self.state.fold(), &self.strong.ledger().opened) else {
-            return false;
-        };
-        fold.terms.epoch < opened.epoch
-            && opened.base.0.floor() <= fold.floor().0
-            && !opened.base.0.contains(fold.terms.marker)
-    }
-
     /// The part of a handshake that concerns folds. Returns whether the handshake goes on.
     pub(crate) fn meet_fold(
         &mut self,
@@ -316,7 +226,7 @@ impl Shard {
             return true;
         }
         // A fold from outside the fence would not be part of the switch's base.
-        if theirs > ours && self.fence_admits(peer) {
+        if theirs > ours && self.view().fence_admits(peer) {
             let opened = self.strong.ledger().opened.as_ref().map(|it| it.epoch);
             let fold = self.state.store().fold_record(greet.digest.0.marker());
             if let Some(fold) =
@@ -389,8 +299,12 @@ impl Shard {
         self.strong.log.stop_following(&self.state, &mut self.strong.standing, output);
         self.state.begin_resync();
         self.state.counters_mut().rebuilds += 1;
-        self.begin_life(0, output);
+        self.writer().begin_life(0, output);
         self.gossip.close_all(&mut self.state, output);
+        if why == Distrust::Differs {
+            // What differed from the cells that were here says nothing of those to come.
+            self.gossip.give_up_repair();
+        }
         output.events.push(Event::Rebuilding { why });
         self.enroll_self(now, output);
         self.greet_all(now, output);
@@ -399,9 +313,9 @@ impl Shard {
 
     /// Resyncs if a switch has gone on without this member's writes, or without its fold.
     pub(crate) fn resync_if_left_out(&mut self, now: Time, output: &mut Output) {
-        if !self.strong.standing.left_out && self.has_void_fold() {
+        if !self.strong.standing.left_out && self.view().has_void_fold() {
             self.strong.standing.left_out = true;
-            self.record_standing(output);
+            self.state.record_standing(&self.strong.standing, output);
         }
         if self.strong.standing.left_out {
             self.rebuild(now, Distrust::LeftOut, None, output);
@@ -428,9 +342,12 @@ impl Shard {
     /// Joins the source's copy with this replica's data. Without one, a resync goes on with what is here.
     pub(crate) fn join(&mut self, now: Time, peer: Option<Peer<'_>>, output: &mut Output) {
         let (need, source) = (self.resync.need(), self.gossip.source());
-        let Some(plan) = self.plan_join(now, peer) else { return };
+        let left_out = self.strong.standing.left_out.then_some(&self.strong.standing.ledger);
+        let Some(plan) = self.resync.plan(&mut self.state, &mut self.gossip, left_out, peer) else {
+            return;
+        };
         let Plan { removed, taken, orphans, kept, vector, horizon, shrinks } = plan;
-        if self.has_log() {
+        if self.view().has_log() {
             self.strong.log.stop_following(&self.state, &mut self.strong.standing, output);
         }
         self.gossip.close_all(&mut self.state, output);
@@ -440,7 +357,7 @@ impl Shard {
         let several = self.state.store().reader().several();
         removed.iter().for_each(|(key, dots)| self.state.remove_cells(key, dots, output));
         for (stamp, dot, cell) in taken {
-            self.merge_cells(Write::new(stamp, dot.seq, [cell]), true, output);
+            self.writer().merge_cells(Write::new(stamp, dot.seq, [cell]), true, output);
         }
         self.state.end_join(
             vector,
@@ -455,7 +372,7 @@ impl Shard {
         }
         self.strong.orphans.keep_all(&mut self.state, orphans, output);
         if std::mem::take(&mut self.strong.standing.left_out) {
-            self.record_standing(output);
+            self.state.record_standing(&self.strong.standing, output);
         }
         output.append.release();
         self.resync.end();
@@ -467,13 +384,13 @@ impl Shard {
         // What the old origin has reported may no longer hold, and its counts may be orphans. A resync began a new one.
         let origin = self.state.config().origin;
         if need.is_none() || self.state.fold().is_some_and(|it| it.drops(origin)) {
-            self.begin_life(0, output);
+            self.writer().begin_life(0, output);
         }
         if self.roster.active(self.state.config().node) != Some(self.state.config().origin) {
             self.enroll_self(now, output);
         }
         if let Some(claim) = self.expiry.take_over_claim(&self.state, source, need.is_none()) {
-            self.make_claim(now, claim, output);
+            self.writer().make_claim(now, claim, output);
         }
         self.expiry.go_on_claiming(&mut self.state);
         output
@@ -481,56 +398,4 @@ impl Shard {
             .push(Event::Rebuilt { kept: usize::try_from(kept.dots()).unwrap_or(usize::MAX) });
         self.greet_all(now, output);
     }
-
-    /// Plans a join, or postpones it.
-    fn plan_join(&mut self, now: Time, peer: Option<Peer<'_>>) -> Option<Plan> {
-        let (need, standing) = (self.resync.need(), &self.strong.standing);
-        let is_damaged = self.state.is_doubted() || need.is_some_and(|it| it.is_damaged);
-        let left_out = standing.left_out.then_some(&standing.ledger);
-        let trust =
-            Trust { is_damaged, is_stranger: need.is_some_and(|it| it.is_stranger), left_out };
-        let Some(peer) = peer else {
-            let is_sound = !is_damaged && left_out.is_none();
-            return need.and_then(|_| {
-                if is_sound {
-                    Some(Plan::unchanged(&self.state))
-                } else {
-                    plan(&self.state, trust, None).ok()
-                }
-            });
-        };
-        self.state.raise_level(peer.copy.level());
-        // Only the base tells a left-out member what the cluster had of its writes. Folds only go forwards.
-        let is_behind = match left_out {
-            Some(ledger) => ledger.opened.as_ref().is_some_and(|it| !peer.vector.spans(&it.base.0)),
-            None => {
-                !trust.is_stranger
-                    && !is_damaged
-                    && peer.vector.fold_order() < self.state.vector().fold_order()
-            }
-        };
-        let planned = match (is_behind, left_out) {
-            (false, _) => plan(&self.state, trust, Some(peer)),
-            (true, None) if need.is_some() => Ok(Plan::unchanged(&self.state)),
-            (true, _) => Err(Obstacle::Incomplete),
-        };
-        match planned {
-            Ok(plan) => return Some(plan),
-            Err(Obstacle::Incomplete) if need.is_none() => self.gossip.set_source(None),
-            Err(Obstacle::Incomplete) => {
-                _ = self.resync.postpone(&mut self.gossip, now, self.state.config().interval)
-            }
-            Err(Obstacle::Level) if self.resync.postpone(&mut self.gossip, now, UPGRADE_PAUSE) => {
-                self.state.notify(Notice::Warning(format!(
-                    "this node has writes that the cluster can take only at wire level {LEVEL_0_4}. It serves its own \
-                     data, and rejoins once every member runs 0.4.0 or later without --wire-level"
-                )));
-            }
-            Err(Obstacle::Level) => {}
-        }
-        None
-    }
 }
-
-/// How often a node that waits for an upgrade fetches the copy again.
-const UPGRADE_PAUSE: Duration = Duration::from_secs(10);

@@ -33,12 +33,15 @@
 //! Sources: Schneider 1990, "Implementing Fault-Tolerant Services Using the State Machine Approach";
 //! Liskov and Cowling 2012, "Viewstamped Replication Revisited", for views and recovery.
 
+pub(crate) mod applier;
 pub(crate) mod context;
+pub(crate) mod control;
 pub(crate) mod generation;
 pub(crate) mod group;
 pub(crate) mod log;
 pub(crate) mod mode;
 pub(crate) mod orphans;
+pub(crate) mod replica_view;
 pub(crate) mod requests;
 mod restoring;
 #[cfg(test)]
@@ -96,9 +99,7 @@ pub(crate) struct Strong {
     pub(crate) log: log::Log,
     pub(crate) requests: Requests,
     pub(crate) orphans: orphans::Orphans,
-    pub(crate) voters: voters::Voters,
-    pub(crate) generations: generation::Generations,
-    pub(crate) switch: mode::Switch,
+    pub(crate) control: control::Control,
     /// See [`Config::hesitates`](crate::protocol::model::config::Config::hesitates).
     hesitates_until: Option<Time>,
 }
@@ -123,6 +124,13 @@ impl Strong {
             && now >= *self.hesitates_until.get_or_insert(now + pause)
         {
             state.stop_hesitating();
+        }
+    }
+
+    /// Looks at what waits now, if there are voters: one of them may have to be replaced.
+    pub(crate) fn poll_voters(&mut self, now: Time) {
+        if self.standing.has_group() {
+            self.log.poll_now(now);
         }
     }
 

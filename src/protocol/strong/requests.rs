@@ -473,7 +473,29 @@ impl Requests {
         self.ask_marks(cx, now, output);
     }
 
-    pub(crate) fn propose_calls(
+    /// Proposes an empty entry while a change of the voters waits for slots to pass, of which the primary drives
+    /// one at a time. Returns whether it did.
+    pub(crate) fn hasten_seating(
+        &mut self,
+        cx: &mut RequestContext<'_>,
+        now: Time,
+        output: &mut Output,
+    ) -> bool {
+        let is_due = cx.log.awaits_seating(cx.standing) && self.is_answered();
+        if is_due {
+            self.propose_calls(cx, now, Vec::new(), Vec::new(), output);
+        }
+        is_due && !self.is_answered()
+    }
+
+    /// Proposes an empty entry if other voters are ahead and nothing more arrives. The answers bring what is missing.
+    pub(crate) fn catch_up(&mut self, cx: &mut RequestContext<'_>, now: Time, output: &mut Output) {
+        if cx.log.is_stuck(cx.peers, cx.standing, now, self.is_answered()) {
+            self.propose_calls(cx, now, Vec::new(), Vec::new(), output);
+        }
+    }
+
+    fn propose_calls(
         &mut self,
         cx: &mut RequestContext<'_>,
         now: Time,

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use crate::protocol::id::NodeId;
 use crate::protocol::roster::State;
+use crate::protocol::shard::Shard;
 use crate::server::replica::advice::name_in;
 use crate::server::replica::list::Replicas;
 
@@ -47,13 +48,13 @@ pub(crate) fn backlog(replicas: &Replicas) -> BacklogStatus {
     for replica in replicas.all() {
         let entered = replica.enter();
         let shard = entered.shard();
-        let (bytes, size) = shard.backlog_bytes();
+        let (bytes, size) = (backlog_bytes(shard), shard.backlog.size(&shard.state));
         (status.bytes, status.size_bytes) = (status.bytes + bytes, size);
         for (node, member) in shard.members() {
             if member.state == State::Retired {
                 let (id, name) = (node.to_string(), member.name.clone());
                 let absent = retired.entry(node).or_insert(Absent { node: id, name, past: false });
-                absent.past |= !shard.has_backlog(node);
+                absent.past |= !shard.view().roster.has_backlog(node);
             } else if !replica.is_placed {
                 retired.remove(&node);
             }
@@ -65,7 +66,7 @@ pub(crate) fn backlog(replicas: &Replicas) -> BacklogStatus {
 pub(crate) fn set_aside(replicas: &Replicas) -> Vec<SetAside> {
     let (host, own) = (&replicas.home.host, own_orphans(replicas));
     let entered = replicas.home.enter();
-    let others = entered.shard().orphans_by_member().filter(|(node, _)| *node != host.id);
+    let others = entered.shard().view().orphans_by_member().filter(|(node, _)| *node != host.id);
     let others = others.map(|(node, count)| SetAside {
         node: node.to_string(),
         name: name_in(entered.shard(), node).unwrap_or_default().to_owned(),
@@ -76,7 +77,7 @@ pub(crate) fn set_aside(replicas: &Replicas) -> Vec<SetAside> {
 }
 
 fn own_orphans(replicas: &Replicas) -> usize {
-    replicas.data().iter().map(|it| it.inside().shard.unapplied_orphans()).sum()
+    replicas.data().iter().map(|it| it.inside().shard.view().strong.orphans.unapplied()).sum()
 }
 
 /// Until the node closes: tells each replica how much backlog the others have, and the members how many orphans this
@@ -90,13 +91,17 @@ pub(crate) async fn keep_shared(replicas: Weak<Replicas>) {
 
 fn share(replicas: &Replicas) {
     let all = replicas.all();
-    let bytes: Vec<_> = all.iter().map(|it| it.inside().shard.backlog_bytes().0).collect();
+    let bytes: Vec<_> = all.iter().map(|it| backlog_bytes(&it.inside().shard)).collect();
     let total: usize = bytes.iter().sum();
     for (replica, own) in all.iter().zip(bytes) {
-        replica.inside().shard.share_backlog(total - own);
+        replica.inside().shard.backlog.set_other_bytes(total - own);
     }
     let (home, count) = (&replicas.home, own_orphans(replicas));
     if home.takes_writes() {
         home.enter().change(|shard, now, output| shard.declare_orphans(now, count, output));
     }
+}
+
+fn backlog_bytes(shard: &Shard) -> usize {
+    shard.backlog.bytes(&shard.state, shard.view().roster)
 }

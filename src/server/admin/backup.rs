@@ -273,7 +273,7 @@ impl Backup {
         }
         let source = match collector {
             Some(_) => BackupSource::default(),
-            None => admin.replicas.home.enter().shard().backup_source(),
+            None => admin.replicas.home.enter().shard().view().backup_source(),
         };
         let about = About {
             version: env!("CARGO_PKG_VERSION").to_owned(),

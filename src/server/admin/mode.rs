@@ -103,7 +103,7 @@ impl StrongStatus {
             waits: advice::waits(shard),
             warning: advice::warning(shard)
                 .into_iter()
-                .chain(shard.flag_warning())
+                .chain(shard.view().flag_warning())
                 .reduce(|one, other| format!("{one}. Also, {other}")),
             primary: status.primary.map(|node| node.to_string()),
             voters: voters.collect(),

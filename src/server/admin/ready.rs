@@ -69,7 +69,7 @@ pub(crate) async fn halted(replicas: &Replicas) -> String {
     loop {
         let is_halted = |it: &Arc<Replica>| it.state() == ReplicaState::Halted;
         if let Some(halted) = replicas.all().into_iter().find(is_halted) {
-            return halted.enter().shard().halted().unwrap_or_default().to_owned();
+            return halted.enter().shard().view().halted().unwrap_or_default().to_owned();
         }
         task::sleep(HALT_POLL_INTERVAL).await;
     }
@@ -93,14 +93,14 @@ fn blocked(home: &Replica) -> Option<String> {
     let shard = entered.shard();
     let is_empty_and_alone =
         shard.store().keys_live() == 0 && shard.members().all(|(node, _)| node == home.host.id);
-    if let Some(reason) = shard.halted() {
+    if let Some(reason) = shard.view().halted() {
         Some(reason.to_owned())
     } else if is_empty_and_alone && is_refused {
         Some("is empty, and a peer has another version or secret: see the log".to_owned())
-    } else if shard.is_superseded() || is_empty_and_alone {
-        shard.generation_warning()
+    } else if shard.view().is_superseded() || is_empty_and_alone {
+        shard.view().generation_warning()
     } else {
-        let what = shard.flag_waits_for().filter(|_| shard.is_flag_blocked())?;
+        let what = shard.view().flag_waits_for().filter(|_| shard.view().is_flag_blocked())?;
         Some(format!("waits for {what}"))
     }
 }

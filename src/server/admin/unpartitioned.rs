@@ -42,7 +42,7 @@ impl Procedures for SingleShard {
 
     fn startup<'a>(&'a self, admin: &'a Admin) -> Running<'a, Readiness> {
         let home = &self.replicas.home;
-        let starting = || Some(home.enter().shard().unready(home.host.now())?.to_string());
+        let starting = || Some(home.enter().shard().view().unready(home.host.now())?.to_string());
         Box::pin(std::future::ready(match status::of(admin).unready().or_else(starting) {
             Some(why) => Readiness::Unready(why),
             None if self.waits_to_begin().is_some() => Readiness::Ready,

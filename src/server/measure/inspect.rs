@@ -35,7 +35,7 @@ pub(super) fn key(replica: &Replica, key: &[u8], field: Option<&[u8]>) -> Inspec
 }
 
 fn version(shard: &Shard, stamp: Stamp) -> Version {
-    let writer = match shard.writer(stamp.origin).node {
+    let writer = match shard.view().writer_of(stamp.origin).node {
         Some((_, name)) => name,
         None if stamp.epoch.0 % 2 == 1 => "the log".to_owned(),
         None => format!("origin {}", stamp.origin),
@@ -57,13 +57,14 @@ pub(super) fn conflicts(replicas: &Replicas) -> Vec<Conflict> {
 fn replica_conflicts(replica: &Replica) -> Vec<Conflict> {
     let (now, entered) = (replica.host.now(), replica.enter());
     let shard = entered.shard();
-    let latest = shard.latest_conflicts().take(CONFLICTS_MAX).map(|(at, conflict)| Conflict {
-        key: escaped(&conflict.key).0,
-        winner: version(shard, conflict.winner),
-        loser: version(shard, conflict.loser),
-        seen_at: replica.host.config.name.clone(),
-        age: now.since(at),
-    });
+    let latest =
+        shard.state.latest_conflicts().take(CONFLICTS_MAX).map(|(at, conflict)| Conflict {
+            key: escaped(&conflict.key).0,
+            winner: version(shard, conflict.winner),
+            loser: version(shard, conflict.loser),
+            seen_at: replica.host.config.name.clone(),
+            age: now.since(at),
+        });
     latest.collect()
 }
 

@@ -18,6 +18,7 @@ use super::list::Replicas;
 use super::reads::Reads;
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
+use crate::protocol::lifecycle::budget::Contender;
 use crate::protocol::lifecycle::eviction::EvictionPolicy;
 use crate::server::host::Host;
 
@@ -113,8 +114,14 @@ impl Evictor {
                 None => return false,
             }
         }
-        let contenders: Vec<_> =
-            entered.iter().map(|(it, slot)| slot.shard.contender(it.memory_usage())).collect();
+        let contenders: Vec<_> = entered
+            .iter()
+            .map(|(it, slot)| Contender {
+                eviction: &slot.shard.eviction,
+                state: &slot.shard.state,
+                usage: it.memory_usage(),
+            })
+            .collect();
         let victims = memory.budget().choose(&contenders, rng);
         let count: usize = victims.iter().map(Vec::len).sum();
         self.evicted.fetch_add(count as u64, Relaxed);

@@ -108,7 +108,7 @@ impl Replica {
     ) -> Arc<Self> {
         let has_data = slot.shard.config().shard != CONTROL;
         if has_data {
-            slot.shard.use_overlay(host.overlay.clone());
+            slot.shard.gossip.use_overlay(host.overlay.clone());
         }
         let convergence = Convergence::new(&host, sampler, has_data);
         let replica = Arc::new_cyclic(|this| Self {
@@ -284,7 +284,7 @@ impl Replica {
     pub(crate) fn speak(&self) {
         let (mut slot, now) = (self.inside(), self.host.now());
         let Slot { shard, output, .. } = &mut *slot;
-        shard.tell_decisions(now, output);
+        shard.strong.log.tell_decisions(&mut shard.state, now, output);
         self.carry_out(&mut slot, now);
     }
 
@@ -303,9 +303,9 @@ impl Replica {
         // Before anything is said to anybody: who has answered a fence answers nothing past the log.
         self.posture.store(shard.posture() as u8, Ordering::Release);
         let waits = self.append(&mut output.append);
-        shard.set_unwritable(self.durable.as_ref().is_some_and(|it| !it.is_open()));
+        shard.strong.requests.set_unwritable(self.durable.as_ref().is_some_and(|it| !it.is_open()));
         if placed.is_none() {
-            self.host.require_level(shard.wire_level());
+            self.host.require_level(shard.view().wire_level());
         }
         if self.recorder.is_on() {
             // A stopped `dev` peer still runs, and its packets are dropped.
@@ -319,7 +319,7 @@ impl Replica {
             self.send_routed(placed, shard, waits, routed);
         }
         self.tell_all(now, output.events.drain(..));
-        shard.take_notices().into_iter().for_each(|notice| self.log_notice(notice));
+        shard.state.take_notices().into_iter().for_each(|notice| self.log_notice(notice));
         let speaks_at = shard.speaks_at().map_or(NEVER, Time::as_nanos);
         self.speaks_at.store(speaks_at, Ordering::Release);
         let wake_at = output.wake.take().map_or(NEVER, Time::as_nanos);

@@ -158,7 +158,7 @@ impl Cluster {
         if let Some(launch) = launch {
             shard.launch(self.now, launch, &mut output);
         } else {
-            shard.follow_level(self.level);
+            shard.state.raise_level(self.level);
         }
         self.shards[at] = Some(shard);
         self.disks[at]

@@ -283,7 +283,7 @@ fn the_log_is_cut_over_the_switch() {
     cluster.start(2);
     cluster.until("it follows", |cluster| {
         let shard = cluster.shard(2);
-        shard.state.epoch() == Epoch(3) && shard.follows()
+        shard.state.epoch() == Epoch(3) && shard.view().follows()
     });
     assert!(cluster.has_caught_up(2), "from another's state");
     for at in 0..3 {

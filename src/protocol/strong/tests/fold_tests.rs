@@ -51,7 +51,7 @@ impl Fleet {
     /// Has a node that never met a member use the latest wire level, as a server without peers does.
     fn stand_alone(&mut self, machine: usize) {
         self.cluster.step(self.nodes[machine], |shard, _, _| {
-            shard.follow_level(crate::protocol::model::level::LEVEL_MAX)
+            shard.state.raise_level(crate::protocol::model::level::LEVEL_MAX)
         });
     }
 

@@ -22,7 +22,7 @@ fn an_undecodable_entry_or_operation_halts_the_voters() {
         for _ in 0..2 {
             cluster.pass(Duration::from_secs(10));
             let halted: Vec<_> =
-                cluster.shards.iter().flatten().filter_map(Shard::halted).collect();
+                cluster.shards.iter().flatten().filter_map(|it| it.view().halted()).collect();
             assert!(!halted.is_empty() && halted.iter().all(|it| it.contains(what)), "{halted:?}");
             for shard in cluster.shards.iter().flatten() {
                 assert_eq!(shard.strong.ledger().slot, slot);
@@ -50,7 +50,7 @@ fn refused_records_are_kept() {
     let (voter, records) = (strong.standing.voter, strong.log.records());
     cluster.pass(Duration::from_secs(3));
     let shard = cluster.shard(1);
-    assert!(shard.halted().unwrap().contains("consensus records"));
+    assert!(shard.view().halted().unwrap().contains("consensus records"));
     assert_eq!(shard.strong.log.records(), records);
     assert_eq!(cluster.try_write(1, "k", "2"), Reply::Refused(Refusal::NoQuorum));
     cluster.restart(1);

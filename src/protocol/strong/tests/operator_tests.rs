@@ -142,7 +142,7 @@ impl Fleet {
     pub(super) fn await_ready(&mut self, machine: usize) {
         let node = self.nodes[machine];
         let deadline = self.cluster.now + Duration::from_secs(20);
-        while let Some(why) = self.cluster.shard(node).unready(self.cluster.now) {
+        while let Some(why) = self.cluster.shard(node).view().unready(self.cluster.now) {
             assert!(self.cluster.now < deadline, "node {node}: {why}: {:?}", self.cluster.status());
             self.cluster.pass(Duration::from_millis(10));
         }
@@ -253,7 +253,7 @@ fn a_node_that_lost_its_donor_is_not_ready() {
     fleet.cluster.pass(Duration::from_secs(1));
     fleet.stop(0, true);
     fleet.cluster.pass(Duration::from_secs(20));
-    assert!(fleet.shard(1).unready(fleet.cluster.now).is_some());
+    assert!(fleet.shard(1).view().unready(fleet.cluster.now).is_some());
 }
 
 /// Random operator actions lose no write and never leave the cluster stuck.
@@ -302,7 +302,7 @@ fn operate(seed: u64) {
                 let lost = &order[rng.usize(1..=(size - 1) / 2)..];
                 lost.iter().for_each(|it| fleet.stop(*it, false));
                 // The survivors may include most of the voters.
-                if !fleet.shard(one).has_working_majority() {
+                if !fleet.shard(one).view().has_working_majority() {
                     mode = flag.unwrap_or(mode);
                     fleet.cluster.recover_to(fleet.nodes[one], mode);
                 }
@@ -376,7 +376,7 @@ fn a_node_that_waited_for_strong_mode_is_ready_again_only_as_a_voter() {
     fleet.start_new(Some(Mode::Strong));
     let mut was_unready = false;
     while fleet.shard(0).strong.ledger().mode() != Mode::Strong {
-        was_unready |= fleet.shard(0).unready(fleet.cluster.now).is_some();
+        was_unready |= fleet.shard(0).view().unready(fleet.cluster.now).is_some();
         assert!(fleet.cluster.now.since(Time::START) < Duration::from_secs(30), "no strong mode");
         fleet.cluster.pass(Duration::from_micros(200));
     }

@@ -53,7 +53,7 @@ fn a_member_that_does_not_vote_applies_its_orphans_unless_their_keys_were_writte
     reconnect(&mut cluster);
     assert!(cluster.shard(3).strong.standing.voter.is_none(), "it does not vote");
     assert_eq!(
-        (cluster.shard(3).orphans().count(), cluster.shard(3).unapplied_orphans()),
+        (cluster.shard(3).orphans().count(), cluster.shard(3).view().strong.orphans.unapplied()),
         (10, 10)
     );
     for number in [0, 100, 189] {
@@ -102,7 +102,10 @@ fn an_orphan_that_no_entry_can_hold_is_set_aside() {
     let mut cluster = left_out(1);
     cluster.write(3, "lock", &"v".repeat(17 << 20));
     reconnect(&mut cluster);
-    assert_eq!((cluster.shard(3).orphans().count(), cluster.shard(3).unapplied_orphans()), (1, 1));
+    assert_eq!(
+        (cluster.shard(3).orphans().count(), cluster.shard(3).view().strong.orphans.unapplied()),
+        (1, 1)
+    );
     assert_eq!(cluster.value(0, "k0").as_deref(), Some("orphan"));
 }
 

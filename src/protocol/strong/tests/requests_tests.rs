@@ -390,7 +390,7 @@ fn a_read_does_not_wait_for_what_nobody_drives() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
     cluster.pass(Duration::from_secs(1));
-    let primary = (0..3).find(|at| cluster.shard(*at).is_primary()).unwrap();
+    let primary = (0..3).find(|at| cluster.shard(*at).view().is_primary()).unwrap();
     cluster.lose(move |from, _, word| from == primary && matches!(word, Word::Core { .. }));
     cluster.set(primary, "k", "2");
     let read = cluster.get((primary + 1) % 3, "k");

@@ -18,9 +18,10 @@ fn all_voters_resync() {
         cluster.ask(at, Request::Rebuild);
         cluster.until("it is filled", |cluster| !cluster.shard(at).is_filling());
     }
-    assert!(!cluster.shards.iter().flatten().any(Shard::follows));
+    assert!(!cluster.shards.iter().flatten().any(|it| it.view().follows()));
     cluster.let_go();
-    cluster.until("a voter", |cluster| cluster.shards.iter().flatten().any(Shard::follows));
+    cluster
+        .until("a voter", |cluster| cluster.shards.iter().flatten().any(|it| it.view().follows()));
     cluster.write(1, "k", "2");
     cluster.converge();
     (0..3).for_each(|at| assert_eq!(cluster.value(at, "k").as_deref(), Some("2")));
@@ -74,10 +75,10 @@ fn a_fenced_member_resyncs() {
     cluster.lose(|from, _, word| from == 2 && matches!(word, Word::Fenced { .. }));
     cluster.write(0, "k", "v");
     let wish = cluster.wish(1, Mode::Strong, &[]);
-    cluster.until("the fence", |cluster| cluster.shard(0).is_fenced());
+    cluster.until("the fence", |cluster| cluster.shard(0).view().is_fenced());
     cluster.ask(0, Request::Rebuild);
     cluster.pass(Duration::from_millis(500));
-    assert!(cluster.shard(0).is_fenced());
+    assert!(cluster.shard(0).view().is_fenced());
     cluster.let_go();
     cluster.switched(wish);
     cluster.until("it is filled", |cluster| !cluster.shard(0).is_filling());

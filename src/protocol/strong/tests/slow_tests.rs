@@ -28,7 +28,7 @@ fn write_within(cluster: &mut Cluster, at: usize, value: &str, limit: Duration) 
 }
 
 fn primary(cluster: &Cluster) -> usize {
-    (0..3).find(|at| cluster.shard(*at).is_primary()).unwrap()
+    (0..3).find(|at| cluster.shard(*at).view().is_primary()).unwrap()
 }
 
 #[test]

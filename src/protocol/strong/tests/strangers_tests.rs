@@ -130,7 +130,7 @@ fn a_message_of_the_log_counts_from_its_sender_only() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
     cluster.pass(Duration::from_secs(2));
-    let primary = (0..3).find(|at| cluster.shard(*at).is_primary()).unwrap();
+    let primary = (0..3).find(|at| cluster.shard(*at).view().is_primary()).unwrap();
     cluster.on_words(|_, _, _| Passing::Waits);
     cluster.set(primary, "k", "2");
     let (_, to, frame) = cluster.waiting[0].clone();

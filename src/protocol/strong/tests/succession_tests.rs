@@ -31,7 +31,8 @@ fn all_is_well(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) {
 
 /// All is well again: everybody writes and reads what was acknowledged, and the mode can be switched.
 fn all_is_well_but_orphans(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) {
-    cluster.until("a voter", |cluster| cluster.shards.iter().flatten().any(Shard::follows));
+    cluster
+        .until("a voter", |cluster| cluster.shards.iter().flatten().any(|it| it.view().follows()));
     cluster.until("everybody knows", |cluster| {
         cluster.shards.iter().flatten().all(|it| it.state.epoch() > old_epoch && !it.is_filling())
     });
@@ -176,16 +177,18 @@ fn all_members_have_to_be_asked() {
             *event == StrongEvent::Bereft { nodes: vec![Cluster::id(away)] }
         };
         assert!(cluster.events.iter().any(names));
-        assert!(!cluster.shard(voter).follows());
+        assert!(!cluster.shard(voter).view().follows());
         if mode == Mode::Eventual {
             cluster.write(other, "k", "2");
-            assert!(!cluster.shard(other).is_fenced());
+            assert!(!cluster.shard(other).view().is_fenced());
         }
         match retires {
             true => drop(cluster.ask(voter, Request::Retire { node: Cluster::id(away) })),
             false => cluster.start(away),
         }
-        cluster.until("a voter", |cluster| cluster.shards.iter().flatten().any(Shard::follows));
+        cluster.until("a voter", |cluster| {
+            cluster.shards.iter().flatten().any(|it| it.view().follows())
+        });
         cluster.write(other, "k", "3");
         assert!(epoch(&cluster) > before);
         if retires {
@@ -211,7 +214,9 @@ fn a_member_is_away_while_the_voter_fills_itself() {
         cluster.until("it is filled", |cluster| !cluster.shard(voter).is_filling());
         assert_eq!(cluster.shard(voter).orphans().count(), 0);
         cluster.start(away);
-        cluster.until("a voter", |cluster| cluster.shards.iter().flatten().any(Shard::follows));
+        cluster.until("a voter", |cluster| {
+            cluster.shards.iter().flatten().any(|it| it.view().follows())
+        });
         cluster.converge();
         for at in 0..3 {
             assert_eq!(cluster.value(at, "only").as_deref(), Some("here"));
@@ -260,12 +265,13 @@ fn who_has_consented_loses_its_disk() {
     });
     cluster.start(voter);
     cluster.start(late);
-    cluster.until("consent", |cluster| cluster.shard(late).is_fenced());
+    cluster.until("consent", |cluster| cluster.shard(late).view().is_fenced());
     cluster.pass(Duration::from_secs(1));
     cluster.restart_empty(late);
     cluster.let_go();
     cluster.set_cut(other, late, false);
-    cluster.until("a voter", |cluster| cluster.shards.iter().flatten().any(Shard::follows));
+    cluster
+        .until("a voter", |cluster| cluster.shards.iter().flatten().any(|it| it.view().follows()));
     cluster.converge();
     assert_eq!(cluster.value(late, "k").as_deref(), Some("1"));
 }
@@ -292,7 +298,7 @@ fn grown() -> (Cluster, usize, usize) {
         let votes_of_three = |at: &usize| {
             let shard = cluster.shard(*at);
             let slot = shard.strong.ledger().slot;
-            let group = shard.strong.log.group().filter(|_| shard.follows());
+            let group = shard.strong.log.group().filter(|_| shard.view().follows());
             group.is_some_and(|group| group.orders(slot).all(|voters| voters.len() == 3))
         };
         [2, 3].iter().all(votes_of_three)
@@ -309,7 +315,7 @@ fn who_knows_of_another_voter_does_not_take_the_new_group_over() {
     cluster.write(2, "k", "acknowledged");
     cluster.restart_empty(voter);
     cluster.start(stale);
-    cluster.until("another group", |cluster| cluster.shard(voter).follows());
+    cluster.until("another group", |cluster| cluster.shard(voter).view().follows());
     set_halves_apart(&mut cluster, false);
     cluster.pass(Duration::from_secs(5));
     for at in [2, 3] {
@@ -330,8 +336,9 @@ fn a_succession_that_is_given_up_ends_the_fences() {
     cluster.lose(|_, _, word| matches!(word, Word::Consent { .. }));
     cluster.start(voter);
     cluster.start(stale);
-    cluster
-        .until("fences", |cluster| [voter, stale].iter().all(|at| cluster.shard(*at).is_fenced()));
+    cluster.until("fences", |cluster| {
+        [voter, stale].iter().all(|at| cluster.shard(*at).view().is_fenced())
+    });
     set_halves_apart(&mut cluster, false);
     cluster.let_go();
     cluster.write(2, "k", "1");
@@ -352,7 +359,7 @@ fn one_that_is_alone_goes_on() {
         (0..20).for_each(|number| cluster.write(0, &format!("k{number}"), "1"));
         cluster.stop(0);
         cluster.salvage(0);
-        cluster.until("a voter", |cluster| cluster.shard(0).follows());
+        cluster.until("a voter", |cluster| cluster.shard(0).view().follows());
         cluster.write(0, "later", "1");
         let kept = cluster.shard(0).store().keys_live();
         assert!((16..=20).contains(&kept), "{kept}");

@@ -409,7 +409,7 @@ fn a_switch_is_given_up_early_for_the_dead() {
     cluster.found_group(Mode::Eventual);
     cluster.shards[2] = None;
     let (wish, began) = (cluster.wish(0, Mode::Strong, &[]), cluster.now);
-    cluster.until("fences", |cluster| (0..2).all(|at| cluster.shard(at).is_fenced()));
+    cluster.until("fences", |cluster| (0..2).all(|at| cluster.shard(at).view().is_fenced()));
     (0..2).for_each(|at| cluster.handle(at, Input::PeerDown(Cluster::id(2))));
     let nodes = vec![Cluster::id(2)];
     assert_eq!(cluster.switched(wish), Switched::Aborted { epoch: Epoch(4), nodes });

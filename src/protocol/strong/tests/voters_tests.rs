@@ -60,7 +60,7 @@ fn nobody_is_told_of_half_a_slot() {
     assert!(told.iter().all(|(_, told)| *told == seats), "{told:?}, {seats:?}");
     // Whoever asks for a seat that it has was not told of it, or did not hear it.
     let mut output = Output::default();
-    shard.receive_seat(now, node, new, &mut output);
+    shard.step(now, &mut output, |it, cx| it.voters.receive_seat(cx, node, new));
     assert_eq!(seats_told(&output), [(node, seats)]);
 }
 
@@ -101,7 +101,7 @@ fn who_votes_no_longer_is_needed_until_the_others_have_come_past_its_slots() {
     let order = SwitchOrder { voters: Some(3), ..SwitchOrder::to(Mode::Strong) };
     let wish = cluster.ask(0, Request::Switch(&order));
     assert_eq!(cluster.switched(wish), Switched::Already { epoch: Epoch(1) });
-    let votes = |cluster: &Cluster| voters::votes_alone(cluster.shard(0).view()).len();
+    let votes = |cluster: &Cluster| voters::votes_alone(*cluster.shard(0).view()).len();
     cluster.until("three to vote", |cluster| votes(cluster) == 3);
     let shard = cluster.shards[0].as_mut().unwrap();
     let strong = &mut shard.strong;
@@ -129,7 +129,7 @@ fn the_seat_of_who_stays_away_goes_to_another() {
         cluster.start(new);
         cluster.until("somebody else to vote", |cluster| {
             let shard = cluster.shard(new);
-            shard.follows() && shard.strong.log.hears_what_it_puts(&shard.strong.standing)
+            shard.view().follows() && shard.strong.log.hears_what_it_puts(&shard.strong.standing)
         });
         cluster.write(new, "k", &new.to_string());
     }
@@ -320,7 +320,7 @@ fn a_checkpoint_of_very_many_bytes_replaces_what_was_before_as_a_whole_or_not_at
     cluster.write(0, "k", "1");
     let value = "v".repeat(15 << 20);
     cluster.pass(Duration::from_secs(1));
-    let primary = (0..3).find(|at| cluster.shard(*at).is_primary()).unwrap();
+    let primary = (0..3).find(|at| cluster.shard(*at).view().is_primary()).unwrap();
     // The backups record several slots before they hear that the first one is decided.
     cluster.on_words(move |_, to, word| match word {
         Word::Core { bytes, .. }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use super::RestoreError;
 use crate::protocol::restore::{BackedUp, RestoreRefused, Restored};
+use crate::protocol::strong::requests::{Asker, Shape};
 use crate::protocol::strong::{Batch, Refusal};
 use crate::protocol::wire::outcome::{Failure, Outcome};
 use crate::server::host::moment;
@@ -62,8 +63,9 @@ async fn push_through_log(
             } else if entered.shard().is_full() {
                 return Some(Outcome::failed(Failure::OutOfMemory));
             }
-            entered
-                .change(|shard, now, out| shard.propose_restore(now, token, (&part, moment), out));
+            entered.change(|shard, now, out| {
+                shard.dispatch(now, Asker::Client(token, Shape::Task), part.call(moment), out)
+            });
             None
         };
         let outcome = replica.submit_with(propose).await;

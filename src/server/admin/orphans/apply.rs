@@ -68,7 +68,7 @@ type Group = (Key, Vec<Orphan>);
 impl Apply {
     /// Starts a run. With `overwrites`, orphans also replace newer writes.
     pub(crate) fn new(admin: &Arc<Admin>, overwrites: bool) -> Result<Self, LevelTooLow> {
-        let level = admin.replicas.home.enter().shard().wire_level();
+        let level = admin.replicas.home.enter().shard().view().wire_level();
         if level < LEVEL_0_3 {
             return Err(LevelTooLow(level));
         }
@@ -98,9 +98,9 @@ impl Apply {
     pub(crate) fn finish(self) -> Summary {
         let replicas = self.admin.replicas.data();
         let remaining: usize =
-            replicas.iter().map(|it| it.enter().shard().unapplied_orphans()).sum();
+            replicas.iter().map(|it| it.enter().shard().view().strong.orphans.unapplied()).sum();
         let is_early = self.applied + remaining == 0
-            && replicas.iter().any(|it| it.enter().shard().may_gain_orphans());
+            && replicas.iter().any(|it| it.enter().shard().view().may_gain_orphans());
         let error = self.error.or_else(|| is_early.then(|| NOT_CAUGHT_UP.to_owned()));
         Summary { applied: self.applied, remaining, error }
     }
@@ -108,7 +108,9 @@ impl Apply {
     fn gather(&mut self, replica: &Replica) -> Vec<Group> {
         let entered = replica.enter();
         let (mut batch, mut batch_bytes) = (Vec::new(), 0);
-        while let Some((key, orphans)) = entered.shard().next_orphaned_key(self.after.as_ref()) {
+        while let Some((key, orphans)) =
+            entered.shard().view().strong.orphans.next_key(self.after.as_ref())
+        {
             let bytes: usize = orphans.clone().map(Orphan::bytes).sum();
             batch_bytes += bytes;
             if batch_bytes > BATCH_BYTES && !batch.is_empty() {
@@ -162,7 +164,9 @@ impl Apply {
 fn dismiss_if_applied(replica: &Replica) -> bool {
     replica.enter().change(|shard, _, output| {
         let count = shard.strong_status().orphans;
-        count > 0 && shard.unapplied_orphans() == 0 && shard.dismiss_orphans(count, output)
+        count > 0
+            && shard.view().strong.orphans.unapplied() == 0
+            && shard.dismiss_orphans(count, output)
     })
 }
 

@@ -1,0 +1,257 @@
+//! Merging writes into the store.
+
+use super::WritePath;
+use crate::protocol::command::change::Change;
+use crate::protocol::gossip::overlay::Carrier;
+use crate::protocol::lifecycle::roster::is_entry_of;
+use crate::protocol::model::cell::{CellWrite, Content, Write};
+use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::stamp::Dot;
+use crate::protocol::model::time::Time;
+use crate::protocol::state::Merge;
+use crate::protocol::store::Merged;
+use crate::protocol::store::claim::is_claim;
+use crate::protocol::store::flushed::is_mark;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::chunk::Chunk;
+use crate::protocol::wire::event::Event;
+use crate::protocol::wire::message::{RoundId, Span};
+
+/// How many writes of a message are prefetched at a time: few enough to stay in the cache.
+const PREFETCHED_WRITES: usize = 64;
+
+/// The most cells of a write that readers see all of or nothing: merging them takes about a millisecond, for which they
+/// may have to wait.
+const WHOLE_CELLS_MAX: usize = 1_000;
+
+impl WritePath<'_> {
+    /// Marks and merges the cells of a write that are missing.
+    pub(crate) fn merge(&mut self, write: Write, output: &mut Output) -> Merge {
+        match self.state.is_folded_or_reopens(&write) {
+            true => Merge::Known,
+            false => self.merge_cells(write, false, output),
+        }
+    }
+
+    /// A `join` merges cells whatever the vector says, and keeps readers out by itself.
+    pub(crate) fn merge_cells(
+        &mut self,
+        write: Write,
+        is_join: bool,
+        output: &mut Output,
+    ) -> Merge {
+        let dots = write.dot()..=write.last_dot();
+        self.state.hold_covered(&write);
+        let Write { stamp, seq: first, cells, covers, apart } = write;
+        let keeps_records = self.state.keeps_records();
+        let (mut missing, mut stands) = (false, true);
+        let whole = (2..=WHOLE_CELLS_MAX).contains(&cells.len()) && !apart
+            || cells.first().is_some_and(|cell| is_mark(&cell.key));
+        let several = (whole && !is_join).then(|| self.state.store().reader().several());
+        output.append.hold();
+        let mut cells = (0..).zip(cells).peekable();
+        while let Some((more, mut cell)) = cells.next() {
+            let hint = cell.seen.take_event();
+            output.append.go_on();
+            let dot = Dot { origin: stamp.origin, seq: first + more };
+            if !self.state.hold_dot(dot) && !is_join {
+                stands = false;
+                continue;
+            }
+            missing = true;
+            self.expiry.clear(self.state, self.gossip, &cell.key, output);
+            let append = &mut output.append;
+            let mark = append.mark();
+            let saw_nothing = cell.seen.is_empty();
+            let lost = keeps_records.then(|| cell.seen.clone());
+            if keeps_records {
+                // Before it goes away into the store.
+                append.cell(stamp, dot.seq, covers, &cell);
+            }
+            let CellWrite { key, field, content, seen } = cell;
+            let is_last = cells.peek().is_none_or(|(_, next)| next.key != key);
+            let change = self.state.tells_changes().then(|| {
+                (
+                    Change::hinted(hint, &field, &content, is_last),
+                    self.state.store().reader().remains(&key),
+                )
+            });
+            self.waiters.note(&key);
+            let reserved = key.is_reserved().then(|| content.clone());
+            let store = self.state.store_mut();
+            let merged =
+                store.merge_cell((&key, &field), (stamp, dot.seq), (content, seen), is_last);
+            match (lost, &merged) {
+                (Some(seen), Merged::Ended { .. }) => {
+                    append.take_back(mark);
+                    // The end may be collected before this is read again.
+                    let (key, field) = (key.clone(), field.clone());
+                    let cell = CellWrite { key, field, content: Content::Tombstone, seen };
+                    append.cell(stamp, dot.seq, covers, &cell);
+                }
+                (Some(seen), Merged::Lost { .. } | Merged::Known) => {
+                    append.take_back(mark);
+                    append.lost((stamp, dot.seq, covers), (&key, &field, &seen));
+                }
+                (None, _) | (_, Merged::Won { .. }) => {}
+            }
+            if let Some(content) = reserved {
+                match merged {
+                    Merged::Won { .. } if is_claim(&key) => {
+                        self.expiry.hear_claim(self.state, &content)
+                    }
+                    Merged::Won { .. } if is_mark(&key) => {}
+                    Merged::Won { .. } => self.roster.note(&field, stamp, &content),
+                    Merged::Ended { .. } | Merged::Lost { .. } | Merged::Known => stands = false,
+                }
+                continue;
+            }
+            match merged {
+                Merged::Won { lost } => {
+                    for loser in lost {
+                        let forgotten = loser.is_deletion && saw_nothing;
+                        if !forgotten || !self.collection.had_collected(self.state, dot, loser.dot)
+                        {
+                            let name = (key.clone(), field.clone());
+                            self.state.conflict(name, stamp, loser.stamp, output);
+                        }
+                    }
+                    if let Some((change, was_there)) = change {
+                        self.state.tell_change(&key, change, was_there, output);
+                    }
+                    if self.state.config().trace {
+                        output.events.push(Event::Visible { key, stamp, dot });
+                    }
+                }
+                Merged::Ended { concurrent_with } | Merged::Lost { concurrent_with } => {
+                    stands = false;
+                    if let Some(winner) = concurrent_with {
+                        self.state.conflict((key, field), winner, stamp, output);
+                    }
+                }
+                Merged::Known => stands = false,
+            }
+        }
+        output.append.release();
+        drop(several);
+        self.gossip.displaced(self.state, dots);
+        match (missing, stands) {
+            (true, true) => Merge::Stands,
+            (true, false) => Merge::Missing,
+            (false, _) => Merge::Known,
+        }
+    }
+
+    /// Applies a peer's writes; says what became of each, or `None` if the peer is quarantined.
+    fn apply(
+        &mut self,
+        peer: NodeId,
+        writes: Vec<Write>,
+        output: &mut Output,
+    ) -> Option<Vec<Merge>> {
+        // All are judged before any is applied: a message counts as a whole or not at all.
+        let misdeed = writes.iter().find_map(|write| self.state.judge(write).err());
+        if let Some(why) = misdeed.or_else(|| self.state.judge_origins(&writes).err()) {
+            self.gossip.distrust(self.state, peer, why, output);
+            return None;
+        }
+        let mut merged = Vec::with_capacity(writes.len());
+        let mut writes = writes.into_iter();
+        while writes.len() > 0 {
+            if merged.len().is_multiple_of(PREFETCHED_WRITES) {
+                let next = writes.as_slice().iter().take(PREFETCHED_WRITES);
+                self.state.store().prefetch(next.flat_map(|write| &write.cells));
+            }
+            let Some(write) = writes.next() else { break };
+            self.state.reach(write.stamp.lamport);
+            let requests = write.requests() as u64;
+            let merge = self.merge(write, output);
+            match merge {
+                Merge::Stands | Merge::Missing => {
+                    self.state.counters_mut().writes_remote += requests
+                }
+                Merge::Known => self.state.counters_mut().writes_repeated += requests,
+            }
+            merged.push(merge);
+        }
+        Some(merged)
+    }
+
+    /// Applies a peer's writes, and lets the overlay follow them.
+    pub(crate) fn take_in(
+        &mut self,
+        source: (NodeId, Carrier),
+        writes: Vec<Write>,
+        may_pass_on: bool,
+        output: &mut Output,
+    ) -> Option<Vec<Merge>> {
+        let incoming = self.gossip.expect(self.state, source, &writes, may_pass_on);
+        let merged = self.apply(source.0, writes, output)?;
+        self.gossip.follow(self.state, incoming, &merged, output);
+        Some(merged)
+    }
+
+    /// Takes a peer's own entry out of its greeting.
+    pub(crate) fn take_entry(
+        &mut self,
+        peer: NodeId,
+        origin: Origin,
+        entry: Write,
+        output: &mut Output,
+    ) {
+        if !is_entry_of((peer, origin), &entry) || self.state.judge(&entry).is_err() {
+            return;
+        }
+        self.state.reach(entry.stamp.lamport);
+        self.merge(entry, output);
+    }
+
+    /// Forgets the deletes that a delta's sender has forgotten, where its cells have survived them. Returns whether
+    /// there were any.
+    pub(crate) fn forget_deletes(
+        &mut self,
+        (peer, round): (NodeId, RoundId),
+        chunk: &Chunk,
+        writes: &[Write],
+        output: &mut Output,
+    ) -> bool {
+        if self.state.store().tombstones() == 0 || !self.gossip.would_follow(peer, round, chunk) {
+            return false;
+        }
+        let Some(link) = self.gossip.peers().live(peer) else { return false };
+        let seen = chunk.captured.as_ref().map_or(&link.held, |it| &it.vector);
+        let mut has_forgotten = false;
+        for write in writes {
+            for (seq, cell) in (write.seq..).zip(&write.cells) {
+                let dot = Dot { origin: write.stamp.origin, seq };
+                if cell.content.value().is_some() && !self.state.context().contains(dot) {
+                    has_forgotten |=
+                        self.state.forget_deletes_over((write.stamp, seq), cell, seen, output);
+                }
+            }
+        }
+        has_forgotten
+    }
+
+    /// Applies a peer's push and passes it on where it asks for that.
+    pub(crate) fn receive_push(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        mut writes: Vec<Write>,
+        relay: Option<Span>,
+        has_log: bool,
+        output: &mut Output,
+    ) {
+        self.gossip.drop_crowding(self.state, &mut writes);
+        // The span shrinks with every step, so nothing goes in circles, even where it reaches back to
+        // the writer.
+        let passed_on = relay.map(|span| (span, writes.clone()));
+        let source = (peer, Carrier::Push);
+        let Some(merged) = self.take_in(source, writes, relay.is_none() && !has_log, output) else {
+            return;
+        };
+        let Some((span, writes)) = passed_on else { return };
+        self.gossip.relay(self.state, now, span, writes, merged, output);
+    }
+}

@@ -1,0 +1,66 @@
+//! Writing the keys of a backup again, in eventual mode.
+
+use super::WritePath;
+use crate::protocol::lifecycle::restore::{
+    BackedUp, RestoreRefused, Restored, missing, next_write,
+};
+use crate::protocol::model::cell::{CellWrite, KeptCell};
+use crate::protocol::model::time::Time;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::outcome::Failure;
+
+impl WritePath<'_> {
+    /// Restores the cells of one key. All are judged by what stands now, before any is written: a
+    /// whole key that is written anew is above fields that were above it.
+    pub(crate) fn restore_key(
+        &mut self,
+        now: Time,
+        cells: Vec<BackedUp>,
+        counts: &mut Restored,
+        output: &mut Output,
+    ) -> Result<(), RestoreRefused> {
+        let (mut beginning, mut missing) = missing(
+            self.state,
+            self.expiry.judged_at(self.state, self.state.wall()),
+            cells,
+            counts,
+        );
+        // Together, so that whoever has the whole key has the fields as well, unless there are many.
+        while !missing.is_empty() {
+            let together = next_write(&mut missing);
+            let beginning = std::mem::take(&mut beginning);
+            counts.restored += self.write_anew(now, beginning, together, output)?;
+        }
+        Ok(())
+    }
+
+    /// Writes cells of one key, after what it begins with, as a write of this node; answers how many.
+    fn write_anew(
+        &mut self,
+        now: Time,
+        beginning: Vec<CellWrite>,
+        cells: Vec<KeptCell>,
+        output: &mut Output,
+    ) -> Result<u64, RestoreRefused> {
+        let Some(greatest) = cells.iter().map(|kept| kept.stamp).max() else { return Ok(0) };
+        let key = cells.first().map(|kept| kept.cell.key.clone()).unwrap_or_else(|| "".into());
+        let (theirs, ours) = (greatest.lamport.0, self.state.lamport().0);
+        if self.state.is_runaway(greatest.lamport) {
+            return Err(RestoreRefused::Runaway { key, theirs, ours });
+        }
+        self.state.reach(greatest.lamport);
+        let count = cells.len() as u64;
+        let anew = cells.into_iter().map(|KeptCell { cell, .. }| {
+            let CellWrite { key, field, content, .. } = cell;
+            let (key, seen) = self.state.store().prepare(&key, &field, self.state.config().origin);
+            CellWrite { key, field, content, seen }
+        });
+        let anew = beginning.into_iter().chain(anew).collect();
+        match self.write(now, anew, output) {
+            Ok(Some(_)) => Ok(count),
+            Err(Failure::OutOfMemory) => Err(RestoreRefused::OutOfMemory),
+            Err(Failure::Exhausted) => Err(RestoreRefused::Exhausted),
+            _ => Err(RestoreRefused::TooLarge { key }),
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Turns the entries of the log that change data into writes under the log's origin.
+
+use super::Batch;
+use crate::protocol::command::flush;
+use crate::protocol::command::operation::{Answer, Mode, Moment, Refused};
+use crate::protocol::lifecycle::restore::Restored;
+use crate::protocol::lifecycle::write_path::WritePath;
+use crate::protocol::model::cell::{CellWrite, Cells, Write};
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::time::Time;
+use crate::protocol::strong::log::{Action, Log};
+use crate::protocol::strong::requests::{Asker, Requests};
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::{Call, CallRef, Rewind};
+use crate::protocol::wire::outcome::{Outcome, Written};
+use crate::protocol::wire::standing::Standing;
+
+/// The components that a decided entry touches.
+pub(crate) struct Applier<'a> {
+    pub(crate) writer: WritePath<'a>,
+    pub(crate) standing: &'a mut Standing,
+    pub(crate) log: &'a mut Log,
+    pub(crate) requests: &'a mut Requests,
+}
+
+impl Applier<'_> {
+    /// Applies the calls of an entry, and returns those of this node that were not done.
+    pub(crate) fn apply_calls(
+        &mut self,
+        (by, number): (u64, u64),
+        epoch: Epoch,
+        (calls, operations): (Vec<CallRef<'_>>, &[Action<'_>]),
+        output: &mut Output,
+    ) -> Vec<(Asker, Call)> {
+        let askers = match by == self.log.life() {
+            true => self.requests.decided(number),
+            false => None,
+        };
+        let mut askers = askers.into_iter().flatten();
+        let ledger = &self.standing.ledger;
+        let is_late = ledger.epoch != epoch || ledger.mode() != Mode::Strong;
+        let mut calls = calls.into_iter().zip(operations);
+        // What comes after the end of its epoch is not done.
+        while !is_late && self.log.has_room_in_slot() {
+            let Some((call, operation)) = calls.next() else { break };
+            let asker = askers.next();
+            let outcome = self.apply_call(operation, call.moment, asker.is_some(), output);
+            if let Some(asker) = asker {
+                self.requests.answer(asker, outcome, output);
+            }
+        }
+        askers.zip(calls.map(|(call, action)| action.alone(call))).collect()
+    }
+
+    /// Does what a call asks for. Of one that only reads all voters take the time, and only the one whose
+    /// client waits reads.
+    fn apply_call(
+        &mut self,
+        action: &Action<'_>,
+        moment: Moment,
+        is_asked: bool,
+        output: &mut Output,
+    ) -> Outcome {
+        let Some((origin, moment)) = self.log.begin_call(self.writer.state, self.standing, moment)
+        else {
+            return Outcome::answered(Refused::Syntax.into());
+        };
+        let (outcome, cells) = match action {
+            Action::Restore(batch) => return self.apply_restore(batch, output),
+            Action::Operate(task) if is_asked || task.step.is_write() => {
+                self.log.execute(self.writer.state, task, origin, moment)
+            }
+            Action::Operate(_) => (Outcome::answered(Answer::Nil), Cells::new()),
+        };
+        outcome.with(self.write_log(cells, output))
+    }
+
+    /// Applies a decided batch, one key at a time.
+    fn apply_restore(&mut self, batch: &Batch, output: &mut Output) -> Outcome {
+        let (mut counts, mut written) = (Restored::default(), None);
+        for cells in batch.keys() {
+            if let Some(cells) =
+                batch.restore(cells, self.writer.state.store(), &self.standing.ledger, &mut counts)
+            {
+                written = self.write_log(cells, output);
+            }
+        }
+        Outcome::answered(Batch::answer(&counts)).with(written)
+    }
+
+    pub(crate) fn apply_rewind(&mut self, now: Time, rewind: Rewind, output: &mut Output) {
+        let Some((cells, notice)) = self.log.rewind(self.writer.state, self.standing, now, rewind)
+        else {
+            return;
+        };
+        for cell in cells {
+            self.write_log([cell], output);
+        }
+        self.writer.state.notify(notice);
+    }
+
+    /// Ends strong mode, unless the entry is stale. Returns whether it did.
+    pub(crate) fn apply_relax(&mut self, epoch: Epoch, output: &mut Output) -> bool {
+        if !Log::relaxes(self.standing, epoch) {
+            return false;
+        }
+        // In eventual mode, deleting a hidden key could undo another node's new write to it.
+        for cells in flush::remainder(self.writer.state.store(), self.standing.ledger.wall) {
+            self.write_log(cells, output);
+        }
+        self.standing.ledger.epoch = epoch;
+        true
+    }
+
+    /// Makes writes of the log: one, unless that would be longer than members take.
+    pub(crate) fn write_log(
+        &mut self,
+        cells: impl IntoIterator<Item = CellWrite>,
+        output: &mut Output,
+    ) -> Option<Written> {
+        let mut written = None;
+        let mut cells = cells.into_iter().peekable();
+        while let Some(write) = self.log.next_write(self.writer.state, self.standing, &mut cells) {
+            written = Some(self.writer.state.name(write.stamp, write.last_dot()));
+            self.push_log(&write, output);
+            self.writer.merge(write, output);
+        }
+        if written.is_some() && self.writer.state.keeps_records() {
+            self.writer.state.reserve_stamps(output);
+        }
+        written
+    }
+
+    /// Sends a write of the replicated log to those who do not vote, if this voter is the primary.
+    fn push_log(&mut self, write: &Write, output: &mut Output) {
+        if !self.writer.state.config().eager || !self.log.is_primary(self.standing) {
+            return;
+        }
+        let to = Log::learners(self.writer.gossip.peers(), self.standing);
+        if !to.is_empty() {
+            self.writer.gossip.push_to(self.writer.state, &to, write, output);
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! The components that change who votes, which mode holds and which generation a replica belongs to.
+
+use crate::protocol::model::digest::Digest;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::strong::context::{Context, Effect, View};
+use crate::protocol::strong::generation::Generations;
+use crate::protocol::strong::log::Log;
+use crate::protocol::strong::mode::Switch;
+use crate::protocol::strong::voters::Voters;
+use crate::protocol::strong::{mode, voters};
+use crate::protocol::wire::ledger::{Entry, Phase};
+use crate::protocol::wire::notice::Notice;
+use crate::protocol::wire::word::{StrongEvent, Word};
+
+/// What is under way of those changes. Their results are in the ledger.
+#[derive(Debug, Default)]
+pub(crate) struct Control {
+    pub(crate) voters: Voters,
+    pub(crate) generations: Generations,
+    pub(crate) switch: Switch,
+}
+
+impl Control {
+    /// Whether a switch, a bootstrap or a recovery needs polling.
+    pub(crate) fn waits(&self, view: View<'_>) -> bool {
+        self.voters.is_bootstrapping()
+            || view.is_bereft()
+            || view.is_recovering()
+            || self.switch.waits(view)
+    }
+
+    /// Takes a message about the voter set or a switch.
+    pub(crate) fn receive(&mut self, cx: &mut Context<'_>, peer: NodeId, word: Word) {
+        let Self { voters, switch, .. } = self;
+        match word {
+            Word::Found { charter } => voters.receive_found(cx, peer, charter),
+            Word::Founded { id } => voters.receive_founded(cx, peer, id),
+            Word::Unfound { id } => voters.receive_unfound(cx, id),
+            Word::Seat { voter } => voters.receive_seat(cx, peer, voter),
+            Word::Succeed(proposal) => voters::receive_succeed(cx, peer, proposal),
+            Word::Consent { number, held: Digest(held), lamport } => {
+                let counts = voters.receive_consent((peer, number), held, lamport);
+                if counts {
+                    cx.log.poll_now(cx.now);
+                }
+            }
+            Word::Fence { epoch, members } => mode::receive_fence(cx, peer, epoch, members),
+            Word::Fenced { epoch, held: Digest(held), lamport } => {
+                switch.receive_fenced(cx, peer, epoch, (held, lamport));
+            }
+            Word::Drain { epoch, base: Digest(base) } => {
+                switch.receive_drain(cx, peer, epoch, base)
+            }
+            Word::Drained { epoch, base, fingerprint } => {
+                switch.receive_drained(cx, peer, epoch, (base, fingerprint));
+            }
+            Word::Switch { id, order } => switch.receive_switch(cx, peer, id, order),
+            Word::Switched { id, outcome } => switch.receive_switched(cx, peer, id, outcome),
+            // `Offer` and `Decided` come from earlier releases, which keep their orphans for an operator.
+            _ => {}
+        }
+    }
+
+    /// Applies an entry of the log about the voter set, or one that begins or gives up a switch.
+    pub(crate) fn apply(&mut self, cx: &mut Context<'_>, entry: Entry<'_>) {
+        let Self { voters, switch, .. } = self;
+        match entry {
+            Entry::Seats { changes, after } => voters.apply_seats(cx, &changes, after),
+            Entry::Voters { wanted, before } => {
+                switch.voters_decided(wanted);
+                voters.apply_wanted(cx, wanted, before);
+            }
+            Entry::Prepare { epoch, members, by, without } => {
+                let phase = Phase::Preparing { members, by, without };
+                if cx.log.prepare(cx.standing, epoch, phase)
+                    && switch.prepare_begins(cx.standing, cx.gossip.peers(), cx.now)
+                {
+                    cx.log.poll_now(cx.now);
+                }
+            }
+            Entry::Abort { epoch } => {
+                let Some(next) = Log::epoch_after_abort(cx.standing, epoch) else { return };
+                switch.blame(switch.waits_for(cx.view(), voters));
+                (cx.standing.ledger.epoch, cx.standing.ledger.phase) = (next, Phase::Settled);
+                cx.output.tell_strong(StrongEvent::Aborted { epoch: next });
+                cx.then(Effect::EnterEpoch);
+            }
+            _ => {}
+        }
+    }
+
+    /// Forgets the voter set and the log, as a recovery begins that wants so many voters.
+    pub(crate) fn reset(&mut self, cx: &mut Context<'_>, wanted: u32) {
+        if cx.standing.voter.is_some() {
+            cx.forget_voter(StrongEvent::Unseated);
+        }
+        // A flag that was changed earlier must not undo the mode chosen now.
+        mode::cancel_requests(cx);
+        self.voters.reset();
+        cx.log.reset();
+        self.generations.reset_ledger(cx, wanted);
+    }
+
+    /// Ends a recovery, as the new log exists. The caller records the standing.
+    pub(crate) fn end_merging(&mut self, cx: &mut Context<'_>) {
+        if cx.standing.lineage.merging.take().is_some() {
+            // The operator has chosen the mode; `--consistency` does not bootstrap another.
+            self.switch.forget_start();
+            let number = cx.view().generation();
+            cx.state
+                .notify(Notice::Info(format!("recovery complete: this is generation {number}")));
+        }
+    }
+}
