@@ -109,7 +109,7 @@ async fn join(settings: &Settings, code: Code, guest: Guest) -> Result<(), Exit>
     }
     // Before the code is used up: this fails if the directory is in use or cannot be written.
     let directory = Directory::open(data).map_err(|error| Exit::Failed.because(error))?;
-    check_unused((data, &directory), settings)?;
+    check_unused(data, &directory, settings)?;
     let (inviter, terms) = find(settings, code).await?;
     let mut own = heading + if guest == Guest::FaceTwit { BY_FACETWIT } else { "" };
     if inviter.is_ipv4() || !is_link_local(inviter.ip()) {
@@ -139,7 +139,7 @@ async fn join(settings: &Settings, code: Code, guest: Guest) -> Result<(), Exit>
 }
 
 /// Refuses a directory that holds another cluster's data, as that cluster's members would later.
-fn check_unused((data, directory): (&Path, &Directory), settings: &Settings) -> Result<(), Exit> {
+fn check_unused(data: &Path, directory: &Directory, settings: &Settings) -> Result<(), Exit> {
     let is_unused = match ClusterRecord::read(data) {
         Some(record) => !record.membership.has_data && record.membership.members.is_empty(),
         // A restored directory has no record, nor has one of an earlier release.

@@ -295,7 +295,7 @@ impl Testbed for Real<'_> {
 
     async fn wait_visible(&self, node: usize, written: Written) {
         if let Some(node) = self.node(node) {
-            node.requests().wait_visible((written.shard, written.dot), None).await;
+            node.requests().wait_visible(written.shard, written.dot, None).await;
         }
     }
 

@@ -84,9 +84,11 @@ pub(super) async fn measure(
     run.detail.layout = point.shape.map(|shape| {
         Footprint::of_run(
             shape,
-            (&counted, &memory),
+            &counted,
+            &memory,
             sent,
-            (&by_shard, point.may_refuse()),
+            &by_shard,
+            point.may_refuse(),
             &run.result,
         )
     });

@@ -65,13 +65,10 @@ impl Row {
         let has_topologies =
             runs.iter().any(|run| run.detail.conditions.topology != Topology::Mesh);
         let swept = Swept::among(runs);
-        groups
-            .into_iter()
-            .map(|runs| Self::new(runs, (has_clocks, has_topologies), &swept))
-            .collect()
+        groups.into_iter().map(|runs| Self::new(runs, has_clocks, has_topologies, &swept)).collect()
     }
 
-    fn new(runs: Vec<Run>, (has_clocks, has_topologies): (bool, bool), swept: &[Swept]) -> Self {
+    fn new(runs: Vec<Run>, has_clocks: bool, has_topologies: bool, swept: &[Swept]) -> Self {
         let summary = Summarised::of(&runs.iter().map(|run| &run.result).collect::<Vec<_>>());
         let details = || runs.iter().map(|run| &run.detail);
         let busy_percent = details().filter_map(|it| it.busy_percent).reduce(f64::max);

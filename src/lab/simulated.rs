@@ -274,9 +274,7 @@ impl Testbed for Simulated<'_> {
         while !is_enough {
             for peer in replicas.iter().filter(|peer| **peer != asker).map(|peer| Rig::id(*peer)) {
                 if !self.state.borrow().holders[&token].contains(&peer) {
-                    self.act(asker, |rig| {
-                        rig.ask((asker, written.shard), token, peer, written.dot)
-                    });
+                    self.act(asker, |rig| rig.ask(asker, written.shard, token, peer, written.dot));
                 }
             }
             let enough = |state: &mut State| (state.holders[&token].len() >= count).then_some(true);

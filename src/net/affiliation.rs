@@ -82,7 +82,9 @@ impl Affiliation {
     /// A node that is empty or `merges` makes its first secret and `cluster` its home.
     pub(super) fn new(
         id: NodeId,
-        (secret, second_secret, cluster): (&Secret, Option<&Secret>, &str),
+        secret: &Secret,
+        second_secret: Option<&Secret>,
+        cluster: &str,
         stored: Membership,
         merges: bool,
     ) -> Self {

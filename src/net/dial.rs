@@ -200,7 +200,7 @@ impl Net {
             }
             Some(Ok(connection)) => self.greet(connection, true).await,
             None | Some(Err(ConnectionError::TimedOut)) => Met::Unanswered,
-            Some(Err(error)) => self.ended((address, None), &error),
+            Some(Err(error)) => self.ended(address, None, &error),
         })
     }
 }

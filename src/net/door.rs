@@ -113,7 +113,8 @@ impl Net {
                 let address = canonical(incoming.remote_address());
                 incoming.refuse();
                 self.refused(
-                    (address, None),
+                    address,
+                    None,
                     RefusedReason::Busy,
                     "too many connections awaiting a handshake",
                 );
@@ -144,15 +145,15 @@ impl Net {
             {
                 return Met::Lost(error.to_string());
             }
-            Err(error) => return self.ended((address, None), &error),
+            Err(error) => return self.ended(address, None, &error),
         };
         match unless(self.pause(HANDSHAKE_MAX), connecting).await {
             Some(Ok(connection)) => self.greet(connection, false).await,
             None | Some(Err(ConnectionError::TimedOut)) => {
-                self.refused((address, None), RefusedReason::Silent, "handshake timed out");
+                self.refused(address, None, RefusedReason::Silent, "handshake timed out");
                 Met::Refused
             }
-            Some(Err(error)) => self.ended((address, None), &error),
+            Some(Err(error)) => self.ended(address, None, &error),
         }
     }
 
@@ -174,13 +175,13 @@ impl Net {
                 (Ending::Theirs(Farewell { code: FarewellCode::Duplicate, .. }), Some(peer)) => {
                     Met::Known(peer)
                 }
-                _ => self.ended((address, peer), &error),
+                _ => self.ended(address, peer, &error),
             },
             Err(NoHello::Bad(farewell)) => {
                 connection.close(farewell.code.number(), farewell.reason.as_bytes());
                 match farewell.code.refused() {
                     Some(reason) => {
-                        self.refused((address, peer), reason, &farewell.reason);
+                        self.refused(address, peer, reason, &farewell.reason);
                         Met::Refused
                     }
                     None => Met::Myself,
@@ -241,7 +242,7 @@ impl Net {
 
     fn start(&self, link: Arc<Link>, to_peer: SendStream, greeted: Greeted) -> Met {
         let Greeted { stream, reader, hello, .. } = greeted;
-        link.start(self, hello.extra.into(), to_peer, (stream, reader));
+        link.start(self, hello.extra.into(), to_peer, stream, reader);
         self.inner.candidates.lock().withdraw_announcements(link.peer);
         self.inner.unlinked.clear(link.address, Some(link.peer));
         self.links_changed();
@@ -282,13 +283,18 @@ impl Net {
     }
 
     /// Makes what a QUIC error says about an attempt known.
-    pub(super) fn ended(&self, peer: (SocketAddr, Option<NodeId>), error: &ConnectionError) -> Met {
+    pub(super) fn ended(
+        &self,
+        address: SocketAddr,
+        peer: Option<NodeId>,
+        error: &ConnectionError,
+    ) -> Met {
         let ending = Ending::of(error);
         self.heed(&ending);
         match (&ending, ending.refused()) {
             (Ending::Theirs(Farewell { code: FarewellCode::Myself, .. }), _) => Met::Myself,
             (_, Some(reason)) => {
-                self.refused(peer, reason, &ending.to_string());
+                self.refused(address, peer, reason, &ending.to_string());
                 Met::Refused
             }
             (_, None) => Met::Lost(ending.to_string()),
@@ -298,7 +304,8 @@ impl Net {
     /// Counts, tells and logs a refusal.
     pub(super) fn refused(
         &self,
-        (address, peer): (SocketAddr, Option<NodeId>),
+        address: SocketAddr,
+        peer: Option<NodeId>,
         reason: RefusedReason,
         why: &str,
     ) {

@@ -235,7 +235,8 @@ impl Link {
         net: &Net,
         extra: Bytes,
         to_peer: SendStream,
-        from_peer: (RecvStream, FrameReader),
+        mut stream: RecvStream,
+        mut reader: FrameReader,
     ) {
         {
             let mut gate = self.gate.lock();
@@ -256,7 +257,6 @@ impl Link {
         if let Err(error) = to_peer.set_priority(PUSH_PRIORITY) {
             log::debug!("no priority for pushes to {}: {error}", self.name);
         }
-        let (mut stream, mut reader) = from_peer;
         reader.allow(net.limits().push_frame_bytes_max);
         let (link, net_too) = (Arc::clone(self), net.unguarded());
         driver::spawn(async move {

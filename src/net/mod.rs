@@ -207,7 +207,7 @@ impl Net {
     ) -> Result<Self, NetError> {
         let level = config.version;
         let membership = Membership { has_data: true, ..Membership::default() };
-        Self::open(config, (level, None), second_secret, (membership, false), false, handler)
+        Self::open(config, level, None, second_secret, membership, false, false, handler)
     }
 
     /// Like [`Net::bind_with`], for the wire levels from `level_min` to `config.version` and
@@ -215,9 +215,11 @@ impl Net {
     /// peers are accepted whatever `membership` says.
     pub(crate) fn open(
         config: NetConfig,
-        (level_min, layout): (u8, Option<Layout>),
+        level_min: u8,
+        layout: Option<Layout>,
         second_secret: Option<&Secret>,
-        (membership, merges): (Membership, bool),
+        membership: Membership,
+        merges: bool,
         allow_faults: bool,
         handler: Handler,
     ) -> Result<Self, NetError> {
@@ -249,8 +251,14 @@ impl Net {
         .map_err(listen_error)?;
         let run = getrandom::u64().map_err(IdentityError::from)?;
         let discovery = Discovery::new(second_secret, &config.cluster);
-        let cluster = (&config.secret, second_secret, config.cluster.as_str());
-        let affiliation = Affiliation::new(config.identity.node_id(), cluster, membership, merges);
+        let affiliation = Affiliation::new(
+            config.identity.node_id(),
+            &config.secret,
+            second_secret,
+            config.cluster.as_str(),
+            membership,
+            merges,
+        );
         let inner = Arc::new(Inner {
             node_id: config.identity.node_id(),
             cluster: config.cluster,

@@ -130,10 +130,16 @@ impl Trial {
             );
             return Err(Farewell::new(FarewellCode::Clone, reason));
         }
-        let cluster = (&self.secret, self.second_secret.as_ref(), self.cluster.as_str());
         let id = self.id.unwrap_or(NodeId(0));
-        Affiliation::new(id, cluster, self.membership.clone(), self.merges)
-            .check(&self.name, peer, &hello)?;
+        Affiliation::new(
+            id,
+            &self.secret,
+            self.second_secret.as_ref(),
+            self.cluster.as_str(),
+            self.membership.clone(),
+            self.merges,
+        )
+        .check(&self.name, peer, &hello)?;
         Ok(hello.name)
     }
 }

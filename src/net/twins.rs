@@ -102,7 +102,7 @@ impl Net {
         if Arc::ptr_eq(younger, new) {
             return Err(farewell);
         }
-        self.refused((old.address, None), RefusedReason::Clone, &farewell.reason);
+        self.refused(old.address, None, RefusedReason::Clone, &farewell.reason);
         old.close(&farewell);
         Ok(())
     }

@@ -97,7 +97,7 @@ impl Node {
                     let dice = random()? as u32;
                     let shard_config = |id, part| shard_config(&config, id, part);
                     let risen =
-                        durable::rise(&storage, (&config.identity, wanted), shard_config, dice)?;
+                        durable::rise(&storage, &config.identity, wanted, shard_config, dice)?;
                     Ok::<_, StartError>((config, risen))
                 });
                 let (mut config, risen) = risen.await?;
@@ -116,7 +116,7 @@ impl Node {
         setup::apply_levels(&mut shard, levels)?;
         let level = shard.view().wire_level();
         let launch = setup::launch(&config, &options, layout)?;
-        let host = Host::new(config, (layout, options.overlay.clone()), levels, epoch);
+        let host = Host::new(config, layout, options.overlay.clone(), levels, epoch);
         let host = Arc::new(host.map_err(StartError::Random)?);
         let mut output = Output::default();
         shard.launch(host.now(), launch, &mut output);

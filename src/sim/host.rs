@@ -409,7 +409,7 @@ impl Running<'_> {
                 // Some reads are sent as if they followed writes of the same client.
                 let in_order = !task.step.is_write() && token.0.is_multiple_of(4);
                 let moment = Moment { wall, dice: token.0 };
-                let outcome = shard.submit(self.now, token, &task, (moment, in_order), output);
+                let outcome = shard.submit(self.now, token, &task, moment, in_order, output);
                 shard.answered().extend(outcome.map(|outcome| (token, outcome)));
             }
         }
@@ -422,7 +422,7 @@ impl Running<'_> {
     }
 
     /// Passes a reply on to its client once the journal is durable up to `position`.
-    fn reply(&mut self, (position, shard): (usize, ShardId), token: Token, reply: Reply) {
+    fn reply(&mut self, position: usize, shard: ShardId, token: Token, reply: Reply) {
         let (reply, told) = match self.host.asked.remove(&token) {
             Some(shape) => shape.read(reply),
             None => (reply, None),
@@ -468,7 +468,7 @@ impl Running<'_> {
         if setup.layout.is_none() {
             let outcomes = outcomes.into_iter().map(|(token, outcome)| (token, outcome.into()));
             for (token, reply) in replies.into_iter().chain(outcomes) {
-                self.reply((waits, shard), token, reply);
+                self.reply(waits, shard, token, reply);
             }
         } else if shard == CONTROL {
             let deferred = outcomes.into_iter().map(|(token, it)| Deferred::Control(token, it));

@@ -77,7 +77,7 @@ impl Judge for Judged {
     fn run(trial: &mut Trial<'_, Self>) -> Result<(), Fault> {
         trial.streams.start(&mut trial.world);
         trial.run_until(trial.world.faults_end())?;
-        if !trial.wait_for((PATIENCE, LOOK_INTERVAL), Trial::is_at_rest)? {
+        if !trial.wait_for(PATIENCE, LOOK_INTERVAL, Trial::is_at_rest)? {
             return Err(trial.fault(None, "goes-on", trial.standing()));
         }
         trial.converged();
@@ -87,7 +87,7 @@ impl Judge for Judged {
         trial.ask_all()?;
         trial.check_history()?;
         // A sole voter that has just restarted looks converged before its peers have what it applies again.
-        trial.wait_for((PATIENCE, LOOK_INTERVAL), |it| it.check_stream().is_ok())?;
+        trial.wait_for(PATIENCE, LOOK_INTERVAL, |it| it.check_stream().is_ok())?;
         trial.check_stream()
     }
 
@@ -106,7 +106,7 @@ impl Judge for Judged {
                 _ => continue,
             };
             let key: Vec<_> = request.keys().take(1).map(text).collect();
-            self.records.ask((world.now(), *token), (*node, pipeline), &key, &action);
+            self.records.ask(world.now(), *token, *node, pipeline, &key, &action);
         }
         Ok(())
     }
@@ -154,7 +154,7 @@ impl Trial<'_, Judged> {
 
     /// Nothing is left of keys that have ended, a few claims of each member after the last deadline.
     fn await_collection(&mut self) -> Result<(), Fault> {
-        if self.wait_for((ENDING_MAX + 3 * GRACE, LOOK_INTERVAL), |it| it.world.has_collected())? {
+        if self.wait_for(ENDING_MAX + 3 * GRACE, LOOK_INTERVAL, |it| it.world.has_collected())? {
             return Ok(());
         }
         let left = |(at, shard): (usize, &Shard)| {
@@ -183,7 +183,7 @@ impl Trial<'_, Judged> {
     }
 
     fn take_reply(&mut self, token: Token, told: &Told) -> Result<(), Fault> {
-        let settled = self.judge.records.settle((self.world.now(), token), told);
+        let settled = self.judge.records.settle(self.world.now(), token, told);
         let settled = settled.map_err(|what| self.fault(None, "linearizable", what))?;
         let Some(record) = settled.map(|at| &self.judge.records.all[at]) else { return Ok(()) };
         let node = Some(record.operation.client);
@@ -270,7 +270,7 @@ impl Trial<'_, Judged> {
             let at = self.judge.records.all.len();
             let token = Token(LAST_TOKENS + at as u64);
             self.step(Happening::Requests { node, requests: vec![(token, request(at))] }.into())?;
-            self.wait_for((PATIENCE, REPLY_INTERVAL), |it| !it.world.owes_reply())?;
+            self.wait_for(PATIENCE, REPLY_INTERVAL, |it| !it.world.owes_reply())?;
             let record = &self.judge.records.all[at];
             if record.is_acknowledged() {
                 return Ok(at);

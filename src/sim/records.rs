@@ -64,8 +64,10 @@ impl Records {
     /// Records a request; a read of several keys has one record for each.
     pub(super) fn ask(
         &mut self,
-        (now, token): (Time, Token),
-        (client, pipeline): (usize, usize),
+        now: Time,
+        token: Token,
+        client: usize,
+        pipeline: usize,
         keys: &[String],
         action: &Action,
     ) {
@@ -83,7 +85,8 @@ impl Records {
     /// When the reply does not fit the request.
     pub(super) fn settle(
         &mut self,
-        (now, token): (Time, Token),
+        now: Time,
+        token: Token,
         told: &Told,
     ) -> Result<Option<usize>, String> {
         let Some(records) = self.open.remove(&token) else { return Ok(None) };

@@ -122,7 +122,8 @@ impl Rig {
     /// Lets a replica ask a peer whether it holds a write.
     pub(crate) fn ask(
         &mut self,
-        (node, shard): (usize, ShardId),
+        node: usize,
+        shard: ShardId,
         token: Token,
         peer: NodeId,
         dot: Dot,

@@ -177,7 +177,8 @@ impl<J: Judge> Trial<'_, J> {
     /// Runs until `holds`, which is asked every `interval`. Returns false if that takes longer than `patience`.
     pub(super) fn wait_for(
         &mut self,
-        (patience, interval): (Duration, Duration),
+        patience: Duration,
+        interval: Duration,
         holds: impl Fn(&Self) -> bool,
     ) -> Result<bool, Fault> {
         let deadline = self.world.now() + patience;
@@ -252,7 +253,7 @@ impl Judge for Checks {
         // A few claims of each member follow once the last deadline is well past.
         let expiring = if plan.has_deadlines() { ENDING_MAX + 2 * GRACE } else { Duration::ZERO };
         trial.run_until(trial.world.faults_end())?;
-        if !trial.wait_for((patience, LOOK_INTERVAL), |it| it.world.is_converged())? {
+        if !trial.wait_for(patience, LOOK_INTERVAL, |it| it.world.is_converged())? {
             let what = match trial.judge.finish(&trial.world) {
                 Err(fault) => format!("differ {patience:?} after the faults have ended: {fault}"),
                 Ok(()) => format!("do not agree {patience:?} after the faults have ended"),
@@ -261,7 +262,7 @@ impl Judge for Checks {
         }
         trial.converged();
         trial.judge.finish(&trial.world)?;
-        trial.wait_for((meeting + expiring, LOOK_INTERVAL), |it| it.world.has_collected())?;
+        trial.wait_for(meeting + expiring, LOOK_INTERVAL, |it| it.world.has_collected())?;
         // Whatever hangs is given up by then.
         trial.run_until(trial.world.now() + PATIENCE + PATIENCE / 2)?;
         trial.world.reset_tally();

@@ -326,8 +326,8 @@ impl Reader<'_> {
                 end = number - 1;
                 break;
             }
-            if let Some(tail) = tail {
-                self.check_unused(&file, &segment, header.salt(), tail)?;
+            if let Some((earlier, at)) = tail {
+                self.check_unused(&file, &segment, header.salt(), earlier, at)?;
                 self.advance(file.len() as u64);
                 continue;
             }
@@ -383,7 +383,8 @@ impl Reader<'_> {
         file: &[u8],
         path: &Path,
         salt: Salt,
-        (earlier, at): (u64, usize),
+        earlier: u64,
+        at: usize,
     ) -> Result<(), StorageError> {
         if is_zero(file.get(FILE_HEADER_BYTES..).unwrap_or_default()) {
             return Ok(());

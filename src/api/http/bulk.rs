@@ -39,7 +39,8 @@ impl Pieces {
     /// The response that has this body.
     fn respond(
         node: &Node,
-        (caller, place): (&Caller, Place),
+        caller: &Caller,
+        place: Place,
         kind: &'static str,
         pieces: impl Stream<Item = io::Result<Vec<u8>>> + Send + 'static,
     ) -> Response<Body> {
@@ -79,7 +80,7 @@ pub(super) fn backup(node: &Node, caller: &Caller, query: Option<&str>) -> Respo
                 let piece = backup.next_piece().await.map_err(io::Error::other).transpose()?;
                 Some((piece, backup))
             });
-            Pieces::respond(node, (caller, place), "application/octet-stream", pieces)
+            Pieces::respond(node, caller, place, "application/octet-stream", pieces)
         }
         Err(error) => {
             let status = match error {
@@ -102,7 +103,7 @@ pub(super) fn orphans(node: &Node, caller: &Caller) -> Response<Body> {
     });
     let (begin, end) = (iter::once(b"[".to_vec()), iter::once(b"\n]\n".to_vec()));
     let pieces = stream::iter(begin.chain(lines).chain(end).map(Ok));
-    Pieces::respond(node, (caller, place), "application/json", pieces)
+    Pieces::respond(node, caller, place, "application/json", pieces)
 }
 
 /// Applies the orphans. The response has one line of JSON for each key that was left alone, and a summary as its
@@ -128,7 +129,7 @@ pub(super) fn apply_orphans(node: &Node, caller: &Caller, query: Option<&str>) -
             None => (json_lines(&[apply.finish()]), None),
         })
     });
-    Pieces::respond(node, (caller, place), "application/x-ndjson", pieces)
+    Pieces::respond(node, caller, place, "application/x-ndjson", pieces)
 }
 
 fn json_lines(values: &[impl Serialize]) -> io::Result<Vec<u8>> {

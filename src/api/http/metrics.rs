@@ -66,7 +66,7 @@ impl Collector for Scrape {
         convergence(&self.convergence, &mut out)?;
         let help = "Time to answer a Redis command or pipeline, including disk and quorum waits.";
         let classes = self.commands.classes().map(|(class, seconds)| (class, seconds.clone()));
-        out.family(("command_duration_seconds", help, MetricType::Histogram), "class", classes)
+        out.family("command_duration_seconds", help, MetricType::Histogram, "class", classes)
     }
 }
 
@@ -150,7 +150,7 @@ fn absent(backlog: &BacklogStatus, set_aside: &[SetAside], out: &mut Output<'_>)
     ])?;
     let help = "Writes that each member has set aside and that were not applied.";
     let members = set_aside.iter().map(|it| (&*it.node, Gauge(it.count as f64)));
-    out.family(("set_aside_writes", help, MetricType::Gauge), "peer", members)
+    out.family("set_aside_writes", help, MetricType::Gauge, "peer", members)
 }
 
 fn counters(status: &Status, out: &mut Output<'_>) -> fmt::Result {
@@ -205,21 +205,21 @@ fn storage(storage: &StorageStatus, out: &mut Output<'_>) -> fmt::Result {
 fn traffic(status: &Status, out: &mut Output<'_>) -> fmt::Result {
     let help = "Messages sent, one for each receiver.";
     let messages = status.sent.iter().map(|sent| (sent.kind, ConstCounter::new(sent.messages)));
-    out.family(("sent_messages", help, MetricType::Counter), "kind", messages)?;
+    out.family("sent_messages", help, MetricType::Counter, "kind", messages)?;
 
     let help = "Bytes of the messages sent.";
     let bytes = status.sent.iter().map(|sent| (sent.kind, ConstCounter::new(sent.bytes)));
-    out.family(("sent_bytes", help, MetricType::Counter), "kind", bytes)?;
+    out.family("sent_bytes", help, MetricType::Counter, "kind", bytes)?;
 
     let help = "The measured round trip to each peer.";
     let peers = status.peers.iter().map(|peer| (&*peer.node, Gauge(peer.round_trip_ms / 1e3)));
-    out.family(("round_trip_seconds", help, MetricType::Gauge), "peer", peers)?;
+    out.family("round_trip_seconds", help, MetricType::Gauge, "peer", peers)?;
 
     let help =
         "Downtime of each member that blocks purging of deleted and expired keys; 0 if it is up.";
     let blockers = status.collection.blocked_by.iter();
     let blockers = blockers.map(|it| (&*it.node, Gauge(it.since_seconds.unwrap_or(0.0))));
-    out.family(("collection_blocked_seconds", help, MetricType::Gauge), "peer", blockers)
+    out.family("collection_blocked_seconds", help, MetricType::Gauge, "peer", blockers)
 }
 
 fn convergence(metrics: &ConvergenceMetrics, out: &mut Output<'_>) -> fmt::Result {
@@ -228,7 +228,7 @@ fn convergence(metrics: &ConvergenceMetrics, out: &mut Output<'_>) -> fmt::Resul
     let help = "Sampled writes that were not confirmed by every live peer.";
     let reasons = [("peer_lost", metrics.peer_lost), ("timeout", metrics.timed_out)];
     let reasons = reasons.map(|(reason, count)| (reason, ConstCounter::new(count)));
-    out.family(("convergence_incomplete", help, MetricType::Counter), "reason", reasons)
+    out.family("convergence_incomplete", help, MetricType::Counter, "reason", reasons)
 }
 
 /// Writes metric families.
@@ -252,7 +252,9 @@ impl Output<'_> {
     /// Writes one series for each value of `label`.
     fn family<'v>(
         &mut self,
-        (name, help, kind): (&str, &str, MetricType),
+        name: &str,
+        help: &str,
+        kind: MetricType,
         label: &str,
         series: impl IntoIterator<Item = (&'v str, impl EncodeMetric)>,
     ) -> fmt::Result {

@@ -61,9 +61,8 @@ impl Session {
         call: Call<'_, '_>,
         replies: &mut Replies,
     ) {
-        let parsed = self.with_task((shared, batch), call, replies, |_, _, task, _| {
-            (task.context, task.flush())
-        });
+        let parsed = self
+            .with_task(shared, batch, call, replies, |_, _, task, _| (task.context, task.flush()));
         self.blocking = parsed.map(|(context, flush)| {
             Box::new(Blocking {
                 arguments: call.arguments.iter().map(<[u8]>::to_vec).collect(),

@@ -45,7 +45,7 @@ impl Session {
             return Next::Go;
         }
         // After a refusal, what follows has nothing to wait for: reads go on while writes are refused.
-        if self.perform(shared, (batch, client), kind, call, replies) {
+        if self.perform(shared, batch, client, kind, call, replies) {
             self.gathered = gathered.selecting(self.card.database() != database);
         }
         Next::Go
@@ -56,25 +56,26 @@ impl Session {
     fn perform(
         &mut self,
         shared: &Shared,
-        (batch, client): (&mut Batch<'_>, Client),
+        batch: &mut Batch<'_>,
+        client: Client,
         kind: Kind,
         call: Call<'_, '_>,
         replies: &mut Replies,
     ) -> bool {
         match kind {
-            Kind::Transaction => self.exec(shared, (batch, client), replies),
+            Kind::Transaction => self.exec(shared, batch, client, replies),
             Kind::Watch => {
                 let context = self.context(batch);
-                self.transaction.watch(shared, (batch, client, context), call.arguments, replies)
+                self.transaction.watch(shared, batch, client, context, call.arguments, replies)
             }
             Kind::Read | Kind::Write => {
                 let submit = |session: &mut Self,
                               batch: &mut Batch<'_>,
                               task: &Task<'_>,
                               replies: &mut Replies| {
-                    session.operate(shared, (batch, client), task, replies)
+                    session.operate(shared, batch, client, task, replies)
                 };
-                self.with_task((shared, batch), call, replies, submit).unwrap_or(false)
+                self.with_task(shared, batch, call, replies, submit).unwrap_or(false)
             }
         }
     }
@@ -94,7 +95,8 @@ impl Session {
     #[inline]
     pub(super) fn with_task<'b, T>(
         &mut self,
-        (shared, batch): (&Shared, &mut Batch<'b>),
+        shared: &Shared,
+        batch: &mut Batch<'b>,
         call: Call<'_, '_>,
         replies: &mut Replies,
         run: impl FnOnce(&mut Self, &mut Batch<'b>, &Task<'_>, &mut Replies) -> T,
@@ -141,7 +143,8 @@ impl Session {
     fn operate(
         &mut self,
         shared: &Shared,
-        (batch, client): (&mut Batch<'_>, Client),
+        batch: &mut Batch<'_>,
+        client: Client,
         task: &Task<'_>,
         replies: &mut Replies,
     ) -> bool {

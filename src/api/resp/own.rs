@@ -135,10 +135,10 @@ pub(super) fn why(
         ));
     };
     let why = replica.enter().shard().why(node.now(), wall, &stored, name);
-    reply_why(key, (shard, Marks::of(node)), &why, replies);
+    reply_why(key, shard, Marks::of(node), &why, replies);
 }
 
-fn reply_why(key: &[u8], (shard, marks): (ShardId, Marks), why: &Why, replies: &mut Replies) {
+fn reply_why(key: &[u8], shard: ShardId, marks: Marks, why: &Why, replies: &mut Replies) {
     replies.map(4);
     replies.bulk("key");
     replies.bulk(key);
@@ -300,11 +300,9 @@ impl Awaited {
                 Found::Count(requests.wait_copies(&self.writes, count, deadline).await)
             }
             Until::Here(dot) => {
-                Found::Count(requests.wait_visible((shard, dot), deadline).await.into())
+                Found::Count(requests.wait_visible(shard, dot, deadline).await.into())
             }
-            Until::Everywhere(dot) => {
-                Found::Holders(requests.holders((shard, dot), deadline).await)
-            }
+            Until::Everywhere(dot) => Found::Holders(requests.holders(shard, dot, deadline).await),
         }
     }
 }

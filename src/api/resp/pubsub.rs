@@ -203,7 +203,9 @@ impl Subscriptions {
     /// `SUBSCRIBE`, `PSUBSCRIBE` and `SSUBSCRIBE`.
     pub(super) fn subscribe(
         &self,
-        (topic, key, card): (Topic, Key, &Card),
+        topic: Topic,
+        key: Key,
+        card: &Card,
         own: &mut Subscribed,
         names: Arguments<'_>,
         replies: &mut Replies,
@@ -237,7 +239,9 @@ impl Subscriptions {
     /// `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `SUNSUBSCRIBE`; without a name from everything.
     pub(super) fn unsubscribe(
         &self,
-        (topic, key, card): (Topic, Key, &Card),
+        topic: Topic,
+        key: Key,
+        card: &Card,
         own: &mut Subscribed,
         names: Arguments<'_>,
         replies: &mut Replies,

@@ -458,10 +458,15 @@ impl Session {
     fn is_next(&mut self, shared: &Shared, call: Call<'_, '_>) -> bool {
         // A blocking command takes its place among them, and a stale read must not wait for a quorum.
         let is_stale = self.card.reads_locally() && call.command.flags.has(Flags::READONLY);
-        let client = (self.key, self.card.database());
         blocking::may_wait(call.command, call.arguments)
             || is_stale
-            || self.precedence.admit(&shared.waiting, client, call, self.transaction.calls())
+            || self.precedence.admit(
+                &shared.waiting,
+                self.key,
+                self.card.database(),
+                call,
+                self.transaction.calls(),
+            )
     }
 
     /// The commands that are about the connection or the node rather than about keys.
@@ -717,12 +722,25 @@ impl Session {
             Verb::Psubscribe | Verb::Punsubscribe => Topic::Pattern,
             _ => Topic::Channel,
         };
-        let who = (topic, self.key, &*self.card);
         match command.verb {
             Verb::Subscribe | Verb::Psubscribe => {
-                shared.subscriptions.subscribe(who, &mut self.subscribed, names, replies);
+                shared.subscriptions.subscribe(
+                    topic,
+                    self.key,
+                    &self.card,
+                    &mut self.subscribed,
+                    names,
+                    replies,
+                );
             }
-            _ => shared.subscriptions.unsubscribe(who, &mut self.subscribed, names, replies),
+            _ => shared.subscriptions.unsubscribe(
+                topic,
+                self.key,
+                &self.card,
+                &mut self.subscribed,
+                names,
+                replies,
+            ),
         }
     }
 

@@ -151,7 +151,9 @@ impl Transaction {
     pub(super) fn watch(
         &mut self,
         shared: &Shared,
-        (batch, client, context): (&mut Batch<'_>, Client, Context),
+        batch: &mut Batch<'_>,
+        client: Client,
+        context: Context,
         arguments: Arguments<'_>,
         replies: &mut Replies,
     ) -> bool {
@@ -259,7 +261,8 @@ impl Session {
     pub(super) fn exec(
         &mut self,
         shared: &Shared,
-        (batch, client): (&mut Batch<'_>, Client),
+        batch: &mut Batch<'_>,
+        client: Client,
         replies: &mut Replies,
     ) -> bool {
         let Some(Queue { requests, spoilt, .. }) = self.transaction.queued.take() else {

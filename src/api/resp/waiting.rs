@@ -172,7 +172,8 @@ impl Precedence {
     pub(super) fn admit<'a>(
         &mut self,
         waiting: &Waiting,
-        (client, database): (Key, Database),
+        client: Key,
+        database: Database,
         call: Call<'_, 'a>,
         queued: impl Iterator<Item = Call<'static, 'a>>,
     ) -> bool {
@@ -192,7 +193,7 @@ impl Precedence {
             false => touched.keys.iter().copied().flat_map(stored).collect(),
         };
         let (arrival, append) = (self.arrival.unwrap_or(table.next_turn()), append_of(call));
-        self.is_held = names.iter().any(|name| table.hold(name, (arrival, client), append));
+        self.is_held = names.iter().any(|name| table.hold(name, arrival, client, append));
         if self.is_held {
             self.arrival = Some(arrival);
         } else if touched.may_feed {

@@ -30,7 +30,7 @@ pub(super) async fn run(args: &FaceTwitArgs) -> Result<Exit, Exit> {
     let shutdown = Shutdown::listen().map_err(|error| Exit::Failed.because(error))?;
     let limits = Limits { rooms: fitting(args.rooms.into()), idle: args.idle };
     let socket =
-        bind("--page", args.page, (Ipv4Addr::UNSPECIFIED, PAGE_PORT), TcpListener::bind).await?;
+        bind("--page", args.page, Ipv4Addr::UNSPECIFIED, PAGE_PORT, TcpListener::bind).await?;
     let address = socket.local_addr().map_err(|error| Exit::Failed.because(error))?;
     let url = url(address);
     let (class, token) =

@@ -112,7 +112,7 @@ pub(super) async fn run(args: FaceTwitArgs) -> Exit {
         Ok(cluster) => cluster,
         Err(exit) => return exit,
     };
-    let exit = serve((&args, &settings), &cluster, shutdown).await.unwrap_or_else(|exit| exit);
+    let exit = serve(&args, &settings, &cluster, shutdown).await.unwrap_or_else(|exit| exit);
     cluster.close().await;
     exit
 }
@@ -158,16 +158,17 @@ async fn start(settings: &Settings) -> Result<Cluster, Exit> {
 }
 
 async fn serve(
-    (args, settings): (&FaceTwitArgs, &Settings),
+    args: &FaceTwitArgs,
+    settings: &Settings,
     cluster: &Cluster,
     shutdown: Shutdown,
 ) -> Result<Exit, Exit> {
     let node = cluster.nodes().first().expect("both kinds of cluster have a node");
     let open = |address| HttpDoor::open_in(cluster, node.clone(), address, HttpAccess::default());
-    let http = bind("--http", args.http, (Ipv4Addr::LOCALHOST, HTTP_PORT), open).await?;
+    let http = bind("--http", args.http, Ipv4Addr::LOCALHOST, HTTP_PORT, open).await?;
     invite::offer(&http, node, settings);
     let listener =
-        bind("--page", args.page, (Ipv4Addr::LOCALHOST, PAGE_PORT), TcpListener::bind).await?;
+        bind("--page", args.page, Ipv4Addr::LOCALHOST, PAGE_PORT, TcpListener::bind).await?;
     let page = listener.local_addr().map_err(|error| Exit::Failed.because(error))?;
     let dashboard = url(http.address());
 
@@ -198,12 +199,13 @@ async fn serve(
 async fn bind<T, F: Future<Output = io::Result<T>>>(
     flag: &str,
     given: Option<SocketAddr>,
-    default: (Ipv4Addr, u16),
+    host: Ipv4Addr,
+    port: u16,
     open: impl Fn(SocketAddr) -> F,
 ) -> Result<T, Exit> {
-    let address = given.unwrap_or(default.into());
+    let address = given.unwrap_or((host, port).into());
     let opened = match open(address).await {
-        Err(_) if given.is_none() => open((default.0, 0).into()).await,
+        Err(_) if given.is_none() => open((host, 0).into()).await,
         opened => opened,
     };
     opened.map_err(|error| {

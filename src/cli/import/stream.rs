@@ -53,7 +53,7 @@ pub(super) fn copy(
         length += page.len();
         first = first.or(page.keys().next().copied());
         for group in &groups {
-            each_pending(name, group, (&start, &end), source, |pending| {
+            each_pending(name, group, &start, &end, source, |pending| {
                 for (id, ..) in pending {
                     let at = order(&id)?;
                     if !page.contains_key(&at) && placeholders.len() < PLACEHOLDERS_MAX {
@@ -118,7 +118,7 @@ fn copy_group(
     }
 
     let mut dropped = 0;
-    each_pending(stream, info, ("-", "+"), source, |pending| {
+    each_pending(stream, info, "-", "+", source, |pending| {
         let claim = |(id, consumer, idle, deliveries): Pending| {
             let options = ("IDLE", idle, "RETRYCOUNT", deliveries, "FORCE", "JUSTID");
             command("XCLAIM", (stream, &group, consumer, 0, id, options))
@@ -137,7 +137,8 @@ fn copy_group(
 fn each_pending(
     stream: &[u8],
     group: &Info,
-    (start, end): (&str, &str),
+    start: &str,
+    end: &str,
     source: &mut Connection,
     mut visit: impl FnMut(Vec<Pending>) -> Result<(), Error>,
 ) -> Result<(), Error> {

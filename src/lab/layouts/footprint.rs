@@ -43,9 +43,11 @@ impl Footprint {
     /// From the `memory` of each node, and what was `judged` in each shard.
     pub(in crate::lab) fn of_run(
         shape: Shape,
-        (placement, memory): (&Placement, &[usize]),
+        placement: &Placement,
+        memory: &[usize],
         sent: Traffic,
-        (judged, may_refuse): (&[Measured], bool),
+        judged: &[Measured],
+        may_refuse: bool,
         run: &RunResult,
     ) -> Self {
         let keys_at = |node| {

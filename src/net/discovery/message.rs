@@ -94,22 +94,22 @@ impl Announcement {
         // Every record is in the answer section, so the same packet answers a question for any.
         let records = u16::try_from(3 + addresses.len()).expect("at most 19 records");
         let mut packet = header(FLAGS_ANSWER, 0, records, 0);
-        put_record(&mut packet, &everybody, (TYPE_PTR, CLASS, lifetime), &instance);
+        put_record(&mut packet, &everybody, TYPE_PTR, CLASS, lifetime, &instance);
         // Priority and weight say nothing here.
         let [high, low] = self.port.to_be_bytes();
         let place = [&[0, 0, 0, 0, high, low], host.as_slice()].concat();
-        put_record(&mut packet, &instance, (TYPE_SRV, CLASS_FLUSH, lifetime), &place);
+        put_record(&mut packet, &instance, TYPE_SRV, CLASS_FLUSH, lifetime, &place);
         // The host's name ends that record; from here on a pointer to it stands for it.
         let host_at = u16::try_from(packet.len() - host.len()).expect("within a packet");
         let host = (0xc000 | host_at).to_be_bytes();
         let words = [b"\x03v=1".to_vec(), text(&format!("node={id}")), text(&format!("tag={tag}"))];
-        put_record(&mut packet, &instance, (TYPE_TXT, CLASS_FLUSH, lifetime), &words.concat());
+        put_record(&mut packet, &instance, TYPE_TXT, CLASS_FLUSH, lifetime, &words.concat());
         for address in addresses {
             let (kind, octets) = match address {
                 IpAddr::V4(ip) => (TYPE_A, ip.octets().to_vec()),
                 IpAddr::V6(ip) => (TYPE_AAAA, ip.octets().to_vec()),
             };
-            put_record(&mut packet, &host, (kind, CLASS_FLUSH, lifetime), &octets);
+            put_record(&mut packet, &host, kind, CLASS_FLUSH, lifetime, &octets);
         }
         packet
     }
@@ -142,7 +142,9 @@ fn name(labels: &[&str]) -> Vec<u8> {
 fn put_record(
     packet: &mut Vec<u8>,
     name: &[u8],
-    (kind, class, lifetime): (u16, u16, u32),
+    kind: u16,
+    class: u16,
+    lifetime: u32,
     data: &[u8],
 ) {
     packet.extend(name);

@@ -122,10 +122,10 @@ pub(crate) fn receive(host: &mut impl Host, from: NodeId, shard: ShardId, messag
     let now = host.now();
     match message {
         Message::Replies { batch, replies } => {
-            host.with_route(shard, |route, out| route.replied(now, (from, batch), replies, out));
+            host.with_route(shard, |route, out| route.replied(now, from, batch, replies, out));
         }
         Message::Declined { batch, why } => {
-            host.with_route(shard, |route, out| route.declined(now, (from, batch), why, out));
+            host.with_route(shard, |route, out| route.declined(now, from, batch, why, out));
             host.hurry();
         }
         message => {

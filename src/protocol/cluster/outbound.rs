@@ -36,7 +36,8 @@ impl Outbound {
     #[inline]
     pub(crate) fn add(
         &mut self,
-        (client, accepts_stale): (u64, bool),
+        client: u64,
+        accepts_stale: bool,
         token: Token,
         task: &Task<'_>,
         dice: u64,

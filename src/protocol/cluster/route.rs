@@ -208,7 +208,8 @@ impl<T> Route<T> {
     pub(crate) fn replied(
         &mut self,
         now: Time,
-        (from, batch): (NodeId, u64),
+        from: NodeId,
+        batch: u64,
         replies: Vec<(u32, Relayed)>,
         out: &mut Routed<T>,
     ) {
@@ -222,7 +223,10 @@ impl<T> Route<T> {
             };
             pending.unanswered -= 1;
             let outcome = outcome.open(self.shard);
-            outcome.last_write().into_iter().for_each(|written| self.remember(now, from, written));
+            outcome
+                .last_write()
+                .into_iter()
+                .for_each(|(stamp, dot)| self.remember(now, from, stamp, dot));
             out.replies.push((asker, outcome));
         }
         match pending.unanswered {
@@ -235,7 +239,8 @@ impl<T> Route<T> {
     pub(crate) fn declined(
         &mut self,
         now: Time,
-        (from, batch): (NodeId, u64),
+        from: NodeId,
+        batch: u64,
         why: Decline,
         out: &mut Routed<T>,
     ) {
@@ -352,7 +357,7 @@ impl<T> Route<T> {
         self.repeat_only(now, pending, |_| false, failure, out);
     }
 
-    fn remember(&mut self, now: Time, holder: NodeId, (stamp, dot): (Stamp, Dot)) {
+    fn remember(&mut self, now: Time, holder: NodeId, stamp: Stamp, dot: Dot) {
         let new = RecentWrite { dot, epoch: stamp.epoch, holder, at: now };
         match self.recent.iter_mut().find(|write| write.dot.origin == dot.origin) {
             Some(write) if write.dot.seq > dot.seq => {}

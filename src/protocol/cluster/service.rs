@@ -91,15 +91,15 @@ impl Service {
         batch: Batch,
         outbox: &mut Vec<Outgoing>,
     ) {
-        self.admit(step, (step.now, from, batch), outbox);
+        self.admit(step, step.now, from, batch, outbox);
     }
 
     /// Looks again at the batches that wait.
     pub(super) fn resume(&mut self, step: &mut Step<'_>, outbox: &mut Vec<Outgoing>) {
         self.forwarded
             .retain(|_, (dot, at)| !step.shard.holds(*dot) && step.now.since(*at) < FORWARDED_TIME);
-        for waiting in std::mem::take(&mut self.waiting) {
-            self.admit(step, waiting, outbox);
+        for (since, node, batch) in std::mem::take(&mut self.waiting) {
+            self.admit(step, since, node, batch, outbox);
         }
     }
 
@@ -122,7 +122,9 @@ impl Service {
     fn admit(
         &mut self,
         step: &mut Step<'_>,
-        (since, node, batch): (Time, NodeId, Batch),
+        since: Time,
+        node: NodeId,
+        batch: Batch,
         outbox: &mut Vec<Outgoing>,
     ) {
         match self.obstacle(step.shard, node, &batch).or_else(|| unwritable(step, &batch)) {
@@ -203,7 +205,7 @@ impl Service {
         }
         self.tokens += 1;
         let (token, in_order) = (Token(TOKEN_MARK | self.tokens), kind == CallKind::OrderedRead);
-        let outcome = step.shard.submit(step.now, token, task, (moment, in_order), step.output);
+        let outcome = step.shard.submit(step.now, token, task, moment, in_order, step.output);
         if outcome.is_none() {
             self.open.insert(token, caller);
         }

@@ -37,7 +37,8 @@ impl Gossip {
     pub(crate) fn open(
         &mut self,
         state: &Replicated,
-        (peer, origin): (NodeId, Origin),
+        peer: NodeId,
+        origin: Origin,
         greet: &Greet,
         standing: Standing,
         is_new_life: bool,
@@ -180,7 +181,8 @@ impl Gossip {
     pub(crate) fn suspend(
         &mut self,
         state: &mut Replicated,
-        (peer, is_stale): (NodeId, bool),
+        peer: NodeId,
+        is_stale: bool,
         output: &mut Output,
     ) -> bool {
         let Some(standing) = self.peers.live(peer).map(|link| link.standing) else { return false };
@@ -203,7 +205,8 @@ impl Gossip {
         &mut self,
         state: &Replicated,
         now: Time,
-        (peer, origin): (NodeId, Option<Origin>),
+        peer: NodeId,
+        origin: Option<Origin>,
         asks: bool,
     ) -> Option<Standing> {
         let is_filling = self.is_filling(state, peer);

@@ -123,7 +123,8 @@ impl Gossip {
     pub(crate) fn expect(
         &self,
         state: &Replicated,
-        (from, carrier): (NodeId, Carrier),
+        from: NodeId,
+        carrier: Carrier,
         writes: &[Write],
         may_pass_on: bool,
     ) -> Incoming {

@@ -92,7 +92,8 @@ impl Pushes {
     /// Keeps a write to be sent with others when the window closes.
     fn gather(
         &mut self,
-        (now, window): (Time, Duration),
+        now: Time,
+        window: Duration,
         leg: &Leg,
         write: &Write,
         sender: Sender,
@@ -156,7 +157,7 @@ impl Gossip {
         let sender = state.sender();
         for leg in legs.iter() {
             if leg.gathers {
-                self.pushes.gather((now, window), leg, write, sender, output);
+                self.pushes.gather(now, window, leg, write, sender, output);
             } else {
                 sender.push(&leg.to, leg.relay, write.clone(), output);
             }
@@ -186,7 +187,7 @@ impl Gossip {
         let sender = state.sender();
         for leg in self.peers.relay_legs(state.config().node, span, state.config().fanout) {
             for write in &writes {
-                self.pushes.gather((now, window), &leg, write, sender, output);
+                self.pushes.gather(now, window, &leg, write, sender, output);
             }
         }
     }

@@ -100,7 +100,8 @@ impl Gossip {
         now: Time,
         peer: NodeId,
         round: RoundId,
-        (hash, fingerprint): (DigestHash, Fingerprint),
+        hash: DigestHash,
+        fingerprint: Fingerprint,
         digest: Option<Digest>,
         wish: Wish,
         output: &mut Output,
@@ -117,7 +118,7 @@ impl Gossip {
             return ours.1 != fingerprint;
         }
         match digest {
-            Some(digest) => self.receive_digest(state, now, (peer, round), digest, wish, output),
+            Some(digest) => self.receive_digest(state, now, peer, round, digest, wish, output),
             None => {
                 // The opener's wishes, seen from here.
                 let asks = self.exchanges.may_ask(peer, now);
@@ -167,7 +168,8 @@ impl Gossip {
         &mut self,
         state: &mut Replicated,
         now: Time,
-        (peer, round): (NodeId, RoundId),
+        peer: NodeId,
+        round: RoundId,
         Digest(theirs): Digest,
         wish: Wish,
         output: &mut Output,
@@ -182,7 +184,7 @@ impl Gossip {
         // "Give" needs our digest, and only where the peer has something that we lack.
         let lacks = !state.vector().covers(&theirs) && self.exchanges.may_ask(peer, now);
         let tells = wish.give && lacks;
-        if wish.take && self.send_delta(state, now, (peer, round), &theirs, tells, output) {
+        if wish.take && self.send_delta(state, now, peer, round, &theirs, tells, output) {
             return;
         }
         if tells {
@@ -196,7 +198,8 @@ impl Gossip {
         &mut self,
         state: &mut Replicated,
         now: Time,
-        (peer, round): (NodeId, RoundId),
+        peer: NodeId,
+        round: RoundId,
         theirs: &VersionVector,
         tells: bool,
         output: &mut Output,
@@ -355,12 +358,14 @@ impl Gossip {
     pub(crate) fn follow_chunk(
         &mut self,
         state: &Replicated,
-        now: Time,
-        (peer, round): (NodeId, RoundId),
+        peer: NodeId,
+        round: RoundId,
         chunk: Chunk,
-        (load, missing): (Load, usize),
+        load: Load,
+        missing: usize,
         output: &mut Output,
     ) -> Option<(Captured, Completed)> {
+        let now = state.now();
         let at = match self.exchanges.follow(peer, round, &chunk, now) {
             Followed::By(at) => at,
             Followed::No => return None,

@@ -334,7 +334,8 @@ impl Expiry {
         state: &mut Replicated,
         gossip: &Gossip,
         roster: &Roster,
-        (stable, claims): (VersionVector, Option<&Claims>),
+        stable: VersionVector,
+        claims: Option<&Claims>,
         log: &LogView,
         output: &mut Output,
     ) -> Option<Claim> {
@@ -519,7 +520,8 @@ impl Expiry {
         state: &mut Replicated,
         gossip: &Gossip,
         roster: &Roster,
-        (stable, ended): (VersionVector, bool),
+        stable: VersionVector,
+        ended: bool,
         log: &LogView,
         output: &mut Output,
     ) -> Option<Claim> {
@@ -527,7 +529,7 @@ impl Expiry {
         if ended && let Some(agreed) = self.agreed_by_all(state, claims.as_deref()) {
             self.take_out(state, gossip, Slice { agreed, from: (0, Slot(0)) }, output);
         }
-        self.claim(state, gossip, roster, (stable, claims.as_deref()), log, output)
+        self.claim(state, gossip, roster, stable, claims.as_deref(), log, output)
     }
 
     /// This node's claim was written with `stamp`.

@@ -479,7 +479,7 @@ impl Roster {
 }
 
 /// Whether a write is a peer's own entry, under its present origin.
-pub(crate) fn is_entry_of((peer, origin): (NodeId, Origin), entry: &Write) -> bool {
+pub(crate) fn is_entry_of(peer: NodeId, origin: Origin, entry: &Write) -> bool {
     let is_it =
         |cell: &CellWrite| &*cell.key == ROSTER_KEY && cell.field.as_bytes() == peer.to_bytes();
     matches!(&entry.cells[..], [cell] if is_it(cell)) && entry.stamp.origin == origin

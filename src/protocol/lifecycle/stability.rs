@@ -129,7 +129,8 @@ impl Collection {
     pub(crate) fn is_covered_by(
         &self,
         state: &Replicated,
-        (peer, origin): (NodeId, Origin),
+        peer: NodeId,
+        origin: Origin,
         held: &VersionVector,
     ) -> bool {
         #[cfg(test)]
@@ -223,18 +224,17 @@ impl Collection {
         state.sender().send(peer, Lane::Push, Message::Report { vector, wants }, output);
     }
 
+    /// Takes the report of an active member.
     pub(crate) fn receive_report(
         &mut self,
         state: &mut Replicated,
         gossip: &mut Gossip,
-        roster: &Roster,
-        (peer, origin): (NodeId, Origin),
-        (vector, wants): (Option<Digest>, Option<DigestHash>),
+        peer: NodeId,
+        origin: Origin,
+        vector: Option<Digest>,
+        wants: Option<DigestHash>,
         output: &mut Output,
     ) {
-        if roster.active(peer) != Some(origin) {
-            return;
-        }
         if let Some(Digest(vector)) = vector.filter(|it| it.0.marker() == state.vector().marker()) {
             match self.rows.get_mut(&peer) {
                 Some(row) if row.origin == origin => row.vector.merge(&vector),

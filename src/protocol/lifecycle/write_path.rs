@@ -146,13 +146,21 @@ impl WritePath<'_> {
     pub(crate) fn push_elements(
         &mut self,
         now: Time,
-        (key, elements, end): (Word<'_>, &[Word<'_>], End),
+        key: Word<'_>,
+        elements: &[Word<'_>],
+        end: End,
         moment: Moment,
         output: &mut Output,
     ) -> Reply {
         let moment = Moment { wall: self.expiry.judged_at(self.state, moment.wall), ..moment };
-        let push = (key, elements, end);
-        let executed = push_elements(self.state.store(), push, moment, self.state.config().origin);
+        let executed = push_elements(
+            self.state.store(),
+            key,
+            elements,
+            end,
+            moment,
+            self.state.config().origin,
+        );
         let Some(Executed { cells, answer, .. }) = executed else { return Reply::Nothing };
         let room = self.check_memory(&cells);
         answered(room.and_then(|()| self.write_though_full(now, cells, true, output)), answer)

@@ -67,8 +67,8 @@ impl Expected {
     }
 
     /// What lets expect something of a first write is its writer alone.
-    fn first(writer: (Epoch, Origin)) -> Self {
-        Self { writer: Some(writer), lamport: 0, seq: 0 }
+    fn first(epoch: Epoch, origin: Origin) -> Self {
+        Self { writer: Some((epoch, origin)), lamport: 0, seq: 0 }
     }
 }
 
@@ -131,7 +131,7 @@ impl Packer {
         let Stamp { epoch, lamport, origin } = write.stamp;
         let writer = (epoch, origin);
         let names = expected.writer != Some(writer);
-        let known = if names { Expected::first(writer) } else { expected };
+        let known = if names { Expected::first(epoch, origin) } else { expected };
         let covers = write.covers > 0;
         let many = write.cells.len() != 1;
         let apart = flag(APART, write.apart);
@@ -249,7 +249,7 @@ impl<'a> Packed<'a> {
         let told = self.byte()?;
         if told & WRITER != 0 {
             let epoch = Epoch(self.number()?.try_into().ok()?);
-            expected = Expected::first((epoch, self.origin()?));
+            expected = Expected::first(epoch, self.origin()?);
         }
         let (epoch, origin) = expected.writer?;
         let lamport = Lamport(expected.lamport.wrapping_add(self.number()?));

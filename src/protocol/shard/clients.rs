@@ -65,7 +65,7 @@ impl Shard {
                 self.writer().operate(now, &operation.clone().into(), moment, output).into()
             }
             Request::Push { key, elements, end, moment } => {
-                self.writer().push_elements(now, (key, elements, end), moment, output)
+                self.writer().push_elements(now, key, elements, end, moment, output)
             }
             Request::Set { key, value } => {
                 Reply::of_write(self.writer().write_string(now, key, value, output))
@@ -133,7 +133,8 @@ impl Shard {
         now: Time,
         token: Token,
         task: &Task<'_>,
-        (moment, in_order): (Moment, bool),
+        moment: Moment,
+        in_order: bool,
         output: &mut Output,
     ) -> Option<Outcome> {
         self.state.set_now(now);
@@ -158,7 +159,7 @@ impl Shard {
         } else {
             let asker = Asker::Client(token, Shape::Task);
             if let Some(call) =
-                self.strong.requests.call_of(&self.state, asker, task, (moment, in_order), output)
+                self.strong.requests.call_of(&self.state, asker, task, moment, in_order, output)
             {
                 self.dispatch(now, asker, call, output);
             }
@@ -172,7 +173,8 @@ impl Shard {
     pub(crate) fn set(
         &mut self,
         now: Time,
-        (key, value): (&[u8], &[u8]),
+        key: &[u8],
+        value: &[u8],
         output: &mut Output,
     ) -> Option<Outcome> {
         if self.posture() != Posture::Direct
@@ -211,7 +213,7 @@ impl Shard {
     /// Wakes the blocked clients whose commands can succeed now.
     pub(super) fn settle_waiters(&mut self, now: Time) {
         let answered = self.strong.requests.answered();
-        self.waiters.settle(self.state.store(), (now, self.state.wall()), answered);
+        self.waiters.settle(self.state.store(), now, self.state.wall(), answered);
     }
 
     /// Takes the node's limit, policy and usage, of which `own` is this replica's part.
@@ -387,7 +389,7 @@ impl Shard {
         let Some(call) = self.strong.requests.admit(now, asker, call, output) else { return };
         let posture = self.posture();
         if let Some(call) = self
-            .with_requests(|requests, cx| requests.enqueue(cx, now, posture, (asker, call), output))
+            .with_requests(|requests, cx| requests.enqueue(cx, now, posture, asker, call, output))
         {
             let outcome = match Task::decode(&call.operation) {
                 Ok(task) => {

@@ -101,7 +101,8 @@ impl Shard {
     pub(super) fn meet_generation(
         &mut self,
         now: Time,
-        (peer, epoch): (NodeId, Epoch),
+        peer: NodeId,
+        epoch: Epoch,
         greet: &Greet,
         output: &mut Output,
     ) -> bool {
@@ -122,7 +123,7 @@ impl Shard {
             self.step(now, output, Control::end_merging);
         }
         self.step(now, output, |it, cx| {
-            it.generations.note_handshake(cx, (peer, epoch), greet, relation)
+            it.generations.note_handshake(cx, peer, epoch, greet, relation)
         });
         is_same
     }

@@ -71,7 +71,8 @@ impl Shard {
         &mut self,
         now: Time,
         peer: NodeId,
-        (origin, epoch): (Origin, Epoch),
+        origin: Origin,
+        epoch: Epoch,
         word: Word,
         output: &mut Output,
     ) {
@@ -84,7 +85,8 @@ impl Shard {
                     &mut self.state,
                     &self.strong.standing,
                     peer,
-                    from,
+                    from.0,
+                    from.1,
                     applied,
                     &bytes,
                 ) {
@@ -100,7 +102,7 @@ impl Shard {
                 if self.strong.standing.node_of(from.0) == Some(peer) =>
             {
                 self.strong.log.hear_clock(now, peer, wall);
-                self.strong.log.hear_of(&self.strong.standing, from, slot);
+                self.strong.log.hear_of(&self.strong.standing, from.0, from.1, slot);
                 self.strong.log.hear_of_primary(primary);
             }
             Word::Applied { .. } | Word::Voted { .. } => {
@@ -111,18 +113,19 @@ impl Shard {
             }
             Word::Mark { from, number, mark } => {
                 self.with_requests(|requests, cx| {
-                    requests.receive_mark(cx, peer, from, (number, mark), output)
+                    requests.receive_mark(cx, peer, from, number, mark, output)
                 });
             }
             Word::Catch { held: Digest(held) } => self.strong.log.receive_catch(
                 &mut self.state,
                 self.gossip.peers(),
                 &self.strong.standing,
-                (peer, epoch),
+                peer,
+                epoch,
                 &held,
                 output,
             ),
-            Word::Install(install) => self.receive_install(now, (peer, epoch), *install, output),
+            Word::Install(install) => self.receive_install(now, peer, epoch, *install, output),
             Word::Forward { calls, anew } if self.roster.is_life(peer, origin) => {
                 if anew {
                     self.strong.requests.stop_returning(peer);
@@ -134,10 +137,10 @@ impl Shard {
                 }
             }
             Word::Forwarded { outcomes } => {
-                for outcome in outcomes {
-                    if self
-                        .with_requests(|it, cx| it.receive_outcome(cx, now, peer, outcome, output))
-                    {
+                for (number, outcome) in outcomes {
+                    if self.with_requests(|it, cx| {
+                        it.receive_outcome(cx, now, peer, number, outcome, output)
+                    }) {
                         // It knows better who votes.
                         self.ask_greeting(now, peer, output);
                     }
@@ -151,8 +154,14 @@ impl Shard {
     pub(crate) fn say_or_hear(&mut self, now: Time, to: NodeId, word: Word, output: &mut Output) {
         match to == self.state.config().node {
             true => {
-                let from = (self.state.config().origin, self.state.epoch());
-                self.receive_word(now, to, from, word, output);
+                self.receive_word(
+                    now,
+                    to,
+                    self.state.config().origin,
+                    self.state.epoch(),
+                    word,
+                    output,
+                );
             }
             false => self.strong.log.say(&mut self.state, to, word, output),
         }
@@ -293,14 +302,17 @@ impl Shard {
                 self.gossip.peers(),
                 &self.strong.standing,
                 now,
-                (to, bytes),
+                to,
+                bytes,
                 output,
             ),
             Done::Persist { number, replace, awaited, records } => {
                 todo.extend(self.strong.log.persist(
                     &mut self.state,
                     now,
-                    (number, replace, awaited),
+                    number,
+                    replace,
+                    awaited,
                     &records,
                     output,
                 ));
@@ -374,7 +386,7 @@ impl Shard {
             Entry::Calls { by, number, epoch, mut calls, rewinds } => {
                 Log::follow_rewinds(&self.strong.standing, rewinds, &mut calls);
                 let undone =
-                    self.applier().apply_calls((by, number), epoch, (calls, operations), output);
+                    self.applier().apply_calls(by, number, epoch, calls, operations, output);
                 if !undone.is_empty() {
                     // They go before those that came after them.
                     let later = self.strong.requests.take_writes();
@@ -385,7 +397,7 @@ impl Shard {
                 }
             }
             Entry::Open { epoch, base, lamport, fingerprint } => {
-                self.apply_open(now, epoch, (base, lamport), fingerprint, output);
+                self.apply_open(now, epoch, base, lamport, fingerprint, output);
             }
             Entry::Relax { epoch } => {
                 if self.applier().apply_relax(epoch, output) {
@@ -393,7 +405,7 @@ impl Shard {
                 }
             }
             Entry::Adopt { stamp, dot, cell } => {
-                if Log::adopts(&self.state, &self.strong.standing, (stamp, dot), &cell) {
+                if Log::adopts(&self.state, &self.strong.standing, stamp, dot, &cell) {
                     self.applier().write_log([CellWrite { seen: Seen::default(), ..cell }], output);
                 }
             }
@@ -405,7 +417,8 @@ impl Shard {
         &mut self,
         now: Time,
         epoch: Epoch,
-        (base, lamport): (Digest, Lamport),
+        base: Digest,
+        lamport: Lamport,
         fingerprint: Fingerprint,
         output: &mut Output,
     ) {
@@ -414,7 +427,8 @@ impl Shard {
             &self.roster,
             &mut self.strong.standing,
             epoch,
-            (base, lamport),
+            base,
+            lamport,
             fingerprint,
         ) else {
             return;
@@ -462,7 +476,8 @@ impl Shard {
     fn receive_install(
         &mut self,
         now: Time,
-        (peer, epoch): (NodeId, Epoch),
+        peer: NodeId,
+        epoch: Epoch,
         install: Install,
         output: &mut Output,
     ) {
@@ -487,7 +502,8 @@ impl Shard {
             &self.state,
             &mut self.strong.standing,
             now,
-            (ledger, core),
+            ledger,
+            core,
             fingerprint,
             output,
         );

@@ -224,7 +224,8 @@ impl Shard {
         &mut self,
         now: Time,
         peer: NodeId,
-        (origin, epoch): (Origin, Epoch),
+        origin: Origin,
+        epoch: Epoch,
         mut greet: Greet,
         output: &mut Output,
     ) {
@@ -234,11 +235,11 @@ impl Shard {
         {
             return;
         }
-        if !self.meet_generation(now, (peer, epoch), &greet, output) {
+        if !self.meet_generation(now, peer, epoch, &greet, output) {
             self.gossip.close(&mut self.state, peer, output);
             // A node that was seeded from a backup cannot tell by itself that this cluster has folded its writers.
             let is_stale = self.state.fold().is_some_and(|it| it.succeeds(&greet.digest.0));
-            if self.gossip.suspend(&mut self.state, (peer, is_stale), output) || greet.asks {
+            if self.gossip.suspend(&mut self.state, peer, is_stale, output) || greet.asks {
                 self.greet(now, peer, false, output);
             }
             return;
@@ -251,7 +252,7 @@ impl Shard {
         let meets = match greet.knows.take() {
             Some(knows) => {
                 self.strong.log.hear_clock(now, peer, knows.wall);
-                self.step(now, output, |it, cx| it.voters.receive_knows(cx, (peer, epoch), *knows))
+                self.step(now, output, |it, cx| it.voters.receive_knows(cx, peer, epoch, *knows))
             }
             None => self.step(now, output, |_, cx| voters::reach_epoch(cx, epoch)),
         };
@@ -295,7 +296,7 @@ impl Shard {
             // It has no copy to give.
             self.gossip.close(&mut self.state, peer, output);
         }
-        if !self.meet_fold(now, (peer, epoch), &mut greet, output) {
+        if !self.meet_fold(now, peer, epoch, &mut greet, output) {
             return;
         }
         let Digest(held) = &greet.digest;
@@ -304,7 +305,7 @@ impl Shard {
             return;
         }
         let covered = self.gossip.is_filling(&self.state, peer)
-            || self.collection.is_covered_by(&self.state, (peer, origin), held);
+            || self.collection.is_covered_by(&self.state, peer, origin, held);
         if !self.roster.is_over(peer, greet.incarnation)
             && (covered || greet.filling)
             && let Some(entry) = greet.entry.take()
@@ -312,10 +313,11 @@ impl Shard {
             self.writer().take_entry(peer, origin, entry, output);
         }
         self.read_clocks(now);
-        let standing = self.roster.standing((peer, origin), &greet, covered);
+        let standing = self.roster.standing(peer, origin, &greet, covered);
         self.gossip.note_backlog(&self.state, peer, &greet, standing);
-        if let Some(enrolled) = self.hear_own_standing(now, (peer, epoch), &greet, output) {
-            self.open_link(now, (peer, origin), &greet, (standing, new_life, enrolled), output);
+        if let Some(enrolled) = self.hear_own_standing(now, peer, epoch, &greet, output) {
+            greet.asks |= enrolled;
+            self.open_link(now, peer, origin, &greet, standing, new_life, output);
         }
     }
 
@@ -324,7 +326,8 @@ impl Shard {
     pub(crate) fn hear_own_standing(
         &mut self,
         now: Time,
-        (peer, epoch): (NodeId, Epoch),
+        peer: NodeId,
+        epoch: Epoch,
         greet: &Greet,
         output: &mut Output,
     ) -> Option<bool> {
@@ -344,7 +347,7 @@ impl Shard {
                     && (greet.digest.0.covers(self.state.horizon())
                         || self.roster.rank(&self.state) < greet.rank) =>
             {
-                (!self.ask_for_copy(now, (peer, epoch), greet, output)).then_some(false)
+                (!self.ask_for_copy(now, peer, epoch, greet, output)).then_some(false)
             }
             _ => Some(false),
         }
@@ -354,17 +357,19 @@ impl Shard {
     pub(crate) fn open_link(
         &mut self,
         now: Time,
-        (peer, origin): (NodeId, Origin),
+        peer: NodeId,
+        origin: Origin,
         greet: &Greet,
-        (standing, new_life, enrolled): (Standing, bool, bool),
+        standing: Standing,
+        new_life: bool,
         output: &mut Output,
     ) {
         let filling = self.gossip.is_filling(&self.state, peer);
-        let Some(opened) = self.gossip.open(&self.state, (peer, origin), greet, standing, new_life)
+        let Some(opened) = self.gossip.open(&self.state, peer, origin, greet, standing, new_life)
         else {
             return;
         };
-        if greet.asks || enrolled || opened.is_untold {
+        if greet.asks || opened.is_untold {
             self.greet(now, peer, false, output);
         }
         if self.state.is_doubted() && standing == Standing::Active && !self.state.is_resyncing() {

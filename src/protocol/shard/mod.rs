@@ -350,15 +350,17 @@ impl Shard {
             return;
         }
         match envelope.message {
-            Message::Greet(greet) => self.receive_greet(now, peer, (origin, epoch), *greet, output),
-            Message::Strong(word) => self.receive_word(now, peer, (origin, epoch), *word, output),
+            Message::Greet(greet) => self.receive_greet(now, peer, origin, epoch, *greet, output),
+            Message::Strong(word) => self.receive_word(now, peer, origin, epoch, *word, output),
+            Message::Report { .. } if self.roster.active(peer) != Some(origin) => {}
             Message::Report { vector, wants } => {
                 self.collection.receive_report(
                     &mut self.state,
                     &mut self.gossip,
-                    &self.roster,
-                    (peer, origin),
-                    (vector, wants),
+                    peer,
+                    origin,
+                    vector,
+                    wants,
                     output,
                 );
             }
@@ -373,7 +375,8 @@ impl Shard {
                     now,
                     peer,
                     round,
-                    (hash, fingerprint),
+                    hash,
+                    fingerprint,
                     digest,
                     wish,
                     output,
@@ -382,17 +385,10 @@ impl Shard {
                 }
             }
             Message::Digest { round, digest, wish } => {
-                self.gossip.receive_digest(
-                    &mut self.state,
-                    now,
-                    (peer, round),
-                    digest,
-                    wish,
-                    output,
-                );
+                self.gossip.receive_digest(&mut self.state, now, peer, round, digest, wish, output);
             }
             Message::Delta { round, chunk, digest } => {
-                self.receive_delta(now, (peer, round), chunk, digest, output);
+                self.receive_delta(now, peer, round, chunk, digest, output);
             }
             Message::Credit { round } => {
                 self.gossip.receive_credit(&mut self.state, now, peer, round, output)

@@ -199,10 +199,10 @@ impl Recovery {
             Record::Cell(cell) => {
                 self.hold(&cell);
                 self.make_way(&cell);
-                let (numbers, CellWrite { key, field, content, seen }) =
-                    ((cell.stamp, cell.seq), cell.cell);
+                let Recorded { stamp, seq, cell: CellWrite { key, field, content, seen }, .. } =
+                    cell;
                 let is_last = !matches!(next, Some(Record::Cell(next)) if next.cell.key == key);
-                self.store.merge_cell((&key, &field), numbers, (content, seen), is_last);
+                self.store.merge_cell(&key, &field, stamp, seq, content, seen, is_last);
             }
             Record::Lost(cell) => {
                 self.hold(&cell);

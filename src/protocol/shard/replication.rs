@@ -21,23 +21,24 @@ impl Shard {
     pub(crate) fn receive_delta(
         &mut self,
         now: Time,
-        (peer, round): (NodeId, RoundId),
+        peer: NodeId,
+        round: RoundId,
         mut chunk: Chunk,
         digest: Option<Digest>,
         output: &mut Output,
     ) {
         let mut writes = std::mem::take(&mut chunk.writes);
         if self.gossip.source() == Some(peer) {
-            return self.receive_copy(now, (peer, round), chunk, writes, output);
+            return self.receive_copy(now, peer, round, chunk, writes, output);
         }
         Log::sift(&self.strong.standing, &mut writes);
         let load = load_of(&writes);
         self.gossip.compare(&mut self.state, peer, round, &writes, output);
         let has_log = self.view().has_log();
         let has_forgotten =
-            !has_log && self.writer().forget_deletes((peer, round), &chunk, &writes, output);
+            !has_log && self.writer().forget_deletes(peer, round, &chunk, &writes, output);
         let is_short = chunk.is_only() && !has_log;
-        let Some(merged) = self.writer().take_in((peer, Carrier::Round), writes, is_short, output)
+        let Some(merged) = self.writer().take_in(peer, Carrier::Round, writes, is_short, output)
         else {
             return;
         };
@@ -46,20 +47,15 @@ impl Shard {
             self.gossip.receive_digest(
                 &mut self.state,
                 now,
-                (peer, round),
+                peer,
+                round,
                 digest,
                 Wish { take: true, give: false },
                 output,
             );
         }
-        let complete = self.gossip.follow_chunk(
-            &self.state,
-            now,
-            (peer, round),
-            chunk,
-            (load, missing),
-            output,
-        );
+        let complete =
+            self.gossip.follow_chunk(&self.state, peer, round, chunk, load, missing, output);
         if let Some((mut captured, delta)) = complete {
             self.strong.log.sift_captured(&self.state, &self.strong.standing, &mut captured);
             if self.gossip.trusts(&mut self.state, peer, &captured, output) {
@@ -81,7 +77,8 @@ impl Shard {
     fn receive_copy(
         &mut self,
         now: Time,
-        (peer, round): (NodeId, RoundId),
+        peer: NodeId,
+        round: RoundId,
         chunk: Chunk,
         writes: Vec<Write>,
         output: &mut Output,
@@ -95,9 +92,9 @@ impl Shard {
         };
         let streamed = copy.add(&self.state, writes);
         self.publish_state();
-        self.writer().take_in((peer, Carrier::Round), streamed, false, output);
+        self.writer().take_in(peer, Carrier::Round, streamed, false, output);
         let complete =
-            self.gossip.follow_chunk(&self.state, now, (peer, round), chunk, (load, count), output);
+            self.gossip.follow_chunk(&self.state, peer, round, chunk, load, count, output);
         let Some((captured, delta)) = complete else { return };
         let copy = self.resync.take_copy();
         if self.gossip.trusts(&mut self.state, peer, &captured, output) {

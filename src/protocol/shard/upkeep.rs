@@ -153,7 +153,8 @@ impl Shard {
             &mut self.state,
             &self.gossip,
             &self.roster,
-            (stable, ended),
+            stable,
+            ended,
             &log,
             output,
         ) {
@@ -206,7 +207,7 @@ impl Shard {
         self.folding.prune_anew(now);
         self.gossip.give_up_repair();
         for peer in self.gossip.peers().ids().collect::<Vec<_>>() {
-            self.gossip.suspend(&mut self.state, (peer, false), output);
+            self.gossip.suspend(&mut self.state, peer, false, output);
             if Some(peer) != answered {
                 self.greet(now, peer, true, output);
             }
@@ -217,7 +218,8 @@ impl Shard {
     pub(crate) fn meet_fold(
         &mut self,
         now: Time,
-        (peer, epoch): (NodeId, Epoch),
+        peer: NodeId,
+        epoch: Epoch,
         greet: &mut Greet,
         output: &mut Output,
     ) -> bool {
@@ -236,11 +238,11 @@ impl Shard {
                 greet.asks = true;
                 return true;
             }
-            if self.ask_for_copy(now, (peer, epoch), greet, output) {
+            if self.ask_for_copy(now, peer, epoch, greet, output) {
                 return false;
             }
         }
-        if self.gossip.suspend(&mut self.state, (peer, theirs < ours), output) || greet.asks {
+        if self.gossip.suspend(&mut self.state, peer, theirs < ours, output) || greet.asks {
             self.greet(now, peer, false, output);
         }
         false
@@ -250,7 +252,8 @@ impl Shard {
     pub(crate) fn ask_for_copy(
         &mut self,
         now: Time,
-        (peer, epoch): (NodeId, Epoch),
+        peer: NodeId,
+        epoch: Epoch,
         greet: &Greet,
         output: &mut Output,
     ) -> bool {

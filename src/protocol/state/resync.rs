@@ -39,7 +39,8 @@ impl Replicated {
     /// them, so the cell has survived there, and must here. Returns whether there were any.
     pub(crate) fn forget_deletes_over(
         &mut self,
-        (stamp, seq): (Stamp, u64),
+        stamp: Stamp,
+        seq: u64,
         cell: &CellWrite,
         seen: &VersionVector,
         output: &mut Output,

@@ -113,14 +113,15 @@ impl Waiters {
     pub(crate) fn settle(
         &mut self,
         store: &Store,
-        (now, wall): (Time, WallTime),
+        now: Time,
+        wall: WallTime,
         answered: &mut Answered,
     ) {
         if let Some((_, keys)) = self.recheck.take_if(|(at, _)| *at <= now) {
             self.changed.extend(keys);
         }
         if self.has_changes() {
-            self.wake_ready(store, (now, wall), answered);
+            self.wake_ready(store, now, wall, answered);
         }
         while let Some((_, turn)) =
             self.by_lease.first().copied().filter(|(until, _)| *until <= now)
@@ -136,12 +137,7 @@ impl Waiters {
         }
     }
 
-    fn wake_ready(
-        &mut self,
-        store: &Store,
-        (now, wall): (Time, WallTime),
-        answered: &mut Answered,
-    ) {
+    fn wake_ready(&mut self, store: &Store, now: Time, wall: WallTime, answered: &mut Answered) {
         let mut rehearsal = Rehearsal::new(store, wall);
         for key in std::mem::take(&mut self.changed) {
             let mut ready = Vec::new();

@@ -118,7 +118,8 @@ impl Replicated {
 
     pub(crate) fn conflict(
         &mut self,
-        (key, field): (Key, Field),
+        key: Key,
+        field: Field,
         winner: Stamp,
         loser: Stamp,
         output: &mut Output,

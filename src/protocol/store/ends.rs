@@ -54,7 +54,7 @@ impl Fields {
     }
 
     /// Takes the value of a cell away, which stays as a deletion.
-    fn delete(&mut self, (key, slot): (&Key, Slot), field: &[u8], books: &mut Books) {
+    fn delete(&mut self, key: &Key, slot: Slot, field: &[u8], books: &mut Books) {
         let Some(at) = self.cells.place(field) else { return };
         let Some(mut cell) = self.cells.at_mut(at).map(|cell| cell.clone()) else { return };
         books.strike(key, field, &cell);
@@ -151,7 +151,7 @@ impl Entry {
         });
         fields.tighten(&mut winner.books.index);
         for other in emptied {
-            fields.delete((winner.key, winner.slot), &other, winner.books);
+            fields.delete(winner.key, winner.slot, &other, winner.books);
         }
         let whole_key = Field::whole_key();
         if let Some(whole) = &mut self.whole

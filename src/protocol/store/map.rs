@@ -158,7 +158,8 @@ impl Map {
     pub(super) fn put_plain(
         &self,
         Slots { locations, scratch }: &mut Slots,
-        (key, new): (&[u8], Plain<'_>),
+        key: &[u8],
+        new: Plain<'_>,
         admit: impl FnOnce(Option<Plain<'_>>, &Head) -> bool,
     ) -> bool {
         if !new.pack(key, scratch) {

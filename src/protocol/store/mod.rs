@@ -293,15 +293,18 @@ impl Store {
     /// What it displaces is added to `Store::displaced`.
     pub fn merge(&mut self, stamp: Stamp, seq: u64, cell: CellWrite) -> Merged {
         let CellWrite { key, field, content, seen } = cell;
-        self.merge_cell((&key, &field), (stamp, seq), (content, seen), true)
+        self.merge_cell(&key, &field, stamp, seq, content, seen, true)
     }
 
     /// The same for a cell whose name its caller has a use for. `is_last`: no cell of the same key follows at once.
     pub(super) fn merge_cell(
         &mut self,
-        (key, field): (&Key, &Field),
-        (stamp, seq): (Stamp, u64),
-        (content, seen): (Content, Seen),
+        key: &Key,
+        field: &Field,
+        stamp: Stamp,
+        seq: u64,
+        content: Content,
+        seen: Seen,
         is_last: bool,
     ) -> Merged {
         if field.is_whole_key()
@@ -312,14 +315,17 @@ impl Store {
         {
             return Merged::Won { lost: Vec::new() };
         }
-        self.merge_unpacked((key, field), (stamp, seq), (content, seen), is_last)
+        self.merge_unpacked(key, field, stamp, seq, content, seen, is_last)
     }
 
     fn merge_unpacked(
         &mut self,
-        (key, field): (&Key, &Field),
-        (stamp, seq): (Stamp, u64),
-        (content, seen): (Content, Seen),
+        key: &Key,
+        field: &Field,
+        stamp: Stamp,
+        seq: u64,
+        content: Content,
+        seen: Seen,
         is_last: bool,
     ) -> Merged {
         let Self { map, slots, books, reader, provenances, .. } = self;
@@ -371,7 +377,7 @@ impl Store {
     /// Puts a cell back as [`Store::kept`] handed it out.
     pub(super) fn restore(&mut self, kept: KeptCell, is_last: bool) {
         let KeptCell { stamp, seq, cell: CellWrite { key, field, content, seen }, known } = kept;
-        let merged = self.merge_cell((&key, &field), (stamp, seq), (content, seen), is_last);
+        let merged = self.merge_cell(&key, &field, stamp, seq, content, seen, is_last);
         if matches!(merged, Merged::Won { .. })
             && !known.is_empty()
             && let Some(cell) = self.map.open(&mut self.slots, &key).cell_mut(&field)
@@ -674,10 +680,10 @@ fn bytes_of(key: &Key, field: &[u8], cell: &Cell) -> usize {
 /// The hash of one live cell: of its name, its numbers and its value, each hashed with what the one
 /// before gives as the seed.
 fn hash_cell(key: &Key, field: &[u8], cell: &Cell, value: &[u8]) -> u128 {
-    hash_version(key, field, (cell.stamp(), cell.dot().seq), value)
+    hash_version(key, field, cell.stamp(), cell.dot().seq, value)
 }
 
-fn hash_version(key: &Key, field: &[u8], (stamp, seq): (Stamp, u64), value: &[u8]) -> u128 {
+fn hash_version(key: &Key, field: &[u8], stamp: Stamp, seq: u64, value: &[u8]) -> u128 {
     let name = match field.is_empty() {
         true => XxHash3_64::oneshot(key),
         false => XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(key), field),

@@ -15,8 +15,8 @@ impl Store {
             return false;
         }
         let Self { map, slots, books, reader, .. } = self;
-        let hash = |it: Plain<'_>| hash_version(key, &[], (it.stamp, it.seq), it.value);
-        map.put_plain(slots, (key, new), |old, head| {
+        let hash = |it: Plain<'_>| hash_version(key, &[], it.stamp, it.seq, it.value);
+        map.put_plain(slots, key, new, |old, head| {
             match old {
                 None => {
                     books.keys_live[Database::of(key).index()] += 1;
@@ -66,8 +66,8 @@ mod tests {
                 let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(lamport), origin: Origin(origin) };
                 let content = length.map_or(Content::Tombstone, |length| Content::from(vec![seq as u8; length]));
                 prop_assert_eq!(
-                    short.merge_cell((&key, &field), (stamp, seq), (content.clone(), Seen::default()), true),
-                    general.merge_unpacked((&key, &field), (stamp, seq), (content, Seen::default()), true)
+                    short.merge_cell(&key, &field, stamp, seq, content.clone(), Seen::default(), true),
+                    general.merge_unpacked(&key, &field, stamp, seq, content, Seen::default(), true)
                 );
             }
             let books = |it: &Store| {

@@ -67,7 +67,7 @@ impl Plain<'_> {
         record.0.clear();
         record.string(key);
         record.0.push(WHOLE);
-        pack_head(record, 0, (&[], Some(self.value)), [START, (self.stamp, self.seq)]);
+        pack_head(record, 0, &[], Some(self.value), [START, (self.stamp, self.seq)]);
         record.0.len() <= BYTES_MAX
     }
 }
@@ -77,7 +77,8 @@ impl Plain<'_> {
 fn pack_head(
     record: &mut Packer,
     flags: u8,
-    (name, value): (&[u8], Option<&[u8]>),
+    name: &[u8],
+    value: Option<&[u8]>,
     numbers: [(Stamp, u64); 2],
 ) {
     let [(last, last_seq), (stamp, seq)] = numbers;
@@ -122,7 +123,7 @@ pub(super) fn pack(entry: &Entry, record: &mut Packer) -> bool {
         let dots = [(SEEN, cell.seen()), (KNOWN, cell.known())]
             .into_iter()
             .filter(|(_, it)| !it.entries().is_empty());
-        pack_head(record, dots.clone().map(|(flag, _)| flag).sum(), (name, value), [last, numbers]);
+        pack_head(record, dots.clone().map(|(flag, _)| flag).sum(), name, value, [last, numbers]);
         dots.for_each(|(_, dots)| record.seen(dots));
         last = numbers;
     }

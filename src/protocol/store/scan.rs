@@ -76,7 +76,8 @@ impl Store {
     pub(in crate::protocol) fn page(
         &self,
         from: Position,
-        (count, count_max): (usize, usize),
+        count: usize,
+        count_max: usize,
         now: WallTime,
     ) -> Page {
         let (mut keys, mut end, mut hidden) = (Vec::new(), Position::END, 0);

@@ -27,9 +27,11 @@ impl Applier<'_> {
     /// Applies the calls of an entry, and returns those of this node that were not done.
     pub(crate) fn apply_calls(
         &mut self,
-        (by, number): (u64, u64),
+        by: u64,
+        number: u64,
         epoch: Epoch,
-        (calls, operations): (Vec<CallRef<'_>>, &[Action<'_>]),
+        calls: Vec<CallRef<'_>>,
+        operations: &[Action<'_>],
         output: &mut Output,
     ) -> Vec<(Asker, Call)> {
         let askers = match by == self.log.life() {

@@ -76,8 +76,13 @@ pub(crate) enum Effect {
 pub(crate) type Answers = BTreeMap<NodeId, (VersionVector, Lamport)>;
 
 /// Adds an answer. Those from before a fold are asked for again.
-pub(crate) fn note_answer(answers: &mut Answers, peer: NodeId, answer: (VersionVector, Lamport)) {
-    answers.insert(peer, answer);
+pub(crate) fn note_answer(
+    answers: &mut Answers,
+    peer: NodeId,
+    held: VersionVector,
+    lamport: Lamport,
+) {
+    answers.insert(peer, (held, lamport));
     let floor = answers.values().map(|(held, _)| held.floor()).max();
     answers.retain(|_, (held, _)| held.is_empty() || Some(held.floor()) == floor);
 }

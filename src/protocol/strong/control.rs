@@ -39,20 +39,20 @@ impl Control {
             Word::Seat { voter } => voters.receive_seat(cx, peer, voter),
             Word::Succeed(proposal) => voters::receive_succeed(cx, peer, proposal),
             Word::Consent { number, held: Digest(held), lamport } => {
-                let counts = voters.receive_consent((peer, number), held, lamport);
+                let counts = voters.receive_consent(peer, number, held, lamport);
                 if counts {
                     cx.log.poll_now(cx.now);
                 }
             }
             Word::Fence { epoch, members } => mode::receive_fence(cx, peer, epoch, members),
             Word::Fenced { epoch, held: Digest(held), lamport } => {
-                switch.receive_fenced(cx, peer, epoch, (held, lamport));
+                switch.receive_fenced(cx, peer, epoch, held, lamport);
             }
             Word::Drain { epoch, base: Digest(base) } => {
                 switch.receive_drain(cx, peer, epoch, base)
             }
             Word::Drained { epoch, base, fingerprint } => {
-                switch.receive_drained(cx, peer, epoch, (base, fingerprint));
+                switch.receive_drained(cx, peer, epoch, base, fingerprint);
             }
             Word::Switch { id, order } => switch.receive_switch(cx, peer, id, order),
             Word::Switched { id, outcome } => switch.receive_switched(cx, peer, id, outcome),

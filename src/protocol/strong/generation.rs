@@ -270,7 +270,8 @@ impl Generations {
     pub(crate) fn note_handshake(
         &mut self,
         cx: &mut Context<'_>,
-        (peer, epoch): (NodeId, Epoch),
+        peer: NodeId,
+        epoch: Epoch,
         greet: &Greet,
         relation: Relation,
     ) {

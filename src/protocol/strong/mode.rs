@@ -76,12 +76,11 @@ mod tests {
         let (mut parts, mut switch) = (preparing(), Switch::default());
         let mut cx = parts.context();
         assert!(switch.prepare_begins(cx.standing, cx.gossip.peers(), cx.now));
-        let held = || (VersionVector::default(), Lamport(0));
-        switch.receive_fenced(&mut cx, OWN, Epoch(1), held());
-        switch.receive_fenced(&mut cx, PEER, Epoch(3), held());
+        switch.receive_fenced(&mut cx, OWN, Epoch(1), VersionVector::default(), Lamport(0));
+        switch.receive_fenced(&mut cx, PEER, Epoch(3), VersionVector::default(), Lamport(0));
         assert_eq!(switch.waits_for(cx.view(), &Voters::default()), [PEER]);
         assert!(cx.effects.is_empty());
-        switch.receive_fenced(&mut cx, PEER, Epoch(1), held());
+        switch.receive_fenced(&mut cx, PEER, Epoch(1), VersionVector::default(), Lamport(0));
         assert!(matches!(cx.effects[..], [Effect::Say(OWN, Word::Drain { .. })]));
         assert_eq!(switch.waits_for(cx.view(), &Voters::default()), [OWN]);
     }

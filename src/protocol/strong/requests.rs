@@ -312,7 +312,7 @@ impl Requests {
         };
         let asker = Asker::Client(token, shape);
         let call =
-            self.call_of(state, asker, &Task::from(operation.clone()), (moment, in_order), output);
+            self.call_of(state, asker, &Task::from(operation.clone()), moment, in_order, output);
         call.map_or(Intake::Answered, |call| Intake::Call(asker, call))
     }
 
@@ -322,7 +322,8 @@ impl Requests {
         state: &Replicated,
         asker: Asker,
         task: &Task<'_>,
-        (moment, in_order): (Moment, bool),
+        moment: Moment,
+        in_order: bool,
         output: &mut Output,
     ) -> Option<Call> {
         let is_full = state.is_full();
@@ -378,7 +379,8 @@ impl Requests {
         cx: &mut RequestContext<'_>,
         now: Time,
         posture: Posture,
-        (asker, call): (Asker, Call),
+        asker: Asker,
+        call: Call,
         output: &mut Output,
     ) -> Option<Call> {
         match posture {

@@ -279,8 +279,12 @@ impl Append {
     /// A cell that lost; its value is not worth recording.
     pub(crate) fn lost(
         &mut self,
-        (stamp, seq, covers): (Stamp, u64, u32),
-        (key, field, seen): (&Key, &Field, &Seen),
+        stamp: Stamp,
+        seq: u64,
+        covers: u32,
+        key: &Key,
+        field: &Field,
+        seen: &Seen,
     ) {
         self.add(8, &(stamp, seq, covers, (key, field, Content::Tombstone, seen)));
     }

@@ -75,7 +75,8 @@ impl Host {
     /// A host without links yet, whose clock counts from `epoch`.
     pub(crate) fn new(
         config: NodeConfig,
-        (layout, overlay): (Option<Layout>, Overlay),
+        layout: Option<Layout>,
+        overlay: Overlay,
         levels: Levels,
         epoch: Instant,
     ) -> Result<Self, getrandom::Error> {

@@ -37,9 +37,11 @@ impl Parts {
             (net_config(config, host.levels.max), options.second_secret.as_ref());
         let net = Net::open(
             links,
-            (level, host.layout),
+            level,
+            host.layout,
             second_secret,
-            (membership, options.merge),
+            membership,
+            options.merge,
             options.allow_faults,
             Arc::new(handler),
         )?;

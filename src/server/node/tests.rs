@@ -75,7 +75,7 @@ fn an_answer_that_comes_later_waits_for_the_disk() {
         for _ in 0..100 {
             let before = home.durable.as_ref().unwrap().journal.appended();
             home.enter().change(|shard, now, output| {
-                let outcome = shard.set(now, (b"key", b"value"), output).unwrap();
+                let outcome = shard.set(now, b"key", b"value", output).unwrap();
                 shard.answered().push((answers.token(), outcome));
             });
             let (reply, durable) = receiver.recv().unwrap();

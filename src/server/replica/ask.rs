@@ -115,23 +115,24 @@ impl Replica {
             let mut entered = self.enter();
             (submit(&mut entered, mailbox.token), entered.finish())
         };
-        self.complete((outcome, position), Some(mailbox)).await
+        self.complete(outcome, position, Some(mailbox)).await
     }
 
     /// Returns a known outcome once the journal is durable up to its position, or else waits at the mailbox.
     pub(crate) async fn complete(
         &self,
-        known: (Option<Outcome>, Option<Position>),
+        known: Option<Outcome>,
+        position: Option<Position>,
         mailbox: Option<Mailbox<'_, Outcome>>,
     ) -> Outcome {
-        let outcome = match (known, mailbox) {
+        let outcome = match (known, position, mailbox) {
             // A write that is not durable is in memory all the same, and peers may have it.
-            ((Some(outcome), Some(position)), _) => {
+            (Some(outcome), Some(position), _) => {
                 self.durable(position).await.ok().map(|()| outcome)
             }
             // The shard answers everything in the end, unless the node is closed.
-            ((None, _), Some(mailbox)) => mailbox.receive(mailbox.opened + INQUIRY_PATIENCE).await,
-            ((outcome, _), _) => outcome,
+            (None, _, Some(mailbox)) => mailbox.receive(mailbox.opened + INQUIRY_PATIENCE).await,
+            (outcome, ..) => outcome,
         };
         outcome.unwrap_or(Outcome::failed(Refusal::Unknown))
     }

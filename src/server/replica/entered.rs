@@ -106,9 +106,8 @@ impl Entered<'_> {
         if writes && let Some(why) = self.replica.unwritable() {
             return Some(Outcome::failed(Failure::Unwritable(why)));
         }
-        let outcome = self.change(|shard, now, output| {
-            shard.submit(now, token, task, (moment, in_order), output)
-        });
+        let outcome = self
+            .change(|shard, now, output| shard.submit(now, token, task, moment, in_order, output));
         match &outcome {
             Some(outcome) => self.sample(outcome.written.last().map(|it| it.dot)),
             None if writes => self.replica.sample_proposal(&self.slot.shard, self.now, token),
@@ -129,7 +128,7 @@ impl Entered<'_> {
         if !self.takes_writes() {
             return None;
         }
-        let outcome = self.change(|shard, now, output| shard.set(now, (key, value), output))?;
+        let outcome = self.change(|shard, now, output| shard.set(now, key, value, output))?;
         self.sample(outcome.written.last().map(|it| it.dot));
         Some(outcome)
     }

@@ -106,8 +106,11 @@ impl<'a> Batch<'a> {
         token: impl FnOnce() -> Token,
     ) -> Submitted {
         if let Some((_, outbound)) = &mut self.outbound {
-            let (client, token) = ((client.id, client.accepts_stale), token());
-            return Submitted::new(token, outbound.add(client, token, task, fastrand::u64(..)));
+            let token = token();
+            return Submitted::new(
+                token,
+                outbound.add(client.id, client.accepts_stale, token, task, fastrand::u64(..)),
+            );
         }
         let (moment, is_direct) =
             (Moment { wall: self.now, dice: fastrand::u64(..) }, self.home().is_direct());

@@ -75,8 +75,7 @@ impl Requests {
         count: usize,
         deadline: Option<Instant>,
     ) -> usize {
-        let wait =
-            |write: &Written| Box::pin(self.copies((write.shard, write.dot), count, deadline));
+        let wait = |write: &Written| Box::pin(self.copies(write.shard, write.dot, count, deadline));
         let (mut waits, mut fewest) = (writes.iter().map(wait).collect::<Vec<_>>(), None);
         future::poll_fn(|context| {
             waits.retain_mut(|wait| {
@@ -97,7 +96,8 @@ impl Requests {
     /// Waits until reads through this node see a write, or until `deadline`. Returns whether they do.
     pub(crate) async fn wait_visible(
         &self,
-        (shard, dot): (ShardId, Dot),
+        shard: ShardId,
+        dot: Dot,
         deadline: Option<Instant>,
     ) -> bool {
         let mut backoff = Backoff::until(deadline);
@@ -105,7 +105,7 @@ impl Requests {
             let holds = match self.local(shard) {
                 Some(replica) => self.while_local(shard, replica.hold(dot, deadline)).await,
                 None => {
-                    self.survey((shard, dot), 0, deadline).await.and_then(|all| all.first()?.holds)
+                    self.survey(shard, dot, 0, deadline).await.and_then(|all| all.first()?.holds)
                 }
             };
             if holds == Some(true) || !backoff.pause().await {
@@ -117,10 +117,11 @@ impl Requests {
     /// What each replica of its shard says about a write.
     pub(crate) async fn holders(
         &self,
-        write: (ShardId, Dot),
+        shard: ShardId,
+        dot: Dot,
         deadline: Option<Instant>,
     ) -> Vec<Holder> {
-        if let Some(holders) = self.survey(write, usize::MAX, deadline).await {
+        if let Some(holders) = self.survey(shard, dot, usize::MAX, deadline).await {
             return holders;
         }
         let (stored, entered) = (self.router.table(), self.home.enter());
@@ -128,13 +129,14 @@ impl Requests {
             let name = name_in(entered.shard(), node).unwrap_or_default().to_owned();
             Holder { node, name, holds: None, after: None }
         };
-        stored.table.placement(write.0).into_iter().flat_map(|it| it.nodes()).map(silent).collect()
+        stored.table.placement(shard).into_iter().flat_map(|it| it.nodes()).map(silent).collect()
     }
 
     /// [`Self::wait_copies`] for one write.
     async fn copies(
         &self,
-        (shard, dot): (ShardId, Dot),
+        shard: ShardId,
+        dot: Dot,
         count: usize,
         deadline: Option<Instant>,
     ) -> usize {
@@ -148,7 +150,7 @@ impl Requests {
                     peers.unwrap_or(0) + usize::from(replica.enter().shard().holds(dot))
                 }
                 None => {
-                    let holders = self.survey((shard, dot), enough, deadline).await;
+                    let holders = self.survey(shard, dot, enough, deadline).await;
                     holders.iter().flatten().filter(|it| it.holds == Some(true)).count()
                 }
             };
@@ -163,7 +165,8 @@ impl Requests {
     /// One survey, the surveying replica first; `None` if no replica answers.
     async fn survey(
         &self,
-        (shard, dot): (ShardId, Dot),
+        shard: ShardId,
+        dot: Dot,
         enough: usize,
         deadline: Option<Instant>,
     ) -> Option<Vec<Holder>> {

@@ -79,7 +79,7 @@ impl Requests {
         };
         let mut outcomes = Vec::with_capacity(tasks.len());
         for (outcome, mailbox) in submitted {
-            outcomes.push(self.home.complete((outcome, position), mailbox).await);
+            outcomes.push(self.home.complete(outcome, position, mailbox).await);
         }
         outcomes
     }

@@ -408,7 +408,7 @@ impl Checks {
             }
         };
         self.expected.touched.extend(cells.iter().map(|(key, _)| *key));
-        self.oracle.written(node, (stamp, dot), cells)?;
+        self.oracle.written(node, stamp, dot, cells)?;
         let record = self.oracle.records().len() - 1;
         self.expected.writes.push(record);
         self.made.insert(token, record);

@@ -280,7 +280,8 @@ impl Oracle {
     pub(super) fn written(
         &mut self,
         node: usize,
-        (stamp, last): (Stamp, Dot),
+        stamp: Stamp,
+        last: Dot,
         cells: Vec<(usize, Content)>,
     ) -> Result<(), Fault> {
         let number = self.records.len();

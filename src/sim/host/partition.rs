@@ -138,13 +138,15 @@ impl Running<'_> {
             pipeline.reverse();
         }
         let (now, mut outbound) = (self.now, Outbound::new(self.partition().layout));
-        let client = (0, self.setup.has(Defect::ReadsLocally));
+        let accepts_stale = self.setup.has(Defect::ReadsLocally);
         for (token, command) in pipeline {
             let prepared = self.prepare(token, &command);
             let task = prepared.as_ref().and_then(|prepared| prepared.task(wall_at(now)));
             let task = task.expect("the simulator's own clients send valid commands");
-            if let Some(refusal) = outbound.add(client, token, &task, self.host.rng.u64(..)) {
-                self.reply((0, CONTROL), token, refusal.into());
+            if let Some(refusal) =
+                outbound.add(0, accepts_stale, token, &task, self.host.rng.u64(..))
+            {
+                self.reply(0, CONTROL, token, refusal.into());
             }
         }
         for (shard, calls) in outbound.into_batches() {
@@ -169,7 +171,7 @@ impl Running<'_> {
         let moment = Moment { wall: wall_at(self.now), dice: self.host.rng.u64(..) };
         if let Some(control) = self.host.replica(CONTROL) {
             let outcome =
-                control.shard.submit(self.now, token, &task, (moment, false), &mut control.output);
+                control.shard.submit(self.now, token, &task, moment, false, &mut control.output);
             control.shard.answered().extend(outcome.map(|outcome| (token, outcome)));
         }
         self.carry_out(CONTROL);
@@ -264,7 +266,7 @@ impl host::Host for Running<'_> {
         change(route, &mut out);
         out.send.into_iter().for_each(|it| self.send(it.to, shard, it.message));
         for (token, outcome) in out.replies.into_iter().filter_map(|(to, it)| to.complete(it)) {
-            self.reply((0, shard), token, outcome.into());
+            self.reply(0, shard, token, outcome.into());
         }
     }
 

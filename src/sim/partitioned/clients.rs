@@ -82,7 +82,7 @@ impl Clients {
         let (pipeline, mut commands) = (self.records.all.len(), Vec::new());
         for (keys, action) in requests {
             let (token, key) = (Token(self.records.all.len() as u64), keys[0].as_str());
-            self.records.ask((world.now(), token), (client, pipeline), keys, action);
+            self.records.ask(world.now(), token, client, pipeline, keys, action);
             let command = match action {
                 Action::Write(value) => Command::new(["SET", key, value]),
                 Action::Delete

@@ -214,7 +214,7 @@ impl Trial<'_, Partitioned<'_>> {
     }
 
     fn await_that(&mut self, check: fn(&Self) -> Result<(), String>) -> Result<(), Fault> {
-        self.wait_for((PATIENCE, LOOK_INTERVAL), |trial| check(trial).is_ok())?;
+        self.wait_for(PATIENCE, LOOK_INTERVAL, |trial| check(trial).is_ok())?;
         check(self).map_err(|why| self.violated(("rest", why)))
     }
 
@@ -227,7 +227,7 @@ impl Trial<'_, Partitioned<'_>> {
 
     fn check_rest(&self) -> Result<(), String> {
         let Partitioned { script, operator, latest, .. } = &self.judge;
-        rest::check((&self.world, script.layout), &latest.table)?;
+        rest::check(&self.world, script.layout, &latest.table)?;
         if operator.is_busy(&self.world) {
             return Err("a node has not left".to_owned());
         }
@@ -292,7 +292,7 @@ impl Trial<'_, Partitioned<'_>> {
     fn observe(&mut self, told: Vec<(Token, Told)>) -> Result<(), Violation> {
         let (world, judge) = (&mut self.world, &mut self.judge);
         let at_risk = std::mem::take(&mut judge.at_risk);
-        copies::mark_dead((world, judge.script.layout), at_risk, &mut judge.clients.records.all);
+        copies::mark_dead(world, judge.script.layout, at_risk, &mut judge.clients.records.all);
         for at in 0..world.plan().nodes {
             let incarnation = world.incarnation(at);
             if judge.is_loaded
@@ -332,7 +332,7 @@ impl Trial<'_, Partitioned<'_>> {
             told = Told::Answer(Answer::Nil, None);
         }
         let settled =
-            records.settle((self.world.now(), token), &told).map_err(|why| ("reply", why))?;
+            records.settle(self.world.now(), token, &told).map_err(|why| ("reply", why))?;
         settled.ok_or_else(|| ("reply", "a request was answered twice".to_owned()))?;
         let client = records.all[first].operation.client;
         let node = self.judge.clients.node_of(&self.world, client).unwrap_or_default();
@@ -348,8 +348,15 @@ impl Trial<'_, Partitioned<'_>> {
         self.tell(|_| format!("n{} deletes its replica of shard {shard}", at + 1));
         let Partitioned { script, clients, operator, latest, owed, .. } = &mut self.judge;
         let owed = owed.remove(&(at, shard)).unwrap_or_else(|| replica.vector().clone());
-        let (world, intent) = ((&self.world, script.layout), (&latest.table, &*operator));
-        copies::deleted(world, intent, (replica, &owed), &clients.records.all)
+        copies::deleted(
+            &self.world,
+            script.layout,
+            &latest.table,
+            operator,
+            replica,
+            &owed,
+            &clients.records.all,
+        )
     }
 
     /// Takes note of a table if it is new, and may crash a node of a shard that it moves.
@@ -376,6 +383,6 @@ impl Trial<'_, Partitioned<'_>> {
                 world.add_act(start_at, Act::Restart(number_of(*node)));
             }
         }
-        copies::dropped((&before.table, table), &judge.operator)
+        copies::dropped(&before.table, table, &judge.operator)
     }
 }

@@ -190,7 +190,8 @@ impl Table {
     pub(super) fn hold(
         &mut self,
         name: &[u8],
-        (arrival, client): (Turn, Key),
+        arrival: Turn,
+        client: Key,
         append: Option<Append>,
     ) -> bool {
         let line = self.lines.get_mut(name).filter(|line| line.holds_back(arrival, append));

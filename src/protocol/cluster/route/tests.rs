@@ -48,9 +48,9 @@ fn a_declined_batch_goes_to_the_next_replica_and_the_old_id_is_dead() {
     let mut story = Story::new();
     story.submit(&[(1, CallKind::Write)]);
     let (to, first) = story.sent();
-    story.0.declined(NOW, (to, first.id), Decline::Moved, &mut story.1);
+    story.0.declined(NOW, to, first.id, Decline::Moved, &mut story.1);
     assert_eq!((to, story.sent().0), (A, B));
-    story.0.declined(NOW, (to, first.id), Decline::Moved, &mut story.1);
+    story.0.declined(NOW, to, first.id, Decline::Moved, &mut story.1);
     assert!(story.1.send.is_empty() && story.1.replies.is_empty());
 }
 
@@ -76,7 +76,8 @@ fn a_new_replica_waits_for_recent_writes_or_the_old_one_is_kept() {
     let id = story.sent().1.id;
     story.0.replied(
         NOW,
-        (A, id),
+        A,
+        id,
         vec![(0, Relayed::Executed { answer: Answer::Ok, written })],
         &mut story.1,
     );
@@ -84,7 +85,7 @@ fn a_new_replica_waits_for_recent_writes_or_the_old_one_is_kept() {
     story.submit(&[(1, CallKind::Read)]);
     let (to, batch) = story.sent();
     assert_eq!((to, &batch.after[..]), (B, &[dot][..]));
-    story.0.declined(NOW, (B, batch.id), Decline::Behind, &mut story.1);
+    story.0.declined(NOW, B, batch.id, Decline::Behind, &mut story.1);
     assert!(story.sent().1.after.is_empty());
     assert_eq!(story.0.target(NOW + DECLINE_PAUSE), Some(A));
 }

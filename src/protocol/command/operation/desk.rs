@@ -235,7 +235,7 @@ impl<'a> Desk<'a> {
     /// The same for one page of a `SCAN`. Returns the next cursor.
     pub(super) fn scan(&self, cursor: u64, count: usize, found: impl FnMut(&[u8], Kind)) -> u64 {
         let Some(store) = self.store else { return 0 };
-        let page = store.page(Position::from_cursor(cursor), (count, SCANNED_MAX), self.now);
+        let page = store.page(Position::from_cursor(cursor), count, SCANNED_MAX, self.now);
         let mut found = self.selected(found);
         page.keys.iter().for_each(|(key, kind)| self.find(key, Some(*kind), &mut found));
         let new = self.new_keys().filter(|key| page.range.contains(&Position::of(key)));

@@ -384,7 +384,9 @@ pub fn execute(
 /// last. [`None`] if there is no list yet.
 pub(crate) fn push_elements(
     store: &Store,
-    (key, elements, end): (Word<'_>, &[Word<'_>], End),
+    key: Word<'_>,
+    elements: &[Word<'_>],
+    end: End,
     moment: Moment,
     origin: Origin,
 ) -> Option<Executed> {

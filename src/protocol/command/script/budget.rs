@@ -250,7 +250,8 @@ impl Budget {
     pub(super) fn building<T>(
         &self,
         lua: &Lua,
-        (bytes, longest): (usize, usize),
+        bytes: usize,
+        longest: usize,
         build: impl FnOnce() -> mlua::Result<T>,
     ) -> mlua::Result<T> {
         let before = lua.used_memory();

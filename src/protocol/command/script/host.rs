@@ -172,7 +172,7 @@ impl<'h, 'd> Host<'h, 'd> {
         self.budget.note_reply(&answer)?;
         match answer {
             Answer::Misread(text) if !is_protected => Err(Error::external(Fault(text))),
-            answer => self.budget.building(lua, (bytes, convert::longest(&answer)), || {
+            answer => self.budget.building(lua, bytes, convert::longest(&answer), || {
                 convert::to_lua(lua, &answer, self.desk.context.is_resp3)
             }),
         }

@@ -44,7 +44,7 @@ fn decode(lua: &Lua, budget: &Budget, bytes: &[u8]) -> mlua::Result<Value> {
         }
     };
     let mut source = serde_json::Deserializer::from_str(&text);
-    let value = budget.building(lua, (bytes.len(), bytes.len()), || decoder.decode(&mut source))?;
+    let value = budget.building(lua, bytes.len(), bytes.len(), || decoder.decode(&mut source))?;
     source.end().map(|()| value).map_err(|error| decoder.fault(error))
 }
 

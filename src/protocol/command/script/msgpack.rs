@@ -70,7 +70,7 @@ fn unpack(
             ));
         }
         values.push_back(
-            budget.building(lua, (rest.len(), rest.len()), || decoder.decode(&mut source))?,
+            budget.building(lua, rest.len(), rest.len(), || decoder.decode(&mut source))?,
         );
     }
     let read = source.position() as usize;

@@ -79,19 +79,19 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
         ("reverse", <[u8]>::reverse),
     ];
     for (name, edit) in edits {
-        builder(lua, (&string, name), budget, move |_, _, text: Text| {
+        builder(lua, &string, name, budget, move |_, _, text: Text| {
             let mut bytes = text.as_bytes().to_vec();
             edit(&mut bytes);
             Ok(bytes)
         })?;
     }
-    builder(lua, (&string, "rep"), budget, |_, budget, (text, times): (Text, f64)| {
+    builder(lua, &string, "rep", budget, |_, budget, (text, times): (Text, f64)| {
         match text.as_bytes().len().saturating_mul(times as usize) {
             ..=MEMORY_BYTES_MAX => Ok(text.as_bytes().repeat(times as usize)),
             _ => Err(budget.abort(Abort::Memory)),
         }
     })?;
-    builder(lua, (&string, "char"), budget, |lua, _, codes: Variadic<f64>| {
+    builder(lua, &string, "char", budget, |lua, _, codes: Variadic<f64>| {
         let invalid = |at| fault(lua, format!("bad argument #{at} to 'char' (invalid value)"));
         (1..)
             .zip(codes)
@@ -100,19 +100,21 @@ pub(super) fn register(lua: &Lua, native: &Table, budget: &Rc<Budget>) -> mlua::
     })?;
     builder(
         lua,
-        (&string, "format"),
+        &string,
+        "format",
         budget,
         |lua, budget, (template, values): (Text, MultiValue)| {
             format::format(lua, budget, &template.as_bytes(), values)
         },
     )?;
-    builder(lua, (&table, "concat"), budget, concat)
+    builder(lua, &table, "concat", budget, concat)
 }
 
 /// Defines a function that returns the bytes that `build` makes.
 fn builder<A: FromLuaMulti>(
     lua: &Lua,
-    (library, name): (&Table, &str),
+    library: &Table,
+    name: &str,
     budget: &Rc<Budget>,
     build: impl Fn(&Lua, &Budget, A) -> mlua::Result<Vec<u8>> + 'static,
 ) -> mlua::Result<()> {

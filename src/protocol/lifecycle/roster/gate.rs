@@ -30,7 +30,8 @@ impl Roster {
     /// How a peer that has greeted stands here. `covered`: whether it holds all that was collected here.
     pub(crate) fn standing(
         &self,
-        (peer, origin): (NodeId, Origin),
+        peer: NodeId,
+        origin: Origin,
         greet: &Greet,
         covered: bool,
     ) -> Standing {
@@ -61,7 +62,7 @@ impl Roster {
             life.and_then(|life| life.origin),
             life.map_or(0, |life| life.incarnation.max(life.over)),
         );
-        let standing = gossip.note_greeting(state, now, (peer, origin), asks)?;
+        let standing = gossip.note_greeting(state, now, peer, origin, asks)?;
         self.greetings += 1;
         let entry = self.own.and_then(|dot| Some((dot, state.store().cell(dot)?)));
         Some(Greet {

@@ -79,8 +79,7 @@ impl WritePath<'_> {
             self.waiters.note(&key);
             let reserved = key.is_reserved().then(|| content.clone());
             let store = self.state.store_mut();
-            let merged =
-                store.merge_cell((&key, &field), (stamp, dot.seq), (content, seen), is_last);
+            let merged = store.merge_cell(&key, &field, stamp, dot.seq, content, seen, is_last);
             match (lost, &merged) {
                 (Some(seen), Merged::Ended { .. }) => {
                     append.take_back(mark);
@@ -91,7 +90,7 @@ impl WritePath<'_> {
                 }
                 (Some(seen), Merged::Lost { .. } | Merged::Known) => {
                     append.take_back(mark);
-                    append.lost((stamp, dot.seq, covers), (&key, &field, &seen));
+                    append.lost(stamp, dot.seq, covers, &key, &field, &seen);
                 }
                 (None, _) | (_, Merged::Won { .. }) => {}
             }
@@ -112,8 +111,13 @@ impl WritePath<'_> {
                         let forgotten = loser.is_deletion && saw_nothing;
                         if !forgotten || !self.collection.had_collected(self.state, dot, loser.dot)
                         {
-                            let name = (key.clone(), field.clone());
-                            self.state.conflict(name, stamp, loser.stamp, output);
+                            self.state.conflict(
+                                key.clone(),
+                                field.clone(),
+                                stamp,
+                                loser.stamp,
+                                output,
+                            );
                         }
                     }
                     if let Some((change, was_there)) = change {
@@ -126,7 +130,7 @@ impl WritePath<'_> {
                 Merged::Ended { concurrent_with } | Merged::Lost { concurrent_with } => {
                     stands = false;
                     if let Some(winner) = concurrent_with {
-                        self.state.conflict((key, field), winner, stamp, output);
+                        self.state.conflict(key, field, winner, stamp, output);
                     }
                 }
                 Merged::Known => stands = false,
@@ -180,13 +184,14 @@ impl WritePath<'_> {
     /// Applies a peer's writes, and lets the overlay follow them.
     pub(crate) fn take_in(
         &mut self,
-        source: (NodeId, Carrier),
+        peer: NodeId,
+        carrier: Carrier,
         writes: Vec<Write>,
         may_pass_on: bool,
         output: &mut Output,
     ) -> Option<Vec<Merge>> {
-        let incoming = self.gossip.expect(self.state, source, &writes, may_pass_on);
-        let merged = self.apply(source.0, writes, output)?;
+        let incoming = self.gossip.expect(self.state, peer, carrier, &writes, may_pass_on);
+        let merged = self.apply(peer, writes, output)?;
         self.gossip.follow(self.state, incoming, &merged, output);
         Some(merged)
     }
@@ -199,7 +204,7 @@ impl WritePath<'_> {
         entry: Write,
         output: &mut Output,
     ) {
-        if !is_entry_of((peer, origin), &entry) || self.state.judge(&entry).is_err() {
+        if !is_entry_of(peer, origin, &entry) || self.state.judge(&entry).is_err() {
             return;
         }
         self.state.reach(entry.stamp.lamport);
@@ -210,7 +215,8 @@ impl WritePath<'_> {
     /// there were any.
     pub(crate) fn forget_deletes(
         &mut self,
-        (peer, round): (NodeId, RoundId),
+        peer: NodeId,
+        round: RoundId,
         chunk: &Chunk,
         writes: &[Write],
         output: &mut Output,
@@ -226,7 +232,7 @@ impl WritePath<'_> {
                 let dot = Dot { origin: write.stamp.origin, seq };
                 if cell.content.value().is_some() && !self.state.context().contains(dot) {
                     has_forgotten |=
-                        self.state.forget_deletes_over((write.stamp, seq), cell, seen, output);
+                        self.state.forget_deletes_over(write.stamp, seq, cell, seen, output);
                 }
             }
         }
@@ -247,8 +253,9 @@ impl WritePath<'_> {
         // The span shrinks with every step, so nothing goes in circles, even where it reaches back to
         // the writer.
         let passed_on = relay.map(|span| (span, writes.clone()));
-        let source = (peer, Carrier::Push);
-        let Some(merged) = self.take_in(source, writes, relay.is_none() && !has_log, output) else {
+        let Some(merged) =
+            self.take_in(peer, Carrier::Push, writes, relay.is_none() && !has_log, output)
+        else {
             return;
         };
         let Some((span, writes)) = passed_on else { return };

@@ -216,7 +216,8 @@ impl Log {
         roster: &Roster,
         standing: &mut Standing,
         epoch: Epoch,
-        (base, lamport): (Digest, Lamport),
+        base: Digest,
+        lamport: Lamport,
         fingerprint: Fingerprint,
     ) -> Option<(Base, Vec<(NodeId, u64)>)> {
         let ledger = &standing.ledger;
@@ -265,7 +266,8 @@ impl Log {
     pub(crate) fn adopts(
         state: &Replicated,
         standing: &Standing,
-        (stamp, dot): (Stamp, Dot),
+        stamp: Stamp,
+        dot: Dot,
         cell: &CellWrite,
     ) -> bool {
         let ledger = &standing.ledger;

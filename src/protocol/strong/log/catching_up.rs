@@ -207,7 +207,8 @@ impl Log {
         state: &mut Replicated,
         peers: &Peers,
         standing: &Standing,
-        (peer, epoch): (NodeId, Epoch),
+        peer: NodeId,
+        epoch: Epoch,
         held: &VersionVector,
         output: &mut Output,
     ) {
@@ -315,7 +316,8 @@ impl Log {
         state: &Replicated,
         standing: &mut Standing,
         now: Time,
-        (ledger, core): (Ledger, Bytes),
+        ledger: Ledger,
+        core: Bytes,
         fingerprint: Option<Fingerprint>,
         output: &mut Output,
     ) -> Installed {

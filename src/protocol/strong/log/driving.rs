@@ -124,7 +124,9 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         now: Time,
-        (number, replace, awaited): (u64, bool, bool),
+        number: u64,
+        replace: bool,
+        awaited: bool,
         records: &[Bytes],
         output: &mut Output,
     ) -> Vec<Done> {

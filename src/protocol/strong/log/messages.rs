@@ -62,7 +62,8 @@ impl Log {
         state: &mut Replicated,
         standing: &Standing,
         peer: NodeId,
-        (from, records): (Voter, u64),
+        from: Voter,
+        records: u64,
         applied: u64,
         bytes: &[u8],
     ) -> bool {
@@ -75,7 +76,7 @@ impl Log {
         }
         // Of one that has been seated since, the log tells.
         if node.is_some() {
-            self.hear_of(standing, (from, records), applied);
+            self.hear_of(standing, from, records, applied);
         }
         true
     }
@@ -119,7 +120,8 @@ impl Log {
         peers: &Peers,
         standing: &Standing,
         now: Time,
-        (to, bytes): (Voter, Bytes),
+        to: Voter,
+        bytes: Bytes,
         output: &mut Output,
     ) {
         let (Some(group), Some(node)) = (self.group(), standing.node_of(to)) else { return };

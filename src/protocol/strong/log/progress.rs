@@ -79,7 +79,8 @@ impl Log {
     pub(crate) fn hear_of(
         &mut self,
         standing: &Standing,
-        (voter, records): (Voter, u64),
+        voter: Voter,
+        records: u64,
         applied: u64,
     ) {
         let heard = &mut self.progress.heard;

@@ -27,8 +27,15 @@ fn a_proposed_entry_is_committed() {
     while let Some(done) = work.pop() {
         match done {
             Done::Persist { number, replace, awaited, records } => {
-                let head = (number, replace, awaited);
-                work.extend(log.persist(&mut state, NOW, head, &records, &mut Output::default()));
+                work.extend(log.persist(
+                    &mut state,
+                    NOW,
+                    number,
+                    replace,
+                    awaited,
+                    &records,
+                    &mut Output::default(),
+                ));
             }
             Done::Commit { slot, entries } => committed = log.commit(&standing, NOW, slot, entries),
             _ => {}

@@ -211,7 +211,8 @@ impl Switch {
         cx: &mut Context<'_>,
         peer: NodeId,
         epoch: Epoch,
-        (held, lamport): (VersionVector, Lamport),
+        held: VersionVector,
+        lamport: Lamport,
     ) {
         let Phase::Preparing { members, .. } = &cx.standing.ledger.phase else { return };
         let members = members.clone();
@@ -222,7 +223,7 @@ impl Switch {
         {
             return;
         }
-        note_answer(&mut drive.answers, peer, (held, lamport));
+        note_answer(&mut drive.answers, peer, held, lamport);
         self.drain(cx, &members);
     }
 
@@ -255,7 +256,8 @@ impl Switch {
         cx: &mut Context<'_>,
         peer: NodeId,
         epoch: Epoch,
-        (base, fingerprint): (DigestHash, Fingerprint),
+        base: DigestHash,
+        fingerprint: Fingerprint,
     ) {
         let is_voter = cx.standing.ledger.seat_of(peer).is_some();
         let Some(drive) = &mut self.drive else { return };

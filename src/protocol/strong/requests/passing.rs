@@ -155,7 +155,8 @@ impl Requests {
         cx: &mut RequestContext<'_>,
         now: Time,
         peer: NodeId,
-        (number, outcome): (u64, Relayed),
+        number: u64,
+        outcome: Relayed,
         output: &mut Output,
     ) -> bool {
         let is_asked = self.passed.get(&number).is_some_and(|passed| passed.to == peer);

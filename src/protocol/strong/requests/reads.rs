@@ -112,7 +112,8 @@ impl Requests {
         cx: &mut RequestContext<'_>,
         peer: NodeId,
         from: Voter,
-        (number, mark): (u64, u64),
+        number: u64,
+        mark: u64,
         output: &mut Output,
     ) {
         if cx.standing.node_of(from) != Some(peer) {

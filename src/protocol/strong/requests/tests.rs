@@ -17,7 +17,7 @@ fn held_requests_time_out_in_order() {
     let askers = [0, 1].map(|token| Asker::Client(Token(token), Shape::Operated));
     let late = Time::START + PATIENCE;
     for (asker, at) in askers.into_iter().zip([Time::START, late]) {
-        assert!(requests.enqueue(cx, at, Posture::Held, (asker, call(1)), &mut output).is_none());
+        assert!(requests.enqueue(cx, at, Posture::Held, asker, call(1), &mut output).is_none());
     }
     requests.give_up(cx, late, true, &mut output);
     assert_eq!(output.reply, [(Token(0), Reply::Refused(Refusal::NotBegun))]);

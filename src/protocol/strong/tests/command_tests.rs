@@ -22,7 +22,7 @@ impl Cluster {
             let step = Call::new(arguments).unwrap().step(moment.wall, script.as_ref());
             let (task, shard) =
                 (Task::new(context, step.unwrap().unwrap()), self.shards[at].as_mut().unwrap());
-            let outcome = shard.submit(self.now, Token(token), &task, (moment, false), &mut output);
+            let outcome = shard.submit(self.now, Token(token), &task, moment, false, &mut output);
             output.reply.extend(outcome.map(|it| (Token(token), it.into())));
             self.next += 1;
         }

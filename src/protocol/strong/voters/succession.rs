@@ -181,20 +181,21 @@ impl Voters {
         };
         let Some(log) = log_after(cx.standing.ledger.epoch) else { return };
         cx.state.reach(lamport);
-        begin_log_alone(cx, (log, epoch));
+        begin_log_alone(cx, log, epoch);
     }
 
     /// A member consents, and tells what it holds. Returns whether that was asked for.
     pub(crate) fn receive_consent(
         &mut self,
-        (peer, number): (NodeId, u64),
+        peer: NodeId,
+        number: u64,
         held: VersionVector,
         lamport: Lamport,
     ) -> bool {
         let Some(Succession { proposal, answers, .. }) = &mut self.succession else { return false };
         let was_asked = proposal.number == number && proposal.members.contains(&peer);
         if was_asked {
-            note_answer(answers, peer, (held, lamport));
+            note_answer(answers, peer, held, lamport);
         }
         was_asked
     }
@@ -202,7 +203,7 @@ impl Voters {
 
 /// Enters `epoch` as the only voter of a new group. Its log has the epoch `log` and starts from
 /// what this node holds.
-fn begin_log_alone(cx: &mut Context<'_>, (log, epoch): (Epoch, Epoch)) {
+fn begin_log_alone(cx: &mut Context<'_>, log: Epoch, epoch: Epoch) {
     let old = std::mem::take(&mut cx.standing.ledger);
     let before = cx.standing.charter.take();
     let wanted = before.as_ref().map_or(old.wanted, |before| before.wanted);
@@ -288,5 +289,5 @@ pub(crate) fn begin_recovered_log(cx: &mut Context<'_>, mode: Mode) {
     let epoch = Epoch(log.0.saturating_add(u32::from(mode == Mode::Eventual)));
     let ledger = &mut cx.standing.ledger;
     ledger.wall = ledger.wall.max(cx.state.store().bound());
-    begin_log_alone(cx, (log, epoch));
+    begin_log_alone(cx, log, epoch);
 }

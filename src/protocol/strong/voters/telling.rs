@@ -28,7 +28,8 @@ impl Voters {
     pub(crate) fn receive_knows(
         &mut self,
         cx: &mut Context<'_>,
-        (peer, epoch): (NodeId, Epoch),
+        peer: NodeId,
+        epoch: Epoch,
         knows: Knows,
     ) -> bool {
         let Knows { charter, ledger, heard, primary, votes, .. } = knows;

@@ -150,7 +150,7 @@ impl Collector {
         peers.sort_by_key(|peer| *peer != self.admin.host.id && is_replaced(*peer));
         let ask = |peer| {
             let request = Request::Describe { reads_first };
-            (peer, task::spawn(transfer::call(Arc::clone(&self.admin), (peer, shard), request)))
+            (peer, task::spawn(transfer::call(Arc::clone(&self.admin), peer, shard, request)))
         };
         let mut replicas = Vec::new();
         for (peer, call) in peers.into_iter().map(ask).collect::<Vec<_>>() {
@@ -166,7 +166,7 @@ impl Collector {
             Source::Local(replica, store) => return transfer::slice(replica, *store, &cursor),
             Source::Remote(peer, store) => (*peer, Request::Slice(*store, cursor)),
         };
-        let what = match transfer::call(Arc::clone(&self.admin), (peer, shard), request).await {
+        let what = match transfer::call(Arc::clone(&self.admin), peer, shard, request).await {
             Some(Response::Slice(slice)) => return slice,
             Some(_) => "handed it over meanwhile; try again when `quorumor shards` shows no moves",
             None => "stopped answering; try again",

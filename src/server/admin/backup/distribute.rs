@@ -69,7 +69,7 @@ async fn deliver(
             let mut append = Append::default();
             restore::record(cells.iter().cloned().collect(), &mut append);
             let request = Request::Restore(append.records.into());
-            let error = match transfer::call(Arc::clone(&admin), (peer, shard), request).await {
+            let error = match transfer::call(Arc::clone(&admin), peer, shard, request).await {
                 Some(Response::Restored(progress)) => {
                     counts.add(progress.counts);
                     cells.drain(..progress.done.min(cells.len()));

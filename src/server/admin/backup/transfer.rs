@@ -32,7 +32,8 @@ const LINK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Sends a request to the replica at `peer`, which may be this node. `None` if there is no answer.
 pub(super) async fn call(
     admin: Arc<Admin>,
-    (peer, shard): (NodeId, ShardId),
+    peer: NodeId,
+    shard: ShardId,
     request: Request,
 ) -> Option<Response> {
     let request = rpc::Request::Transfer(shard, request);

@@ -44,7 +44,8 @@ pub(crate) struct Risen {
 /// `identity` and `layout` are for a new directory; `config` makes the configuration of a shard.
 pub(crate) fn rise(
     storage: &StorageConfig,
-    (identity, layout): (&NodeIdentity, Option<Layout>),
+    identity: &NodeIdentity,
+    layout: Option<Layout>,
     config: impl Fn(NodeId, Option<(Layout, ShardId)>) -> Result<Config, StartError>,
     dice: u32,
 ) -> Result<Risen, StartError> {

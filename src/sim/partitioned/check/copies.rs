@@ -14,9 +14,12 @@ use crate::sim::world::{World, number_of};
 /// Checks the deletion of a replica against the latest table. `owed` is what it held when it left the
 /// roster: what came later came from replicas that stay.
 pub(in crate::sim::partitioned) fn deleted(
-    (world, layout): (&World, Layout),
-    (table, operator): (&Table, &Operator),
-    (replica, owed): (&Shard, &VersionVector),
+    world: &World,
+    layout: Layout,
+    table: &Table,
+    operator: &Operator,
+    replica: &Shard,
+    owed: &VersionVector,
     records: &[Record],
 ) -> Result<(), Violation> {
     let (id, me) = (replica.config().shard, replica.config().node);
@@ -37,7 +40,7 @@ pub(in crate::sim::partitioned) fn deleted(
             continue;
         }
         let is_missing = |write: &&Record| {
-            held(layout, (id, replica.vector()), write).is_some_and(|dot| owed.contains(dot))
+            held(layout, id, replica.vector(), write).is_some_and(|dot| owed.contains(dot))
                 && !copy.as_ref().is_some_and(|copy| has_or_overwrites(copy, write))
         };
         if let Some(write) = records.iter().find(is_missing) {
@@ -49,7 +52,8 @@ pub(in crate::sim::partitioned) fn deleted(
 
 /// Marks the writes of eventual mode whose last copy was among `lost`, the replicas of a node that has just crashed.
 pub(in crate::sim::partitioned) fn mark_dead(
-    (world, layout): (&World, Layout),
+    world: &World,
+    layout: Layout,
     lost: Vec<(ShardId, VersionVector)>,
     records: &mut [Record],
 ) {
@@ -69,14 +73,15 @@ pub(in crate::sim::partitioned) fn mark_dead(
                 })
             };
             record.has_died |=
-                is_eventual && held(layout, (id, &vector), record).is_some_and(is_last);
+                is_eventual && held(layout, id, &vector, record).is_some_and(is_last);
         }
     }
 }
 
 /// Checks that the nodes which a new table drops were dismissed by the operator.
 pub(in crate::sim::partitioned) fn dropped(
-    (before, after): (&Table, &Table),
+    before: &Table,
+    after: &Table,
     operator: &Operator,
 ) -> Result<(), Violation> {
     let dropped = before.nodes.keys().filter(|node| !after.nodes.contains_key(node));
@@ -98,11 +103,7 @@ fn has_or_overwrites(copy: &Shard, write: &Record) -> bool {
 }
 
 /// The dot of a write, if a replica of `shard` with this vector holds it.
-fn held(
-    layout: Layout,
-    (shard, vector): (ShardId, &VersionVector),
-    record: &Record,
-) -> Option<Dot> {
+fn held(layout: Layout, shard: ShardId, vector: &VersionVector, record: &Record) -> Option<Dot> {
     let (_, dot) = record.written?;
     (layout.shard_of(record.key().as_bytes()) == shard && vector.contains(dot)).then_some(dot)
 }

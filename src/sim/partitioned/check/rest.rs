@@ -13,7 +13,8 @@ use crate::sim::world::{World, id_of, keeps_backlog, number_of};
 
 /// Says what keeps the running nodes from being at rest with `table`, the latest.
 pub(in crate::sim::partitioned) fn check(
-    (world, layout): (&World, Layout),
+    world: &World,
+    layout: Layout,
     table: &Table,
 ) -> Result<(), String> {
     require(table.is_at_rest(), || "the table is not at rest".to_owned())?;
@@ -41,7 +42,7 @@ pub(in crate::sim::partitioned) fn check(
     let is_balanced = loads.first().zip(loads.last()).is_none_or(|(least, most)| most - least <= 1);
     require(is_balanced, || format!("nodes hold {loads:?} replicas"))?;
     table.placements().try_for_each(|(id, placement)| {
-        replicas((world, layout), table.mode, id, placement)
+        replicas(world, layout, table.mode, id, placement)
             .map_err(|why| format!("shard {id}: {why}"))
     })?;
     let mut staying = world.hosts().filter(|(at, _)| !table.nodes[&id_of(*at)].is_draining);
@@ -67,7 +68,8 @@ fn unready(world: &World, at: usize) -> Option<String> {
 }
 
 fn replicas(
-    (world, layout): (&World, Layout),
+    world: &World,
+    layout: Layout,
     mode: Mode,
     id: ShardId,
     placement: &Placement,

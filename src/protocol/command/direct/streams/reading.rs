@@ -127,7 +127,7 @@ impl<'a> Options<'a> {
             Position::After(id) => id,
             Position::Undelivered => state.last_delivered,
             Position::History(id) => {
-                return Ok(Some(self.history(desk, stream, (&group, &consumer), id)));
+                return Ok(Some(self.history(desk, stream, &group, &consumer, id)));
             }
         };
         let Some(range) = after.next().map(|first| (first, Id::MAX)) else { return Ok(None) };
@@ -159,7 +159,8 @@ impl<'a> Options<'a> {
         &self,
         desk: &mut Desk<'_>,
         stream: Stream<'_>,
-        (group, consumer): (&[u8], &[u8]),
+        group: &[u8],
+        consumer: &[u8],
         after: Id,
     ) -> Vec<Answer> {
         stream.see_consumer(desk, group, consumer);
