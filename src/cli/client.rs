@@ -21,15 +21,13 @@ use serde_json::Value;
 use smol_hyper::rt::FuturesIo;
 
 use super::Exit;
+use super::defaults::HTTP_PORT;
 use super::exit::print;
 use super::settings::parse;
 use crate::api::http::HEADER;
 use crate::net::{IdentityError, read_private};
 use crate::system::advice::quoted;
 use crate::text;
-
-/// The port of HTTP unless told otherwise.
-pub(super) const HTTP_PORT: u16 = 7402;
 
 /// The node that is asked unless the command line or [`ADDRESS_VARIABLE`] names another.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:7402";

@@ -10,7 +10,7 @@ use futures_lite::future;
 
 use super::Exit;
 use super::exit::print;
-use super::node::reachable;
+use super::invite::reachable;
 use super::settings::{parse, tls};
 use super::shutdown::Shutdown;
 use crate::api::http::{HttpAccess, HttpDoor};

@@ -17,7 +17,7 @@ use super::Exit;
 use super::client::{FetchError, HttpArgs, fetch};
 use super::exit::print;
 use super::join::Terms;
-use super::node::reachable;
+use super::node::{first_address, own_address};
 use super::settings::{Interval, Settings};
 use crate::api::http::HttpDoor;
 use crate::net::Secret;
@@ -171,4 +171,16 @@ fn instructions(member: &Member, code: Code, machines: usize, lifetime: Duration
         counted(machines as u64, "machine"),
         humantime::format_duration(lifetime)
     )
+}
+
+/// How others most likely reach an address that this node listens on.
+pub(super) fn reachable(address: SocketAddr) -> String {
+    let own = own_address()
+        .or_else(first_address)
+        .filter(|_| address.ip().is_unspecified())
+        .unwrap_or(address.ip());
+    match own.is_unspecified() {
+        true => format!("THIS-MACHINE:{}", address.port()),
+        false => SocketAddr::new(own, address.port()).to_string(),
+    }
 }

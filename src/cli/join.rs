@@ -9,7 +9,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::Exit;
-use super::node::machine_name;
+use super::defaults::machine_name;
 use super::settings::{LookOnLan, Settings};
 use crate::net::Secret;
 use crate::net::invitation::{self, Code, Refused};

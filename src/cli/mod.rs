@@ -7,6 +7,7 @@
 pub mod backup;
 pub mod client;
 pub mod compare;
+mod defaults;
 pub mod dev;
 pub mod doctor;
 pub mod exit;

@@ -12,8 +12,10 @@ use clap::Args;
 use futures_lite::{StreamExt, future};
 use serde::Serialize;
 
-use super::client::{HTTP_PORT, read_password};
+use super::client::read_password;
+use super::defaults::{DATA_DIRECTORY, HTTP_PORT, RESP_PORT, machine_name};
 use super::exit::{print, with_sources};
+use super::invite::reachable;
 use super::settings::{HttpAuth, Settings, YesNo, parse, tls};
 use super::shutdown::Shutdown;
 use super::{Exit, invite, join};
@@ -33,12 +35,6 @@ use crate::server::{Layout, Node, NodeConfig, StartError, StartOptions, StorageC
 use crate::storage::{JOINED_SECRET_FILE, StorageError};
 use crate::system::Signals;
 use crate::system::advice::quoted;
-
-/// The port of the Redis protocol unless told otherwise.
-pub(super) const RESP_PORT: u16 = 7401;
-
-/// The data directory unless told otherwise.
-pub(super) const DATA_DIRECTORY: &str = "quorumor-data";
 
 /// Runs one node until Ctrl-C or SIGTERM.
 ///
@@ -388,13 +384,6 @@ fn storage_config(settings: &Settings) -> Result<Option<StorageConfig>, Invalid>
     Ok(Some(storage))
 }
 
-pub(super) fn machine_name() -> String {
-    let host = gethostname::gethostname();
-    let name = host.to_string_lossy();
-    let name = name.trim();
-    if name.is_empty() { "node".to_owned() } else { name.to_owned() }
-}
-
 fn client_tls(settings: &Settings) -> Result<Option<Tls>, Invalid> {
     let (certificate, key) = (settings.tls_cert_file.as_deref(), settings.tls_key_file.as_deref());
     tls::load(certificate, key, settings.tls_ca_cert_file.as_deref()).map_err(Invalid::usage)
@@ -569,18 +558,6 @@ fn shared_flags(settings: &Settings) -> String {
         .collect()
 }
 
-/// How others most likely reach an address that this node listens on.
-pub(super) fn reachable(address: SocketAddr) -> String {
-    let own = own_address()
-        .or_else(first_address)
-        .filter(|_| address.ip().is_unspecified())
-        .unwrap_or(address.ip());
-    match own.is_unspecified() {
-        true => format!("THIS-MACHINE:{}", address.port()),
-        false => SocketAddr::new(own, address.port()).to_string(),
-    }
-}
-
 /// The name of a data directory that is not there yet.
 fn free_directory() -> String {
     let names = (2..).map(|number| format!("{DATA_DIRECTORY}-{number}"));
@@ -592,7 +569,7 @@ fn free_directory() -> String {
 ///
 /// Connecting a UDP socket sends nothing; it only asks which way a packet would take. The target is
 /// a documentation address (RFC 5737).
-fn own_address() -> Option<IpAddr> {
+pub(super) fn own_address() -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9)).ok()?;
     let ip = socket.local_addr().ok()?.ip();
@@ -600,6 +577,6 @@ fn own_address() -> Option<IpAddr> {
 }
 
 /// The first address that needs no zone: there may be no way out of a LAN.
-fn first_address() -> Option<IpAddr> {
+pub(super) fn first_address() -> Option<IpAddr> {
     interfaces().ok()?.into_iter().flat_map(|card| card.addresses).find(|ip| !is_link_local(*ip))
 }

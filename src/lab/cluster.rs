@@ -16,13 +16,14 @@ use tempfile::TempDir;
 
 use super::config::{CompareConfig, Configuration};
 use super::driver::{self, until};
+use super::error::LINKING_TIME_MAX;
 use super::notes::Notes;
 use super::point::Point;
 use super::result::RunResult;
 use super::run::Run;
 use super::testbed::{Hosts, RunError, Testbed};
 use crate::lock::Mutex;
-use crate::net::{Emulation, IdentityError, NodeIdentity, Secret};
+use crate::net::{Emulation, NodeIdentity, Secret};
 use crate::protocol::cluster::table::Stored;
 use crate::protocol::config::FANOUT_DEFAULT;
 use crate::protocol::id::{NodeId, ShardId};
@@ -31,7 +32,9 @@ use crate::protocol::overlay::Overlay;
 use crate::protocol::shard::Shard;
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Written;
-use crate::server::{Node, NodeConfig, StartError, StartOptions, StorageConfig};
+use crate::server::{Node, NodeConfig, StartOptions, StorageConfig};
+
+pub use super::error::MeasureError;
 
 /// Handshakes started at once, times the number of links: 2 at 100 nodes, 33 at 25. All nodes share one
 /// network thread, and a burst that delays it makes them suspect each other.
@@ -43,33 +46,8 @@ const SETTLING_TIME_PER_NODE: Duration = Duration::from_millis(40);
 /// How long linked nodes may take to agree on the roster before the load begins anyway.
 const SETTLING_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// How long linking may go without progress.
-const LINKING_TIME_MAX: Duration = Duration::from_secs(60);
-
 /// How often the cluster is looked at while something is awaited.
 const LOOK_INTERVAL: Duration = Duration::from_millis(2);
-
-/// Why a run could not be made.
-#[derive(Debug, thiserror::Error)]
-pub enum MeasureError {
-    /// A node did not start.
-    #[error(transparent)]
-    Start(#[from] StartError),
-    /// No keys could be made.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// Strong mode did not begin.
-    #[error("after {LINKING_TIME_MAX:?} strong mode had not begun at all nodes")]
-    NotOpened,
-    /// The nodes did not find each other.
-    #[error("after {LINKING_TIME_MAX:?} only {linked} of {wanted} links were up")]
-    NotLinked {
-        /// Links that were up.
-        linked: usize,
-        /// Links that there should be.
-        wanted: usize,
-    },
-}
 
 /// Makes run number `run` of one configuration.
 ///

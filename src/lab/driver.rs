@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::clients::{Clients, ReadBack};
-use super::cluster::MeasureError;
+use super::error::MeasureError;
 use super::layouts::{Footprint, Traffic};
 use super::notes::Notes;
 use super::placement::{Holders, Placement};
 use super::point::{Joiner, Point};
-use super::record::{Measured, NodeEnd};
+use super::record::{Measured, NodeEnd, Observed, Route};
 use super::result::{Costs, Verdict, rounded};
-use super::run::{Observed, Route, Run};
+use super::run::Run;
 use super::saturation::LoadMeter;
 use super::staleness::Read;
 use super::statistics::{Samples, milliseconds};

@@ -1,6 +1,6 @@
 //! States the results in sentences, for the terminal and the HTML report.
 
-use super::report::short;
+use super::format::short;
 use super::result::Verdict;
 use super::row::Row;
 use super::statistics::Spread;

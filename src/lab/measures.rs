@@ -6,9 +6,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::point::Point;
-use super::record::History;
+use super::record::{History, Observed};
 use super::result::rounded;
-use super::run::Observed;
 use super::statistics::{Spread, milliseconds};
 use super::theory;
 use crate::protocol::overlay::Carrier;

@@ -15,9 +15,9 @@ use redis::{Client, Connection, RedisError, cmd};
 
 use super::config::{CompareConfig, Configuration, Consistency, Spreading};
 use super::point::Point;
-use super::record::{NodeEnd, Recorder};
+use super::record::{NodeEnd, Observed, Recorder};
 use super::result::Costs;
-use super::run::{Observed, Run};
+use super::run::Run;
 use super::statistics::Samples;
 use super::workload::{PlannedWrite, Workload};
 use crate::protocol::config::Strategy;

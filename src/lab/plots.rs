@@ -6,8 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::point::Point;
-use super::record::{AVAILABLE_WITHIN, History, Measured};
-use super::run::{Observed, Route};
+use super::record::{AVAILABLE_WITHIN, History, Measured, Observed, Route};
 use super::statistics::{Samples, milliseconds};
 use crate::protocol::overlay::Carrier;
 use crate::protocol::profile::Profile;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::config::{CompareConfig, Configuration, Consistency};
+use super::format::plain;
 use super::layouts::Shape;
-use super::report::plain;
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::config::VOTERS_DEFAULT;

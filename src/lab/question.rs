@@ -2,7 +2,7 @@
 
 use bytesize::ByteSize;
 
-use super::report::short;
+use super::format::short;
 use super::result::Verdict;
 use super::row::{Row, split_by};
 use super::statistics::Spread;

@@ -27,11 +27,14 @@
 
 use std::time::Duration;
 
-use super::row::groups_of;
+use super::result::Costs;
+use super::staleness::Read;
 use super::statistics::Samples;
 use super::workload::PlannedWrite;
 use crate::lock::Mutex;
 use crate::protocol::digest::DigestHash;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::overlay::{Arrival, Carrier};
 use crate::protocol::stamp::Stamp;
 use crate::protocol::store::Fingerprint;
 
@@ -542,5 +545,62 @@ pub(super) mod tests {
             prop_assert_eq!(measured.converge.len(), measured.acked);
             prop_assert_eq!(measured.ack.len(), measured.writes);
         }
+    }
+}
+
+/// Puts each item into the first group whose first item it is `alike`, or else into a new one.
+pub(super) fn groups_of<T>(
+    items: impl IntoIterator<Item = T>,
+    alike: impl Fn(&T, &T) -> bool,
+) -> Vec<Vec<T>> {
+    let mut groups: Vec<Vec<T>> = Vec::new();
+    for item in items {
+        match groups.iter_mut().find(|group| alike(&group[0], &item)) {
+            Some(group) => group.push(item),
+            None => groups.push(vec![item]),
+        }
+    }
+    groups
+}
+
+/// What the driver of a run observed outside the [`Recorder`].
+#[derive(Debug, Default)]
+pub(crate) struct Observed {
+    /// The final state of each node; `None` if it is down.
+    pub(crate) ends: Vec<Option<NodeEnd>>,
+    pub(crate) costs: Costs,
+    pub(crate) routes: Vec<Route>,
+    /// The live replicas of a shard, on average.
+    pub(crate) copies: f64,
+    /// Node names, by number; empty for `n1`, `n2` and so on.
+    pub(crate) peers: Vec<String>,
+    /// Error bound of the recorded times, if the nodes share no clock.
+    pub(crate) clock_error: Option<Duration>,
+    /// The reads that were issued.
+    pub(crate) reads: Vec<Read>,
+    /// The judgement of a run that was judged shard by shard. It has no plots per peer, since a peer may hold
+    /// only some of the writes, and its stale reads come from real reads in both modes.
+    pub(crate) by_shard: Option<Measured>,
+}
+
+/// How a write first came to a node.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Route {
+    pub(super) stamp: Stamp,
+    pub(super) from: usize,
+    pub(super) to: usize,
+    pub(super) carrier: Carrier,
+}
+
+impl Route {
+    /// The arrivals at node `to`, from the senders that have a `number`.
+    pub(super) fn all(
+        to: usize,
+        arrivals: &[Arrival],
+        number: impl Fn(NodeId) -> Option<usize>,
+    ) -> impl Iterator<Item = Self> {
+        arrivals.iter().filter_map(move |it| {
+            Some(Self { stamp: it.stamp, from: number(it.from)?, to, carrier: it.carrier })
+        })
     }
 }

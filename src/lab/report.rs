@@ -17,6 +17,7 @@ use super::baseline::{Baseline, Change, Match, RUNS_CLEAR, SAMPLES_MIN};
 use super::brief;
 use super::config::CompareConfig;
 use super::finding;
+use super::format::{number, plain, short};
 use super::layouts::{self, panel};
 use super::point::Conditions;
 use super::result::{RunResult, Summarised, Verdict};
@@ -570,26 +571,6 @@ pub(super) fn range(spread: Spread) -> String {
 pub(super) fn change(change: Change) -> String {
     let sign = if change.clear { "!" } else { "" };
     change.ratio.map_or("-".to_owned(), |ratio| format!("{ratio:.2}{sign}"))
-}
-
-pub(super) fn number(number: Option<f64>) -> String {
-    number.map_or("-".to_owned(), short)
-}
-
-/// A value that the user chose, without padding zeros.
-pub(super) fn plain(number: f64) -> String {
-    ((number * 1e6).round() / 1e6).to_string()
-}
-
-/// A number with three significant digits, never in powers of ten.
-pub(super) fn short(number: f64) -> String {
-    let places = match number.abs() {
-        size if size >= 99.95 => 0,
-        size if size >= 9.995 => 1,
-        size if size >= 0.9995 => 2,
-        _ => 3,
-    };
-    format!("{number:.places$}")
 }
 
 #[cfg(test)]

@@ -377,7 +377,7 @@ impl Percentiles {
 
 /// Puts the runs of each configuration together, in the order in which each first occurs.
 pub fn grouped(runs: &[RunResult]) -> Vec<Vec<&RunResult>> {
-    super::row::groups_of(runs, |first, run| first.same_configuration(run))
+    super::record::groups_of(runs, |first, run| first.same_configuration(run))
 }
 
 /// The summary of each configuration, in the order in which each first occurs.

@@ -4,11 +4,12 @@ use serde::Serialize;
 
 use super::axes::{Level, Method};
 use super::config::{Consistency, Spreading};
+use super::format::{number, short};
 use super::inversions::Inversions;
 use super::layouts::{Footprint, Shape};
 use super::measures::Measures;
 use super::point::Conditions;
-use super::report::{number, short};
+use super::record::groups_of;
 use super::result::{RunResult, Summarised};
 use super::run::{Detail, Run};
 use super::saturation::{BUSY_PERCENT_MAX, ISSUE_LAG_MS_MAX};
@@ -222,19 +223,4 @@ pub(super) fn split_by<T>(
 ) -> Vec<(String, Vec<T>)> {
     let groups = groups_of(items, |first, item| key(first) == key(item));
     groups.into_iter().map(|group| (key(&group[0]), group)).collect()
-}
-
-/// Puts each item into the first group whose first item it is `alike`, or else into a new one.
-pub(super) fn groups_of<T>(
-    items: impl IntoIterator<Item = T>,
-    alike: impl Fn(&T, &T) -> bool,
-) -> Vec<Vec<T>> {
-    let mut groups: Vec<Vec<T>> = Vec::new();
-    for item in items {
-        match groups.iter_mut().find(|group| alike(&group[0], &item)) {
-            Some(group) => group.push(item),
-            None => groups.push(vec![item]),
-        }
-    }
-    groups
 }

@@ -2,28 +2,21 @@
 //!
 //! Runs of every kind end in [`Run::new`], so they share every definition.
 
-use std::time::Duration;
-
 use serde::{Deserialize, Serialize};
 
 use super::inversions::Inversions;
+use super::layouts::footprint::PLOTTED_RUNS_MAX;
 use super::layouts::{Footprint, Shape};
 use super::measures::Measures;
 use super::plots::Plots;
 use super::point::{Conditions, Point};
-use super::record::{Measured, NodeEnd, Recorder};
-use super::result::{Costs, RunResult, Verdict};
-use super::staleness::{Read, StaleReads, Staleness};
+use super::record::{Observed, Recorder};
+use super::result::{RunResult, Verdict};
+use super::staleness::{StaleReads, Staleness};
 use super::statistics::milliseconds;
 use crate::protocol::clock::Clock;
 use crate::protocol::config::FANOUT_DEFAULT;
-use crate::protocol::id::NodeId;
-use crate::protocol::overlay::{Arrival, Carrier};
 use crate::protocol::profile::topology::Topology;
-use crate::protocol::stamp::Stamp;
-
-/// Only the first runs of a configuration keep plot data, which bounds the size of the JSON.
-pub(super) const PLOTTED_RUNS_MAX: usize = 5;
 
 /// The runs of a comparison. Deserializes from the JSON report of any version.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -76,48 +69,6 @@ impl Detail {
     pub(super) fn is_like(&self, other: &Self) -> bool {
         (self.clock, self.shape(), &self.conditions)
             == (other.clock, other.shape(), &other.conditions)
-    }
-}
-
-/// What the driver of a run observed outside the [`Recorder`].
-#[derive(Debug, Default)]
-pub(crate) struct Observed {
-    /// The final state of each node; `None` if it is down.
-    pub(crate) ends: Vec<Option<NodeEnd>>,
-    pub(crate) costs: Costs,
-    pub(crate) routes: Vec<Route>,
-    /// The live replicas of a shard, on average.
-    pub(crate) copies: f64,
-    /// Node names, by number; empty for `n1`, `n2` and so on.
-    pub(crate) peers: Vec<String>,
-    /// Error bound of the recorded times, if the nodes share no clock.
-    pub(crate) clock_error: Option<Duration>,
-    /// The reads that were issued.
-    pub(crate) reads: Vec<Read>,
-    /// The judgement of a run that was judged shard by shard. It has no plots per peer, since a peer may hold
-    /// only some of the writes, and its stale reads come from real reads in both modes.
-    pub(crate) by_shard: Option<Measured>,
-}
-
-/// How a write first came to a node.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Route {
-    pub(super) stamp: Stamp,
-    pub(super) from: usize,
-    pub(super) to: usize,
-    pub(super) carrier: Carrier,
-}
-
-impl Route {
-    /// The arrivals at node `to`, from the senders that have a `number`.
-    pub(super) fn all(
-        to: usize,
-        arrivals: &[Arrival],
-        number: impl Fn(NodeId) -> Option<usize>,
-    ) -> impl Iterator<Item = Self> {
-        arrivals.iter().filter_map(move |it| {
-            Some(Self { stamp: it.stamp, from: number(it.from)?, to, carrier: it.carrier })
-        })
     }
 }
 

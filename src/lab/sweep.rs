@@ -1,7 +1,7 @@
 //! The numeric axes of a comparison, as reports name them.
 
 use super::config::Consistency;
-use super::report::plain;
+use super::format::plain;
 use super::run::Run;
 use crate::protocol::profile::topology::Topology;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::cluster::MeasureError;
+use super::error::MeasureError;
 use crate::protocol::cluster::table::Stored;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::shard::Shard;

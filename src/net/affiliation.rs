@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::hello::{Farewell, FarewellCode, Hello};
+use super::hello::{Claim, Farewell, FarewellCode, Hello, Home};
 use super::{Net, Secret};
 use crate::protocol::id::NodeId;
 
@@ -25,15 +25,6 @@ pub(super) const FOREIGN: &str = "foreign data directory";
 
 /// Member ids in a claim. Both ends send their lowest, so similar rosters overlap.
 const CLAIMED_MAX: usize = 16;
-
-/// The secret and cluster name under which a node's data was first stored.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Home {
-    #[serde(with = "serde_bytes")]
-    tag: [u8; 8],
-    /// There was no secret, so unrelated clusters have the same tag.
-    is_public: bool,
-}
 
 /// What a node's stored state says about its cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -50,18 +41,6 @@ impl Membership {
     pub(crate) fn belongs_to(&self, secret: &Secret, cluster: &str) -> bool {
         self.home.is_none_or(|home| home.tag == secret.discovery_tag(cluster))
     }
-}
-
-/// What a node says about its cluster in a handshake. Encoded with field names, so that it can grow.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Claim {
-    home: Option<Home>,
-    changed: bool,
-    pub(super) empty: bool,
-    /// The node runs with `--merge`.
-    merges: bool,
-    members: Vec<NodeId>,
 }
 
 /// A node's side of the rule.

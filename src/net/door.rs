@@ -14,13 +14,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future;
-use quinn::{Connection, ConnectionError, Incoming, RecvStream, SendStream, TransportErrorCode};
+use quinn::{Connection, ConnectionError, Incoming, SendStream, TransportErrorCode};
 use rustls::pki_types::CertificateDer;
 
 use super::driver;
 use super::emulation::canonical;
 use super::frame::{FrameReader, STREAM_PUSH};
-use super::hello::{Ending, Farewell, FarewellCode, HELLO_BYTES_MAX, Hello, RefusedReason};
+use super::hello::{
+    Ending, Farewell, FarewellCode, Greeted, HELLO_BYTES_MAX, Hello, RefusedReason,
+};
 use super::identity::node_id_of_certificate;
 use super::link::Link;
 use super::obstacle::Obstacle;
@@ -85,15 +87,6 @@ impl From<Farewell> for NoHello {
     fn from(farewell: Farewell) -> Self {
         Self::Bad(farewell)
     }
-}
-
-/// The push stream from a peer, after its hello was read from it.
-pub(super) struct Greeted {
-    stream: RecvStream,
-    reader: FrameReader,
-    pub(super) hello: Hello,
-    /// The agreed wire level.
-    pub(super) level: u8,
 }
 
 impl Net {

@@ -23,12 +23,12 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use quinn::{ConnectionError, TransportErrorCode, VarInt};
+use quinn::{ConnectionError, RecvStream, TransportErrorCode, VarInt};
 use serde::{Deserialize, Serialize};
 
-use super::affiliation::Claim;
-use super::twins::Standing;
+use super::frame::FrameReader;
 use crate::protocol::cluster::layout::Layout;
+use crate::protocol::model::id::NodeId;
 use crate::protocol::wire::level::Levels;
 
 /// The version of hellos and links spoken by this program; what is said over the links has its own.
@@ -438,6 +438,58 @@ impl fmt::Display for RefusedReason {
         })
     }
 }
+
+/// What a node says about its cluster in a handshake. Encoded with field names, so that it can grow.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Claim {
+    pub(super) home: Option<Home>,
+    pub(super) changed: bool,
+    pub(super) empty: bool,
+    /// The node runs with `--merge`.
+    pub(super) merges: bool,
+    pub(super) members: Vec<NodeId>,
+}
+
+/// What decides between two nodes with one key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Standing {
+    /// For how long it has been running.
+    pub(super) age: Duration,
+    /// The number of its run.
+    pub(super) run: u64,
+}
+
+impl Standing {
+    /// Whether this node gives way to the other.
+    pub(super) fn gives_way_to(self, other: Self) -> bool {
+        match self.age.abs_diff(other.age) < CLOSE_CALL {
+            true => self.run > other.run,
+            false => self.age < other.age,
+        }
+    }
+}
+
+/// The push stream from a peer, after its hello was read from it.
+pub(super) struct Greeted {
+    pub(super) stream: RecvStream,
+    pub(super) reader: FrameReader,
+    pub(super) hello: Hello,
+    /// The agreed wire level.
+    pub(super) level: u8,
+}
+
+/// The secret and cluster name under which a node's data was first stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Home {
+    #[serde(with = "serde_bytes")]
+    pub(super) tag: [u8; 8],
+    /// There was no secret, so unrelated clusters have the same tag.
+    pub(super) is_public: bool,
+}
+
+/// Ages that differ by less are taken for equal: far more than the packets of two links differ.
+pub(super) const CLOSE_CALL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

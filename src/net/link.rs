@@ -27,14 +27,12 @@ use futures_lite::future;
 use quinn::{Connection, ReadError, RecvStream, SendStream};
 
 use super::congestion::recent_round_trip;
-use super::door::Greeted;
 use super::driver::{self, Alarm};
 use super::frame::{self, Frame, FrameReader, STREAM_EXCHANGE, STREAM_PUSH};
-use super::hello::{Ending, Farewell, FarewellCode};
+use super::hello::{Ending, Farewell, FarewellCode, Greeted, Standing};
 use super::outage::Outage;
 use super::round_trip::RoundTrip;
 use super::tuning::EXCHANGES_MAX;
-use super::twins::Standing;
 use super::{Handler, Lane, Net, NetEvent, PeerInfo, Sent, URGENT_EXCHANGE};
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;

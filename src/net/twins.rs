@@ -23,13 +23,11 @@ use bytes::Bytes;
 use futures_lite::future;
 use quinn::Connection;
 
-use super::hello::{Ending, Farewell, FarewellCode, Hello, RefusedReason};
+use super::hello::{Ending, Farewell, FarewellCode, Hello, RefusedReason, Standing};
 use super::link::Link;
 use super::socket::pause;
 use super::{Net, NetEvent};
 
-/// Ages that differ by less are taken for equal: far more than the packets of two links differ.
-const CLOSE_CALL: Duration = Duration::from_secs(1);
 /// How long an answer may take: many times what a busy machine needs, and short beside what a node
 /// that comes back after a crash takes to be missed.
 const ANSWER_MIN: Duration = Duration::from_millis(500);
@@ -42,25 +40,6 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 const LOOKS_PER_QUESTION: u32 = 20;
 /// How many answers show that somebody lives.
 const ANSWERS: u32 = 2;
-
-/// What decides between two nodes with one key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Standing {
-    /// For how long it has been running.
-    pub(super) age: Duration,
-    /// The number of its run.
-    pub(super) run: u64,
-}
-
-impl Standing {
-    /// Whether this node gives way to the other.
-    pub(super) fn gives_way_to(self, other: Self) -> bool {
-        match self.age.abs_diff(other.age) < CLOSE_CALL {
-            true => self.run > other.run,
-            false => self.age < other.age,
-        }
-    }
-}
 
 impl Net {
     /// How long this node has been on the network, and in which run.

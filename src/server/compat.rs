@@ -16,13 +16,13 @@ use super::replica::ask::time_left;
 use super::replica::durable::Journaled;
 use super::replica::entered::Entered;
 use super::rpc::member::Holder;
-use crate::protocol::boundary::{Reply, Request, Token};
+use crate::protocol::boundary::{Reply, Request};
 use crate::protocol::operation::{self, Answer, End, Keys, Moment, Operation, Refused, Word};
 use crate::protocol::stamp::Dot;
 use crate::protocol::store::Reader;
 use crate::protocol::strong::Refusal;
 use crate::protocol::time::WallTime;
-use crate::protocol::wire::outcome::{Failure, Outcome};
+use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 use crate::storage::{Position, Stopped};
 
 /// How often [`Node::meet`] counts the peers.

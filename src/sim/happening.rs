@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::plan::{Act, ClientRequest};
-use crate::protocol::boundary::Token;
 use crate::protocol::message::Envelope;
+use crate::protocol::wire::outcome::Token;
 
 /// How many bits of a token say which of the requests of an act it is.
 const REQUEST_BITS: u32 = 16;

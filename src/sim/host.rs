@@ -6,18 +6,17 @@
 
 mod partition;
 
-use crate::protocol::wire::outcome::Outcome;
+use crate::protocol::wire::outcome::{Outcome, Token};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use super::defect::Defect;
 use super::disk::{Disk, SYNC_INTERVAL};
-use super::plan::{ClientRequest, Plan};
+use super::plan::{ClientRequest, Plan, id_of, wall_at};
 use super::requests::{Command, Prepared, Shape, Told};
 use super::setup::Setup;
-use super::world::{id_of, wall_at};
-use crate::protocol::boundary::{Input, Output, Reply, Request, Token};
+use crate::protocol::boundary::{Input, Output, Reply, Request};
 use crate::protocol::cluster::layout::CONTROL;
 use crate::protocol::cluster::message::Outgoing;
 use crate::protocol::cluster::replica::{ReplicaAgent, Step, configure};

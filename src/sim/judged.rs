@@ -26,13 +26,13 @@ use super::requests::Told;
 use super::scenario::ENDING_MAX;
 use super::trial::{Judge, Trial, Verdict};
 use super::world::World;
-use crate::protocol::boundary::Token;
 use crate::protocol::event::Event;
 use crate::protocol::expiry::GRACE;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Stamp;
 use crate::protocol::store::Fingerprint;
 use crate::protocol::strong::{Posture, StrongEvent};
+use crate::protocol::wire::outcome::Token;
 
 /// How often a world is asked whether it has come to rest, and whether a last request is answered.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);

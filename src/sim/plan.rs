@@ -7,13 +7,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::turns::Turn;
 use crate::protocol::config::{
     DELTA_BYTES_MAX_DEFAULT, Durability, FANOUT_DEFAULT, INTERVAL_DEFAULT, RETIRE_AFTER_DEFAULT,
     Strategy,
 };
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::operation::Mode;
 use crate::protocol::profile::{Link, Profile};
+use crate::protocol::strong::Word;
 
 /// How long a connection over a dead link lives before its ends notice: about what real nodes take.
 pub const DETECTION_DEFAULT: Duration = Duration::from_secs(8);
@@ -344,5 +346,68 @@ impl ClientRequest {
         };
         let all = all.into_iter().flatten().map(|(key, _)| key);
         set.into_iter().chain(all).chain(delete.into_iter().flatten()).map(Vec::as_slice)
+    }
+}
+
+/// Things that happen once.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Turn {
+    /// At this step.
+    pub step: Step,
+    /// At the first message of that kind, the second, …; from 1 on.
+    pub count: usize,
+    /// Who is node 0 in what follows; the others are counted on from there.
+    pub whom: Whom,
+    /// What happens, and how long after that message: all of it before the faults end, or nothing.
+    pub acts: Vec<(Duration, Act)>,
+}
+
+/// The time as people count it, at an instant of the world.
+pub(super) fn wall_at(now: Time) -> WallTime {
+    WallTime(now.as_nanos() / 1_000_000)
+}
+
+/// The id of a node.
+pub(super) fn id_of(node: usize) -> NodeId {
+    NodeId((node as u128 + 1) << ID_SHIFT)
+}
+
+/// Where the number of a node stands in its id: ids are told by their first digits.
+pub(super) const ID_SHIFT: u32 = 96;
+
+/// A step of a switch, named by the message that arrives with it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Step {
+    /// A member is asked to write no more.
+    Fence,
+    /// It has promised that.
+    Fenced,
+    /// A voter is asked to fetch what it lacks.
+    Drain,
+    /// It has all.
+    Drained,
+}
+
+/// Whom the acts of a turn call node 0.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Whom {
+    /// The voter that drives the switch.
+    Driver,
+    /// The member to which it talks.
+    Member,
+    /// The primary, as the driver knows it.
+    Primary,
+}
+
+impl Step {
+    /// The step that comes with a message, and whether the driver is its sender.
+    pub(super) fn of(word: &Word) -> Option<(Self, bool)> {
+        match word {
+            Word::Fence { .. } => Some((Self::Fence, true)),
+            Word::Fenced { .. } => Some((Self::Fenced, false)),
+            Word::Drain { .. } => Some((Self::Drain, true)),
+            Word::Drained { .. } => Some((Self::Drained, false)),
+            _ => None,
+        }
     }
 }

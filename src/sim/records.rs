@@ -6,13 +6,13 @@ use std::ops::Range;
 
 use super::linearizable::{Action, Answer, History, Operation, Outcome};
 use super::requests::Told;
-use crate::protocol::boundary::Token;
 use crate::protocol::cell::Key;
 use crate::protocol::id::Origin;
 use crate::protocol::operation;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::time::Time;
+use crate::protocol::wire::outcome::Token;
 
 /// What became of one action on one key.
 #[derive(Debug)]

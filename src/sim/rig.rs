@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use super::experiment::Experiment;
 use super::happening::Happening;
-use super::plan::Act;
+use super::plan::{Act, id_of};
 use super::requests::{Command, Told};
 use super::setup::Setup;
 use super::tally::Count;
-use super::world::{World, id_of};
-use crate::protocol::boundary::{Input, Reply, Request, Token};
+use super::world::World;
+use crate::protocol::boundary::{Input, Reply, Request};
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::table::Stored;
@@ -22,6 +22,7 @@ use crate::protocol::overlay::Overlay;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::time::Time;
+use crate::protocol::wire::outcome::Token;
 
 /// Later than any run ends: [`Rig::begin`] starts the profile's timetable.
 const NEVER: Duration = Duration::from_secs(10 * 365 * 86_400);

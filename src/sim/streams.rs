@@ -11,13 +11,14 @@ use std::time::Duration;
 
 use super::defect::Defect;
 use super::happening::Timer;
+use super::plan::wall_at;
 use super::records::text;
 use super::requests::{Command, Told};
-use super::world::{World, wall_at};
-use crate::protocol::boundary::Token;
+use super::world::World;
 use crate::protocol::operation::{Answer, Moment};
 use crate::protocol::shard::Shard;
 use crate::protocol::time::Time;
+use crate::protocol::wire::outcome::Token;
 
 pub(super) const KEY: &str = "stream";
 

@@ -19,12 +19,12 @@ use super::story::Story;
 use super::streams::Streams;
 use super::tally::Tally;
 use super::world::World;
-use crate::protocol::boundary::Token;
 use crate::protocol::delta::PATIENCE;
 use crate::protocol::event::Event;
 use crate::protocol::expiry::GRACE;
 use crate::protocol::rebuild::LONELY_MAX;
 use crate::protocol::time::Time;
+use crate::protocol::wire::outcome::Token;
 
 /// How often a world in eventual mode is asked whether it has converged.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);

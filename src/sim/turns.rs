@@ -10,55 +10,9 @@ use super::world::World;
 use crate::protocol::shard::Shard;
 use crate::protocol::strong::Word;
 
-/// A step of a switch, named by the message that arrives with it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Step {
-    /// A member is asked to write no more.
-    Fence,
-    /// It has promised that.
-    Fenced,
-    /// A voter is asked to fetch what it lacks.
-    Drain,
-    /// It has all.
-    Drained,
-}
+pub use super::plan::Turn;
 
-/// Whom the acts of a turn call node 0.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Whom {
-    /// The voter that drives the switch.
-    Driver,
-    /// The member to which it talks.
-    Member,
-    /// The primary, as the driver knows it.
-    Primary,
-}
-
-/// Things that happen once.
-#[derive(Clone, PartialEq, Debug)]
-pub struct Turn {
-    /// At this step.
-    pub step: Step,
-    /// At the first message of that kind, the second, …; from 1 on.
-    pub count: usize,
-    /// Who is node 0 in what follows; the others are counted on from there.
-    pub whom: Whom,
-    /// What happens, and how long after that message: all of it before the faults end, or nothing.
-    pub acts: Vec<(Duration, Act)>,
-}
-
-impl Step {
-    /// The step that comes with a message, and whether the driver is its sender.
-    fn of(word: &Word) -> Option<(Self, bool)> {
-        match word {
-            Word::Fence { .. } => Some((Self::Fence, true)),
-            Word::Fenced { .. } => Some((Self::Fenced, false)),
-            Word::Drain { .. } => Some((Self::Drain, true)),
-            Word::Drained { .. } => Some((Self::Drained, false)),
-            _ => None,
-        }
-    }
-}
+pub use super::plan::{Step, Whom};
 
 impl World {
     /// A message of the log arrives: some turns may have come.

@@ -18,11 +18,11 @@ use super::disk::Disk;
 use super::happening::{Happening, Incident, Timer, token};
 use super::host::{Effects, Host, Running, last_dot};
 use super::network::{Network, Sending};
-use super::plan::{Act, Delivery, Plan};
+use super::plan::{Act, Delivery, ID_SHIFT, Plan, id_of};
 use super::schedule::{Cargo, Due, Parcel, Payload, Schedule, small};
 use super::setup::Setup;
 use super::tally::{Count, Tally};
-use crate::protocol::boundary::{Input, Lane, Output, Request, Token};
+use crate::protocol::boundary::{Input, Lane, Output, Request};
 use crate::protocol::cell::{CellWrite, Content, Write};
 use crate::protocol::config::Config;
 use crate::protocol::id::{NodeId, Origin, ShardId};
@@ -30,7 +30,8 @@ use crate::protocol::message::{Envelope, Message};
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::store::Store;
-use crate::protocol::time::{Time, WallTime};
+use crate::protocol::time::Time;
+use crate::protocol::wire::outcome::Token;
 
 /// The least time until a node with several replicas is woken again, so that one step serves several of them.
 const WAKE_PAUSE_MIN: Duration = Duration::from_micros(20);
@@ -745,19 +746,6 @@ impl World {
         self.start(node);
         self.review_links(node);
     }
-}
-
-/// The time as people count it, at an instant of the world.
-pub(super) fn wall_at(now: Time) -> WallTime {
-    WallTime(now.as_nanos() / 1_000_000)
-}
-
-/// Where the number of a node stands in its id: ids are told by their first digits.
-const ID_SHIFT: u32 = 96;
-
-/// The id of a node.
-pub(super) fn id_of(node: usize) -> NodeId {
-    NodeId((node as u128 + 1) << ID_SHIFT)
 }
 
 /// Whether a replica waits for a retired member before it forgets anything.

@@ -41,8 +41,8 @@ use super::recovery::{self, Progress, RecoveredFrame, Recovery};
 use super::writer;
 use crate::lock::{Condvar, Mutex};
 
-/// How long segments are: a second of hard work each, little to read as a whole.
-pub const SEGMENT_BYTES: usize = 8 << 20;
+use super::segment::SEGMENT_BYTES;
+
 /// When this much waits to be written, callers should let their clients wait: a slow disk must not
 /// fill the memory. What one caller has in hand may go beyond it.
 pub const PENDING_BYTES_CROWDED: usize = 64 << 20;

@@ -77,9 +77,10 @@ pub use error::{Rejected, Stopped, StorageError};
 pub use examine::{Examined, examine};
 pub use frame::PAYLOAD_BYTES_MAX;
 pub use journal::{
-    Journal, JournalOptions, OnDurable, PENDING_BYTES_CROWDED, Position, SEGMENT_BYTES, State, Sync,
+    Journal, JournalOptions, OnDurable, PENDING_BYTES_CROWDED, Position, State, Sync,
 };
 pub use recovery::{
     Cut, FrameKind, Progress, RecoveredFrame, Recovery, SEGMENT_BYTES_MAX, Skipped,
 };
+pub use segment::SEGMENT_BYTES;
 pub use snapshot::{Snapshot, SnapshotWriter};

@@ -10,7 +10,7 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use super::journal::SEGMENT_BYTES;
+use super::segment::SEGMENT_BYTES;
 
 /// Which part of the disk is left beyond the snapshot's bytes, and how much at most.
 const MARGIN_PART: u64 = 16;

@@ -259,3 +259,6 @@ pub(super) fn is_zero(bytes: &[u8]) -> bool {
     let mut pieces = bytes.chunks_exact(64);
     pieces.all(|piece| piece == [0; 64]) && pieces.remainder().iter().all(|byte| *byte == 0)
 }
+
+/// How long segments are: a second of hard work each, little to read as a whole.
+pub const SEGMENT_BYTES: usize = 8 << 20;

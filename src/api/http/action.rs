@@ -9,7 +9,7 @@ use hyper::body::Incoming;
 use hyper::{Response, StatusCode};
 use serde::de::DeserializeOwned;
 
-use super::answer::{Body, text};
+use super::response::{Body, text};
 use crate::server::PeerError;
 
 /// Enough for what a person types or pastes into a form.

@@ -1,18 +1,14 @@
 //! What the HTTP door answers.
 
-use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{Either, Full};
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 
-use super::access::{Denial, is_own_address};
-use super::connection::{Lease, Shared};
+use super::access::Denial;
+use super::response::{Body, json, left, text};
+use super::shared::Caller;
 use super::{bulk, dashboard, faults, metrics};
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::VOTERS_MAX;
@@ -55,26 +51,6 @@ const INDEX: &str = "quorumor\n\n/health      ok while the node runs\n\
     /probe       used by quorumor compare --attach\n\
     /orphans/apply  applies the writes in /orphans; ?overwrite: also over newer writes\n\
     /dismiss     discards the writes in /orphans; ?count=N, their current number\n";
-
-/// What a response carries.
-pub(super) type Body = Either<Full<Bytes>, UnsyncBoxBody<Bytes, std::io::Error>>;
-
-/// Who asks.
-#[derive(Debug, Clone)]
-pub(super) struct Caller {
-    pub(super) source: IpAddr,
-    /// The address that it connected to.
-    pub(super) destination: Option<IpAddr>,
-    pub(super) shared: Arc<Shared>,
-    pub(super) lease: Arc<Lease>,
-}
-
-impl Caller {
-    /// Whether it runs on this machine.
-    pub(super) fn is_local(&self) -> bool {
-        Some(self.source) == self.destination || is_own_address(self.source)
-    }
-}
 
 /// The answer to a request.
 pub(super) async fn answer(
@@ -318,18 +294,6 @@ fn wanted_mode(query: Option<&str>) -> Result<(Mode, SwitchOptions), String> {
     }
 }
 
-/// Says that the node has left.
-pub(super) fn left(node: &Node) -> Response<Body> {
-    #[derive(serde::Serialize)]
-    struct Left {
-        node: String,
-        name: String,
-        warning: Option<String>,
-    }
-    let (id, name) = (node.id().to_string(), node.name().to_owned());
-    json(StatusCode::OK, &Left { node: id, name, warning: node.warning() })
-}
-
 async fn leave(node: &Node) -> Response<Body> {
     match node.leave(LEAVE_TIME_MAX).await {
         Ok(()) => left(node),
@@ -376,31 +340,6 @@ fn within(query: Option<&str>) -> Result<Duration, String> {
         Some(within) if within <= WITHIN_MAX => Ok(within),
         _ => Err(format!("cannot read {query:?}: expected within=5s, at most {WITHIN_MAX:?}\n")),
     }
-}
-
-pub(super) fn json(status: StatusCode, value: &impl serde::Serialize) -> Response<Body> {
-    match serde_json::to_vec_pretty(value) {
-        Ok(mut body) => {
-            body.push(b'\n');
-            respond(status, "application/json", body.into())
-        }
-        Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
-    }
-}
-
-pub(super) fn text(status: StatusCode, body: impl Into<String>) -> Response<Body> {
-    respond(status, "text/plain; charset=utf-8", body.into().into())
-}
-
-pub(super) fn respond(status: StatusCode, kind: &'static str, body: Bytes) -> Response<Body> {
-    with_kind(status, kind, Either::Left(Full::new(body)))
-}
-
-pub(super) fn with_kind(status: StatusCode, kind: &'static str, body: Body) -> Response<Body> {
-    let mut response = Response::new(body);
-    *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-    response
 }
 
 fn secured(mut response: Response<Body>) -> Response<Body> {

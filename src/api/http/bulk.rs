@@ -19,8 +19,8 @@ use hyper::body::{Body as HttpBody, Frame, Incoming};
 use hyper::{Response, StatusCode};
 use serde::Serialize;
 
-use super::answer::{Body, Caller, json, text, with_kind};
-use super::connection::{Lease, Place};
+use super::response::{Body, json, text, with_kind};
+use super::shared::{Caller, Lease, Place};
 use crate::server::admin::orphans::apply::Apply;
 use crate::server::{BackupRefused, Node, RestoreError, Restored};
 

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::action::{self, ActionResult, Failure, millis};
-use super::answer::{Body, json};
+use super::response::{Body, json};
 use crate::protocol::id::NodeId;
 use crate::server::{Cluster, LinkFault, Peer, Presence};
 

@@ -15,7 +15,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Registry;
 
 use self::format::Format;
-use super::answer::{Body, respond};
+use super::response::{Body, respond};
 use crate::protocol::membership::PeerState;
 use crate::server::admin::absence::{self, BacklogStatus, SetAside};
 use crate::server::admin::partitioned::counts::ShardCounts;

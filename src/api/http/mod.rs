@@ -45,7 +45,9 @@ mod metrics;
 mod mounted;
 mod probe;
 mod recover;
+mod response;
 mod shards;
+mod shared;
 mod status;
 
 use std::io;
@@ -55,9 +57,9 @@ use std::time::Duration;
 
 use async_std::net::TcpListener;
 use async_std::task;
+use shared::Shared;
 
 use crate::server::{Cluster, Node};
-use connection::Shared;
 
 pub use access::HttpAccess;
 pub use answer::{HEADER, WITHIN_MAX};

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use hyper::body::Incoming;
 use hyper::{Request, Response, StatusCode};
 
-use super::answer::{self, Body, Caller};
-use super::connection::{Lease, Shared};
+use super::answer::{self};
+use super::response::{Body, text};
+use super::shared::{Caller, Lease, Shared};
 use super::{HttpAccess, HttpSettings, faults};
 use crate::server::Cluster;
 
@@ -39,7 +40,7 @@ impl MountedDashboard {
             }
             _ => None,
         };
-        let Some(node) = node else { return answer::text(StatusCode::NOT_FOUND, "no such page\n") };
+        let Some(node) = node else { return text(StatusCode::NOT_FOUND, "no such page\n") };
         let (shared, lease) = (Arc::clone(&self.0), Arc::new(Lease::new()));
         answer::answer(node, &Caller { source, destination: None, shared, lease }, request).await
     }

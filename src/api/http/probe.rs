@@ -9,7 +9,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper::{Response, StatusCode};
 
-use super::answer::{Body, respond, text};
+use super::response::{Body, respond, text};
 use crate::protocol::message::MEMBERS_MAX;
 use crate::server::{Node, rpc};
 

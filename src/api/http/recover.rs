@@ -2,7 +2,7 @@
 
 use hyper::{Response, StatusCode};
 
-use super::answer::{Body, json, text};
+use super::response::{Body, json, text};
 use crate::protocol::operation::Mode;
 use crate::server::Node;
 use crate::server::admin::recover::{self, RecoverError, RecoverOptions};

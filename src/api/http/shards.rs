@@ -6,7 +6,7 @@ use async_std::task;
 use hyper::{Response, StatusCode};
 use serde::Serialize;
 
-use super::answer::{Body, json, left, text};
+use super::response::{Body, json, left, text};
 use crate::server::admin::partitioned::Partitioned;
 use crate::server::admin::partitioned::leave::DrainError;
 use crate::server::{Node, ShardsStatus};

@@ -2,7 +2,7 @@
 
 use hyper::{Response, StatusCode};
 
-use super::answer::{Body, json};
+use super::response::{Body, json};
 use crate::net::UnlinkedPeer;
 use crate::server::admin::absence::{self, BacklogStatus, SetAside};
 use crate::server::{Layout, Node, Status, WireStatus};

@@ -5,10 +5,10 @@
 use serde_bytes::ByteBuf;
 
 use super::command::{Command, Refusal, Variant, Verb};
-use super::door::Shared;
 use super::parse::Arguments;
 use super::reply::Replies;
 use super::settings::{PATTERN_BYTES_MAX, PATTERN_TOO_LONG};
+use super::shared::Shared;
 use crate::protocol::operation::Answer;
 use crate::server::rpc::redis::{NAMES_BYTES_MAX, SubscriptionQuery, Tally};
 

@@ -15,7 +15,6 @@ use event_listener::{Event as Signal, EventListener};
 use mio::net::TcpStream;
 
 use super::command::shown;
-use super::failover::Referrals;
 use super::parse::{Arguments, integer};
 use super::reply::{Protocol, Replies};
 use crate::lock::Mutex;
@@ -466,4 +465,14 @@ fn client_type(name: &[u8]) -> Result<Type, String> {
 pub fn valid_name(name: &[u8]) -> Option<&str> {
     let fits = name.len() <= NAME_BYTES_MAX && name.iter().all(u8::is_ascii_graphic);
     fits.then(|| std::str::from_utf8(name).ok()).flatten()
+}
+
+/// The listener's addresses at which this node has named itself, each with whether it has since the last disconnect.
+#[derive(Debug, Default, Clone)]
+pub(super) struct Referrals(pub(super) Arc<Mutex<BTreeMap<SocketAddr, bool>>>);
+
+impl Referrals {
+    pub(super) fn add(&self, local: SocketAddr) {
+        self.0.lock().insert(local, true);
+    }
 }

@@ -18,13 +18,12 @@ use std::time::Duration;
 use event_listener::{Event, Listener, listener};
 use mio::{Registry, Token as Source, Waker};
 
-use super::session::Found;
 use crate::lock::Mutex;
-use crate::protocol::boundary::Token;
 use crate::protocol::change::Changes;
 use crate::protocol::message::Published;
 use crate::protocol::operation::Answer;
-use crate::protocol::wire::outcome::Outcome;
+use crate::protocol::wire::outcome::{Outcome, Token};
+use crate::server::Holder;
 
 /// Names a connection: its place at the door, and its number, which no other connection ever has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -194,6 +193,17 @@ impl Completions {
         self.offered.fetch_sub(offered, Ordering::Relaxed);
         synced
     }
+}
+
+/// What came of it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Found {
+    /// So many peers, or whether this one does.
+    Count(usize),
+    /// Who holds it.
+    Holders(Vec<Holder>),
+    /// Nobody knows: somebody has ended the waiting with `CLIENT UNBLOCK`.
+    Unblocked,
 }
 
 #[cfg(test)]

@@ -5,14 +5,15 @@
 //! all else is given at the start, and changing it is refused with Redis' text for a setting that cannot
 //! change. The password is among those that can be neither read nor changed here.
 
+use std::time::Duration;
+
 use super::command::shown;
-use super::door::Shared;
 use super::notify::Notify;
-use super::parse::{Arguments, integer};
-use super::porter::KEEPALIVE;
+use super::parse::Arguments;
 use super::reply::Replies;
 use super::settings::{PATTERN_BYTES_MAX, PATTERN_TOO_LONG};
-use super::thresholds::Threshold;
+use super::shared::{Shared, is_cluster};
+use super::thresholds::{Threshold, bounded, memory};
 use crate::protocol::glob;
 use crate::protocol::lifecycle::eviction::EvictionPolicy;
 use crate::protocol::model::database::DATABASES;
@@ -37,7 +38,7 @@ const OUTPUT_LIMITS: &str = "normal 0 0 0 slave 0 0 0 pubsub 33554432 8388608 60
 fn all(shared: &Shared) -> Vec<(&'static str, String)> {
     let settings = shared.settings();
     let protected = if settings.protected { "yes" } else { "no" };
-    let partitioned = if super::info::is_cluster(shared) { "yes" } else { "no" };
+    let partitioned = if is_cluster(shared) { "yes" } else { "no" };
     let memory_max = shared.node().host().memory.budget().limit;
     let mut all = vec![
         ("appendfsync", "no".to_owned()),
@@ -190,31 +191,8 @@ impl<'a> Change<'a> {
     }
 }
 
-/// Reads an integer in a range, or gives Redis' reason for refusing it.
-pub(super) fn bounded(text: &[u8], least: i64, most: i64) -> Result<i64, String> {
-    match integer(text) {
-        Some(number) if (least..=most).contains(&number) => Ok(number),
-        Some(_) => Err(format!("argument must be between {least} and {most} inclusive")),
-        None => Err("argument couldn't be parsed into an integer".to_owned()),
-    }
-}
-
-/// Reads an amount of memory as Redis does: a number, with a unit behind it or without.
-pub(super) fn memory(text: &[u8]) -> Option<usize> {
-    let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    let (number, unit) = text.split_at(digits);
-    let unit: usize = match unit.to_ascii_lowercase().as_slice() {
-        b"" | b"b" => 1,
-        b"k" => 1_000,
-        b"kb" => 1 << 10,
-        b"m" => 1_000_000,
-        b"mb" => 1 << 20,
-        b"g" => 1_000_000_000,
-        b"gb" => 1 << 30,
-        _ => return None,
-    };
-    std::str::from_utf8(number).ok()?.parse::<usize>().ok()?.checked_mul(unit)
-}
+/// After how long a silent client is asked whether it is still there; Redis' `tcp-keepalive`.
+pub(super) const KEEPALIVE: Duration = Duration::from_secs(300);
 
 #[cfg(test)]
 mod tests {

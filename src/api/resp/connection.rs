@@ -11,21 +11,20 @@ use std::time::{Duration, Instant};
 
 use async_std::task::{self, JoinHandle};
 
-use super::blocking::Blocking;
+use super::blocked::Blocking;
 use super::buffers::{BUFFER_BYTES, Buffers};
 use super::clients::Card;
-use super::completions::Key;
-use super::door::Shared;
+use super::completions::{Found, Key};
 use super::outgoing::{Outgoing, Place, Sent};
 use super::own::Awaited;
 use super::parse::Requests;
 use super::reply::{Protocol, Replies};
-use super::session::{Found, Pause, REPLIES_BYTES_MAX, Session, Wait};
+use super::session::{Pause, REPLIES_BYTES_MAX, Session, Wait};
+use super::shared::Shared;
 use super::timing::Stopwatch;
 use super::tls::TlsSession;
-use crate::protocol::boundary::Token;
 use crate::protocol::message::Published;
-use crate::protocol::wire::outcome::Outcome;
+use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::Position;
 use crate::server::requests::batch::Batch;
 

@@ -7,12 +7,11 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::AtomicUsize;
 use std::thread;
 use std::time::Instant;
 
 use async_std::channel::{self, Receiver};
-use async_std::task;
 use mio::Poll;
 use mio::net::TcpListener;
 
@@ -26,19 +25,19 @@ use super::porter::post::Post;
 use super::porter::{COMPLETIONS, Porter};
 use super::pubsub::Subscriptions;
 use super::rate::Rate;
-use super::reply::Replies;
 use super::settings::Settings;
+use super::shared::AtomicCounters;
 use super::slowlog::SlowLog;
-use super::stats::{Counter, Stats};
+use super::stats::Stats;
 use super::thresholds::Thresholds;
 use super::tls::Tls;
 use super::waiting::Waiting;
 use crate::protocol::message::Published;
-use crate::protocol::operation::Answer;
-use crate::protocol::wire::outcome::Outcome;
-use crate::server::redis::RedisListener;
-use crate::server::rpc::redis::{SubscriptionQuery, Tally};
-use crate::server::{Answers, Listener, Node};
+use crate::server::Node;
+
+pub use super::shared::Shared;
+
+pub use super::shared::Counters;
 
 /// Says why a door could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -52,141 +51,6 @@ pub enum OpenError {
         #[source]
         source: io::Error,
     },
-}
-
-/// What was counted at this door since it opened or since `CONFIG RESETSTAT`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Counters {
-    /// Connections accepted.
-    pub connections: u64,
-    /// Connections turned away: too many, or protected mode.
-    pub rejected: u64,
-    /// Requests answered.
-    pub commands: u64,
-    /// Connections closed because of bytes that are no request.
-    pub protocol_errors: u64,
-    /// Wrong users or passwords.
-    pub authentication_failures: u64,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct AtomicCounters {
-    pub(super) connections: Counter,
-    pub(super) rejected: Counter,
-    pub(super) commands: Counter,
-    pub(super) protocol_errors: Counter,
-    pub(super) authentication_failures: Counter,
-}
-
-/// What all connections of one door share.
-pub struct Shared {
-    node: Node,
-    settings: Settings,
-    address: SocketAddr,
-    clients: Clients,
-    pub(super) counters: AtomicCounters,
-    /// Buffers for reading.
-    pub(super) inputs: Buffers,
-    answers: Arc<Answers>,
-    /// Who hears what is published at peers.
-    pub(super) listener: Arc<Listener>,
-    /// Who has subscribed to what.
-    pub(super) subscriptions: Arc<Subscriptions>,
-    /// What is published of the changes of keys.
-    pub(super) notify: Arc<Notify>,
-    clients_max: AtomicUsize,
-    /// Of commands, as `INFO` tells it.
-    pub(super) rate: Rate,
-    pub(super) stats: Stats,
-    pub(super) waiting: Arc<Waiting>,
-    pub(super) slowlog: SlowLog,
-    pub(super) monitors: Monitors,
-    pub(super) thresholds: Thresholds,
-    /// If set, every connection uses TLS.
-    pub(super) tls: Option<Tls>,
-    pub(super) completions: Arc<Completions>,
-}
-
-impl RedisListener for Shared {
-    fn bound_address(&self) -> SocketAddr {
-        self.address
-    }
-
-    fn tally(&self, query: &SubscriptionQuery, tally: &mut Tally) {
-        self.subscriptions.tally(query, tally);
-    }
-}
-
-impl Shared {
-    /// Keeps the place of a reply that a task computes, so that the event loop does not wait for it.
-    pub(super) fn reply_later(
-        &self,
-        replies: &mut Replies,
-        answer: impl Future<Output = Answer> + Send + 'static,
-    ) {
-        let (token, completions) = (self.answers.token(), Arc::clone(&self.completions));
-        replies.reserve(token, |outcome, replies| outcome.write(replies));
-        task::spawn(async move {
-            completions.push(Completion::Answer(token, Outcome::answered(answer.await)));
-        });
-    }
-
-    /// The node behind the door.
-    pub fn node(&self) -> &Node {
-        &self.node
-    }
-
-    /// What the operator has decided.
-    pub fn settings(&self) -> &Settings {
-        &self.settings
-    }
-
-    /// Where the door listens.
-    pub fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    /// How many clients may be connected at a time.
-    pub fn clients_max(&self) -> usize {
-        self.clients_max.load(Ordering::Relaxed)
-    }
-
-    /// Lets so many clients be connected; who is connected stays.
-    pub(super) fn limit_clients(&self, count: usize) {
-        self.clients_max.store(count, Ordering::Relaxed);
-    }
-
-    /// Who is connected.
-    pub fn clients(&self) -> &Clients {
-        &self.clients
-    }
-
-    /// Tokens for requests that the shard answers later; the answers find their connection.
-    pub fn answers(&self) -> &Answers {
-        &self.answers
-    }
-
-    /// What was counted.
-    pub fn counters(&self) -> Counters {
-        let counters = &self.counters;
-        Counters {
-            connections: counters.connections.get(),
-            rejected: counters.rejected.get(),
-            commands: counters.commands.get(),
-            protocol_errors: counters.protocol_errors.get(),
-            authentication_failures: counters.authentication_failures.get(),
-        }
-    }
-
-    pub(super) fn reset_counters(&self) {
-        self.stats.reset();
-        let counters = &self.counters;
-        counters.connections.reset();
-        counters.rejected.reset();
-        counters.commands.reset();
-        counters.protocol_errors.reset();
-        counters.authentication_failures.reset();
-    }
 }
 
 /// An open door. Dropping it closes it at once; [`Door::close`] closes it cleanly.

@@ -14,9 +14,8 @@ use std::time::{Duration, Instant};
 use async_std::task;
 
 use super::completions::{Completion, Key};
-use super::door::Shared;
 use super::sentinel::{self, View};
-use crate::lock::Mutex;
+use super::shared::Shared;
 use crate::protocol::id::NodeId;
 use crate::protocol::message::Published;
 use crate::server::redis::PeerListener;
@@ -29,10 +28,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a change must last. A node that is being cut off loses its links one by one, and must not announce itself
 /// in between.
 const DOWN_AFTER: Duration = Duration::from_secs(3);
-
-/// The listener's addresses at which this node has named itself, each with whether it has since the last disconnect.
-#[derive(Debug, Default, Clone)]
-pub(super) struct Referrals(Arc<Mutex<BTreeMap<SocketAddr, bool>>>);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Health {
@@ -52,12 +47,6 @@ struct Peer {
     address: SocketAddr,
     health: Health,
     worse_since: Option<Instant>,
-}
-
-impl Referrals {
-    pub(super) fn add(&self, local: SocketAddr) {
-        self.0.lock().insert(local, true);
-    }
 }
 
 /// Watches the cluster for the listener's Sentinel clients until it is cancelled.

@@ -9,10 +9,10 @@ use std::fmt::{Display, Write};
 use std::time::Instant;
 
 use super::clients::Card;
-use super::door::Shared;
-use super::own;
 use super::parse::Arguments;
-use crate::server::Status;
+use super::shared::{Shared, is_cluster};
+use crate::protocol::command::operation::Mode;
+use crate::server::{Node, Status};
 use crate::system;
 use crate::text::printable;
 
@@ -63,7 +63,7 @@ pub(super) fn text(shared: &Shared, card: &Card, wanted: Arguments<'_>) -> Strin
             "keyspace" => keyspace(&mut lines, shared),
             "gossip" => gossip(&mut lines, &node),
             // Each shard has a log of its own; `quorumor shards` shows them.
-            _ if is_partitioned => mode(&mut lines, card, own::mode(shared.node())),
+            _ if is_partitioned => mode(&mut lines, card, mode_name(shared.node())),
             _ => log(&mut lines, card, &node),
         }
     }
@@ -73,11 +73,6 @@ pub(super) fn text(shared: &Shared, card: &Card, wanted: Arguments<'_>) -> Strin
 /// Whether clients may treat this node as part of a Redis Cluster.
 pub(super) fn redis_mode(shared: &Shared) -> &'static str {
     if is_cluster(shared) { "cluster" } else { "standalone" }
-}
-
-/// Whether clients are told that this is a Redis Cluster.
-pub(super) fn is_cluster(shared: &Shared) -> bool {
-    shared.node().layout().is_some()
 }
 
 /// Percent-encodes the separators at which clients split a value into fields.
@@ -270,4 +265,13 @@ fn gossip(lines: &mut Lines, node: &Status) {
     lines.line("damage", node.counters.damage);
     lines.line("messages_refused", node.counters.messages_refused);
     lines.line("quarantined", node.counters.quarantined);
+}
+
+/// The reply to `QUORUMOR.MODE`.
+pub(super) fn mode_name(node: &Node) -> &'static str {
+    match node.router().common_mode() {
+        Some(Mode::Eventual) => "eventual",
+        Some(Mode::Strong) => "strong",
+        None => "mixed",
+    }
 }

@@ -38,6 +38,7 @@
 //! Left out: users other than `default`.
 
 mod alternatives;
+mod blocked;
 mod blocking;
 pub mod buffers;
 mod census;
@@ -73,6 +74,7 @@ mod scripts;
 mod sentinel;
 pub mod session;
 pub mod settings;
+mod shared;
 mod slowlog;
 mod stats;
 #[cfg(test)]

@@ -3,15 +3,16 @@
 use serde_bytes::ByteBuf;
 
 use super::command::{Command, Verb};
-use super::door::Shared;
 use super::ordered::Kind;
 use super::parse::Kept;
 use super::reply::{Protocol, Replies};
 use super::session::{Next, Session};
+use super::shared::Shared;
 use super::{keys, pubsub, scripts};
+use crate::protocol::command::context::Context;
 use crate::protocol::command::parse::{Call, Misread};
 use crate::protocol::command::script::Script;
-use crate::protocol::command::task::{Context, Step, Task};
+use crate::protocol::command::task::{Step, Task};
 use crate::protocol::message::Published;
 use crate::protocol::model::database::Database;
 use crate::protocol::operation::{Answer, Keys, Mode, Operation, Text, When};

@@ -10,8 +10,7 @@ use std::collections::VecDeque;
 use std::io::{self, Write};
 
 use super::reply::{Later, Replies};
-use crate::protocol::boundary::Token;
-use crate::protocol::wire::outcome::Outcome;
+use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::Position;
 
 /// While more replies than this wait, nothing more of that client is executed.

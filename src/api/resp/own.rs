@@ -4,17 +4,16 @@
 //! `QUORUMOR.STAMP` gives the [mark](Marks) of this connection's last write. At another peer, `QUORUMOR.WAITFOR`
 //! waits until the write is there, so that a client which goes from peer to peer reads its own writes.
 
+use super::completions::Found;
 use super::mark::Marks;
+use super::shared::{Shared, is_cluster};
 use std::time::{Duration, Instant};
 
 use super::clients::Card;
-use super::door::Shared;
-use super::info;
 use super::parse::{Arguments, integer};
 use super::reply::Replies;
-use super::session::{Found, Next, Session, Until, Wait};
+use super::session::{Next, Session, Until, Wait};
 use crate::protocol::id::ShardId;
-use crate::protocol::operation::Mode;
 use crate::protocol::shard::Shard;
 use crate::protocol::why::{Loser, Standing, Why, Writer};
 use crate::protocol::wire::outcome::Written;
@@ -197,15 +196,6 @@ fn reply_writer(writer: &Writer, replies: &mut Replies) {
     replies.bulk_or_null(writer.node.as_ref().map(|(_, name)| name.as_bytes()));
 }
 
-/// The reply to `QUORUMOR.MODE`.
-pub(super) fn mode(node: &Node) -> &'static str {
-    match node.router().common_mode() {
-        Some(Mode::Eventual) => "eventual",
-        Some(Mode::Strong) => "strong",
-        None => "mixed",
-    }
-}
-
 /// `ROLE`: every node accepts writes, and Redis' word for that is master; it has no replicas of the
 /// kind that Redis lists.
 pub(super) fn role(replies: &mut Replies) {
@@ -239,7 +229,7 @@ pub(super) fn members(shared: &Shared, replies: &mut Replies) {
 ///
 /// A partitioned node answers with a list, one entry for each of its replicas.
 pub(super) fn digest(shared: &Shared, batch: &mut Batch<'_>, replies: &mut Replies) {
-    if !info::is_cluster(shared) {
+    if !is_cluster(shared) {
         replies.map(4);
         return reply_digest(batch.enter().shard(), replies);
     }

@@ -29,17 +29,16 @@ use futures_lite::future;
 use mio::net::TcpListener;
 use mio::{Events, Interest, Registry, Token as Source};
 
-use super::completions::{Completion, Key};
+use super::completions::{Completion, Found, Key};
 use super::connection::{Connection, Turn};
-use super::door::Shared;
 use super::loading::RETRY_INTERVAL;
 use super::reply::Replies;
-use super::session::{Found, Wait};
+use super::session::Wait;
+use super::shared::Shared;
 use super::{failover, pubsub};
-use crate::protocol::boundary::Token;
 use crate::protocol::change::Changes;
 use crate::protocol::message::Published;
-use crate::protocol::wire::outcome::Outcome;
+use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::requests::batch::Batch;
 use crate::server::{Journaled, Position};
 
@@ -49,9 +48,6 @@ pub(super) mod post;
 /// How long a client may take none of its replies before it is given up: long enough for a laptop to
 /// change networks, short enough that what it holds is not held for ever.
 const WRITE_PATIENCE: Duration = Duration::from_secs(60);
-
-/// After how long a silent client is asked whether it is still there; Redis' `tcp-keepalive`.
-pub(super) const KEEPALIVE: Duration = Duration::from_secs(300);
 
 /// How long a connection that is closed after an error is read from.
 const LINGER: Duration = Duration::from_secs(1);

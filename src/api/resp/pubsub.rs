@@ -15,10 +15,10 @@ use twox_hash::XxHash3_64;
 
 use super::clients::Card;
 use super::completions::Key;
-use super::door::Shared;
 use super::parse::Arguments;
 use super::reply::Replies;
 use super::settings::{PATTERN_BYTES_MAX, PATTERN_TOO_LONG};
+use super::shared::Shared;
 use crate::lock::Mutex;
 use crate::protocol::cell::KEY_BYTES_MAX;
 use crate::protocol::glob;

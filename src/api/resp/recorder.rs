@@ -9,12 +9,12 @@ use std::time::Instant;
 
 use super::clients::Card;
 use super::command::{Command, Verb};
-use super::door::Shared;
 use super::monitor;
 use super::parse::Arguments;
 use super::reply::Replies;
+use super::shared::Shared;
 use super::slowlog::Excerpt;
-use crate::protocol::boundary::Token;
+use crate::protocol::wire::outcome::Token;
 
 /// An idle connection keeps room for this many pending or queued commands.
 const KEPT_MAX: usize = 16;

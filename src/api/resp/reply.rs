@@ -10,9 +10,9 @@
 //!
 //! Source: the RESP3 specification (antirez, 2018) and Redis 7's `networking.c` (`addReply…`).
 
-use crate::protocol::boundary::{Reply, Token};
+use crate::protocol::boundary::Reply;
 use crate::protocol::operation::score;
-use crate::protocol::wire::outcome::Outcome;
+use crate::protocol::wire::outcome::{Outcome, Token};
 
 /// The version of the protocol that a connection has agreed on with `HELLO`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

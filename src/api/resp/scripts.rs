@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use async_std::task;
 
 use super::command::Command;
-use super::door::Shared;
 use super::loading::Gate;
 use super::parse::Arguments;
 use super::reply::Replies;
+use super::shared::Shared;
 use crate::protocol::command::parse::{Call, Misread, Run};
 use crate::protocol::command::script::{Invocation, Script, sha1_hex};
 use crate::protocol::operation::Answer;

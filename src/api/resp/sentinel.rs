@@ -8,9 +8,9 @@ use std::net::SocketAddr;
 
 use super::cluster::redis_id;
 use super::command::Command;
-use super::door::Shared;
 use super::parse::Arguments;
 use super::reply::Replies;
+use super::shared::Shared;
 use crate::protocol::operation::Answer;
 use crate::server::redis::PeerListener;
 use crate::server::redis::topology::host_of;

@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 
-use super::blocking::{self, Blocking};
+use super::blocked::{Blocking, UNBLOCKED};
+use super::blocking::{self};
 use super::clients::{Card, NAME_BYTES_MAX, valid_name};
 use super::command::{Command, Flags, Recent, Refusal, Variant, Verb, quoting};
 use super::completions::{Completion, Key};
-use super::door::Shared;
 use super::loading::{Gate, LOADING, LoadingGate};
 use super::ordered::{Ahead, Gathered};
 use super::own::{self, Awaited};
@@ -27,6 +27,7 @@ use super::pubsub::{self, Subscribed, Topic};
 use super::recorder::{self, Recorder};
 use super::reply::{Protocol, Replies};
 use super::scripts::{self, ScriptLookup};
+use super::shared::{Shared, is_cluster};
 use super::transaction::Transaction;
 use super::waiting::Precedence;
 use super::{census, cluster, describe, info, operate, sentinel, timing, tools};
@@ -37,10 +38,11 @@ use crate::protocol::operation::Mode;
 use crate::protocol::stamp::Dot;
 use crate::protocol::store::prefetch::GROUP;
 use crate::protocol::wire::outcome::Outcome;
-use crate::server::Holder;
 use crate::server::redis::latency::CommandClass;
 use crate::server::requests::batch::{Batch, Path};
 use crate::server::requests::writes::Writes;
+
+pub use super::completions::Found;
 
 /// After this many bytes of replies they are sent before more is executed, so that a pipeline of
 /// large reads never gathers more than this and one reply.
@@ -87,17 +89,6 @@ pub enum Until {
     Here(Dot),
     /// `QUORUMOR.TRACE`: everybody has said whether they hold a write.
     Everywhere(Dot),
-}
-
-/// What came of it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Found {
-    /// So many peers, or whether this one does.
-    Count(usize),
-    /// Who holds it.
-    Holders(Vec<Holder>),
-    /// Nobody knows: somebody has ended the waiting with `CLIENT UNBLOCK`.
-    Unblocked,
 }
 
 /// Whether the client gets replies, as it chose with `CLIENT REPLY`.
@@ -269,7 +260,7 @@ impl Session {
             match found {
                 Found::Count(count) => replies.count(*count),
                 Found::Holders(holders) => own::reply_holders(holders, replies),
-                Found::Unblocked => replies.error(blocking::UNBLOCKED),
+                Found::Unblocked => replies.error(UNBLOCKED),
             }
         }
         self.replied();
@@ -348,7 +339,7 @@ impl Session {
             }
             // The command table is the same on every node, and only a partitioned one serves these.
             Err(Refusal::NotYet(name @ ("cluster" | "asking")))
-                if self.authenticated && info::is_cluster(shared) =>
+                if self.authenticated && is_cluster(shared) =>
             {
                 *last = Some(name);
                 self.cluster(shared, name, arguments, replies);
@@ -506,7 +497,7 @@ impl Session {
                 census::answer(shared, command, arguments, replies);
             }
             Verb::OwnMembers => own::members(shared, replies),
-            Verb::OwnMode => replies.bulk(own::mode(shared.node())),
+            Verb::OwnMode => replies.bulk(info::mode_name(shared.node())),
             Verb::Command => describe::reply_all(replies),
             Verb::CommandCount => describe::reply_count(replies),
             Verb::CommandDocs => describe::reply_docs(rest, replies),

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use super::config::{bounded, memory};
+use super::parse::integer;
 
 /// The values that a threshold accepts.
 #[derive(Clone, Copy)]
@@ -77,4 +77,30 @@ impl Threshold {
                 .ok_or_else(|| "argument must be a memory value".to_owned()),
         }
     }
+}
+
+/// Reads an integer in a range, or gives Redis' reason for refusing it.
+pub(super) fn bounded(text: &[u8], least: i64, most: i64) -> Result<i64, String> {
+    match integer(text) {
+        Some(number) if (least..=most).contains(&number) => Ok(number),
+        Some(_) => Err(format!("argument must be between {least} and {most} inclusive")),
+        None => Err("argument couldn't be parsed into an integer".to_owned()),
+    }
+}
+
+/// Reads an amount of memory as Redis does: a number, with a unit behind it or without.
+pub(super) fn memory(text: &[u8]) -> Option<usize> {
+    let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    let (number, unit) = text.split_at(digits);
+    let unit: usize = match unit.to_ascii_lowercase().as_slice() {
+        b"" | b"b" => 1,
+        b"k" => 1_000,
+        b"kb" => 1 << 10,
+        b"m" => 1_000_000,
+        b"mb" => 1 << 20,
+        b"g" => 1_000_000_000,
+        b"gb" => 1 << 30,
+        _ => return None,
+    };
+    std::str::from_utf8(number).ok()?.parse::<usize>().ok()?.checked_mul(unit)
 }

@@ -7,10 +7,10 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::command::{Command, Refusal, Verb, shown};
-use super::door::Shared;
 use super::parse::{Arguments, integer};
 use super::reply::Replies;
 use super::settings::NOT_SMALL;
+use super::shared::Shared;
 use super::{config, describe};
 use crate::protocol::model::database::Database;
 use crate::server::Status;

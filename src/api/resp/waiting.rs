@@ -22,7 +22,7 @@ use async_std::task;
 use foldhash::fast::RandomState;
 
 use self::table::{Append, Class, Name, Round, Table, Turn};
-use super::blocking::Blocking;
+use super::blocked::Blocking;
 use super::command::{Command, Flags, Verb};
 use super::completions::{Completion, Completions, Key};
 use super::parse::Arguments;

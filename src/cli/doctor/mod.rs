@@ -31,9 +31,9 @@ use clap::Args;
 use serde::Serialize;
 
 use super::Exit;
-use super::client::HTTP_PORT;
+use super::defaults::{HTTP_PORT, RESP_PORT};
 use super::exit::{json_text, print};
-use super::node::{RESP_PORT, problems};
+use super::node::problems;
 use super::settings::{Settings, parse};
 use crate::text::printable;
 

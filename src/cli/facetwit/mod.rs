@@ -12,7 +12,7 @@ use async_std::net::TcpListener;
 use clap::Args;
 use futures_lite::future;
 
-use super::client::HTTP_PORT;
+use super::defaults::HTTP_PORT;
 use super::exit::print;
 use super::settings::{PeerAddress, Settings, parse};
 use super::shutdown::Shutdown;
@@ -215,5 +215,5 @@ async fn bind<T, F: Future<Output = io::Result<T>>>(
 }
 
 fn url(address: SocketAddr) -> String {
-    format!("http://{}/", node::reachable(address))
+    format!("http://{}/", super::invite::reachable(address))
 }

@@ -27,7 +27,7 @@ use self::source::{SentinelOptions, Source};
 use self::summary::Summary;
 use super::Exit;
 use super::client::read_password;
-use super::node::RESP_PORT;
+use super::defaults::RESP_PORT;
 use super::settings::parse;
 use crate::text;
 

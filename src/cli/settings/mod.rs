@@ -18,7 +18,7 @@ use serde::Deserialize;
 
 use self::parse::Listen;
 use super::Exit;
-use super::node::DATA_DIRECTORY;
+use super::defaults::DATA_DIRECTORY;
 use crate::embed::PEER_PORT;
 use crate::protocol::clock::Clock;
 use crate::protocol::config::{Durability, Strategy};

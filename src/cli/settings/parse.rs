@@ -10,8 +10,7 @@ use bytesize::ByteSize;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 
 use super::PEER_PORT;
-use crate::cli::client::HTTP_PORT;
-use crate::cli::node::RESP_PORT;
+use crate::cli::defaults::{HTTP_PORT, RESP_PORT};
 use crate::text::expand_home;
 pub(in crate::cli) use crate::text::{host_and_port, port_only};
 

@@ -3,8 +3,8 @@
 use super::axis::Axis;
 use super::chart::{Chart, Mark, Pen, THIRD};
 use super::{Figure, Series};
+use crate::lab::format::short;
 use crate::lab::plots::{Propagation, Timeline};
-use crate::lab::report::short;
 use crate::protocol::overlay::Carrier;
 
 /// The timeline, median write and worst write of the first run.

@@ -17,13 +17,13 @@ use self::answer::Answer;
 use self::chart::Pen;
 use super::baseline::Match;
 use super::finding;
+use super::layouts::footprint::PLOTTED_RUNS_MAX;
 use super::layouts::panel::Panel;
 use super::plots::Plots;
 use super::question::{Question, Topic};
 use super::report::{change, definitions, median, range};
 use super::result::Verdict;
 use super::row::{Row, split_by};
-use super::run::PLOTTED_RUNS_MAX;
 use super::saved::Comparison;
 use crate::text::printable;
 

@@ -7,7 +7,6 @@ use crate::lab::availability::Availability;
 use crate::lab::placement::{Holders, Placement};
 use crate::lab::record::Measured;
 use crate::lab::result::{RunResult, Verdict, rounded};
-use crate::lab::run::PLOTTED_RUNS_MAX;
 use crate::lab::statistics::Spread;
 
 /// The `layout` object of a run, or of all runs of a configuration.
@@ -135,3 +134,6 @@ impl Footprint {
         cells
     }
 }
+
+/// Only the first runs of a configuration keep plot data, which bounds the size of the JSON.
+pub(in crate::lab) const PLOTTED_RUNS_MAX: usize = 5;

@@ -7,7 +7,7 @@
 //! - `footprint`: memory, messages and availability, as JSON and CSV hold them.
 //! - `panel`: the layouts of one mode side by side, as a table and in sentences.
 
-mod footprint;
+pub(super) mod footprint;
 pub(super) mod panel;
 mod traffic;
 

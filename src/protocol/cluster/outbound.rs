@@ -9,8 +9,7 @@ use super::route::Calls;
 use super::split::{Gather, Split, split};
 use crate::protocol::command::task::Task;
 use crate::protocol::model::id::ShardId;
-use crate::protocol::wire::boundary::Token;
-use crate::protocol::wire::outcome::Outcome;
+use crate::protocol::wire::outcome::{Outcome, Token};
 
 /// Tasks on their way to shards. Each shard executes its own in the order in which they were added.
 pub(crate) struct Outbound {

@@ -18,8 +18,9 @@ use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::shard::Shard;
-use crate::protocol::wire::boundary::{Input, Output, Reply, Request, Token};
+use crate::protocol::wire::boundary::{Input, Output, Reply, Request};
 use crate::protocol::wire::notice::Notice;
+use crate::protocol::wire::outcome::Token;
 
 /// A shard with what one input to it needs.
 pub(crate) struct Step<'a> {

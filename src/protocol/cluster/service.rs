@@ -16,9 +16,8 @@ use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
 use crate::protocol::strong::Posture;
-use crate::protocol::wire::boundary::Token;
 use crate::protocol::wire::compat::Relayed;
-use crate::protocol::wire::outcome::{Failure, Outcome};
+use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 
 /// Marks this service's tokens among those of the shard's other callers.
 const TOKEN_MARK: u64 = 1 << 63;

@@ -2,6 +2,7 @@
 
 pub(crate) mod adopt;
 pub mod change;
+pub(crate) mod context;
 pub(crate) mod direct;
 pub(crate) mod flush;
 pub mod operation;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::adopt::{self, OrphanedKey};
 use super::change::EVICTED;
+use super::context::{Context, Effects};
 use super::direct::{self, Words};
 use super::flush::{self, Flush};
 use super::operation::{
@@ -26,25 +27,6 @@ use crate::protocol::store::{Reader, Store};
 
 /// Starts an encoded task: MessagePack's `false`, which starts no operation and no restore batch.
 const TAG: u8 = 0xc2;
-
-/// What a connection, or the node that it came to, adds to a request.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Context {
-    pub(crate) database: Database,
-    /// Whether eventual mode may decide conditional writes on this replica's own view.
-    pub(crate) decides_locally: bool,
-    /// Whether the reply is for RESP3, which shapes some replies differently.
-    pub(crate) is_resp3: bool,
-    /// Whether a blocking command that finds nothing reports [`Blocked`] instead of nil.
-    pub(crate) may_block: bool,
-    /// Whether the node was out of memory when it accepted a script.
-    pub(crate) is_full: bool,
-    /// In a partitioned cluster, the first and last hash slot that the task may touch.
-    pub(crate) slots: Option<(u16, u16)>,
-    /// The wire level at which the task entered the log; `None` for 21. Commands and scripts behave as at that level.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) level: Option<u8>,
-}
 
 /// A request to a shard.
 #[derive(Clone, PartialEq, Debug)]
@@ -97,23 +79,6 @@ pub(crate) struct Wait<'a> {
     /// When the client began to wait, in microseconds since 1970; earlier ones are woken first.
     pub(crate) since: u64,
     pub(crate) lease: Duration,
-}
-
-/// What a task leaves for the listener to do.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Effects {
-    /// The channels and messages that scripts have published, and whether each is a shard channel.
-    pub(crate) published: Vec<(serde_bytes::ByteBuf, serde_bytes::ByteBuf, bool)>,
-    pub(crate) blocked: Option<Blocked>,
-}
-
-/// A blocking command found nothing.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Blocked {
-    /// Zero waits indefinitely.
-    pub(crate) timeout: Duration,
-    /// Arguments to replace before waiting, by position: `$` of `XREAD` means the last ID at the first attempt.
-    pub(crate) resolved: Vec<(usize, String)>,
 }
 
 /// The result of a task.

@@ -48,7 +48,8 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::{Intervals, VersionVector};
 use crate::protocol::store::Store;
-use crate::protocol::wire::message::{ExchangeId, RoundId};
+use crate::protocol::wire::chunk::ExchangeId;
+use crate::protocol::wire::message::RoundId;
 
 pub use crate::protocol::wire::chunk::{Captured, Chunk, Load, Progress};
 

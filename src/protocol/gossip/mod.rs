@@ -24,11 +24,12 @@ pub(crate) use round::load_of;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 
+use super::wire::outcome::Token;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
-use crate::protocol::wire::boundary::{Output, Token};
+use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::Chunk;
 use crate::protocol::wire::message::RoundId;
 use backlog::Backlog;

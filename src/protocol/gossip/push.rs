@@ -221,7 +221,8 @@ mod tests {
     use crate::protocol::model::id::Origin;
     use crate::protocol::model::time::WallTime;
     use crate::protocol::shard::Shard;
-    use crate::protocol::wire::boundary::{Input, Request, Token};
+    use crate::protocol::wire::boundary::{Input, Request};
+    use crate::protocol::wire::outcome::Token;
 
     const BEGAN: Time = Time::from_nanos(1_000_000_000);
 

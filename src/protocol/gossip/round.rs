@@ -26,10 +26,11 @@ use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::store::Fingerprint;
-use crate::protocol::wire::boundary::{Lane, Output, Token};
-use crate::protocol::wire::chunk::{Captured, Chunk, Load, Progress};
+use crate::protocol::wire::boundary::{Lane, Output};
+use crate::protocol::wire::chunk::{Captured, Chunk, ExchangeId, Load, Progress};
 use crate::protocol::wire::event::{Event, Misdeed};
-use crate::protocol::wire::message::{ExchangeId, Message, RoundId, Wish};
+use crate::protocol::wire::message::{Message, RoundId, Wish};
+use crate::protocol::wire::outcome::Token;
 
 /// The longest vector, in ranges, that opens a round along with its hash: at about 12 bytes each
 /// it costs less than one message more.

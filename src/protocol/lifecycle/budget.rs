@@ -11,7 +11,7 @@ use std::ops::{Add, Sub};
 use super::eviction::{BATCH_BYTES_MAX, BATCH_KEYS_MAX, Eviction, EvictionPolicy, TARGET_PERCENT};
 use crate::protocol::model::cell::Key;
 use crate::protocol::state::Replicated;
-pub(crate) use crate::protocol::store::usage::LEASE_MILLISECONDS;
+pub(crate) use crate::protocol::store::last_use::LEASE_MILLISECONDS;
 
 /// How many keys are sampled for each victim.
 const SAMPLES: usize = 8;

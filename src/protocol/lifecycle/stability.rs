@@ -364,8 +364,9 @@ mod tests {
     use crate::protocol::model::config::Config;
     use crate::protocol::model::time::WallTime;
     use crate::protocol::shard::Shard;
-    use crate::protocol::wire::boundary::{Input, Request, Token};
+    use crate::protocol::wire::boundary::{Input, Request};
     use crate::protocol::wire::message::Envelope;
+    use crate::protocol::wire::outcome::Token;
 
     /// Two members; what one sends waits until it is carried to the other.
     struct Two {

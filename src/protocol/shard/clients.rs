@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::Shard;
+use crate::protocol::command::context::Context;
 use crate::protocol::command::operation::{Answer, Keys, Moment, Operation, Refused, Word};
-use crate::protocol::command::task::{Context, Step, Task};
+use crate::protocol::command::task::{Step, Task};
 use crate::protocol::lifecycle::budget::{Budget, Usage};
 use crate::protocol::lifecycle::restore::{BackedUp, RestoreRefused, Restored, skip_folded};
 use crate::protocol::lifecycle::sweep::Sweep;
@@ -19,10 +20,10 @@ use crate::protocol::store::Cursor;
 use crate::protocol::store::flushed::is_mark;
 use crate::protocol::strong::requests::{Asker, Intake, RequestContext, Requests, Shape};
 use crate::protocol::strong::{Posture, Strong};
-use crate::protocol::wire::boundary::{Output, Reply, Request, Token};
+use crate::protocol::wire::boundary::{Output, Reply, Request};
 use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::ledger::Call;
-use crate::protocol::wire::outcome::{Answered, Failure, Outcome, Refusal};
+use crate::protocol::wire::outcome::{Answered, Failure, Outcome, Refusal, Token};
 
 impl Shard {
     /// Answers a request, or takes it in to be answered later; says whether it did the latter.

@@ -9,6 +9,7 @@
 //! order gives. That the rules of `delta` are needed is shown by breaking them one at a time: each
 //! broken rule breaks the first law.
 
+use crate::protocol::wire::chunk::ExchangeId;
 use crate::protocol::wire::outcome::Written;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,7 +31,6 @@ use crate::protocol::model::version::Intervals;
 use crate::protocol::store::tests::merged;
 use crate::protocol::wire::codec;
 use crate::protocol::wire::event::Event;
-use crate::protocol::wire::message::ExchangeId;
 
 const NODES: usize = 3;
 

@@ -8,8 +8,9 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::Shard;
+use crate::protocol::command::context::Context;
 use crate::protocol::command::operation::{Mode, Moment};
-use crate::protocol::command::task::{Context, Step, Task};
+use crate::protocol::command::task::{Step, Task};
 use crate::protocol::lifecycle::write_path::WritePath;
 use crate::protocol::model::cell::{CellWrite, Seen};
 use crate::protocol::model::digest::Digest;
@@ -25,12 +26,13 @@ use crate::protocol::strong::group::Done;
 use crate::protocol::strong::log::{Action, Base, Installed, Log};
 use crate::protocol::strong::requests::{Asker, Shape};
 use crate::protocol::strong::{LogRecords, Posture, Strong, StrongStatus};
-use crate::protocol::wire::boundary::{Output, Token};
+use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::Chunk;
 use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::ledger::{Call, Entry};
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::orphan::Orphan;
+use crate::protocol::wire::outcome::Token;
 use crate::protocol::wire::record::Append;
 use crate::protocol::wire::word::{Install, StrongEvent, Word};
 

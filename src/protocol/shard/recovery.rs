@@ -402,7 +402,8 @@ mod tests {
     use crate::protocol::model::time::WallTime;
     use crate::protocol::store::Cursor;
     use crate::protocol::store::prevails;
-    use crate::protocol::wire::boundary::{Input, Output, Request, Token};
+    use crate::protocol::wire::boundary::{Input, Output, Request};
+    use crate::protocol::wire::outcome::Token;
 
     impl Recovery {
         /// What these pieces of a journal come to.

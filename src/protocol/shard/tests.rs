@@ -17,13 +17,14 @@ use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::Intervals;
 use crate::protocol::store::Cursor;
 use crate::protocol::wire::boundary::Sender;
-use crate::protocol::wire::boundary::Token;
 use crate::protocol::wire::boundary::{Lane, Request};
+use crate::protocol::wire::chunk::ExchangeId;
 use crate::protocol::wire::codec;
 use crate::protocol::wire::event::Event;
 use crate::protocol::wire::event::Misdeed;
 use crate::protocol::wire::message::RoundId;
-use crate::protocol::wire::message::{ExchangeId, Wish};
+use crate::protocol::wire::message::Wish;
+use crate::protocol::wire::outcome::Token;
 use std::collections::VecDeque;
 
 impl Shard {

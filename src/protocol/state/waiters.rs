@@ -17,8 +17,7 @@ use crate::protocol::model::cell::Key;
 use crate::protocol::model::database::Database;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::store::Store;
-use crate::protocol::wire::boundary::Token;
-use crate::protocol::wire::outcome::{Answered, Outcome, Refusal};
+use crate::protocol::wire::outcome::{Answered, Outcome, Refusal, Token};
 
 /// The longest wait: well below the time after which a route gives up on a replica.
 const LEASE_MAX: Duration = Duration::from_secs(3);

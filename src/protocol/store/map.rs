@@ -16,12 +16,12 @@ use foldhash::fast::FixedState;
 
 use super::entry::Entry;
 use super::index::Slot;
+use super::last_use::LastUse;
 use super::partition::{Handle, Partition, Stored};
 use super::places::Places;
 use super::record::{self, Plain};
 use super::scan::Position;
 use super::slab::Head;
-use super::usage::LastUse;
 use crate::protocol::model::cell::Key;
 use crate::protocol::model::packed::Packer;
 

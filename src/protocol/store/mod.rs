@@ -30,6 +30,7 @@ mod few;
 pub(in crate::protocol) mod flushed;
 mod folding;
 pub(crate) mod index;
+pub(crate) mod last_use;
 mod loan;
 mod map;
 mod named;

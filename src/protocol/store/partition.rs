@@ -8,10 +8,10 @@ use hashbrown::HashTable;
 
 use super::entry::Entry;
 use super::index::Slot;
+use super::last_use::LastUse;
 use super::places::Places;
 use super::record::{Plain, Record};
 use super::slab::{Head, Slab};
-use super::usage::LastUse;
 
 /// The sizes of slabs are multiples of this.
 const SIZE_STEP: usize = 8;

@@ -1,7 +1,7 @@
 //! Records of one size, side by side. The last one fills the gap that another leaves, so memory follows their count.
 
 use super::index::Slot;
-use super::usage::LastUse;
+use super::last_use::LastUse;
 
 /// The size of an allocation: one that allocators do not round up, and small, as a store has thousands of slabs.
 const CHUNK_BYTES: usize = 8_192;

@@ -8,22 +8,17 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use parking_lot::Mutex;
 
 use super::index::Slot;
+use super::last_use::{LEASE_MILLISECONDS, LastUse};
 use super::map::Guard;
 use super::partition::Stored;
 use super::{Reader, Shown, Store};
 use crate::protocol::model::cell::Key;
 use crate::protocol::model::time::{Time, WallTime};
-
-/// For how long a reported read keeps its key ahead of all that are only written.
-pub(crate) const LEASE_MILLISECONDS: u32 = 1_000;
-
-/// How far another thread's reading of the clock may be ahead. Anything further is a use of 49 days ago.
-const AHEAD_MILLISECONDS_MAX: u32 = 60_000;
 
 /// What a queued key is counted with beside its name.
 const QUEUED_BYTES_EXTRA: usize = 8;
@@ -41,41 +36,12 @@ struct Shared {
     room: AtomicUsize,
 }
 
-/// When a key was last read or written, in the low bits of the clock. Zero if that is unknown.
-#[derive(Default)]
-pub(super) struct LastUse(AtomicU32);
-
 /// A key that could be evicted.
 pub(in crate::protocol) struct Candidate {
     pub(in crate::protocol) key: Key,
     /// Milliseconds since its last use, plus one lease.
     pub(in crate::protocol) idle: u32,
     pub(in crate::protocol) deadline: Option<u64>,
-}
-
-impl LastUse {
-    /// As [`Candidate::idle`].
-    #[inline]
-    fn idle(&self, now: u32) -> u32 {
-        match self.0.load(Relaxed) {
-            0 => u32::MAX,
-            last => match now.wrapping_add(LEASE_MILLISECONDS).wrapping_sub(last) {
-                idle if idle > u32::MAX - AHEAD_MILLISECONDS_MAX => 0,
-                idle => idle,
-            },
-        }
-    }
-
-    #[inline]
-    fn touch(&self, now: u32) {
-        if self.idle(now) > LEASE_MILLISECONDS {
-            self.0.store(now, Relaxed);
-        }
-    }
-
-    fn lease(&self, now: u32) {
-        self.0.store(now.wrapping_add(LEASE_MILLISECONDS), Relaxed);
-    }
 }
 
 impl Recency {

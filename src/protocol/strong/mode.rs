@@ -53,8 +53,9 @@ mod tests {
     use crate::protocol::strong::context::Effect;
     use crate::protocol::strong::context::fixture::{OWN, Parts};
     use crate::protocol::strong::voters::Voters;
-    use crate::protocol::wire::boundary::{Reply, Token};
+    use crate::protocol::wire::boundary::Reply;
     use crate::protocol::wire::ledger::{Phase, Voter};
+    use crate::protocol::wire::outcome::Token;
     use crate::protocol::wire::switch::{SwitchOrder, Switched};
     use crate::protocol::wire::word::Word;
 

@@ -30,10 +30,10 @@ use crate::protocol::model::time::{Time, WallTime};
 #[cfg(test)]
 use crate::protocol::state::Careless;
 use crate::protocol::state::Replicated;
-use crate::protocol::wire::boundary::{Output, Reply, Request, Token};
+use crate::protocol::wire::boundary::{Output, Reply, Request};
 use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::ledger::{CALL_BYTES_MAX, Call, CallRef, Entry, Phase};
-use crate::protocol::wire::outcome::{Answered, Outcome, Refusal};
+use crate::protocol::wire::outcome::{Answered, Outcome, Refusal, Token};
 use crate::protocol::wire::standing::Standing;
 use reads::Question;
 

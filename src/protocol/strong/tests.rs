@@ -40,9 +40,10 @@ use crate::protocol::model::stamp::{Dot, Lamport};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::shard::Shard;
-use crate::protocol::wire::boundary::{Input, Output, Reply, Request, Token};
+use crate::protocol::wire::boundary::{Input, Output, Reply, Request};
 use crate::protocol::wire::ledger::Entry;
 use crate::protocol::wire::message::Message;
+use crate::protocol::wire::outcome::Token;
 use cluster_tests::{Cluster, Passing, by_rounds, plain, strong, strong_with};
 
 /// A cluster that is to start strong does, and what one member writes every other one reads.

@@ -12,10 +12,10 @@ use serde::Serialize;
 
 use super::event::Event;
 use super::message::{Envelope, Message, RoundId, Scope, Span, WIRE_VERSION};
-use super::outcome::Refusal;
+use super::outcome::{Failure, Outcome, Refusal};
 use super::record::Append;
 use super::switch::{SwitchOrder, Switched};
-use crate::protocol::command::operation::{Answer, End, Moment, Operation, Word};
+use crate::protocol::command::operation::{Answer, End, Moment, Operation, Refused, Word};
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, Origin, ShardId};
@@ -23,12 +23,10 @@ use crate::protocol::model::stamp::{Dot, Epoch, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::store::Fingerprint;
 
+pub use super::outcome::Token;
+
 /// The most bytes of a push on the stream of pushes; a larger write travels on a stream of its own.
 pub const PUSH_BYTES_MAX: usize = 64 * 1024;
-
-/// Pairs a reply with its request; chosen by the caller.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-pub struct Token(pub u64);
 
 /// What happened.
 #[derive(Debug)]
@@ -374,6 +372,42 @@ impl Sender {
         let Self { shard, epoch, origin } = self;
         let scope = Scope::default();
         Envelope { version: WIRE_VERSION, shard, scope, epoch, origin, message }
+    }
+}
+
+/// The reply to an operation, which has no effects.
+impl From<Outcome> for Reply {
+    fn from(outcome: Outcome) -> Self {
+        let written = outcome.last_write();
+        let answer = match outcome.answer.map_err(Failure::bare) {
+            Ok(answer) => answer,
+            Err(Failure::Refused(why)) => return Self::Refused(why),
+            Err(Failure::OutOfMemory) => return Self::OutOfMemory,
+            Err(Failure::TooLarge { .. }) => return Self::TooLarge,
+            Err(Failure::Exhausted) => return Self::Exhausted,
+            Err(Failure::Unwritable(_)) => return Self::Unwritable,
+            Err(failure) => failure.as_answer(),
+        };
+        Self::Operated { answer, written }
+    }
+}
+
+impl Reply {
+    /// The reply to a plain write, such as [`Request::Set`](super::boundary::Request::Set).
+    pub(crate) fn of_write(outcome: impl Into<Self>) -> Self {
+        let (answer, written) = match outcome.into() {
+            Self::Operated { answer, written } => (answer, written),
+            refusal => return refusal,
+        };
+        match (answer, written) {
+            (Answer::Refused(Refused::Reserved), _) => Self::Reserved,
+            (Answer::Refused(_), _) => Self::TooLarge,
+            (Answer::Integer(count), Some((stamp, dot))) => {
+                Self::Written { stamp, dot, changed: usize::try_from(count).unwrap_or(0) }
+            }
+            (_, Some((stamp, dot))) => Self::Written { stamp, dot, changed: 0 },
+            (_, None) => Self::Nothing,
+        }
     }
 }
 

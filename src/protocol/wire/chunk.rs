@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::message::ExchangeId;
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::NodeId;
@@ -80,3 +79,10 @@ pub struct Captured {
     /// Up to where it had collected tombstones, told to a receiver that is filling itself.
     pub horizon: Option<VersionVector>,
 }
+
+/// Names one sending of a delta; drawn at random by the sender.
+///
+/// A round that is opened twice, because its message came twice, is answered twice. The parts of the
+/// two answers must not be taken for one whole.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub struct ExchangeId(pub u32);

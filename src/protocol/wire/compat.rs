@@ -4,7 +4,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::boundary::Reply;
 use super::ledger::Call;
 use super::outcome::{Failure, Outcome, Refusal, Written};
 use crate::protocol::command::operation::{Answer, Refused};
@@ -77,49 +76,13 @@ impl From<Outcome> for Relayed {
     }
 }
 
-/// The reply to an operation, which has no effects.
-impl From<Outcome> for Reply {
-    fn from(outcome: Outcome) -> Self {
-        let written = outcome.last_write();
-        let answer = match outcome.answer.map_err(Failure::bare) {
-            Ok(answer) => answer,
-            Err(Failure::Refused(why)) => return Self::Refused(why),
-            Err(Failure::OutOfMemory) => return Self::OutOfMemory,
-            Err(Failure::TooLarge { .. }) => return Self::TooLarge,
-            Err(Failure::Exhausted) => return Self::Exhausted,
-            Err(Failure::Unwritable(_)) => return Self::Unwritable,
-            Err(failure) => failure.as_answer(),
-        };
-        Self::Operated { answer, written }
-    }
-}
-
-impl Reply {
-    /// The reply to a plain write, such as [`Request::Set`](super::boundary::Request::Set).
-    pub(crate) fn of_write(outcome: impl Into<Self>) -> Self {
-        let (answer, written) = match outcome.into() {
-            Self::Operated { answer, written } => (answer, written),
-            refusal => return refusal,
-        };
-        match (answer, written) {
-            (Answer::Refused(Refused::Reserved), _) => Self::Reserved,
-            (Answer::Refused(_), _) => Self::TooLarge,
-            (Answer::Integer(count), Some((stamp, dot))) => {
-                Self::Written { stamp, dot, changed: usize::try_from(count).unwrap_or(0) }
-            }
-            (_, Some((stamp, dot))) => Self::Written { stamp, dot, changed: 0 },
-            (_, None) => Self::Nothing,
-        }
-    }
-}
-
 impl Failure {
     /// The failure without its advice, for which the released forms have no place.
     pub(crate) fn bare(self) -> Self {
         if let Self::Advised(failure, _) = self { *failure } else { self }
     }
 
-    fn as_answer(&self) -> Answer {
+    pub(super) fn as_answer(&self) -> Answer {
         Answer::Misread(self.to_string().into_bytes())
     }
 }
@@ -127,7 +90,7 @@ impl Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::command::task::Effects;
+    use crate::protocol::command::context::Effects;
 
     #[test]
     fn effects_are_relayed_in_the_form_that_0_2_0_reads() {

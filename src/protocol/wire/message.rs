@@ -17,6 +17,8 @@ use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::store::Fingerprint;
 
+pub use super::chunk::ExchangeId;
+
 /// The highest wire level of this build. A level covers the message format and what voters make of a
 /// log entry; `docs/formats.md` says when it changes.
 pub const WIRE_VERSION: u8 = crate::protocol::model::level::LEVEL_MAX;
@@ -24,13 +26,6 @@ pub const WIRE_VERSION: u8 = crate::protocol::model::level::LEVEL_MAX;
 /// Names one round, or one question; drawn at random by whoever opens it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct RoundId(pub u64);
-
-/// Names one sending of a delta; drawn at random by the sender.
-///
-/// A round that is opened twice, because its message came twice, is answered twice. The parts of the
-/// two answers must not be taken for one whole.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub struct ExchangeId(pub u32);
 
 /// Which part of a shard's keys a message speaks of; there is only the whole so far.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]

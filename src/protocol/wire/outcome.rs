@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-use super::boundary::Token;
+use crate::protocol::command::context::Effects;
 use crate::protocol::command::operation::{Answer, Refused};
-use crate::protocol::command::task::{Effects, Performed};
+use crate::protocol::command::task::Performed;
 use crate::protocol::model::cell::{KEY_BYTES_MAX, WRITE_BYTES_MAX};
 use crate::protocol::model::id::ShardId;
 use crate::protocol::model::stamp::{Dot, Stamp};
@@ -198,3 +198,7 @@ impl From<Performed> for Outcome {
         Self { effects, ..Self::answered(answer) }
     }
 }
+
+/// Pairs a reply with its request; chosen by the caller.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+pub struct Token(pub u64);

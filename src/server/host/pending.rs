@@ -15,8 +15,7 @@ use parking_lot::RwLock;
 
 use crate::lock::Mutex;
 use crate::net::Cork;
-use crate::protocol::boundary::Token;
-use crate::protocol::wire::outcome::Outcome;
+use crate::protocol::wire::outcome::{Outcome, Token};
 
 /// The low bits of a token count within one [`Answers`]; the high bits identify it.
 const TAKER_SHIFT: u32 = 48;

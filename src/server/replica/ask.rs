@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::Replica;
 use super::entered::Entered;
-use crate::protocol::boundary::{Input, Reply, Request, Token};
+use crate::protocol::boundary::{Input, Reply, Request};
 use crate::protocol::command::task::Task;
 use crate::protocol::digest::DigestHash;
 use crate::protocol::id::NodeId;
@@ -21,7 +21,7 @@ use crate::protocol::stamp::Dot;
 use crate::protocol::store::Fingerprint;
 use crate::protocol::strong::{Refusal, SwitchOrder, Switched};
 use crate::protocol::version::VersionVector;
-use crate::protocol::wire::outcome::Outcome;
+use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::host::moment;
 use crate::server::host::pending::Mailbox;
 use crate::server::rpc::member::Holder;

@@ -19,13 +19,13 @@ use self::samples::{Results, Samples};
 use self::watches::{Watch, Watches};
 use super::Replica;
 use crate::lock::Mutex;
-use crate::protocol::boundary::Token;
 use crate::protocol::cluster::message::{Message as Routed, Outgoing};
 use crate::protocol::id::NodeId;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Dot;
 use crate::protocol::time::Time;
 use crate::protocol::wire::compat::Relayed;
+use crate::protocol::wire::outcome::Token;
 use crate::server::host::Host;
 use crate::server::rpc::Sampling;
 

@@ -2,7 +2,7 @@
 
 use super::line::Inside;
 use super::{Replica, Slot};
-use crate::protocol::boundary::{Input, Output, Reply, Request, Token};
+use crate::protocol::boundary::{Input, Output, Reply, Request};
 use crate::protocol::cell::Key;
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::replica_state::ReplicaState;
@@ -12,7 +12,7 @@ use crate::protocol::stamp::Dot;
 use crate::protocol::store::Kind;
 use crate::protocol::strong::Posture;
 use crate::protocol::time::{Time, WallTime};
-use crate::protocol::wire::outcome::{Failure, Outcome};
+use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 use crate::storage::Position;
 
 /// A locked shard, for one batch of requests.

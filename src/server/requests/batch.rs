@@ -6,13 +6,12 @@
 use std::time::{Duration, Instant};
 
 use super::{Client, Requests};
-use crate::protocol::boundary::Token;
 use crate::protocol::cluster::outbound::Outbound;
 use crate::protocol::command::task::Task;
 use crate::protocol::operation::Moment;
 use crate::protocol::store::Reader;
 use crate::protocol::time::WallTime;
-use crate::protocol::wire::outcome::Outcome;
+use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::host::wall;
 use crate::server::placement::partition::Partition;
 use crate::server::replica::Replica;

@@ -8,8 +8,9 @@ use async_std::task;
 
 use super::writes::Writes;
 use super::{Client, Requests};
+use crate::protocol::command::context::Context;
 use crate::protocol::command::flush::Flush;
-use crate::protocol::command::task::{Context, Step, Task};
+use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::database::Database;
 use crate::protocol::operation::{Answer, Keys, Mode, Operation, Word};
 use crate::protocol::wire::outcome::{Failure, Outcome};

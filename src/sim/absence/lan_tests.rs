@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::reference_tests::{Reference, Tolerance, Version, show, words};
-use crate::protocol::boundary::{Request, Token};
+use crate::protocol::boundary::Request;
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::switching;
@@ -21,11 +21,12 @@ use crate::protocol::store::Cursor;
 use crate::protocol::strong::{Posture, SwitchOrder};
 use crate::protocol::time::WallTime;
 use crate::protocol::version::VersionVector;
+use crate::protocol::wire::outcome::Token;
 use crate::sim::happening::Happening;
-use crate::sim::plan::{Act, Plan, Settings, StrongSettings, Wires};
+use crate::sim::plan::{Act, Plan, Settings, StrongSettings, Wires, id_of, wall_at};
 use crate::sim::requests::{Command, Told};
 use crate::sim::setup::Setup;
-use crate::sim::world::{World, id_of, wall_at};
+use crate::sim::world::World;
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 
 use super::Fault;
 use super::oracle::Oracle;
-use crate::protocol::boundary::{Reply, Token};
+use crate::protocol::boundary::Reply;
 use crate::protocol::stamp::Dot;
+use crate::protocol::wire::outcome::Token;
 use crate::sim::world::World;
 
 /// Questions under way. See the module's documentation.

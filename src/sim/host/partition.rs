@@ -1,12 +1,13 @@
 //! What a layout adds to a host: data replicas and routes, driven by `protocol::cluster::host` as in the server.
 
-use crate::protocol::wire::outcome::Outcome;
+use crate::protocol::wire::outcome::{Outcome, Token};
+use crate::sim::plan::{id_of, wall_at};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Deferred, Host, Running};
-use crate::protocol::boundary::{Input, Token};
+use crate::protocol::boundary::Input;
 use crate::protocol::cluster::agent::{Draft, NodeAgent, PASS_INTERVAL_MIN};
 use crate::protocol::cluster::host::{self, Host as _};
 use crate::protocol::cluster::layout::{CONTROL, Layout};
@@ -22,7 +23,6 @@ use crate::protocol::shard::Shard;
 use crate::protocol::time::Time;
 use crate::sim::defect::Defect;
 use crate::sim::requests::Command;
-use crate::sim::world::{id_of, wall_at};
 
 pub(super) struct Partition {
     layout: Layout,

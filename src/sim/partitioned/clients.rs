@@ -2,7 +2,7 @@
 //!
 //! The start of a key's name says how it is used.
 
-use crate::protocol::boundary::Token;
+use crate::protocol::wire::outcome::Token;
 use crate::sim::defect::Defect;
 use crate::sim::linearizable::Action;
 use crate::sim::records::Records;

@@ -15,7 +15,8 @@ use crate::protocol::strong::SwitchOrder;
 use crate::protocol::time::Time;
 use crate::sim::disk::SYNC_INTERVAL;
 use crate::sim::host::Host;
-use crate::sim::world::{World, id_of};
+use crate::sim::plan::id_of;
+use crate::sim::world::World;
 
 /// How long a drained node tries to leave the control shard before it stays and starts over.
 const LEAVE_TIME: Duration = Duration::from_secs(15);

@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::script::Script;
-use crate::protocol::boundary::Token;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::planner;
 use crate::protocol::cluster::table::{NodeEntry, Stored};
 use crate::protocol::profile::Link;
+use crate::protocol::wire::outcome::Token;
+use crate::sim::plan::id_of;
 use crate::sim::requests::{Command, Told};
 use crate::sim::setup::Setup;
-use crate::sim::world::{World, id_of, number_of};
+use crate::sim::world::{World, number_of};
 
 /// The most nodes: the network model needs memory for each pair.
 const NODES_MAX: usize = 2_000;

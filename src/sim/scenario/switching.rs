@@ -9,8 +9,7 @@ use std::time::Duration;
 use super::{Draft, MS, Scenario};
 use crate::protocol::config::Durability;
 use crate::protocol::operation::Mode;
-use crate::sim::plan::{Act, ClientRequest};
-use crate::sim::turns::{Step, Turn, Whom};
+use crate::sim::plan::{Act, ClientRequest, Step, Turn, Whom};
 
 /// The scenarios that spoil a switch. Those of [`STRONG`](super::STRONG) that begin with `toggle` belong to them as well:
 /// members that are left out go on writing, keys end, and the mode is switched a thousand times while nodes die.

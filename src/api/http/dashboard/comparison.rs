@@ -11,7 +11,7 @@ use hyper::StatusCode;
 use serde::Serialize;
 
 use crate::api::http::action::{ActionResult, Failure};
-use crate::api::http::answer::{json, respond};
+use crate::api::http::response::{json, respond};
 use crate::lock::Mutex;
 use crate::server::Node;
 

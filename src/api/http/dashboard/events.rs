@@ -11,7 +11,8 @@ use http_body_util::{BodyExt, Either, StreamBody};
 use hyper::body::Frame;
 use hyper::{Response, StatusCode};
 
-use crate::api::http::answer::{Body, Caller, text, with_kind};
+use crate::api::http::response::{Body, text, with_kind};
+use crate::api::http::shared::Caller;
 use crate::server::Node;
 
 /// A stream ends before a listener that limits its responses would cut it off. The page then opens the next.

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::Dashboard;
 use crate::api::http::action::{self, ActionResult, Failure, millis};
-use crate::api::http::answer::{Body, json};
+use crate::api::http::response::{Body, json};
 use crate::lock::Mutex;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::{Answer, Expiry, Operation, Text, When};

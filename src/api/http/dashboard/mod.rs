@@ -23,7 +23,8 @@ use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::{Request, Response, StatusCode};
 
-use super::answer::{Body, Caller, respond, text};
+use super::response::{Body, respond, text};
+use super::shared::Caller;
 use crate::server::{Cluster, Node};
 pub(crate) use comparison::{Comparer, Progress};
 

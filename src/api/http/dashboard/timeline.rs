@@ -9,7 +9,8 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 
 use crate::api::http::action::{ActionResult, Failure, millis};
-use crate::api::http::answer::{Caller, respond};
+use crate::api::http::response::respond;
+use crate::api::http::shared::Caller;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::shard::narration::Narration;
 use crate::server::Node;

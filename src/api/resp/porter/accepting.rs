@@ -8,7 +8,8 @@ use mio::net::TcpStream;
 use mio::{Interest, Token as Source};
 use socket2::{SockRef, TcpKeepalive};
 
-use super::{Connection, KEEPALIVE, Porter, Shared};
+use super::{Connection, Porter, Shared};
+use crate::api::resp::config::KEEPALIVE;
 use crate::api::resp::tls::Tls;
 
 /// How long accepting rests after an error that will not pass at once, such as too many open files.

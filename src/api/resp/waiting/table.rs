@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_std::channel::Sender;
 
 use super::Attempted;
-use crate::api::resp::blocking::Blocking;
+use crate::api::resp::blocked::Blocking;
 use crate::api::resp::completions::Key;
 use crate::protocol::wire::outcome::Outcome;
 

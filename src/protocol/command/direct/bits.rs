@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 
-use super::Done;
 use crate::protocol::command::operation::{
     Answer, Desk, Expiry, Refused, TEXT_BYTES_MAX, integer, write_text,
 };
+use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
 use crate::protocol::store::Kind;
 

@@ -4,12 +4,13 @@
 
 use std::time::Duration;
 
-use super::{Done, operate, sorted};
+use super::{operate, sorted};
+use crate::protocol::command::context::Blocked;
 use crate::protocol::command::operation::{
     Answer, Desk, End, Lists, Mode, Moment, Operation, Refused, Sorted, float,
 };
+use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Call, Flags, Kept, Misread, end_at, list_pop_at};
-use crate::protocol::command::task::Blocked;
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::time::WallTime;

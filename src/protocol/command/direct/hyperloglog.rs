@@ -3,8 +3,8 @@
 //! The hash and the encodings are part of that format and cannot come from a library that may change them.
 //! The estimator is from Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017).
 
-use super::Done;
 use crate::protocol::command::operation::{Answer, Desk, Expiry, Word, write_text};
+use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
 use crate::protocol::store::Kind;
 

@@ -1,7 +1,7 @@
 //! Commands on keys that involve databases.
 
-use super::Done;
 use crate::protocol::command::operation::{Answer, Desk, Refused, Snapshot};
+use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
 use crate::protocol::model::database::Database;
 

@@ -14,10 +14,8 @@ pub(super) mod streams;
 use serde::{Deserialize, Serialize};
 
 use super::operation::{Answer, Desk, Operation, Why, Word, perform_allowed};
+use super::parse::Done;
 use super::parse::{Arguments, Asked, Call, Command, Flags, Kept, Misread, Run, served};
-
-/// The result of such a command.
-pub(super) type Done = Result<Answer, Misread>;
 
 /// A command's name and arguments.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

@@ -1,10 +1,10 @@
 //! `SORT` and `SORT_RO`. `ALPHA` compares bytes, whatever the locale, so that all replicas agree.
 
-use super::Done;
 use crate::protocol::command::change::REPLACED;
 use crate::protocol::command::operation::{
     ANSWER_BYTES_MAX, Answer, Desk, Refused, Word, range_end,
 };
+use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
 use crate::protocol::model::cell::Content;
 use crate::protocol::model::role::{self, Place};

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::{Done, operate};
+use super::operate;
 use crate::protocol::command::change::REPLACED;
 use crate::protocol::command::operation::{
     Answer, Combine, Desk, Operation, Refused, Sorted, Word, exact_score,
 };
+use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
 use crate::protocol::model::cell::Content;
 use crate::protocol::model::role;

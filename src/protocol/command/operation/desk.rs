@@ -5,12 +5,11 @@
 
 use std::borrow::Cow;
 
-use super::keys::SCANNED_MAX;
 use super::random::Sequence;
 use super::staging::Staging;
 use super::{Answer, Mode, Moment, Refused, Writer};
 use crate::protocol::command::change;
-use crate::protocol::command::task::{Context, Effects};
+use crate::protocol::command::context::{Context, Effects};
 use crate::protocol::model::cell::{CellWrite, Cells, Content, Field, Key, RESERVED_PREFIX, Seen};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::Origin;
@@ -502,3 +501,7 @@ pub(in crate::protocol::command) fn fits<T: AsRef<[u8]>>(
         false => Ok(()),
     }
 }
+
+/// Most keys that one `SCAN` looks at, whatever its `COUNT`, which is a hint, and that `KEYS` looks at between two
+/// breaths: under a millisecond with the shard locked.
+pub const SCANNED_MAX: usize = 1_000;

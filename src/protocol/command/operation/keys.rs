@@ -19,12 +19,10 @@ use crate::protocol::model::time::WallTime;
 use crate::protocol::model::{glob, role};
 use crate::protocol::store::Kind;
 
+use super::desk::SCANNED_MAX;
+
 /// How many slots are tried when a random key is wanted, before the next that has one will do.
 const TRIES_MAX: usize = 1_000;
-
-/// Most keys that one `SCAN` looks at, whatever its `COUNT`, which is a hint, and that `KEYS` looks at between two
-/// breaths: under a millisecond with the shard locked.
-pub const SCANNED_MAX: usize = 1_000;
 
 /// On which condition a deadline is set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -13,8 +13,9 @@ use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::Intervals;
 use crate::protocol::shard::Shard;
-use crate::protocol::wire::boundary::{Input, Output, Reply, Request, Token};
+use crate::protocol::wire::boundary::{Input, Output, Reply, Request};
 use crate::protocol::wire::codec;
+use crate::protocol::wire::outcome::Token;
 
 const NODES: usize = 3;
 

@@ -26,6 +26,7 @@ pub(super) use lists::{end as end_at, pop_at as list_pop_at};
 pub(crate) use lookup::served;
 pub use lookup::{Refusal, find};
 pub(super) use reader::Asked;
+pub(in crate::protocol::command) use reader::Done;
 pub use reader::PATTERN_BYTES_MAX;
 pub(crate) use reader::{Misread, NOT_SMALL, PATTERN_TOO_LONG};
 pub(crate) use spec::Run;

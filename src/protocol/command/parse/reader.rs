@@ -312,3 +312,6 @@ impl Unit {
         (seconds || absolute || is("px")).then_some(Self { seconds, absolute })
     }
 }
+
+/// The result of such a command.
+pub(in crate::protocol::command) type Done = Result<Answer, Misread>;

@@ -6,8 +6,9 @@ mod portable;
 use proptest::prelude::*;
 
 use super::*;
+use crate::protocol::command::context::Context;
 use crate::protocol::command::parse::{Call, Kept};
-use crate::protocol::command::task::{Context, Task};
+use crate::protocol::command::task::Task;
 use crate::protocol::model::level::{LEVEL_FIRST, LEVEL_MAX};
 use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
 

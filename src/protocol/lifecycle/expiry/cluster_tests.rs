@@ -12,9 +12,10 @@ use crate::protocol::shard::Careless;
 use crate::protocol::shard::Shard;
 use crate::protocol::shard::recovery::Recovery;
 use crate::protocol::strong::{SwitchOrder, Switched};
-use crate::protocol::wire::boundary::{Input, Reply, Request, Token};
+use crate::protocol::wire::boundary::{Input, Reply, Request};
 use crate::protocol::wire::codec;
 use crate::protocol::wire::message::Envelope;
+use crate::protocol::wire::outcome::Token;
 
 /// What the clocks show when a story begins.
 pub(super) const BEGIN: u64 = 1_700_000_000_000;

@@ -11,7 +11,8 @@ use crate::protocol::command::operation::{
     Answer, End, Ends, Expiry as Deadline, Hash, Keys, Lists, Only, Operation, Sets, Text, Word,
 };
 use crate::protocol::shard::Careless;
-use crate::protocol::wire::boundary::{Input, Request, Token};
+use crate::protocol::wire::boundary::{Input, Request};
+use crate::protocol::wire::outcome::Token;
 
 const KEYS: [&str; 3] = ["k", "l", "m"];
 

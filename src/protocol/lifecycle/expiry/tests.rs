@@ -11,7 +11,8 @@ use crate::protocol::lifecycle::stability::Reason;
 use crate::protocol::model::id::Origin;
 use crate::protocol::shard::Careless;
 use crate::protocol::store::claim::CLAIMS_KEY;
-use crate::protocol::wire::boundary::{Input, Request, Token};
+use crate::protocol::wire::boundary::{Input, Request};
+use crate::protocol::wire::outcome::Token;
 use crate::protocol::wire::record::Append;
 
 fn names(names: &[&str]) -> Answer {

@@ -34,8 +34,9 @@ use crate::protocol::state::Replicated;
 use crate::protocol::store::Fingerprint;
 use crate::protocol::strong::{LOOK_INTERVAL, StrongEvent, Word};
 use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::chunk::ExchangeId;
 use crate::protocol::wire::ledger::Ledger;
-use crate::protocol::wire::message::{ExchangeId, RoundId};
+use crate::protocol::wire::message::RoundId;
 use crate::protocol::wire::standing::Standing;
 use crate::protocol::wire::word::Install;
 

@@ -14,8 +14,9 @@ use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::context::{Context, Effect, View};
 use crate::protocol::strong::voters::{Voters, is_growing, is_replaceable};
-use crate::protocol::wire::boundary::{Reply, Token};
+use crate::protocol::wire::boundary::Reply;
 use crate::protocol::wire::ledger::{Entry, Phase};
+use crate::protocol::wire::outcome::Token;
 use crate::protocol::wire::switch::{SwitchOrder, Switched};
 use crate::protocol::wire::word::Word;
 

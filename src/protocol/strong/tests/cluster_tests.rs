@@ -16,12 +16,13 @@ use crate::protocol::shard::recovery::Recovery;
 use crate::protocol::strong::*;
 use crate::protocol::wire::boundary::Lane;
 use crate::protocol::wire::boundary::Output;
-use crate::protocol::wire::boundary::{Input, Reply, Request, Token};
+use crate::protocol::wire::boundary::{Input, Reply, Request};
 use crate::protocol::wire::codec;
 use crate::protocol::wire::event::Event;
 use crate::protocol::wire::level::Levels;
 use crate::protocol::wire::message::Envelope;
 use crate::protocol::wire::message::Message;
+use crate::protocol::wire::outcome::Token;
 
 /// What becomes of a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,9 +1,10 @@
 //! Redis commands and scripts through the log.
 
 use super::*;
+use crate::protocol::command::context::Context;
 use crate::protocol::command::parse::{Call, Kept};
 use crate::protocol::command::script::Script;
-use crate::protocol::command::task::{Context, Task};
+use crate::protocol::command::task::Task;
 use crate::protocol::model::database::Database;
 use crate::protocol::wire::declaration::Dialect;
 

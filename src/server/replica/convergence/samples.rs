@@ -8,9 +8,9 @@ use prometheus_client::metrics::histogram::Histogram;
 
 use super::TIMEOUT;
 use crate::lock::Mutex;
-use crate::protocol::boundary::Token;
 use crate::protocol::id::NodeId;
 use crate::protocol::time::Time;
+use crate::protocol::wire::outcome::Token;
 
 /// Upper bounds in seconds, from loopback to [`TIMEOUT`].
 const BUCKETS: [f64; 18] = [

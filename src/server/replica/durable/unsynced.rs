@@ -6,11 +6,11 @@ use std::time::Instant;
 use super::lag::Lag;
 use super::{Durable, tag};
 use crate::lock::Mutex;
-use crate::protocol::boundary::{Input, Reply, Token};
+use crate::protocol::boundary::{Input, Reply};
 use crate::protocol::config::Durability;
 use crate::protocol::record::Append;
 use crate::protocol::strong::Refusal;
-use crate::protocol::wire::outcome::{Answered, Outcome};
+use crate::protocol::wire::outcome::{Answered, Outcome, Token};
 use crate::server::replica::Replica;
 use crate::storage::Position;
 

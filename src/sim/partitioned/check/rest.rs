@@ -9,7 +9,8 @@ use crate::protocol::cluster::table::{Placement, Role, Table};
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Mode;
 use crate::protocol::roster::State;
-use crate::sim::world::{World, id_of, keeps_backlog, number_of};
+use crate::sim::plan::id_of;
+use crate::sim::world::{World, keeps_backlog, number_of};
 
 /// Says what keeps the running nodes from being at rest with `table`, the latest.
 pub(in crate::sim::partitioned) fn check(

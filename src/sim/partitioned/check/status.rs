@@ -14,7 +14,8 @@ use crate::protocol::operation::Mode;
 use crate::protocol::shard::Shard;
 use crate::protocol::time::Time;
 use crate::sim::defect::Defect;
-use crate::sim::world::{World, id_of, number_of, wall_at};
+use crate::sim::plan::{id_of, wall_at};
+use crate::sim::world::{World, number_of};
 
 /// How long a move or switch may stand still without a reason: longer than its retries and a resync's pause.
 const STALL_TIME: Duration = Duration::from_secs(30);

@@ -2,8 +2,8 @@
 
 use super::id::Id;
 use super::layout::Stream;
-use crate::protocol::command::direct::Done;
 use crate::protocol::command::operation::{Answer, Desk, Refused};
+use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
 
 /// The most entries that a trim with `~` removes without `LIMIT`: Redis' default.

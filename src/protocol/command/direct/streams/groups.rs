@@ -3,8 +3,8 @@
 use super::id::Id;
 use super::layout::{Group, Meta, Stream, names_fit};
 use super::{error_with, no_group};
-use crate::protocol::command::direct::Done;
 use crate::protocol::command::operation::{Answer, Desk};
+use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
 
 const NO_KEY: Misread = Misread::Text(

@@ -5,8 +5,9 @@ use super::id::Id;
 use super::layout::{Group, Pending, Stream};
 use super::pending::by_consumer;
 use super::{error_with, no_group};
-use crate::protocol::command::direct::{Done, named};
+use crate::protocol::command::direct::named;
 use crate::protocol::command::operation::{Answer, Desk, Refused};
+use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
 
 const ALL: (Id, Id) = (Id::MIN, Id::MAX);

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::id::Id;
 use super::layout::{Group, Pending, Stream, names_fit};
 use super::{error_with, no_key_or_group};
-use crate::protocol::command::direct::Done;
 use crate::protocol::command::operation::{Answer, Desk, Refused, Word, integer};
+use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
 
 /// How many pending entries `XAUTOCLAIM` looks at for each that it may claim.

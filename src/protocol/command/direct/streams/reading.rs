@@ -6,11 +6,11 @@ use super::error_with;
 use super::groups::Progress;
 use super::id::Id;
 use super::layout::{Pending, Stream, names_fit};
-use crate::protocol::command::direct::Done;
+use crate::protocol::command::context::Blocked;
 use crate::protocol::command::direct::blocking::block_on_nil;
 use crate::protocol::command::operation::{ANSWER_BYTES_MAX, Answer, Desk, Refused, Word, integer};
+use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
-use crate::protocol::command::task::Blocked;
 
 #[derive(Default)]
 struct Options<'a> {

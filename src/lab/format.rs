@@ -1,0 +1,21 @@
+//! Numbers and durations as reports print them.
+
+pub(super) fn number(number: Option<f64>) -> String {
+    number.map_or("-".to_owned(), short)
+}
+
+/// A value that the user chose, without padding zeros.
+pub(super) fn plain(number: f64) -> String {
+    ((number * 1e6).round() / 1e6).to_string()
+}
+
+/// A number with three significant digits, never in powers of ten.
+pub(super) fn short(number: f64) -> String {
+    let places = match number.abs() {
+        size if size >= 99.95 => 0,
+        size if size >= 9.995 => 1,
+        size if size >= 0.9995 => 2,
+        _ => 3,
+    };
+    format!("{number:.places$}")
+}

@@ -1,0 +1,39 @@
+//! When a key was last used, in the few bits that its entry has for that.
+
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// When a key was last read or written, in the low bits of the clock. Zero if that is unknown.
+#[derive(Default)]
+pub(super) struct LastUse(AtomicU32);
+
+impl LastUse {
+    /// As [`Candidate::idle`].
+    #[inline]
+    pub(super) fn idle(&self, now: u32) -> u32 {
+        match self.0.load(Relaxed) {
+            0 => u32::MAX,
+            last => match now.wrapping_add(LEASE_MILLISECONDS).wrapping_sub(last) {
+                idle if idle > u32::MAX - AHEAD_MILLISECONDS_MAX => 0,
+                idle => idle,
+            },
+        }
+    }
+
+    #[inline]
+    pub(super) fn touch(&self, now: u32) {
+        if self.idle(now) > LEASE_MILLISECONDS {
+            self.0.store(now, Relaxed);
+        }
+    }
+
+    pub(super) fn lease(&self, now: u32) {
+        self.0.store(now.wrapping_add(LEASE_MILLISECONDS), Relaxed);
+    }
+}
+
+/// For how long a reported read keeps its key ahead of all that are only written.
+pub(crate) const LEASE_MILLISECONDS: u32 = 1_000;
+
+/// How far another thread's reading of the clock may be ahead. Anything further is a use of 49 days ago.
+pub(super) const AHEAD_MILLISECONDS_MAX: u32 = 60_000;
