@@ -132,7 +132,10 @@ impl Reference {
             true
         } else if is_exact || !is_contended && !has_ttl {
             let has_counts = writes.iter().any(|it| it.command[0] == "INCRBY");
-            let may_be_undecided = tolerance.has_forgotten && has_counts;
+            // A fold makes the cluster forget which orphan a value was made from.
+            let has_two_writers = writes.iter().any(|it| it.dot.origin != writes[0].dot.origin);
+            let may_be_undecided = tolerance.has_forgotten
+                && (has_counts || tolerance.has_left_out && has_two_writers);
             if orphans.is_empty() { shown == expected } else { may_be_undecided }
         } else if are_all(&["SET", "DEL"]) && orphans.is_empty() {
             // Nothing returns that a later writer had seen.
