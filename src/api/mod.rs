@@ -1,4 +1,4 @@
-//! The doors: the Redis protocol and HTTP.
+//! The listeners: the Redis protocol and HTTP.
 
 pub mod http;
 pub mod resp;

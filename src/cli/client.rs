@@ -1,4 +1,4 @@
-//! Asking a running peer over its HTTP door, for the commands that do.
+//! Asking a running peer over its HTTP listener, for the commands that do.
 
 use std::fmt;
 use std::io;
@@ -166,7 +166,7 @@ pub(super) struct PasswordFile {
     pub(super) raw: Vec<u8>,
 }
 
-/// Where a peer's HTTP door is: a host or address, with or without a port.
+/// Where a peer's HTTP listener is: a host or address, with or without a port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpAddress {
     host: String,

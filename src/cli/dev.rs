@@ -13,8 +13,8 @@ use super::exit::print;
 use super::invite::reachable;
 use super::settings::{parse, tls};
 use super::shutdown::Shutdown;
-use crate::api::http::{HttpAccess, HttpDoor};
-use crate::api::resp::door::{Door as RespDoor, OpenError};
+use crate::api::http::{HttpAccess, HttpListener};
+use crate::api::resp::listener::{OpenError, RespListener};
 use crate::api::resp::settings::Settings as RespSettings;
 use crate::api::resp::tls::Tls;
 use crate::net;
@@ -119,10 +119,10 @@ impl DevArgs {
 struct Peer {
     node: Node,
     /// Closed while the peer is stopped.
-    resp: Option<RespDoor>,
+    resp: Option<RespListener>,
     resp_port: u16,
     tls: Option<Tls>,
-    http: HttpDoor,
+    http: HttpListener,
 }
 
 impl Peer {
@@ -286,11 +286,11 @@ async fn open(args: &DevArgs) -> Result<(Cluster, Vec<Peer>), Exit> {
     Ok((cluster, peers))
 }
 
-/// Opens the door at `port`, or at a free one if that is taken.
-fn open_resp(node: &Node, port: u16, tls: Option<&Tls>) -> Result<RespDoor, OpenError> {
+/// Opens the listener at `port`, or at a free one if that is taken.
+fn open_resp(node: &Node, port: u16, tls: Option<&Tls>) -> Result<RespListener, OpenError> {
     let open = |port| {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        RespDoor::open_with_tls(node.clone(), address, RespSettings::default(), tls.cloned())
+        RespListener::open_with_tls(node.clone(), address, RespSettings::default(), tls.cloned())
     };
     open(port).or_else(|_| open(0))
 }
@@ -300,7 +300,7 @@ pub(super) async fn open_http(
     cluster: &Cluster,
     node: &Node,
     port: u16,
-) -> std::io::Result<HttpDoor> {
+) -> std::io::Result<HttpListener> {
     let open = |port| open_http_at(cluster, node, (Ipv4Addr::LOCALHOST, port).into());
     match open(port).await {
         Ok(http) => Ok(http),
@@ -312,8 +312,8 @@ async fn open_http_at(
     cluster: &Cluster,
     node: &Node,
     address: SocketAddr,
-) -> std::io::Result<HttpDoor> {
-    let http = HttpDoor::open_in(cluster, node.clone(), address, HttpAccess::default()).await?;
+) -> std::io::Result<HttpListener> {
+    let http = HttpListener::open_in(cluster, node.clone(), address, HttpAccess::default()).await?;
     http.offer_comparison(super::compare::dashboard::compare);
     Ok(http)
 }

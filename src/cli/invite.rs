@@ -19,7 +19,7 @@ use super::exit::print;
 use super::join::Terms;
 use super::node::{first_address, own_address};
 use super::settings::{Interval, Settings};
-use crate::api::http::HttpDoor;
+use crate::api::http::HttpListener;
 use crate::net::Secret;
 use crate::net::invitation::{Code, GUESSES_MAX, Invitation};
 use crate::server::Node;
@@ -59,7 +59,7 @@ struct Member {
 }
 
 /// Lets `quorumor invite` work for a node that has a secret.
-pub(super) fn offer(http: &HttpDoor, node: &Node, settings: &Settings) {
+pub(super) fn offer(http: &HttpListener, node: &Node, settings: &Settings) {
     let config = node.config();
     let file = settings.secret_file.as_ref().and_then(|path| std::path::absolute(path).ok());
     let Some((secret, secret_file)) = config.secret.as_ref().zip(file) else { return };

@@ -19,8 +19,8 @@ use super::invite::reachable;
 use super::settings::{HttpAuth, Settings, YesNo, parse, tls};
 use super::shutdown::Shutdown;
 use super::{Exit, invite, join};
-use crate::api::http::{HttpAccess, HttpDoor, HttpSettings};
-use crate::api::resp::door::Door as RespDoor;
+use crate::api::http::{HttpAccess, HttpListener, HttpSettings};
+use crate::api::resp::listener::RespListener;
 use crate::api::resp::settings::{CLIENTS_MAX, Password, Settings as RespSettings};
 use crate::api::resp::tls::Tls;
 use crate::embed::{DRAIN_TIME, INITIAL_VOTERS};
@@ -86,11 +86,11 @@ struct Ready {
     http: SocketAddr,
 }
 
-/// A node with its doors.
+/// A node with its listeners.
 struct Opened {
     node: Node,
-    resp: RespDoor,
-    http: HttpDoor,
+    resp: RespListener,
+    http: HttpListener,
     tls: Option<Tls>,
 }
 
@@ -196,11 +196,11 @@ async fn open(settings: &Settings) -> Result<Opened, Exit> {
         ..RespSettings::default()
     };
     let address = settings.resp.unwrap_or_else(|| local(RESP_PORT));
-    let resp = RespDoor::open_with_tls(node.clone(), address, guard, tls.clone())
+    let resp = RespListener::open_with_tls(node.clone(), address, guard, tls.clone())
         .map_err(|error| taken("--resp", &with_sources(&error)))?;
     let address = settings.http.unwrap_or_else(|| local(HTTP_PORT));
     let http =
-        HttpDoor::open_with_access(node.clone(), address, access).await.map_err(|error| {
+        HttpListener::open_with_access(node.clone(), address, access).await.map_err(|error| {
             taken("--http", &format!("cannot listen for HTTP on {address}: {error}"))
         })?;
     http.offer_comparison(super::compare::dashboard::compare);

@@ -1,4 +1,4 @@
-//! `quorumor status`: asks a running peer, over its HTTP door.
+//! `quorumor status`: asks a running peer, over its HTTP listener.
 
 use std::time::Duration;
 
@@ -142,7 +142,7 @@ fn status_text(status: &Value) -> String {
     if status.get("filling").and_then(Value::as_bool) == Some(true) {
         lines.push("resync       in progress".to_owned());
     }
-    lines.extend(fill_text(status));
+    lines.extend(sync_text(status));
     lines.extend(collection_text(status));
     lines.extend(backlog_text(status));
     lines.extend(set_aside_text(status));
@@ -201,7 +201,7 @@ fn unlinked_text(status: &Value) -> Vec<String> {
 }
 
 /// How far it has come if another node fills it.
-fn fill_text(status: &Value) -> Option<String> {
+fn sync_text(status: &Value) -> Option<String> {
     let fill = status.get("fill")?.as_object()?;
     let number = |name: &str| fill.get(name).and_then(Value::as_f64).unwrap_or_default();
     Some(format!(

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use super::db::{Db, Listeners};
 use super::error::Error;
-use crate::api::http::{HttpAccess, HttpDoor};
-use crate::api::resp::door::{Door, OpenError};
+use crate::api::http::{HttpAccess, HttpListener};
+use crate::api::resp::listener::{OpenError, RespListener};
 use crate::api::resp::settings::{Password, Settings};
 use crate::net::{self, NodeIdentity, Secret};
 use crate::protocol::config::Durability;
@@ -257,14 +257,14 @@ impl Builder {
         };
         if let Some(address) = self.redis {
             let settings = Settings { password: self.password.clone(), ..Settings::default() };
-            let door = Door::open(node.clone(), address, settings)
+            let listener = RespListener::open(node.clone(), address, settings)
                 .map_err(|OpenError::Listen { source, .. }| failed("Redis", address, source))?;
-            listeners.redis = Some(door);
+            listeners.redis = Some(listener);
         }
         if let Some(address) = self.http {
             let access = HttpAccess { password: self.password.clone(), ..HttpAccess::default() };
-            let door = HttpDoor::open_with_access(node.clone(), address, access).await;
-            listeners.http = Some(door.map_err(|cause| failed("HTTP", address, cause))?);
+            let listener = HttpListener::open_with_access(node.clone(), address, access).await;
+            listeners.http = Some(listener.map_err(|cause| failed("HTTP", address, cause))?);
         }
         Ok(())
     }

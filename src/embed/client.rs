@@ -9,8 +9,8 @@ use super::replica::{Replica, Route};
 use super::scan::Scan;
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::{
-    self, Answer, End, Ends, Expiry, Hash, Keys, Lists, Mode, Operation, Refused, Sets, Text,
-    Version, Word,
+    self, Answer, Argument, End, Ends, Expiry, Hash, Keys, Lists, Mode, Operation, Refused, Sets,
+    Text, Version,
 };
 use crate::protocol::stamp::Stamp;
 use crate::server::{Cluster, PeerError};
@@ -243,7 +243,12 @@ impl Client {
         Ok(self.0.execute(operation).await?.0)
     }
 
-    async fn put(&self, key: Word<'_>, value: Word<'_>, expiry: Expiry) -> Result<Receipt, Error> {
+    async fn put(
+        &self,
+        key: Argument<'_>,
+        value: Argument<'_>,
+        expiry: Expiry,
+    ) -> Result<Receipt, Error> {
         let (_, written) = self.0.execute(&Operation::set(key, value, expiry)).await?;
         Ok(Receipt(written.map(|(stamp, _)| stamp)))
     }
@@ -253,7 +258,7 @@ impl Client {
     }
 
     /// Reads a string and its version at one instant.
-    async fn versioned(&self, key: Word<'_>) -> Result<(Option<Vec<u8>>, Version), Error> {
+    async fn versioned(&self, key: Argument<'_>) -> Result<(Option<Vec<u8>>, Version), Error> {
         let operations =
             vec![Operation::Text(Text::Get(key)), Operation::Keys(Keys::Versions(vec![key]))];
         let both = Operation::Batch { watched: Vec::new(), operations };
@@ -263,8 +268,8 @@ impl Client {
     }
 }
 
-fn word(bytes: &impl AsRef<[u8]>) -> Word<'_> {
-    Word(bytes.as_ref())
+fn word(bytes: &impl AsRef<[u8]>) -> Argument<'_> {
+    Argument(bytes.as_ref())
 }
 
 fn integer(answer: Answer) -> Result<i64, Error> {

@@ -17,8 +17,8 @@ use super::client::Client;
 use super::error::Error;
 use super::replica::{Lifetime, POLL_INTERVAL, Replica, Route};
 use super::watch::Watch;
-use crate::api::http::HttpDoor;
-use crate::api::resp::door::Door;
+use crate::api::http::HttpListener;
+use crate::api::resp::listener::RespListener;
 use crate::protocol::operation::{Keys, Mode, Operation};
 use crate::server::{Node, SwitchOptions};
 
@@ -44,8 +44,8 @@ pub struct Db {
 
 #[derive(Default)]
 pub(super) struct Listeners {
-    pub(super) redis: Option<Door>,
-    pub(super) http: Option<HttpDoor>,
+    pub(super) redis: Option<RespListener>,
+    pub(super) http: Option<HttpListener>,
 }
 
 impl Listeners {
@@ -201,8 +201,8 @@ impl Db {
         let db = Self {
             client: Client(Arc::new(Replica::new(node.clone(), Route::Owned(lifetime.clone())))),
             lifetime,
-            redis: listeners.redis.as_ref().map(Door::address),
-            http: listeners.http.as_ref().map(HttpDoor::address),
+            redis: listeners.redis.as_ref().map(RespListener::address),
+            http: listeners.http.as_ref().map(HttpListener::address),
             stop_reason: Arc::default(),
         };
         let stop_reason = Arc::clone(&db.stop_reason);

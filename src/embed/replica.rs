@@ -184,12 +184,12 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::operation::{Keys, Word};
+    use crate::protocol::operation::{Argument, Keys};
     use crate::server::race_with_resync;
 
     #[test]
     fn no_operation_sees_a_partial_store() {
-        let keys = || vec![Word(b"k")];
+        let keys = || vec![Argument(b"k")];
         let mut wrong = Vec::new();
         for keys in [Keys::Exists(keys()), Keys::Size, Keys::Delete(keys())] {
             let operation = &Operation::Keys(keys);

@@ -4,7 +4,7 @@ use futures_lite::future;
 
 use super::client::{Client, string, strings, tuple};
 use super::error::Error;
-use crate::protocol::operation::{Keys, Operation, SCANNED_MAX, Word};
+use crate::protocol::operation::{Argument, Keys, Operation, SCANNED_MAX};
 
 /// The keys that begin with a prefix, in no particular order. Returned by [`Client::scan`].
 ///
@@ -28,7 +28,7 @@ impl Scan {
     /// the same page.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Vec<u8>>>, Error> {
         while let Some(cursor) = self.cursor {
-            let pattern = Some(Word(&self.pattern));
+            let pattern = Some(Argument(&self.pattern));
             let scan = Keys::Scan { cursor, count: SCANNED_MAX as u64, pattern, kind: None };
             let [next, keys] = tuple(self.client.execute(&Operation::Keys(scan)).await?)?;
             let next = String::from_utf8_lossy(&string(next)?).parse::<u64>();

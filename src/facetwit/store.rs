@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use data_encoding::HEXLOWER;
 use quorumor::Client;
 use quorumor::protocol::id::NodeId;
-use quorumor::protocol::operation::{Answer, Operation, Text, Word};
+use quorumor::protocol::operation::{Answer, Argument, Operation, Text};
 use quorumor::protocol::stamp::Stamp;
 use quorumor::server::Cluster;
 use ring::digest::{SHA256, digest};
@@ -89,7 +89,7 @@ pub(crate) async fn reset(cluster: &Cluster, at: NodeId, profile: &str) -> Resul
 pub(crate) async fn read(cluster: &Cluster, at: NodeId, profile: &str) -> Result<Profile, Error> {
     let (post, comment) = (key("post", profile)?, key("comment", profile)?);
     let start = |key| Operation::Text(Text::GetRange { key, start: 0, end: POST_LINE_BYTES_MAX });
-    let operations = vec![start(Word(&post)), start(Word(&comment))];
+    let operations = vec![start(Argument(&post)), start(Argument(&comment))];
     let both = Operation::Batch { watched: Vec::new(), operations };
     if let Answer::Array(answers) = Client::at(cluster, at)?.execute(&both).await?
         && let [Answer::Bulk(post), Answer::Bulk(comment)] = answers.as_slice()

@@ -27,7 +27,7 @@ use crate::net::{Emulation, NodeIdentity, Secret};
 use crate::protocol::cluster::table::Stored;
 use crate::protocol::config::FANOUT_DEFAULT;
 use crate::protocol::id::{NodeId, ShardId};
-use crate::protocol::operation::{Answer, Mode, Operation, Text, Word};
+use crate::protocol::operation::{Answer, Argument, Mode, Operation, Text};
 use crate::protocol::overlay::Overlay;
 use crate::protocol::shard::Shard;
 use crate::protocol::time::Time;
@@ -255,7 +255,7 @@ impl Testbed for Real<'_> {
         match self
             .node(node)?
             .requests()
-            .execute(Operation::Text(Text::Get(Word(key))))
+            .execute(Operation::Text(Text::Get(Argument(key))))
             .await
             .answer
         {

@@ -59,7 +59,7 @@ pub(super) trait Testbed: Hosts {
 
     async fn sleep_until(&self, at: Time);
 
-    /// Waits until the founders are linked with each other.
+    /// Waits until the initiators are linked with each other.
     async fn link(&self) -> Result<(), RunError>;
 
     /// Starts the profile's timetable. In its numbers, `first` is node 0.

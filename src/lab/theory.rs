@@ -92,14 +92,14 @@ const ROUNDS_MAX: usize = 100_000;
 ///
 /// One node needs no round at all.
 pub fn rounds_expected(strategy: Strategy, nodes: usize, seed: u64) -> RoundsExpected {
-    let mut dice = fastrand::Rng::with_seed(seed);
+    let mut random = fastrand::Rng::with_seed(seed);
     let writes = if nodes <= NODES_SMALL { WRITES_SMALL } else { WRITES_LARGE };
     let mut pooled = Vec::with_capacity(CLUSTERS * writes);
     let mut medians = Vec::with_capacity(CLUSTERS);
     for _ in 0..CLUSTERS {
-        let phases: Vec<f64> = (0..nodes).map(|_| dice.f64()).collect();
+        let phases: Vec<f64> = (0..nodes).map(|_| random.f64()).collect();
         let mut of_run: Vec<f64> =
-            (0..writes).map(|_| play_own_phases(strategy, &phases, &mut dice)).collect();
+            (0..writes).map(|_| play_own_phases(strategy, &phases, &mut random)).collect();
         medians.push(percentile(&mut of_run, 50));
         pooled.append(&mut of_run);
     }
@@ -125,12 +125,17 @@ pub(super) fn rounds_to_peer(strategy: Strategy, nodes: usize, seed: u64) -> Vec
 }
 
 /// The rounds that one write takes under `schedule`, with fresh phases.
-pub fn play(strategy: Strategy, schedule: Schedule, nodes: usize, dice: &mut fastrand::Rng) -> f64 {
+pub fn play(
+    strategy: Strategy,
+    schedule: Schedule,
+    nodes: usize,
+    random: &mut fastrand::Rng,
+) -> f64 {
     match schedule {
-        Schedule::InStep => play_in_step(strategy, nodes, dice),
+        Schedule::InStep => play_in_step(strategy, nodes, random),
         Schedule::OwnPhases => {
-            let phases: Vec<f64> = (0..nodes).map(|_| dice.f64()).collect();
-            play_own_phases(strategy, &phases, dice)
+            let phases: Vec<f64> = (0..nodes).map(|_| random.f64()).collect();
+            play_own_phases(strategy, &phases, random)
         }
     }
 }
@@ -173,35 +178,35 @@ pub(super) fn rumor_residue(k: u8) -> f64 {
 
 /// Plays one write among nodes whose timers have `phases`, each within one period. The write is
 /// issued at a random instant at a random node; the result is in periods.
-fn play_own_phases(strategy: Strategy, phases: &[f64], dice: &mut fastrand::Rng) -> f64 {
-    play_observed(strategy, phases, dice, &mut |_| {})
+fn play_own_phases(strategy: Strategy, phases: &[f64], random: &mut fastrand::Rng) -> f64 {
+    play_observed(strategy, phases, random, &mut |_| {})
 }
 
 /// Like [`play_own_phases`], and calls `arrived` with the time at which each peer gets the write.
 fn play_observed(
     strategy: Strategy,
     phases: &[f64],
-    dice: &mut fastrand::Rng,
+    random: &mut fastrand::Rng,
     arrived: &mut dyn FnMut(f64),
 ) -> f64 {
     let nodes = phases.len();
     if nodes < 2 {
         return 0.0;
     }
-    let issued = dice.f64();
+    let issued = random.f64();
     let mut order: Vec<(f64, usize)> = phases
         .iter()
         .enumerate()
         .map(|(node, phase)| ((phase - issued).rem_euclid(1.0), node))
         .collect();
     order.sort_unstable_by(|left, right| left.0.total_cmp(&right.0));
-    let mut cycles: Vec<Cycle> = (0..nodes).map(|_| Cycle::midway(nodes, dice)).collect();
+    let mut cycles: Vec<Cycle> = (0..nodes).map(|_| Cycle::midway(nodes, random)).collect();
     let mut knows = vec![false; nodes];
-    knows[dice.usize(..nodes)] = true;
+    knows[random.usize(..nodes)] = true;
     let mut knowing = 1;
     for round in 0..ROUNDS_MAX {
         for (wait, node) in &order {
-            let partner = cycles[*node].next(*node, nodes, dice);
+            let partner = cycles[*node].next(*node, nodes, random);
             if exchange(strategy, &mut knows, *node, partner) {
                 knowing += 1;
                 arrived(round as f64 + wait);
@@ -215,16 +220,16 @@ fn play_observed(
 }
 
 /// Plays one write among nodes that act at the same instants, on what they knew before.
-fn play_in_step(strategy: Strategy, nodes: usize, dice: &mut fastrand::Rng) -> f64 {
+fn play_in_step(strategy: Strategy, nodes: usize, random: &mut fastrand::Rng) -> f64 {
     let mut knows = vec![false; nodes];
-    knows[dice.usize(..nodes)] = true;
+    knows[random.usize(..nodes)] = true;
     let mut round = 0;
     while knows.contains(&false) {
         round += 1;
         assert!(round < ROUNDS_MAX, "every round gives every ignorant node a chance");
         let before = knows.clone();
         for node in 0..nodes {
-            let partner = other_than(node, nodes, dice);
+            let partner = other_than(node, nodes, random);
             let pushes = strategy != Strategy::Pull && before[node];
             let pulls = strategy != Strategy::Push && before[partner];
             knows[partner] |= pushes;
@@ -259,18 +264,18 @@ struct Cycle {
 impl Cycle {
     /// A permutation of which a random part was used before. The rest is a uniformly random subset
     /// in random order, so its draws need only differ from each other.
-    fn midway(nodes: usize, dice: &mut fastrand::Rng) -> Self {
-        Self { left: dice.usize(1..nodes), named: Vec::new() }
+    fn midway(nodes: usize, random: &mut fastrand::Rng) -> Self {
+        Self { left: random.usize(1..nodes), named: Vec::new() }
     }
 
-    fn next(&mut self, node: usize, nodes: usize, dice: &mut fastrand::Rng) -> usize {
+    fn next(&mut self, node: usize, nodes: usize, random: &mut fastrand::Rng) -> usize {
         if self.left == 0 {
             self.left = nodes - 1;
             self.named.clear();
         }
         self.left -= 1;
         loop {
-            let partner = other_than(node, nodes, dice);
+            let partner = other_than(node, nodes, random);
             if !self.named.contains(&partner) {
                 self.named.push(partner);
                 return partner;
@@ -280,8 +285,8 @@ impl Cycle {
 }
 
 /// Any node but `node`, each with equal chance.
-fn other_than(node: usize, nodes: usize, dice: &mut fastrand::Rng) -> usize {
-    let partner = dice.usize(..nodes - 1);
+fn other_than(node: usize, nodes: usize, random: &mut fastrand::Rng) -> usize {
+    let partner = random.usize(..nodes - 1);
     partner + usize::from(partner >= node)
 }
 
@@ -304,8 +309,8 @@ mod tests {
     }
 
     fn mean(strategy: Strategy, schedule: Schedule, nodes: usize, plays: usize) -> f64 {
-        let mut dice = fastrand::Rng::with_seed(1);
-        (0..plays).map(|_| play(strategy, schedule, nodes, &mut dice)).sum::<f64>() / plays as f64
+        let mut random = fastrand::Rng::with_seed(1);
+        (0..plays).map(|_| play(strategy, schedule, nodes, &mut random)).sum::<f64>() / plays as f64
     }
 
     fn near(found: f64, wanted: f64, tolerance: f64) {
@@ -342,9 +347,9 @@ mod tests {
     /// the fresh one names A again before B, so B has it before the third period ends.
     #[test]
     fn a_permutation_bounds_the_wait_among_three() {
-        let mut dice = fastrand::Rng::with_seed(3);
+        let mut random = fastrand::Rng::with_seed(3);
         let slowest = (0..20_000)
-            .map(|_| play(Strategy::Push, Schedule::OwnPhases, 3, &mut dice))
+            .map(|_| play(Strategy::Push, Schedule::OwnPhases, 3, &mut random))
             .fold(0.0, f64::max);
         assert!(slowest < 3.0, "{slowest}");
         assert!(slowest > 1.5, "{slowest}");
@@ -400,12 +405,12 @@ mod tests {
     #[test]
     fn one_round_of_exchanges_follows_the_recursion() {
         let nodes = 20_000;
-        let mut dice = fastrand::Rng::with_seed(5);
+        let mut random = fastrand::Rng::with_seed(5);
         for strategy in [Strategy::Push, Strategy::Pull, Strategy::PushPull] {
             let before: Vec<bool> = (0..nodes).map(|node| node % 2 == 0).collect();
             let mut knows = before.clone();
             for node in 0..nodes {
-                let partner = other_than(node, nodes, &mut dice);
+                let partner = other_than(node, nodes, &mut random);
                 let mut pair = vec![before[node], before[partner]];
                 exchange(strategy, &mut pair, 0, 1);
                 knows[node] |= pair[0];

@@ -9,7 +9,7 @@
 //!
 //! The load is also a pure function of its parameters and a seed: real and simulated runs, and
 //! every strategy and mode of one comparison, issue the same writes to the same nodes at the same
-//! instants, so that differences are the strategy's and not the dice's.
+//! instants, so that differences are the strategy's and not chance.
 //!
 //! Arrivals are those of a Poisson process, as of many independent clients, seen through its best
 //! known property: given that n arrivals fall into a span, they are n independent uniform instants
@@ -78,15 +78,15 @@ impl Workload {
     /// All writes, in the order of issue.
     pub fn plan(&self) -> Vec<PlannedWrite> {
         assert!(self.nodes > 0 && self.keys > 0 && self.rate > 0.0, "checked by the caller");
-        let mut dice = fastrand::Rng::with_seed(self.seed);
-        self.instants(&mut dice)
+        let mut random = fastrand::Rng::with_seed(self.seed);
+        self.instants(&mut random)
             .into_iter()
             .enumerate()
             .map(|(index, at)| PlannedWrite {
                 index,
                 at,
-                node: dice.usize(..self.nodes),
-                key: dice.usize(..self.keys),
+                node: random.usize(..self.nodes),
+                key: random.usize(..self.keys),
             })
             .collect()
     }
@@ -94,17 +94,17 @@ impl Workload {
     /// The value of write `index`: its number, then noise that no compressor shortens.
     pub fn value(&self, index: usize) -> Vec<u8> {
         let mut value = format!("{index:016x}").into_bytes();
-        let mut dice = fastrand::Rng::with_seed(self.seed ^ (index as u64).wrapping_mul(SPREAD));
-        value.resize_with(self.value_bytes.max(value.len()), || dice.u8(b'!'..=b'~'));
+        let mut random = fastrand::Rng::with_seed(self.seed ^ (index as u64).wrapping_mul(SPREAD));
+        value.resize_with(self.value_bytes.max(value.len()), || random.u8(b'!'..=b'~'));
         value.truncate(self.value_bytes);
         value
     }
 
     /// The instants of the writes, sorted.
-    fn instants(&self, dice: &mut fastrand::Rng) -> Vec<Duration> {
+    fn instants(&self, random: &mut fastrand::Rng) -> Vec<Duration> {
         let length = u64::try_from(self.length().as_nanos()).unwrap_or(u64::MAX).max(1);
         let mut instants: Vec<u64> = match self.arrivals {
-            Arrivals::Poisson => (0..self.writes).map(|_| dice.u64(..length)).collect(),
+            Arrivals::Poisson => (0..self.writes).map(|_| random.u64(..length)).collect(),
             Arrivals::Even => (0..self.writes as u128)
                 .map(|index| u128::from(length) * (2 * index + 1) / (2 * self.writes as u128))
                 .map(|instant| u64::try_from(instant).expect("below the length"))

@@ -40,7 +40,7 @@ pub struct NetConfig {
     pub name: String,
     /// The version of what is said over the links; a peer that speaks another one is refused.
     pub version: u8,
-    /// What peers are told of this node when they meet it, for the rooms above. Up to 4 KiB.
+    /// What peers are told of this node when they meet it, for the layers above. Up to 4 KiB.
     pub hello: Vec<u8>,
     /// A network to emulate around this node.
     pub emulation: Option<Emulation>,
@@ -136,7 +136,7 @@ pub enum NetEvent {
         address: SocketAddr,
         /// The round trip measured during the handshake.
         round_trip: Duration,
-        /// What its rooms above wanted us to know ([`NetConfig::hello`]).
+        /// What its layers above wanted us to know ([`NetConfig::hello`]).
         hello: Bytes,
     },
     /// The link to a peer is gone; the addresses given to [`Net::dial`] are tried again.

@@ -17,9 +17,9 @@ use quinn::ConnectionError;
 
 use super::Net;
 use super::candidates::{Ticket, Turn};
-use super::door::{Met, peer_of};
 use super::hello::FarewellCode;
 use super::identity::SERVER_NAME;
+use super::listener::{Met, peer_of};
 use super::obstacle::Obstacle;
 use super::wait::{unless, until};
 use crate::protocol::id::NodeId;
@@ -198,7 +198,7 @@ impl Net {
                 connection.close(FarewellCode::Unanswered.number(), b"another node was expected");
                 Met::Stranger
             }
-            Some(Ok(connection)) => self.greet(connection, true).await,
+            Some(Ok(connection)) => self.handshake(connection, true).await,
             None | Some(Err(ConnectionError::TimedOut)) => Met::Unanswered,
             Some(Err(error)) => self.ended(address, None, &error),
         })

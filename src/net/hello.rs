@@ -2,7 +2,7 @@
 //!
 //! The certificate has said which node it is; the hello says the rest: the wire levels, the
 //! cluster's name, the node's name, which run of the node it is, whether it already has a link to
-//! us, and some bytes that the rooms above want to tell each other. It is the first frame of the
+//! us, and some bytes that the layers above want to tell each other. It is the first frame of the
 //! push stream, after four bytes of magic, the version of the hello and the lowest wire level that the
 //! speaker accepts. Those six bytes never move, so any two releases can say why they do not link. A
 //! later release may append values after the hello, which older ones ignore. The first is the
@@ -11,7 +11,7 @@
 //! **One link per pair.** Of two nodes, the one with the larger id speaks first; the other looks
 //! whether it already has a link to it and answers only on the connection that it keeps, so there
 //! is one decider and no flapping. A connection without an answer is no link. The decider keeps what
-//! it has, unless the other has started anew (another `run`), or says that it has no link while
+//! it has, unless the other has started again (another `run`), or says that it has no link while
 //! ours is older than a handshake takes: then ours is dead and is replaced.
 //!
 //! **One run per node.** Two nodes with one key are settled in `twins.rs`; for that the hello says for
@@ -43,9 +43,9 @@ const UPGRADE_OLDER: &str =
     "upgrade the older node, one release at a time, or start it without --wire-level";
 /// What a hello begins with.
 const MAGIC: [u8; 4] = *b"qrmr";
-/// A whole hello: names, numbers, and what the rooms above add.
+/// A whole hello: names, numbers, and what the layers above add.
 pub(super) const HELLO_BYTES_MAX: usize = 8 << 10;
-/// What the rooms above may add to a hello.
+/// What the layers above may add to a hello.
 pub(super) const HELLO_EXTRA_BYTES_MAX: usize = 4 << 10;
 /// Names of clusters and nodes, in bytes: a line of text.
 pub(super) const NAME_BYTES_MAX: usize = 128;
@@ -65,7 +65,7 @@ pub(super) struct Hello {
     pub(super) run: u64,
     /// Whether the speaker has a link to the listener already.
     pub(super) linked: bool,
-    /// What the rooms above tell each other.
+    /// What the layers above tell each other.
     #[serde(with = "serde_bytes")]
     pub(super) extra: Vec<u8>,
     /// For how long the speaker has been running.
@@ -100,7 +100,7 @@ pub enum RefusedReason {
     Quarantined,
     /// It has the identity of another running node: a copied data directory.
     Clone,
-    /// There are too many peers, or too many at the door at once.
+    /// There are too many peers, or too many at the listener at once.
     Busy,
 }
 
@@ -134,7 +134,7 @@ pub(super) enum FarewellCode {
     Quarantined = 9,
     /// Too many peers.
     Busy = 10,
-    /// The peer has started anew, and this link is of its former run.
+    /// The peer has started again, and this link is of its former run.
     Replaced = 11,
     /// The peer did not answer for a while and is taken for dead; it may come back.
     Unanswered = 12,
@@ -265,8 +265,8 @@ impl Hello {
     }
 
     /// For how long its speaker has been running, and in which run.
-    pub(super) fn standing(&self) -> Standing {
-        Standing { age: Duration::from_millis(self.age_ms), run: self.run }
+    pub(super) fn seniority(&self) -> Seniority {
+        Seniority { age: Duration::from_millis(self.age_ms), run: self.run }
     }
 
     /// Refuses a peer of another cluster or layout than that of the node `name`.
@@ -453,14 +453,14 @@ pub(super) struct Claim {
 
 /// What decides between two nodes with one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Standing {
+pub(super) struct Seniority {
     /// For how long it has been running.
     pub(super) age: Duration,
     /// The number of its run.
     pub(super) run: u64,
 }
 
-impl Standing {
+impl Seniority {
     /// Whether this node gives way to the other.
     pub(super) fn gives_way_to(self, other: Self) -> bool {
         match self.age.abs_diff(other.age) < CLOSE_CALL {
@@ -471,7 +471,7 @@ impl Standing {
 }
 
 /// The push stream from a peer, after its hello was read from it.
-pub(super) struct Greeted {
+pub(super) struct PeerHello {
     pub(super) stream: RecvStream,
     pub(super) reader: FrameReader,
     pub(super) hello: Hello,

@@ -137,7 +137,7 @@ impl Secret {
     ///
     /// # Errors
     /// When the file cannot be read, when its group or others may read or write it (the error says
-    /// how to mend that), or when it holds something else. Nothing is changed.
+    /// how to repair that), or when it holds something else. Nothing is changed.
     pub fn read(path: &Path) -> Result<Self, IdentityError> {
         let bytes = read_private(path)?;
         let place = || format!("the secret file {}", path.display());

@@ -29,7 +29,7 @@ use quinn::{Connection, ReadError, RecvStream, SendStream};
 use super::congestion::recent_round_trip;
 use super::driver::{self, Alarm};
 use super::frame::{self, Frame, FrameReader, STREAM_EXCHANGE, STREAM_PUSH};
-use super::hello::{Ending, Farewell, FarewellCode, Greeted, Standing};
+use super::hello::{Ending, Farewell, FarewellCode, PeerHello, Seniority};
 use super::outage::Outage;
 use super::round_trip::RoundTrip;
 use super::tuning::EXCHANGES_MAX;
@@ -188,14 +188,14 @@ impl Link {
         handler: Handler,
         connection: Connection,
         peer: NodeId,
-        greeted: &Greeted,
+        peer_hello: &PeerHello,
     ) -> Arc<Self> {
-        let Standing { age, run } = greeted.hello.standing();
+        let Seniority { age, run } = peer_hello.hello.seniority();
         Arc::new(Self {
             peer,
-            name: greeted.hello.name.clone(),
+            name: peer_hello.hello.name.clone(),
             run,
-            level: greeted.level,
+            level: peer_hello.level,
             since: net.now(),
             age,
             address: super::emulation::canonical(connection.remote_address()),
@@ -222,8 +222,8 @@ impl Link {
     }
 
     /// For how long the peer has been running, and in which run.
-    pub(super) fn standing(&self) -> Standing {
-        Standing { age: self.age.saturating_add(self.since.elapsed()), run: self.run }
+    pub(super) fn seniority(&self) -> Seniority {
+        Seniority { age: self.age.saturating_add(self.since.elapsed()), run: self.run }
     }
 
     /// Tells the handler that the link is up, and starts the tasks that serve it. `to_peer` and

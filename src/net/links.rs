@@ -12,9 +12,9 @@ use parking_lot::RwLockWriteGuard;
 use quinn::Connection;
 
 use super::Net;
-use super::door::greeting_max;
 use super::hello::{Ending, Farewell, FarewellCode};
 use super::link::Link;
+use super::listener::hellos_max;
 use super::obstacle::Obstacle;
 use crate::protocol::id::NodeId;
 
@@ -46,7 +46,7 @@ impl Net {
         let links = self.inner.links.write();
         if let Some(old) = links.get(&link.peer) {
             let alive = old.connection.close_reason().is_none() && old.run == link.run;
-            let on_its_way = old.since.elapsed() < greeting_max(old.round_trip());
+            let on_its_way = old.since.elapsed() < hellos_max(old.round_trip());
             if alive && (linked || on_its_way) {
                 return Ok(false);
             }
@@ -110,7 +110,7 @@ impl Net {
         Ok(())
     }
 
-    /// Takes a link off the books that was admitted but whose greeting came to nothing.
+    /// Takes a link off the books that was admitted but whose handshake came to nothing.
     pub(super) fn forget(&self, connection: &Connection) {
         let mut links = self.links().into_iter();
         let of_this = |link: &Arc<Link>| link.connection.stable_id() == connection.stable_id();

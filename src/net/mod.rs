@@ -1,7 +1,7 @@
 //! QUIC links between peers: who they are, how they find each other again, and how frames travel.
 //!
 //! A [`Net`] is one node on the network: one UDP socket, one QUIC connection to each peer, dialled
-//! or accepted, under mutual TLS from one cluster secret. The rooms above say which addresses to
+//! or accepted, under mutual TLS from one cluster secret. The layers above say which addresses to
 //! try ([`Net::dial`]) and which frames to send to whom ([`Net::send`]); they hear of peers that come
 //! and go and of frames that arrive through one handler. What is inside a frame is none of this
 //! room's business.
@@ -22,7 +22,7 @@
 //! - `driver`: the thread that QUIC runs on; `socket`: UDP under quinn; `emulation`: a profile's network in between.
 //! - `faults`: cuts, latency and loss set at run time.
 //! - `round_trip`: how slow a link is now.
-//! - `hello`: the first words on a connection, and the words at its end; `door`: who gets in;
+//! - `hello`: the first words on a connection, and the words at its end; `listener`: who gets in;
 //!   `twins`: two nodes with one key; `affiliation`: data directories of other clusters.
 //! - `obstacle`: why a peer is not linked; `unlinked`: the table of such peers; `trial`: a handshake
 //!   that does not link.
@@ -30,7 +30,7 @@
 //!   finding them on the LAN; `outage` and `congestion`: a cut is survived, and that it has healed is
 //!   noticed at once.
 //! - `resolve`: peers given by host name.
-//! - `boundary`: the values that cross to the rooms above; `links`: which peers are linked.
+//! - `boundary`: the values that cross to the layers above; `links`: which peers are linked.
 //! - `frame`: frames on a stream; `link`: one connection with its queues and tasks.
 //! - `wait`: waiting for a condition, or until an interruption.
 //!
@@ -63,7 +63,6 @@ mod congestion;
 mod datagrams;
 mod dial;
 pub mod discovery;
-mod door;
 mod driver;
 mod emulation;
 mod faults;
@@ -73,6 +72,7 @@ mod identity;
 pub(crate) mod invitation;
 mod link;
 mod links;
+mod listener;
 mod obstacle;
 mod outage;
 mod resolve;

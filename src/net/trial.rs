@@ -13,9 +13,9 @@ use quinn::{Connection, ConnectionError, Endpoint};
 
 use super::affiliation::{Affiliation, Membership};
 use super::discovery::{self, interfaces};
-use super::door::{NoHello, greeting_max, peer_of, read_hello};
 use super::hello::{Ending, Farewell, FarewellCode, Hello};
 use super::identity::SERVER_NAME;
+use super::listener::{NoHello, hellos_max, peer_of, read_hello};
 use super::obstacle::{Obstacle, bind_towards};
 use super::socket::{OwnThread, Socket, pause};
 use super::{NodeIdentity, RefusedReason, Secret, resolve, tuning};
@@ -111,11 +111,11 @@ impl Trial {
 
     async fn judge(&self, connection: &Connection, peer: NodeId) -> Result<String, Obstacle> {
         let silence = async {
-            pause(greeting_max(connection.rtt())).await;
+            pause(hellos_max(connection.rtt())).await;
             Err(Farewell::no_hello().into())
         };
         match future::or(read_hello(connection, self.levels), silence).await {
-            Ok(greeted) => self.check(peer, greeted.hello).map_err(refusal),
+            Ok(peer_hello) => self.check(peer, peer_hello.hello).map_err(refusal),
             Err(NoHello::Bad(farewell)) => Err(refusal(farewell)),
             Err(NoHello::Ended(error)) => Err(ended(&error)),
         }

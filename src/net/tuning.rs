@@ -2,7 +2,7 @@
 //!
 //! quinn's defaults suit a server on the internet. Here a handful of trusted peers keep one
 //! connection each for days, most messages are small and want to arrive at once, and a daemon must
-//! not hold a hundred megabytes for strangers at the door.
+//! not hold a hundred megabytes for strangers at the listener.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! Two running nodes with one key, as when a data directory was copied and both are started: the one
 //! that has been running longer stays, the younger one gives way.
 //!
-//! Whoever sees both settles it: a peer that has a link to one when the other greets it, or the two
+//! Whoever sees both settles it: a peer that has a link to one when the other connects, or the two
 //! themselves when they meet. The younger one is told so with a farewell of its own and ends; the
-//! rooms above hear of it by [`NetEvent::GivesWay`](super::NetEvent). Every node of a cluster wants a
+//! layers above hear of it by [`NetEvent::GivesWay`](super::NetEvent). Every node of a cluster wants a
 //! link to every other, so it takes one common peer, and a moment.
 //!
 //! What must stay true: a node that has crashed and started again is nobody's twin, although the link
@@ -23,7 +23,7 @@ use bytes::Bytes;
 use futures_lite::future;
 use quinn::Connection;
 
-use super::hello::{Ending, Farewell, FarewellCode, Hello, RefusedReason, Standing};
+use super::hello::{Ending, Farewell, FarewellCode, Hello, RefusedReason, Seniority};
 use super::link::Link;
 use super::socket::pause;
 use super::{Net, NetEvent};
@@ -31,7 +31,7 @@ use super::{Net, NetEvent};
 /// How long an answer may take: many times what a busy machine needs, and short beside what a node
 /// that comes back after a crash takes to be missed.
 const ANSWER_MIN: Duration = Duration::from_millis(500);
-/// The same on a slow link, in round trips; and together with that, still less than a greeting takes.
+/// The same on a slow link, in round trips; and together with that, still less than a handshake takes.
 const ANSWER_ROUND_TRIPS: u32 = 5;
 const ANSWER_MAX: Duration = Duration::from_millis(1500);
 /// How often it is looked whether an answer has come.
@@ -43,8 +43,8 @@ const ANSWERS: u32 = 2;
 
 impl Net {
     /// How long this node has been on the network, and in which run.
-    pub(super) fn standing(&self) -> Standing {
-        Standing {
+    pub(super) fn seniority(&self) -> Seniority {
+        Seniority {
             age: self.now().saturating_duration_since(self.inner.since),
             run: self.inner.run,
         }
@@ -63,7 +63,7 @@ impl Net {
         if !old_lives || !new_lives {
             return Ok(());
         }
-        let (younger, elder) = match new.standing().gives_way_to(old.standing()) {
+        let (younger, elder) = match new.seniority().gives_way_to(old.seniority()) {
             true => (new, &old),
             false => (&old, new),
         };
@@ -75,7 +75,7 @@ impl Net {
             new.peer,
             younger.name,
             younger.address,
-            elder.standing().age.as_secs()
+            elder.seniority().age.as_secs()
         );
         let farewell = Farewell::new(FarewellCode::Twin, words);
         if Arc::ptr_eq(younger, new) {
@@ -92,7 +92,7 @@ impl Net {
         if hello.run == self.inner.run {
             return Farewell::new(FarewellCode::Myself, "this is the node itself");
         }
-        let (ours, theirs) = (self.standing(), hello.standing());
+        let (ours, theirs) = (self.seniority(), hello.seniority());
         let at = super::emulation::canonical(connection.remote_address());
         let (code, elder, age) = match ours.gives_way_to(theirs) {
             true => (FarewellCode::Clone, format!("'{}' at {at}", hello.name), theirs.age),
@@ -117,7 +117,7 @@ impl Net {
         }
     }
 
-    /// Tells the rooms above that this node has to end.
+    /// Tells the layers above that this node has to end.
     fn give_way(&self, why: String) {
         if let Some(handler) = self.handler() {
             handler(self, NetEvent::GivesWay { why });
@@ -158,16 +158,16 @@ mod tests {
 
     use super::*;
 
-    fn standing(age_ms: u64, run: u64) -> Standing {
-        Standing { age: Duration::from_millis(age_ms), run }
+    fn seniority(age_ms: u64, run: u64) -> Seniority {
+        Seniority { age: Duration::from_millis(age_ms), run }
     }
 
     #[test]
     fn the_younger_one_gives_way_and_a_close_call_is_decided_by_the_run() {
-        assert!(standing(1_000, 1).gives_way_to(standing(5_000, 2)));
-        assert!(!standing(5_000, 2).gives_way_to(standing(1_000, 1)));
-        assert!(standing(5_000, 2).gives_way_to(standing(5_900, 1)));
-        assert!(standing(5_900, 2).gives_way_to(standing(5_000, 1)));
+        assert!(seniority(1_000, 1).gives_way_to(seniority(5_000, 2)));
+        assert!(!seniority(5_000, 2).gives_way_to(seniority(1_000, 1)));
+        assert!(seniority(5_000, 2).gives_way_to(seniority(5_900, 1)));
+        assert!(seniority(5_900, 2).gives_way_to(seniority(5_000, 1)));
     }
 
     proptest! {
@@ -180,9 +180,9 @@ mod tests {
             later in 0u64..100_000,
         ) {
             prop_assume!(runs.0 != runs.1);
-            let (one, other) = (standing(ages.0, runs.0), standing(ages.1, runs.1));
+            let (one, other) = (seniority(ages.0, runs.0), seniority(ages.1, runs.1));
             prop_assert_ne!(one.gives_way_to(other), other.gives_way_to(one));
-            let (aged, too) = (standing(ages.0 + later, runs.0), standing(ages.1 + later, runs.1));
+            let (aged, too) = (seniority(ages.0 + later, runs.0), seniority(ages.1 + later, runs.1));
             prop_assert_eq!(aged.gives_way_to(too), one.gives_way_to(other));
         }
     }

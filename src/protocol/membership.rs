@@ -66,7 +66,7 @@ const UNLINKED_AFTER: Duration = Duration::from_secs(1);
 /// and if the link is cut, QUIC will end it.
 const WATCH_REST: Duration = Duration::from_secs(60);
 /// How often linked peers that SWIM does not know, or holds dead, are greeted.
-const GREET_INTERVAL: Duration = Duration::from_secs(1);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// How far ahead of ours a renewal of our own may be and still be taken over: 34 years of milliseconds.
 const RENEWAL_JUMP_MAX: u64 = 1 << 40;
 
@@ -143,7 +143,7 @@ pub struct Membership {
     now: Time,
     swim: Swim,
     peers: BTreeMap<NodeId, Peer>,
-    greet_at: Time,
+    announce_at: Time,
     counters: MembershipCounters,
 }
 
@@ -157,7 +157,7 @@ impl Membership {
             now: Time::START,
             swim: Swim::new(Identity { node: me, renewal }, seed),
             peers: BTreeMap::new(),
-            greet_at: Time::START,
+            announce_at: Time::START,
             counters: MembershipCounters::default(),
         }
     }
@@ -272,14 +272,18 @@ impl Membership {
         };
         match talk {
             Talk::Question(suspected) => {
-                if let Some(life) = suspected {
-                    self.swim.accused(life, self.now);
+                if let Some(incarnation) = suspected {
+                    self.swim.accused(incarnation, self.now);
                 }
-                self.send(from, wire::answer(self.swim.life()), output);
+                self.send(from, wire::answer(self.swim.incarnation()), output);
             }
-            Talk::Answer(life) => {
-                peer.renewal = peer.renewal.max(Some(life.renewal));
-                self.swim.alive(Identity { node: from, renewal: life.renewal }, life, self.now);
+            Talk::Answer(incarnation) => {
+                peer.renewal = peer.renewal.max(Some(incarnation.renewal));
+                self.swim.alive(
+                    Identity { node: from, renewal: incarnation.renewal },
+                    incarnation,
+                    self.now,
+                );
             }
             Talk::Swim { sender, receiver_renewal, mut updates, packet } => {
                 peer.renewal = peer.renewal.max(Some(sender.renewal));
@@ -290,7 +294,7 @@ impl Membership {
                         ours = ours.max(Some(id.renewal));
                     }
                     let known = self.peers.get(&id.node).and_then(|peer| peer.renewal);
-                    let mine = id.node == self.me && id.renewal == self.swim.life().renewal;
+                    let mine = id.node == self.me && id.renewal == self.swim.incarnation().renewal;
                     mine || known == Some(id.renewal)
                 });
                 if let Ok(packet) = packet.with(&updates) {
@@ -304,7 +308,7 @@ impl Membership {
 
     /// Takes a renewal above one under which others know us, if our clock has been set back.
     fn outrank(&mut self, theirs: u64) {
-        let ours = self.swim.life().renewal;
+        let ours = self.swim.incarnation().renewal;
         if theirs > ours && theirs - ours <= RENEWAL_JUMP_MAX {
             self.swim.renew_above(theirs, self.now);
         }
@@ -325,8 +329,8 @@ impl Membership {
         for node in nodes {
             self.look_at(node, patience, now, output);
         }
-        if self.now >= self.greet_at {
-            self.greet_at = self.now + GREET_INTERVAL;
+        if self.now >= self.announce_at {
+            self.announce_at = self.now + ANNOUNCE_INTERVAL;
             let strange = |peer: &Peer| peer.linked && !peer.swim.is_some_and(|it| it.is_active());
             let strangers = self.peers.iter().filter(|(_, peer)| strange(peer));
             let strangers: Vec<_> = strangers
@@ -348,7 +352,7 @@ impl Membership {
         let mut question = None;
         if peer.linked && peer.silent_since.is_some() && self.now >= peer.ask_at {
             peer.ask_at = self.now + ASK_INTERVAL;
-            question = Some(wire::question(peer.suspected_life()));
+            question = Some(wire::question(peer.suspected_incarnation()));
         }
         let suspected = peer.linked
             && peer.silent_for(self.now) >= SUSPECT_AFTER * patience
@@ -435,8 +439,8 @@ impl Membership {
             })
         });
         let any_linked = self.peers.values().any(|peer| peer.linked);
-        let greet = any_linked.then_some(self.greet_at);
-        let dues = self.swim.due().into_iter().chain(watch).chain(greet).chain(silent);
+        let handshake = any_linked.then_some(self.announce_at);
+        let dues = self.swim.due().into_iter().chain(watch).chain(handshake).chain(silent);
         dues.min()
     }
 

@@ -17,7 +17,7 @@ use super::replica::durable::Journaled;
 use super::replica::entered::Entered;
 use super::rpc::member::Holder;
 use crate::protocol::boundary::{Reply, Request};
-use crate::protocol::operation::{self, Answer, End, Keys, Moment, Operation, Refused, Word};
+use crate::protocol::operation::{self, Answer, Argument, End, Keys, Moment, Operation, Refused};
 use crate::protocol::stamp::Dot;
 use crate::protocol::store::Reader;
 use crate::protocol::strong::Refusal;
@@ -78,7 +78,7 @@ impl Node {
     ///
     /// [`WriteError`], if it was not done or may not have been.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<Option<Dot>, WriteError> {
-        let delete = Operation::Keys(Keys::Delete(vec![Word(key.as_ref())]));
+        let delete = Operation::Keys(Keys::Delete(vec![Argument(key.as_ref())]));
         written(self.requests().execute(delete).await)
     }
 
@@ -239,8 +239,8 @@ impl Entered<'_> {
     /// Pushes elements to a list that were asked for one by one; see [`Request::Push`].
     pub fn push(
         &mut self,
-        key: Word<'_>,
-        elements: &[Word<'_>],
+        key: Argument<'_>,
+        elements: &[Argument<'_>],
         end: End,
         moment: Moment,
     ) -> Reply {

@@ -46,7 +46,7 @@ pub use admin::partitioned::status::{
     NodeShare, ReplicaRole, ReplicaStatus, ShardStatus, ShardsStatus,
 };
 pub use admin::status::{
-    Blocker, Collection, FillStatus, PeerStatus, Security, Status, StorageStatus,
+    Blocker, Collection, PeerStatus, Security, Status, StorageStatus, SyncStatus,
 };
 pub use cluster::{Cluster, Link, LocalOptions, Peer, Presence};
 pub use compat::WriteError;
@@ -67,3 +67,6 @@ pub use replica::ask::{Agreement, Opinion};
 pub use replica::durable::Journaled;
 pub use replica::entered::Entered;
 pub use rpc::member::{Holder, Inspection, Outcome, PeerError, Version};
+
+#[deprecated(note = "renamed to `SyncStatus`")]
+pub use SyncStatus as FillStatus;

@@ -93,15 +93,15 @@ impl Node {
                 (config, wanted, shard, Vec::new(), None)
             }
             Some(storage) => {
-                let risen = task::spawn_blocking(move || {
-                    let dice = random()? as u32;
+                let recovered = task::spawn_blocking(move || {
+                    let random = random()? as u32;
                     let shard_config = |id, part| shard_config(&config, id, part);
-                    let risen =
-                        durable::rise(&storage, &config.identity, wanted, shard_config, dice)?;
-                    Ok::<_, StartError>((config, risen))
+                    let recovered =
+                        durable::rise(&storage, &config.identity, wanted, shard_config, random)?;
+                    Ok::<_, StartError>((config, recovered))
                 });
-                let (mut config, risen) = risen.await?;
-                let Risen { durable, directory, identity, layout, home, others } = risen;
+                let (mut config, recovered) = recovered.await?;
+                let Risen { durable, directory, identity, layout, home, others } = recovered;
                 config.identity = identity;
                 (config, layout, home, others, Some((Arc::new(durable), directory)))
             }

@@ -48,7 +48,7 @@ struct Breach {
 #[derive(Clone, Copy, PartialEq)]
 enum Fate {
     /// Nothing.
-    Lives,
+    Incarnations,
     /// It dies and starts empty, as a new origin.
     Dies,
     /// It dies and starts empty, under the origin that it had.
@@ -64,7 +64,7 @@ impl Breach {
             plan: |_| (),
             tamper,
             muted: &[],
-            fate: Fate::Lives,
+            fate: Fate::Incarnations,
             exchanges_max: EXCHANGES_MAX,
             careless: Careless::No,
         }
@@ -79,7 +79,7 @@ impl Breach {
         let mut plan = scenario.plan(seed, None);
         (self.plan)(&mut plan);
         if self.fate == Fate::Forgets {
-            // With a roster such a node notices that others know more of it, and begins anew.
+            // With a roster such a node notices that others know more of it, and begins again.
             plan.settings.roster = false;
         }
         if broken && matches!(self.fate, Fate::Dies | Fate::Forgets) {
@@ -204,7 +204,7 @@ fn a_vector_merged_early_loses_what_comes_later() {
 }
 
 /// The same hole, by what it does in the end: everybody claims the same and shows something else,
-/// and nothing ever mends it.
+/// and nothing ever repairs it.
 #[test]
 fn a_vector_merged_early_makes_nodes_differ_for_ever() {
     let muted = &["vector", "shown", "batch", "conflict", "alarm", "acknowledged"];
@@ -222,7 +222,7 @@ fn a_superseded_cell_that_is_skipped_is_noticed() {
 #[test]
 fn a_superseded_cell_that_is_skipped_makes_nodes_differ_for_ever() {
     let muted = &["vector", "shown", "batch", "conflict", "alarm", "acknowledged"];
-    // Unless damage is mended, which would hide it.
+    // Unless damage is repaired, which would hide it.
     let careless = Careless::LeavesDamage;
     let breach = Breach { plan: keep_dying, careless, ..Breach::of("bulk", skip_superseding) };
     breach.muting(muted).is_noticed("same", "differ");
@@ -426,7 +426,7 @@ fn a_tombstone_that_goes_too_early_is_noticed() {
 }
 
 /// A write is on its slow way to a relay while its writer dies. Meanwhile a deletion with a greater
-/// stamp spreads and is collected, also by the writer's next life, of which the relay does not hear.
+/// stamp spreads and is collected, also by the writer's next incarnation, of which the relay does not hear.
 fn late_at_a_relay(plan: &mut Plan) {
     const WRITER: usize = 0;
     const RELAY: usize = 1;
@@ -475,7 +475,7 @@ fn a_relay_of_losers_is_noticed() {
     breach.is_noticed("order", "has come back after its deletion");
 }
 
-/// What an earlier life of a member had its present one may have lost: it comes to claim a deletion that
+/// What an earlier incarnation of a member had its present one may have lost: it comes to claim a deletion that
 /// it never got.
 #[test]
 fn a_row_of_an_earlier_life_is_noticed() {

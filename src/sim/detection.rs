@@ -43,7 +43,7 @@ pub struct Told {
 
 #[derive(Clone, Debug)]
 enum Due {
-    Wake { node: usize, life: u32 },
+    Wake { node: usize, incarnation: u32 },
     Datagram { from: usize, to: usize, link: u32, bytes: Vec<u8> },
     Link(usize, usize),
     Unlinked { node: usize, peer: usize, link: u32 },
@@ -159,7 +159,7 @@ impl Detection {
         }
     }
 
-    /// Starts a node that was killed anew, under the same name. `run` is what it takes for the number
+    /// Starts a node that was killed again, under the same name. `run` is what it takes for the number
     /// of its run: it is to be greater than the last, and is not if its clock was set back.
     pub fn restart(&mut self, node: usize, run: u64) {
         let (Some(id), seed) = (self.ids.get(node).copied(), self.rng.u64(..)) else { return };
@@ -237,8 +237,8 @@ impl Detection {
             }
         }
         match due {
-            Due::Wake { node, life } => {
-                if self.members.get(node).is_some_and(|member| member.wakes == life) {
+            Due::Wake { node, incarnation } => {
+                if self.members.get(node).is_some_and(|member| member.wakes == incarnation) {
                     self.handle(node, MembershipInput::Wake);
                 }
             }
@@ -303,9 +303,9 @@ impl Detection {
         }
         member.detector.handle(self.now, input, &mut output);
         member.wakes += 1;
-        let life = member.wakes;
+        let incarnation = member.wakes;
         if let Some(wake) = output.wake {
-            self.schedule(wake.since(self.now), Due::Wake { node, life });
+            self.schedule(wake.since(self.now), Due::Wake { node, incarnation });
         }
         for (to, bytes) in output.send {
             self.send(node, to, bytes);

@@ -4,10 +4,10 @@
 //! on it ([`LinkState::fate`], the very function that the emulated sockets of real nodes use), and
 //! whether an act of the plan has cut it. A *connection* is what two nodes have over their two
 //! links. A cut that lasts longer than the time of detection ends it, as QUIC's idle timeout does;
-//! once both directions carry again, the nodes connect anew. While neither has noticed, messages
+//! once both directions carry again, the nodes connect again. While neither has noticed, messages
 //! are lost (or sent again and again, see [`Delivery`]).
 //!
-//! What must stay true: a message never reaches another life of its receiver than the one that it
+//! What must stay true: a message never reaches another incarnation of its receiver than the one that it
 //! was sent to, since no transport would bring it there.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -144,7 +144,7 @@ impl Network {
         pair.stuck_since = None;
     }
 
-    /// Cuts a link, or mends it.
+    /// Cuts a link, or repairs it.
     pub(super) fn set_cut(&mut self, from: usize, to: usize, cut: bool) {
         let index = self.index(from, to);
         self.cut[index] = cut;
@@ -266,7 +266,7 @@ impl Network {
             return Fate::Drop(DropReason::Cut);
         }
         let at = self.described_time(now);
-        // The dice are lent out, because the link is part of this network, too.
+        // The random seed are lent out, because the link is part of this network, too.
         let mut rng = std::mem::replace(&mut self.rng, fastrand::Rng::with_seed(0));
         let fate = self.link(now, from, to).fate(at, bytes, &mut rng);
         self.rng = rng;

@@ -15,7 +15,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::operation::Mode;
 use crate::protocol::profile::{Link, Profile};
-use crate::protocol::strong::Word;
+use crate::protocol::strong::StrongMessage;
 
 /// How long a connection over a dead link lives before its ends notice: about what real nodes take.
 pub const DETECTION_DEFAULT: Duration = Duration::from_secs(8);
@@ -101,7 +101,7 @@ pub enum Delivery {
     ///
     /// Harsher than QUIC, which hides all three; what survives this survives any transport. Messages
     /// even outlive the connection that they were sent on, as long as the receiver has not been
-    /// started anew.
+    /// started again.
     Lossy,
     /// As QUIC does it: a message is as many packets as its bytes need, a lost one is sent again
     /// after a probe timeout, which doubles with every try up to a bound, and the streams keep their
@@ -162,7 +162,7 @@ pub enum Act {
     Leave(usize),
     /// A node that was told to leave ends, unless its vote is still needed: then it stays.
     Go(usize),
-    /// A node is told to fill itself anew.
+    /// A node is told to resync again.
     Rebuild(usize),
     /// A node hears late of the only write of somebody who has long been gone.
     Tell {
@@ -401,12 +401,12 @@ pub enum Whom {
 
 impl Step {
     /// The step that comes with a message, and whether the driver is its sender.
-    pub(super) fn of(word: &Word) -> Option<(Self, bool)> {
-        match word {
-            Word::Fence { .. } => Some((Self::Fence, true)),
-            Word::Fenced { .. } => Some((Self::Fenced, false)),
-            Word::Drain { .. } => Some((Self::Drain, true)),
-            Word::Drained { .. } => Some((Self::Drained, false)),
+    pub(super) fn of(message: &StrongMessage) -> Option<(Self, bool)> {
+        match message {
+            StrongMessage::Fence { .. } => Some((Self::Fence, true)),
+            StrongMessage::Fenced { .. } => Some((Self::Fenced, false)),
+            StrongMessage::Drain { .. } => Some((Self::Drain, true)),
+            StrongMessage::Drained { .. } => Some((Self::Drained, false)),
             _ => None,
         }
     }

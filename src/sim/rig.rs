@@ -54,7 +54,7 @@ pub(crate) struct Rig {
 }
 
 impl Rig {
-    /// Starts the founders. The experiment's writes are not used.
+    /// Starts the initiators. The experiment's writes are not used.
     pub(crate) fn new(experiment: &Experiment, extras: Extras) -> Self {
         let Extras { clock, layout, overlay, founders, restarts } = extras;
         let mut plan = experiment.plan();

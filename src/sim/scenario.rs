@@ -172,7 +172,7 @@ impl Scenario {
 
 /// A plan in the making.
 struct Draft {
-    dice: fastrand::Rng,
+    random: fastrand::Rng,
     plan: Plan,
     link: Link,
     /// In place of `link`.
@@ -184,31 +184,31 @@ struct Draft {
 const MS: Duration = Duration::from_millis(1);
 
 impl Draft {
-    fn new(name: &str, seed: u64, mut dice: fastrand::Rng, nodes_wanted: Option<usize>) -> Self {
+    fn new(name: &str, seed: u64, mut random: fastrand::Rng, nodes_wanted: Option<usize>) -> Self {
         let strategies = [Strategy::PushPull, Strategy::Push, Strategy::Pull];
         let settings = Settings {
-            strategy: strategies[dice.usize(..3)],
-            eager: dice.f64() < 0.7,
-            interval: MS * [50, 100, 200, 500, 1_000][dice.usize(..5)],
-            fanout: [FANOUT_DEFAULT, 1, 2, 3][dice.usize(..4)],
-            relay_window: [None, Some(Duration::ZERO), Some(20 * MS)][dice.usize(..3)],
-            delta_bytes_max: [DELTA_BYTES_MAX_DEFAULT, 1, 100, 1_000][dice.usize(..4)],
+            strategy: strategies[random.usize(..3)],
+            eager: random.f64() < 0.7,
+            interval: MS * [50, 100, 200, 500, 1_000][random.usize(..5)],
+            fanout: [FANOUT_DEFAULT, 1, 2, 3][random.usize(..4)],
+            relay_window: [None, Some(Duration::ZERO), Some(20 * MS)][random.usize(..3)],
+            delta_bytes_max: [DELTA_BYTES_MAX_DEFAULT, 1, 100, 1_000][random.usize(..4)],
             roster: true,
             ..Settings::default()
         };
-        let latency = Duration::from_micros(100 * dice.u64(1..300));
-        let jitter = latency / 100 * dice.u32(..=100);
+        let latency = Duration::from_micros(100 * random.u64(1..300));
+        let jitter = latency / 100 * random.u32(..=100);
         let link = Link { latency, jitter, ..Link::default() };
         // Drawn even if it is not used: everything after it stays the same.
-        let drawn = dice.usize(2..8);
+        let drawn = random.usize(2..8);
         let nodes = nodes_wanted.unwrap_or(drawn);
         let plan = Plan {
             delivery: Delivery::Lossy,
-            detection: MS * dice.u32(200..3_000),
-            faults_end: MS * dice.u32(1_000..6_000),
+            detection: MS * random.u32(200..3_000),
+            faults_end: MS * random.u32(1_000..6_000),
             ..Plan::idle(name, seed, nodes, settings, Wires::Uniform(Arc::new(link.clone())))
         };
-        Self { dice, plan, link, profile: None, nodes_wanted }
+        Self { random, plan, link, profile: None, nodes_wanted }
     }
 
     fn finish(mut self) -> Plan {
@@ -223,17 +223,17 @@ impl Draft {
 
     /// As many nodes as drawn from here, unless a number was asked for.
     fn nodes(&mut self, range: std::ops::Range<usize>) {
-        let drawn = self.dice.usize(range);
+        let drawn = self.random.usize(range);
         self.plan.nodes = self.nodes_wanted.unwrap_or(drawn);
     }
 
     fn any_node(&mut self) -> usize {
-        self.dice.usize(..self.plan.nodes)
+        self.random.usize(..self.plan.nodes)
     }
 
     /// An instant before the faults end.
     fn instant(&mut self) -> Duration {
-        self.plan.faults_end.mul_f64(self.dice.f64())
+        self.plan.faults_end.mul_f64(self.random.f64())
     }
 
     fn act(&mut self, at: Duration, act: Act) {
@@ -243,8 +243,8 @@ impl Draft {
     /// Some of the nodes, at least one and never all of several.
     fn some_nodes(&mut self) -> Vec<usize> {
         let mut nodes: Vec<_> = (0..self.plan.nodes).collect();
-        self.dice.shuffle(&mut nodes);
-        nodes.truncate(self.dice.usize(1..self.plan.nodes.max(2)));
+        self.random.shuffle(&mut nodes);
+        nodes.truncate(self.random.usize(1..self.plan.nodes.max(2)));
         nodes
     }
 
@@ -253,11 +253,11 @@ impl Draft {
     fn load(&mut self, writes: usize, keys: usize, value_bytes: usize, batch: f64, delete: f64) {
         for number in 0..writes {
             let (at, node) = (self.instant(), self.any_node());
-            let pipelined = if self.dice.f64() < PIPELINED { self.dice.usize(2..6) } else { 1 };
+            let pipelined = if self.random.f64() < PIPELINED { self.random.usize(2..6) } else { 1 };
             let request = |part| self.request(number * 8 + part, keys, value_bytes, batch, delete);
             let mut requests: Vec<_> = (0..pipelined).map(request).collect();
-            if self.plan.nodes > 1 && self.dice.f64() < ASKED {
-                let other = (node + self.dice.usize(1..self.plan.nodes)) % self.plan.nodes;
+            if self.plan.nodes > 1 && self.random.f64() < ASKED {
+                let other = (node + self.random.usize(1..self.plan.nodes)) % self.plan.nodes;
                 requests.push(ClientRequest::Ask(other));
             }
             self.act(at, Act::Ask { node, requests });
@@ -272,13 +272,13 @@ impl Draft {
         batch: f64,
         delete: f64,
     ) -> ClientRequest {
-        let several = if self.dice.f64() < batch { self.dice.usize(2..8) } else { 1 };
+        let several = if self.random.f64() < batch { self.random.usize(2..8) } else { 1 };
         let names: Vec<Vec<u8>> =
-            (0..several).map(|_| format!("k{}", self.dice.usize(..keys)).into_bytes()).collect();
-        if self.dice.f64() < delete {
+            (0..several).map(|_| format!("k{}", self.random.usize(..keys)).into_bytes()).collect();
+        if self.random.f64() < delete {
             return ClientRequest::Delete(names);
         }
-        let more = self.dice.usize(..=value_bytes);
+        let more = self.random.usize(..=value_bytes);
         let value = |part: usize| format!("v{number}.{part}{}", "x".repeat(more)).into_bytes();
         let mut pairs: Vec<_> =
             names.into_iter().enumerate().map(|(part, key)| (key, value(part))).collect();
@@ -293,13 +293,13 @@ impl Draft {
 
     /// The load that most scenarios have.
     fn usual_load(&mut self) {
-        let (writes, keys) = (self.dice.usize(20..200), self.dice.usize(1..40));
+        let (writes, keys) = (self.random.usize(20..200), self.random.usize(1..40));
         self.load(writes, keys, 20, 0.1, 0.15);
     }
 
     /// Something begins, and ends a number of milliseconds later that is drawn from `millis`.
     fn outage(&mut self, at: Duration, begin: Act, end: Act, millis: std::ops::Range<u32>) {
-        let until = at + MS * self.dice.u32(millis);
+        let until = at + MS * self.random.u32(millis);
         self.plan.acts.extend([(at, begin), (until, end)]);
     }
 
@@ -314,14 +314,14 @@ impl Draft {
     fn restarts(&mut self, times: usize) {
         for _ in 0..times {
             let (at, node) = (self.instant(), self.any_node());
-            let ends = if self.dice.bool() { Act::End(node) } else { Act::Crash(node) };
+            let ends = if self.random.bool() { Act::End(node) } else { Act::Crash(node) };
             self.outage(at, ends, Act::Restart(node), 1..2_000);
         }
     }
 
     /// A node ends or crashes, and something happens right after.
     fn bounce(&mut self, at: Duration, node: usize, then: Act) {
-        let ends = if self.dice.bool() { Act::End(node) } else { Act::Crash(node) };
+        let ends = if self.random.bool() { Act::End(node) } else { Act::Crash(node) };
         self.act(at, ends);
         self.act(at + 5 * MS, then);
     }
@@ -344,10 +344,10 @@ impl Draft {
     fn flaps(&mut self, times: usize) {
         for _ in 0..times {
             let (at, from, to) = (self.instant(), self.any_node(), self.any_node());
-            let one_way = self.dice.bool();
+            let one_way = self.random.bool();
             self.act(at, Act::Cut { from: vec![from], to: vec![to], one_way });
-            if self.dice.bool() {
-                let length = MS * self.dice.u32(1..1_000);
+            if self.random.bool() {
+                let length = MS * self.random.u32(1..1_000);
                 self.act(at + length, Act::Heal);
             }
         }
@@ -363,12 +363,12 @@ fn calm(draft: &mut Draft) {
 /// when it was durable is there for ever.
 fn disks(draft: &mut Draft) {
     draft.plan.settings.durability =
-        if draft.dice.bool() { Durability::Always } else { Durability::Interval };
-    draft.link.loss = 0.1 * draft.dice.f64();
+        if draft.random.bool() { Durability::Always } else { Durability::Interval };
+    draft.link.loss = 0.1 * draft.random.f64();
     draft.usual_load();
-    let times = draft.dice.usize(1..8);
+    let times = draft.random.usize(1..8);
     draft.restarts(times);
-    if draft.dice.bool() {
+    if draft.random.bool() {
         let at = draft.instant();
         (0..draft.plan.nodes).for_each(|node| draft.act(at, Act::Crash(node)));
     }
@@ -376,82 +376,82 @@ fn disks(draft: &mut Draft) {
 
 /// Up to half of all messages never arrive, of every kind: pushes, digests, chunks, credit.
 fn lossy(draft: &mut Draft) {
-    draft.link.loss = 0.5 * draft.dice.f64();
+    draft.link.loss = 0.5 * draft.random.f64();
     draft.usual_load();
 }
 
 /// Up to half of all messages arrive twice: applying must be idempotent, exchanges must not mix.
 fn duplicates(draft: &mut Draft) {
-    draft.link.duplicate = 0.5 * draft.dice.f64();
-    draft.link.loss = [0.0, 0.1][draft.dice.usize(..2)];
+    draft.link.duplicate = 0.5 * draft.random.f64();
+    draft.link.loss = [0.0, 0.1][draft.random.usize(..2)];
     draft.usual_load();
 }
 
 /// Messages overtake each other: chunks before the ones they follow, old digests after new ones.
 fn reorder(draft: &mut Draft) {
     draft.link.latency += 20 * MS;
-    draft.link.reorder = 0.5 * draft.dice.f64();
+    draft.link.reorder = 0.5 * draft.random.f64();
     draft.usual_load();
 }
 
 /// The cluster falls into two halves that both go on writing, and heals; more than once.
 fn split(draft: &mut Draft) {
     draft.nodes(2..9);
-    let times = draft.dice.usize(1..4);
+    let times = draft.random.usize(1..4);
     draft.splits(times, false);
     draft.usual_load();
 }
 
 /// Some nodes are heard but do not hear: the case that naive failure detection gets wrong.
 fn one_way(draft: &mut Draft) {
-    let times = draft.dice.usize(1..4);
+    let times = draft.random.usize(1..4);
     draft.splits(times, true);
     draft.usual_load();
 }
 
 /// Links come and go, mostly for less than it takes to notice.
 fn flapping(draft: &mut Draft) {
-    let times = draft.dice.usize(10..60);
+    let times = draft.random.usize(10..60);
     draft.flaps(times);
     draft.usual_load();
 }
 
 /// Nodes freeze, as under a debugger or a long collection, and then do everything at once.
 fn pause(draft: &mut Draft) {
-    let times = draft.dice.usize(1..5);
+    let times = draft.random.usize(1..5);
     draft.pauses(times);
     draft.usual_load();
 }
 
 /// A node or two die with all they have and come back empty under a new origin.
 fn crash(draft: &mut Draft) {
-    let times = draft.dice.usize(1..3);
+    let times = draft.random.usize(1..3);
     draft.crashes(times);
     draft.usual_load();
 }
 
 /// Nodes die and come back all the time, sometimes all of them at once.
 fn churn(draft: &mut Draft) {
-    let times = draft.dice.usize(5..20);
+    let times = draft.random.usize(5..20);
     draft.crashes(times);
-    draft.link.loss = [0.0, 0.2][draft.dice.usize(..2)];
+    draft.link.loss = [0.0, 0.2][draft.random.usize(..2)];
     draft.usual_load();
 }
 
 /// Everybody writes the same few keys at once, over slow links: nearly every write has a rival.
 fn hot_key(draft: &mut Draft) {
     draft.link.latency += 10 * MS;
-    draft.link.loss = [0.0, 0.2][draft.dice.usize(..2)];
-    let (writes, keys) = (draft.dice.usize(50..300), draft.dice.usize(1..4));
+    draft.link.loss = [0.0, 0.2][draft.random.usize(..2)];
+    let (writes, keys) = (draft.random.usize(50..300), draft.random.usize(1..4));
     draft.load(writes, keys, 2, 0.1, 0.1);
 }
 
 /// Most writes have several keys, and they overlap; some nodes die in between.
 fn batches(draft: &mut Draft) {
-    draft.link.loss = 0.3 * draft.dice.f64();
-    let (writes, keys) = (draft.dice.usize(30..200), draft.dice.usize(3..15));
+    draft.link.loss = 0.3 * draft.random.f64();
+    let (writes, keys) = (draft.random.usize(30..200), draft.random.usize(3..15));
     draft.load(writes, keys, 20, 0.7, 0.2);
-    let times = draft.dice.usize(..3);
+    let times = draft.random.usize(..3);
     draft.crashes(times);
 }
 
@@ -460,8 +460,8 @@ fn large(draft: &mut Draft) {
     draft.nodes(17..40);
     draft.plan.settings.eager = true;
     draft.plan.settings.interval = MS * 500;
-    draft.link.loss = [0.0, 0.1][draft.dice.usize(..2)];
-    let (writes, times) = (draft.dice.usize(10..60), draft.dice.usize(..3));
+    draft.link.loss = [0.0, 0.1][draft.random.usize(..2)];
+    let (writes, times) = (draft.random.usize(10..60), draft.random.usize(..3));
     draft.load(writes, 20, 20, 0.1, 0.1);
     draft.crashes(times);
 }
@@ -471,14 +471,14 @@ fn large(draft: &mut Draft) {
 fn bulk(draft: &mut Draft) {
     draft.nodes(2..6);
     draft.plan.settings.eager = false;
-    draft.plan.settings.delta_bytes_max = [1, 60, 200][draft.dice.usize(..3)];
+    draft.plan.settings.delta_bytes_max = [1, 60, 200][draft.random.usize(..3)];
     draft.link.latency += 5 * MS;
-    draft.link.loss = [0.0, 0.0, 0.1][draft.dice.usize(..3)];
-    draft.link.duplicate = [0.0, 0.3][draft.dice.usize(..2)];
-    let (writes, keys) = (draft.dice.usize(100..400), draft.dice.usize(20..100));
-    let batch = [0.0, 0.3][draft.dice.usize(..2)];
+    draft.link.loss = [0.0, 0.0, 0.1][draft.random.usize(..3)];
+    draft.link.duplicate = [0.0, 0.3][draft.random.usize(..2)];
+    let (writes, keys) = (draft.random.usize(100..400), draft.random.usize(20..100));
+    let batch = [0.0, 0.3][draft.random.usize(..2)];
     draft.load(writes, keys, 20, batch, 0.1);
-    let times = draft.dice.usize(1..5);
+    let times = draft.random.usize(1..5);
     draft.crashes(times);
 }
 
@@ -493,24 +493,24 @@ fn quic(draft: &mut Draft) {
 /// until the faults end; and some nodes freeze and die.
 fn netconfig(draft: &mut Draft) {
     let names: Vec<_> = Profile::builtin_names().collect();
-    let name = names[draft.dice.usize(..names.len())];
+    let name = names[draft.random.usize(..names.len())];
     draft.profile = Some(Profile::builtin(name).expect("listed as built in"));
     draft.plan.delivery = Delivery::Reliable;
     draft.usual_load();
-    let (crashes, pauses) = (draft.dice.usize(..3), draft.dice.usize(..3));
+    let (crashes, pauses) = (draft.random.usize(..3), draft.random.usize(..3));
     draft.crashes(crashes);
     draft.pauses(pauses);
 }
 
 /// Anything of the above together.
 fn mixed(draft: &mut Draft) {
-    let dice = &mut draft.dice;
-    draft.link.loss = [0.0, 0.05, 0.3][dice.usize(..3)];
-    draft.link.duplicate = [0.0, 0.05, 0.3][dice.usize(..3)];
-    draft.link.reorder = [0.0, 0.05, 0.3][dice.usize(..3)];
-    let times: Vec<usize> = (0..5).map(|_| [0, 0, 1, 3][dice.usize(..4)]).collect();
-    let (writes, keys) = (dice.usize(20..250), dice.usize(1..60));
-    let (batch, delete) = (0.4 * dice.f64(), 0.3 * dice.f64());
+    let random = &mut draft.random;
+    draft.link.loss = [0.0, 0.05, 0.3][random.usize(..3)];
+    draft.link.duplicate = [0.0, 0.05, 0.3][random.usize(..3)];
+    draft.link.reorder = [0.0, 0.05, 0.3][random.usize(..3)];
+    let times: Vec<usize> = (0..5).map(|_| [0, 0, 1, 3][random.usize(..4)]).collect();
+    let (writes, keys) = (random.usize(20..250), random.usize(1..60));
+    let (batch, delete) = (0.4 * random.f64(), 0.3 * random.f64());
     draft.load(writes, keys, 30, batch, delete);
     draft.crashes(times[0]);
     draft.splits(times[1], false);

@@ -35,7 +35,7 @@ pub(super) enum Due {
     /// The connection between two nodes ends unless the cut between them was interrupted.
     Detect { pair: (u32, u32), since: Time },
     /// A node's disk has synced so many frames, in this life of the node.
-    Sync { node: u32, life: u32, frames: usize },
+    Sync { node: u32, instance: u32, frames: usize },
     /// Two nodes connect if they can.
     Connect(u32, u32),
     /// A timer of whoever drives the world.

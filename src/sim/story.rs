@@ -1,7 +1,7 @@
 //! The story of a run, in sentences.
 //!
 //! One line per thing that happened, with the virtual time in front; what followed from it is
-//! indented below. Nodes are called `n1`, `n2`, …; a node's second life writes as `n2/2`. Rounds
+//! indented below. Nodes are called `n1`, `n2`, …; a node's second incarnation writes as `n2/2`. Rounds
 //! that find nothing are left out after their opening, because they are nearly everything that ever
 //! happens.
 
@@ -32,8 +32,8 @@ const VALUE_BYTES_TOLD: usize = 16;
 pub struct Story {
     text: String,
     names: BTreeMap<Origin, String>,
-    /// How many lives each node has had.
-    lives: BTreeMap<usize, usize>,
+    /// How many incarnations each node has had.
+    incarnations: BTreeMap<usize, usize>,
 }
 
 impl Story {
@@ -96,11 +96,11 @@ impl Story {
             if self.names.contains_key(&origin) {
                 continue;
             }
-            let lives = self.lives.entry(node).or_default();
-            *lives += 1;
-            let name = match *lives {
+            let incarnations = self.incarnations.entry(node).or_default();
+            *incarnations += 1;
+            let name = match *incarnations {
                 1 => format!("n{}", node + 1),
-                life => format!("n{}/{life}", node + 1),
+                instance => format!("n{}/{instance}", node + 1),
             };
             self.names.insert(origin, name);
         }
@@ -206,13 +206,13 @@ impl Story {
                 let relay = if relay.is_some() { ", to be passed on" } else { "" };
                 format!("a push of {}{relay}", self.describe_writes(writes))
             }
-            Message::Open { digest, wish, .. } => {
+            Message::Open { digest, wish: interest, .. } => {
                 let digest = if digest.is_some() { " and the digest" } else { "" };
-                let wish = describe_wish(wish.take, wish.give);
-                format!("the opening of a round to {wish}, with the hash{digest}")
+                let interest = describe_interest(interest.take, interest.give);
+                format!("the opening of a round to {interest}, with the hash{digest}")
             }
-            Message::Digest { wish, .. } => {
-                format!("a digest, to {}", describe_wish(wish.take, wish.give))
+            Message::Digest { wish: interest, .. } => {
+                format!("a digest, to {}", describe_interest(interest.take, interest.give))
             }
             Message::Delta { chunk, digest, .. } => {
                 let digest = if digest.is_some() { ", with a digest" } else { "" };
@@ -225,14 +225,14 @@ impl Story {
             Message::Ask { .. } => "the question whether it has a write".to_owned(),
             Message::Answer { covers: true, .. } => "the answer that it has it".to_owned(),
             Message::Answer { covers: false, .. } => "the answer that it lacks it".to_owned(),
-            Message::Greet(greet) => {
-                let filling = if greet.filling { ", filling itself" } else { "" };
-                let you = greet.you.map(|(_, standing)| standing);
-                let asks = if greet.asks { ", asking for one" } else { "" };
-                let entry = greet.entry.as_ref().map(|entry| self.stamp(entry.stamp));
+            Message::Greet(handshake) => {
+                let filling = if handshake.filling { ", filling itself" } else { "" };
+                let you = handshake.you.map(|(_, standing)| standing);
+                let asks = if handshake.asks { ", asking for one" } else { "" };
+                let entry = handshake.entry.as_ref().map(|entry| self.stamp(entry.stamp));
                 format!(
                     "greeting {} of life {} at {}{filling}, entry {entry:?}: you are {you:?}{asks}",
-                    greet.number, greet.incarnation, greet.lamport.0
+                    handshake.number, handshake.incarnation, handshake.lamport.0
                 )
             }
             Message::Report { vector, wants } => {
@@ -325,7 +325,7 @@ fn describe_sending(sent: &Sent) -> String {
     }
 }
 
-fn describe_wish(take: bool, give: bool) -> &'static str {
+fn describe_interest(take: bool, give: bool) -> &'static str {
     match (take, give) {
         (true, true) => "take and give",
         (true, false) => "take",

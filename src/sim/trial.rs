@@ -346,7 +346,7 @@ mod tests {
         assert_eq!(verdict.fault, None);
     }
 
-    /// A node that is retired while it writes its entry anew, with the same counter: it was never let in again.
+    /// A node that is retired while it writes its entry again, with the same counter: it was never let in again.
     #[test]
     fn two_entries_with_one_counter_do_not_shut_a_node_out() {
         let verdict = run(Scenario::named("returns").unwrap().plan(269_663, None), None);

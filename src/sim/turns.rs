@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::plan::{Act, ClientRequest};
 use super::world::World;
 use crate::protocol::shard::Shard;
-use crate::protocol::strong::Word;
+use crate::protocol::strong::StrongMessage;
 
 pub use super::plan::Turn;
 
@@ -16,11 +16,11 @@ pub use super::plan::{Step, Whom};
 
 impl World {
     /// A message of the log arrives: some turns may have come.
-    pub(super) fn take_turns(&mut self, from: usize, to: usize, word: &Word) {
+    pub(super) fn take_turns(&mut self, from: usize, to: usize, message: &StrongMessage) {
         if self.plan.turns.is_empty() {
             return;
         }
-        let Some((step, driver_sends)) = Step::of(word) else { return };
+        let Some((step, driver_sends)) = Step::of(message) else { return };
         let (driver, member) = if driver_sends { (from, to) } else { (to, from) };
         let mut turns = std::mem::take(&mut self.plan.turns);
         turns.retain_mut(|turn| {

@@ -59,7 +59,7 @@ pub(super) struct Node {
     /// How often it has started.
     incarnation: u32,
     /// The number of the last incarnation under which it has written.
-    last_life: u64,
+    last_incarnation: u64,
     pub(super) disk: Disk,
     pub(super) paused: bool,
     /// Whether it has left or was destroyed, and never starts again.
@@ -284,7 +284,7 @@ impl World {
         }
     }
 
-    /// The name of the last cell that a node has written in its present life.
+    /// The name of the last cell that a node has written in its present incarnation.
     pub fn last_dot(&self, node: usize) -> Option<Dot> {
         last_dot(self.shard(node)?)
     }
@@ -404,9 +404,9 @@ impl World {
         input(&mut running);
         running.settle();
         let pause = setup.layout.map_or(Duration::ZERO, |_| WAKE_PAUSE_MIN);
-        let (wake, life) = (host.wake_at().map(|at| at.max(*now + pause)), *incarnation);
+        let (wake, instance) = (host.wake_at().map(|at| at.max(*now + pause)), *incarnation);
         for (after, frames) in self.effects.syncs.drain(..) {
-            self.schedule.push(self.now + after, Due::Sync { node: small(node), life, frames });
+            self.schedule.push(self.now + after, Due::Sync { node: small(node), instance, frames });
         }
         self.send_all(node);
         self.set_wake(node, wake);
@@ -481,7 +481,7 @@ impl World {
             }
             Due::Wake(node) => self.waking(node as usize),
             Due::Late(happening) => self.unless_paused(*happening),
-            Due::Sync { node, life, .. } if self.incarnation(node as usize) != life => None,
+            Due::Sync { node, instance, .. } if self.incarnation(node as usize) != instance => None,
             Due::Sync { node, frames, .. } => {
                 self.unless_paused(Happening::Synced { node: node as usize, frames })
             }
@@ -557,10 +557,10 @@ impl World {
     fn arrival(&mut self, parcel: Parcel) -> Option<Incident> {
         let Parcel { from, to, connection, incarnation, cargo } = parcel;
         let (from, to) = (from as usize, to as usize);
-        let same_life = self.still_runs(to, incarnation);
+        let same_incarnation = self.still_runs(to, incarnation);
         let same_connection =
             self.network.connection(from, to) == connection && self.network.is_connected(from, to);
-        if !same_life || (self.plan.delivery == Delivery::Reliable && !same_connection) {
+        if !same_incarnation || (self.plan.delivery == Delivery::Reliable && !same_connection) {
             return None;
         }
         let envelope = match cargo {
@@ -672,12 +672,12 @@ impl World {
     pub(super) fn start(&mut self, node: usize) {
         let state = &mut self.nodes[node];
         state.incarnation += 1;
-        state.last_life += 1;
+        state.last_incarnation += 1;
         #[cfg(test)]
         if self.setup.reuses_origins {
-            state.last_life = 1;
+            state.last_incarnation = 1;
         }
-        state.host = Some(Host::new(node, state.last_life, self.network.rng().u64(..)));
+        state.host = Some(Host::new(node, state.last_incarnation, self.network.rng().u64(..)));
         self.with_host(node, |host| host.start());
     }
 
@@ -707,7 +707,8 @@ impl World {
     fn stop(&mut self, node: usize) {
         let state = &mut self.nodes[node];
         let Some(host) = state.host.take() else { return };
-        state.last_life = state.last_life.max(host.home().map_or(0, |it| it.config().incarnation));
+        state.last_incarnation =
+            state.last_incarnation.max(host.home().map_or(0, |it| it.config().incarnation));
         state.paused = false;
         state.backlog.clear();
         state.wants_wake = None;

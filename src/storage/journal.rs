@@ -54,7 +54,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 pub(super) const HANDOVER_BYTES: usize = 1 << 20;
 
 /// A place in the sequence of all appended records: how many there were, this one included. Starts
-/// anew with every [`Journal::open`].
+/// again with every [`Journal::open`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position(pub u64);
 

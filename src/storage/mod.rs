@@ -1,7 +1,7 @@
 //! Durable bytes: a locked data directory, a journal that is appended to, and snapshots.
 //!
 //! This room keeps bytes and does not know what they mean. It is blocking code with two threads of its
-//! own; the rooms above decide what a record says, and what to do when the disk is full.
+//! own; the layers above decide what a record says, and what to do when the disk is full.
 //!
 //! A [`Directory`] belongs to one process at a time. It holds small named blobs (who this node is), and
 //! the files of one [`Journal`]: segments, to which records are appended, and snapshots, each of which
@@ -20,7 +20,7 @@
 //! failed while they were written; nobody was told that they were durable, and they are cut. *Damage*,
 //! a record that cannot be read although a later record says that it had been synced: then something
 //! that was promised is gone. Nothing is cut, the file and the place are named, and a person decides:
-//! restore, salvage ([`JournalOptions::salvage`]) or start empty and let the peers fill it.
+//! restore, salvage ([`JournalOptions::salvage`]) or start empty and sync from the peers.
 //!
 //! # When the disk is full
 //!

@@ -2,7 +2,7 @@
 //!
 //! What says whose a directory is, and what its id is, is a few bytes long; losing them must not take
 //! away all the rest. The directory's id is in the header of every segment and snapshot as well, so a
-//! `format` file that is missing or damaged is made anew from those. What was damaged is moved to a
+//! `format` file that is missing or damaged is made again from those. What was damaged is moved to a
 //! folder `damaged-<n>`. The journal's files are the matter of `recovery`.
 //!
 //! What must stay true: somebody else's directory, and that of a newer version, is refused as ever. A

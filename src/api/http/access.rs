@@ -22,7 +22,7 @@ use super::{HttpSettings, dashboard};
 use crate::api::resp::settings::Password;
 use crate::net::discovery::interfaces;
 
-/// Decides who may use which routes of an [`HttpDoor`](super::HttpDoor).
+/// Decides who may use which routes of an [`HttpListener`](super::HttpListener).
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct HttpAccess {

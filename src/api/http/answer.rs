@@ -1,4 +1,4 @@
-//! What the HTTP door answers.
+//! What the HTTP listener answers.
 
 use std::time::{Duration, Instant};
 

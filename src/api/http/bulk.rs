@@ -1,4 +1,4 @@
-//! What may be very much through the HTTP door, with bounded memory: backups, both ways, and the writes that do not
+//! What may be very much through the HTTP listener, with bounded memory: backups, both ways, and the writes that do not
 //! count.
 //!
 //! A response asks for the next piece when the last one has gone to the system; a request is read as

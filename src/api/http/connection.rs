@@ -1,7 +1,7 @@
-//! Connections of the HTTP door, and what bounds them.
+//! Connections of the HTTP listener, and what bounds them.
 //!
 //! A connection has a lease: it ends when that runs out, whatever it is doing. A transfer of a backup
-//! renews it with each piece that gets through. Closing the door ends all leases within a second, so
+//! renews it with each piece that gets through. Closing the listener ends all leases within a second, so
 //! that no client who stays connected keeps a closed node in memory.
 //!
 //! Where there are as many connections as may be, the one that has asked for nothing the longest makes
@@ -39,7 +39,7 @@ const HEAD_TIME_MAX: Duration = Duration::from_secs(10);
 /// The most bytes of a request's head.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 
-/// Takes connections until the door closes.
+/// Takes connections until the listener closes.
 pub(super) async fn accept(node: Node, listener: TcpListener, shared: Arc<Shared>) {
     loop {
         let closes = async {
@@ -165,7 +165,7 @@ mod tests {
 
     use async_io::Timer;
 
-    use super::super::HttpDoor;
+    use super::super::HttpListener;
     use super::*;
     use crate::net::NodeIdentity;
     use crate::server::NodeConfig;
@@ -200,17 +200,17 @@ mod tests {
         task::block_on(async {
             let config = NodeConfig::new("test", NodeIdentity::fresh().unwrap());
             let node = Node::start(config).await.unwrap();
-            let door = HttpDoor::open(node, ([127, 0, 0, 1], 0).into()).await.unwrap();
+            let api = HttpListener::open(node, ([127, 0, 0, 1], 0).into()).await.unwrap();
             // Nobody is there to agree with, so this waits as long as it may.
-            let busy = ask(door.address(), "/agreement?within=1s").await;
-            let shared = &door.shared;
+            let busy = ask(api.address(), "/agreement?within=1s").await;
+            let shared = &api.shared;
             let open = || shared.open.load(Ordering::Acquire);
             until(|| open() == 1 && shared.idle.lock().is_empty()).await;
             let mut idle = Vec::new();
             for _ in 0..CONNECTIONS_MAX + 10 {
-                idle.push(TcpStream::connect(door.address()).await.unwrap());
+                idle.push(TcpStream::connect(api.address()).await.unwrap());
             }
-            let said = answer(ask(door.address(), "/health").await).await;
+            let said = answer(ask(api.address(), "/health").await).await;
             assert!(said.starts_with("HTTP/1.1 200"), "{said}");
             let said = answer(busy).await;
             assert!(said.starts_with("HTTP/1.1 200"), "{said}");

@@ -1,4 +1,4 @@
-//! The HTTP door: what a node says about itself, and what can be asked of it, for people, scripts and
+//! The HTTP listener: what a node says about itself, and what can be asked of it, for people, scripts and
 //! monitors.
 //!
 //! | path | answer |
@@ -67,7 +67,10 @@ pub(crate) use dashboard::{Comparer, Progress};
 #[cfg(feature = "cli")]
 pub(crate) use mounted::MountedDashboard;
 
-/// How a door is to work.
+#[deprecated(note = "renamed to `HttpListener`")]
+pub use HttpListener as HttpDoor;
+
+/// How a listener is to work.
 #[derive(Debug, Clone, Copy)]
 pub struct HttpSettings {
     /// Whether other machines may only look.
@@ -80,9 +83,9 @@ impl Default for HttpSettings {
     }
 }
 
-/// The HTTP door of one node; it closes when this is dropped, and its connections with it.
+/// The HTTP listener of one node; it closes when this is dropped, and its connections with it.
 #[derive(Debug)]
-pub struct HttpDoor {
+pub struct HttpListener {
     address: SocketAddr,
     shared: Arc<Shared>,
     /// The task that owns the listening socket.
@@ -91,11 +94,11 @@ pub struct HttpDoor {
 
 // Part of the released API. The handle only reads its address and asks the listener to close, so a
 // caller's panic cannot leave it half changed.
-impl std::panic::UnwindSafe for HttpDoor {}
-impl std::panic::RefUnwindSafe for HttpDoor {}
+impl std::panic::UnwindSafe for HttpListener {}
+impl std::panic::RefUnwindSafe for HttpListener {}
 
-impl HttpDoor {
-    /// Opens the door at `address`, with the default settings.
+impl HttpListener {
+    /// Opens the listener at `address`, with the default settings.
     ///
     /// # Errors
     /// When the address cannot be used.
@@ -103,7 +106,7 @@ impl HttpDoor {
         Self::open_with(node, address, HttpSettings::default()).await
     }
 
-    /// Opens the door at `address`.
+    /// Opens the listener at `address`.
     ///
     /// # Errors
     /// When the address cannot be used.
@@ -128,7 +131,7 @@ impl HttpDoor {
         Self::open_in(&Cluster::of(node.clone()), node, address, access).await
     }
 
-    /// Like [`HttpDoor::open_with_access`], with a dashboard that shows and controls `cluster`.
+    /// Like [`HttpListener::open_with_access`], with a dashboard that shows and controls `cluster`.
     ///
     /// # Errors
     /// When the address cannot be used.
@@ -160,7 +163,7 @@ impl HttpDoor {
         self.address
     }
 
-    /// Closes the door: requests that are being answered are finished, up to a second.
+    /// Closes the listener: requests that are being answered are finished, up to a second.
     pub async fn close(mut self) {
         self.shared.close();
         (&mut self.accepting).await;
@@ -168,11 +171,11 @@ impl HttpDoor {
     }
 }
 
-impl Drop for HttpDoor {
+impl Drop for HttpListener {
     fn drop(&mut self) {
         self.shared.close();
     }
 }
 
-/// How long a door that closes waits for answers that are under way.
+/// How long a listener that closes waits for answers that are under way.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);

@@ -35,7 +35,7 @@ impl Caller {
     }
 }
 
-/// What the connections of a door share.
+/// What the connections of a listener share.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) access: HttpAccess,
@@ -50,7 +50,7 @@ pub(super) struct Shared {
     /// Connections that wait for a request, the one that has waited the longest first.
     pub(super) idle: Mutex<VecDeque<Arc<Lease>>>,
     closing: AtomicBool,
-    /// Told when the door closes, and when a connection of a closing one has ended.
+    /// Told when the listener closes, and when a connection of a closing one has ended.
     pub(super) changed: Signal,
 }
 

@@ -10,9 +10,9 @@ use futures_lite::future;
 use super::clients::Card;
 use super::waiting::{Attempted, Place, Waiting};
 use crate::protocol::command::context::{Blocked, Context};
-use crate::protocol::command::direct::Words;
+use crate::protocol::command::direct::ArgumentList;
 use crate::protocol::command::flush::Flush;
-use crate::protocol::command::operation::{Answer, Word};
+use crate::protocol::command::operation::{Answer, Argument};
 use crate::protocol::command::task::{Step, Task, Wait};
 use crate::protocol::model::database::Database;
 use crate::protocol::wire::outcome::Outcome;
@@ -111,8 +111,8 @@ impl Blocking {
         node.requests().submit(self.client(), &Task::new(self.context, wait)).await
     }
 
-    pub(super) fn words(&self) -> Words<'_> {
-        Words(self.arguments.iter().map(|argument| Word(argument)).collect())
+    pub(super) fn words(&self) -> ArgumentList<'_> {
+        ArgumentList(self.arguments.iter().map(|argument| Argument(argument)).collect())
     }
 
     fn client(&self) -> Client {

@@ -1,4 +1,4 @@
-//! Read and reply buffers, shared by the connections of one door.
+//! Read and reply buffers, shared by the connections of one listener.
 //!
 //! A connection needs a buffer only between the moment its socket has bytes and the moment its
 //! replies are written. With ten thousand connections and one thread for them that is a handful of
@@ -17,7 +17,7 @@ use crate::lock::Mutex;
 /// a batch of this size executes in well under a millisecond.
 pub const BUFFER_BYTES: usize = 32 * 1024;
 
-/// How many buffers the pool keeps: 2 MiB at most. As many as one turn of the door serves.
+/// How many buffers the pool keeps: 2 MiB at most. As many as one turn of the listener serves.
 const BUFFERS_KEPT_MAX: usize = 64;
 
 /// How many bytes the buffers of all connections together may take beyond the usual size: 1 GiB, what

@@ -2,7 +2,7 @@
 //!
 //! Each connection has a [`Card`], shared with the register. It is updated once per batch, not per
 //! command. To close a connection from outside, its card is told to; that shuts its socket down, which
-//! shows at the door's poll like anything else that happens to a socket.
+//! shows at the listener's poll like anything else that happens to a socket.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -446,7 +446,7 @@ impl<'a> Wanted<'a> {
 enum Type {
     Normal,
     Subscriber,
-    /// Or a master: none comes to this door.
+    /// Or a master: none comes to this listener.
     Replica,
 }
 

@@ -1,12 +1,12 @@
 //! What has come to pass elsewhere and lets connections go on: one queue, and one way to wake the
-//! door's thread.
+//! listener's thread.
 //!
 //! Replies may wait for a sync of the journal, for an answer of the shard that comes later, or for
 //! peers. Whoever brings that about, on whatever thread, puts a [`Completion`] here and goes on. The
-//! door's thread is woken only if it sleeps, once for everything that has gathered until it looks: a
+//! listener's thread is woken only if it sleeps, once for everything that has gathered until it looks: a
 //! sync that lets a hundred clients go on costs one system call, and none if the thread is busy.
 //!
-//! While a sync is under way the door's thread may wait for that alone, however many sockets stir.
+//! While a sync is under way the listener's thread may wait for that alone, however many sockets stir.
 //!
 //! What must stay true: between looking for the last time and falling asleep nothing is missed. Both
 //! sides write their own flag before they read the other's, in one total order (`SeqCst`).
@@ -25,7 +25,7 @@ use crate::protocol::operation::Answer;
 use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::Holder;
 
-/// Names a connection: its place at the door, and its number, which no other connection ever has.
+/// Names a connection: its place at the listener, and its number, which no other connection ever has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Key {
     pub(super) place: usize,
@@ -51,7 +51,7 @@ pub(super) enum Completion {
     Changed(Changes),
     /// Connections were closed from outside. On Windows their sockets do not report that.
     Killed,
-    /// The door is to close: in order, or at once.
+    /// The listener is to close: in order, or at once.
     Close {
         /// Whether nothing is waited for.
         at_once: bool,
@@ -69,7 +69,7 @@ impl Completion {
     }
 }
 
-/// How many bytes of messages for subscribers may wait for the door's thread; the rest is dropped, as
+/// How many bytes of messages for subscribers may wait for the listener's thread; the rest is dropped, as
 /// subscribers are promised nothing. As much as may wait for one of them.
 const OFFERED_BYTES_MAX: usize = 32 * 1024 * 1024;
 
@@ -81,7 +81,7 @@ pub(super) struct Completions {
     queue: Mutex<Vec<Completion>>,
     /// The bytes of messages for subscribers in the queue.
     offered: AtomicUsize,
-    /// Whether the journal has changed since the door's thread looked.
+    /// Whether the journal has changed since the listener's thread looked.
     synced: AtomicBool,
     /// Told when it has.
     sync: Event,
@@ -111,7 +111,7 @@ impl Completions {
         self.rouse();
     }
 
-    /// The same for whoever has more to add, and [wakes](Self::rouse) the door's thread at the end.
+    /// The same for whoever has more to add, and [wakes](Self::rouse) the listener's thread at the end.
     pub(super) fn note(&self, completion: Completion) {
         self.queue.lock().push(completion);
     }
@@ -161,7 +161,7 @@ impl Completions {
         }
     }
 
-    /// Wakes the door's thread, if it sleeps.
+    /// Wakes the listener's thread, if it sleeps.
     pub(super) fn rouse(&self) {
         if self.asleep.swap(false, Ordering::SeqCst)
             && let Err(error) = self.waker.wake()
@@ -170,7 +170,7 @@ impl Completions {
         }
     }
 
-    /// Says that the door's thread is about to sleep, and whether something there waits for the journal;
+    /// Says that the listener's thread is about to sleep, and whether something there waits for the journal;
     /// whether it may, because nothing has come.
     pub(super) fn doze(&self, for_sync: bool) -> bool {
         self.for_sync.store(for_sync, Ordering::SeqCst);
@@ -183,7 +183,7 @@ impl Completions {
         nothing
     }
 
-    /// Says that the door's thread is awake, and takes what has come: into `taken`, and whether the
+    /// Says that the listener's thread is awake, and takes what has come: into `taken`, and whether the
     /// journal has changed.
     pub(super) fn take(&self, taken: &mut Vec<Completion>) -> bool {
         self.asleep.store(false, Ordering::SeqCst);
@@ -247,7 +247,7 @@ mod tests {
         thread.join().unwrap();
     }
 
-    /// Only a short answer that has come alone is handed to who stands in; all else stays for the door's thread.
+    /// Only a short answer that has come alone is handed to who stands in; all else stays for the listener's thread.
     #[test]
     fn what_is_not_lone_and_short_stays() {
         let poll = Poll::new().unwrap();

@@ -2,7 +2,7 @@
 //!
 //! A connection never waits by itself. It is read from when its socket has something and nothing
 //! keeps it from being answered; what was read is executed in a batch with that of others; then
-//! [`Connection::go_on`] sends what may leave and says what the door's thread has to do.
+//! [`Connection::go_on`] sends what may leave and says what the listener's thread has to do.
 
 use std::io::{self, ErrorKind, Read};
 use std::net::Shutdown;
@@ -65,7 +65,7 @@ enum Next {
     Leave,
 }
 
-/// What the door's thread has to do for a connection.
+/// What the listener's thread has to do for a connection.
 #[derive(Debug, PartialEq)]
 pub(super) enum Turn {
     /// Nothing: something will happen to its socket, or a completion will come.

@@ -1,6 +1,6 @@
 //! What `INFO` tells: facts and counters, in the sections and spelling that tools for Redis read.
 //!
-//! `redis_version` is the version of Redis whose commands this door follows, because clients choose
+//! `redis_version` is the version of Redis whose commands this listener follows, because clients choose
 //! by it what to send; `server_name` and `quorumor_version` say who really answers. What does not
 //! exist here is left out rather than reported as zero, except for the few lines that client
 //! libraries and redis-cli wait for, such as `loading`. The section `Gossip` is our own.
@@ -16,7 +16,7 @@ use crate::server::{Node, Status};
 use crate::system;
 use crate::text::printable;
 
-/// The version of Redis whose texts and commands this door follows.
+/// The version of Redis whose texts and commands this listener follows.
 pub(super) const REDIS_VERSION: &str = "7.0.15";
 
 /// The names of the sections, in their order.

@@ -2,7 +2,7 @@
 //!
 //! From the socket inwards:
 //!
-//! - [`door`] listens; its thread, `porter`, serves all connections turn by turn: read from all, execute
+//! - [`listener`] listens; its thread, `event_loop`, serves all connections turn by turn: read from all, execute
 //!   everything in one batch, write to all. `connection` is one of them, `outgoing` what it still has to
 //!   say, `completions` what lets it go on when it had to wait. `timing` measures its latency.
 //! - [`parse`] makes requests of bytes, within limits; `words` does so for lines typed by a person.
@@ -49,10 +49,11 @@ mod completions;
 mod config;
 mod connection;
 pub mod describe;
-pub mod door;
+mod event_loop;
 mod failover;
 mod info;
 mod keys;
+pub mod listener;
 mod loading;
 mod mark;
 mod monitor;
@@ -62,7 +63,6 @@ mod ordered;
 mod outgoing;
 mod own;
 pub mod parse;
-mod porter;
 mod pubsub;
 mod rate;
 mod recorder;
@@ -86,3 +86,6 @@ mod tools;
 mod transaction;
 mod waiting;
 mod words;
+
+#[deprecated(note = "renamed to `listener`")]
+pub use listener as door;

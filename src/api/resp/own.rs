@@ -15,7 +15,7 @@ use super::reply::Replies;
 use super::session::{Next, Session, Until, Wait};
 use crate::protocol::id::ShardId;
 use crate::protocol::shard::Shard;
-use crate::protocol::why::{Loser, Standing, Why, Writer};
+use crate::protocol::why::{Loser, Why, Winner, Writer};
 use crate::protocol::wire::outcome::Written;
 use crate::server::requests::Requests;
 use crate::server::requests::batch::Batch;
@@ -146,7 +146,7 @@ fn reply_why(key: &[u8], shard: ShardId, marks: Marks, why: &Why, replies: &mut 
     replies.bulk("winner");
     match &why.winner {
         None => replies.null(),
-        Some(Standing { stamp, dot, writer, bytes, ago }) => {
+        Some(Winner { stamp, dot, writer, bytes, ago }) => {
             replies.map(6);
             replies.bulk("stamp");
             replies.bulk(marks.format(Written { shard, stamp: *stamp, dot: *dot }));
@@ -189,7 +189,7 @@ fn reply_writer(writer: &Writer, replies: &mut Replies) {
     replies.bulk("node");
     match &writer.node {
         Some((node, _)) => replies.bulk(node.to_string()),
-        // A former life of somebody, or of nobody who is known here.
+        // A former incarnation of somebody, or of nobody who is known here.
         None => replies.null(),
     }
     replies.bulk("name");

@@ -1,6 +1,6 @@
 //! Who has subscribed to what, and the commands for that.
 //!
-//! A message reaches the subscribers at this door straight away and those at other peers through the
+//! A message reaches the subscribers at this listener straight away and those at other peers through the
 //! node; `PUBLISH` answers how many there are here, as a Redis cluster does. Delivery is at most once.
 //! A subscriber that does not keep up is closed by the same measure as in Redis (`connection`).
 //!
@@ -28,7 +28,7 @@ use crate::server::rpc::redis::{SubscriptionQuery, Tally};
 /// Marks the channel of a [`Published`] as a shard channel. No UTF-8 text begins like this.
 const SHARD_PREFIX: &[u8] = b"\xff\0shard\0";
 
-/// The most bytes that all subscriptions of a door take together; Redis has no bound.
+/// The most bytes that all subscriptions of a listener take together; Redis has no bound.
 const TABLE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// About how many bytes a subscription takes beside its name.
@@ -126,7 +126,7 @@ impl Subscribed {
     }
 }
 
-/// What all clients of a door have subscribed to.
+/// What all clients of a listener have subscribed to.
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions(Mutex<Table>);
 
@@ -340,13 +340,13 @@ mod tests {
     /// end.
     #[test]
     fn the_books_are_kept() {
-        let mut dice = fastrand::Rng::with_seed(7);
+        let mut random = fastrand::Rng::with_seed(7);
         let mut table = Table::default();
         let mut model = BTreeSet::new();
         for _ in 0..5_000 {
-            let topic = if dice.bool() { Topic::Channel } else { Topic::Pattern };
-            let name = Name::from(&b"abcdef"[..dice.usize(0..6)]);
-            let key = Key { place: 0, id: dice.u64(0..4) };
+            let topic = if random.bool() { Topic::Channel } else { Topic::Pattern };
+            let name = Name::from(&b"abcdef"[..random.usize(0..6)]);
+            let key = Key { place: 0, id: random.u64(0..4) };
             let entry = (topic == Topic::Channel, name.clone(), key.id);
             if model.contains(&entry) {
                 table.remove(topic, &name, key);

@@ -180,25 +180,25 @@ impl Ours {
 }
 
 /// What a word of a template stands for.
-fn word(template: &str, dice: &mut fastrand::Rng) -> Option<String> {
-    let one = |dice: &mut fastrand::Rng, of: &[&str]| of[dice.usize(..of.len())].to_owned();
+fn word(template: &str, random: &mut fastrand::Rng) -> Option<String> {
+    let one = |random: &mut fastrand::Rng, of: &[&str]| of[random.usize(..of.len())].to_owned();
     Some(match template {
-        "KEY" => one(dice, &["a", "b", "c"]),
-        "NAME" => one(dice, &["x", "y", "z", "xx", ""]),
-        "TEXT" => one(dice, &["1", "-7", "2.5", "word", "", "9223372036854775807", "x"]),
-        "NUMBER" => one(dice, &["0", "1", "-1", "2", "-3", "5", "100", "x", "", "-100"]),
-        "BIT" => one(dice, &["0", "1", "1", "1", "2"]),
-        "PLACE" => one(dice, &["0", "1", "7", "8", "13", "50", "-1", "4294967296"]),
-        "FLOAT" => one(dice, &["0.5", "-1.25", "3", "1e2", "x", "inf", "nan", "-inf"]),
-        "SCORE" => one(dice, &["0", "1", "-1.5", "2.5", "inf", "x", "3"]),
-        "BOUND" => one(dice, &["-inf", "+inf", "0", "(1", "2.5", "x", "(-1.5"]),
-        "LEX" => one(dice, &["-", "+", "[x", "(x", "[y", "(z", "x"]),
-        "TIME" => one(dice, &["4000000000", "4100000000000", "-1", "0", "x", "5000000000"]),
+        "KEY" => one(random, &["a", "b", "c"]),
+        "NAME" => one(random, &["x", "y", "z", "xx", ""]),
+        "TEXT" => one(random, &["1", "-7", "2.5", "word", "", "9223372036854775807", "x"]),
+        "NUMBER" => one(random, &["0", "1", "-1", "2", "-3", "5", "100", "x", "", "-100"]),
+        "BIT" => one(random, &["0", "1", "1", "1", "2"]),
+        "PLACE" => one(random, &["0", "1", "7", "8", "13", "50", "-1", "4294967296"]),
+        "FLOAT" => one(random, &["0.5", "-1.25", "3", "1e2", "x", "inf", "nan", "-inf"]),
+        "SCORE" => one(random, &["0", "1", "-1.5", "2.5", "inf", "x", "3"]),
+        "BOUND" => one(random, &["-inf", "+inf", "0", "(1", "2.5", "x", "(-1.5"]),
+        "LEX" => one(random, &["-", "+", "[x", "(x", "[y", "(z", "x"]),
+        "TIME" => one(random, &["4000000000", "4100000000000", "-1", "0", "x", "5000000000"]),
         other if other.starts_with('?') => {
-            if dice.bool() {
+            if random.bool() {
                 return None;
             }
-            return word(&other[1..], dice);
+            return word(&other[1..], random);
         }
         other => other.to_owned(),
     })
@@ -362,16 +362,17 @@ fn strong_mode_means_what_redis_means() {
     for seed in 0..rounds {
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
         let now = now.as_millis() as u64;
-        let mut dice = fastrand::Rng::with_seed(seed);
+        let mut random = fastrand::Rng::with_seed(seed);
         let mut ours = Ours { store: Store::new(1), lamport: 0 };
         redis.ask(b"*1\r\n$8\r\nflushall\r\n");
         let mut story = Vec::new();
         // Few kinds of commands at a time: else hardly any finds a value of its kind.
-        let kinds: Vec<_> = (0..dice.usize(8..40)).map(|_| dice.usize(..TEMPLATES.len())).collect();
+        let kinds: Vec<_> =
+            (0..random.usize(8..40)).map(|_| random.usize(..TEMPLATES.len())).collect();
         for _ in 0..400 {
-            let (template, together) = TEMPLATES[kinds[dice.usize(..kinds.len())]];
+            let (template, together) = TEMPLATES[kinds[random.usize(..kinds.len())]];
             let words = template.split(' ');
-            let words: Vec<String> = words.filter_map(|it| word(it, &mut dice)).collect();
+            let words: Vec<String> = words.filter_map(|it| word(it, &mut random)).collect();
             let mut request = format!("*{}\r\n", words.len());
             words.iter().for_each(|it| request += &format!("${}\r\n{it}\r\n", it.len()));
             story.push(words.join(" "));

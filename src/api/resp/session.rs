@@ -2,7 +2,7 @@
 //!
 //! `Session::run` executes everything that has been read, in order, and writes the replies into one
 //! buffer. It never waits: where a command must (`WAIT`), or where the replies should leave before
-//! more is executed, it stops and says so, and the door's thread comes back afterwards. The way into
+//! more is executed, it stops and says so, and the listener's thread comes back afterwards. The way into
 //! the shard, the batch, is handed in, so that many clients share it; it is bounded in commands and in
 //! time, and what each client executes in it by the bytes of its replies.
 //!

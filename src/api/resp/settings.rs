@@ -1,6 +1,6 @@
-//! What the operator has decided about this door before it opened.
+//! What the operator has decided about this listener before it opened.
 //!
-//! The few settings that change afterwards are kept by `door`, and `config` tells of all of them. The
+//! The few settings that change afterwards are kept by `listener`, and `config` tells of all of them. The
 //! password is not kept: only a keyed hash of it is.
 
 use ring::hmac;
@@ -13,7 +13,7 @@ pub const CLIENTS_MAX: usize = 10_000;
 pub use crate::protocol::command::parse::PATTERN_BYTES_MAX;
 pub(super) use crate::protocol::command::parse::{NOT_SMALL, PATTERN_TOO_LONG};
 
-/// What the operator has decided about this door.
+/// What the operator has decided about this listener.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// What clients must give with `AUTH` or `HELLO`, if anything.

@@ -26,7 +26,7 @@ use crate::server::redis::RedisListener;
 use crate::server::rpc::redis::{SubscriptionQuery, Tally};
 use crate::server::{Answers, Listener, Node};
 
-/// What all connections of one door share.
+/// What all connections of one listener share.
 pub struct Shared {
     pub(super) node: Node,
     pub(super) settings: Settings,
@@ -79,7 +79,7 @@ impl Shared {
         });
     }
 
-    /// The node behind the door.
+    /// The node behind the listener.
     pub fn node(&self) -> &Node {
         &self.node
     }
@@ -89,7 +89,7 @@ impl Shared {
         &self.settings
     }
 
-    /// Where the door listens.
+    /// Where the listener listens.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -142,7 +142,7 @@ pub(super) fn is_cluster(shared: &Shared) -> bool {
     shared.node().layout().is_some()
 }
 
-/// What was counted at this door since it opened or since `CONFIG RESETSTAT`.
+/// What was counted at this listener since it opened or since `CONFIG RESETSTAT`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counters {
     /// Connections accepted.

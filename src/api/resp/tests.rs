@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use async_std::task;
 
-use super::door::Door;
+use super::listener::RespListener;
 use super::settings::{Password, Settings};
 use crate::net::NodeIdentity;
 use crate::protocol::cell::{KEY_BYTES_MAX, VALUE_BYTES_MAX, WRITE_BYTES_MAX};
@@ -29,15 +29,15 @@ fn node(peers: Vec<SocketAddr>) -> Node {
     task::block_on(Node::start(config)).unwrap()
 }
 
-fn open_at(node: &Node, settings: Settings) -> Door {
-    Door::open(node.clone(), SocketAddr::from(([127, 0, 0, 1], 0)), settings).unwrap()
+fn open_at(node: &Node, settings: Settings) -> RespListener {
+    RespListener::open(node.clone(), SocketAddr::from(([127, 0, 0, 1], 0)), settings).unwrap()
 }
 
-fn open(settings: Settings) -> Door {
+fn open(settings: Settings) -> RespListener {
     open_at(&node(Vec::new()), settings)
 }
 
-fn with_password() -> Door {
+fn with_password() -> RespListener {
     open(Settings { password: Some(Password::new(b"secret")), ..Settings::default() })
 }
 
@@ -45,8 +45,8 @@ fn with_password() -> Door {
 struct Client(TcpStream);
 
 impl Client {
-    fn to(door: &Door) -> Self {
-        let stream = TcpStream::connect(door.address()).unwrap();
+    fn to(listener: &RespListener) -> Self {
+        let stream = TcpStream::connect(listener.address()).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         stream.set_write_timeout(Some(PATIENCE)).unwrap();
         Self(stream)
@@ -115,8 +115,8 @@ fn until(what: &str, mut so: impl FnMut() -> bool) {
 /// Story: values are set, read, counted and deleted, also within one pipeline.
 #[test]
 fn values_come_and_go() {
-    let door = open(Settings::default());
-    Client::to(&door)
+    let listener = open(Settings::default());
+    Client::to(&listener)
         .says("GET k", "$-1\r\n")
         .says("SET k v", "+OK\r\n")
         .says("GET k", "$1\r\nv\r\n")
@@ -145,7 +145,7 @@ fn values_come_and_go() {
 /// Story: options of SET are read as Redis reads them, and those that cannot be served say why.
 #[test]
 fn set_has_options() {
-    let door = open(Settings::default());
+    let listener = open(Settings::default());
     let strong = |what: &str| {
         format!(
             "-NEEDSSTRONG '{what}' depends on the key's current value, and two peers could decide \
@@ -154,7 +154,7 @@ fn set_has_options() {
         )
     };
     let syntax = "-ERR syntax error\r\n";
-    Client::to(&door)
+    Client::to(&listener)
         .says("SET k v KEEPTTL", "+OK\r\n")
         .says("SET k w NX", &strong("SET ... NX"))
         .says("SET k w xx", &strong("SET ... XX"))
@@ -179,9 +179,9 @@ fn set_has_options() {
 /// Story: a scan tells every key once, filters as asked, and refuses what is no scan.
 #[test]
 fn keys_are_scanned() {
-    let door = open(Settings::default());
+    let listener = open(Settings::default());
     let (long, too_long) = ("x".repeat(4097), "-ERR pattern is longer than 4096 bytes\r\n");
-    let mut client = Client::to(&door);
+    let mut client = Client::to(&listener);
     for n in 0..25 {
         client.says(&format!("SET k{n:02} v"), "+OK\r\n");
     }
@@ -210,8 +210,8 @@ fn keys_are_scanned() {
 /// Story: the small commands answer as in Redis.
 #[test]
 fn small_talk() {
-    let door = open(Settings::default());
-    Client::to(&door)
+    let listener = open(Settings::default());
+    Client::to(&listener)
         .says("PING", "+PONG\r\n")
         .says("ping hello", "$5\r\nhello\r\n")
         .says("PING a b", "-ERR wrong number of arguments for 'ping' command\r\n")
@@ -254,7 +254,7 @@ fn small_talk() {
 /// Story: HELLO agrees on a version, and everything after it is written in that version.
 #[test]
 fn versions_are_agreed_on() {
-    let door = open(Settings::default());
+    let listener = open(Settings::default());
     let rest = |id: &str| {
         format!(
             "$2\r\nid\r\n:{id}\r\n$4\r\nmode\r\n$10\r\nstandalone\r\n$4\r\nrole\r\n$6\r\nmaster\r\n\
@@ -262,7 +262,7 @@ fn versions_are_agreed_on() {
         )
     };
     let head = "$6\r\nserver\r\n$8\r\nquorumor\r\n$7\r\nversion\r\n$6\r\n7.0.15\r\n$5\r\nproto\r\n";
-    Client::to(&door)
+    Client::to(&listener)
         .says("HELLO", &format!("*14\r\n{head}:2\r\n{}", rest("1")))
         .says("HELLO 4", "-NOPROTO unsupported protocol version\r\n")
         .says("HELLO x", "-ERR Protocol version is not an integer or out of range\r\n")
@@ -277,7 +277,7 @@ fn versions_are_agreed_on() {
         .says("RESET", "+RESET\r\n")
         .says("GET nokey", "$-1\r\n")
         .says("CLIENT GETNAME", "$-1\r\n");
-    Client::to(&door).says(
+    Client::to(&listener).says(
         "HELLO 3 AUTH a b",
         "-WRONGPASS invalid username-password pair or user is disabled.\r\n",
     );
@@ -286,10 +286,10 @@ fn versions_are_agreed_on() {
 /// Story: without the password nothing is told; with it, everything is.
 #[test]
 fn passwords_are_asked_for() {
-    let door = with_password();
+    let listener = with_password();
     let denied = "-NOAUTH Authentication required.\r\n";
     let wrong = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
-    Client::to(&door)
+    Client::to(&listener)
         .says("GET k", denied)
         .says("PING", denied)
         .says("CLIENT ID", denied)
@@ -309,9 +309,9 @@ fn passwords_are_asked_for() {
         .says("PING", denied)
         .says("AUTH default secret", "+OK\r\n")
         .says("PING", "+PONG\r\n");
-    let mut client = Client::to(&door);
+    let mut client = Client::to(&listener);
     client.send("HELLO 3 AUTH default secret\r\n").hears("%7\r\n", "HELLO with AUTH");
-    assert_eq!(door.counters().authentication_failures, 4);
+    assert_eq!(listener.counters().authentication_failures, 4);
     let open = open(Settings::default());
     Client::to(&open)
         .says("AUTH x", "-ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?\r\n")
@@ -322,18 +322,18 @@ fn passwords_are_asked_for() {
 /// Story: a client that has not given the password sends little, and hears so.
 #[test]
 fn strangers_are_held_short() {
-    let door = with_password();
-    let mut client = Client::to(&door);
+    let listener = with_password();
+    let mut client = Client::to(&listener);
     client
         .send("*11\r\n")
         .hears("-ERR Protocol error: unauthenticated multibulk length\r\n", "count")
         .is_closed();
-    let mut client = Client::to(&door);
+    let mut client = Client::to(&listener);
     client
         .send("*1\r\n$16385\r\n")
         .hears("-ERR Protocol error: unauthenticated bulk length\r\n", "length")
         .is_closed();
-    let mut client = Client::to(&door);
+    let mut client = Client::to(&listener);
     client
         .says("AUTH secret", "+OK\r\n")
         .send(format!("*1\r\n$16385\r\n{}\r\n", "x".repeat(16_385)));
@@ -344,8 +344,8 @@ fn strangers_are_held_short() {
 /// asked before them is answered first.
 #[test]
 fn malformed_requests_end_the_connection() {
-    let door = open(Settings::default());
-    let mut bystander = Client::to(&door);
+    let listener = open(Settings::default());
+    let mut bystander = Client::to(&listener);
     for (bytes, error) in [
         ("*4294967295\r\n".to_owned(), "invalid multibulk length"),
         ("*1\r\n$4294967295\r\n".to_owned(), "invalid bulk length"),
@@ -355,22 +355,22 @@ fn malformed_requests_end_the_connection() {
         ("get \"a\r\n".to_owned(), "unbalanced quotes in request"),
         (format!("*1\r\n$1{}", "0".repeat(70_000)), "too big bulk count string"),
     ] {
-        let mut client = Client::to(&door);
+        let mut client = Client::to(&listener);
         let text = format!("+PONG\r\n-ERR Protocol error: {error}\r\n");
         client.send("PING\r\n").send(&bytes).hears(&text, error).is_closed();
         bystander.says("PING", "+PONG\r\n");
     }
-    assert_eq!(door.counters().protocol_errors, 7);
-    let mut browser = Client::to(&door);
+    assert_eq!(listener.counters().protocol_errors, 7);
+    let mut browser = Client::to(&listener);
     browser.send("POST / HTTP/1.1\r\nHost: x\r\n\r\n").is_closed();
-    until("everybody else leaves", || door.clients() == 1);
+    until("everybody else leaves", || listener.clients() == 1);
 }
 
 /// Story: the register shows who is connected and closes whom it is told to.
 #[test]
 fn clients_are_listed_and_closed() {
-    let door = open(Settings::default());
-    let (mut one, mut two) = (Client::to(&door), Client::to(&door));
+    let listener = open(Settings::default());
+    let (mut one, mut two) = (Client::to(&listener), Client::to(&listener));
     one.says("CLIENT SETNAME first", "+OK\r\n")
         .says(
             "CLIENT SETNAME \"a b\"",
@@ -417,14 +417,14 @@ fn clients_are_listed_and_closed() {
         .says("CLIENT KILL ID 1", ":1\r\n");
     one.is_closed();
     two.says("CLIENT KILL ID 2 SKIPME no", ":1\r\n").is_closed();
-    until("both leave", || door.clients() == 0);
+    until("both leave", || listener.clients() == 0);
 }
 
 /// Story: a client may do without replies.
 #[test]
 fn replies_can_be_switched_off() {
-    let door = open(Settings::default());
-    Client::to(&door)
+    let listener = open(Settings::default());
+    Client::to(&listener)
         .says("CLIENT REPLY SKIP\r\nPING\r\nPING again", "$5\r\nagain\r\n")
         .says(
             "CLIENT REPLY OFF\r\nPING\r\nFOO\r\nSET k v\r\nCLIENT REPLY SKIP\r\nCLIENT REPLY ON",
@@ -438,8 +438,8 @@ fn replies_can_be_switched_off() {
 /// Story: INFO has the sections that were asked for, and says what this server is.
 #[test]
 fn facts_are_told() {
-    let door = open(Settings::default());
-    let mut client = Client::to(&door);
+    let listener = open(Settings::default());
+    let mut client = Client::to(&listener);
     client.says("SET k v", "+OK\r\n");
     let all = client.asks("INFO");
     for heading in
@@ -469,22 +469,22 @@ fn facts_are_told() {
 /// Story: one client too many is told so.
 #[test]
 fn clients_are_limited() {
-    let door = open(Settings { clients_max: 2, ..Settings::default() });
-    let (mut one, mut two) = (Client::to(&door), Client::to(&door));
+    let listener = open(Settings { clients_max: 2, ..Settings::default() });
+    let (mut one, mut two) = (Client::to(&listener), Client::to(&listener));
     one.says("PING", "+PONG\r\n");
     two.says("PING", "+PONG\r\n");
-    Client::to(&door).hears("-ERR max number of clients reached\r\n", "a third").is_closed();
+    Client::to(&listener).hears("-ERR max number of clients reached\r\n", "a third").is_closed();
     drop(two);
-    until("one leaves", || door.clients() == 1);
-    Client::to(&door).says("PING", "+PONG\r\n");
-    assert_eq!(door.counters().rejected, 1);
+    until("one leaves", || listener.clients() == 1);
+    Client::to(&listener).says("PING", "+PONG\r\n");
+    assert_eq!(listener.counters().rejected, 1);
 }
 
 /// Story: requests that come a byte at a time, or thousands at once, are answered in order.
 #[test]
 fn any_pace_will_do() {
-    let door = open(Settings::default());
-    let mut client = Client::to(&door);
+    let listener = open(Settings::default());
+    let mut client = Client::to(&listener);
     for byte in b"*2\r\n$4\r\nECHO\r\n$2\r\nhi\r\nPING\r\n" {
         client.send([*byte]);
     }
@@ -504,9 +504,9 @@ fn any_pace_will_do() {
 /// while its replies wait.
 #[test]
 fn a_client_that_never_reads_is_left_alone() {
-    let door = open(Settings::default());
+    let listener = open(Settings::default());
     let value = "v".repeat(1 << 20);
-    let mut deaf = Client::to(&door);
+    let mut deaf = Client::to(&listener);
     deaf.says(&format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}", value.len()), "+OK\r\n");
     // More replies than two sockets' buffers hold by far; and requests until the kernel takes no more.
     deaf.0.set_nonblocking(true).unwrap();
@@ -527,22 +527,22 @@ fn a_client_that_never_reads_is_left_alone() {
             }
         }
     }
-    Client::to(&door).says("PING", "+PONG\r\n");
-    assert!(door.counters().commands < 10_000);
+    Client::to(&listener).says("PING", "+PONG\r\n");
+    assert!(listener.counters().commands < 10_000);
     drop(deaf);
-    until("it leaves", || door.clients() <= 1);
+    until("it leaves", || listener.clients() <= 1);
 }
 
-/// Story: a closing door lets what it has read be answered, then closes every connection, also one
+/// Story: a closing listener lets what it has read be answered, then closes every connection, also one
 /// that waits, and is closed for newcomers.
 #[test]
 fn the_door_closes_cleanly() {
-    let door = open(Settings::default());
-    let address = door.address();
-    let (mut idle, mut waiting) = (Client::to(&door), Client::to(&door));
+    let listener = open(Settings::default());
+    let address = listener.address();
+    let (mut idle, mut waiting) = (Client::to(&listener), Client::to(&listener));
     idle.says("PING", "+PONG\r\n");
     waiting.says("SET k v\r\nECHO before\r\nWAIT 1 0", "+OK\r\n$6\r\nbefore\r\n");
-    task::block_on(door.close());
+    task::block_on(listener.close());
     idle.is_closed();
     waiting.is_closed();
     assert!(TcpStream::connect(address).is_err());
@@ -551,23 +551,23 @@ fn the_door_closes_cleanly() {
 /// Story: who waits for ever is counted as one who does, and leaving ends it.
 #[test]
 fn leaving_ends_a_wait() {
-    let door = open(Settings::default());
-    let (mut waiting, mut other) = (Client::to(&door), Client::to(&door));
+    let listener = open(Settings::default());
+    let (mut waiting, mut other) = (Client::to(&listener), Client::to(&listener));
     waiting.says("SET k v\r\nWAIT 1 0", "+OK\r\n");
     until("it waits", || other.asks("INFO clients").contains("blocked_clients:1\r\n"));
     assert_eq!(other.asks("CLIENT LIST").matches(" flags=b ").count(), 1);
     drop(waiting);
     until("it is gone", || other.asks("INFO clients").contains("blocked_clients:0\r\n"));
     drop(other);
-    until("it leaves", || door.clients() == 0);
+    until("it leaves", || listener.clients() == 0);
 }
 
-/// Story: who sends a lone answer in place of the door's thread wakes it for the requests that have waited behind that.
+/// Story: who sends a lone answer in place of the listener's thread wakes it for the requests that have waited behind that.
 #[test]
 fn requests_behind_a_lone_answer_go_on() {
-    let (_nodes, doors) = pubsub_tests::strong_pair();
-    for door in &doors {
-        let mut client = Client::to(door);
+    let (_nodes, listeners) = pubsub_tests::strong_pair();
+    for listener in &listeners {
+        let mut client = Client::to(listener);
         for _ in 0..50 {
             // A write waits for the read before it, and nothing more stirs the socket.
             client

@@ -31,7 +31,9 @@ use crate::protocol::command::script::Script;
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::message::Published;
 use crate::protocol::model::database::Database;
-use crate::protocol::operation::{Answer, BATCH_MAX, Keys, Mode, Operation, Version, Why, Word};
+use crate::protocol::operation::{
+    Answer, Argument, BATCH_MAX, Keys, Mode, Operation, Version, Why,
+};
 use crate::protocol::wire::outcome::Outcome;
 use crate::server::requests::Client;
 use crate::server::requests::batch::{Batch, Submitted};
@@ -168,7 +170,8 @@ impl Transaction {
         if self.watched.lock().keys.len() + keys.len() > WATCHED_MAX {
             return refuse(replies, "ERR too many keys are watched");
         }
-        let operation = Operation::Keys(Keys::Versions(keys.iter().map(|key| Word(key)).collect()));
+        let operation =
+            Operation::Keys(Keys::Versions(keys.iter().map(|key| Argument(key)).collect()));
         let task = Task::new(context, Step::Operation(operation));
         let submitted = batch.submit(client, &task, || shared.answers().token());
         let watched = Arc::clone(&self.watched);
@@ -411,6 +414,6 @@ fn refuse(replies: &mut Replies, error: &str) -> bool {
 /// The steps as one task.
 fn together<'a>(context: Context, steps: Vec<Step<'a>>, watched: &'a Watched) -> Task<'a> {
     let watched =
-        watched.keys.iter().map(|(database, key, version)| (*database, Word(key), *version));
+        watched.keys.iter().map(|(database, key, version)| (*database, Argument(key), *version));
     Task::new(context, Step::Batch { watched: watched.collect(), steps })
 }

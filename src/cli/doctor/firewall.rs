@@ -32,7 +32,7 @@ pub(super) fn firewall(listen: SocketAddr) -> Vec<Finding> {
     }
     let mut chains = iptables_chains(&iptables);
     let managed = !chains.is_empty();
-    // What `iptables` has made is told by both, and mended by its own words.
+    // What `iptables` has made is told by both, and repaired by its own words.
     let own = |chain: &Chain| !(managed && chain.table == "ip filter" && chain.name == "INPUT");
     chains.extend(nft_chains(&nft).into_iter().filter(own));
     let manager = if nft.contains("ufw-") || iptables.contains("ufw-") {

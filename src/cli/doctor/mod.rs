@@ -123,7 +123,7 @@ pub fn run(args: &DoctorArgs) -> Exit {
     };
     let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let listen = settings.listen();
-    let doors = [
+    let listeners = [
         ("redis port", "--resp", settings.resp.unwrap_or_else(|| local(RESP_PORT))),
         ("http port", "--http", settings.http.unwrap_or_else(|| local(HTTP_PORT))),
     ];
@@ -142,7 +142,7 @@ pub fn run(args: &DoctorArgs) -> Exit {
     let has_node = data.and_then(crate::storage::lock_holder).is_some();
     findings.push(network::udp_port(listen, has_node));
     findings.extend(
-        doors.map(|(check, flag, address)| network::tcp_port(check, flag, address, has_node)),
+        listeners.map(|(check, flag, address)| network::tcp_port(check, flag, address, has_node)),
     );
     findings.extend(network::cards(listen));
     findings.extend(firewall::firewall(listen));

@@ -17,7 +17,7 @@ use super::exit::print;
 use super::settings::{PeerAddress, Settings, parse};
 use super::shutdown::Shutdown;
 use super::{Exit, invite, node};
-use crate::api::http::{HttpAccess, HttpDoor};
+use crate::api::http::{HttpAccess, HttpListener};
 use crate::classroom::Site;
 use crate::net::invitation::Code;
 use crate::server::Cluster;
@@ -164,7 +164,8 @@ async fn serve(
     shutdown: Shutdown,
 ) -> Result<Exit, Exit> {
     let node = cluster.nodes().first().expect("both kinds of cluster have a node");
-    let open = |address| HttpDoor::open_in(cluster, node.clone(), address, HttpAccess::default());
+    let open =
+        |address| HttpListener::open_in(cluster, node.clone(), address, HttpAccess::default());
     let http = bind("--http", args.http, Ipv4Addr::LOCALHOST, HTTP_PORT, open).await?;
     invite::offer(&http, node, settings);
     let listener =

@@ -173,11 +173,11 @@ impl Endpoint {
         let socket = self.connect().map_err(|cause| self.unreachable(cause))?;
         let stream = self.wrap(&socket).map_err(|cause| self.unreachable(cause))?;
         let mut connection = Connection { endpoint: self.clone(), stream, parser: Parser::new() };
-        let greeting = match &self.password {
+        let handshake_for = match &self.password {
             Some(password) => command("AUTH", (&self.user, password)),
             None => cmd("PING"),
         };
-        match connection.query::<Value>(&greeting) {
+        match connection.query::<Value>(&handshake_for) {
             // Only the code is shown: a server that does not know AUTH repeats the arguments.
             Err(Error::Refused { side, reply }) if self.password.is_some() => {
                 let code = reply.split(' ').next().unwrap_or_default();

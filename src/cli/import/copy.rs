@@ -285,7 +285,7 @@ impl Copier<'_> {
             Kind::Set => self.copy_scanned(key, "SSCAN"),
             _ => self.copy_scanned(key, "ZSCAN"),
         }?;
-        // After an eviction between two pages, the later ones have created the key anew.
+        // After an eviction between two pages, the later ones have created the key again.
         let count = key.kind.length(&key.name);
         let (length, held) = (self.source.query(&count)?, self.target.query(&count)?);
         if held < length {

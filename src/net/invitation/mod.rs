@@ -154,11 +154,12 @@ pub(crate) async fn redeem(
     name: &str,
     addresses: &[SocketAddr],
 ) -> Result<(SocketAddr, Vec<u8>), Refused> {
-    let spawn = |address: &SocketAddr| task::spawn(timeout(CONNECT_TIME, greet(*address, code)));
+    let spawn =
+        |address: &SocketAddr| task::spawn(timeout(CONNECT_TIME, handshake(*address, code)));
     // By id, since an inviter may have several addresses.
     let mut inviters = BTreeMap::new();
-    for greeted in addresses.iter().map(spawn).collect::<Vec<_>>() {
-        if let Ok((id, session)) = greeted.await {
+    for peer_hello in addresses.iter().map(spawn).collect::<Vec<_>>() {
+        if let Ok((id, session)) = peer_hello.await {
             inviters.entry(id).or_insert(session);
         }
     }
@@ -187,7 +188,7 @@ pub(crate) async fn browse(mut listen: SocketAddr) -> Vec<SocketAddr> {
 }
 
 /// The guest's part of messages 1 and 2. Returns the inviter's id.
-async fn greet(address: SocketAddr, code: Code) -> io::Result<([u8; 8], Session)> {
+async fn handshake(address: SocketAddr, code: Code) -> io::Result<([u8; 8], Session)> {
     let mut stream = TcpStream::connect(address).await?;
     let (exchange, own) = start(Side::Guest, code);
     send(&mut stream, &[MAGIC, &code.name(), &own].concat()).await?;

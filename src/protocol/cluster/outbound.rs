@@ -39,7 +39,7 @@ impl Outbound {
         accepts_stale: bool,
         token: Token,
         task: &Task<'_>,
-        dice: u64,
+        random: u64,
     ) -> Option<Outcome> {
         let kind = match (task.step.is_write(), accepts_stale) {
             (true, _) => CallKind::Write,
@@ -47,7 +47,7 @@ impl Outbound {
             (false, false) => CallKind::Read,
         };
         let call = |task: &Task<'_>| Call { operation: task.encode(false), kind };
-        match split(self.layout, task, dice) {
+        match split(self.layout, task, random) {
             Split::Refused(failure) => return Some(Outcome::failed(failure)),
             Split::One(shard) => self.push(client, shard, call(task), Asker { token, part: None }),
             Split::Many(parts, gather) => {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::layout::Layout;
 use crate::protocol::command::operation::{
-    ANSWER_BYTES_MAX, Answer, Keys, Operation, Refused, Text, Word,
+    ANSWER_BYTES_MAX, Answer, Argument, Keys, Operation, Refused, Text,
 };
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::id::ShardId;
@@ -50,9 +50,9 @@ fn cursor_shard(cursor: u64) -> ShardId {
     ShardId((cursor % (1 << CURSOR_SHARD_BITS)) as u16)
 }
 
-/// Decides where `task` goes. `dice` is random.
+/// Decides where `task` goes. `random` is random.
 #[inline]
-pub(crate) fn split<'a>(layout: Layout, task: &Task<'a>, dice: u64) -> Split<'a> {
+pub(crate) fn split<'a>(layout: Layout, task: &Task<'a>, random: u64) -> Split<'a> {
     let everywhere = |merge| many(layout.ids().map(|id| (id, task.clone())).collect(), merge);
     let Step::Operation(operation) = &task.step else {
         return match task.flush() {
@@ -66,7 +66,7 @@ pub(crate) fn split<'a>(layout: Layout, task: &Task<'a>, dice: u64) -> Split<'a>
         Operation::Keys(Keys::Size) => everywhere(Merge::Sum),
         Operation::Keys(Keys::Flush) => everywhere(Merge::Ok),
         Operation::Keys(Keys::All { .. }) => everywhere(Merge::Concatenate),
-        Operation::Keys(Keys::Random) => everywhere(Merge::Any(dice)),
+        Operation::Keys(Keys::Random) => everywhere(Merge::Any(random)),
         Operation::Keys(Keys::Scan { cursor, .. }) => match cursor_shard(*cursor) {
             shard if usize::from(shard.0) < layout.shards() => Split::One(shard),
             _ => Split::Refused(Failure::InvalidCursor),
@@ -90,7 +90,7 @@ fn by_keys<'a>(layout: Layout, task: &Task<'a>) -> Split<'a> {
         return Split::One(first);
     }
     let Step::Operation(operation) = &task.step else { return Split::Refused(Failure::CrossShard) };
-    let (part, is_count): (fn(Vec<Word<'a>>) -> Operation<'a>, _) = match operation {
+    let (part, is_count): (fn(Vec<Argument<'a>>) -> Operation<'a>, _) = match operation {
         Operation::Keys(Keys::Delete(_)) => (|keys| Operation::Keys(Keys::Delete(keys)), true),
         Operation::Keys(Keys::Exists(_)) => (|keys| Operation::Keys(Keys::Exists(keys)), true),
         Operation::Keys(Keys::Versions(_)) => (|keys| Operation::Keys(Keys::Versions(keys)), false),
@@ -165,11 +165,11 @@ impl Gather {
                     order.iter().map(|at| parts[*at].next().unwrap_or(Answer::Nil)).collect(),
                 )
             }
-            Merge::Any(dice) => {
+            Merge::Any(random) => {
                 let mut found: Vec<_> = answers.filter(|answer| *answer != Answer::Nil).collect();
                 match found.len() as u64 {
                     0 => Answer::Nil,
-                    count => found.swap_remove((dice % count) as usize),
+                    count => found.swap_remove((random % count) as usize),
                 }
             }
         }
@@ -186,8 +186,8 @@ mod tests {
         Layout::new(12, 3).unwrap()
     }
 
-    fn words<'a>(keys: &[&'a str]) -> Vec<Word<'a>> {
-        keys.iter().map(|key| Word::from(*key)).collect()
+    fn words<'a>(keys: &[&'a str]) -> Vec<Argument<'a>> {
+        keys.iter().map(|key| Argument::from(*key)).collect()
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::layout::Layout;
-use crate::protocol::command::operation::{Answer, Expiry, Mode, Operation, Word};
+use crate::protocol::command::operation::{Answer, Argument, Expiry, Mode, Operation};
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::WallTime;
@@ -233,8 +233,8 @@ impl Stored {
 impl Proposal {
     /// The compare-and-set to execute in the control shard.
     pub(crate) fn operation(&self) -> Operation<'_> {
-        let set = Operation::set(Word(KEY), Word(&self.bytes), Expiry::None);
-        Operation::Batch { watched: vec![(Word(KEY), self.replaces)], operations: vec![set] }
+        let set = Operation::set(Argument(KEY), Argument(&self.bytes), Expiry::None);
+        Operation::Batch { watched: vec![(Argument(KEY), self.replaces)], operations: vec![set] }
     }
 
     /// Whether `outcome` says that the table was written.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::operation::{self, Answer, Desk, Operation, Refused, Sets, Word};
+use super::operation::{self, Answer, Argument, Execution, Operation, Refused, Sets};
 use crate::protocol::model::cell::{Content, Field, Seen, is_reserved};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::Origin;
@@ -22,7 +22,7 @@ use crate::protocol::store::{Kind, Shown};
 pub(crate) struct OrphanedKey<'a> {
     /// The stored name, which includes the database.
     #[serde(borrow)]
-    pub(crate) key: Word<'a>,
+    pub(crate) key: Argument<'a>,
     pub(crate) cells: Vec<(Stamp, Field, Content)>,
     /// From wire level 23.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -59,22 +59,22 @@ impl Conflict {
 
 /// Applies each key whole or not at all, and answers with one element per key.
 pub(super) fn perform(
-    desk: &mut Desk<'_>,
+    cx: &mut Execution<'_>,
     keys: &[OrphanedKey<'_>],
     overwrites: bool,
 ) -> Result<Answer, Refused> {
-    desk.stage();
+    cx.stage();
     let answers = keys.iter().map(|OrphanedKey { key, cells, history }| {
         if is_reserved(key) {
             return Ok(Answer::Nil);
         }
         let ((database, name), target) =
             (Database::split(key), Target::of(cells, history.as_ref()));
-        desk.within(database, |desk| {
-            let plan = desk.look(name, |shown| target.plan(shown));
+        cx.within(database, |cx| {
+            let plan = cx.look(name, |shown| target.plan(shown));
             match plan.conflict.filter(|_| !overwrites) {
                 Some(conflict) => Ok(Answer::Integer(conflict as i64)),
-                None => target.write(desk, name, &plan).map(|()| Answer::Nil),
+                None => target.write(cx, name, &plan).map(|()| Answer::Nil),
             }
         })
     });
@@ -231,16 +231,16 @@ impl<'a> Target<'a> {
     }
 
     /// Writes values before removals, so that a key that keeps elements never looks empty and keeps its TTL.
-    fn write(&self, desk: &mut Desk<'_>, key: &[u8], plan: &Plan) -> Result<(), Refused> {
+    fn write(&self, cx: &mut Execution<'_>, key: &[u8], plan: &Plan) -> Result<(), Refused> {
         if plan.replaces {
             let whole = self.cells.get(&Field::whole_key());
             let content = whole.map_or(Content::Tombstone, |(_, content)| (*content).clone());
             let source = self.dots.get(&Field::whole_key()).copied();
-            desk.made_from(source, |desk| desk.put(key, Field::whole_key(), content));
+            cx.made_from(source, |cx| cx.put(key, Field::whole_key(), content));
         } else if self.kind.is_some() {
             let first = self.cells.iter().min_by_key(|(_, (stamp, _))| *stamp);
             let source = first.and_then(|(field, _)| self.dots.get(field).copied());
-            desk.made_from(source, |desk| desk.begin(key));
+            cx.made_from(source, |cx| cx.begin(key));
         }
         let cells = plan.fields.iter().filter_map(|field| Some((field, self.cells.get(field)?.1)));
         let elements =
@@ -250,14 +250,12 @@ impl<'a> Target<'a> {
         let removals = removals.into_iter().filter(|_| !plan.replaces);
         for (field, content) in values.into_iter().chain(removals) {
             let source = self.dots.get(field).copied();
-            desk.made_from(source, |desk| {
-                write_element(desk, key, field, content, source.is_some())
-            })?;
+            cx.made_from(source, |cx| write_element(cx, key, field, content, source.is_some()))?;
         }
         let deadline = cells.clone().find(|(field, _)| role_of(field) == Role::Deadline);
         match deadline.map(|(_, content)| content.value()) {
-            Some(Some(at)) if desk.kind(key).is_some() => desk.expire(key, role::deadline(at)),
-            Some(None) => desk.end(key),
+            Some(Some(at)) if cx.kind(key).is_some() => cx.expire(key, role::deadline(at)),
+            Some(None) => cx.end(key),
             _ => {}
         }
         Ok(())
@@ -265,7 +263,7 @@ impl<'a> Target<'a> {
 }
 
 fn write_element(
-    desk: &mut Desk<'_>,
+    cx: &mut Execution<'_>,
     key: &[u8],
     field: &Field,
     content: &Content,
@@ -276,23 +274,23 @@ fn write_element(
         (Some(member), value) => {
             let change = match value {
                 Some(_) => Sets::Add,
-                None if desk.kind(key) == Some(Kind::Set) => Sets::Remove,
+                None if cx.kind(key) == Some(Kind::Set) => Sets::Remove,
                 None => return Ok(()),
             };
-            let operation = Operation::Sets(change(Word(key), vec![Word(member)]));
-            operation::perform_allowed(desk, &operation)?;
+            let operation = Operation::Sets(change(Argument(key), vec![Argument(member)]));
+            operation::perform_allowed(cx, &operation)?;
         }
         // The count starts at this write, or a string that is written with it would cover it.
         (None, Some(value)) if role_of(field) == Role::Count => {
             // A merged sum in its place holds the counts of others too.
             let merged =
-                desk.look(key, |shown| shown.cell(field).map(|(value, _)| Content::from(value)));
+                cx.look(key, |shown| shown.cell(field).map(|(value, _)| Content::from(value)));
             let merged = merged.filter(|it| has_history && role::is_merged_count(it));
             let others = merged.as_ref().and_then(Content::value).map_or(0, role::count_sum);
             let sum = role::count_sum(value).saturating_add(others);
-            desk.put(key, field.clone(), role::count_value(sum, None));
+            cx.put(key, field.clone(), role::count_value(sum, None));
         }
-        (None, _) => desk.put(key, field.clone(), content.clone()),
+        (None, _) => cx.put(key, field.clone(), content.clone()),
     }
     Ok(())
 }

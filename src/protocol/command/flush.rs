@@ -2,7 +2,7 @@
 //!
 //! `store::flushed` explains the marks.
 
-use super::operation::{Answer, Desk, Mode, Word};
+use super::operation::{Answer, Argument, Execution, Mode};
 use crate::protocol::model::cell::{CellWrite, Content, Field, Key, Seen};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::time::WallTime;
@@ -34,33 +34,33 @@ impl Flush {
 
     /// Hides the keys. In a transaction or script it deletes them: their other writes have the same stamp as a mark
     /// would.
-    pub(super) fn begin(self, desk: &mut Desk<'_>) -> Answer {
-        let sizes = self.databases().map(|it| (it, desk.within(it, |desk| desk.keys_shown())));
+    pub(super) fn begin(self, cx: &mut Execution<'_>) -> Answer {
+        let sizes = self.databases().map(|it| (it, cx.within(it, |cx| cx.keys_shown())));
         let filled: Vec<_> = sizes.filter(|(_, keys)| *keys > 0).collect();
         let keys: usize = filled.iter().map(|(_, keys)| keys).sum();
-        if keys > AT_ONCE_MAX && desk.mode() == Mode::Strong && !desk.is_staged() {
+        if keys > AT_ONCE_MAX && cx.mode() == Mode::Strong && !cx.is_staged() {
             for (database, _) in filled {
-                desk.put_stored(MARKS_KEY, mark_field(database), Content::from(&b""[..]), None);
+                cx.put_stored(MARKS_KEY, mark_field(database), Content::from(&b""[..]), None);
             }
         } else if keys > 0 {
-            desk.flush(|key| self.covers(key));
+            cx.flush(|key| self.covers(key));
         }
         Answer::Ok
     }
 }
 
 /// Deletes those of the keys that are still hidden. Without keys, it deletes the marks that hide none.
-pub(super) fn sweep(desk: &mut Desk<'_>, stored: &[Word<'_>]) -> Answer {
-    let (Some(store), now) = (desk.store(), desk.now()) else { return Answer::Ok };
+pub(super) fn sweep(cx: &mut Execution<'_>, stored: &[Argument<'_>]) -> Answer {
+    let (Some(store), now) = (cx.store(), cx.now()) else { return Answer::Ok };
     let mut hidden: Vec<_> = stored.iter().filter(|key| store.awaits_sweep(key, now)).collect();
     hidden.sort_unstable();
     hidden.dedup();
     for key in hidden {
-        desk.put_stored(key, Field::whole_key(), Content::Tombstone, None);
+        cx.put_stored(key, Field::whole_key(), Content::Tombstone, None);
     }
     if stored.is_empty() {
         for (database, _) in store.unswept(now).filter(|(_, keys)| *keys == 0) {
-            desk.put_stored(MARKS_KEY, mark_field(database), Content::Tombstone, None);
+            cx.put_stored(MARKS_KEY, mark_field(database), Content::Tombstone, None);
         }
     }
     Answer::Ok

@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 use super::adopt::{self, OrphanedKey};
 use super::change::EVICTED;
 use super::context::{Context, Effects};
-use super::direct::{self, Words};
+use super::direct::{self, ArgumentList};
 use super::flush::{self, Flush};
 use super::operation::{
-    self, Answer, BATCH_MAX, Desk, Keys, Mode, Moment, Operation, Refused, Version, Why, Word,
+    self, Answer, Argument, BATCH_MAX, Execution, Keys, Mode, Moment, Operation, Refused, Version,
+    Why,
 };
 use super::parse::Flags;
 use super::script::Invocation;
@@ -39,7 +40,7 @@ pub(crate) struct Task<'a> {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum Step<'a> {
     Operation(#[serde(borrow)] Operation<'a>),
-    Command(#[serde(borrow)] Words<'a>),
+    Command(#[serde(borrow)] ArgumentList<'a>),
     Script(#[serde(borrow)] Invocation<'a>),
     /// `SELECT` inside a transaction.
     Select(Database),
@@ -48,17 +49,17 @@ pub(crate) enum Step<'a> {
         is_all: bool,
     },
     /// Deletes keys that such a flush has hidden, by their stored names.
-    Sweep(#[serde(borrow)] Vec<Word<'a>>),
+    Sweep(#[serde(borrow)] Vec<Argument<'a>>),
     /// Deletes keys by their stored names, to free memory. With `is_volatile`, one that has lost its TTL meanwhile stays.
     Evict {
         #[serde(borrow)]
-        keys: Vec<Word<'a>>,
+        keys: Vec<Argument<'a>>,
         is_volatile: bool,
     },
     /// A transaction. Its steps are no transactions or waits.
     Batch {
         #[serde(borrow)]
-        watched: Vec<(Database, Word<'a>, Version)>,
+        watched: Vec<(Database, Argument<'a>, Version)>,
         steps: Vec<Step<'a>>,
     },
     /// Parks the client at one replica; never enters the log.
@@ -75,7 +76,7 @@ pub(crate) enum Step<'a> {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Wait<'a> {
     #[serde(borrow)]
-    pub(crate) command: Words<'a>,
+    pub(crate) command: ArgumentList<'a>,
     /// When the client began to wait, in microseconds since 1970; earlier ones are woken first.
     pub(crate) since: u64,
     pub(crate) lease: Duration,
@@ -182,7 +183,7 @@ impl<'a> Step<'a> {
     }
 
     /// The keys that it names.
-    pub(crate) fn keys(&self) -> Vec<Word<'a>> {
+    pub(crate) fn keys(&self) -> Vec<Argument<'a>> {
         match self {
             Self::Operation(operation) => operation.keys(),
             Self::Command(command) | Self::Wait(Wait { command, .. }) => command.keys(),
@@ -199,10 +200,10 @@ impl<'a> Step<'a> {
     }
 
     /// Performs it. A step that fails has changed nothing, unless it is a script.
-    pub(super) fn perform(&self, desk: &mut Desk<'_>) -> Answer {
-        if desk.mode() == Mode::Eventual
+    pub(super) fn perform(&self, cx: &mut Execution<'_>) -> Answer {
+        if cx.mode() == Mode::Eventual
             && let Some(text) =
-                self.refusal(desk.context.decides_locally, || "this command".to_owned())
+                self.refusal(cx.context.decides_locally, || "this command".to_owned())
         {
             return match self {
                 Self::Operation(operation) => {
@@ -214,39 +215,40 @@ impl<'a> Step<'a> {
         }
         match self {
             Self::Operation(operation) => {
-                operation::perform_allowed(desk, operation).unwrap_or_else(Answer::Refused)
+                operation::perform_allowed(cx, operation).unwrap_or_else(Answer::Refused)
             }
-            Self::Command(words) => words.perform(desk),
-            Self::Script(invocation) => invocation.perform(desk),
+            Self::Command(words) => words.perform(cx),
+            Self::Script(invocation) => invocation.perform(cx),
             Self::Select(database) => {
-                desk.context.database = *database;
+                cx.context.database = *database;
                 Answer::Ok
             }
-            Self::Flush { is_all: true } => Flush::All.begin(desk),
-            Self::Flush { is_all: false } => Flush::Only(desk.context.database).begin(desk),
-            Self::Sweep(keys) => flush::sweep(desk, keys),
+            Self::Flush { is_all: true } => Flush::All.begin(cx),
+            Self::Flush { is_all: false } => Flush::Only(cx.context.database).begin(cx),
+            Self::Sweep(keys) => flush::sweep(cx, keys),
             Self::Evict { keys, is_volatile } => {
-                desk.name_events("", EVICTED);
-                remove(desk, keys, *is_volatile)
+                cx.name_events("", EVICTED);
+                remove(cx, keys, *is_volatile)
             }
             Self::Batch { watched, steps } => {
-                let is_unchanged = |(database, key, version): &(Database, Word<'_>, Version)| {
-                    desk.within(*database, |desk| desk.version(key)) == *version
-                };
+                let is_unchanged =
+                    |(database, key, version): &(Database, Argument<'_>, Version)| {
+                        cx.within(*database, |cx| cx.version(key)) == *version
+                    };
                 if !watched.iter().all(is_unchanged) {
                     return Answer::NilArray;
                 }
-                desk.stage();
+                cx.stage();
                 let steps = steps.iter().map(|step| {
                     let operation =
                         if let Self::Operation(operation) = step { Some(operation) } else { None };
-                    (operation, step.is_write(), move |desk: &mut Desk<'_>| step.perform(desk))
+                    (operation, step.is_write(), move |cx: &mut Execution<'_>| step.perform(cx))
                 });
-                operation::perform_together(desk, steps).unwrap_or_else(Answer::Refused)
+                operation::perform_together(cx, steps).unwrap_or_else(Answer::Refused)
             }
             Self::Wait(_) => Refused::Syntax.into(),
             Self::Adopt { keys, overwrites } => {
-                adopt::perform(desk, keys, *overwrites).unwrap_or_else(Answer::Refused)
+                adopt::perform(cx, keys, *overwrites).unwrap_or_else(Answer::Refused)
             }
         }
     }
@@ -354,10 +356,10 @@ impl<'a> Task<'a> {
         origin: Origin,
         is_full: bool,
     ) -> Performed {
-        let mut desk = Desk::new(store.reader(), Some(store), moment, mode, origin.into());
-        desk.context = Context { is_full: is_full || self.context.is_full, ..self.context };
-        desk.hint_events();
-        self.finish(desk)
+        let mut cx = Execution::new(store.reader(), Some(store), moment, mode, origin.into());
+        cx.context = Context { is_full: is_full || self.context.is_full, ..self.context };
+        cx.hint_events();
+        self.finish(cx)
     }
 
     /// Answers it without the shard's lock; `None` if it writes or needs more than the keys that it names.
@@ -366,40 +368,39 @@ impl<'a> Task<'a> {
         if self.step.is_write() || self.step.needs_store() {
             return None;
         }
-        let mut desk = Desk::new(reader, None, moment, Mode::Strong, Origin(0).into());
-        desk.context = self.context;
-        Some(self.finish(desk))
+        let mut cx = Execution::new(reader, None, moment, Mode::Strong, Origin(0).into());
+        cx.context = self.context;
+        Some(self.finish(cx))
     }
 
     /// Answers it from `store`. The caller drops whatever it would write.
     pub(crate) fn look(&self, store: &Store, moment: Moment) -> Performed {
-        let mut desk =
-            Desk::new(store.reader(), Some(store), moment, Mode::Strong, Origin(0).into());
+        let mut cx =
+            Execution::new(store.reader(), Some(store), moment, Mode::Strong, Origin(0).into());
         // No other replica has to agree.
-        desk.context = Context { level: Some(LEVEL_MAX), ..self.context };
-        desk.hint_events();
-        self.finish(desk)
+        cx.context = Context { level: Some(LEVEL_MAX), ..self.context };
+        cx.hint_events();
+        self.finish(cx)
     }
 
     #[inline]
-    fn finish(&self, mut desk: Desk<'_>) -> Performed {
-        let answer = self.step.perform(&mut desk);
-        let (effects, work) = (std::mem::take(&mut desk.effects), desk.work);
-        let (cells, answer) = desk.finish(answer);
+    fn finish(&self, mut cx: Execution<'_>) -> Performed {
+        let answer = self.step.perform(&mut cx);
+        let (effects, work) = (std::mem::take(&mut cx.effects), cx.work);
+        let (cells, answer) = cx.finish(answer);
         let counts = effects != Effects::default() && !matches!(answer, Answer::Refused(_));
         Performed { cells, answer, effects: counts.then(|| Box::new(effects)), work }
     }
 }
 
-fn remove(desk: &mut Desk<'_>, stored: &[Word<'_>], is_volatile: bool) -> Answer {
+fn remove(cx: &mut Execution<'_>, stored: &[Argument<'_>], is_volatile: bool) -> Answer {
     let mut stored = stored.to_vec();
     stored.sort_unstable();
     stored.dedup();
     let removed = stored.iter().filter(|key| {
         let (database, name) = Database::split(key);
-        desk.within(database, |desk| {
-            (!is_volatile || desk.look(name, |shown| shown.deadline().is_some()))
-                && desk.delete(name)
+        cx.within(database, |cx| {
+            (!is_volatile || cx.look(name, |shown| shown.deadline().is_some())) && cx.delete(name)
         })
     });
     Answer::count(removed.count())

@@ -24,7 +24,7 @@
 //!
 //! A broken exchange merges nothing; the writes that it brought stay. A vector is merged only after
 //! a delta of which all parts belong to one sending, and which answers a digest that this node has
-//! sent since it started: an answer to an earlier life leaves out what that one held.
+//! sent since it started: an answer to an earlier incarnation leaves out what that one held.
 //!
 //! Chunks flow against credit, [`CREDIT_CHUNKS`] ahead, so an exchange holds little memory at either
 //! end and in between, and a slow receiver slows only its own.
@@ -34,7 +34,7 @@
 //! several parts comes in, others are not asked, and what they begin to send is *declined* with its
 //! first part, before which they send no more. When the delta is over, those are asked for the rest, which
 //! is little. A sender of which nothing has come for [`STALL`] holds up nobody: others are asked beside it.
-//! To share the keys among several senders was tried: what limits a fill is its receiver, which has more work with
+//! Several senders would not be faster: a full sync is limited by its receiver, which has more work with
 //! what comes out of order, and each sender looks at all keys to find its own.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -105,7 +105,7 @@ pub(crate) struct Outgoing {
     credit: u32,
     overrun: bool,
     load: Option<Load>,
-    /// Whether the receiver fills itself.
+    /// Whether the receiver resyncs.
     fills: bool,
 }
 
@@ -268,7 +268,7 @@ impl Exchanges {
             && !self.outgoing.iter().any(|(to, one)| *to == peer && is_active(one))
     }
 
-    /// Whether somebody who fills itself is being sent anything.
+    /// Whether somebody who resyncs is being sent anything.
     pub(crate) fn fills(&self) -> bool {
         self.outgoing.iter().any(|(_, one)| one.fills)
     }
@@ -315,7 +315,7 @@ impl Exchanges {
 
 impl Outgoing {
     /// An exchange that brings a peer, which holds `theirs`, all that `ours` has more; `None` if
-    /// that is nothing, unless the peer fills itself (and is told the horizon): it waits for the end.
+    /// that is nothing, unless the peer resyncs (and is told the horizon): it waits for the end.
     pub(crate) fn new(
         round: RoundId,
         id: ExchangeId,

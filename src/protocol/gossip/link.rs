@@ -9,8 +9,8 @@ use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::boundary::Output;
-use crate::protocol::wire::event::{Event, Misdeed};
-use crate::protocol::wire::member::{Greet, Standing};
+use crate::protocol::wire::event::{Event, ProtocolViolation};
+use crate::protocol::wire::member::{Clearance, Handshake};
 
 /// How many peers that are not cleared are asked to greet in one interval: as many as a push goes to.
 const UNCLEARED_ASKED_MAX: usize = 16;
@@ -19,11 +19,11 @@ const UNCLEARED_ASKED_MAX: usize = 16;
 /// rounds come every second.
 const ASK_DOUBLINGS_MAX: u32 = 6;
 
-/// How often an entry is written anew for a peer whose counter is equal to its own: it may have lost to another's,
+/// How often an entry is written again for a peer whose counter is equal to its own: it may have lost to another's,
 /// and the next one as well if somebody retires this node meanwhile. A peer without room knows none of them.
 const EVEN_MAX: u8 = 4;
 
-/// What a greeting has changed on a link.
+/// What a handshake has changed on a link.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Opened {
     /// Whether the peer has not been told yet how it stands now.
@@ -39,30 +39,32 @@ impl Gossip {
         state: &Replicated,
         peer: NodeId,
         origin: Origin,
-        greet: &Greet,
-        standing: Standing,
-        is_new_life: bool,
+        handshake: &Handshake,
+        clearance: Clearance,
+        is_later_incarnation: bool,
     ) -> Option<Opened> {
         let is_filling = self.is_filling(state, peer);
         let link = self.peers.live_mut(peer)?;
-        (link.standing, link.filling, link.start) = (standing, greet.filling, greet.start);
+        (link.clearance, link.filling, link.start) =
+            (clearance, handshake.filling, handshake.start);
         // A peer gives up its deltas when it folds.
-        let has_folded = link.floor != greet.digest.0.floor();
-        (link.floor, link.is_stale) = (greet.digest.0.floor(), false);
+        let has_folded = link.floor != handshake.digest.0.floor();
+        (link.floor, link.is_stale) = (handshake.digest.0.floor(), false);
         let before = (link.takes, link.gives);
-        let cleared = standing == Standing::Active;
-        let is_cleared_there = greet.standing_of(state.config().origin) == Some(Standing::Active);
-        link.takes = cleared && !greet.filling;
+        let cleared = clearance == Clearance::Active;
+        let is_cleared_there =
+            handshake.standing_of(state.config().origin) == Some(Clearance::Active);
+        link.takes = cleared && !handshake.filling;
         // What a node holds by its vector may be lost, if its records have a hole.
         link.gives = cleared && !is_filling && !state.is_doubted() && is_cleared_there;
         let (takes, gives) = (link.takes, link.gives);
-        if takes && gives || is_new_life {
+        if takes && gives || is_later_incarnation {
             link.asked_in_vain = 0;
         }
-        let is_untold = link.told != Some((origin, standing, is_filling));
+        let is_untold = link.told != Some((origin, clearance, is_filling));
         let has_changed = before != (takes, gives);
         if takes && !before.0 && state.store().tombstones() > 0 {
-            link.held.clone_from(&greet.digest.0);
+            link.held.clone_from(&handshake.digest.0);
         }
         if has_changed || has_folded {
             self.pushes.reroute();
@@ -76,14 +78,14 @@ impl Gossip {
         &mut self,
         state: &Replicated,
         peer: NodeId,
-        greet: &Greet,
-        standing: Standing,
+        handshake: &Handshake,
+        clearance: Clearance,
     ) {
-        if self.peers.live(peer).is_some_and(|link| link.floor != greet.digest.0.floor()) {
+        if self.peers.live(peer).is_some_and(|link| link.floor != handshake.digest.0.floor()) {
             self.backlog.forget(peer);
         }
-        match standing == Standing::Active && !greet.filling {
-            true => self.backlog.observe(peer, &greet.digest.0, state.vector()),
+        match clearance == Clearance::Active && !handshake.filling {
+            true => self.backlog.observe(peer, &handshake.digest.0, state.vector()),
             false => self.backlog.forget(peer),
         }
     }
@@ -138,7 +140,7 @@ impl Gossip {
         &mut self,
         state: &mut Replicated,
         peer: NodeId,
-        why: Misdeed,
+        why: ProtocolViolation,
         output: &mut Output,
     ) {
         state.counters_mut().quarantined += 1;
@@ -171,7 +173,7 @@ impl Gossip {
         self.pushes.reroute();
         if let Some(link) = self.peers.live_mut(peer) {
             (link.takes, link.gives) = (false, false);
-            (link.standing, link.reported) = (Standing::Unknown, None);
+            (link.clearance, link.reported) = (Clearance::Unknown, None);
             link.held = VersionVector::default();
         }
     }
@@ -185,11 +187,13 @@ impl Gossip {
         is_stale: bool,
         output: &mut Output,
     ) -> bool {
-        let Some(standing) = self.peers.live(peer).map(|link| link.standing) else { return false };
+        let Some(clearance) = self.peers.live(peer).map(|link| link.clearance) else {
+            return false;
+        };
         self.close(state, peer, output);
         self.backlog.forget(peer);
         self.peers.live_mut(peer).is_some_and(|link| {
-            link.standing = standing;
+            link.clearance = clearance;
             std::mem::replace(&mut link.is_stale, is_stale) != is_stale
         })
     }
@@ -201,25 +205,25 @@ impl Gossip {
     }
 
     /// Notes that a live peer is being greeted, and returns how it stands here.
-    pub(crate) fn note_greeting(
+    pub(crate) fn note_handshake(
         &mut self,
         state: &Replicated,
         now: Time,
         peer: NodeId,
         origin: Option<Origin>,
         asks: bool,
-    ) -> Option<Standing> {
+    ) -> Option<Clearance> {
         let is_filling = self.is_filling(state, peer);
         let link = self.peers.live_mut(peer)?;
-        link.told = origin.map(|origin| (origin, link.standing, is_filling));
+        link.told = origin.map(|origin| (origin, link.clearance, is_filling));
         if asks {
             (link.asked, link.asked_in_vain) = (Some(now), link.asked_in_vain.saturating_add(1));
         }
-        Some(link.standing)
+        Some(link.clearance)
     }
 
-    /// Whether a live peer was not asked for a greeting within the last interval.
-    pub(crate) fn is_greeting_due(&self, state: &Replicated, now: Time, peer: NodeId) -> bool {
+    /// Whether a live peer was not asked for a handshake within the last interval.
+    pub(crate) fn is_handshake_due(&self, state: &Replicated, now: Time, peer: NodeId) -> bool {
         let is_due = |asked| now.since(asked) >= state.config().interval;
         self.peers.live(peer).is_some_and(|link| link.asked.is_none_or(is_due))
     }
@@ -270,7 +274,7 @@ mod tests {
     #[test]
     fn a_quarantine_lasts_until_the_link_is_down() {
         let ((mut state, mut gossip), mut output) = (linked(), Output::default());
-        gossip.quarantine(&mut state, PEER, Misdeed::Malformed, &mut output);
+        gossip.quarantine(&mut state, PEER, ProtocolViolation::Malformed, &mut output);
         assert_eq!(gossip.link_up(&state, Time::START, PEER, Duration::ZERO), None);
         assert!(!gossip.is_linked(&state, PEER));
         gossip.link_down(&mut state, Time::START, PEER, &mut output);

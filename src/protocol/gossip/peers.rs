@@ -1,7 +1,7 @@
 //! Whom to tell: the peers that are up, partners for rounds, and the way of eager pushes.
 //!
 //! # Rounds
-//! Partners come from a random permutation of the live peers, dealt anew when it is used up, so
+//! Partners come from a random permutation of the live peers, dealt again when it is used up, so
 //! that everybody is met once before anybody is met twice; peers never met come first.
 //!
 //! # Eager pushes
@@ -24,7 +24,7 @@ use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::slack::Slack;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
-use crate::protocol::wire::member::Standing;
+use crate::protocol::wire::member::Clearance;
 use crate::protocol::wire::message::Span;
 use crate::protocol::wire::switch::Start;
 
@@ -46,9 +46,9 @@ pub(crate) struct Peer {
     /// Whether it wants a full copy, and gives nothing meanwhile.
     pub(crate) filling: bool,
     /// How it stands here, under its present origin.
-    pub(crate) standing: Standing,
+    pub(crate) clearance: Clearance,
     /// What it was last told of that, and whether we were filling ourselves.
-    pub(crate) told: Option<(Origin, Standing, bool)>,
+    pub(crate) told: Option<(Origin, Clearance, bool)>,
     /// When it was last asked to greet.
     pub(crate) asked: Option<Time>,
     /// How often it was asked since it was last cleared both ways.
@@ -97,7 +97,7 @@ impl Peers {
             takes: cleared,
             gives: cleared,
             filling: false,
-            standing: Standing::Unknown,
+            clearance: Clearance::Unknown,
             told: None,
             asked: None,
             asked_in_vain: 0,

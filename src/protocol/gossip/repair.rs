@@ -4,14 +4,14 @@
 //! nothing, and compares cell by cell: what it lacks it takes, of two versions the greater stamp
 //! stands, and of two contents under one stamp, of which one must be wrong, both keep the one with
 //! the greater hash: two nodes cannot tell which is right, but can agree. At the end the fingerprint
-//! is made anew from the cells. The other node notices the same in its turn and does the same.
+//! is made again from the cells. The other node notices the same in its turn and does the same.
 //!
 //! What is damaged like this is memory, or our own bookkeeping; what a disk changes is found by its
 //! checksums. A cell that was deleted and collected at one of the two may come back: where it should
 //! not be there any more cannot be known either, and to keep too much loses less.
 //!
 //! In strong mode the voters have applied one log, so what most of them hold is right. Nobody takes single cells then:
-//! who differs from most voters begins anew.
+//! who differs from most voters begins again.
 //!
 //! Left out: comparing hashes of parts first, which would save traffic in something that should never
 //! happen.
@@ -29,7 +29,7 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::boundary::{Lane, Output};
 use crate::protocol::wire::event::Event;
-use crate::protocol::wire::message::{Message, RoundId, Wish};
+use crate::protocol::wire::message::{Interest, Message, RoundId};
 
 /// How long between two repairs: each brings everything once more.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -39,7 +39,7 @@ const PAUSE: Duration = Duration::from_secs(10);
 pub(crate) struct Repair {
     round: Option<(NodeId, RoundId)>,
     last: Option<Time>,
-    mended: usize,
+    repaired: usize,
     /// In strong mode: the voters whose cells are not those of this node.
     differing: BTreeSet<NodeId>,
 }
@@ -79,10 +79,10 @@ impl Gossip {
                 if !state.context().contains(dot) {
                     continue;
                 }
-                if state.store_mut().mend(write.stamp, dot.seq, cell) {
-                    self.repair.mended += 1;
+                if state.store_mut().repair(write.stamp, dot.seq, cell) {
+                    self.repair.repaired += 1;
                     if state.keeps_records() {
-                        output.append.mended(write.stamp, dot.seq, cell);
+                        output.append.repaired(write.stamp, dot.seq, cell);
                         output.append.settle();
                     }
                 }
@@ -101,8 +101,8 @@ impl Gossip {
         output: &mut Output,
     ) {
         if self.repair.round.take_if(|under_way| *under_way == (peer, round)).is_some() {
-            state.store_mut().fingerprint_anew();
-            output.events.push(Event::Repaired { peer, cells: self.repair.mended });
+            state.store_mut().recompute_fingerprint();
+            output.events.push(Event::Repaired { peer, cells: self.repair.repaired });
         }
     }
 
@@ -132,7 +132,7 @@ impl Gossip {
         output: &mut Output,
     ) {
         let round = self.ask_for_all(state, peer, output);
-        (self.repair.round, self.repair.mended) = (Some((peer, round)), 0);
+        (self.repair.round, self.repair.repaired) = (Some((peer, round)), 0);
     }
 
     /// Opens a round as if this node held nothing.
@@ -145,8 +145,8 @@ impl Gossip {
         let round = RoundId(state.rng().u64(..));
         let nothing = VersionVector::default();
         self.exchanges.tell(peer, round, DigestHash::of(&nothing));
-        let wish = Wish { take: true, give: false };
-        let message = Message::Digest { round, digest: Digest(nothing), wish };
+        let interest = Interest { take: true, give: false };
+        let message = Message::Digest { round, digest: Digest(nothing), wish: interest };
         state.sender().send(peer, Lane::Exchange { round, last: true }, message, output);
         round
     }
@@ -155,7 +155,7 @@ impl Gossip {
     pub(crate) fn confirms_damage(&mut self, state: &mut Replicated, peer: NodeId) -> bool {
         if self.repair.differing.insert(peer) {
             let before = state.store().fingerprint();
-            state.store_mut().fingerprint_anew();
+            state.store_mut().recompute_fingerprint();
             if state.store().fingerprint() != before {
                 self.repair.differing.clear();
                 return false;
@@ -188,7 +188,7 @@ mod tests {
     use crate::protocol::model::id::Origin;
     use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
 
-    /// Very many cells that were mended at once are recorded in pieces that the journal takes.
+    /// Very many cells that were repaired at once are recorded in pieces that the journal takes.
     #[test]
     fn what_was_mended_is_recorded_in_short_pieces() {
         let durability = Durability::Always;
@@ -206,7 +206,7 @@ mod tests {
             let write = Write::new(stamp, seq, [CellWrite::whole_key(&*seq.to_string(), content)]);
             gossip.compare(&mut state, peer, round, &[write], &mut output);
         }
-        assert_eq!((gossip.repair.mended, state.store().keys_live()), (20, 20));
+        assert_eq!((gossip.repair.repaired, state.store().keys_live()), (20, 20));
         let longest = output.append.pieces().map(<[u8]>::len).max().unwrap();
         assert!(longest < 3 << 20, "{longest} bytes");
     }

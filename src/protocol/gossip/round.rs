@@ -2,7 +2,7 @@
 //!
 //! Every interval a node opens a round with one peer. It sends the hash of its version vector, and
 //! the vector itself if that is short. An equal hash ends the round in silence. Otherwise the round
-//! goes on in the directions that the opener's strategy wishes:
+//! goes on in the directions that the opener's strategy asks for:
 //!
 //! | strategy | short vector | long vector |
 //! |---|---|---|
@@ -28,8 +28,8 @@ use crate::protocol::state::Replicated;
 use crate::protocol::store::Fingerprint;
 use crate::protocol::wire::boundary::{Lane, Output};
 use crate::protocol::wire::chunk::{Captured, Chunk, ExchangeId, Load, Progress};
-use crate::protocol::wire::event::{Event, Misdeed};
-use crate::protocol::wire::message::{Message, RoundId, Wish};
+use crate::protocol::wire::event::{Event, ProtocolViolation};
+use crate::protocol::wire::message::{Interest, Message, RoundId};
 use crate::protocol::wire::outcome::Token;
 
 /// The longest vector, in ranges, that opens a round along with its hash: at about 12 bytes each
@@ -77,9 +77,9 @@ impl Gossip {
         let digest = short.then(|| self.tell(state, peer, round));
         let strategy = state.config().strategy;
         let take = strategy.takes() && self.exchanges.may_ask(peer, now);
-        let wish = Wish { take, give: strategy.gives() };
+        let interest = Interest { take, give: strategy.gives() };
         let (hash, fingerprint) = state.summary();
-        let open = Message::Open { round, hash, fingerprint, digest, wish };
+        let open = Message::Open { round, hash, fingerprint, digest, wish: interest };
         self.peers.met(peer);
         state.counters_mut().rounds_opened += 1;
         if state.config().trace {
@@ -104,11 +104,11 @@ impl Gossip {
         hash: DigestHash,
         fingerprint: Fingerprint,
         digest: Option<Digest>,
-        wish: Wish,
+        interest: Interest,
         output: &mut Output,
     ) -> bool {
         let ours = state.summary();
-        // Who fills itself waits for the end of a delta, even of an empty one.
+        // Who resyncs waits for the end of a delta, even of an empty one.
         let filling = self.peers.live(peer).is_some_and(|it| it.filling);
         if ours.0 == hash && !filling {
             self.note_lag(now, peer, 0);
@@ -119,13 +119,13 @@ impl Gossip {
             return ours.1 != fingerprint;
         }
         match digest {
-            Some(digest) => self.receive_digest(state, now, peer, round, digest, wish, output),
+            Some(digest) => self.receive_digest(state, now, peer, round, digest, interest, output),
             None => {
                 // The opener's wishes, seen from here.
                 let asks = self.exchanges.may_ask(peer, now);
-                let wish = Wish { take: wish.give && asks, give: wish.take };
-                if wish.take || wish.give {
-                    self.send_digest(state, peer, round, wish, output);
+                let interest = Interest { take: interest.give && asks, give: interest.take };
+                if interest.take || interest.give {
+                    self.send_digest(state, peer, round, interest, output);
                 }
             }
         }
@@ -156,11 +156,11 @@ impl Gossip {
         state: &Replicated,
         peer: NodeId,
         round: RoundId,
-        wish: Wish,
+        interest: Interest,
         output: &mut Output,
     ) {
         let digest = self.tell(state, peer, round);
-        let message = Message::Digest { round, digest, wish };
+        let message = Message::Digest { round, digest, wish: interest };
         state.sender().send(peer, Lane::Exchange { round, last: true }, message, output);
     }
 
@@ -172,7 +172,7 @@ impl Gossip {
         peer: NodeId,
         round: RoundId,
         Digest(theirs): Digest,
-        wish: Wish,
+        interest: Interest,
         output: &mut Output,
     ) {
         if let Err(why) = state.judge_claim(&theirs) {
@@ -184,12 +184,12 @@ impl Gossip {
         }
         // "Give" needs our digest, and only where the peer has something that we lack.
         let lacks = !state.vector().covers(&theirs) && self.exchanges.may_ask(peer, now);
-        let tells = wish.give && lacks;
-        if wish.take && self.send_delta(state, now, peer, round, &theirs, tells, output) {
+        let tells = interest.give && lacks;
+        if interest.take && self.send_delta(state, now, peer, round, &theirs, tells, output) {
             return;
         }
         if tells {
-            self.send_digest(state, peer, round, Wish { take: true, give: false }, output);
+            self.send_digest(state, peer, round, Interest { take: true, give: false }, output);
         }
     }
 
@@ -271,7 +271,7 @@ impl Gossip {
         &mut self,
         state: &mut Replicated,
         peer: NodeId,
-        why: Misdeed,
+        why: ProtocolViolation,
         output: &mut Output,
     ) {
         if !state.note_amnesia(&why) {

@@ -1,31 +1,31 @@
-//! Expiry: when a key whose deadline has passed is forgotten, by everybody and without a word about it.
+//! Expiry: when a key whose deadline has passed is forgotten, by everybody and without a message.
 //!
 //! A key past its deadline shows nothing, by the clock of whoever is asked. Its cells are still there: a
 //! write that is on its way may take the deadline away or put it off, and the first write to the key that
-//! finds it over begins with an *end*, which covers what is left at other nodes, and not what others write anew at
+//! finds it over begins with an *end*, which covers what is left at other nodes, and not what others write again at
 //! the same time (`store::ends`). So the cells may go only when no write can come any more whose writer still saw the
 //! key, and a node may write without an end only when everybody can tell such a write from one that belongs to what
 //! has ended.
 //!
 //! # Claims
-//! Each member has one cell under a key of the store's own, written anew from time to time while
+//! Each member has one cell under a key of the store's own, written again from time to time while
 //! something has passed, and never for a single key. It claims three things:
 //!
 //! 1. *judged*, *held*: "I judge what clients ask by this time or a later one. I let in nobody who does
 //!    not hold this." What it holds is what everybody holds (`stability`), and becomes part of its
 //!    horizon.
-//! 2. *ripe*: "Of keys that end by this time, and whose cells have these dots, there will be no other
+//! 2. *purgeable*: "Of keys that end by this time, and whose cells have these dots, there will be no other
 //!    write but by somebody who knew that they are over."
 //! 3. *agreed*: "Of these keys all members claim that they are ripe."
 //!
-//! A member makes the second claim once it has the first from every member, in this life and epoch of
+//! A member makes the second claim once it has the first from every member, in this incarnation and epoch of
 //! theirs, and all that those had when they made it. The time is the least of the times, the dots are
 //! those in all of the vectors. A write that has not come by then was made by a member that had all these
 //! cells, after the time at which it judges had passed the deadline. No clock need be right for that:
 //! [`GRACE`] says how far a clock may go *back*, or be behind those of others where a node has been let
 //! in that has not claimed anything yet.
 //!
-//! A write to a ripe key drops what there is of it first (`Shard::clear`): then it does not matter whether its writer
+//! A write to a purgeable key drops what there is of it first (`Shard::clear`): then it does not matter whether its writer
 //! still had that or had forgotten it. So who claims that a key is agreed writes it without an end. And once all
 //! members claim that, its cells are taken out (`Shard::expire`), a bounded number in one waking. It is recorded which
 //! keys were forgotten, so that older records do not bring them back; nobody is told.
@@ -35,7 +35,7 @@
 //!
 //! # The fingerprint
 //! One node may have forgotten a key and another not. The fingerprint leaves out all keys that end by the
-//! greatest time that any member claims to be ripe: claims are cells, so with equal vectors it is the same
+//! greatest time that any member claims to be purgeable: claims are cells, so with equal vectors it is the same
 //! time (`store`).
 //!
 //! # After a join
@@ -44,7 +44,7 @@
 //!
 //! # Strong mode
 //! The log writes, and judges by its own time, which a strong epoch begins above all claims. A voter claims
-//! nothing to be ripe beyond the log's time as it knows it; who does not vote follows the voters. What an
+//! nothing to be purgeable beyond the log's time as it knows it; who does not vote follows the voters. What an
 //! operation decides depends on what keys show, and not on what is left of them: the first write to a key
 //! that shows nothing begins with a deletion, whether there is anything to delete or not.
 //!
@@ -79,7 +79,7 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::Event;
 
 pub use crate::protocol::store::claim::GRACE;
-pub(crate) use crate::protocol::store::claim::{Claim, Ripe};
+pub(crate) use crate::protocol::store::claim::{Claim, Purgeable};
 
 mod retraction;
 
@@ -135,7 +135,7 @@ pub(crate) struct Expiry {
 /// Keys that are being taken out.
 #[derive(Debug)]
 struct Slice {
-    agreed: Ripe,
+    agreed: Purgeable,
     /// The first that has not been looked at.
     from: (u64, Slot),
 }
@@ -155,7 +155,7 @@ impl Expiry {
         self.next = self.next.map(|_| now);
     }
 
-    /// Goes on with what this node had claimed to be agreed, unless it fills itself.
+    /// Goes on with what this node had claimed to be agreed, unless it resyncs.
     pub(crate) fn go_on_claiming(&self, state: &mut Replicated) {
         if !state.is_resyncing() {
             state.store_mut().agree(self.own.agreed.clone());
@@ -235,7 +235,7 @@ impl Expiry {
         state.store().first_deadline().is_some_and(|deadline| deadline <= self.well_passed(state))
     }
 
-    /// Whether what this node claims was claimed in an earlier life, and so counts for nobody else.
+    /// Whether what this node claims was claimed in an earlier incarnation, and so counts for nobody else.
     fn claim_is_old(&self, state: &Replicated) -> bool {
         self.stamp.is_some_and(|stamp| stamp.origin != state.config().origin)
     }
@@ -302,30 +302,39 @@ impl Expiry {
     }
 
     /// What all members claim to be agreed.
-    fn agreed_by_all(&self, state: &Replicated, claims: Option<&Claims>) -> Option<Ripe> {
+    fn agreed_by_all(&self, state: &Replicated, claims: Option<&Claims>) -> Option<Purgeable> {
         #[cfg(test)]
         if state.is_careless(Careless::ForgetsEarly) {
-            return Some(Ripe { until: self.well_passed(state), dots: state.vector().clone() });
+            return Some(Purgeable {
+                until: self.well_passed(state),
+                dots: state.vector().clone(),
+            });
         }
-        let mut agreed = Ripe::common(claims?.iter().map(|(.., claim)| claim.agreed.clone()))?;
+        let mut agreed = Purgeable::common(claims?.iter().map(|(.., claim)| claim.agreed.clone()))?;
         // A clock that is ahead of all others does not make this node forget anything early.
         agreed.until = agreed.until.min(self.well_passed(state));
         Some(agreed)
     }
 
-    /// What this node can tell to be ripe, by what the members claim.
-    fn ripens(&self, state: &Replicated, claims: Option<&Claims>, log: &LogView) -> Option<Ripe> {
+    /// What this node can tell to be purgeable, by what the members claim.
+    fn becomes_purgeable(
+        &self,
+        state: &Replicated,
+        claims: Option<&Claims>,
+        log: &LogView,
+    ) -> Option<Purgeable> {
         let claims = claims?;
         if log.rewinds || claims.iter().any(|(_, stamp, _)| stamp.epoch != state.epoch()) {
             return None;
         }
-        let held =
-            claims.iter().map(|(.., claim)| Ripe { until: claim.judged, dots: claim.held.clone() });
-        let mut ripe = Ripe::common(held)?;
+        let held = claims
+            .iter()
+            .map(|(.., claim)| Purgeable { until: claim.judged, dots: claim.held.clone() });
+        let mut purgeable = Purgeable::common(held)?;
         if let Some(voters) = &log.other_voters {
-            ripe.until = ripe.until.min(passed_in_the_log(claims, log.wall, voters));
+            purgeable.until = purgeable.until.min(passed_in_the_log(claims, log.wall, voters));
         }
-        Some(ripe)
+        Some(purgeable)
     }
 
     /// What this node should claim by now, if that is of use for the first key that has ended.
@@ -357,11 +366,11 @@ impl Expiry {
         claim.judged = claim.judged.max(bound_before(self.well_passed(state)));
         claim.urgent = state.uses_memory(HURRY_PERCENT);
         claim.held.join(&stable);
-        if let Some(ripe) = self.ripens(state, claims, log) {
-            claim.ripe.merge(&ripe);
+        if let Some(purgeable) = self.becomes_purgeable(state, claims, log) {
+            claim.purgeable.merge(&purgeable);
         }
-        let ripe = claims.into_iter().flatten().map(|(.., claim)| claim.ripe.clone());
-        claim.agreed.merge(&Ripe::common(ripe).unwrap_or_default());
+        let purgeable = claims.into_iter().flatten().map(|(.., claim)| claim.purgeable.clone());
+        claim.agreed.merge(&Purgeable::common(purgeable).unwrap_or_default());
         let counts = self.stamp.is_some_and(|stamp| {
             (stamp.origin, stamp.epoch) == (state.config().origin, state.epoch())
         });
@@ -369,9 +378,9 @@ impl Expiry {
             let within = |dots: &VersionVector| state.store().is_within(&key, dots);
             let reach = |claim: &Claim, counts: bool| {
                 let is = |until: WallTime, dots| counts && until >= deadline && within(dots);
-                let ripe = is(claim.ripe.until, &claim.ripe.dots);
+                let purgeable = is(claim.purgeable.until, &claim.purgeable.dots);
                 let agreed = is(claim.agreed.until, &claim.agreed.dots);
-                (is(claim.judged, &claim.held), ripe, agreed)
+                (is(claim.judged, &claim.held), purgeable, agreed)
             };
             reach(&claim, true) != reach(own, counts)
         });
@@ -391,7 +400,7 @@ impl Expiry {
             .filter(|(node, .., claim)| Some(*node) == donor && state.vector().spans(&claim.held));
         let taken = of_donor.next().map(|(.., claim)| claim).unwrap_or_default();
         // Other members may rely on this node's claim.
-        if is_relied_on && taken.ripe.until <= self.own.ripe.until {
+        if is_relied_on && taken.purgeable.until <= self.own.purgeable.until {
             return None;
         }
         let judged = taken.judged.max(self.own.judged);
@@ -402,7 +411,7 @@ impl Expiry {
         (self.stamp.is_some() || claim != Claim::default()).then_some(claim)
     }
 
-    /// Takes out some of the keys of which everybody agrees that they are ripe.
+    /// Takes out some of the keys of which everybody agrees that they are purgeable.
     fn take_out(
         &mut self,
         state: &mut Replicated,
@@ -420,7 +429,7 @@ impl Expiry {
             }
             last = Some((deadline, Slot(slot.0.saturating_add(1))));
             let Some(key) = state.store().key_at(slot) else { continue };
-            let Some(stamp) = state.store().ripe(&key, &agreed) else { continue };
+            let Some(stamp) = state.store().purgeable(&key, &agreed) else { continue };
             let dots = state.store().dots_at(&key);
             // Who is being sent part of it gets all of it, and takes it out in its turn.
             if gossip.owes(&dots) {
@@ -440,16 +449,16 @@ impl Expiry {
         }
     }
 
-    /// Whether any key is kept of which this node claims that it is ripe: hardly ever for longer than a
+    /// Whether any key is kept of which this node claims that it is purgeable: hardly ever for longer than a
     /// few seconds, and what is on the way of every write is to cost nothing otherwise.
-    fn keeps_ripe_keys(&self, state: &Replicated) -> bool {
-        let until = self.own.ripe.until;
+    fn keeps_purgeable_keys(&self, state: &Replicated) -> bool {
+        let until = self.own.purgeable.until;
         until > WallTime(0)
             && state.store().first_deadline().is_some_and(|deadline| deadline <= until)
             && !state.is_resyncing()
     }
 
-    /// Drops what there is of a key that is ripe, before a write to it is merged.
+    /// Drops what there is of a key that is purgeable, before a write to it is merged.
     pub(crate) fn clear(
         &mut self,
         state: &mut Replicated,
@@ -457,11 +466,11 @@ impl Expiry {
         key: &Key,
         output: &mut Output,
     ) {
-        if key.is_reserved() || !self.keeps_ripe_keys(state) {
+        if key.is_reserved() || !self.keeps_purgeable_keys(state) {
             return;
         }
-        let ripe = &self.own.ripe;
-        let Some(stamp) = state.store().ripe(key, ripe) else { return };
+        let purgeable = &self.own.purgeable;
+        let Some(stamp) = state.store().purgeable(key, purgeable) else { return };
         // Who has got a part of it would never get the rest.
         let given_up = gossip.give_up_owing(&state.store().dots_at(key));
         state.counters_mut().deltas_given_up += given_up;
@@ -565,7 +574,7 @@ pub(crate) struct LogView {
 fn passed_in_the_log(claims: &Claims, wall: Option<WallTime>, voters: &[NodeId]) -> WallTime {
     let voters = claims.iter().filter(|(node, ..)| voters.contains(node));
     wall.map_or_else(
-        || voters.map(|(.., claim)| claim.ripe.until).max().unwrap_or_default(),
+        || voters.map(|(.., claim)| claim.purgeable.until).max().unwrap_or_default(),
         bound_before,
     )
 }
@@ -576,7 +585,7 @@ pub(crate) fn claim_cell(
     claim: Claim,
     output: &mut Output,
 ) -> Option<(Claim, CellWrite)> {
-    // Part of what was claimed in an earlier life may be lost.
+    // Part of what was claimed in an earlier incarnation may be lost.
     let claim = Claim { held: claim.held.intersection(state.vector()), ..claim };
     let value = claim.encode();
     if value.len() > CLAIM_BYTES_MAX {

@@ -10,7 +10,7 @@
 //! 1. It picks the origins that no member writes under. Once all hold them, a remover has seen all their adds.
 //! 2. It writes an announcement, whose counter is the floor. Once all hold that, they write above the floor.
 //! 3. It writes the record, with all that it holds as the cut.
-//! 4. It applies the fold and greets everybody. A member applies it when a handshake shows the marker.
+//! 4. It applies the fold and sends every peer a handshake. A member applies it when a handshake shows the marker.
 //!
 //! A member that has missed a fold, or holds what the record did not foresee, must `join`. A crash of the leader before
 //! step 4 leaves only a cell that the next fold removes.
@@ -97,7 +97,7 @@ pub(crate) struct Needed {
 impl Folding {
     pub(crate) fn start(&mut self, now: Time, interval: Option<Duration>) {
         (self.interval, self.next_look) = (interval, interval.map(|it| now + it));
-        self.prune_anew(now);
+        self.restart_pruning(now);
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
@@ -203,7 +203,7 @@ impl Folding {
         }
     }
 
-    pub(crate) fn prune_anew(&mut self, now: Time) {
+    pub(crate) fn restart_pruning(&mut self, now: Time) {
         self.pruning = Some(self.pruning.map_or((now, 0), |(at, _)| (at, 0)));
     }
 

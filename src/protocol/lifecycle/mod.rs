@@ -1,4 +1,4 @@
-//! The life of members and of data: roster, tombstone collection, expiry, folding, returning members and start-up.
+//! The lifecycle of members and of data: roster, tombstone collection, expiry, folding, returning members and start-up.
 
 pub(crate) mod backlog;
 pub(crate) mod budget;

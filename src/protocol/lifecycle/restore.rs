@@ -1,4 +1,4 @@
-//! Putting a backup back into a shard that lives: nothing comes back that was deleted, nothing newer
+//! Putting a backup back into a running shard: nothing comes back that was deleted, nothing newer
 //! is replaced.
 //!
 //! A backup is what `Shard::export_head` and `Shard::export_cells` wrote at some time, perhaps in this
@@ -9,12 +9,12 @@
 //! - something with a greater stamp stands in its place, or would be covered by it: nothing is done.
 //!   Of a writer that nobody here has heard of, as in a backup of another cluster, no stamp tells what
 //!   was before and what after: then whatever stands there stays;
-//! - otherwise nobody here has seen it. It is written anew, as an ordinary write of this node;
+//! - otherwise nobody here has seen it. It is written again, as an ordinary write of this node;
 //! - a tombstone is never applied: a backup brings back what was lost, it does not delete.
 //!
 //! So a backup that is restored into the cluster that it came from changes nothing but what had been
 //! lost, and into an empty one it brings everything back. The counter is brought above a cell's stamp
-//! before the cell is written anew: from then on something greater stands in its place, and restoring
+//! before the cell is written again: from then on something greater stands in its place, and restoring
 //! the same backup again changes nothing.
 //!
 //! The vector of the backup is not merged, since tombstones are not taken: it would claim deletions
@@ -33,10 +33,10 @@ use crate::protocol::store::Store;
 use crate::protocol::wire::record;
 use crate::protocol::wire::record::{Append, Record, RecordError};
 
-/// The bytes of cells of one key that are written anew in one write, give or take one cell.
+/// The bytes of cells of one key that are written again in one write, give or take one cell.
 const WRITE_BYTES: usize = 256 * 1024;
 
-/// The most cells of one key that are written anew in one write.
+/// The most cells of one key that are written again in one write.
 const WRITE_CELLS_MAX: usize = 1_024;
 
 /// A cell of a backup, on its way back.
@@ -46,7 +46,7 @@ pub struct BackedUp(pub(crate) KeptCell);
 /// What became of the cells of a backup.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Restored {
-    /// Nobody here had seen them: they were written anew.
+    /// Nobody here had seen them: they were written again.
     pub restored: u64,
     /// They are here, or were replaced or deleted here since.
     pub known: u64,
@@ -181,7 +181,7 @@ pub fn record(cells: Vec<BackedUp>, append: &mut Append) {
     append.cells(cells.into_iter().map(|BackedUp(kept)| kept).collect());
 }
 
-/// The cells of one key that are to be written, behind those that must begin the key anew. Counts the others.
+/// The cells of one key that are to be written, behind those that must begin the key again. Counts the others.
 pub(crate) fn missing(
     state: &Replicated,
     wall: WallTime,

@@ -3,7 +3,7 @@
 //! # Entries are cells
 //! The roster has one cell per member, under a key of the store's own: it spreads, merges and
 //! converges like everything else. A node writes its own entry when it first meets somebody, and
-//! after it has begun a new life; others may write that it is retired. That entries are ordinary
+//! after it has begun a new incarnation; others may write that it is retired. That entries are ordinary
 //! writes is what makes collection safe (`stability`): whoever holds all that a member had written
 //! or seen also knows whom that member had let in by then.
 //!
@@ -27,7 +27,7 @@ use crate::protocol::store::Store;
 use crate::protocol::wire::declaration;
 
 pub use crate::protocol::wire::member::{
-    Former, Greet, MEMBERS_MAX, Member, Rank, Standing, State,
+    Clearance, Former, Handshake, MEMBERS_MAX, Member, Rank, State,
 };
 
 mod gate;
@@ -39,25 +39,30 @@ pub(crate) use crate::protocol::wire::declaration::{Declaration, Site};
 use crate::protocol::wire::level::DeclaredLevels;
 use majority::Rest;
 
+#[deprecated(note = "renamed to `Clearance`")]
+pub use Clearance as Standing;
+#[deprecated(note = "renamed to `Handshake`")]
+pub use Handshake as Greet;
+
 /// The key of the roster.
 const ROSTER_KEY: &[u8] = cell::RESERVED_PREFIX;
 
 /// The longest name in an entry, in bytes.
 const NAME_BYTES_MAX: usize = 256;
 
-/// The greatest number of a life that others are believed, and of one that a record names: it grows
+/// The greatest number of an incarnation that others are believed, and of one that a record names: it grows
 /// by 2³² with every start, so that this is a start every second for some ten years with room above.
 pub(crate) const INCARNATION_MAX: u64 = 1 << 62;
 
 /// How many of its former origins a member names.
 const FORMER_MAX: usize = 8;
 
-/// The present life of another node, as far as it is known here.
+/// The present incarnation of another node, as far as it is known here.
 #[derive(Clone, Copy, Debug, Default)]
-struct Life {
+struct Incarnation {
     incarnation: u64,
     origin: Option<Origin>,
-    greeting: u32,
+    handshake_number: u32,
     /// Incarnations up to this one are over.
     over: u64,
 }
@@ -70,7 +75,7 @@ pub(crate) struct Roster {
     levels: BTreeMap<NodeId, DeclaredLevels>,
     /// The highest level that any entry has declared in use.
     level_in_use: u8,
-    lives: BTreeMap<NodeId, Life>,
+    incarnations: BTreeMap<NodeId, Incarnation>,
     /// Members whose entries have changed since they were last looked at, and the first for whose there was no
     /// room.
     changed: BTreeSet<NodeId>,
@@ -78,7 +83,7 @@ pub(crate) struct Roster {
     is_full: bool,
     /// The dot of this node's own entry.
     own: Option<Dot>,
-    greetings: u32,
+    handshakes: u32,
     /// Whether this node was told to leave, and so must not come back by itself.
     leaving: bool,
     rest: Rest,
@@ -113,8 +118,8 @@ impl Roster {
             State::Active => member.incarnation.saturating_sub(1),
             State::Retired | State::Left => member.incarnation,
         };
-        let life = self.lives.entry(node).or_default();
-        life.over = life.over.max(over);
+        let instance = self.incarnations.entry(node).or_default();
+        instance.over = instance.over.max(over);
         self.members.insert(node, (stamp, member));
         self.levels.insert(node, levels);
         self.level_in_use = self.level_in_use.max(levels.in_use);
@@ -157,37 +162,43 @@ impl Roster {
         members.map(|(node, member)| (node, member.origin))
     }
 
-    /// Whether `origin` is the present life of a peer.
-    pub(crate) fn is_life(&self, peer: NodeId, origin: Origin) -> bool {
-        self.lives.get(&peer).is_some_and(|life| life.origin == Some(origin))
+    /// Whether `origin` is the present incarnation of a peer.
+    pub(crate) fn is_incarnation(&self, peer: NodeId, origin: Origin) -> bool {
+        self.incarnations.get(&peer).is_some_and(|instance| instance.origin == Some(origin))
     }
 
-    /// Takes note of a greeting; `None` if it is a late one, else whether it begins a new life.
-    pub(crate) fn meet(&mut self, peer: NodeId, origin: Origin, greet: &Greet) -> Option<bool> {
-        if self.lives.len() >= MEMBERS_MAX && !self.lives.contains_key(&peer) {
+    /// Takes note of a handshake; `None` if it is a late one, else whether it begins a new incarnation.
+    pub(crate) fn meet(
+        &mut self,
+        peer: NodeId,
+        origin: Origin,
+        handshake: &Handshake,
+    ) -> Option<bool> {
+        if self.incarnations.len() >= MEMBERS_MAX && !self.incarnations.contains_key(&peer) {
             return None;
         }
-        let life = self.lives.entry(peer).or_default();
-        let before = (life.incarnation, life.greeting);
-        if (greet.incarnation, greet.number) <= before && life.origin.is_some() {
+        let instance = self.incarnations.entry(peer).or_default();
+        let before = (instance.incarnation, instance.handshake_number);
+        if (handshake.incarnation, handshake.number) <= before && instance.origin.is_some() {
             return None;
         }
-        let new = life.origin != Some(origin);
-        if new && life.origin.is_some() && greet.incarnation == life.incarnation {
+        let new = instance.origin != Some(origin);
+        if new && instance.origin.is_some() && handshake.incarnation == instance.incarnation {
             return None;
         }
-        (life.incarnation, life.greeting) = (greet.incarnation, greet.number);
-        life.origin = Some(origin);
+        (instance.incarnation, instance.handshake_number) =
+            (handshake.incarnation, handshake.number);
+        instance.origin = Some(origin);
         Some(new)
     }
 
-    /// Whether a later life of a peer is known than this one.
+    /// Whether a later incarnation of a peer is known than this one.
     pub(crate) fn is_older(&self, peer: NodeId, incarnation: u64) -> bool {
-        self.lives.get(&peer).is_some_and(|life| incarnation < life.incarnation)
+        self.incarnations.get(&peer).is_some_and(|instance| incarnation < instance.incarnation)
     }
 
     pub(crate) fn is_over(&self, peer: NodeId, incarnation: u64) -> bool {
-        self.lives.get(&peer).is_some_and(|life| incarnation <= life.over)
+        self.incarnations.get(&peer).is_some_and(|instance| incarnation <= instance.over)
     }
 
     /// The roster as a shard that has risen finds it in its store.
@@ -214,7 +225,7 @@ pub(crate) enum Consequence {
     /// There is no room for this member.
     Unlisted(NodeId),
     /// The link to this member rests on an outdated handshake.
-    Regreet(NodeId),
+    RepeatHandshake(NodeId),
     /// This node must go on as a new incarnation, with a number above `after`.
     Renew { after: u64 },
     /// This node's entry names an earlier incarnation.
@@ -381,8 +392,8 @@ impl Roster {
                     *since = now;
                 }
                 let open = gossip.peers().live(node).is_some_and(|link| link.takes || link.gives);
-                if open && (entry != State::Active || !self.is_life(node, origin)) {
-                    return Some(Consequence::Regreet(node));
+                if open && (entry != State::Active || !self.is_incarnation(node, origin)) {
+                    return Some(Consequence::RepeatHandshake(node));
                 }
                 continue;
             }
@@ -474,7 +485,7 @@ impl Roster {
     pub(crate) fn purgeable_until(&self, state: &Replicated) -> WallTime {
         let counts = |node| node == state.config().node || self.active(node).is_some();
         let claims = state.store().claims().into_iter().filter(|(node, ..)| counts(*node));
-        claims.map(|(.., claim)| claim.ripe.until).max().unwrap_or_default()
+        claims.map(|(.., claim)| claim.purgeable.until).max().unwrap_or_default()
     }
 }
 
@@ -500,7 +511,7 @@ mod tests {
     }
 
     /// Story: a member that cannot be reached says through others that it takes part: it is not lost, and is
-    /// counted as away anew.
+    /// counted as away again.
     #[test]
     fn who_is_heard_of_is_not_lost() {
         let mut shard = Shard::new(Config::new(NodeId(0), Origin(0), 0));

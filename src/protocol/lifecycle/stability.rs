@@ -11,7 +11,7 @@
 //! when that comes late, it is passed over. The entries of the roster are writes, too: whom a member
 //! had let in before its report is known here, and asked for a row as well.
 //!
-//! A row counts only for the origin under which it was reported: what an earlier life had, its
+//! A row counts only for the origin under which it was reported: what an earlier incarnation had, its
 //! successor may have lost.
 //!
 //! # The horizon
@@ -429,7 +429,7 @@ mod tests {
         }
     }
 
-    /// The first node collects a deletion and writes the key anew, where the second still has the
+    /// The first node collects a deletion and writes the key again, where the second still has the
     /// tombstone: nothing is lost by that, and nothing is told to be, unless the reports were lost.
     #[test]
     fn a_write_after_a_deletion_that_its_writer_has_collected_is_no_conflict() {

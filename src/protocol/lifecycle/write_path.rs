@@ -10,7 +10,7 @@ use smallvec::smallvec;
 
 use crate::protocol::command::flush;
 use crate::protocol::command::operation::{
-    Answer, End, Executed, Mode, Moment, Word, push_elements,
+    Answer, Argument, End, Executed, Mode, Moment, push_elements,
 };
 use crate::protocol::command::task::{Performed, Task};
 use crate::protocol::gossip::Gossip;
@@ -86,7 +86,7 @@ impl WritePath<'_> {
         Ok(Some(self.state.name(stamp, dot)))
     }
 
-    /// Makes a write that nobody asks for anew: whatever a client may do now, this has been accepted
+    /// Makes a write that nobody asks for again: whatever a client may do now, this has been accepted
     /// before, or is the node's own. Answers its stamp and last dot; `None` if the counters are
     /// exhausted.
     ///
@@ -146,8 +146,8 @@ impl WritePath<'_> {
     pub(crate) fn push_elements(
         &mut self,
         now: Time,
-        key: Word<'_>,
-        elements: &[Word<'_>],
+        key: Argument<'_>,
+        elements: &[Argument<'_>],
         end: End,
         moment: Moment,
         output: &mut Output,
@@ -176,9 +176,9 @@ impl WritePath<'_> {
         }
     }
 
-    /// Takes the next origin, of a life with a greater number than `after`, and one that no other copy
-    /// of this node's directory begins: the number of the present life is part of its dice.
-    pub(crate) fn begin_life(&mut self, after: u64, output: &mut Output) {
+    /// Takes the next origin, of an incarnation with a greater number than `after`, and one that no other copy
+    /// of this node's directory begins: the number of the present incarnation is part of its random seed.
+    pub(crate) fn begin_incarnation(&mut self, after: u64, output: &mut Output) {
         self.state.begin_incarnation(after, output);
         self.roster.forget_own_entry();
         self.gossip.forget_reports();

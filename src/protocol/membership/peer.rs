@@ -6,7 +6,7 @@ use std::time::Duration;
 use foca::State;
 use serde::Serialize;
 
-use super::wire::Life;
+use super::wire::Incarnation;
 use crate::protocol::model::time::Time;
 
 /// Whether a peer answers.
@@ -135,9 +135,9 @@ impl Peer {
     }
 
     /// As what SWIM suspects it, for it to refute.
-    pub(super) fn suspected_life(&self) -> Option<Life> {
+    pub(super) fn suspected_incarnation(&self) -> Option<Incarnation> {
         let view = self.swim.filter(|view| view.state == State::Suspect)?;
-        Some(Life { renewal: self.renewal?, incarnation: view.incarnation })
+        Some(Incarnation { renewal: self.renewal?, incarnation: view.incarnation })
     }
 
     /// Takes over what SWIM thinks.

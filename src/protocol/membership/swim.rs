@@ -12,7 +12,7 @@ use std::time::Duration;
 use foca::{Config, Foca, Member, NoCustomBroadcast, Notification, Runtime, State, Timer};
 
 use super::peer::View;
-use super::wire::{DATAGRAM_BYTES_MAX, ENDS_BYTES, Identity, Life, Wire, to_wire};
+use super::wire::{DATAGRAM_BYTES_MAX, ENDS_BYTES, Identity, Incarnation, Wire, to_wire};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 
@@ -33,10 +33,10 @@ const GOSSIP_INTERVAL: Duration = Duration::from_millis(100);
 /// often than this within [`REMEMBER_DOWN`] is remembered a shorter time.
 const TIMERS_MAX: usize = 8192;
 
-/// Dice for foca from a seed of ours.
-struct Dice(fastrand::Rng);
+/// Random seed for foca from a seed of ours.
+struct SeededRng(fastrand::Rng);
 
-impl rand_core::TryRng for Dice {
+impl rand_core::TryRng for SeededRng {
     type Error = Infallible;
 
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {
@@ -55,7 +55,7 @@ impl rand_core::TryRng for Dice {
 
 /// What foca wants done.
 #[derive(Default)]
-struct Wishes {
+struct Actions {
     send: Vec<(NodeId, Vec<u8>)>,
     timers: Vec<(Timer<Identity>, Duration)>,
     /// The incarnation in the last packet sent: foca does not tell its own otherwise.
@@ -63,7 +63,7 @@ struct Wishes {
     renewals: u64,
 }
 
-impl Runtime<Identity> for Wishes {
+impl Runtime<Identity> for Actions {
     fn notify(&mut self, notification: Notification<'_, Identity>) {
         // States are read off the members; this one is not among them.
         if let Notification::Rejoin(_) = notification {
@@ -86,8 +86,8 @@ impl Runtime<Identity> for Wishes {
 
 /// SWIM among the members.
 pub(super) struct Swim {
-    foca: Foca<Identity, Wire, Dice, NoCustomBroadcast>,
-    wishes: Wishes,
+    foca: Foca<Identity, Wire, SeededRng, NoCustomBroadcast>,
+    actions: Actions,
     /// By when, what kind (foca wants simultaneous ones in its order) and a running number.
     timers: BTreeMap<(Time, u8, u64), Timer<Identity>>,
     timers_made: u64,
@@ -102,8 +102,8 @@ pub(super) struct Swim {
 impl Swim {
     pub(super) fn new(me: Identity, seed: u64) -> Self {
         Self {
-            foca: Foca::new(me, config(1), Dice(fastrand::Rng::with_seed(seed)), Wire),
-            wishes: Wishes::default(),
+            foca: Foca::new(me, config(1), SeededRng(fastrand::Rng::with_seed(seed)), Wire),
+            actions: Actions::default(),
             timers: BTreeMap::new(),
             timers_made: 0,
             gossip_at: None,
@@ -115,12 +115,12 @@ impl Swim {
     }
 
     /// Who we are at present.
-    pub(super) fn life(&self) -> Life {
-        Life { renewal: self.foca.identity().renewal, incarnation: self.incarnation }
+    pub(super) fn incarnation(&self) -> Incarnation {
+        Incarnation { renewal: self.foca.identity().renewal, incarnation: self.incarnation }
     }
 
     pub(super) fn renewals(&self) -> u64 {
-        self.wishes.renewals
+        self.actions.renewals
     }
 
     /// What SWIM thinks of everybody that it knows.
@@ -137,7 +137,7 @@ impl Swim {
     }
 
     pub(super) fn take_sends(&mut self) -> Vec<(NodeId, Vec<u8>)> {
-        std::mem::take(&mut self.wishes.send)
+        std::mem::take(&mut self.actions.send)
     }
 
     /// When [`Swim::pass_time`] has something to do.
@@ -153,12 +153,12 @@ impl Swim {
         let due = std::mem::replace(&mut self.timers, later);
         for timer in due.into_values() {
             // Errors are foca's bookkeeping (a probe cycle that time made no sense of); it goes on.
-            let _ = self.foca.handle_timer(timer, &mut self.wishes);
+            let _ = self.foca.handle_timer(timer, &mut self.actions);
             self.settle(now);
         }
         if self.gossip_at.is_some_and(|at| at <= now) {
             self.gossip_at = None;
-            let _ = self.foca.gossip(&mut self.wishes);
+            let _ = self.foca.gossip(&mut self.actions);
             self.settle(now);
         }
     }
@@ -166,13 +166,13 @@ impl Swim {
     /// Takes in a packet.
     pub(super) fn packet(&mut self, packet: &[u8], now: Time) {
         // What foca refuses changes nothing: a probe of a former self, or about ourselves.
-        let _ = self.foca.handle_data(packet, &mut self.wishes);
+        let _ = self.foca.handle_data(packet, &mut self.actions);
         self.settle(now);
     }
 
     /// Greets a peer, by which both get to know each other.
     pub(super) fn announce(&mut self, peer: Identity, now: Time) {
-        let _ = self.foca.announce(peer, &mut self.wishes);
+        let _ = self.foca.announce(peer, &mut self.actions);
         self.settle(now);
     }
 
@@ -193,14 +193,14 @@ impl Swim {
     }
 
     /// Tells SWIM what a member said of itself.
-    pub(super) fn alive(&mut self, member: Identity, life: Life, now: Time) {
-        self.apply(Member::new(member, life.incarnation, State::Alive), now);
+    pub(super) fn alive(&mut self, member: Identity, instance: Incarnation, now: Time) {
+        self.apply(Member::new(member, instance.incarnation, State::Alive), now);
     }
 
     /// Somebody suspects us: refutes it, unless that is done already.
-    pub(super) fn accused(&mut self, as_what: Life, now: Time) {
-        let life = self.life();
-        if as_what.renewal == life.renewal && as_what.incarnation >= life.incarnation {
+    pub(super) fn accused(&mut self, as_what: Incarnation, now: Time) {
+        let instance = self.incarnation();
+        if as_what.renewal == instance.renewal && as_what.incarnation >= instance.incarnation {
             // foca takes the next one; it says so with the next packet, which may have nobody to go to.
             self.incarnation = as_what.incarnation.saturating_add(1);
             let me = *self.foca.identity();
@@ -211,14 +211,14 @@ impl Swim {
     /// Comes back under a renewal above one that others hold against us.
     pub(super) fn renew_above(&mut self, theirs: u64, now: Time) {
         let me = Identity { renewal: theirs.saturating_add(1), ..*self.foca.identity() };
-        if self.foca.change_identity(me, &mut self.wishes).is_ok() {
-            self.wishes.renewals += 1;
+        if self.foca.change_identity(me, &mut self.actions).is_ok() {
+            self.actions.renewals += 1;
             self.incarnation = 0;
         }
         self.settle(now);
     }
 
-    /// Fits the life of rumours to the number of those that have to hear them.
+    /// Fits the incarnation of rumours to the number of those that have to hear them.
     pub(super) fn resize(&mut self, members: usize) {
         if members != self.members {
             self.members = members;
@@ -243,17 +243,17 @@ impl Swim {
     }
 
     fn apply(&mut self, member: Member<Identity>, now: Time) {
-        let _ = self.foca.apply_many(std::iter::once(member), true, &mut self.wishes);
+        let _ = self.foca.apply_many(std::iter::once(member), true, &mut self.actions);
         self.settle(now);
     }
 
     /// Keeps the timers that were asked for, and plans to gossip if there is news.
     fn settle(&mut self, now: Time) {
         self.changed = true;
-        if let Some(incarnation) = self.wishes.incarnation.take() {
+        if let Some(incarnation) = self.actions.incarnation.take() {
             self.incarnation = incarnation;
         }
-        for (timer, after) in self.wishes.timers.drain(..) {
+        for (timer, after) in self.actions.timers.drain(..) {
             let kind = match timer {
                 Timer::SendIndirectProbe { .. } => 0,
                 Timer::ProbeRandomMember(_) => 1,

@@ -55,7 +55,7 @@ impl foca::Identity for Identity {
 
 /// What a member says of itself in a question or an answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Life {
+pub(super) struct Incarnation {
     pub(super) renewal: u64,
     pub(super) incarnation: u16,
 }
@@ -64,11 +64,16 @@ pub(super) struct Life {
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Talk {
     /// The sender has not heard of us; it may say as what we are suspected.
-    Question(Option<Life>),
+    Question(Option<Incarnation>),
     /// The sender lives.
-    Answer(Life),
+    Answer(Incarnation),
     /// foca's, with what it says of the two ends and of others.
-    Swim { sender: Life, receiver_renewal: u64, updates: Vec<Member<Identity>>, packet: Packet },
+    Swim {
+        sender: Incarnation,
+        receiver_renewal: u64,
+        updates: Vec<Member<Identity>>,
+        packet: Packet,
+    },
 }
 
 /// A foca packet taken apart, without its updates.
@@ -102,14 +107,14 @@ pub(super) fn admit(from: NodeId, to: NodeId, datagram: &[u8]) -> Result<Talk, R
         QUESTION => {
             let suspected = match take_u8(&mut rest)? {
                 0 => None,
-                1 => Some(take_life(&mut rest)?),
+                1 => Some(take_incarnation(&mut rest)?),
                 other => return Err(Rubbish::Unknown(other)),
             };
             ended(rest).map(|()| Talk::Question(suspected))
         }
         ANSWER => {
-            let life = take_life(&mut rest)?;
-            ended(rest).map(|()| Talk::Answer(life))
+            let instance = take_incarnation(&mut rest)?;
+            ended(rest).map(|()| Talk::Answer(instance))
         }
         _ => admit_swim(from, to, datagram),
     }
@@ -135,7 +140,7 @@ fn admit_swim(from: NodeId, to: NodeId, datagram: &[u8]) -> Result<Talk, Rubbish
     }
     bytes.truncate(header_bytes);
     Ok(Talk::Swim {
-        sender: Life { renewal: header.src.renewal, incarnation: header.src_incarnation },
+        sender: Incarnation { renewal: header.src.renewal, incarnation: header.src_incarnation },
         receiver_renewal: header.dst.renewal,
         updates,
         packet: Packet { bytes, has_updates },
@@ -163,28 +168,28 @@ pub(super) fn to_wire(packet: &[u8]) -> Option<(Vec<u8>, u16)> {
 }
 
 /// The bytes of a question.
-pub(super) fn question(suspected: Option<Life>) -> Vec<u8> {
+pub(super) fn question(suspected: Option<Incarnation>) -> Vec<u8> {
     let mut bytes = vec![QUESTION, u8::from(suspected.is_some())];
-    if let Some(life) = suspected {
-        put_life(&mut bytes, life);
+    if let Some(instance) = suspected {
+        put_incarnation(&mut bytes, instance);
     }
     bytes
 }
 
 /// The bytes of an answer.
-pub(super) fn answer(life: Life) -> Vec<u8> {
+pub(super) fn answer(instance: Incarnation) -> Vec<u8> {
     let mut bytes = vec![ANSWER];
-    put_life(&mut bytes, life);
+    put_incarnation(&mut bytes, instance);
     bytes
 }
 
-fn put_life(bytes: &mut Vec<u8>, life: Life) {
-    bytes.put_u64(life.renewal);
-    bytes.put_u16(life.incarnation);
+fn put_incarnation(bytes: &mut Vec<u8>, instance: Incarnation) {
+    bytes.put_u64(instance.renewal);
+    bytes.put_u16(instance.incarnation);
 }
 
-fn take_life(rest: &mut &[u8]) -> Result<Life, Rubbish> {
-    Ok(Life { renewal: take_u64(rest)?, incarnation: take_u16(rest)? })
+fn take_incarnation(rest: &mut &[u8]) -> Result<Incarnation, Rubbish> {
+    Ok(Incarnation { renewal: take_u64(rest)?, incarnation: take_u16(rest)? })
 }
 
 fn take_u8(rest: &mut impl Buf) -> Result<u8, Rubbish> {
@@ -352,20 +357,22 @@ mod tests {
 
     /// A packet as foca makes it.
     fn packet() -> impl Strategy<Value = (Vec<u8>, Vec<Member<Identity>>)> {
-        let lives = (any::<u64>(), any::<u16>(), any::<u64>());
+        let incarnations = (any::<u64>(), any::<u16>(), any::<u64>());
         let members = prop::collection::vec(member(), 0..30);
-        (lives, message(), members).prop_map(|((ours, incarnation, theirs), message, members)| {
-            let src = Identity { node: FROM, renewal: ours };
-            let dst = Identity { node: TO, renewal: theirs };
-            let header = Header { src, src_incarnation: incarnation, dst, message };
-            let mut bytes = Vec::new();
-            Wire.encode_header(&header, &mut bytes).unwrap();
-            bytes.put_u16(members.len() as u16);
-            for member in &members {
-                Wire.encode_member(member, &mut bytes).unwrap();
-            }
-            (bytes, members)
-        })
+        (incarnations, message(), members).prop_map(
+            |((ours, incarnation, theirs), message, members)| {
+                let src = Identity { node: FROM, renewal: ours };
+                let dst = Identity { node: TO, renewal: theirs };
+                let header = Header { src, src_incarnation: incarnation, dst, message };
+                let mut bytes = Vec::new();
+                Wire.encode_header(&header, &mut bytes).unwrap();
+                bytes.put_u16(members.len() as u16);
+                for member in &members {
+                    Wire.encode_member(member, &mut bytes).unwrap();
+                }
+                (bytes, members)
+            },
+        )
     }
 
     proptest! {
@@ -399,12 +406,12 @@ mod tests {
 
         #[test]
         fn questions_and_answers_arrive(renewal in any::<u64>(), incarnation in any::<u16>()) {
-            let life = Life { renewal, incarnation };
-            for suspected in [None, Some(life)] {
+            let instance = Incarnation { renewal, incarnation };
+            for suspected in [None, Some(instance)] {
                 let talk = admit(FROM, TO, &question(suspected));
                 prop_assert_eq!(talk, Ok(Talk::Question(suspected)));
             }
-            prop_assert_eq!(admit(FROM, TO, &answer(life)), Ok(Talk::Answer(life)));
+            prop_assert_eq!(admit(FROM, TO, &answer(instance)), Ok(Talk::Answer(instance)));
         }
     }
 }

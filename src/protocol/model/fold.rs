@@ -33,9 +33,9 @@ fn tag(origin: Origin) -> Tag {
     [a, b, c, d, e]
 }
 
-/// The marker of a fold with this floor. `dice` is random.
-pub(crate) fn marker(floor: Lamport, dice: u32) -> Dot {
-    Dot { origin: Origin(MARKERS.start().0 | u64::from(dice)), seq: floor.0 }
+/// The marker of a fold with this floor. `random` is random.
+pub(crate) fn marker(floor: Lamport, random: u32) -> Dot {
+    Dot { origin: Origin(MARKERS.start().0 | u64::from(random)), seq: floor.0 }
 }
 
 /// What one fold does.

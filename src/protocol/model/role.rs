@@ -26,7 +26,7 @@
 //!   stamp. So an add that a remover had not seen stands, whatever the stamps. What a removal had seen
 //!   is told by [`crate::protocol::model::cell::Seen`], which goes with it anyhow.
 //! - *Ends* cover what is older and was written by somebody who did not know of an end at this deadline or a
-//!   later one. So those who write a key anew at the same time keep what each of them has written (`expiry`).
+//!   later one. So those who write a key again at the same time keep what each of them has written (`expiry`).
 //!
 //! Keys of the store's owner have fields of their own kind, which are no roles.
 //!

@@ -10,7 +10,7 @@
 //! way; then it travels.
 //!
 //! What must stay true:
-//! - Time and dice come in as arguments; the same seed and the same packets give the same fates.
+//! - Time and randomness come in as arguments; the same seed and the same packets give the same fates.
 //! - Packets keep their order. Jitter alone never lets one packet overtake another: a packet that
 //!   would arrive before its predecessor arrives with it instead. This is what a switch or an
 //!   access point does, and QUIC takes a run of overtaken packets for loss. Only `reorder` (and the
@@ -222,7 +222,7 @@ fn up_to(most: Duration, rng: &mut fastrand::Rng) -> Duration {
 }
 
 /// Draws whether something of this probability happens; draws nothing for the impossible, so that a
-/// feature which a profile does not use does not shift the dice of the others.
+/// feature which a profile does not use does not shift the random seed of the others.
 fn happens(probability: f64, rng: &mut fastrand::Rng) -> bool {
     probability > 0.0 && rng.f64() < probability
 }

@@ -36,7 +36,7 @@
 //! bridges them, a node in none talks to all), or `from` and `to`, in both directions unless
 //! `one_way = true`.
 //!
-//! Text goes in and values come out: where a file is read from is the affair of the rooms above.
+//! Text goes in and values come out: where a file is read from is the affair of the layers above.
 //! Unknown keys, impossible values and contradictions are refused with the key, the line and what
 //! would have been allowed. Probabilities are percentages in quotes, because a bare `0.5` reads
 //! as a half to one person and as half a percent to the next.
@@ -165,7 +165,7 @@ impl Profile {
     ///
     /// # Errors
     /// When the text is not TOML, has unknown keys, or values that are impossible. The error names
-    /// the profile, the key or line, and what is allowed. It is the author's of the text to mend.
+    /// the profile, the key or line, and what is allowed. It is the author's of the text to repair.
     pub fn parse(name: &str, text: &str) -> Result<Self, ProfileError> {
         file::parse(name, text)
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::Shard;
 use crate::protocol::command::context::Context;
-use crate::protocol::command::operation::{Answer, Keys, Moment, Operation, Refused, Word};
+use crate::protocol::command::operation::{Answer, Argument, Keys, Moment, Operation, Refused};
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::lifecycle::budget::{Budget, Usage};
 use crate::protocol::lifecycle::restore::{BackedUp, RestoreRefused, Restored, skip_folded};
@@ -118,7 +118,7 @@ impl Shard {
                     self.roster.fix_voters();
                     self.strong.log.poll_now(now);
                 }
-                self.step(now, output, |it, cx| it.switch.wish(cx, token, order));
+                self.step(now, output, |it, cx| it.switch.request(cx, token, order));
                 return false;
             }
         };
@@ -251,7 +251,7 @@ impl Shard {
 
     fn propose_eviction(&mut self, now: Time, keys: &[Key], output: &mut Output) {
         if !keys.is_empty() {
-            let keys = keys.iter().map(|key| Word(key)).collect();
+            let keys = keys.iter().map(|key| Argument(key)).collect();
             let step = Step::Evict { keys, is_volatile: self.eviction.policy().is_volatile() };
             self.dispatch_own(now, step, output);
         }
@@ -269,7 +269,11 @@ impl Shard {
         }
         let wall = self.strong.ledger().wall;
         if let Some(keys) = self.sweep.next(self.state.store(), now, wall) {
-            self.dispatch_own(now, Step::Sweep(keys.iter().map(|key| Word(key)).collect()), output);
+            self.dispatch_own(
+                now,
+                Step::Sweep(keys.iter().map(|key| Argument(key)).collect()),
+                output,
+            );
         }
     }
 

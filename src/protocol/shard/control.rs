@@ -12,7 +12,7 @@ use crate::protocol::strong::{Posture, Strong, generation, mode, voters};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::lineage::Lineage;
-use crate::protocol::wire::member::Greet;
+use crate::protocol::wire::member::Handshake;
 use crate::protocol::wire::switch::Switched;
 
 impl Shard {
@@ -47,11 +47,11 @@ impl Shard {
 
     pub(super) fn carry_out_effect(&mut self, now: Time, effect: Effect, output: &mut Output) {
         match effect {
-            Effect::Greet(peer) => self.greet(now, peer, false, output),
-            Effect::AskGreeting(peer) => self.ask_greeting(now, peer, output),
+            Effect::Handshake(peer) => self.handshake(now, peer, false, output),
+            Effect::RequestHandshake(peer) => self.request_handshake(now, peer, output),
             // A peer that took over the ledger between two entries of a slot would ignore the rest of that slot.
             Effect::TellLedger if self.strong.log.defer_announcement() => {}
-            Effect::GreetAll | Effect::TellLedger => self.greet_all(now, output),
+            Effect::HandshakeAll | Effect::TellLedger => self.handshake_all(now, output),
             Effect::SayDurably(to, word) if self.state.keeps_records() => {
                 self.strong.log.say_durably(&mut self.state, to, word, output)
             }
@@ -63,7 +63,7 @@ impl Shard {
             Effect::RecordStanding => self.state.record_standing(&self.strong.standing, output),
             Effect::AdvanceSwitch => self.look_at_switch(now, output),
             Effect::FailSwitch(nodes) => self.step(now, output, |it, cx| {
-                it.switch.answer_wishes(cx, Switched::Unreachable { nodes })
+                it.switch.answer_requests(cx, Switched::Unreachable { nodes })
             }),
         }
     }
@@ -82,7 +82,7 @@ impl Shard {
         voters::votes_of_gone(*self.view())
     }
 
-    /// Whether two members vote, or are about to: see `seat_too_many`.
+    /// Whether two members vote, or are about to: see `surplus_voter`.
     pub fn has_two_voters(&self) -> bool {
         voters::has_two_voters(*self.view())
     }
@@ -103,11 +103,11 @@ impl Shard {
         now: Time,
         peer: NodeId,
         epoch: Epoch,
-        greet: &Greet,
+        handshake: &Handshake,
         output: &mut Output,
     ) -> bool {
-        let knows = greet.knows.as_deref();
-        let (mut relation, superseded_by) = generation::compare(*self.view(), peer, greet);
+        let knows = handshake.knows.as_deref();
+        let (mut relation, superseded_by) = generation::compare(*self.view(), peer, handshake);
         if relation == Relation::Join {
             let theirs = knows.map(|knows| knows.lineage.clone()).unwrap_or_default();
             self.join_generation(now, Lineage::new(theirs.generation, theirs.merging), output);
@@ -116,14 +116,14 @@ impl Shard {
             self.strong.standing.lineage.superseded_by = superseded_by;
             self.state.record_standing(&self.strong.standing, output);
             output.append.urgent = true;
-            self.greet_all(now, output);
+            self.handshake_all(now, output);
         }
         let is_same = relation == Relation::Same;
         if is_same && knows.is_some_and(|knows| knows.ledger.is_some()) {
             self.step(now, output, Control::end_merging);
         }
         self.step(now, output, |it, cx| {
-            it.generations.note_handshake(cx, peer, epoch, greet, relation)
+            it.generations.note_handshake(cx, peer, epoch, handshake, relation)
         });
         is_same
     }
@@ -148,7 +148,7 @@ impl Shard {
         self.state.record_standing(&self.strong.standing, output);
         output.append.release();
         output.append.urgent = true;
-        self.greet_all(now, output);
+        self.handshake_all(now, output);
     }
 
     /// Continues as a new generation with the reachable peers, by a plan that was just made.
@@ -181,12 +181,12 @@ impl Shard {
     pub(super) fn look_at_switch(&mut self, now: Time, output: &mut Output) {
         self.step(now, output, |it, cx| it.switch.begin_strong(cx, &it.voters));
         let mut stays = Vec::new();
-        for mut wish in self.strong.control.switch.take_wishes() {
+        for mut request in self.strong.control.switch.take_requests() {
             let reaches_voters = self.reaches_voters();
             let outcome = self.step(now, output, |it, cx| {
-                it.switch.consider(cx, &mut it.voters, &mut wish, reaches_voters)
+                it.switch.consider(cx, &mut it.voters, &mut request, reaches_voters)
             });
-            stays.extend(self.step(now, output, |_, cx| mode::conclude(cx, wish, outcome)));
+            stays.extend(self.step(now, output, |_, cx| mode::conclude(cx, request, outcome)));
         }
         self.strong.control.switch.put_back(stays);
         // Each step must see this node's own answer to the one before.

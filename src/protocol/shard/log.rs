@@ -34,7 +34,7 @@ use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::orphan::Orphan;
 use crate::protocol::wire::outcome::Token;
 use crate::protocol::wire::record::Append;
-use crate::protocol::wire::word::{Install, StrongEvent, Word};
+use crate::protocol::wire::strong_message::{Install, StrongEvent, StrongMessage};
 
 impl Shard {
     // State.
@@ -69,20 +69,20 @@ impl Shard {
     // Messages.
 
     /// Takes in what a member says.
-    pub(crate) fn receive_word(
+    pub(crate) fn receive_strong(
         &mut self,
         now: Time,
         peer: NodeId,
         origin: Origin,
         epoch: Epoch,
-        word: Word,
+        message: StrongMessage,
         output: &mut Output,
     ) {
         if !self.strong.control.generations.shares_generation(*self.view(), peer, epoch) {
             return;
         }
-        match word {
-            Word::Core { to, from, applied, bytes } => {
+        match message {
+            StrongMessage::Core { to, from, applied, bytes } => {
                 if !self.strong.log.hear_sender(
                     &mut self.state,
                     &self.strong.standing,
@@ -94,31 +94,31 @@ impl Shard {
                 ) {
                     return;
                 }
-                if !self.strong.ledger().seats.contains_key(&from.0) {
+                if !self.strong.ledger().voter_set.contains_key(&from.0) {
                     // It may have lost its seat, of which it is not told by the log.
-                    self.ask_greeting(now, peer, output);
+                    self.request_handshake(now, peer, output);
                 }
                 self.strong.log.receive(&self.strong.standing, now, peer, to, bytes);
             }
-            Word::Applied { from, slot, wall, primary }
+            StrongMessage::Applied { from, slot, wall, primary }
                 if self.strong.standing.node_of(from.0) == Some(peer) =>
             {
                 self.strong.log.hear_clock(now, peer, wall);
                 self.strong.log.hear_of(&self.strong.standing, from.0, from.1, slot);
                 self.strong.log.hear_of_primary(primary);
             }
-            Word::Applied { .. } | Word::Voted { .. } => {
+            StrongMessage::Applied { .. } | StrongMessage::Voted { .. } => {
                 self.state.counters_mut().messages_refused += 1
             }
-            Word::Ask { to, number } => {
+            StrongMessage::Ask { to, number } => {
                 self.strong.log.tell_mark(&mut self.state, now, peer, to, number, output)
             }
-            Word::Mark { from, number, mark } => {
+            StrongMessage::Mark { from, number, mark } => {
                 self.with_requests(|requests, cx| {
                     requests.receive_mark(cx, peer, from, number, mark, output)
                 });
             }
-            Word::Catch { held: Digest(held) } => self.strong.log.receive_catch(
+            StrongMessage::Catch { held: Digest(held) } => self.strong.log.receive_catch(
                 &mut self.state,
                 self.gossip.peers(),
                 &self.strong.standing,
@@ -127,8 +127,10 @@ impl Shard {
                 &held,
                 output,
             ),
-            Word::Install(install) => self.receive_install(now, peer, epoch, *install, output),
-            Word::Forward { calls, anew } if self.roster.is_life(peer, origin) => {
+            StrongMessage::Install(install) => {
+                self.receive_install(now, peer, epoch, *install, output)
+            }
+            StrongMessage::Forward { calls, anew } if self.roster.is_incarnation(peer, origin) => {
                 if anew {
                     self.strong.requests.stop_returning(peer);
                 }
@@ -138,34 +140,40 @@ impl Shard {
                     }
                 }
             }
-            Word::Forwarded { outcomes } => {
+            StrongMessage::Forwarded { outcomes } => {
                 for (number, outcome) in outcomes {
                     if self.with_requests(|it, cx| {
                         it.receive_outcome(cx, now, peer, number, outcome, output)
                     }) {
                         // It knows better who votes.
-                        self.ask_greeting(now, peer, output);
+                        self.request_handshake(now, peer, output);
                     }
                 }
             }
-            word => self.step(now, output, |control, cx| control.receive(cx, peer, word)),
+            message => self.step(now, output, |control, cx| control.receive(cx, peer, message)),
         }
     }
 
     /// Says a word to a member, which may be this one.
-    pub(crate) fn say_or_hear(&mut self, now: Time, to: NodeId, word: Word, output: &mut Output) {
+    pub(crate) fn say_or_hear(
+        &mut self,
+        now: Time,
+        to: NodeId,
+        message: StrongMessage,
+        output: &mut Output,
+    ) {
         match to == self.state.config().node {
             true => {
-                self.receive_word(
+                self.receive_strong(
                     now,
                     to,
                     self.state.config().origin,
                     self.state.epoch(),
-                    word,
+                    message,
                     output,
                 );
             }
-            false => self.strong.log.say(&mut self.state, to, word, output),
+            false => self.strong.log.say(&mut self.state, to, message, output),
         }
     }
 
@@ -185,7 +193,7 @@ impl Shard {
         if self.view().halted().is_some() {
             return;
         }
-        self.strong.log.settle_thrift(&mut self.state, now, output);
+        self.strong.log.settle_batching(&mut self.state, now, output);
         self.strong.log.settle_ready(&self.state, &self.strong.standing);
         self.strong.settle_hesitation(&mut self.state, now);
         self.settle_posture(now, output);
@@ -236,8 +244,8 @@ impl Shard {
         self.give_up_requests(now, output);
         self.advance_startup(now, output);
         self.follow_flag(now, output);
-        self.step(now, output, |it, cx| it.voters.look_at_founding(cx));
-        self.step(now, output, |it, cx| it.voters.look_at_succession(cx));
+        self.step(now, output, |it, cx| it.voters.poll_bootstrap(cx));
+        self.step(now, output, |it, cx| it.voters.poll_voter_recovery(cx));
         self.look_at_recovery(now, output);
         self.look_at_switch(now, output);
         self.step(now, output, |it, cx| it.switch.look_at_fence(cx));
@@ -247,7 +255,7 @@ impl Shard {
         }
         self.with_requests(|requests, cx| requests.catch_up(cx, now, output));
         self.with_requests(|requests, cx| requests.ask_marks_again(cx, now, output));
-        self.step(now, output, |it, cx| it.voters.look_at_seats(cx));
+        self.step(now, output, |it, cx| it.voters.poll_voter_set(cx));
         self.strong.log.tell_applied(
             &mut self.state,
             self.gossip.peers(),
@@ -277,7 +285,9 @@ impl Shard {
             todo.extend(self.strong.log.take_work());
             let Some(done) = todo.pop_front() else {
                 if !self.strong.log.cut(self.gossip.peers(), &self.strong.standing, now)
-                    && !self.with_requests(|requests, cx| requests.hasten_seating(cx, now, output))
+                    && !self.with_requests(|requests, cx| {
+                        requests.hasten_reconfiguration(cx, now, output)
+                    })
                 {
                     return self.with_requests(|requests, cx| requests.settle_question(cx, output));
                 }
@@ -372,7 +382,7 @@ impl Shard {
         if self.strong.log.end_slot(&self.state, &mut self.strong.standing, slot, output) {
             // Voters believe the log only, and refuse what is pushed in an epoch that they do not know.
             self.strong.log.tell_decisions(&mut self.state, now, output);
-            self.greet_all(now, output);
+            self.handshake_all(now, output);
         }
     }
 
@@ -454,9 +464,9 @@ impl Shard {
                 names.collect::<Vec<_>>().join(", ")
             )));
         }
-        for (node, life) in &without {
+        for (node, instance) in &without {
             let member = self.roster.member(*node);
-            if member.is_some_and(|member| member.incarnation <= *life) {
+            if member.is_some_and(|member| member.incarnation <= *instance) {
                 self.retire(now, *node, true, output);
             }
         }
@@ -522,7 +532,7 @@ impl Shard {
     /// Applies what has been decided meanwhile.
     fn go_on_following(&mut self, now: Time, output: &mut Output) {
         // What wishes were to hear of may be among the slots that are passed over.
-        self.strong.control.switch.ask_anew();
+        self.strong.control.switch.ask_again();
         self.strong.log.settle_ready(&self.state, &self.strong.standing);
         while let Some((slot, entries)) =
             self.strong.log.next_pending(&self.state, &mut self.strong.standing, output)

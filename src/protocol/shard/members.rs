@@ -12,9 +12,9 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::strong::{Posture, mode, voters};
 use crate::protocol::wire::boundary::{Lane, Output, Reply};
 use crate::protocol::wire::declaration::Declaration;
-use crate::protocol::wire::event::{Distrust, Event, Misdeed};
+use crate::protocol::wire::event::{Distrust, Event, ProtocolViolation};
 use crate::protocol::wire::level::Levels;
-use crate::protocol::wire::member::{Greet, Member, Rank, Standing, State};
+use crate::protocol::wire::member::{Clearance, Handshake, Member, Rank, State};
 use crate::protocol::wire::message::Message;
 use crate::protocol::wire::notice::Notice;
 
@@ -31,7 +31,7 @@ impl Shard {
 
     /// Whether what a peer sends is taken, by what is known of it now.
     pub fn admits(&self, peer: NodeId, origin: Origin, message: &Message) -> bool {
-        let standing = match message {
+        let clearance = match message {
             _ if !self.state.config().roster => return true,
             Message::Greet(_)
             | Message::Strong(_)
@@ -39,10 +39,10 @@ impl Shard {
             | Message::Answer { .. }
             | Message::Members { .. }
             | Message::Publish { .. } => return true,
-            _ if !self.roster.is_life(peer, origin) => return false,
+            _ if !self.roster.is_incarnation(peer, origin) => return false,
             _ => self.gossip.peers().live(peer),
         };
-        let Some(peer_now) = standing else { return false };
+        let Some(peer_now) = clearance else { return false };
         let is_whole = !self.gossip.is_filling(&self.state, peer);
         match message {
             Message::Push { .. } | Message::Report { .. } => peer_now.takes && is_whole,
@@ -124,18 +124,18 @@ impl Shard {
     }
 
     /// Goes on as a new origin, with all that is here: the old one is over, and what it said and is
-    /// still under way does not count any more. The new life has a greater number than `after`.
-    /// Answers whether it may begin now; if not, nothing has changed. A life that has been left is not
+    /// still under way does not count any more. The new incarnation has a greater number than `after`.
+    /// Answers whether it may begin now; if not, nothing has changed. An incarnation that has been left is not
     /// followed by another one.
     pub(crate) fn renew(&mut self, now: Time, after: u64, output: &mut Output) -> bool {
         if self.roster.is_leaving() || !self.resync.may_renew(now) {
             return false;
         }
-        self.writer().begin_life(after, output);
+        self.writer().begin_incarnation(after, output);
         output.events.push(Event::Renewed { origin: self.state.config().origin });
         self.gossip.close_all(&mut self.state, output);
         self.enroll_self(now, output);
-        self.greet_all(now, output);
+        self.handshake_all(now, output);
         true
     }
 
@@ -146,9 +146,9 @@ impl Shard {
         while let Some(consequence) = self.roster.next_consequence(&self.state, &self.gossip, now) {
             match consequence {
                 Consequence::Unlisted(node) => output.events.push(Event::Unlisted { node }),
-                Consequence::Regreet(node) => {
+                Consequence::RepeatHandshake(node) => {
                     self.gossip.close(&mut self.state, node, output);
-                    self.greet(now, node, true, output);
+                    self.handshake(now, node, true, output);
                 }
                 Consequence::Renew { after } => refused |= !self.renew(now, after, output),
                 Consequence::Enroll => drop(self.enroll_self(now, output)),
@@ -188,45 +188,46 @@ impl Shard {
     }
 
     /// Greets a peer.
-    pub(crate) fn greet(&mut self, now: Time, peer: NodeId, asks: bool, output: &mut Output) {
+    pub(crate) fn handshake(&mut self, now: Time, peer: NodeId, asks: bool, output: &mut Output) {
         if self.resync.is_unsynced() {
             return;
         }
-        let Some(greet) = self.roster.greeting(&self.state, &mut self.gossip, now, peer, asks)
+        let Some(handshake) =
+            self.roster.handshake_for(&self.state, &mut self.gossip, now, peer, asks)
         else {
             return;
         };
         let (view, direct) = (*self.view(), self.posture() == Posture::Direct);
         let (knows, start) = (voters::knows(view, peer), self.strong.control.switch.start(view));
-        let mut greet = Greet { knows, direct, start, ..greet };
+        let mut handshake = Handshake { knows, direct, start, ..handshake };
         if self.state.fold().is_some()
             && self.gossip.peers().live(peer).is_some_and(|it| it.is_stale)
         {
-            greet.rank.members = Rank::SUCCESSOR;
+            handshake.rank.members = Rank::SUCCESSOR;
         }
-        self.state.sender().send(peer, Lane::Push, Message::Greet(Box::new(greet)), output);
+        self.state.sender().send(peer, Lane::Push, Message::Greet(Box::new(handshake)), output);
     }
 
     /// Greets everybody, and wants to be greeted.
-    pub(crate) fn greet_all(&mut self, now: Time, output: &mut Output) {
+    pub(crate) fn handshake_all(&mut self, now: Time, output: &mut Output) {
         let peers: Vec<_> = self.gossip.peers().ids().collect();
-        peers.into_iter().for_each(|peer| self.greet(now, peer, true, output));
+        peers.into_iter().for_each(|peer| self.handshake(now, peer, true, output));
     }
 
     /// Asks a peer to greet, unless that has just been done.
-    pub(crate) fn ask_greeting(&mut self, now: Time, peer: NodeId, output: &mut Output) {
-        if self.gossip.is_greeting_due(&self.state, now, peer) {
-            self.greet(now, peer, true, output);
+    pub(crate) fn request_handshake(&mut self, now: Time, peer: NodeId, output: &mut Output) {
+        if self.gossip.is_handshake_due(&self.state, now, peer) {
+            self.handshake(now, peer, true, output);
         }
     }
 
-    pub(crate) fn receive_greet(
+    pub(crate) fn receive_handshake(
         &mut self,
         now: Time,
         peer: NodeId,
         origin: Origin,
         epoch: Epoch,
-        mut greet: Greet,
+        mut handshake: Handshake,
         output: &mut Output,
     ) {
         if !self.state.config().roster
@@ -235,21 +236,21 @@ impl Shard {
         {
             return;
         }
-        if !self.meet_generation(now, peer, epoch, &greet, output) {
+        if !self.meet_generation(now, peer, epoch, &handshake, output) {
             self.gossip.close(&mut self.state, peer, output);
             // A node that was seeded from a backup cannot tell by itself that this cluster has folded its writers.
-            let is_stale = self.state.fold().is_some_and(|it| it.succeeds(&greet.digest.0));
-            if self.gossip.suspend(&mut self.state, peer, is_stale, output) || greet.asks {
-                self.greet(now, peer, false, output);
+            let is_stale = self.state.fold().is_some_and(|it| it.succeeds(&handshake.digest.0));
+            if self.gossip.suspend(&mut self.state, peer, is_stale, output) || handshake.asks {
+                self.handshake(now, peer, false, output);
             }
             return;
         }
-        if greet.yours > self.state.config().incarnation && greet.yours <= INCARNATION_MAX {
-            // The directory is an old copy: nobody takes this life for the present one.
-            self.renew(now, greet.yours, output);
+        if handshake.yours > self.state.config().incarnation && handshake.yours <= INCARNATION_MAX {
+            // The directory is an old copy: nobody takes this incarnation for the present one.
+            self.renew(now, handshake.yours, output);
             return;
         }
-        let meets = match greet.knows.take() {
+        let meets = match handshake.knows.take() {
             Some(knows) => {
                 self.strong.log.hear_clock(now, peer, knows.wall);
                 self.step(now, output, |it, cx| it.voters.receive_knows(cx, peer, epoch, *knows))
@@ -259,95 +260,100 @@ impl Shard {
         if !meets {
             return;
         }
-        if greet.filling {
+        if handshake.filling {
             // It will have other cells than those that were compared.
             self.gossip.forget_difference(peer);
         }
-        if greet.direct {
+        if handshake.direct {
             self.state.stop_hesitating();
         }
-        self.step(now, output, |it, cx| it.switch.hear_of_start(cx, peer, greet.start));
-        let Some(new_life) = self.roster.meet(peer, origin, &greet) else {
+        self.step(now, output, |it, cx| it.switch.hear_of_start(cx, peer, handshake.start));
+        let Some(is_new_incarnation) = self.roster.meet(peer, origin, &handshake) else {
             self.state.counters_mut().messages_gated += 1;
-            if self.roster.is_older(peer, greet.incarnation) {
-                self.ask_greeting(now, peer, output);
+            if self.roster.is_older(peer, handshake.incarnation) {
+                self.request_handshake(now, peer, output);
             }
             return;
         };
-        let (theirs, ours) = (greet.lamport, self.state.lamport());
+        let (theirs, ours) = (handshake.lamport, self.state.lamport());
         if self.state.is_runaway(theirs) {
             return self.gossip.quarantine(
                 &mut self.state,
                 peer,
-                Misdeed::Runaway { theirs, ours },
+                ProtocolViolation::Runaway { theirs, ours },
                 output,
             );
         }
         self.state.reach(theirs);
-        if new_life {
+        if is_new_incarnation {
             self.gossip.close(&mut self.state, peer, output);
         }
-        if self.view().is_stranger_to(&greet)
+        if self.view().is_stranger_to(&handshake)
             && self.rebuild(now, Distrust::Behind, Some(peer), output)
         {
             return self.resync.note_stranger();
         }
-        if greet.filling && self.gossip.source() == Some(peer) {
+        if handshake.filling && self.gossip.source() == Some(peer) {
             // It has no copy to give.
             self.gossip.close(&mut self.state, peer, output);
         }
-        if !self.meet_fold(now, peer, epoch, &mut greet, output) {
+        if !self.meet_fold(now, peer, epoch, &mut handshake, output) {
             return;
         }
-        let Digest(held) = &greet.digest;
+        let Digest(held) = &handshake.digest;
         if self.state.judge_claim(held).is_err() {
             self.rebuild(now, Distrust::Amnesia, None, output);
             return;
         }
         let covered = self.gossip.is_filling(&self.state, peer)
             || self.collection.is_covered_by(&self.state, peer, origin, held);
-        if !self.roster.is_over(peer, greet.incarnation)
-            && (covered || greet.filling)
-            && let Some(entry) = greet.entry.take()
+        if !self.roster.is_over(peer, handshake.incarnation)
+            && (covered || handshake.filling)
+            && let Some(entry) = handshake.entry.take()
         {
             self.writer().take_entry(peer, origin, entry, output);
         }
         self.read_clocks(now);
-        let standing = self.roster.standing(peer, origin, &greet, covered);
-        self.gossip.note_backlog(&self.state, peer, &greet, standing);
-        if let Some(enrolled) = self.hear_own_standing(now, peer, epoch, &greet, output) {
-            greet.asks |= enrolled;
-            self.open_link(now, peer, origin, &greet, standing, new_life, output);
+        let clearance = self.roster.clearance(peer, origin, &handshake, covered);
+        self.gossip.note_backlog(&self.state, peer, &handshake, clearance);
+        if let Some(enrolled) = self.hear_own_clearance(now, peer, epoch, &handshake, output) {
+            handshake.asks |= enrolled;
+            self.open_link(now, peer, origin, &handshake, clearance, is_new_incarnation, output);
         }
     }
 
     /// Acts on what a peer says of this node. Returns whether this node has enrolled again; `None` if the
     /// handshake must start over.
-    pub(crate) fn hear_own_standing(
+    pub(crate) fn hear_own_clearance(
         &mut self,
         now: Time,
         peer: NodeId,
         epoch: Epoch,
-        greet: &Greet,
+        handshake: &Handshake,
         output: &mut Output,
     ) -> Option<bool> {
-        match greet.standing_of(self.state.config().origin) {
-            Some(Standing::Unknown)
-                if self.roster.must_enroll(&self.state, &mut self.gossip, peer, greet.lamport) =>
+        match handshake.standing_of(self.state.config().origin) {
+            Some(Clearance::Unknown)
+                if self.roster.must_enroll(
+                    &self.state,
+                    &mut self.gossip,
+                    peer,
+                    handshake.lamport,
+                ) =>
             {
                 self.enroll_self(now, output);
                 Some(true)
             }
-            Some(Standing::Retired) => {
+            Some(Clearance::Retired) => {
                 self.renew(now, 0, output);
                 None
             }
-            Some(Standing::Behind)
+            Some(Clearance::Behind)
                 if !self.gossip.is_filling(&self.state, peer)
-                    && (greet.digest.0.covers(self.state.horizon())
-                        || self.roster.rank(&self.state) < greet.rank) =>
+                    && (handshake.digest.0.covers(self.state.horizon())
+                        || self.roster.rank(&self.state) < handshake.rank) =>
             {
-                (!self.ask_for_copy(now, peer, epoch, greet, output)).then_some(false)
+                (!self.ask_for_copy(now, peer, epoch, handshake, output)).then_some(false)
             }
             _ => Some(false),
         }
@@ -359,20 +365,21 @@ impl Shard {
         now: Time,
         peer: NodeId,
         origin: Origin,
-        greet: &Greet,
-        standing: Standing,
-        new_life: bool,
+        handshake: &Handshake,
+        clearance: Clearance,
+        is_new_incarnation: bool,
         output: &mut Output,
     ) {
         let filling = self.gossip.is_filling(&self.state, peer);
-        let Some(opened) = self.gossip.open(&self.state, peer, origin, greet, standing, new_life)
+        let Some(opened) =
+            self.gossip.open(&self.state, peer, origin, handshake, clearance, is_new_incarnation)
         else {
             return;
         };
-        if greet.asks || opened.is_untold {
-            self.greet(now, peer, false, output);
+        if handshake.asks || opened.is_untold {
+            self.handshake(now, peer, false, output);
         }
-        if self.state.is_doubted() && standing == Standing::Active && !self.state.is_resyncing() {
+        if self.state.is_doubted() && clearance == Clearance::Active && !self.state.is_resyncing() {
             self.rebuild(now, Distrust::Asked, None, output);
         } else if filling {
             self.resync.fetch(&mut self.state, &mut self.gossip, now, output);
@@ -422,7 +429,7 @@ impl Shard {
         let Some(startup) = self.startup.as_ref().filter(|_| self.view().is_starting()) else {
             return;
         };
-        // The flag and the greetings below must still see the old stage.
+        // The flag and the handshakes below must still see the old stage.
         let (mut next, view) = (startup.clone(), self.view().startup_view());
         if next.advance(now, self.peers(), &view) && !next.launch().is_placed {
             let (latest, replaces) = self.view().predecessors(&next);
@@ -432,7 +439,7 @@ impl Shard {
         if self.view().unready(now) == Some(Unready::NotVoting) {
             // Only a voter's handshake says that a change of the voter set is complete.
             let voters: Vec<_> = self.peers().filter(|peer| self.view().votes(*peer)).collect();
-            voters.into_iter().for_each(|voter| self.ask_greeting(now, voter, output));
+            voters.into_iter().for_each(|voter| self.request_handshake(now, voter, output));
         }
         if !self.state.is_resyncing()
             && let Some(replaced) =

@@ -1,7 +1,7 @@
 //! A shard: the protocol as a value with one verb.
 //!
 //! [`Shard::handle`] takes what happened and when, changes the shard, and writes what is to be done
-//! into an [`Output`]. It owns no clock, socket, task, logger or dice that were not handed to it, so
+//! into an [`Output`]. It owns no clock, socket, task, logger or random source that was not handed to it, so
 //! the real server and the simulator are two callers of the same code, and a run is decided by its
 //! inputs.
 //!
@@ -94,7 +94,7 @@ pub struct Shard {
 
 impl Shard {
     /// A shard with what an earlier one held.
-    pub(super) fn risen(mut state: Replicated, need: Option<Need>, strong: Strong) -> Self {
+    pub(super) fn recovered(mut state: Replicated, need: Option<Need>, strong: Strong) -> Self {
         state.resume(strong.epoch(), strong.orphan_bytes(), need.is_some());
         let expiry = Expiry::of(state.config(), state.store());
         expiry.go_on_claiming(&mut state);
@@ -121,7 +121,7 @@ impl Shard {
 
     /// An empty shard.
     pub fn new(config: Config) -> Self {
-        Self::risen(Replicated::empty(config), None, Strong::default())
+        Self::recovered(Replicated::empty(config), None, Strong::default())
     }
 
     /// Read access to the components.
@@ -313,7 +313,7 @@ impl Shard {
             if self.roster.lacks_own_entry(&self.state) {
                 self.enroll_self(now, output);
             }
-            self.greet(now, peer, true, output);
+            self.handshake(now, peer, true, output);
         } else {
             self.gossip.open_first_round(&mut self.state, now, peer, output);
         }
@@ -331,10 +331,10 @@ impl Shard {
         let (origin, epoch) = (envelope.origin, envelope.epoch);
         let of_any_epoch = matches!(envelope.message, Message::Greet(_) | Message::Strong(_));
         if epoch != self.state.epoch() && !of_any_epoch {
-            // One of the two has not heard yet that an epoch has begun: greetings tell.
+            // One of the two has not heard yet that an epoch has begun: handshakes tell.
             self.state.counters_mut().messages_refused += 1;
             if self.state.config().roster {
-                self.ask_greeting(now, peer, output);
+                self.request_handshake(now, peer, output);
             }
             return;
         }
@@ -344,14 +344,16 @@ impl Shard {
         }
         if !self.admits(peer, origin, &envelope.message) {
             self.state.counters_mut().messages_gated += 1;
-            if !self.roster.is_other_life(peer, origin) && !self.view().is_open_to(peer) {
-                self.ask_greeting(now, peer, output);
+            if !self.roster.is_other_incarnation(peer, origin) && !self.view().is_open_to(peer) {
+                self.request_handshake(now, peer, output);
             }
             return;
         }
         match envelope.message {
-            Message::Greet(greet) => self.receive_greet(now, peer, origin, epoch, *greet, output),
-            Message::Strong(word) => self.receive_word(now, peer, origin, epoch, *word, output),
+            Message::Greet(handshake) => {
+                self.receive_handshake(now, peer, origin, epoch, *handshake, output)
+            }
+            Message::Strong(word) => self.receive_strong(now, peer, origin, epoch, *word, output),
             Message::Report { .. } if self.roster.active(peer) != Some(origin) => {}
             Message::Report { vector, wants } => {
                 self.collection.receive_report(
@@ -369,7 +371,7 @@ impl Shard {
                 let has_log = self.view().has_log();
                 self.writer().receive_push(now, peer, writes, relay, has_log, output);
             }
-            Message::Open { round, hash, fingerprint, digest, wish } => {
+            Message::Open { round, hash, fingerprint, digest, wish: interest } => {
                 if self.gossip.receive_open(
                     &mut self.state,
                     now,
@@ -378,14 +380,22 @@ impl Shard {
                     hash,
                     fingerprint,
                     digest,
-                    wish,
+                    interest,
                     output,
                 ) {
                     self.differ(now, peer, hash, output);
                 }
             }
-            Message::Digest { round, digest, wish } => {
-                self.gossip.receive_digest(&mut self.state, now, peer, round, digest, wish, output);
+            Message::Digest { round, digest, wish: interest } => {
+                self.gossip.receive_digest(
+                    &mut self.state,
+                    now,
+                    peer,
+                    round,
+                    digest,
+                    interest,
+                    output,
+                );
             }
             Message::Delta { round, chunk, digest } => {
                 self.receive_delta(now, peer, round, chunk, digest, output);
@@ -445,12 +455,12 @@ impl Shard {
                 }
                 // A skewed clock may only look so by old readings, which a handshake renews.
                 if link != Some((true, true)) || self.state.is_clock_skewed() {
-                    self.greet(now, partner, true, output);
+                    self.handshake(now, partner, true, output);
                 }
                 if self.state.config().roster {
                     // A handshake was lost.
                     for peer in self.gossip.uncleared(&self.state, now) {
-                        self.greet(now, peer, true, output);
+                        self.handshake(now, peer, true, output);
                     }
                 }
             }
@@ -471,7 +481,7 @@ impl Shard {
             self.carry_on(now, done, &mut todo, output);
         }
         if self.resync.note_durable(token) {
-            self.greet_all(now, output);
+            self.handshake_all(now, output);
         }
     }
 
@@ -508,7 +518,7 @@ impl Shard {
     }
 
     /// Records that this node has ended in order: no counter was used beyond those in the records, so
-    /// the next life goes on counting where this one ends.
+    /// the next incarnation goes on counting where this one ends.
     pub fn end(&self, output: &mut Output) {
         self.state.end(output)
     }

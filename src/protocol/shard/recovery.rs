@@ -3,19 +3,19 @@
 //! What must stay true:
 //! - What was acknowledged and durable is there again, and the shard holds, for every dot that it
 //!   marks, that cell or something greater, as it did before.
-//! - No dot or stamp is used twice. With every start a new life begins, as a new origin: peers may
+//! - No dot or stamp is used twice. With every start a new incarnation begins, as a new origin: peers may
 //!   hold writes of ours that we do not remember, after a crash or because the directory is a copy or
 //!   was brought back from a backup. Their tail comes back from peers like anybody's writes. To go on
 //!   where nothing can have been lost would save an entry of some 12 bytes in the vector per start,
 //!   and cost a copied directory its writes.
-//! - Stamps of a new life are above those of the last one, also of what was lost in a crash: counters
+//! - Stamps of a new incarnation are above those of the last one, also of what was lost in a crash: counters
 //!   are reserved ahead. So of two writes of one client, one before a crash and one after it, the
 //!   second one wins.
 //!
-//! The number of a life is a counter in its upper half and random in its lower half, of every life,
-//! also one that begins while the node runs: two copies of a directory begin different lives, whatever
-//! they are told of each other. A life that was just one more than what peers had heard of was tried:
-//! it was the very life that the copy's original had lived, and what was written in it was taken for
+//! The number of an incarnation is a counter in its upper half and random in its lower half, of every incarnation,
+//! also one that begins while the node runs: two copies of a directory begin different incarnations, whatever
+//! they are told of each other. An incarnation that was just one more than what peers had heard of was tried:
+//! it was the very incarnation that the copy's original had lived, and what was written in it was taken for
 //! known.
 
 use bytes::Bytes;
@@ -31,7 +31,7 @@ use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
-use crate::protocol::state::{Recording, Recovered, Replicated, hold_beaten, life_after};
+use crate::protocol::state::{Recording, Recovered, Replicated, hold_beaten, incarnation_after};
 use crate::protocol::store::Store;
 use crate::protocol::store::prefetch::GROUP;
 use crate::protocol::strong::Strong;
@@ -50,7 +50,7 @@ pub struct Recovery {
     /// The latest epoch of a cell.
     epoch: Epoch,
     ceiling: Lamport,
-    life: Option<Begin>,
+    instance: Option<Begin>,
     ended: bool,
     horizon: VersionVector,
     /// The greatest stamp of a tombstone.
@@ -91,7 +91,7 @@ pub(crate) struct Piece(Vec<Record>);
 impl Decoder {
     pub(crate) fn decode(&mut self, records: &[u8]) -> Result<Piece, RecordError> {
         let checked = record::read(records, &mut self.last).map(|record| match record? {
-            Record::Begin(life) if life.incarnation > 2 * INCARNATION_MAX => {
+            Record::Begin(instance) if instance.incarnation > 2 * INCARNATION_MAX => {
                 Err(RecordError::Impossible)
             }
             record => Ok(record),
@@ -109,7 +109,7 @@ impl Recovery {
             lamport: Lamport(0),
             epoch: Epoch(0),
             ceiling: Lamport(0),
-            life: None,
+            instance: None,
             ended: false,
             horizon: VersionVector::default(),
             last_delete: None,
@@ -187,10 +187,10 @@ impl Recovery {
         self.ended = false;
         match record {
             Record::UnitBegins | Record::UnitGoesOn | Record::UnitEnds => {}
-            Record::Begin(life) => {
-                // A snapshot names the life in which it was made.
-                if self.life.is_none_or(|before| before.incarnation <= life.incarnation) {
-                    self.life = Some(life);
+            Record::Begin(instance) => {
+                // A snapshot names the incarnation in which it was made.
+                if self.instance.is_none_or(|before| before.incarnation <= instance.incarnation) {
+                    self.instance = Some(instance);
                 }
             }
             Record::End => self.ended = true,
@@ -210,7 +210,7 @@ impl Recovery {
             }
             Record::Mended(cell) => {
                 self.hold(&cell);
-                self.store.mend(cell.stamp, cell.seq, &cell.cell);
+                self.store.repair(cell.stamp, cell.seq, &cell.cell);
             }
             Record::Cells(run) => {
                 let mut cells = run.into_iter();
@@ -321,10 +321,11 @@ impl Recovery {
 
     /// The shard, and what has to be durable before it does anything.
     ///
-    /// `config` may name any origin and incarnation: they follow from the records. `dice` is random.
-    pub fn into_shard(mut self, mut config: Config, dice: u32) -> (Shard, Append) {
+    /// `config` may name any origin and incarnation: they follow from the records. `random` is random.
+    pub fn into_shard(mut self, mut config: Config, random: u32) -> (Shard, Append) {
         let had_data = self.take_back();
-        let incarnation = life_after(self.life.map_or(0, |life| life.incarnation), dice);
+        let incarnation =
+            incarnation_after(self.instance.map_or(0, |instance| instance.incarnation), random);
         if !self.ended {
             self.lamport = self.lamport.max(self.ceiling);
         }
@@ -336,7 +337,7 @@ impl Recovery {
         if self.doubted {
             append.doubted();
         }
-        // So that the next life is above this one, however early this one dies.
+        // So that the next incarnation is above this one, however early this one dies.
         let mut recording = Recording::default();
         recording.reserve(self.lamport, &mut append);
         // The horizon is recorded before the first tombstone goes, and covers those whose turn had
@@ -365,7 +366,7 @@ impl Recovery {
             append.group(self.group.0, true, &[]);
             append.standing(&standing);
         }
-        if !standing.has_charter() {
+        if !standing.has_initial_config() {
             // What was brought back from another cluster may be of later epochs.
             standing.begin_at(Epoch(self.epoch.0.next_multiple_of(2)));
         }
@@ -376,8 +377,8 @@ impl Recovery {
         let is_partial = had_data == Some(false) && state.store().has_data();
         let need = (had_data.is_some() || standing.left_out)
             .then(|| Need::resumed(had_data.is_some(), is_partial));
-        let strong = Strong::risen(standing, self.group, self.orphans);
-        let (mut shard, mut output) = (Shard::risen(state, need, strong), Output::default());
+        let strong = Strong::recovered(standing, self.group, self.orphans);
+        let (mut shard, mut output) = (Shard::recovered(state, need, strong), Output::default());
         output.append = append;
         // The first start of a restored directory retires the members of the backed-up cluster.
         if std::mem::take(&mut shard.strong.standing.lineage.has_old_roster) {
@@ -436,7 +437,7 @@ mod tests {
         (shard, records)
     }
 
-    fn risen(records: &[u8], durability: Durability) -> Shard {
+    fn recovered(records: &[u8], durability: Durability) -> Shard {
         Recovery::of(7, [records]).into_shard(config(durability), 2).0
     }
 
@@ -456,30 +457,30 @@ mod tests {
                 cursor = shard.export_cells(&from, bytes_max, &mut export);
             }
             for records in [records, export.records] {
-                let again = risen(&records, Durability::Always);
+                let again = recovered(&records, Durability::Always);
                 prop_assert_eq!(again.summary(), shard.summary());
                 prop_assert_eq!(again.store().cells(), shard.store().cells());
                 prop_assert!(again.lamport() >= shard.lamport());
             }
         }
 
-        /// Every life is another origin; after a crash it is above every counter that the last one
+        /// Every incarnation is another origin; after a crash it is above every counter that the last one
         /// could use, and after an orderly end it goes on counting.
         #[test]
         fn no_dot_or_stamp_is_used_twice(steps in steps(), kept in any::<prop::sample::Index>()) {
             let (mut shard, mut records) = written(Durability::Interval, &steps);
-            // What a life begins with is durable before it does anything.
+            // What an incarnation begins with is durable before it does anything.
             let begin = Recovery::new(7).into_shard(config(Durability::Interval), 1).1.records.len();
             let ends: Vec<_> = starts(&records).filter(|end| *end >= begin).collect();
             let lost = ends[kept.index(ends.len())];
-            let cut = risen(&records[..lost], Durability::Interval);
+            let cut = recovered(&records[..lost], Durability::Interval);
             prop_assert_ne!(cut.config().origin, shard.config().origin);
             prop_assert!(cut.lamport() >= shard.lamport());
 
             let mut output = Output::default();
             shard.end(&mut output);
             records.extend(&output.append.records);
-            let again = risen(&records, Durability::Interval);
+            let again = recovered(&records, Durability::Interval);
             prop_assert_ne!(again.config().origin, shard.config().origin);
             prop_assert_eq!(again.lamport(), shard.lamport());
             shard.handle(Time::START, Input::Wake(WallTime(0)), &mut output);
@@ -518,7 +519,7 @@ mod tests {
         assert!(pieces.len() > 2 && pieces.iter().all(|piece| piece.len() < 6 << 20));
         for durable in 0..=pieces.len() {
             let kept = || [&begin.records[..]].into_iter().chain(pieces[..durable].iter().copied());
-            let (mut again, life) =
+            let (mut again, instance) =
                 Recovery::of(7, kept()).into_shard(config(Durability::Always), 2);
             let keys_live = match pieces.len() - durable {
                 0 => 14,
@@ -526,11 +527,11 @@ mod tests {
                 _ => durable.min(1),
             };
             assert_eq!(again.store().keys_live(), keys_live, "{durable} of {}", pieces.len());
-            // The next life goes on behind whatever the last one has left.
+            // The next incarnation goes on behind whatever the last one has left.
             let mut output = Output::default();
             again.take_set(b"next", b"1", &mut output);
             let recovery =
-                Recovery::of(7, kept().chain(life.pieces()).chain(output.append.pieces()));
+                Recovery::of(7, kept().chain(instance.pieces()).chain(output.append.pieces()));
             let (again, _) = recovery.into_shard(config(Durability::Always), 3);
             assert_eq!(again.store().keys_live(), keys_live + 1);
         }
@@ -546,7 +547,7 @@ mod tests {
     }
 
     /// A crash between the record of the horizon and the collection of the last tombstone that it
-    /// covers: what that one had beaten is held all the same, in this life and the next.
+    /// covers: what that one had beaten is held all the same, in this incarnation and the next.
     #[test]
     fn what_a_tombstone_below_the_horizon_had_beaten_is_held() {
         let beaten = Dot { origin: Origin(9), seq: 3 };
@@ -571,24 +572,28 @@ mod tests {
         assert!(shard.vector().contains(beaten), "recorded");
     }
 
-    /// Of two copies that are told of the same life, neither begins the other's next one, nor that
-    /// very life.
+    /// Of two copies that are told of the same incarnation, neither begins the other's next one, nor that
+    /// very incarnation.
     #[test]
     fn no_life_is_lived_twice() {
         let told = 7 << 32 | 5;
-        let mut lives: Vec<_> = (1..=3)
-            .map(|dice| {
-                let (mut shard, _) = Recovery::new(7).into_shard(config(Durability::Always), dice);
-                shard.writer().begin_life(told, &mut Output::default());
+        let mut incarnations: Vec<_> = (1..=3)
+            .map(|random| {
+                let (mut shard, _) =
+                    Recovery::new(7).into_shard(config(Durability::Always), random);
+                shard.writer().begin_incarnation(told, &mut Output::default());
                 shard.config().incarnation
             })
             .chain([told])
             .collect();
-        lives.sort_unstable();
-        assert!(lives[0] == told && lives.windows(2).all(|pair| pair[0] < pair[1]), "{lives:?}");
+        incarnations.sort_unstable();
+        assert!(
+            incarnations[0] == told && incarnations.windows(2).all(|pair| pair[0] < pair[1]),
+            "{incarnations:?}"
+        );
     }
 
-    /// The number of a life that no node can have reached is refused, and the greatest one that is
+    /// The number of an incarnation that no node can have reached is refused, and the greatest one that is
     /// taken can still be counted on from.
     #[test]
     fn an_absurd_number_of_a_life_is_refused() {
@@ -610,20 +615,20 @@ mod tests {
         let (lesser, greater) = if prevails(one, other) { (other, one) } else { (one, other) };
         let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(5), origin: Origin(8) };
         let cell = |value: &[u8]| CellWrite::whole_key("key", Content::from(value));
-        let rise = |before: Option<&[u8]>, mended: Option<&[u8]>| {
+        let rise = |before: Option<&[u8]>, repaired: Option<&[u8]>| {
             let mut append = Append::default();
             before.into_iter().for_each(|value| append.cell(stamp, 1, 0, &cell(value)));
-            mended.into_iter().for_each(|value| append.mended(stamp, 1, &cell(value)));
-            risen(&append.records, Durability::Always)
+            repaired.into_iter().for_each(|value| append.repaired(stamp, 1, &cell(value)));
+            recovered(&append.records, Durability::Always)
         };
         let whole = rise(Some(greater), None);
-        for mended in [rise(Some(lesser), Some(greater)), rise(None, Some(greater))] {
+        for repaired in [rise(Some(lesser), Some(greater)), rise(None, Some(greater))] {
             assert_eq!(
-                mended.reader().string(b"key", WallTime(0), |value| value.map(<[_]>::to_vec)),
+                repaired.reader().string(b"key", WallTime(0), |value| value.map(<[_]>::to_vec)),
                 Some(greater.to_vec())
             );
-            assert_eq!(mended.summary(), whole.summary());
-            assert_eq!((mended.store().cells(), mended.store().keys_live()), (1, 1));
+            assert_eq!(repaired.summary(), whole.summary());
+            assert_eq!((repaired.store().cells(), repaired.store().keys_live()), (1, 1));
         }
     }
 

@@ -15,7 +15,7 @@ use crate::protocol::strong::log::Log;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::Chunk;
 use crate::protocol::wire::event::Distrust;
-use crate::protocol::wire::message::{RoundId, Wish};
+use crate::protocol::wire::message::{Interest, RoundId};
 
 impl Shard {
     pub(crate) fn receive_delta(
@@ -50,7 +50,7 @@ impl Shard {
                 peer,
                 round,
                 digest,
-                Wish { take: true, give: false },
+                Interest { take: true, give: false },
                 output,
             );
         }
@@ -68,7 +68,7 @@ impl Shard {
             let others: Vec<_> = self.gossip.peers().ids().filter(|it| *it != peer).collect();
             for other in others {
                 self.gossip.close(&mut self.state, other, output);
-                self.greet(now, other, true, output);
+                self.handshake(now, other, true, output);
             }
         }
     }

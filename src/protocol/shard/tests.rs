@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::protocol::command::operation::{End, Lists, Moment, Operation, Word};
+use crate::protocol::command::operation::{Argument, End, Lists, Moment, Operation};
 use crate::protocol::gossip::delta::{Captured, Chunk, Load};
 use crate::protocol::lifecycle::roster::State;
 use crate::protocol::model::cell::Write;
@@ -21,9 +21,9 @@ use crate::protocol::wire::boundary::{Lane, Request};
 use crate::protocol::wire::chunk::ExchangeId;
 use crate::protocol::wire::codec;
 use crate::protocol::wire::event::Event;
-use crate::protocol::wire::event::Misdeed;
+use crate::protocol::wire::event::ProtocolViolation;
+use crate::protocol::wire::message::Interest;
 use crate::protocol::wire::message::RoundId;
-use crate::protocol::wire::message::Wish;
 use crate::protocol::wire::outcome::Token;
 use std::collections::VecDeque;
 
@@ -239,10 +239,9 @@ fn a_runaway_stamp_is_refused_and_its_sender_quarantined() {
     sender.push(&to, None, Write::new(stamp, 1, cells), &mut output);
     let envelope = output.send.remove(0).envelope;
     cluster.handle(0, Input::Message(NodeId(2), envelope));
-    let told = cluster
-        .events
-        .iter()
-        .any(|event| matches!(event, Event::Quarantined { why: Misdeed::Runaway { .. }, .. }));
+    let told = cluster.events.iter().any(|event| {
+        matches!(event, Event::Quarantined { why: ProtocolViolation::Runaway { .. }, .. })
+    });
     assert!(told && cluster.shards[0].vector().is_empty());
     assert_eq!(cluster.shards[0].lamport(), Lamport(0));
     cluster.set(1, "other", "v");
@@ -300,8 +299,8 @@ fn damage_is_found_and_mended() {
         let shown: Vec<_> = (0..2).map(|at| cluster.value(at, "k3")).collect();
         assert_eq!(shown[0], shown[1]);
         assert!(kept == "either" || shown[0].as_deref() == Some(kept), "{shown:?}");
-        let mended = |event: &Event| matches!(event, Event::Repaired { cells: 1, .. });
-        assert!(cluster.events.iter().any(mended));
+        let repaired = |event: &Event| matches!(event, Event::Repaired { cells: 1, .. });
+        assert!(cluster.events.iter().any(repaired));
     }
 }
 
@@ -342,7 +341,7 @@ fn claiming(dots: &[(u64, u64)]) -> VersionVector {
 }
 
 /// Two nodes that know each other and hold a write each; the answer to what 2 says to 1.
-fn after(message: impl Fn(RoundId) -> Message) -> (Cluster, Vec<Misdeed>) {
+fn after(message: impl Fn(RoundId) -> Message) -> (Cluster, Vec<ProtocolViolation>) {
     let mut cluster = Cluster::new(2, |_| ());
     cluster.set(0, "a", "1");
     cluster.set(1, "b", "2");
@@ -358,12 +357,12 @@ fn after(message: impl Fn(RoundId) -> Message) -> (Cluster, Vec<Misdeed>) {
     let before = cluster.shards[0].state.vector().clone();
     cluster.handle(0, Input::Message(NodeId(2), sent(1, message(round))));
     assert_eq!(cluster.shards[0].state.vector(), &before, "nothing is marked");
-    let misdeeds = cluster.events.iter().filter_map(|event| match event {
+    let violations = cluster.events.iter().filter_map(|event| match event {
         Event::Quarantined { why, .. } => Some(*why),
         _ => None,
     });
-    let misdeeds = misdeeds.collect();
-    (cluster, misdeeds)
+    let violations = violations.collect();
+    (cluster, violations)
 }
 
 fn captured(round: RoundId, vector: VersionVector) -> Message {
@@ -376,9 +375,11 @@ fn captured(round: RoundId, vector: VersionVector) -> Message {
 
 #[test]
 fn a_vector_with_writes_of_ours_that_we_never_made_is_refused() {
-    let impostor = [Misdeed::Impostor { dot: Dot { origin: Origin(1), seq: 2 }, made: 1 }];
-    let wish = Wish { take: true, give: true };
-    let digest = |round| Message::Digest { round, digest: Digest(claiming(&[(1, 2)])), wish };
+    let impostor =
+        [ProtocolViolation::Impostor { dot: Dot { origin: Origin(1), seq: 2 }, made: 1 }];
+    let interest = Interest { take: true, give: true };
+    let digest =
+        |round| Message::Digest { round, digest: Digest(claiming(&[(1, 2)])), wish: interest };
     assert_eq!(after(digest).1, impostor);
     assert_eq!(after(|round| captured(round, claiming(&[(1, 2), (2, 1)]))).1, impostor);
 }
@@ -387,7 +388,7 @@ fn a_vector_with_writes_of_ours_that_we_never_made_is_refused() {
 fn a_vector_with_a_number_above_every_counter_is_refused() {
     let dot = Dot { origin: Origin(9), seq: u64::MAX };
     let message = |round| captured(round, claiming(&[(9, u64::MAX)]));
-    assert_eq!(after(message).1, [Misdeed::Overclaim { dot }]);
+    assert_eq!(after(message).1, [ProtocolViolation::Overclaim { dot }]);
 }
 
 /// Of a delta of several parts the receiver knows how far it has come, until it is over.
@@ -429,14 +430,14 @@ fn how_far_a_long_delta_has_come_is_known() {
 #[test]
 fn a_vector_is_merged_only_in_answer_to_a_digest() {
     for against in [claiming(&[]), claiming(&[(1, 1)])] {
-        let (cluster, misdeeds) = after(|round| match captured(round, claiming(&[(3, 1)])) {
+        let (cluster, violations) = after(|round| match captured(round, claiming(&[(3, 1)])) {
             Message::Delta { chunk, .. } => {
                 let chunk = Chunk { against: DigestHash::of(&against), ..chunk };
                 Message::Delta { round, chunk, digest: None }
             }
             other => other,
         });
-        assert!(misdeeds.is_empty() && cluster.shards[0].state.counters().deltas_filled == 0);
+        assert!(violations.is_empty() && cluster.shards[0].state.counters().deltas_filled == 0);
     }
     let (cluster, _) = after(|_| captured(RoundId(0), claiming(&[(3, 1)])));
     assert_eq!(cluster.shards[0].state.counters().deltas_filled, 0, "nor in another round");
@@ -444,13 +445,13 @@ fn a_vector_is_merged_only_in_answer_to_a_digest() {
 
 #[test]
 fn a_stamp_of_a_later_epoch_is_refused() {
-    let (_, misdeeds) = after(|_| {
+    let (_, violations) = after(|_| {
         let stamp = Stamp { epoch: Epoch(1), lamport: Lamport(2), origin: Origin(2) };
         let cell = CellWrite::whole_key("k", Content::Tombstone);
         let writes = vec![Write::new(stamp, 2, vec![cell])];
         Message::Push { writes, relay: None }
     });
-    assert_eq!(misdeeds, [Misdeed::Malformed]);
+    assert_eq!(violations, [ProtocolViolation::Malformed]);
 }
 
 #[test]
@@ -559,10 +560,10 @@ fn a_delta_of_one_part_needs_no_room() {
     for key in 0..50 {
         cluster.set(0, &format!("k{key}"), "v");
     }
-    let wish = Wish { take: true, give: false };
+    let interest = Interest { take: true, give: false };
     let mut asks = |peer: u128, held| {
         let round = RoundId(peer as u64);
-        let message = Message::Digest { round, digest: Digest(held), wish };
+        let message = Message::Digest { round, digest: Digest(held), wish: interest };
         cluster.under_way.clear();
         cluster.handle(0, Input::Message(NodeId(peer), sent(1, message)));
         cluster.under_way.len()
@@ -660,7 +661,7 @@ fn who_stalls_holds_up_nobody() {
 #[test]
 fn elements_pushed_at_once_lie_as_if_pushed_one_by_one() {
     let mut clusters = [0, 1].map(|_| Cluster::new(2, |config| config.value_bytes_max = 9));
-    let (key, moment) = (Word(b"l"), Moment { wall: WallTime(50), dice: 0 });
+    let (key, moment) = (Argument(b"l"), Moment { wall: WallTime(50), dice: 0 });
     let push = |end, element| Lists::Push { key, elements: vec![element], end, present: false };
     let operate = |cluster: &mut Cluster, push| {
         let operation = &Operation::Lists(push);
@@ -669,12 +670,12 @@ fn elements_pushed_at_once_lie_as_if_pushed_one_by_one() {
     for end in [End::Right, End::Left, End::Right] {
         let at_once =
             |elements| Input::Request(Token(0), Request::Push { key, elements, end, moment });
-        let elements = ["a", "b", "c", "d"].map(Word::from);
+        let elements = ["a", "b", "c", "d"].map(Argument::from);
         if clusters[1].shards[0].state.store().cells() == 0 {
             assert_eq!(clusters[1].handle(0, at_once(&elements)), Some(Reply::Nothing));
             clusters.iter_mut().for_each(|cluster| drop(operate(cluster, push(end, "e".into()))));
         }
-        let too_long = ["f", "0123456789"].map(Word::from);
+        let too_long = ["f", "0123456789"].map(Argument::from);
         assert_eq!(clusters[1].handle(0, at_once(&too_long)), Some(Reply::TooLarge));
         let last = elements.map(|element| operate(&mut clusters[0], push(end, element)));
         let reader = clusters[1].shards[0].reader();

@@ -17,7 +17,7 @@ use crate::protocol::store::deadlines::bound_before;
 use crate::protocol::strong::STEP_MILLISECONDS_MIN;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::{Distrust, Event};
-use crate::protocol::wire::member::Greet;
+use crate::protocol::wire::member::Handshake;
 use crate::protocol::wire::notice::Notice;
 
 impl Shard {
@@ -97,7 +97,7 @@ impl Shard {
     ///
     /// Only where a majority is linked (`roster/majority`), so that at most one side of a partition does it by itself.
     ///
-    /// For how long somebody has been away is not recorded: it counts anew after a start, and whichever
+    /// For how long somebody has been away is not recorded: it counts again after a start, and whichever
     /// member has counted long enough retires it for all.
     pub(crate) fn retire_the_lost(&mut self, now: Time, output: &mut Output) {
         let retires = self.roster.is_with_most(&self.state, &self.gossip, &[]);
@@ -131,7 +131,7 @@ impl Shard {
         }
     }
 
-    /// Forgets what is ripe for everybody, and claims what can be claimed, if the time has come.
+    /// Forgets what is purgeable for everybody, and claims what can be claimed, if the time has come.
     pub(crate) fn expire(&mut self, now: Time, output: &mut Output) {
         let Some(ended) = self.expiry.begin_step(&mut self.state, &self.gossip, now, output) else {
             return;
@@ -176,7 +176,7 @@ impl Shard {
         }
         let ledger = self.strong.ledger();
         let needed = Needed {
-            voters: ledger.seats.values().copied().collect(),
+            voters: ledger.voter_set.values().copied().collect(),
             log: ledger.opened.as_ref().map(|it| it.origin),
         };
         let Self { folding, collection, state, gossip, roster, .. } = self;
@@ -204,12 +204,12 @@ impl Shard {
         self.state.apply_fold(fold, output);
         self.roster.forget_past(&self.state, &self.gossip);
         self.collection.forget_reports(&self.roster);
-        self.folding.prune_anew(now);
+        self.folding.restart_pruning(now);
         self.gossip.give_up_repair();
         for peer in self.gossip.peers().ids().collect::<Vec<_>>() {
             self.gossip.suspend(&mut self.state, peer, false, output);
             if Some(peer) != answered {
-                self.greet(now, peer, true, output);
+                self.handshake(now, peer, true, output);
             }
         }
     }
@@ -220,30 +220,30 @@ impl Shard {
         now: Time,
         peer: NodeId,
         epoch: Epoch,
-        greet: &mut Greet,
+        handshake: &mut Handshake,
         output: &mut Output,
     ) -> bool {
-        let (theirs, ours) = (greet.digest.0.fold_order(), self.state.vector().fold_order());
-        if greet.filling || self.gossip.is_filling(&self.state, peer) || theirs == ours {
+        let (theirs, ours) = (handshake.digest.0.fold_order(), self.state.vector().fold_order());
+        if handshake.filling || self.gossip.is_filling(&self.state, peer) || theirs == ours {
             return true;
         }
         // A fold from outside the fence would not be part of the switch's base.
         if theirs > ours && self.view().fence_admits(peer) {
             let opened = self.strong.ledger().opened.as_ref().map(|it| it.epoch);
-            let fold = self.state.store().fold_record(greet.digest.0.marker());
+            let fold = self.state.store().fold_record(handshake.digest.0.marker());
             if let Some(fold) =
                 fold.filter(|it| Some(it.terms.epoch) >= opened && can_apply(&self.state, it))
             {
                 self.apply_fold(now, fold, Some(peer), output);
-                greet.asks = true;
+                handshake.asks = true;
                 return true;
             }
-            if self.ask_for_copy(now, peer, epoch, greet, output) {
+            if self.ask_for_copy(now, peer, epoch, handshake, output) {
                 return false;
             }
         }
-        if self.gossip.suspend(&mut self.state, peer, theirs < ours, output) || greet.asks {
-            self.greet(now, peer, false, output);
+        if self.gossip.suspend(&mut self.state, peer, theirs < ours, output) || handshake.asks {
+            self.handshake(now, peer, false, output);
         }
         false
     }
@@ -254,12 +254,12 @@ impl Shard {
         now: Time,
         peer: NodeId,
         epoch: Epoch,
-        greet: &Greet,
+        handshake: &Handshake,
         output: &mut Output,
     ) -> bool {
         // A peer in an earlier epoch may have been left out.
         if self.gossip.source().is_some()
-            || greet.filling
+            || handshake.filling
             || epoch != self.state.epoch()
             || self.roster.is_leaving()
         {
@@ -274,7 +274,7 @@ impl Shard {
         self.gossip.close(&mut self.state, peer, output);
         self.resync.choose(&mut self.gossip, now, peer);
         output.events.push(Event::Rebuilding { why: Distrust::Behind });
-        self.greet(now, peer, true, output);
+        self.handshake(now, peer, true, output);
         true
     }
 
@@ -302,7 +302,7 @@ impl Shard {
         self.strong.log.stop_following(&self.state, &mut self.strong.standing, output);
         self.state.begin_resync();
         self.state.counters_mut().rebuilds += 1;
-        self.writer().begin_life(0, output);
+        self.writer().begin_incarnation(0, output);
         self.gossip.close_all(&mut self.state, output);
         if why == Distrust::Differs {
             // What differed from the cells that were here says nothing of those to come.
@@ -310,7 +310,7 @@ impl Shard {
         }
         output.events.push(Event::Rebuilding { why });
         self.enroll_self(now, output);
-        self.greet_all(now, output);
+        self.handshake_all(now, output);
         true
     }
 
@@ -339,7 +339,7 @@ impl Shard {
         if is_hopeless && !peers.is_empty() && self.resync.has_waited_enough(now) {
             return self.join(now, None, output);
         }
-        peers.into_iter().for_each(|peer| self.ask_greeting(now, peer, output));
+        peers.into_iter().for_each(|peer| self.request_handshake(now, peer, output));
     }
 
     /// Joins the source's copy with this replica's data. Without one, a resync goes on with what is here.
@@ -383,11 +383,11 @@ impl Shard {
         self.roster.forget_past(&self.state, &self.gossip);
         self.collection.forget_reports(&self.roster);
         self.gossip.forget_reports();
-        self.folding.prune_anew(now);
+        self.folding.restart_pruning(now);
         // What the old origin has reported may no longer hold, and its counts may be orphans. A resync began a new one.
         let origin = self.state.config().origin;
         if need.is_none() || self.state.fold().is_some_and(|it| it.drops(origin)) {
-            self.writer().begin_life(0, output);
+            self.writer().begin_incarnation(0, output);
         }
         if self.roster.active(self.state.config().node) != Some(self.state.config().origin) {
             self.enroll_self(now, output);
@@ -399,6 +399,6 @@ impl Shard {
         output
             .events
             .push(Event::Rebuilt { kept: usize::try_from(kept.dots()).unwrap_or(usize::MAX) });
-        self.greet_all(now, output);
+        self.handshake_all(now, output);
     }
 }

@@ -10,11 +10,11 @@ pub(crate) enum Careless {
     No,
     /// It lets everybody in.
     OpensTheGate,
-    /// Damage is not mended.
+    /// Damage is not repaired.
     LeavesDamage,
     /// It passes on what has lost to something that it holds.
     RelaysLosers,
-    /// What an earlier life of a member had counts for the present one.
+    /// What an earlier incarnation of a member had counts for the present one.
     KeepsOldRows,
     /// It collects although it does not hold all that the members report.
     IgnoresRows,

@@ -25,7 +25,7 @@ impl Replicated {
         output: &mut Output,
     ) {
         let is_there = self.store.reader().remains(key);
-        // What comes while this node fills itself is old to everybody else.
+        // What comes while this node resyncs is old to everybody else.
         if self.is_resyncing || change == Some(Change::SILENT) || !was_there && !is_there {
             return;
         }

@@ -46,7 +46,7 @@ impl Replicated {
     }
 
     /// Records that this node has ended in order: no counter was used beyond those in the records, so
-    /// the next life goes on counting where this one ends.
+    /// the next incarnation goes on counting where this one ends.
     pub(crate) fn end(&self, output: &mut Output) {
         if self.keeps_records() {
             output.append.counter(self.lamport);
@@ -115,7 +115,7 @@ impl Durable {
     }
 }
 
-/// How many counters are reserved at a time: the distance by which a life that begins after a crash
+/// How many counters are reserved at a time: the distance by which an incarnation that begins after a crash
 /// is ahead of where it could have been.
 const LAMPORT_RESERVED: u64 = 1 << 20;
 

@@ -24,7 +24,7 @@ mod writes;
 #[cfg(test)]
 pub(crate) use careless::Careless;
 pub(crate) use durable::Recording;
-pub(crate) use writes::life_after;
+pub(crate) use writes::incarnation_after;
 
 use crate::protocol::model::cell::{Seen, Write};
 use crate::protocol::model::config::{Config, Durability, Tuning};

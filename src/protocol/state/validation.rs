@@ -7,24 +7,24 @@ use crate::protocol::model::cell::Write;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::version::{Intervals, ORIGINS_MAX, VersionVector};
 use crate::protocol::wire::chunk::Captured;
-use crate::protocol::wire::event::Misdeed;
+use crate::protocol::wire::event::ProtocolViolation;
 
 impl Replicated {
     /// Whether `write`, which a peer sent, may be applied.
-    pub(crate) fn judge(&self, write: &Write) -> Result<(), Misdeed> {
+    pub(crate) fn judge(&self, write: &Write) -> Result<(), ProtocolViolation> {
         let (theirs, ours) = (write.stamp.lamport, self.lamport);
         // Nobody is in a later epoch than the messages that we accept.
         if !write.is_well_formed() || write.stamp.epoch > self.epoch {
-            return Err(Misdeed::Malformed);
+            return Err(ProtocolViolation::Malformed);
         }
         if self.is_runaway(theirs) {
-            return Err(Misdeed::Runaway { theirs, ours });
+            return Err(ProtocolViolation::Runaway { theirs, ours });
         }
         self.judge_origin(write.last_dot())
     }
 
     /// Whether there is room for all origins that a message names.
-    pub(crate) fn judge_origins(&self, writes: &[Write]) -> Result<(), Misdeed> {
+    pub(crate) fn judge_origins(&self, writes: &[Write]) -> Result<(), ProtocolViolation> {
         // A full sync brings the cells of dropped origins too, which leave the vector when it ends.
         let writes =
             writes.iter().filter(|write| !self.is_resyncing && !self.fold_holds(write.dot()));
@@ -36,21 +36,21 @@ impl Replicated {
         if unknown.is_empty() || origins <= ORIGINS_MAX {
             return Ok(());
         }
-        Err(Misdeed::Crowd { origins })
+        Err(ProtocolViolation::Crowd { origins })
     }
 
     /// Whether `dot`, which a peer has, is not one of ours that we never made.
-    fn judge_origin(&self, dot: Dot) -> Result<(), Misdeed> {
+    fn judge_origin(&self, dot: Dot) -> Result<(), ProtocolViolation> {
         match dot.origin == self.config.origin && dot.seq > self.seq {
-            true => Err(Misdeed::Impostor { dot, made: self.seq }),
+            true => Err(ProtocolViolation::Impostor { dot, made: self.seq }),
             false => Ok(()),
         }
     }
 
     /// Returns whether `why` is this node's fault: a member has dots of this origin that were lost here.
     /// That is remembered until [`Self::take_amnesia`], and the peer is not to be quarantined.
-    pub(crate) fn note_amnesia(&mut self, why: &Misdeed) -> bool {
-        let forgot = self.config.roster && matches!(why, Misdeed::Impostor { .. });
+    pub(crate) fn note_amnesia(&mut self, why: &ProtocolViolation) -> bool {
+        let forgot = self.config.roster && matches!(why, ProtocolViolation::Impostor { .. });
         self.forgot |= forgot;
         forgot
     }
@@ -61,7 +61,7 @@ impl Replicated {
     }
 
     /// Whether a peer can hold what it claims to, as far as we can know.
-    pub(crate) fn judge_claim(&self, theirs: &VersionVector) -> Result<(), Misdeed> {
+    pub(crate) fn judge_claim(&self, theirs: &VersionVector) -> Result<(), ProtocolViolation> {
         let origin = self.config.origin;
         let seq = theirs.origin(origin).map_or(0, Intervals::last);
         self.judge_origin(Dot { origin, seq })
@@ -72,20 +72,20 @@ impl Replicated {
     ///
     /// No dot has a number above the Lamport counter of its stamp, and that counter is told along
     /// with the vector: the cell with the greatest stamp may have been a tombstone that is collected.
-    pub(crate) fn judge_capture(&mut self, captured: &Captured) -> Result<(), Misdeed> {
+    pub(crate) fn judge_capture(&mut self, captured: &Captured) -> Result<(), ProtocolViolation> {
         let (theirs, ours) = (captured.lamport, self.lamport);
         if self.is_runaway(theirs) {
-            return Err(Misdeed::Runaway { theirs, ours });
+            return Err(ProtocolViolation::Runaway { theirs, ours });
         }
         let theirs = &captured.vector;
         let origins = self.vector.len_with(theirs);
         if origins > ORIGINS_MAX && !self.is_resyncing {
-            return Err(Misdeed::Crowd { origins });
+            return Err(ProtocolViolation::Crowd { origins });
         }
         let dots = theirs.iter().map(|(origin, held)| Dot { origin, seq: held.last() });
         self.reach(captured.lamport);
         match dots.into_iter().find(|dot| dot.seq > self.lamport.0) {
-            Some(dot) => Err(Misdeed::Overclaim { dot }),
+            Some(dot) => Err(ProtocolViolation::Overclaim { dot }),
             None => Ok(()),
         }
     }

@@ -20,6 +20,9 @@ use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::{Conflict, Event};
 
+#[deprecated(note = "renamed to `Winner`")]
+pub use Winner as Standing;
+
 /// How many conflicts are kept to be asked for.
 const CONFLICTS_MAX: usize = 1_024;
 
@@ -59,7 +62,7 @@ pub struct Writer {
 
 /// A version that stands.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Standing {
+pub struct Winner {
     /// Its place in the order.
     pub stamp: Stamp,
     /// Its name.
@@ -92,7 +95,7 @@ pub struct Why {
     /// Redis' word for what the key shows; `none` if nothing.
     pub kind: &'static str,
     /// The version with the greatest stamp that is kept, if any is.
-    pub winner: Option<Standing>,
+    pub winner: Option<Winner>,
     /// What is remembered to have lost, the latest first.
     pub losers: Vec<Loser>,
 }
@@ -147,7 +150,7 @@ impl Replicated {
         let winner = self.store.greatest(key, |field| is_named(field, name));
         let winner = winner.map(|(stamp, dot, bytes)| {
             let writer = writer(stamp.origin);
-            Standing { stamp, dot, writer, bytes, ago: self.arrivals.ago(now, dot) }
+            Winner { stamp, dot, writer, bytes, ago: self.arrivals.ago(now, dot) }
         });
         let of_it = |it: &&Remembered| *it.conflict.key == *key && is_named(&it.field, name);
         let losers = self.conflicts.0.iter().rev().filter(of_it).map(|remembered| Loser {

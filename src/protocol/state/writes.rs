@@ -41,8 +41,8 @@ impl Replicated {
     /// Goes on under a new origin, of an incarnation above `after` that no copy of the data directory takes.
     pub(crate) fn begin_incarnation(&mut self, after: u64, output: &mut Output) {
         let before = self.config.incarnation;
-        let dice = self.rng.u32(..) ^ before as u32;
-        self.config.incarnation = life_after(before.max(after), dice);
+        let random = self.rng.u32(..) ^ before as u32;
+        self.config.incarnation = incarnation_after(before.max(after), random);
         self.config.origin = Origin::of(self.config.node, self.config.incarnation);
         if self.keeps_records() {
             self.export_life(&mut output.append);
@@ -67,9 +67,9 @@ impl Replicated {
     }
 }
 
-/// The number of a life that follows another one and that nobody else begins.
-pub(crate) fn life_after(incarnation: u64, dice: u32) -> u64 {
-    (((incarnation >> 32) + 1) << 32) | u64::from(dice)
+/// The number of an incarnation that follows another one and that nobody else begins.
+pub(crate) fn incarnation_after(incarnation: u64, random: u32) -> u64 {
+    (((incarnation >> 32) + 1) << 32) | u64::from(random)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use crate::protocol::model::version::VersionVector;
 
 /// Which keys nobody writes any more who takes them for alive.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Ripe {
+pub(crate) struct Purgeable {
     /// They end by then.
     pub(crate) until: WallTime,
     /// All their cells have these dots.
@@ -22,8 +22,8 @@ pub(crate) struct Ripe {
 pub(crate) struct Claim {
     pub(crate) judged: WallTime,
     pub(crate) held: VersionVector,
-    pub(crate) ripe: Ripe,
-    pub(crate) agreed: Ripe,
+    pub(crate) purgeable: Purgeable,
+    pub(crate) agreed: Purgeable,
     /// Whether the member is short of memory, and asks the others to claim `judged` too.
     pub(crate) urgent: bool,
 }
@@ -35,11 +35,11 @@ struct Tail(VersionVector, VersionVector, VersionVector, #[serde(default)] bool)
 impl Claim {
     /// Three times, 8 bytes each, and a [`Tail`] in MessagePack.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let times = [self.judged, self.ripe.until, self.agreed.until];
+        let times = [self.judged, self.purgeable.until, self.agreed.until];
         let mut bytes = times.map(|time| time.0.to_be_bytes()).concat();
         let tail = Tail(
             self.held.to_send(),
-            self.ripe.dots.to_send(),
+            self.purgeable.dots.to_send(),
             self.agreed.dots.to_send(),
             self.urgent,
         );
@@ -50,31 +50,31 @@ impl Claim {
     /// What was encoded; none if the bytes are no claim.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (judged, rest) = bytes.split_first_chunk::<8>()?;
-        let (ripe, rest) = rest.split_first_chunk::<8>()?;
+        let (purgeable, rest) = rest.split_first_chunk::<8>()?;
         let (agreed, tail) = rest.split_first_chunk::<8>()?;
-        let Tail(held, ripe_dots, agreed_dots, urgent) = rmp_serde::from_slice(tail).ok()?;
+        let Tail(held, purgeable_dots, agreed_dots, urgent) = rmp_serde::from_slice(tail).ok()?;
         let time = |bytes: &[u8; 8]| WallTime(u64::from_be_bytes(*bytes));
-        let ripe = Ripe { until: time(ripe), dots: ripe_dots };
-        let agreed = Ripe { until: time(agreed), dots: agreed_dots };
-        Some(Self { judged: time(judged), held, ripe, agreed, urgent })
+        let purgeable = Purgeable { until: time(purgeable), dots: purgeable_dots };
+        let agreed = Purgeable { until: time(agreed), dots: agreed_dots };
+        Some(Self { judged: time(judged), held, purgeable, agreed, urgent })
     }
 
     /// Whether it claims all that an earlier one does.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         self.judged >= other.judged
             && self.held.spans(&other.held)
-            && self.ripe.covers(&other.ripe)
+            && self.purgeable.covers(&other.purgeable)
             && self.agreed.covers(&other.agreed)
     }
 
-    /// By when keys end of which an encoded claim says that they are ripe.
+    /// By when keys end of which an encoded claim says that they are purgeable.
     pub(crate) fn bound(bytes: &[u8]) -> Option<WallTime> {
         let until = bytes.get(8..16)?.try_into().ok()?;
         Some(bound_before(WallTime(u64::from_be_bytes(until))))
     }
 }
 
-impl Ripe {
+impl Purgeable {
     /// What all of several say.
     pub(crate) fn common(all: impl Iterator<Item = Self>) -> Option<Self> {
         all.reduce(|one, other| Self {

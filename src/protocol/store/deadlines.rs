@@ -70,7 +70,7 @@ fn step_of(deadline: u64) -> u64 {
 }
 
 impl Deadlines {
-    /// Lists a key anew.
+    /// Lists a key again.
     pub(super) fn change(&mut self, slot: Slot, before: Option<Ending>, now: Option<Ending>) {
         if before == now {
             return;

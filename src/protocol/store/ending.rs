@@ -3,7 +3,7 @@
 //! Whoever changes the cells of a key looks at it before and has the books settled afterwards. When a key
 //! may be forgotten is decided in `expiry`.
 
-use super::claim::{CLAIMS_KEY, Claim, Ripe, is_claim};
+use super::claim::{CLAIMS_KEY, Claim, Purgeable, is_claim};
 use super::deadlines::Ending;
 use super::entry::Entry;
 use super::flushed::{Newer, is_mark};
@@ -53,16 +53,16 @@ impl Entry {
         })
     }
 
-    /// The greatest stamp of the cells, if the key has ended and all of them are ripe.
-    fn ripe(&self, ripe: &Ripe) -> Option<Stamp> {
-        let ended = self.deadline()? <= ripe.until.0;
-        let all =
-            ended && self.cells().all(|(_, cell)| ripe.dots.includes(cell.stamp(), cell.dot()));
+    /// The greatest stamp of the cells, if the key has ended and all of them are purgeable.
+    fn purgeable(&self, purgeable: &Purgeable) -> Option<Stamp> {
+        let ended = self.deadline()? <= purgeable.until.0;
+        let all = ended
+            && self.cells().all(|(_, cell)| purgeable.dots.includes(cell.stamp(), cell.dot()));
         if all { self.cells().map(|(_, cell)| cell.stamp()).max() } else { None }
     }
 
     /// The sum of the hashes of the live cells, from the cells.
-    pub(super) fn sum_anew(&self) -> Fingerprint {
+    pub(super) fn recompute_sum(&self) -> Fingerprint {
         let mut sum = Fingerprint::default();
         for (field, cell) in self.cells() {
             if let Content::Value(value) = &cell.content {
@@ -89,7 +89,7 @@ impl Books {
                 fields.sum = sum;
             }
             (None, Some(_)) => {
-                let sum = entry.sum_anew();
+                let sum = entry.recompute_sum();
                 entry.fields.get_or_insert_default().sum = sum;
             }
         }
@@ -101,7 +101,7 @@ impl Books {
         self.marks.recount(before.newer, entry);
     }
 
-    /// Lists a key anew, whose sum has been made anew.
+    /// Lists a key again, whose sum has been made again.
     pub(super) fn relist(&mut self, entry: &Entry, before: Before) {
         self.deadlines.change(entry.slot, before.ending, entry.ending());
     }
@@ -183,19 +183,23 @@ impl Store {
         self.entry_in(slot.0 as usize).map(|entry| Key::from(entry.stored().key()))
     }
 
-    /// The greatest stamp of a key's cells, if it is ripe.
-    pub(in crate::protocol) fn ripe(&self, key: &[u8], ripe: &Ripe) -> Option<Stamp> {
-        self.map.get(key)?.ripe(ripe)
+    /// The greatest stamp of a key's cells, if it is purgeable.
+    pub(in crate::protocol) fn purgeable(
+        &self,
+        key: &[u8],
+        purgeable: &Purgeable,
+    ) -> Option<Stamp> {
+        self.map.get(key)?.purgeable(purgeable)
     }
 
-    /// Takes note of which keys all members claim that they are ripe.
-    pub(in crate::protocol) fn agree(&mut self, agreed: Ripe) {
+    /// Takes note of which keys all members claim that they are purgeable.
+    pub(in crate::protocol) fn agree(&mut self, agreed: Purgeable) {
         self.agreed = agreed;
     }
 
-    /// Whether all members claim of a key that it is ripe: each drops what it has of it when the key is written.
+    /// Whether all members claim of a key that it is purgeable: each drops what it has of it when the key is written.
     pub(in crate::protocol) fn is_agreed(&self, key: &[u8]) -> bool {
-        self.agreed.until > WallTime(0) && self.ripe(key, &self.agreed).is_some()
+        self.agreed.until > WallTime(0) && self.purgeable(key, &self.agreed).is_some()
     }
 
     /// Whether the dots of all cells of a key are among these.

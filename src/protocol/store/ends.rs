@@ -1,7 +1,7 @@
 //! What the end of a key covers.
 //!
 //! The first write to a key that is past its deadline says so, by a cell that names the deadline (`role`). Several
-//! peers may write it anew at the same time, and what each of them has added must stay. So an end covers what is
+//! peers may write it again at the same time, and what each of them has added must stay. So an end covers what is
 //! older, as a deletion of the whole key does, but only what was written before the deadline: a write to a key that
 //! had ended says when it was made ([`Seen::ends`]).
 //!

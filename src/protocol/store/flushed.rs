@@ -94,7 +94,7 @@ impl Marks {
             .then(|| Newer { database, deadline: entry.deadline().map(|at| (at, entry.slot)) })
     }
 
-    /// Counts an entry anew that has changed.
+    /// Counts an entry again that has changed.
     #[inline]
     pub(super) fn recount(&mut self, before: Option<Newer>, entry: &Entry) {
         let now = self.newer(entry);

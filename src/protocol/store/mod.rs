@@ -64,7 +64,7 @@ use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 use cells::{Bookmark, Cells};
-use claim::Ripe;
+use claim::Purgeable;
 use deadlines::Deadlines;
 use ending::Before;
 use entry::Fields;
@@ -157,7 +157,7 @@ pub struct Store {
     slots: Slots,
     provenances: Provenances,
     books: Books,
-    agreed: Ripe,
+    agreed: Purgeable,
 }
 
 /// What is known of all cells together; changes with every merge.
@@ -203,7 +203,7 @@ impl Store {
             slots: Slots::default(),
             provenances: Provenances::default(),
             books: Books::new(hasher),
-            agreed: Ripe::default(),
+            agreed: Purgeable::default(),
         }
     }
 

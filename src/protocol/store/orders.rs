@@ -7,7 +7,7 @@
 //! somebody first reads by it, and kept up from then on.
 //!
 //! What must stay true: an order depends on nothing but the values that show, since all replicas have to choose the same
-//! members by the same dice.
+//! members by the same random seed.
 
 use std::borrow::Cow;
 use std::ops::Range;

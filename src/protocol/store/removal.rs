@@ -81,7 +81,7 @@ impl Store {
 
     /// Puts a cell where it should be already: if it is lacking, or an older version is there, or
     /// other bytes under the same stamp that do not prevail. Says whether that changed anything.
-    pub(in crate::protocol) fn mend(&mut self, stamp: Stamp, seq: u64, cell: &CellWrite) -> bool {
+    pub(in crate::protocol) fn repair(&mut self, stamp: Stamp, seq: u64, cell: &CellWrite) -> bool {
         // A dot names one cell: what has another name here is no version of it.
         let dot = Dot { origin: stamp.origin, seq };
         let other =
@@ -109,13 +109,13 @@ impl Store {
         matches!(merged, Merged::Won { .. } | Merged::Ended { .. })
     }
 
-    /// Makes the fingerprint anew, from the cells as they are.
-    pub(in crate::protocol) fn fingerprint_anew(&mut self) {
+    /// Makes the fingerprint again, from the cells as they are.
+    pub(in crate::protocol) fn recompute_fingerprint(&mut self) {
         let (mut fingerprint, mut reserved) = (Fingerprint::default(), Fingerprint::default());
         for slot in 0..self.slots() {
             let Some(key) = &self.key_at(Slot(slot as u32)) else { continue };
             let mut entry = self.map.open(&mut self.slots, key);
-            let sum = entry.sum_anew();
+            let sum = entry.recompute_sum();
             fingerprint.add(sum.0);
             if key.is_reserved() {
                 reserved.add(sum.0);
@@ -153,7 +153,7 @@ impl Store {
                 drop(entry);
             }
         }
-        self.fingerprint_anew();
+        self.recompute_fingerprint();
     }
 
     /// Removes all tombstones whose dots are stable; answers what each of them had beaten.

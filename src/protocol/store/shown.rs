@@ -169,7 +169,7 @@ impl<'a> Shown<'a> {
         self.left?.deadline().map(WallTime)
     }
 
-    /// When what is left has ended, for whoever writes the key anew: at its deadline, but after all that anybody knew
+    /// When what is left has ended, for whoever writes the key again: at its deadline, but after all that anybody knew
     /// who wrote it, whose clock may have been ahead.
     pub(in crate::protocol) fn end(&self) -> WallTime {
         let cells = self.left.into_iter().flat_map(Entry::cells);

@@ -102,7 +102,7 @@ fn of_two_cells_with_one_dot_the_greater_stays() {
     for (old, new) in [(one, None), (one, other), (None, one), (None, None)] {
         let mut store = Store::new(1);
         store.merge(stamp(5), dot.seq, cell(&old));
-        assert!(store.mend(stamp(6), dot.seq, &cell(&new)));
+        assert!(store.repair(stamp(6), dot.seq, &cell(&new)));
         assert_eq!(store.cell(dot), Some((stamp(6), cell(&new))));
         assert_eq!((store.cells(), store.tombstones()), (1, usize::from(new.is_none())));
         store.collect_everything();
@@ -196,7 +196,7 @@ proptest! {
         count in 1..5usize,
     ) {
         let mut store = filled(&before);
-        let mut lives = live(&store.dump());
+        let mut incarnations = live(&store.dump());
         let mut during = during.into_iter();
         let (mut cursor, mut found) = (0, Vec::new());
         loop {
@@ -209,10 +209,10 @@ proptest! {
                 let lamport = Lamport(stamp.lamport.0 + 1_000);
                 let origin = Origin(stamp.origin.0 + 10);
                 store.merge(Stamp { lamport, origin, ..stamp }, seq, cell);
-                lives = &lives & &live(&store.dump());
+                incarnations = &incarnations & &live(&store.dump());
             }
         }
-        for key in lives {
+        for key in incarnations {
             prop_assert_eq!(found.iter().filter(|found| **found == key).count(), 1);
         }
         let distinct: BTreeSet<_> = found.iter().collect();

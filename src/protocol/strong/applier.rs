@@ -34,7 +34,7 @@ impl Applier<'_> {
         operations: &[Action<'_>],
         output: &mut Output,
     ) -> Vec<(Asker, Call)> {
-        let askers = match by == self.log.life() {
+        let askers = match by == self.log.incarnation() {
             true => self.requests.decided(number),
             false => None,
         };

@@ -20,7 +20,7 @@ use crate::protocol::state::Replicated;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::standing::Standing;
-use crate::protocol::wire::word::{StrongEvent, Word};
+use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
 /// Read access to the lower parts.
 #[derive(Clone, Copy)]
@@ -51,16 +51,16 @@ pub(crate) struct Context<'a> {
 #[derive(Debug)]
 pub(crate) enum Effect {
     /// Send a handshake.
-    Greet(NodeId),
+    Handshake(NodeId),
     /// Ask for a handshake, unless that has just been done.
-    AskGreeting(NodeId),
-    GreetAll,
+    RequestHandshake(NodeId),
+    HandshakeAll,
     /// Announce the ledger, after the slot that is being applied.
     TellLedger,
     /// Send a message to a member, which may be this one.
-    Say(NodeId, Word),
+    Say(NodeId, StrongMessage),
     /// The same, once all records so far are durable.
-    SayDurably(NodeId, Word),
+    SayDurably(NodeId, StrongMessage),
     /// Open rounds with these members.
     Fetch(Vec<NodeId>),
     /// Begin the epoch that the ledger names.
@@ -97,7 +97,7 @@ pub(crate) fn join(answers: &Answers) -> (VersionVector, Lamport) {
     (base, lamport)
 }
 
-/// From how many members a founder fetches at once.
+/// From how many members an initiator fetches at once.
 const FETCHED_FROM_MAX: usize = 16;
 
 impl<'a> View<'a> {
@@ -136,7 +136,7 @@ impl<'a> View<'a> {
 
     /// Whether a member votes.
     pub(crate) fn votes(self, node: NodeId) -> bool {
-        self.standing.ledger.seat_of(node).is_some()
+        self.standing.ledger.voter_of(node).is_some()
     }
 
     /// Whether a majority of the voters can be reached, as far as links tell.
@@ -151,8 +151,8 @@ impl<'a> View<'a> {
 
     /// This node's place among the voters, if it has lost that voter's records.
     pub(crate) fn lost_vote(self) -> Option<Voter> {
-        let seat = self.standing.ledger.seat_of(self.state.config().node);
-        seat.filter(|seat| Some(*seat) != self.standing.voter)
+        let voter_id = self.standing.ledger.voter_of(self.state.config().node);
+        voter_id.filter(|voter_id| Some(*voter_id) != self.standing.voter)
     }
 
     /// Whether this member has promised to write nothing more in the present epoch.
@@ -192,8 +192,8 @@ impl Context<'_> {
     }
 
     /// Sends a message to a peer at once.
-    pub(crate) fn say(&mut self, to: NodeId, word: Word) {
-        self.log.say(self.state, to, word, self.output);
+    pub(crate) fn say(&mut self, to: NodeId, message: StrongMessage) {
+        self.log.say(self.state, to, message, self.output);
     }
 
     /// Never speaks under its number again, and tells why.

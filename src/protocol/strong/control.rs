@@ -10,7 +10,7 @@ use crate::protocol::strong::voters::Voters;
 use crate::protocol::strong::{mode, voters};
 use crate::protocol::wire::ledger::{Entry, Phase};
 use crate::protocol::wire::notice::Notice;
-use crate::protocol::wire::word::{StrongEvent, Word};
+use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
 /// What is under way of those changes. Their results are in the ledger.
 #[derive(Debug, Default)]
@@ -30,32 +30,38 @@ impl Control {
     }
 
     /// Takes a message about the voter set or a switch.
-    pub(crate) fn receive(&mut self, cx: &mut Context<'_>, peer: NodeId, word: Word) {
+    pub(crate) fn receive(&mut self, cx: &mut Context<'_>, peer: NodeId, message: StrongMessage) {
         let Self { voters, switch, .. } = self;
-        match word {
-            Word::Found { charter } => voters.receive_found(cx, peer, charter),
-            Word::Founded { id } => voters.receive_founded(cx, peer, id),
-            Word::Unfound { id } => voters.receive_unfound(cx, id),
-            Word::Seat { voter } => voters.receive_seat(cx, peer, voter),
-            Word::Succeed(proposal) => voters::receive_succeed(cx, peer, proposal),
-            Word::Consent { number, held: Digest(held), lamport } => {
+        match message {
+            StrongMessage::Found { charter: initial_config } => {
+                voters.receive_bootstrap(cx, peer, initial_config)
+            }
+            StrongMessage::Founded { id } => voters.receive_bootstrap_consent(cx, peer, id),
+            StrongMessage::Unfound { id } => voters.receive_bootstrap_cancel(cx, id),
+            StrongMessage::Seat { voter } => voters.receive_candidate(cx, peer, voter),
+            StrongMessage::Succeed(proposal) => voters::receive_voter_recovery(cx, peer, proposal),
+            StrongMessage::Consent { number, held: Digest(held), lamport } => {
                 let counts = voters.receive_consent(peer, number, held, lamport);
                 if counts {
                     cx.log.poll_now(cx.now);
                 }
             }
-            Word::Fence { epoch, members } => mode::receive_fence(cx, peer, epoch, members),
-            Word::Fenced { epoch, held: Digest(held), lamport } => {
+            StrongMessage::Fence { epoch, members } => {
+                mode::receive_fence(cx, peer, epoch, members)
+            }
+            StrongMessage::Fenced { epoch, held: Digest(held), lamport } => {
                 switch.receive_fenced(cx, peer, epoch, held, lamport);
             }
-            Word::Drain { epoch, base: Digest(base) } => {
+            StrongMessage::Drain { epoch, base: Digest(base) } => {
                 switch.receive_drain(cx, peer, epoch, base)
             }
-            Word::Drained { epoch, base, fingerprint } => {
+            StrongMessage::Drained { epoch, base, fingerprint } => {
                 switch.receive_drained(cx, peer, epoch, base, fingerprint);
             }
-            Word::Switch { id, order } => switch.receive_switch(cx, peer, id, order),
-            Word::Switched { id, outcome } => switch.receive_switched(cx, peer, id, outcome),
+            StrongMessage::Switch { id, order } => switch.receive_switch(cx, peer, id, order),
+            StrongMessage::Switched { id, outcome } => {
+                switch.receive_switched(cx, peer, id, outcome)
+            }
             // `Offer` and `Decided` come from earlier releases, which keep their orphans for an operator.
             _ => {}
         }
@@ -65,7 +71,7 @@ impl Control {
     pub(crate) fn apply(&mut self, cx: &mut Context<'_>, entry: Entry<'_>) {
         let Self { voters, switch, .. } = self;
         match entry {
-            Entry::Seats { changes, after } => voters.apply_seats(cx, &changes, after),
+            Entry::Seats { changes, after } => voters.apply_voter_changes(cx, &changes, after),
             Entry::Voters { wanted, before } => {
                 switch.voters_decided(wanted);
                 voters.apply_wanted(cx, wanted, before);

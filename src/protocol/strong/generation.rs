@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::command::operation::Mode;
-use crate::protocol::lifecycle::roster::{Greet, MEMBERS_MAX, Rank};
+use crate::protocol::lifecycle::roster::{Handshake, MEMBERS_MAX, Rank};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
@@ -272,10 +272,10 @@ impl Generations {
         cx: &mut Context<'_>,
         peer: NodeId,
         epoch: Epoch,
-        greet: &Greet,
+        handshake: &Handshake,
         relation: Relation,
     ) {
-        let knows = greet.knows.as_deref();
+        let knows = handshake.knows.as_deref();
         let is_same = relation == Relation::Same;
         let seen = Seen {
             relation,
@@ -284,7 +284,7 @@ impl Generations {
                 .map_or(Generation::default().number, |knows| knows.lineage.generation.number),
             epoch,
             lost_vote: knows.and_then(|knows| knows.lost_vote),
-            held: (is_same && cx.view().is_recovering()).then(|| greet.digest.0.clone()),
+            held: (is_same && cx.view().is_recovering()).then(|| handshake.digest.0.clone()),
         };
         self.remember(cx, peer, seen);
     }
@@ -305,18 +305,22 @@ impl Generations {
 
 /// How this node's generation relates to that of a handshake, and the number of the generation that has
 /// replaced this node's, if the peer knows of one.
-pub(crate) fn compare(view: View<'_>, peer: NodeId, greet: &Greet) -> (Relation, Option<u32>) {
-    let (knows, original) = (greet.knows.as_deref(), Lineage::default());
+pub(crate) fn compare(
+    view: View<'_>,
+    peer: NodeId,
+    handshake: &Handshake,
+) -> (Relation, Option<u32>) {
+    let (knows, original) = (handshake.knows.as_deref(), Lineage::default());
     let lineage = knows.map_or(&original, |knows| &knows.lineage);
     let ledger = knows.and_then(|knows| knows.ledger.as_ref());
-    let has_folded_other = greet.rank.members == Rank::SUCCESSOR;
-    let theirs = Side { node: peer, lineage, ledger, held: &greet.digest.0, has_folded_other };
+    let has_folded_other = handshake.rank.members == Rank::SUCCESSOR;
+    let theirs = Side { node: peer, lineage, ledger, held: &handshake.digest.0, has_folded_other };
     let ours = Side {
         node: view.state.config().node,
         lineage: &view.standing.lineage,
         ledger: view.standing.has_group().then_some(&view.standing.ledger),
         held: view.state.vector(),
-        has_folded_other: view.state.fold().is_some_and(|it| it.succeeds(&greet.digest.0)),
+        has_folded_other: view.state.fold().is_some_and(|it| it.succeeds(&handshake.digest.0)),
     };
     (relate(&ours, &theirs), ours.superseded_by(&theirs))
 }

@@ -12,8 +12,8 @@
 //!   checkpoint on, and are numbered by their parts, so that those which stand twice in a journal and a
 //!   snapshot of it count once;
 //! - a voter whose records are gone, have holes or are known to be older than what others have heard from
-//!   it never speaks under its number again: it could contradict itself. It takes a new number and a new
-//!   seat (`seats`).
+//!   it never speaks under its number again: it could contradict itself. It is added again under a new
+//!   voter id (`voter_set`).
 //!
 //! Sources: Tennage et al. 2023, "QuePaxa: Escaping the Tyranny of Timeouts in Consensus", SOSP; the
 //! crate's guide.
@@ -26,7 +26,7 @@ use quepaxa::{Action, Config, Error, Input, NodeId, PersistId, Replica, Slot, Ti
 
 use super::log::parts;
 use crate::protocol::model::time::Time;
-use crate::protocol::wire::ledger::{Charter, ENTRY_BYTES_MAX, Voter};
+use crate::protocol::wire::ledger::{ENTRY_BYTES_MAX, InitialConfig, Voter};
 use format::{are_decisions, entries_of, mark_of, orders, unabridge};
 
 pub(crate) use format::{Head, Purpose};
@@ -132,21 +132,21 @@ fn refused(error: Error) -> Refused {
 }
 
 impl Group {
-    /// The voter `voter` of the group that `charter` founds, with the records it has left, of which
+    /// The voter `voter` of the group that `initial_config` founds, with the records it has left, of which
     /// the last has this number. `seed` is fresh.
     ///
     /// # Errors
     /// When the records are not those of such a voter.
     pub(crate) fn new(
-        charter: &Charter,
+        initial_config: &InitialConfig,
         voter: Voter,
         seed: [u8; 32],
         (number, records): (u64, Vec<Bytes>),
         now: Time,
         timing: Timing,
     ) -> Result<Self, String> {
-        let members = charter.voters.keys().map(|voter| NodeId(voter.0)).collect();
-        let mut config = Config::new(charter.id, NodeId(voter.0), members, seed);
+        let members = initial_config.voters.keys().map(|voter| NodeId(voter.0)).collect();
+        let mut config = Config::new(initial_config.id, NodeId(voter.0), members, seed);
         let bytes_max = ENTRY_BYTES_MAX + ENTRY_BYTES_EXTRA;
         config.max_batch_bytes = u32::try_from(bytes_max).expect("a few megabytes");
         config.max_message_bytes = 2 * config.max_batch_bytes + 64 * 1024;
@@ -234,7 +234,7 @@ impl Group {
         self.orders[self.holds(slot)..].iter().map(|(_, voters)| &voters[..])
     }
 
-    /// The first of the slots that the same vote on as on `slot`.
+    /// The first of the slots that the same vote on `slot`.
     pub(crate) fn since(&self, slot: u64) -> u64 {
         self.orders[self.holds(slot)].0
     }
@@ -313,7 +313,7 @@ impl Group {
     }
 
     /// Proposes that these vote from now on, with the first as primary.
-    pub(crate) fn seat(&mut self, now: Time, voters: &[Voter]) -> Result<(), Refused> {
+    pub(crate) fn voter_id(&mut self, now: Time, voters: &[Voter]) -> Result<(), Refused> {
         let voters: Vec<_> = voters.iter().map(|voter| NodeId(voter.0)).collect();
         let result = self.replica.propose_reconfiguration(at(now), voters.clone(), voters);
         self.drain();
@@ -460,13 +460,13 @@ mod tests {
     #[test]
     fn a_group_of_one_decides_and_comes_back() {
         let voters = BTreeMap::from([(Voter(9), Node(1))]);
-        let charter = Charter { id: [1; 16], voters, wanted: 1, succeeds: Vec::new() };
+        let initial_config = InitialConfig { id: [1; 16], voters, wanted: 1, succeeds: Vec::new() };
         let mut disk: (u64, Vec<Bytes>) = (0, Vec::new());
-        for life in 1..=3u8 {
+        for incarnation in 1..=3u8 {
             let mut group = Group::new(
-                &charter,
+                &initial_config,
                 Voter(9),
-                [life; 32],
+                [incarnation; 32],
                 disk.clone(),
                 Time::START,
                 Timing::default(),
@@ -474,10 +474,11 @@ mod tests {
             .unwrap();
             let mut decided = Vec::new();
             group_settles(&mut group, &mut disk, &mut decided);
-            assert_eq!(decided.len(), usize::from(life) - 1);
-            group.propose(Time::START, Bytes::from(vec![life])).unwrap();
+            assert_eq!(decided.len(), usize::from(incarnation) - 1);
+            group.propose(Time::START, Bytes::from(vec![incarnation])).unwrap();
             group_settles(&mut group, &mut disk, &mut decided);
-            let all: Vec<_> = (1..=life).map(|life| Bytes::from(vec![life])).collect();
+            let all: Vec<_> =
+                (1..=incarnation).map(|incarnation| Bytes::from(vec![incarnation])).collect();
             assert_eq!(decided, all);
             assert_eq!(group.latest_slots(99).into_values().flatten().collect::<Vec<_>>(), all);
             assert_eq!(group.primary(), Some(Voter(9)));
@@ -550,9 +551,16 @@ mod tests {
     /// The same before it has done anything.
     fn rise(voter: u32, disk: &(u64, Vec<Bytes>)) -> Result<Group, String> {
         let voters: BTreeMap<_, _> = (1..=3).map(|it| (Voter(it), Node(it.into()))).collect();
-        let charter = Charter { id: [1; 16], voters, wanted: 3, succeeds: Vec::new() };
+        let initial_config = InitialConfig { id: [1; 16], voters, wanted: 3, succeeds: Vec::new() };
         let seed = [voter as u8 + disk.0 as u8; 32];
-        Group::new(&charter, Voter(voter), seed, disk.clone(), Time::START, Timing::default())
+        Group::new(
+            &initial_config,
+            Voter(voter),
+            seed,
+            disk.clone(),
+            Time::START,
+            Timing::default(),
+        )
     }
 
     /// Hands one voter what another has to say to it; answers what that was for.

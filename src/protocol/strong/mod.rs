@@ -5,7 +5,7 @@
 //! with everything decided that is not deterministic, and apply it in order (`apply`) by the same
 //! function that eventual mode uses. What an operation writes is an ordinary write under the log's own
 //! origin, so the other members get it by push, digest and delta like any other write. They pass their
-//! clients' operations to a voter (`requests`). A primary that is busy saves messages and syncs (`thrift`).
+//! clients' operations to a voter (`requests`). A primary that is busy saves messages and syncs (`batching`).
 //!
 //! A voter takes the log's writes from the log only: an operation decides by what its keys hold, and
 //! that must be the same at every voter. If others have dropped the entries it lacks, it stops
@@ -17,11 +17,11 @@
 //! expire is that of the log.
 //!
 //! # The mode
-//! The group is founded with the first switch (`founding`) and lives on in eventual mode, where it
+//! The group is bootstrapped by the first switch (`bootstrap`) and stays in eventual mode, where it
 //! decides nothing but switches. The ledger (`ledger`) says which epoch holds; members that do not
-//! vote, or lag behind, learn it from greetings (`telling`). How a switch goes is told in `switch`.
+//! vote, or lag behind, learn it from handshakes (`handshake`). How a switch goes is told in `switch`.
 //!
-//! A group whose only voter has lost what it knew is followed by another one (`succession`).
+//! A group whose only voter has lost what it knew is followed by another one (`voter_recovery`).
 //!
 //! # What must stay true
 //! - No write of a client is acknowledged in an eventual epoch by a member that is *fenced*, and no
@@ -34,6 +34,7 @@
 //! Liskov and Cowling 2012, "Viewstamped Replication Revisited", for views and recovery.
 
 pub(crate) mod applier;
+mod batching;
 pub(crate) mod context;
 pub(crate) mod control;
 pub(crate) mod generation;
@@ -46,7 +47,6 @@ pub(crate) mod requests;
 mod restoring;
 #[cfg(test)]
 mod tests;
-mod thrift;
 pub(crate) mod voters;
 
 use std::time::Duration;
@@ -62,18 +62,23 @@ use requests::Requests;
 
 pub use crate::protocol::wire::ledger::Call;
 pub use crate::protocol::wire::ledger::Voter;
-pub use crate::protocol::wire::ledger::{Charter, VOTERS_MAX};
+pub use crate::protocol::wire::ledger::{InitialConfig, VOTERS_MAX};
 pub use crate::protocol::wire::orphan::Orphan;
 pub use crate::protocol::wire::outcome::Refusal;
+pub use crate::protocol::wire::strong_message::Knows;
+pub use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage, Vote};
 pub use crate::protocol::wire::switch::Start;
 pub use crate::protocol::wire::switch::{SwitchOrder, Switched};
-pub use crate::protocol::wire::word::Knows;
-pub use crate::protocol::wire::word::{StrongEvent, Vote, Word};
 pub(crate) use generation::{BackupSource, RecoveryPlan, RecoveryRefused};
 pub(crate) use log::STEP_MILLISECONDS_MIN;
 
 pub use log::{LogRecords, StrongStatus, VoterStatus};
 pub(crate) use restoring::Batch;
+
+#[deprecated(note = "renamed to `InitialConfig`")]
+pub use InitialConfig as Charter;
+#[deprecated(note = "renamed to `StrongMessage`")]
+pub use StrongMessage as Word;
 
 /// How often is looked at what waits: a few times within the time that a client should not notice.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(50);
@@ -106,7 +111,7 @@ pub(crate) struct Strong {
 
 impl Strong {
     /// With what a start has found.
-    pub(crate) fn risen(
+    pub(crate) fn recovered(
         standing: Standing,
         recovered: (u64, Vec<Bytes>),
         orphans: orphans::Orphans,

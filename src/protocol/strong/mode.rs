@@ -2,33 +2,33 @@
 //!
 //! The mode itself is in the ledger, which is durable. [`Switch`] keeps what is under way.
 //!
-//! - `wishes`: requests for a switch, and their answers.
+//! - `requests`: requests for a switch, and their answers.
 //! - `switch`: the protocol that fences, drains and opens a strong epoch.
 //! - `start`: the first switch of a cluster that starts in strong mode.
 //! - `flag`: switches requested by a changed `--consistency`.
 
 mod flag;
+mod requests;
 mod start;
 mod switch;
-mod wishes;
 
 use super::context::View;
+use requests::SwitchRequests;
 use start::Starting;
 use switch::{Drive, Fencing};
-use wishes::Wishes;
 
 pub(crate) use flag::{
     LEAVE_OUT_AFTER, cancel_requests, flag_declaration, inherit_flag, is_flag_pending, is_switching,
 };
+pub(crate) use requests::conclude;
 pub(crate) use switch::receive_fence;
-pub(crate) use wishes::conclude;
 
 /// What one member keeps in memory about switches.
 #[derive(Debug, Default)]
 pub(crate) struct Switch {
     drive: Option<Drive>,
     fencing: Fencing,
-    wishes: Wishes,
+    requests: SwitchRequests,
     starting: Starting,
 }
 
@@ -36,7 +36,7 @@ impl Switch {
     /// Whether anything here needs polling.
     pub(crate) fn waits(&self, view: View<'_>) -> bool {
         self.drive.is_some()
-            || self.wishes.waits()
+            || self.requests.waits()
             || self.fencing.waits()
             || is_flag_pending(view)
             || self.awaits_strong(view)
@@ -56,8 +56,8 @@ mod tests {
     use crate::protocol::wire::boundary::Reply;
     use crate::protocol::wire::ledger::{Phase, Voter};
     use crate::protocol::wire::outcome::Token;
+    use crate::protocol::wire::strong_message::StrongMessage;
     use crate::protocol::wire::switch::{SwitchOrder, Switched};
-    use crate::protocol::wire::word::Word;
 
     const PEER: NodeId = NodeId(2);
 
@@ -65,7 +65,7 @@ mod tests {
         let mut parts = Parts::new();
         parts.link(PEER);
         parts.standing.voter = Some(Voter(1));
-        parts.standing.ledger.seats = [(Voter(1), OWN)].into();
+        parts.standing.ledger.voter_set = [(Voter(1), OWN)].into();
         parts.standing.ledger.phase =
             Phase::Preparing { members: vec![OWN, PEER], by: Voter(1), without: Vec::new() };
         parts
@@ -82,7 +82,7 @@ mod tests {
         assert_eq!(switch.waits_for(cx.view(), &Voters::default()), [PEER]);
         assert!(cx.effects.is_empty());
         switch.receive_fenced(&mut cx, PEER, Epoch(1), VersionVector::default(), Lamport(0));
-        assert!(matches!(cx.effects[..], [Effect::Say(OWN, Word::Drain { .. })]));
+        assert!(matches!(cx.effects[..], [Effect::Say(OWN, StrongMessage::Drain { .. })]));
         assert_eq!(switch.waits_for(cx.view(), &Voters::default()), [OWN]);
     }
 
@@ -91,7 +91,7 @@ mod tests {
     fn an_aborted_switch_names_the_members_in_the_way() {
         let (mut parts, mut switch) = (preparing(), Switch::default());
         let mut cx = parts.context();
-        switch.wish(&mut cx, Token(4), &SwitchOrder::to(Mode::Strong));
+        switch.request(&mut cx, Token(4), &SwitchOrder::to(Mode::Strong));
         assert!(switch.prepare_begins(cx.standing, cx.gossip.peers(), cx.now));
         switch.blame(vec![PEER]);
         (cx.standing.ledger.epoch, cx.standing.ledger.phase) = (Epoch(2), Phase::Settled);

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::StrongEvent;
 use crate::protocol::command::adopt::{Conflict, History, OrphanedKey};
-use crate::protocol::command::operation::{Answer, Refused, Word};
+use crate::protocol::command::operation::{Answer, Argument, Refused};
 use crate::protocol::command::task::Step;
 use crate::protocol::model::cell::{Key, Seen, Stamped};
 use crate::protocol::model::id::Origin;
@@ -59,7 +59,7 @@ pub(crate) fn orphaned_key<'a>(key: &'a Key, orphans: &[Orphan], level: u8) -> O
         orphans.iter().flat_map(|it| it.cell.seen.iter()).for_each(|dot| seen.insert(dot));
         History { dots: orphans.iter().map(|it| it.dot).collect(), seen }
     });
-    OrphanedKey { key: Word(key), cells: cells.collect(), history }
+    OrphanedKey { key: Argument(key), cells: cells.collect(), history }
 }
 
 /// Whether a batch was refused for its size.

@@ -62,7 +62,7 @@ impl<'a> ReplicaView<'a> {
                 .voter_for_requests(self.state, self.gossip.peers(), self.standing, self.log)
                 .is_some(),
             Posture::Held | Posture::Log => {
-                self.strong.ledger().seats.is_empty() || self.has_quorum()
+                self.strong.ledger().voter_set.is_empty() || self.has_quorum()
             }
         }
     }

@@ -5,7 +5,7 @@
 //! same client. A member that does not vote passes them to a voter, once: if the answer does not come, the
 //! outcome is unknown, and that is what the client is told. What waits is bounded in number, bytes and time.
 //!
-//! What an entry, or a word to a voter, has no room for waits until it is decided, so that it is done behind
+//! What an entry, or a message to a voter, has no room for waits until it is decided, so that it is done behind
 //! it. If that takes too long it is refused, as nothing was done of it: what went before may still be decided.
 //!
 //! A request that comes while a switch is under way is held, and goes on in whatever mode follows. One
@@ -19,7 +19,7 @@ use super::restoring::Batch;
 use super::{LOOK_INTERVAL, Posture, group};
 #[cfg(test)]
 use crate::protocol::command::operation;
-use crate::protocol::command::operation::{Expiry, Keys, Moment, Operation, Text, Word};
+use crate::protocol::command::operation::{Argument, Expiry, Keys, Moment, Operation, Text};
 use crate::protocol::command::script::SharedCode;
 use crate::protocol::command::task::Task;
 use crate::protocol::gossip::Peers;
@@ -139,7 +139,7 @@ pub(crate) struct Requests {
     writes_left: bool,
     reads: Waiting,
     passing: Waiting,
-    /// Whether they are what a word to a voter had no room for.
+    /// Whether they are what a message to a voter had no room for.
     passing_left: bool,
     held: VecDeque<(Time, Asker, Call)>,
     /// Entries of this voter that are not decided.
@@ -241,11 +241,11 @@ impl Requests {
             || !self.returned.is_empty()
     }
 
-    /// Whether a request of a member's life was not taken before.
-    pub(crate) fn takes(&mut self, peer: NodeId, life: Origin, number: u64) -> bool {
-        let (of, taken) = self.taken.entry(peer).or_insert((life, Taken::default()));
-        if *of != life {
-            (*of, *taken) = (life, Taken::default());
+    /// Whether a request of a member's incarnation was not taken before.
+    pub(crate) fn takes(&mut self, peer: NodeId, incarnation: Origin, number: u64) -> bool {
+        let (of, taken) = self.taken.entry(peer).or_insert((incarnation, Taken::default()));
+        if *of != incarnation {
+            (*of, *taken) = (incarnation, Taken::default());
         }
         taken.take(number)
     }
@@ -264,7 +264,7 @@ impl Requests {
         }
     }
 
-    /// Asks anew for the reads that wait: what was answered to a former voter counts for nobody else.
+    /// Asks again for the reads that wait: what was answered to a former voter counts for nobody else.
     pub(crate) fn reopen_question(&mut self) {
         self.reads.extend(self.question.take().into_iter().flat_map(|it| it.reads));
     }
@@ -295,16 +295,16 @@ impl Requests {
                 return Intake::Answered;
             }
             Request::Set { key, value } => {
-                made = written(Operation::set(Word(key), Word(value), Expiry::None));
+                made = written(Operation::set(Argument(key), Argument(value), Expiry::None));
                 (&made.0, made.1, made.2)
             }
             Request::SetAll(pairs) => {
-                let pairs = pairs.iter().map(|(key, value)| (Word(key), Word(value)));
+                let pairs = pairs.iter().map(|(key, value)| (Argument(key), Argument(value)));
                 made = written(Operation::Text(Text::SetMany(pairs.collect())));
                 (&made.0, made.1, made.2)
             }
             Request::Delete(keys) => {
-                let keys = keys.iter().map(|key| Word(key)).collect();
+                let keys = keys.iter().map(|key| Argument(key)).collect();
                 made = (Operation::Keys(Keys::Delete(keys)), Moment::default(), Shape::Written);
                 (&made.0, made.1, made.2)
             }
@@ -403,7 +403,7 @@ impl Requests {
         None
     }
 
-    /// Counts anew what waits, as answers are not counted one by one.
+    /// Counts again what waits, as answers are not counted one by one.
     fn count_waiting(&mut self, now: Time) {
         self.counted = Some(now);
         #[cfg(test)]
@@ -477,13 +477,13 @@ impl Requests {
 
     /// Proposes an empty entry while a change of the voters waits for slots to pass, of which the primary drives
     /// one at a time. Returns whether it did.
-    pub(crate) fn hasten_seating(
+    pub(crate) fn hasten_reconfiguration(
         &mut self,
         cx: &mut RequestContext<'_>,
         now: Time,
         output: &mut Output,
     ) -> bool {
-        let is_due = cx.log.awaits_seating(cx.standing) && self.is_answered();
+        let is_due = cx.log.awaits_reconfiguration(cx.standing) && self.is_answered();
         if is_due {
             self.propose_calls(cx, now, Vec::new(), Vec::new(), output);
         }
@@ -513,7 +513,7 @@ impl Requests {
         let number = self.next_entry;
         self.next_entry += 1;
         let calls = cx.log.timed(cx.state, cx.standing, now, calls);
-        let (by, epoch) = (cx.log.life(), cx.standing.ledger.epoch);
+        let (by, epoch) = (cx.log.incarnation(), cx.standing.ledger.epoch);
         let mut code = SharedCode::default();
         let shortened: Vec<_> = calls.iter().map(|call| code.omit(&call.operation)).collect();
         let refs = calls.iter().zip(&shortened).map(|(call, shortened)| CallRef {
@@ -665,7 +665,7 @@ fn goes_through_the_log(state: &Replicated, call: &Call) -> bool {
     let Ok(Task { context, step }) = Task::decode(&call.operation) else {
         return Batch::decode(&call.operation).is_some();
     };
-    let ends = |key: &Word<'_>| {
+    let ends = |key: &Argument<'_>| {
         state
             .store()
             .reader()

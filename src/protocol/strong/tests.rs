@@ -2,6 +2,7 @@
 
 mod absence_tests;
 mod backlog_tests;
+mod batching_tests;
 mod clock_tests;
 mod cluster_tests;
 mod command_tests;
@@ -21,9 +22,8 @@ mod resync_tests;
 mod slow_tests;
 mod start_tests;
 mod strangers_tests;
-mod succession_tests;
 mod switching_tests;
-mod thrift_tests;
+mod voter_recovery_tests;
 mod voters_tests;
 mod votes_tests;
 
@@ -32,7 +32,7 @@ use std::time::Duration;
 use super::*;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::command::operation::{
-    Answer, Ends, Expiry, Keys, Moment, Only, Operation, Sets, Text, Word as Argument,
+    Answer, Argument, Ends, Expiry, Keys, Moment, Only, Operation, Sets, Text,
 };
 use crate::protocol::model::config::Config;
 use crate::protocol::model::id::NodeId;
@@ -82,8 +82,8 @@ fn a_member_that_does_not_vote_answers_too() {
     let order = SwitchOrder { voters: Some(1), ..SwitchOrder::to(Mode::Strong) };
     cluster.ask(0, Request::Switch(&order));
     cluster.until("one voter", |cluster| {
-        let unseated = cluster.events.iter().filter(|(_, it)| *it == StrongEvent::Unseated);
-        unseated.count() == 2
+        let removed_at = cluster.events.iter().filter(|(_, it)| *it == StrongEvent::Unseated);
+        removed_at.count() == 2
     });
     assert!(cluster.events.iter().all(|(_, it)| *it != StrongEvent::Forgot));
 }
@@ -186,27 +186,27 @@ fn a_reply_means_that_every_replica_shows_it() {
 #[test]
 fn the_same_log_gives_the_same_state() {
     let mut cluster = Cluster::new(3, strong);
-    let mut dice = fastrand::Rng::with_seed(11);
+    let mut random = fastrand::Rng::with_seed(11);
     for number in 0..200u64 {
-        let (at, key) = (dice.usize(..3), [b'a' + dice.u8(..4)]);
+        let (at, key) = (random.usize(..3), [b'a' + random.u8(..4)]);
         let value = number.to_string();
         let (key, value) = (Argument(&key), Argument(value.as_bytes()));
-        let operation = match dice.usize(..8) {
+        let operation = match random.usize(..8) {
             0 => Operation::Text(Text::Append { key, value }),
             1 => Operation::Text(Text::Add { key, by: 3 }),
             2 => Operation::Keys(Keys::Delete(vec![key])),
-            // By dice.
+            // By random seed.
             3 => Operation::Sets(Sets::Pop(Argument(b"set"), Some(1))),
             4 => Operation::Sets(Sets::Add(Argument(b"set"), vec![key, value])),
             // By the clock.
             5 => {
-                let (ends, only) = (Ends::After(i64::from(dice.u8(..))), Only::Always);
+                let (ends, only) = (Ends::After(i64::from(random.u8(..))), Only::Always);
                 Operation::Keys(Keys::Expire { key, ends, only })
             }
             _ => Operation::set(key, value, Expiry::None),
         };
         cluster.operate(at, &operation);
-        if dice.usize(..10) == 0 {
+        if random.usize(..10) == 0 {
             cluster.pass(Duration::from_millis(3));
         }
     }

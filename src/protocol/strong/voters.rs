@@ -2,17 +2,17 @@
 //!
 //! The voters themselves are in the ledger, which is durable. [`Voters`] keeps what is under way.
 //!
-//! - `founding`: bootstrap of the first voter set.
+//! - `bootstrap`: bootstrap of the first voter set.
 //! - `replacement`: a new voter set in eventual mode, when most of the old one is gone.
-//! - `seats`: adding, replacing and removing voters.
-//! - `succession`: recovery when the only voter has lost its records.
-//! - `telling`: the voter set and the ledger in handshakes.
+//! - `voter_set`: adding, replacing and removing voters.
+//! - `voter_recovery`: recovery when the only voter has lost its records.
+//! - `handshake`: the voter set and the ledger in handshakes.
 
-mod founding;
+mod bootstrap;
+mod handshake;
 mod replacement;
-mod seats;
-mod succession;
-mod telling;
+mod voter_recovery;
+mod voter_set;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,35 +20,35 @@ use super::context::View;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 use crate::protocol::wire::ledger::Voter;
-use founding::Founding;
-use succession::Succession;
+use bootstrap::Bootstrap;
+use voter_recovery::VoterRecovery;
 
+#[cfg(test)]
+pub(crate) use handshake::votes_alone;
+pub(crate) use handshake::{knows, reach_epoch};
 pub(crate) use replacement::{is_growing, is_replaceable, needs_quorum};
-pub(crate) use seats::{
+pub(crate) use voter_recovery::{begin_recovered_log, receive_voter_recovery};
+pub(crate) use voter_set::{
     claim_primary, has_two_voters, has_vote, is_short_of_voters, links_most_voters, voters_missed,
     votes_of_gone,
 };
-pub(crate) use succession::{begin_recovered_log, receive_succeed};
-#[cfg(test)]
-pub(crate) use telling::votes_alone;
-pub(crate) use telling::{knows, reach_epoch};
 
 /// What one member keeps in memory about the voter set.
 #[derive(Debug, Default)]
 pub(crate) struct Voters {
-    founding: Option<Founding>,
-    succession: Option<Succession>,
+    bootstrap: Option<Bootstrap>,
+    voter_recovery: Option<VoterRecovery>,
     /// For whom the only voter waits, as it was told last.
     lacking: Vec<NodeId>,
-    asked_seat: Option<Time>,
+    asked_to_vote: Option<Time>,
     /// Since when all members are here and the voters have no quorum.
     lost_since: Option<Time>,
     /// The voters that cannot be reached, and since when.
     away: BTreeMap<NodeId, Time>,
     /// When a voter last gave up its seat.
-    unseated: Option<Time>,
+    removed_at: Option<Time>,
     /// How many slots had been applied when the seats last changed, as far as that was since the start.
-    seated_at: u64,
+    reconfigured_at: u64,
     /// Who votes in the log, by the last handshake of a voter.
     voting: BTreeSet<Voter>,
 }
@@ -56,17 +56,17 @@ pub(crate) struct Voters {
 impl Voters {
     /// Whether this member is collecting consents for the first voter set.
     pub(crate) fn is_bootstrapping(&self) -> bool {
-        self.founding.is_some()
+        self.bootstrap.is_some()
     }
 
     /// The members that a bootstrap or a succession waits for.
     pub(crate) fn waits_for(&self, view: View<'_>) -> Vec<NodeId> {
-        self.founding.as_ref().map_or_else(|| self.bereft_waits_for(view), Founding::waits_for)
+        self.bootstrap.as_ref().map_or_else(|| self.bereft_waits_for(view), Bootstrap::waits_for)
     }
 
     /// Forgets what belongs to the old log, as a recovery replaces it.
     pub(crate) fn reset(&mut self) {
-        (self.founding, self.succession, self.seated_at) = (None, None, 0);
+        (self.bootstrap, self.voter_recovery, self.reconfigured_at) = (None, None, 0);
         self.voting.clear();
     }
 }
@@ -77,14 +77,19 @@ mod tests {
     use crate::protocol::command::operation::Mode;
     use crate::protocol::strong::context::Effect;
     use crate::protocol::strong::context::fixture::{OWN, Parts};
-    use crate::protocol::wire::ledger::Charter;
+    use crate::protocol::wire::ledger::InitialConfig;
+    use crate::protocol::wire::strong_message::StrongMessage;
     use crate::protocol::wire::switch::SwitchOrder;
-    use crate::protocol::wire::word::Word;
 
     const PEER: NodeId = NodeId(2);
 
-    fn charter(id: u8) -> Charter {
-        Charter { id: [id; 16], voters: [(Voter(5), PEER)].into(), wanted: 1, succeeds: Vec::new() }
+    fn initial_config(id: u8) -> InitialConfig {
+        InitialConfig {
+            id: [id; 16],
+            voters: [(Voter(5), PEER)].into(),
+            wanted: 1,
+            succeeds: Vec::new(),
+        }
     }
 
     /// A node that is alone needs no consent, and becomes the only voter at once.
@@ -93,10 +98,10 @@ mod tests {
         let (mut parts, mut voters) = (Parts::new(), Voters::default());
         let mut cx = parts.context();
         voters.found(&mut cx, &SwitchOrder::to(Mode::Strong));
-        assert!(matches!(cx.effects[..], [Effect::AdvanceSwitch, Effect::GreetAll]));
+        assert!(matches!(cx.effects[..], [Effect::AdvanceSwitch, Effect::HandshakeAll]));
         assert!(!voters.is_bootstrapping());
-        assert_eq!(cx.standing.ledger.seats.len(), 1);
-        assert_eq!(cx.standing.ledger.seat_of(OWN), cx.standing.voter);
+        assert_eq!(cx.standing.ledger.voter_set.len(), 1);
+        assert_eq!(cx.standing.ledger.voter_of(OWN), cx.standing.voter);
     }
 
     /// A member consents to a second voter set only after the first has been withdrawn.
@@ -105,10 +110,10 @@ mod tests {
         let (mut parts, mut voters) = (Parts::new(), Voters::default());
         let mut offer = |voters: &mut Voters, withdrawn: u8, id| {
             let mut cx = parts.context();
-            voters.receive_unfound(&mut cx, [withdrawn; 16]);
-            voters.receive_found(&mut cx, PEER, charter(id));
+            voters.receive_bootstrap_cancel(&mut cx, [withdrawn; 16]);
+            voters.receive_bootstrap(&mut cx, PEER, initial_config(id));
             match cx.effects[..] {
-                [Effect::SayDurably(PEER, Word::Founded { id })] => id[0],
+                [Effect::SayDurably(PEER, StrongMessage::Founded { id })] => id[0],
                 _ => panic!("{:?}", cx.effects),
             }
         };
@@ -121,12 +126,12 @@ mod tests {
     #[test]
     fn a_stale_change_is_ignored() {
         let (mut parts, mut voters) = (Parts::new(), Voters::default());
-        parts.standing.ledger.seats = [(Voter(1), OWN)].into();
+        parts.standing.ledger.voter_set = [(Voter(1), OWN)].into();
         parts.standing.ledger.wanted = 3;
         let mut cx = parts.context();
-        voters.apply_seats(&mut cx, &[(Voter(2), Some(PEER))], 0);
-        voters.apply_seats(&mut cx, &[(Voter(3), Some(NodeId(3)))], 0);
-        assert_eq!(cx.standing.ledger.seats, [(Voter(1), OWN), (Voter(2), PEER)].into());
+        voters.apply_voter_changes(&mut cx, &[(Voter(2), Some(PEER))], 0);
+        voters.apply_voter_changes(&mut cx, &[(Voter(3), Some(NodeId(3)))], 0);
+        assert_eq!(cx.standing.ledger.voter_set, [(Voter(1), OWN), (Voter(2), PEER)].into());
         assert!(matches!(cx.effects[..], [Effect::TellLedger]));
     }
 }

@@ -15,7 +15,7 @@ use super::message::{Envelope, Message, RoundId, Scope, Span, WIRE_VERSION};
 use super::outcome::{Failure, Outcome, Refusal};
 use super::record::Append;
 use super::switch::{SwitchOrder, Switched};
-use crate::protocol::command::operation::{Answer, End, Moment, Operation, Refused, Word};
+use crate::protocol::command::operation::{Answer, Argument, End, Moment, Operation, Refused};
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, Origin, ShardId};
@@ -54,14 +54,14 @@ pub enum Request<'a> {
     Operate {
         /// What is asked for.
         operation: &'a Operation<'a>,
-        /// When, and with which dice.
+        /// When, and with which random seed.
         moment: Moment,
     },
     /// Like [`Request::Operate`], behind all writes that were asked for before it while the shard was not left.
     OperateInOrder {
         /// What is asked for: something that only reads.
         operation: &'a Operation<'a>,
-        /// When, and with which dice.
+        /// When, and with which random seed.
         moment: Moment,
     },
     /// Pushes elements to a list that were asked for one by one, and is answered by the length after the last. To be done
@@ -69,9 +69,9 @@ pub enum Request<'a> {
     /// long, and while requests are not answered at once.
     Push {
         /// The key of the list.
-        key: Word<'a>,
+        key: Argument<'a>,
         /// The elements, at least one.
-        elements: &'a [Word<'a>],
+        elements: &'a [Argument<'a>],
         /// To which end.
         end: End,
         /// When.
@@ -96,7 +96,7 @@ pub enum Request<'a> {
         dot: Option<Dot>,
     },
     /// Retires another member: it stops to hold up the collection of tombstones, and is not believed
-    /// any more until it comes back anew.
+    /// any more until it comes back again.
     Retire {
         /// The member.
         node: NodeId,
@@ -269,7 +269,7 @@ pub struct Counters {
     pub damage: u64,
     /// Messages refused: another shard, epoch or scope, or a quarantined peer.
     pub messages_refused: u64,
-    /// Messages passed over: of an earlier life of a peer, or of one that is not cleared.
+    /// Messages passed over: of an earlier incarnation of a peer, or of one that is not cleared.
     pub messages_gated: u64,
     /// Tombstones collected.
     pub tombstones_collected: u64,
@@ -289,7 +289,7 @@ pub struct Counters {
 
 impl Output {
     /// Emits an event of strong mode.
-    pub(crate) fn tell_strong(&mut self, event: super::word::StrongEvent) {
+    pub(crate) fn tell_strong(&mut self, event: super::strong_message::StrongEvent) {
         self.events.push(Event::Strong(Box::new(event)));
     }
 
@@ -357,7 +357,7 @@ impl Sender {
         let lane = if more <= PUSH_BYTES_MAX {
             Lane::Push
         } else {
-            // Named by what it carries, so that it needs no dice.
+            // Named by what it carries, so that it needs no random seed.
             Lane::Exchange { round: RoundId(write.stamp.origin.0 ^ write.seq), last: true }
         };
         let message = Message::Push { writes: vec![write], relay };

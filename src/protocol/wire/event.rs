@@ -6,12 +6,15 @@
 use super::chunk::Progress;
 use super::member::State;
 use super::message::RoundId;
-use super::word::StrongEvent;
+use super::strong_message::StrongEvent;
 use crate::protocol::command::change::Change;
 use crate::protocol::model::cell::Key;
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::stamp::{Dot, Lamport, Stamp};
+
+#[deprecated(note = "renamed to `ProtocolViolation`")]
+pub use ProtocolViolation as Misdeed;
 
 /// Something that happened in a shard.
 #[derive(Clone, PartialEq, Debug)]
@@ -135,11 +138,11 @@ pub enum Event {
         /// How many cells of its own the peer had not seen.
         kept: usize,
     },
-    /// Everything has been compared with what a peer has, and mended.
+    /// Everything has been compared with what a peer has, and repaired.
     Repaired {
         /// The peer.
         peer: NodeId,
-        /// How many cells were mended here.
+        /// How many cells were repaired here.
         cells: usize,
     },
     /// Something about the replicated log or the mode.
@@ -149,7 +152,7 @@ pub enum Event {
         /// The peer.
         peer: NodeId,
         /// What it did.
-        why: Misdeed,
+        why: ProtocolViolation,
     },
 }
 
@@ -176,7 +179,7 @@ pub enum Distrust {
 
 /// What a peer did that no correct peer does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Misdeed {
+pub enum ProtocolViolation {
     /// A stamp too far ahead of ours.
     #[error("it sent Lamport counter {} while ours is {}: more than the allowed jump", theirs.0, ours.0)]
     Runaway {

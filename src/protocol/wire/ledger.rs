@@ -35,7 +35,7 @@ const CALL_BYTES_EXTRA: usize = 32;
 
 /// How a group began.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Charter {
+pub struct InitialConfig {
     /// Names the group.
     pub id: [u8; 16],
     /// The first voters, and where they sit.
@@ -59,7 +59,7 @@ pub(crate) enum Phase {
         members: Vec<NodeId>,
         /// The voter that asked for it.
         by: Voter,
-        /// The members that are left out by name, and the life that each is in.
+        /// The members that are left out by name, and the incarnation that each is in.
         #[serde(default)]
         without: Vec<(NodeId, u64)>,
     },
@@ -88,7 +88,8 @@ pub(crate) struct Ledger {
     pub(crate) phase: Phase,
     pub(crate) opened: Option<Opened>,
     /// Who votes, and where.
-    pub(crate) seats: BTreeMap<Voter, NodeId>,
+    #[serde(rename = "seats")]
+    pub(crate) voter_set: BTreeMap<Voter, NodeId>,
     /// How many voters there should be.
     pub(crate) wanted: u32,
     /// The number of slots applied.
@@ -97,7 +98,8 @@ pub(crate) struct Ledger {
     pub(crate) wall: WallTime,
     /// How often seats were taken or left.
     #[serde(default)]
-    pub(crate) seatings: u64,
+    #[serde(rename = "seatings")]
+    pub(crate) reconfigurations: u64,
     /// How often the time was set back.
     #[serde(default)]
     pub(crate) rewinds: u32,
@@ -145,7 +147,7 @@ impl From<CallRef<'_>> for Call {
 pub(crate) enum Entry<'a> {
     /// Clients' operations, in this order.
     Calls {
-        /// The life of a voter that proposes it, and its number in that life: whoever waits for the
+        /// The incarnation of a voter that proposes it, and its number in that incarnation: whoever waits for the
         /// answers knows it by these.
         by: u64,
         number: u64,
@@ -213,19 +215,19 @@ impl Ledger {
     }
 
     /// The seat of a node.
-    pub(crate) fn seat_of(&self, node: NodeId) -> Option<Voter> {
-        self.seats.iter().find(|(_, at)| **at == node).map(|(voter, _)| *voter)
+    pub(crate) fn voter_of(&self, node: NodeId) -> Option<Voter> {
+        self.voter_set.iter().find(|(_, at)| **at == node).map(|(voter, _)| *voter)
     }
 
     /// How many voters there may be: as many as are wanted, an odd number.
-    pub(crate) fn seats_max(&self) -> usize {
+    pub(crate) fn voters_max(&self) -> usize {
         let wanted = (self.wanted as usize).clamp(1, VOTERS_MAX);
         if wanted.is_multiple_of(2) { wanted - 1 } else { wanted }
     }
 
     /// How many voters are a majority.
     pub(crate) fn majority(&self) -> usize {
-        majority_of(self.seats.len())
+        majority_of(self.voter_set.len())
     }
 }
 

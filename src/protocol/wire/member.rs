@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 
+use super::strong_message::Knows;
 use super::switch::Start;
-use super::word::Knows;
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::digest::{Digest, DigestHash};
 use crate::protocol::model::id::{NodeId, Origin};
@@ -51,13 +51,13 @@ pub struct Former {
     pub first: u64,
     /// The last of them; 0 if there are none.
     pub last: u64,
-    /// The write with which the last of them was made anew: only who holds all up to it may rely on that.
+    /// The write with which the last of them was made again: only who holds all up to it may rely on that.
     pub by: Dot,
 }
 
 /// How a peer stands with the node that says so.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Standing {
+pub enum Clearance {
     /// It is cleared: what it sends is taken.
     Active,
     /// Its entry, with its present origin, is not in the roster.
@@ -85,8 +85,8 @@ impl Rank {
 
 /// What both sides of a new link say. See the module's documentation.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Greet {
-    /// Counts the greetings of the sender's life, so that a late one is told from a later one.
+pub struct Handshake {
+    /// Counts the handshakes of the sender's life, so that a late one is told from a later one.
     pub number: u32,
     /// The number of the sender's incarnation.
     pub incarnation: u64,
@@ -101,9 +101,9 @@ pub struct Greet {
     /// Its own entry of the roster.
     pub entry: Option<Write>,
     /// How the receiver stands with it, under the origin that it knows of it.
-    pub you: Option<(Origin, Standing)>,
+    pub you: Option<(Origin, Clearance)>,
     /// The greatest number of an incarnation of the receiver that the sender knows of. One that is
-    /// greater than the receiver's own is of a life that it does not remember.
+    /// greater than the receiver's own is of an incarnation that it does not remember.
     pub yours: u64,
     /// What it knows of the group of voters and of the mode.
     pub knows: Option<Box<Knows>>,
@@ -115,9 +115,9 @@ pub struct Greet {
     pub asks: bool,
 }
 
-impl Greet {
+impl Handshake {
     /// How the sender says that the receiver stands, if it speaks of the receiver's present `origin`.
-    pub(crate) fn standing_of(&self, origin: Origin) -> Option<Standing> {
-        self.you.filter(|(you, _)| *you == origin).map(|(_, standing)| standing)
+    pub(crate) fn standing_of(&self, origin: Origin) -> Option<Clearance> {
+        self.you.filter(|(you, _)| *you == origin).map(|(_, clearance)| clearance)
     }
 }

@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::chunk::Chunk;
-use super::member::Greet;
-use super::word::Word;
+use super::member::Handshake;
+use super::strong_message::StrongMessage;
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::digest::{Digest, DigestHash};
 use crate::protocol::model::id::{NodeId, Origin, ShardId};
@@ -18,6 +18,9 @@ use crate::protocol::model::version::VersionVector;
 use crate::protocol::store::Fingerprint;
 
 pub use super::chunk::ExchangeId;
+
+#[deprecated(note = "renamed to `Interest`")]
+pub use Interest as Wish;
 
 /// The highest wire level of this build. A level covers the message format and what voters make of a
 /// log entry; `docs/formats.md` says when it changes.
@@ -42,7 +45,7 @@ pub struct Envelope {
     pub scope: Scope,
     /// The sender's epoch.
     pub epoch: Epoch,
-    /// The sender's origin: what an earlier life of it said does not count any more.
+    /// The sender's origin: what an earlier incarnation of it said does not count any more.
     pub origin: Origin,
     /// What is said.
     pub message: Message,
@@ -59,7 +62,7 @@ pub struct Span {
 
 /// Which deltas the sender of a digest would like to see move.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Wish {
+pub struct Interest {
     /// "Send me what I lack."
     pub take: bool,
     /// "Tell me what you hold, and I send you what you lack."
@@ -123,7 +126,7 @@ pub enum Message {
         /// What the sender holds, where telling it at once is cheaper than another message.
         digest: Option<Digest>,
         /// The direction of the round.
-        wish: Wish,
+        wish: Interest,
     },
     /// What the sender holds, answering an `Open` or a `Digest`. Lost: the round ends there.
     Digest {
@@ -132,7 +135,7 @@ pub enum Message {
         /// What the sender holds.
         digest: Digest,
         /// The direction in which it goes on.
-        wish: Wish,
+        wish: Interest,
     },
     /// A part of what the receiver lacks. Lost: the exchange is given up and merges nothing more
     /// than the writes that arrived.
@@ -178,7 +181,7 @@ pub enum Message {
     /// Says who the sender is, what it holds, and what it thinks of the receiver; see `roster`. Sent
     /// when a link comes up, when that changes, and when asked for. Lost: either side asks again
     /// with its next round.
-    Greet(Box<Greet>),
+    Greet(Box<Handshake>),
     /// Tells what the sender holds for good, for the collection of tombstones; see `stability`.
     /// Lost: whoever needs it asks again.
     Report {
@@ -188,7 +191,7 @@ pub enum Message {
         wants: Option<DigestHash>,
     },
     /// About the replicated log and the mode; see `strong`.
-    Strong(Box<Word>),
+    Strong(Box<StrongMessage>),
     /// Tells what the sender holds, in short.
     Answer {
         /// The question.
@@ -220,8 +223,9 @@ impl Message {
                 });
                 of_writes(&chunk.writes) + captured + of_digest(digest)
             }
-            Self::Greet(greet) => {
-                100 + of_vector(&greet.digest.0) + greet.entry.as_ref().map_or(0, Write::bytes)
+            Self::Greet(handshake) => {
+                100 + of_vector(&handshake.digest.0)
+                    + handshake.entry.as_ref().map_or(0, Write::bytes)
             }
             Self::Report { vector, .. } => of_digest(vector),
             Self::Strong(word) => word.bytes(),

@@ -18,5 +18,5 @@ pub(crate) mod orphan;
 pub(crate) mod outcome;
 pub mod record;
 pub(crate) mod standing;
+pub(crate) mod strong_message;
 pub(crate) mod switch;
-pub(crate) mod word;

@@ -29,7 +29,7 @@ use crate::protocol::model::packed::DEPTH_MAX;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::version::VersionVector;
 
-/// The number of the format of records; told with the beginning of every life. Older ones are read as well.
+/// The number of the format of records; told with the beginning of every incarnation. Older ones are read as well.
 pub const RECORD_VERSION: u32 = 3;
 
 /// The memory that is kept for the next records: many times what a batch of clients' writes takes.
@@ -120,9 +120,9 @@ pub enum RecordError {
 /// One record.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Record {
-    /// A life as a writer begins.
+    /// An incarnation as a writer begins.
     Begin(Begin),
-    /// A life ended in order: no counter was used that is not recorded.
+    /// An incarnation ended in order: no counter was used that is not recorded.
     End,
     /// No stamp has a greater counter unless a later record says so.
     Ceiling(Lamport),
@@ -170,7 +170,7 @@ pub(crate) enum Record {
     UnitEnds,
 }
 
-/// The beginning of a life as a writer.
+/// The beginning of an incarnation as a writer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Begin {
     pub(crate) incarnation: u64,
@@ -290,7 +290,7 @@ impl Append {
     }
 
     /// A cell that a repair put in the place of another, which may have the same stamp.
-    pub(crate) fn mended(&mut self, stamp: Stamp, seq: u64, cell: &CellWrite) {
+    pub(crate) fn repaired(&mut self, stamp: Stamp, seq: u64, cell: &CellWrite) {
         self.add(13, &(stamp, seq, 0, cell));
     }
 
@@ -644,7 +644,7 @@ mod tests {
         assert!(std::panic::catch_unwind(|| append.check_pieces()).is_err());
     }
 
-    /// A life that an older version has begun is read, and one of a newer version is not.
+    /// An incarnation that an older version has begun is read, and one of a newer version is not.
     #[test]
     fn older_records_are_read_and_newer_ones_refused() {
         for version in 1..=RECORD_VERSION + 1 {

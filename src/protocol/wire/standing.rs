@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::declaration::ModeRequest;
-use super::ledger::{Charter, Ledger, Voter};
+use super::ledger::{InitialConfig, Ledger, Voter};
 use super::lineage::Lineage;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
@@ -18,7 +18,8 @@ pub(crate) const GUESTS_MAX: usize = 32;
 /// What a member knows of the group and of itself in it.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Standing {
-    pub(crate) charter: Option<Charter>,
+    #[serde(rename = "charter")]
+    pub(crate) initial_config: Option<InitialConfig>,
     /// As whom this member votes.
     pub(crate) voter: Option<Voter>,
     /// The epoch before which it makes no more writes of its own; not after the present one: no fence.
@@ -30,7 +31,8 @@ pub(crate) struct Standing {
     /// Whether something is here that does not count, and is still to be put away.
     pub(crate) left_out: bool,
     /// Whether this member has seen itself in a seat as that voter.
-    pub(crate) seated: bool,
+    #[serde(rename = "seated")]
+    pub(crate) is_confirmed: bool,
     /// Where voters sit that are about to be seated.
     pub(crate) guests: BTreeMap<Voter, NodeId>,
     pub(crate) ledger: Ledger,
@@ -43,8 +45,8 @@ pub(crate) struct Standing {
 
 impl Standing {
     /// Whether the node has consented to a group.
-    pub(crate) fn has_charter(&self) -> bool {
-        self.charter.is_some()
+    pub(crate) fn has_initial_config(&self) -> bool {
+        self.initial_config.is_some()
     }
 
     /// Whether the node votes.
@@ -54,7 +56,7 @@ impl Standing {
 
     /// Whether a group of voters exists, as far as this member knows.
     pub(crate) fn has_group(&self) -> bool {
-        !self.ledger.seats.is_empty()
+        !self.ledger.voter_set.is_empty()
     }
 
     /// Whether a log writes for clients in this epoch.
@@ -69,25 +71,30 @@ impl Standing {
 
     /// Whether this member, `own`, was the only voter and cannot go on as that.
     pub(crate) fn is_bereft(&self, own: NodeId) -> bool {
-        self.ledger.seats.values().eq([&own]) && !(self.sits(&self.ledger) && self.following)
+        self.ledger.voter_set.values().eq([&own])
+            && !(self.is_voter_in(&self.ledger) && self.following)
     }
 
     /// Where a voter sits.
     pub(crate) fn node_of(&self, voter: Voter) -> Option<NodeId> {
-        let seat = self.ledger.seats.get(&voter);
-        let first = || self.charter.as_ref().and_then(|charter| charter.voters.get(&voter));
-        seat.or_else(first).or_else(|| self.guests.get(&voter)).copied()
+        let voter_id = self.ledger.voter_set.get(&voter);
+        let first = || {
+            self.initial_config
+                .as_ref()
+                .and_then(|initial_config| initial_config.voters.get(&voter))
+        };
+        voter_id.or_else(first).or_else(|| self.guests.get(&voter)).copied()
     }
 
     /// Takes note if this member is in its seat.
-    pub(crate) fn see_own_seat(&mut self) {
-        self.seated |= self.sits(&self.ledger);
+    pub(crate) fn confirm_own_vote(&mut self) {
+        self.is_confirmed |= self.is_voter_in(&self.ledger);
     }
 
     /// The node never speaks again as the voter that it was.
     pub(crate) fn forget_voter(&mut self) {
         self.voter = None;
-        self.seated = false;
+        self.is_confirmed = false;
         self.following = false;
     }
 
@@ -97,17 +104,17 @@ impl Standing {
     }
 
     /// Whether this member has a seat by this ledger, as the voter that it is.
-    pub(crate) fn sits(&self, ledger: &Ledger) -> bool {
-        self.voter.is_some_and(|voter| ledger.seats.contains_key(&voter))
+    pub(crate) fn is_voter_in(&self, ledger: &Ledger) -> bool {
+        self.voter.is_some_and(|voter| ledger.voter_set.contains_key(&voter))
     }
 
     /// Gives a voter its seat, or takes it away; whether that changed anything. Only as many are seated as there
     /// should be, and the last voter stays.
-    pub(crate) fn seat(&mut self, voter: Voter, node: Option<NodeId>) -> bool {
+    pub(crate) fn voter_id(&mut self, voter: Voter, node: Option<NodeId>) -> bool {
         let ledger = &mut self.ledger;
-        let seats = ledger.seats.len();
+        let voter_set = ledger.voter_set.len();
         let Some(node) = node else {
-            let left = if seats < 2 { None } else { ledger.seats.remove(&voter) };
+            let left = if voter_set < 2 { None } else { ledger.voter_set.remove(&voter) };
             let Some(node) = left else { return false };
             if self.guests.len() >= GUESTS_MAX {
                 self.guests.pop_first();
@@ -115,11 +122,11 @@ impl Standing {
             self.guests.insert(voter, node);
             return true;
         };
-        let is_full = seats > 1 && seats >= ledger.seats_max();
-        if is_full || ledger.seat_of(node).is_some() {
+        let is_full = voter_set > 1 && voter_set >= ledger.voters_max();
+        if is_full || ledger.voter_of(node).is_some() {
             return false;
         }
-        ledger.seats.insert(voter, node);
+        ledger.voter_set.insert(voter, node);
         true
     }
 

@@ -31,7 +31,7 @@ const UNMET_SECONDS_MAX: f64 = 2.0;
 
 /// The progress of a full sync.
 #[derive(Clone, PartialEq, Debug, Serialize)]
-pub struct FillStatus {
+pub struct SyncStatus {
     /// The sender's name and id prefix.
     pub from: String,
     /// How much of it has come, in percent, rounded down.
@@ -48,7 +48,7 @@ pub struct FillStatus {
     pub seconds: f64,
 }
 
-impl FillStatus {
+impl SyncStatus {
     pub(crate) fn of(shard: &Shard, progress: &Progress, now: Time) -> Self {
         let Progress { from, brought, expected, since } = progress;
         Self {
@@ -240,7 +240,7 @@ pub struct Status {
     /// Whether it is resyncing.
     pub filling: bool,
     /// The progress of a full sync or a long catch-up.
-    pub fill: Option<FillStatus>,
+    pub fill: Option<SyncStatus>,
     /// The mode and the replicated log.
     pub strong: StrongStatus,
     /// The collection of tombstones.
@@ -295,7 +295,7 @@ impl Status {
     /// A node that expects peers is not ready until its first round, for at most two seconds.
     pub fn unready(&self) -> Option<String> {
         if let Some(fill) = &self.fill {
-            let FillStatus { from, percent, .. } = fill;
+            let SyncStatus { from, percent, .. } = fill;
             return Some(format!("syncing from {from}: {percent} % received"));
         }
         if self.filling {
@@ -444,7 +444,7 @@ fn add_data(sum: &mut Status, shard: &Shard, now: Time, wall: WallTime) {
     sum.origins += shard.vector().len();
     sum.filling |= shard.is_filling();
     if sum.fill.is_none() {
-        sum.fill = shard.progress().map(|progress| FillStatus::of(shard, &progress, now));
+        sum.fill = shard.progress().map(|progress| SyncStatus::of(shard, &progress, now));
     }
     let collection = Collection::of(shard, now);
     sum.collection.tombstones += collection.tombstones;

@@ -1,7 +1,7 @@
 //! What a node holds for a key, and the conflicts that it has seen, as text.
 
 use crate::protocol::operation::{
-    Answer, Hash, Lists, Operation, Part, Sets, Sorted, Text, Word, look,
+    Answer, Argument, Hash, Lists, Operation, Part, Sets, Sorted, Text, look,
 };
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Stamp;
@@ -70,13 +70,13 @@ fn replica_conflicts(replica: &Replica) -> Vec<Conflict> {
 
 /// The operation that reads the start of a key of this type.
 fn preview_read<'a>(kind: &str, key: &'a [u8], field: Option<&'a [u8]>) -> Option<Operation<'a>> {
-    let key = Word(key);
+    let key = Argument(key);
     let part = Part { cursor: 0, count: PREVIEW_ELEMENTS_MAX.into(), pattern: None };
     Some(match (kind, field) {
         ("string", _) => {
             Operation::Text(Text::GetRange { key, start: 0, end: PREVIEW_BYTES_MAX as i64 })
         }
-        ("hash", Some(field)) => Operation::Hash(Hash::Get(key, Word(field))),
+        ("hash", Some(field)) => Operation::Hash(Hash::Get(key, Argument(field))),
         ("hash", None) => Operation::Hash(Hash::Scan(key, part)),
         ("set", _) => Operation::Sets(Sets::Scan(key, part)),
         ("zset", _) => Operation::Sorted(Sorted::Scan(key, part)),

@@ -9,7 +9,7 @@ use twox_hash::XxHash3_64;
 
 use crate::lock::Mutex;
 use crate::protocol::event::Event;
-use crate::protocol::operation::{Answer, Operation, Text, Word};
+use crate::protocol::operation::{Answer, Argument, Operation, Text};
 use crate::protocol::stamp::Stamp;
 use crate::server::admin::Admin;
 use crate::server::host::Host;
@@ -167,7 +167,7 @@ impl Phase {
 
     async fn read(&self, admin: &Admin, step: Step) {
         let (key, began) = (self.keys.name(step.key), admin.host.uptime());
-        let get = Operation::Text(Text::Get(Word(&key)));
+        let get = Operation::Text(Text::Get(Argument(&key)));
         let value = match admin.requests.execute(get).await.answer {
             Ok(Answer::Bulk(value)) => Some(value),
             Ok(Answer::Nil) => None,

@@ -15,7 +15,7 @@ use crate::lock::Mutex;
 use crate::protocol::cluster::switching::last_epoch;
 use crate::protocol::config::{Strategy, Tuning};
 use crate::protocol::model::level::LEVEL_0_3;
-use crate::protocol::operation::{Answer, Keys, Mode, Operation, Text, Word};
+use crate::protocol::operation::{Answer, Argument, Keys, Mode, Operation, Text};
 use crate::protocol::time::Time;
 use crate::server::admin::members::MemberState;
 use crate::server::admin::mode::{self, SwitchOptions};
@@ -260,7 +260,7 @@ impl Session {
             }
         }
         if is_marked().await? {
-            delete(admin, vec![Word(MARKER)]).await?;
+            delete(admin, vec![Argument(MARKER)]).await?;
         }
         Ok(())
     }
@@ -268,7 +268,7 @@ impl Session {
     async fn delete_keys(&self, admin: &Admin) -> Result<(), String> {
         let keys: Vec<_> = self.keys().all().collect();
         for batch in keys.chunks(DELETE_BATCH) {
-            delete(admin, batch.iter().map(|key| Word(key)).collect()).await?;
+            delete(admin, batch.iter().map(|key| Argument(key)).collect()).await?;
         }
         Ok(())
     }
@@ -299,7 +299,7 @@ fn stored_marker(replica: &Replica) -> Option<(u64, Terms)> {
 
 /// The marker's value, which is empty if the key has another type.
 async fn marker(admin: &Admin) -> Result<Option<Vec<u8>>, String> {
-    match admin.requests.execute(Operation::Text(Text::Get(Word(MARKER)))).await.answer {
+    match admin.requests.execute(Operation::Text(Text::Get(Argument(MARKER)))).await.answer {
         Ok(Answer::Nil) => Ok(None),
         Ok(Answer::Bulk(value)) => Ok(Some(value)),
         Ok(_) => Ok(Some(Vec::new())),
@@ -315,7 +315,7 @@ async fn write_marker(admin: &Admin, id: u64, terms: Terms) -> Result<(), String
     admin.requests.set(MARKER, &value).await.checked().map(drop).map_err(|error| error.to_string())
 }
 
-async fn delete(admin: &Admin, keys: Vec<Word<'_>>) -> Result<(), String> {
+async fn delete(admin: &Admin, keys: Vec<Argument<'_>>) -> Result<(), String> {
     let outcome = admin.requests.execute(Operation::Keys(Keys::Delete(keys))).await;
     outcome.checked().map(drop).map_err(|why| format!("cannot delete the probe keys: {why}"))
 }

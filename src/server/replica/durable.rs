@@ -6,7 +6,7 @@
 //! [`Durability::Interval`] nobody waits, unless the disk falls behind what clients send (`lag`).
 //!
 //! What peers have written is synced within the interval in any case. Messages do not wait: what a peer
-//! gets to know of a write that is then lost here comes back from that peer, as the next life of this
+//! gets to know of a write that is then lost here comes back from that peer, as the next incarnation of this
 //! node is another origin.
 //!
 //! # When the journal takes nothing
@@ -22,7 +22,7 @@
 //!
 //! # A substitute for an identity
 //! A node whose identity was lost goes on under another, if it is told to salvage the directory: it shows
-//! what the records say, doubts them, fills itself anew and votes as a new voter. The identity is written
+//! what the records say, doubts them, resyncs and votes as a new voter. The identity is written
 //! once a snapshot has all that: a crash before leaves a directory that is refused as before.
 
 use std::collections::BTreeMap;

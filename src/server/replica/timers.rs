@@ -31,7 +31,7 @@ pub(super) async fn keep_time(replica: Weak<Replica>) {
         }
         let wake_at = replica.wake_at.load(Ordering::SeqCst);
         if wake_at <= replica.host.now().as_nanos() {
-            // It says anew when it wants to be woken, which may be later if it is busy.
+            // It says again when it wants to be woken, which may be later if it is busy.
             replica.wake_at.store(NEVER, Ordering::SeqCst);
             replica.handle(Input::Wake(wall()));
             drop(replica);

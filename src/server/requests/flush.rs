@@ -12,7 +12,7 @@ use crate::protocol::command::context::Context;
 use crate::protocol::command::flush::Flush;
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::database::Database;
-use crate::protocol::operation::{Answer, Keys, Mode, Operation, Word};
+use crate::protocol::operation::{Answer, Argument, Keys, Mode, Operation};
 use crate::protocol::wire::outcome::{Failure, Outcome};
 
 /// The keys of one slice: under a millisecond of work.
@@ -96,11 +96,11 @@ fn in_database(database: Database, step: Step<'_>) -> Task<'_> {
 }
 
 /// The next cursor and the names in an answer to `SCAN`.
-fn parse_page(page: &Answer) -> Option<(u64, Vec<Word<'_>>)> {
+fn parse_page(page: &Answer) -> Option<(u64, Vec<Argument<'_>>)> {
     let Answer::Array(parts) = page else { return None };
     let [Answer::Bulk(cursor), Answer::Array(names)] = &parts[..] else { return None };
     let names = names
         .iter()
-        .filter_map(|name| if let Answer::Bulk(name) = name { Some(Word(name)) } else { None });
+        .filter_map(|name| if let Answer::Bulk(name) = name { Some(Argument(name)) } else { None });
     Some((str::from_utf8(cursor).ok()?.parse().ok()?, names.collect()))
 }

@@ -73,7 +73,7 @@ impl Reference {
         }
         let (stamp, dot, first) = cells[0].clone();
         let old: Vec<_> = history.store.all().collect();
-        // A writer that has purged an expired key does not say that it begins anew.
+        // A writer that has purged an expired key does not say that it begins again.
         let is_known = |field| old.iter().any(|(_, dot, it)| it.field == field && knew(*dot));
         if history.store.ended(&first.key, wall).is_some()
             && is_known(role::deadline_field())

@@ -2,7 +2,7 @@
 //!
 //! That is what a client's `WAIT` relies on. Looked at when the answer comes back: by then the peer
 //! must show each of those cells, or something greater, by the oracle's account of what reached it.
-//! An answer of a life that has ended since is let pass; what it said was lost with it.
+//! An answer of an incarnation that has ended since is let pass; what it said was lost with it.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ pub(super) struct Answers {
 #[derive(Debug)]
 struct Asked {
     peer: usize,
-    /// Which life of the peer it was, and how often it had begun anew.
+    /// Which life of the peer it was, and how often it had begun again.
     incarnation: u32,
     rebuilds: u64,
     dot: Option<Dot>,
@@ -52,9 +52,10 @@ impl Answers {
                 let text = "got an answer to a question that nobody asked".to_owned();
                 return Err(Fault::at(node, "answer", text));
             };
-            let lives = world.incarnation(peer) == incarnation && rebuilds(world, peer) == begun;
+            let incarnations =
+                world.incarnation(peer) == incarnation && rebuilds(world, peer) == begun;
             let Some(shard) = world.shard(peer) else { continue };
-            let Some(dot) = dot.filter(|_| *covers && lives) else { continue };
+            let Some(dot) = dot.filter(|_| *covers && incarnations) else { continue };
             for dot in (1..=dot.seq).map(|seq| Dot { seq, ..dot }) {
                 let Some((stamp, cell)) = oracle.find(dot) else { continue };
                 let shown = oracle.shown(peer, cell.key).map(|(record, _)| record.stamp);

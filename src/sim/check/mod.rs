@@ -282,8 +282,8 @@ impl Checks {
                 let taken = world.shard(*to).is_some_and(|shard| {
                     shard.admits(world.id(*from), envelope.origin, &envelope.message)
                 });
-                if let Message::Greet(greet) = &envelope.message {
-                    self.expect_writes(world, *to, greet.entry.as_slice(), false)?;
+                if let Message::Greet(handshake) = &envelope.message {
+                    self.expect_writes(world, *to, handshake.entry.as_slice(), false)?;
                 }
                 if !taken {
                     return Ok(());

@@ -28,7 +28,7 @@ impl Shown {
         Self { last: vec![BTreeMap::new(); nodes] }
     }
 
-    /// A node has died; its next life begins with nothing.
+    /// A node has died; its next incarnation begins with nothing.
     pub(super) fn forget(&mut self, node: usize) {
         self.last[node].clear();
     }

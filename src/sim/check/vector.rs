@@ -22,7 +22,7 @@ impl Vectors {
         Self { last: vec![VersionVector::default(); nodes] }
     }
 
-    /// A node has died; its next life begins with nothing.
+    /// A node has died; its next incarnation begins with nothing.
     pub(super) fn forget(&mut self, node: usize) {
         self.last[node] = VersionVector::default();
     }

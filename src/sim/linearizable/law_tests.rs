@@ -25,38 +25,38 @@ struct Draw {
 const SMALL: Draw =
     Draw { clients: 3, operations: 7, is_plain: false, unknown_one_in: 4, delay_nanos: 6 };
 
-fn action(dice: &mut fastrand::Rng, is_plain: bool, number: usize) -> Action {
-    match dice.u8(..if is_plain { 2 } else { 7 }) {
+fn action(random: &mut fastrand::Rng, is_plain: bool, number: usize) -> Action {
+    match random.u8(..if is_plain { 2 } else { 7 }) {
         0 => Action::Read,
         1 if is_plain => Action::Write(format!("v{number}")),
-        1 => Action::Write(dice.u8(..3).to_string()),
+        1 => Action::Write(random.u8(..3).to_string()),
         2 => Action::Delete,
         3 => {
-            let expected = dice.bool().then(|| dice.u8(..3).to_string());
-            Action::CompareAndSet { expected, new: dice.u8(..3).to_string() }
+            let expected = random.bool().then(|| random.u8(..3).to_string());
+            Action::CompareAndSet { expected, new: random.u8(..3).to_string() }
         }
-        4 => Action::Append(dice.u8(..2).to_string()),
-        _ => Action::Increment(i64::from(dice.u8(1..3))),
+        4 => Action::Append(random.u8(..2).to_string()),
+        _ => Action::Increment(i64::from(random.u8(1..3))),
     }
 }
 
 /// What clients see of a single copy that answers late and sometimes never.
-fn single_copy(dice: &mut fastrand::Rng, draw: Draw) -> History {
+fn single_copy(random: &mut fastrand::Rng, draw: Draw) -> History {
     let mut planned = Vec::new();
     let mut free = vec![0; draw.clients];
     for number in 0..draw.operations {
-        let client = dice.usize(..draw.clients);
-        let asked = free[client] + dice.u64(..draw.delay_nanos);
-        let effect = asked + dice.u64(..draw.delay_nanos);
-        let answered = effect + dice.u64(..draw.delay_nanos);
-        let is_unknown = dice.u64(..draw.unknown_one_in) == 0;
+        let client = random.usize(..draw.clients);
+        let asked = free[client] + random.u64(..draw.delay_nanos);
+        let effect = asked + random.u64(..draw.delay_nanos);
+        let answered = effect + random.u64(..draw.delay_nanos);
+        let is_unknown = random.u64(..draw.unknown_one_in) == 0;
         // It gives up, and what it asked for may happen at any time, or never.
         let effect = match is_unknown {
-            true => dice.bool().then(|| effect + dice.u64(..8 * draw.delay_nanos)),
+            true => random.bool().then(|| effect + random.u64(..8 * draw.delay_nanos)),
             false => Some(effect),
         };
         free[client] = answered + 1;
-        let action = action(dice, draw.is_plain, number);
+        let action = action(random, draw.is_plain, number);
         planned.push((effect, client, action, asked, (!is_unknown).then_some(answered)));
     }
     planned.sort_by_key(|(effect, ..)| *effect);
@@ -80,7 +80,7 @@ fn single_copy(dice: &mut fastrand::Rng, draw: Draw) -> History {
 }
 
 /// Gives one answer another content; whether there was one to change.
-fn corrupt(history: &History, dice: &mut fastrand::Rng) -> Option<History> {
+fn corrupt(history: &History, random: &mut fastrand::Rng) -> Option<History> {
     let mut operations = history.operations().to_vec();
     let values: Vec<Option<String>> = operations
         .iter()
@@ -90,10 +90,10 @@ fn corrupt(history: &History, dice: &mut fastrand::Rng) -> Option<History> {
         })
         .chain([None])
         .collect();
-    let place = dice.usize(..operations.len());
+    let place = random.usize(..operations.len());
     let Outcome::Answered { answer, .. } = &mut operations[place].outcome else { return None };
     match answer {
-        Answer::Value(value) => *value = values[dice.usize(..values.len())].clone(),
+        Answer::Value(value) => *value = values[random.usize(..values.len())].clone(),
         Answer::Changed(changed) => *changed = !*changed,
         Answer::Sum(sum) => *sum += 1,
         Answer::Length(length) => *length += 1,
@@ -158,10 +158,10 @@ proptest! {
     /// brute force does, and only then.
     #[test]
     fn small_histories(seed: u64, is_plain: bool) {
-        let dice = &mut fastrand::Rng::with_seed(seed);
-        let history = single_copy(dice, Draw { is_plain, ..SMALL });
+        let random = &mut fastrand::Rng::with_seed(seed);
+        let history = single_copy(random, Draw { is_plain, ..SMALL });
         compare(&history, true);
-        if let Some(corrupted) = corrupt(&history, dice) {
+        if let Some(corrupted) = corrupt(&history, random) {
             compare(&corrupted, false);
         }
     }
@@ -169,21 +169,21 @@ proptest! {
     /// Answers drawn at random, which are rarely right: zones and search agree with brute force.
     #[test]
     fn random_histories(seed: u64) {
-        let dice = &mut fastrand::Rng::with_seed(seed);
+        let random = &mut fastrand::Rng::with_seed(seed);
         let mut history = History::default();
-        let writes = dice.usize(1..4);
+        let writes = random.usize(1..4);
         for number in 0..7 {
-            let asked = dice.u64(..30);
-            let answered = Time::from_nanos(asked + dice.u64(..20));
+            let asked = random.u64(..30);
+            let answered = Time::from_nanos(asked + random.u64(..20));
             let (action, answer) = match number < writes {
                 true => (Action::Write(number.to_string()), Answer::Done),
                 false => {
-                    let value = dice.usize(..=writes).checked_sub(1).map(|it| it.to_string());
+                    let value = random.usize(..=writes).checked_sub(1).map(|it| it.to_string());
                     (Action::Read, Answer::Value(value))
                 }
             };
             let id = history.ask(number, "k", action, Time::from_nanos(asked));
-            if dice.u8(..5) > 0 {
+            if random.u8(..5) > 0 {
                 history.answer(id, answer, answered);
             }
         }
@@ -197,11 +197,11 @@ proptest! {
     /// Long histories of a single copy are accepted by each way alone, within the search's budget.
     #[test]
     fn long_histories(seed: u64, is_plain: bool) {
-        let dice = &mut fastrand::Rng::with_seed(seed);
+        let random = &mut fastrand::Rng::with_seed(seed);
         let draw = Draw {
             clients: 8, operations: 1_000, is_plain, unknown_one_in: 100, delay_nanos: 50,
         };
-        let history = single_copy(dice, draw);
+        let history = single_copy(random, draw);
         let operations: Vec<&Operation> = history.operations().iter().collect();
         let verdict = search::check(&operations, Budget::default());
         prop_assert!(verdict.is_linearizable(), "search: {verdict}");
@@ -221,10 +221,10 @@ proptest! {
 fn histories_are_of_both_sorts() {
     let mut seen = BTreeSet::new();
     for seed in 0..500 {
-        let dice = &mut fastrand::Rng::with_seed(seed);
-        let is_plain = dice.bool();
-        let history = single_copy(dice, Draw { is_plain, ..SMALL });
-        let Some(corrupted) = corrupt(&history, dice) else { continue };
+        let random = &mut fastrand::Rng::with_seed(seed);
+        let is_plain = random.bool();
+        let history = single_copy(random, Draw { is_plain, ..SMALL });
+        let Some(corrupted) = corrupt(&history, random) else { continue };
         let operations: Vec<&Operation> = corrupted.operations().iter().collect();
         let by_zones = zones::check(&operations).is_some();
         let by_witness = witness::check(&operations).is_some();

@@ -202,7 +202,7 @@ impl Draft {
         }
     }
 
-    /// Nodes join, and some of the founders leave.
+    /// Nodes join, and some of the initiators leave.
     fn resize(&mut self) -> &mut Self {
         self.joins(1..=3);
         let founders = self.script.setup.founders;
@@ -257,7 +257,7 @@ impl Draft {
         self
     }
 
-    /// A founder is down or isolated until the faults end, and is retired meanwhile.
+    /// An initiator is down or isolated until the faults end, and is retired meanwhile.
     fn absence(&mut self) -> &mut Self {
         let (at, node) = (self.instant() / 3, self.rng.usize(..self.script.setup.founders));
         let act = if self.rng.bool() { Act::Crash(node) } else { self.isolation(vec![node]) };
@@ -297,7 +297,7 @@ impl Draft {
             .acts
             .extend((founders..6).map(|node| (Duration::ZERO, Act::Restart(node))));
         self.script.plan.nodes = founders.max(6);
-        // Founders are the most likely to share a shard.
+        // Initiators are the most likely to share a shard.
         let mut nodes: Vec<_> = (0..founders.max(3)).collect();
         self.rng.shuffle(&mut nodes);
         let (lost_at, leaves, switches) = (12_000 * MS, self.instant(), self.instant());

@@ -1,5 +1,5 @@
-//! What could bring deleted data back: absence, retirement, old copies of disks, nodes that fill themselves
-//! anew.
+//! What could bring deleted data back: absence, retirement, old copies of disks, nodes that resync
+//! again.
 
 use super::{Draft, MS};
 use crate::protocol::config::Durability;
@@ -8,14 +8,14 @@ use crate::sim::plan::Act;
 /// Keys are set and deleted all the time, so that tombstones come and are collected, while links are
 /// cut and nodes die and come back empty.
 pub(super) fn deletes(draft: &mut Draft) {
-    draft.plan.settings.interval = MS * [20, 50, 100, 200][draft.dice.usize(..4)];
-    draft.plan.faults_end = MS * draft.dice.u32(2_000..12_000);
-    draft.link.loss = [0.0, 0.05, 0.2][draft.dice.usize(..3)];
-    draft.link.duplicate = [0.0, 0.2][draft.dice.usize(..2)];
-    draft.link.reorder = [0.0, 0.3][draft.dice.usize(..2)];
-    let (writes, keys) = (draft.dice.usize(50..250), draft.dice.usize(2..20));
+    draft.plan.settings.interval = MS * [20, 50, 100, 200][draft.random.usize(..4)];
+    draft.plan.faults_end = MS * draft.random.u32(2_000..12_000);
+    draft.link.loss = [0.0, 0.05, 0.2][draft.random.usize(..3)];
+    draft.link.duplicate = [0.0, 0.2][draft.random.usize(..2)];
+    draft.link.reorder = [0.0, 0.3][draft.random.usize(..2)];
+    let (writes, keys) = (draft.random.usize(50..250), draft.random.usize(2..20));
     draft.load(writes, keys, 5, 0.2, 0.5);
-    let times: Vec<usize> = (0..4).map(|_| [0, 0, 1, 4][draft.dice.usize(..4)]).collect();
+    let times: Vec<usize> = (0..4).map(|_| [0, 0, 1, 4][draft.random.usize(..4)]).collect();
     draft.crashes(times[0]);
     draft.splits(times[1], false);
     draft.flaps(5 * times[2]);
@@ -26,15 +26,15 @@ pub(super) fn deletes(draft: &mut Draft) {
 /// long, and comes back: what the others have deleted meanwhile must not come back with it.
 pub(super) fn absence(draft: &mut Draft) {
     draft.nodes(2..7);
-    draft.plan.settings.interval = MS * [20, 50, 100][draft.dice.usize(..3)];
-    draft.plan.settings.retire_after = MS * [500, 1_000, 100_000][draft.dice.usize(..3)];
-    draft.plan.detection = MS * draft.dice.u32(100..600);
-    draft.plan.faults_end = MS * draft.dice.u32(4_000..14_000);
-    draft.link.loss = [0.0, 0.0, 0.1][draft.dice.usize(..3)];
-    draft.link.reorder = [0.0, 0.3][draft.dice.usize(..2)];
-    let (writes, keys) = (draft.dice.usize(50..250), draft.dice.usize(2..15));
+    draft.plan.settings.interval = MS * [20, 50, 100][draft.random.usize(..3)];
+    draft.plan.settings.retire_after = MS * [500, 1_000, 100_000][draft.random.usize(..3)];
+    draft.plan.detection = MS * draft.random.u32(100..600);
+    draft.plan.faults_end = MS * draft.random.u32(4_000..14_000);
+    draft.link.loss = [0.0, 0.0, 0.1][draft.random.usize(..3)];
+    draft.link.reorder = [0.0, 0.3][draft.random.usize(..2)];
+    let (writes, keys) = (draft.random.usize(50..250), draft.random.usize(2..15));
     draft.load(writes, keys, 5, 0.2, 0.4);
-    for _ in 0..draft.dice.usize(1..4) {
+    for _ in 0..draft.random.usize(1..4) {
         draft.absence();
     }
 }
@@ -43,41 +43,41 @@ pub(super) fn absence(draft: &mut Draft) {
 /// the two gives way.
 pub(super) fn retire_in_partition(draft: &mut Draft) {
     draft.nodes(2..8);
-    draft.plan.settings.interval = MS * [20, 50, 100][draft.dice.usize(..3)];
-    draft.plan.settings.retire_after = MS * [300, 1_000, 100_000][draft.dice.usize(..3)];
-    draft.plan.detection = MS * draft.dice.u32(100..600);
-    draft.plan.faults_end = MS * draft.dice.u32(3_000..10_000);
-    let (writes, keys) = (draft.dice.usize(50..200), draft.dice.usize(2..15));
+    draft.plan.settings.interval = MS * [20, 50, 100][draft.random.usize(..3)];
+    draft.plan.settings.retire_after = MS * [300, 1_000, 100_000][draft.random.usize(..3)];
+    draft.plan.detection = MS * draft.random.u32(100..600);
+    draft.plan.faults_end = MS * draft.random.u32(3_000..10_000);
+    let (writes, keys) = (draft.random.usize(50..200), draft.random.usize(2..15));
     draft.load(writes, keys, 5, 0.2, 0.4);
-    for _ in 0..draft.dice.usize(1..3) {
+    for _ in 0..draft.random.usize(1..3) {
         let from = draft.some_nodes();
         let to: Vec<_> = (0..draft.plan.nodes).filter(|node| !from.contains(node)).collect();
-        let at = draft.plan.faults_end.mul_f64(0.5 * draft.dice.f64());
-        let length = MS * draft.dice.u32(500..4_000);
-        for _ in 0..draft.dice.usize(..8) {
+        let at = draft.plan.faults_end.mul_f64(0.5 * draft.random.f64());
+        let length = MS * draft.random.u32(500..4_000);
+        for _ in 0..draft.random.usize(..8) {
             let (node, member) = (draft.any_node(), draft.any_node());
-            let when = at + length.mul_f64(draft.dice.f64());
+            let when = at + length.mul_f64(draft.random.f64());
             draft.act(when, Act::Retire { node, member });
         }
         draft.act(at, Act::Cut { from, to, one_way: false });
         draft.act(at + length, Act::Heal);
     }
-    let times = draft.dice.usize(..2);
+    let times = draft.random.usize(..2);
     draft.crashes(times);
 }
 
-/// Nodes are told to fill themselves anew, one or several at a time, under load and faults.
+/// Nodes are told to resync again, one or several at a time, under load and faults.
 pub(super) fn rebuild(draft: &mut Draft) {
-    draft.plan.settings.interval = MS * [20, 50, 100, 200][draft.dice.usize(..4)];
-    draft.plan.faults_end = MS * draft.dice.u32(2_000..10_000);
-    draft.link.loss = [0.0, 0.05, 0.2][draft.dice.usize(..3)];
-    draft.link.duplicate = [0.0, 0.2][draft.dice.usize(..2)];
-    let (writes, keys) = (draft.dice.usize(50..200), draft.dice.usize(2..20));
+    draft.plan.settings.interval = MS * [20, 50, 100, 200][draft.random.usize(..4)];
+    draft.plan.faults_end = MS * draft.random.u32(2_000..10_000);
+    draft.link.loss = [0.0, 0.05, 0.2][draft.random.usize(..3)];
+    draft.link.duplicate = [0.0, 0.2][draft.random.usize(..2)];
+    let (writes, keys) = (draft.random.usize(50..200), draft.random.usize(2..20));
     draft.load(writes, keys, 5, 0.2, 0.4);
-    for _ in 0..draft.dice.usize(1..6) {
+    for _ in 0..draft.random.usize(1..6) {
         draft.rebuild();
     }
-    let times: Vec<usize> = (0..2).map(|_| [0, 0, 1, 3][draft.dice.usize(..4)]).collect();
+    let times: Vec<usize> = (0..2).map(|_| [0, 0, 1, 3][draft.random.usize(..4)]).collect();
     draft.crashes(times[0]);
     draft.splits(times[1], false);
 }
@@ -85,33 +85,33 @@ pub(super) fn rebuild(draft: &mut Draft) {
 /// What tries the roster and the collection of tombstones, at nodes with disks.
 pub(super) fn lasting(draft: &mut Draft) {
     let draws: [fn(&mut Draft); 4] = [deletes, absence, retire_in_partition, rebuild];
-    let draw = draws[draft.dice.usize(..draws.len())];
+    let draw = draws[draft.random.usize(..draws.len())];
     draw(draft);
     draft.plan.settings.durability =
-        if draft.dice.bool() { Durability::Always } else { Durability::Interval };
-    let times = draft.dice.usize(..6);
+        if draft.random.bool() { Durability::Always } else { Durability::Interval };
+    let times = draft.random.usize(..6);
     draft.restarts(times);
 }
 
 /// The disks of nodes are replaced by old copies. Such a node goes on by itself for a while, without
 /// anybody who could tell it what it forgot, and then meets the others, some of which have been started
-/// anew as well.
+/// again as well.
 pub(super) fn restored(draft: &mut Draft) {
     draft.nodes(2..6);
-    draft.plan.settings.interval = MS * [20, 50, 100, 200][draft.dice.usize(..4)];
+    draft.plan.settings.interval = MS * [20, 50, 100, 200][draft.random.usize(..4)];
     draft.plan.settings.durability =
-        if draft.dice.bool() { Durability::Always } else { Durability::Interval };
-    draft.plan.faults_end = MS * draft.dice.u32(2_000..12_000);
-    draft.link.loss = [0.0, 0.0, 0.1][draft.dice.usize(..3)];
-    let (writes, keys) = (draft.dice.usize(50..250), draft.dice.usize(2..30));
+        if draft.random.bool() { Durability::Always } else { Durability::Interval };
+    draft.plan.faults_end = MS * draft.random.u32(2_000..12_000);
+    draft.link.loss = [0.0, 0.0, 0.1][draft.random.usize(..3)];
+    let (writes, keys) = (draft.random.usize(50..250), draft.random.usize(2..30));
     draft.load(writes, keys, 5, 0.2, 0.3);
-    for _ in 0..draft.dice.usize(1..4) {
+    for _ in 0..draft.random.usize(1..4) {
         draft.old_copy();
     }
-    // Also while they meet, and while one fills itself anew.
-    let times = draft.dice.usize(..4);
+    // Also while they meet, and while one resyncs again.
+    let times = draft.random.usize(..4);
     draft.restarts(times);
-    for _ in 0..draft.dice.usize(..3) {
+    for _ in 0..draft.random.usize(..3) {
         draft.rebuild();
     }
 }
@@ -120,23 +120,23 @@ pub(super) fn restored(draft: &mut Draft) {
 /// events that come together in an order of which nobody has thought need no more.
 pub(super) fn returns(draft: &mut Draft) {
     draft.nodes(2..5);
-    draft.plan.settings.interval = MS * [500, 1_000][draft.dice.usize(..2)];
-    draft.plan.settings.retire_after = MS * [1_000, 3_000, 100_000][draft.dice.usize(..3)];
+    draft.plan.settings.interval = MS * [500, 1_000][draft.random.usize(..2)];
+    draft.plan.settings.retire_after = MS * [1_000, 3_000, 100_000][draft.random.usize(..3)];
     draft.plan.settings.durability =
-        [Durability::None, Durability::Interval, Durability::Always][draft.dice.usize(..3)];
-    draft.plan.detection = MS * draft.dice.u32(100..1_000);
-    draft.plan.faults_end = MS * draft.dice.u32(3_000..15_000);
+        [Durability::None, Durability::Interval, Durability::Always][draft.random.usize(..3)];
+    draft.plan.detection = MS * draft.random.u32(100..1_000);
+    draft.plan.faults_end = MS * draft.random.u32(3_000..15_000);
     draft.plan.encode = false;
-    draft.link.loss = [0.0, 0.0, 0.1][draft.dice.usize(..3)];
+    draft.link.loss = [0.0, 0.0, 0.1][draft.random.usize(..3)];
     // Also so slow that the others collect while something is on its way.
-    draft.link.latency += MS * [0, 0, 100, 500][draft.dice.usize(..4)];
-    draft.link.jitter = draft.link.latency / 100 * draft.dice.u32(..=100);
-    draft.link.reorder = [0.0, 0.0, 0.3][draft.dice.usize(..3)];
-    let (writes, keys) = (draft.dice.usize(4..30), draft.dice.usize(1..4));
+    draft.link.latency += MS * [0, 0, 100, 500][draft.random.usize(..4)];
+    draft.link.jitter = draft.link.latency / 100 * draft.random.u32(..=100);
+    draft.link.reorder = [0.0, 0.0, 0.3][draft.random.usize(..3)];
+    let (writes, keys) = (draft.random.usize(4..30), draft.random.usize(1..4));
     draft.load(writes, keys, 2, 0.2, 0.5);
     draft.gather_load();
-    for _ in 0..draft.dice.usize(1..4) {
-        match draft.dice.usize(..6) {
+    for _ in 0..draft.random.usize(1..4) {
+        match draft.random.usize(..6) {
             0 | 1 => draft.absence(),
             2 => draft.old_copy(),
             3 => draft.restarts(2),
@@ -149,10 +149,10 @@ pub(super) fn returns(draft: &mut Draft) {
 impl Draft {
     /// Has clients ask at a few moments only, so that few requests meet as often as many do.
     pub(super) fn gather_load(&mut self) {
-        let moments: Vec<_> = (0..self.dice.usize(1..5)).map(|_| self.instant()).collect();
+        let moments: Vec<_> = (0..self.random.usize(1..5)).map(|_| self.instant()).collect();
         for (at, _) in &mut self.plan.acts {
-            let moment = moments[self.dice.usize(..moments.len())];
-            let late = self.plan.settings.interval.mul_f64(2.0 * self.dice.f64());
+            let moment = moments[self.random.usize(..moments.len())];
+            let late = self.plan.settings.interval.mul_f64(2.0 * self.random.f64());
             *at = (moment + late).min(self.plan.faults_end);
         }
     }
@@ -161,23 +161,23 @@ impl Draft {
     pub(super) fn absence(&mut self) {
         let away = self.any_node();
         let others: Vec<_> = (0..self.plan.nodes).filter(|node| *node != away).collect();
-        let at = self.plan.faults_end.mul_f64(0.6 * self.dice.f64());
-        let one_way = self.dice.f64() < 0.1;
+        let at = self.plan.faults_end.mul_f64(0.6 * self.random.f64());
+        let one_way = self.random.f64() < 0.1;
         self.act(at, Act::Cut { from: vec![away], to: others.clone(), one_way });
-        let length = MS * self.dice.u32(500..5_000);
-        if self.dice.bool() && !others.is_empty() {
-            let node = others[self.dice.usize(..others.len())];
-            let when = at + length.mul_f64(self.dice.f64());
+        let length = MS * self.random.u32(500..5_000);
+        if self.random.bool() && !others.is_empty() {
+            let node = others[self.random.usize(..others.len())];
+            let when = at + length.mul_f64(self.random.f64());
             self.act(when, Act::Retire { node, member: away });
         }
-        if self.dice.f64() < 0.2 {
+        if self.random.f64() < 0.2 {
             self.act(at + length / 2, Act::Crash(away));
             self.act(at + length, Act::Restart(away));
         }
         self.act(at + length, Act::Heal);
     }
 
-    /// The disk of a node is replaced by an old copy of it; others may be started anew before they meet it.
+    /// The disk of a node is replaced by an old copy of it; others may be started again before they meet it.
     fn old_copy(&mut self) {
         let node = self.any_node();
         let others: Vec<_> = (0..self.plan.nodes).filter(|other| *other != node).collect();
@@ -185,26 +185,26 @@ impl Draft {
         times.sort_unstable();
         let [copied, brought_back, others_restart, met] = times[..] else { return };
         self.act(copied, Act::Copy(node));
-        // What it does after that is another life than the copy knows of, or the same.
-        if self.dice.bool() {
+        // What it does after that is another incarnation than the copy knows of, or the same.
+        if self.random.bool() {
             self.bounce(copied, node, Act::Restart(node));
         }
         self.bounce(brought_back, node, Act::BringBack(node));
         self.act(brought_back + 10 * MS, Act::Restart(node));
-        let alone = self.dice.bool();
+        let alone = self.random.bool();
         if alone {
             let (from, to) = (vec![node], others.clone());
             self.act(brought_back, Act::Cut { from, to, one_way: false });
             self.act(met, Act::Heal);
         }
         for other in others {
-            if self.dice.bool() {
+            if self.random.bool() {
                 self.bounce(others_restart, other, Act::Restart(other));
             }
         }
     }
 
-    /// Some node is told to fill itself anew.
+    /// Some node is told to resync again.
     pub(super) fn rebuild(&mut self) {
         let (at, node) = (self.instant(), self.any_node());
         self.act(at, Act::Rebuild(node));

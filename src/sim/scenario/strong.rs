@@ -41,7 +41,7 @@ pub const STRONG: &[Scenario] = &[
     Scenario {
         name: "log-seats",
         about: "strong mode: voters lose their disks, come back with old ones, or are retired",
-        draw: log_seats,
+        draw: log_voters,
     },
     Scenario {
         name: "log-grows",
@@ -61,7 +61,7 @@ pub const STRONG: &[Scenario] = &[
     Scenario {
         name: "seats-brief",
         about: "a voter of a tiny cluster loses its vote while other things go wrong: quick, for many seeds",
-        draw: seats_brief,
+        draw: voters_brief,
     },
     Scenario {
         name: "toggle",
@@ -109,26 +109,26 @@ const FLIP_FLOPS: usize = 100;
 impl Draft {
     /// A cluster with a log, of an odd number of voters and perhaps members that do not vote.
     pub(super) fn strong(&mut self, starts: bool) {
-        let voters = [1, 3, 3, 3, 5][self.dice.usize(..5)];
-        let learners = [0, 0, 1, 2][self.dice.usize(..4)];
+        let voters = [1, 3, 3, 3, 5][self.random.usize(..5)];
+        let learners = [0, 0, 1, 2][self.random.usize(..4)];
         self.plan.nodes = self.nodes_wanted.unwrap_or(voters + learners);
         let voters = voters.min(self.plan.nodes);
         let settings = &mut self.plan.settings;
         settings.strong = Some(StrongSettings { starts, voters, is_judged: starts });
         settings.durability =
-            if self.dice.bool() { Durability::Always } else { Durability::Interval };
+            if self.random.bool() { Durability::Always } else { Durability::Interval };
         settings.delta_bytes_max = settings.delta_bytes_max.max(1_000);
-        settings.interval = MS * [50, 100, 200, 500][self.dice.usize(..4)];
-        self.plan.detection = MS * self.dice.u32(200..1_500);
+        settings.interval = MS * [50, 100, 200, 500][self.random.usize(..4)];
+        self.plan.detection = MS * self.random.u32(200..1_500);
         self.plan.warm_up = 3_000 * MS;
-        self.plan.faults_end = MS * self.dice.u32(3_000..12_000);
+        self.plan.faults_end = MS * self.random.u32(3_000..12_000);
         self.link.latency = self.link.latency.min(10 * MS);
         self.link.jitter = self.link.jitter.min(self.link.latency);
     }
 
     /// In some runs a part of the nodes have slow disks.
     fn slow_disks(&mut self) {
-        if self.dice.f64() < 0.3 {
+        if self.random.f64() < 0.3 {
             let nodes = self.some_nodes();
             nodes.into_iter().for_each(|node| self.act(Duration::ZERO, Act::SlowDisk(node)));
         }
@@ -137,22 +137,22 @@ impl Draft {
     /// Requests on a few keys, of which the first letter says what is done with them: plain values,
     /// numbers, or values that are set only where none is.
     fn judged_load(&mut self, requests: usize) {
-        let keys = self.dice.usize(1..4);
+        let keys = self.random.usize(1..4);
         for number in 0..requests {
             let (at, node) = (self.instant(), self.any_node());
-            let count = if self.dice.f64() < 0.1 { self.dice.usize(2..5) } else { 1 };
+            let count = if self.random.f64() < 0.1 { self.random.usize(2..5) } else { 1 };
             let request = |part: usize| {
-                let at = self.dice.usize(..keys);
-                let reads = self.dice.f64() < 0.4;
+                let at = self.random.usize(..keys);
+                let reads = self.random.f64() < 0.4;
                 let value = format!("v{number}.{part}").into_bytes();
-                match self.dice.usize(..8) {
+                match self.random.usize(..8) {
                     0 => {
                         let key = format!("n{at}").into_bytes();
                         if reads { ClientRequest::Get(key) } else { ClientRequest::Increment(key) }
                     }
                     1 => {
                         let key = format!("g{at}").into_bytes();
-                        match self.dice.usize(..4) {
+                        match self.random.usize(..4) {
                             0 => ClientRequest::Delete(vec![key]),
                             1 => ClientRequest::Get(key),
                             _ => ClientRequest::SetAbsent(key, value),
@@ -185,7 +185,7 @@ impl Draft {
     pub(super) fn switches(&mut self, times: usize) {
         for _ in 0..times {
             let (at, node) = (self.instant(), self.any_node());
-            let to = if self.dice.bool() { Mode::Strong } else { Mode::Eventual };
+            let to = if self.random.bool() { Mode::Strong } else { Mode::Eventual };
             let requests = vec![ClientRequest::Switch { to, without: Vec::new() }];
             self.act(at, Act::Ask { node, requests });
         }
@@ -193,25 +193,25 @@ impl Draft {
 }
 
 /// Of two or three nodes one votes. Its disk is whole, so all that it acknowledged must still be there when it
-/// has begun anew.
+/// has begun again.
 fn log_alone(draft: &mut Draft) {
     draft.strong(true);
-    let two_or_three = draft.dice.usize(2..4);
+    let two_or_three = draft.random.usize(2..4);
     draft.plan.nodes = draft.nodes_wanted.unwrap_or(two_or_three);
     if let Some(strong) = &mut draft.plan.settings.strong {
         // An even number would survive no more than one less.
         strong.voters = 2.min(draft.plan.nodes);
     }
-    let requests = draft.dice.usize(60..200);
+    let requests = draft.random.usize(60..200);
     draft.judged_load(requests);
     let mut at = draft.instant() / 4;
     while at + 6_000 * MS < draft.plan.faults_end.max(15_000 * MS) {
         let node = draft.any_node();
-        match draft.dice.usize(..3) {
+        match draft.random.usize(..3) {
             0 => {
                 draft.act(at, Act::Rebuild(node));
-                if draft.dice.bool() {
-                    let later = at + MS * draft.dice.u32(1..300);
+                if draft.random.bool() {
+                    let later = at + MS * draft.random.u32(1..300);
                     draft.outage(later, Act::Crash(node), Act::Restart(node), 1..1_000);
                 }
             }
@@ -224,7 +224,7 @@ fn log_alone(draft: &mut Draft) {
             _ => {
                 draft.act(at, Act::Rebuild(node));
                 let other = draft.any_node();
-                let dies = at + MS * draft.dice.u32(1..100);
+                let dies = at + MS * draft.random.u32(1..100);
                 draft.outage(dies, Act::Crash(other), Act::Restart(other), 1..2_000);
             }
         }
@@ -237,16 +237,16 @@ fn log_alone(draft: &mut Draft) {
 fn log(draft: &mut Draft) {
     draft.strong(true);
     draft.slow_disks();
-    let requests = draft.dice.usize(60..250);
+    let requests = draft.random.usize(60..250);
     draft.judged_load(requests);
-    let (restarts, pauses) = (draft.dice.usize(..5), draft.dice.usize(..3));
+    let (restarts, pauses) = (draft.random.usize(..5), draft.random.usize(..3));
     draft.restarts(restarts);
     draft.pauses(pauses);
-    let (splits, one_way) = (draft.dice.usize(..3), draft.dice.bool());
+    let (splits, one_way) = (draft.random.usize(..3), draft.random.bool());
     draft.splits(splits, one_way);
-    let flaps = draft.dice.usize(..8);
+    let flaps = draft.random.usize(..8);
     draft.flaps(flaps);
-    if draft.dice.f64() < 0.2 {
+    if draft.random.f64() < 0.2 {
         let at = draft.instant();
         (0..draft.plan.nodes).for_each(|node| draft.act(at, Act::Crash(node)));
     }
@@ -257,15 +257,15 @@ fn log_long(draft: &mut Draft) {
     draft.strong(true);
     draft.plan.encode = false;
     draft.plan.faults_end = MS * 10_000;
-    for number in 0..draft.dice.usize(3_000..6_000) {
+    for number in 0..draft.random.usize(3_000..6_000) {
         let (at, node, key) = (draft.instant(), draft.any_node(), b"p0".to_vec());
-        let request = match draft.dice.bool() {
+        let request = match draft.random.bool() {
             true => ClientRequest::Get(key),
             false => ClientRequest::Set(key, format!("v{number}").into_bytes()),
         };
         draft.act(at, Act::Ask { node, requests: vec![request] });
     }
-    let restarts = draft.dice.usize(1..8);
+    let restarts = draft.random.usize(1..8);
     draft.restarts(restarts);
 }
 
@@ -274,9 +274,9 @@ fn log_busy(draft: &mut Draft) {
     const WRITES: u32 = 300;
     const PAUSE: Duration = Duration::from_micros(500);
     draft.strong(true);
-    draft.link.latency = Duration::from_micros(draft.dice.u64(20..300));
+    draft.link.latency = Duration::from_micros(draft.random.u64(20..300));
     draft.link.jitter = draft.link.latency / 4;
-    draft.link.loss = [0.0, 0.0, 0.01][draft.dice.usize(..3)];
+    draft.link.loss = [0.0, 0.0, 0.01][draft.random.usize(..3)];
     draft.plan.faults_end = 6_000 * MS;
     for burst in 0..4 {
         let (began, node) = (burst * 1_500 * MS, draft.any_node());
@@ -284,8 +284,8 @@ fn log_busy(draft: &mut Draft) {
             let set = ClientRequest::Set(b"p0".to_vec(), format!("v{burst}.{number}").into_bytes());
             draft.act(began + number * PAUSE, Act::Ask { node, requests: vec![set] });
         }
-        let at = began + draft.dice.u32(WRITES / 2..WRITES) * PAUSE;
-        for _ in 0..draft.dice.usize(1..3) {
+        let at = began + draft.random.u32(WRITES / 2..WRITES) * PAUSE;
+        for _ in 0..draft.random.usize(1..3) {
             let dies = draft.any_node();
             draft.outage(at, Act::Crash(dies), Act::Restart(dies), 1..500);
         }
@@ -299,12 +299,12 @@ fn log_busy(draft: &mut Draft) {
 /// Links that do what QUIC would hide.
 fn log_lossy(draft: &mut Draft) {
     draft.strong(true);
-    draft.link.loss = 0.3 * draft.dice.f64();
-    draft.link.duplicate = 0.3 * draft.dice.f64();
-    draft.link.reorder = 0.3 * draft.dice.f64();
-    let requests = draft.dice.usize(60..200);
+    draft.link.loss = 0.3 * draft.random.f64();
+    draft.link.duplicate = 0.3 * draft.random.f64();
+    draft.link.reorder = 0.3 * draft.random.f64();
+    let requests = draft.random.usize(60..200);
     draft.judged_load(requests);
-    let restarts = draft.dice.usize(..3);
+    let restarts = draft.random.usize(..3);
     draft.restarts(restarts);
 }
 
@@ -315,10 +315,10 @@ fn log_flip_flop(draft: &mut Draft) {
     let mut at = 200 * MS;
     for round in 0..FLIP_FLOPS {
         let node = round % draft.plan.nodes;
-        let away = MS * draft.dice.u32(50..400);
+        let away = MS * draft.random.u32(50..400);
         draft.act(at, Act::Crash(node));
         draft.act(at + away, Act::Restart(node));
-        at += away + MS * draft.dice.u32(100..800);
+        at += away + MS * draft.random.u32(100..800);
     }
     draft.plan.faults_end = at;
     // Several while each of them is away.
@@ -343,32 +343,32 @@ fn log_grows(draft: &mut Draft) {
     draft.act(MS, Act::Ask { node: 0, requests });
     draft.slow_disks();
     let mut at = 500 * MS;
-    draft.dice.shuffle(&mut others);
+    draft.random.shuffle(&mut others);
     for node in &others {
         draft.act(at, Act::Restart(*node));
-        at += MS * draft.dice.u32(10..3_000);
+        at += MS * draft.random.u32(10..3_000);
     }
     at += 3_000 * MS;
     others.push(0);
-    draft.dice.shuffle(&mut others);
+    draft.random.shuffle(&mut others);
     for node in others.into_iter().skip(1) {
         draft.act(at, Act::Leave(node));
-        at += MS * draft.dice.u32(2_000..5_000);
+        at += MS * draft.random.u32(2_000..5_000);
         draft.act(at, Act::Go(node));
         at += 1_000 * MS;
     }
     draft.plan.faults_end = at + MS;
-    let requests = draft.dice.usize(200..500);
+    let requests = draft.random.usize(200..500);
     draft.judged_load(requests);
-    let restarts = [0, 0, 1, 3][draft.dice.usize(..4)];
+    let restarts = [0, 0, 1, 3][draft.random.usize(..4)];
     draft.restarts(restarts);
 }
 
 /// A minority of the voters comes back without its disk, or with an old one.
-fn log_seats(draft: &mut Draft) {
+fn log_voters(draft: &mut Draft) {
     draft.strong(true);
     draft.slow_disks();
-    let requests = draft.dice.usize(60..200);
+    let requests = draft.random.usize(60..200);
     draft.judged_load(requests);
     let voters = draft.plan.settings.strong.map_or(1, |strong| strong.voters);
     if voters < 3 {
@@ -378,8 +378,8 @@ fn log_seats(draft: &mut Draft) {
     // One at a time, and each has long been in its seat again when the next one goes.
     let mut at = draft.instant() / 4;
     while at + 6_000 * MS < draft.plan.faults_end.max(9_000 * MS) {
-        let loss = LOSSES[draft.dice.usize(..3)];
-        draft.lose_seat(at, loss);
+        let loss = LOSSES[draft.random.usize(..3)];
+        draft.lose_vote(at, loss);
         at += 6_000 * MS;
     }
     draft.plan.faults_end = draft.plan.faults_end.max(at);
@@ -389,7 +389,7 @@ fn log_seats(draft: &mut Draft) {
 fn toggle(draft: &mut Draft) {
     draft.either_mode();
     draft.slow_disks();
-    let (writes, times) = (draft.dice.usize(50..200), draft.dice.usize(2..20));
+    let (writes, times) = (draft.random.usize(50..200), draft.random.usize(2..20));
     draft.kept_load(writes);
     draft.switches(times);
 }
@@ -398,18 +398,18 @@ fn toggle(draft: &mut Draft) {
 fn toggle_crash(draft: &mut Draft) {
     toggle(draft);
     // Many come to nothing: the mode is as wanted already, or the node asked is dead.
-    let more = draft.dice.usize(10..30);
+    let more = draft.random.usize(10..30);
     draft.switches(more);
     // What a crash may lose of eventual mode is not what is asked here.
     draft.plan.settings.durability = Durability::Always;
-    let (restarts, pauses) = (draft.dice.usize(..4), draft.dice.usize(..2));
+    let (restarts, pauses) = (draft.random.usize(..4), draft.random.usize(..2));
     draft.restarts(restarts);
     draft.pauses(pauses);
-    let (splits, one_way) = (draft.dice.usize(..2), draft.dice.bool());
+    let (splits, one_way) = (draft.random.usize(..2), draft.random.bool());
     draft.splits(splits, one_way);
-    let flaps = draft.dice.usize(..5);
+    let flaps = draft.random.usize(..5);
     draft.flaps(flaps);
-    draft.link.loss = [0.0, 0.0, 0.1][draft.dice.usize(..3)];
+    draft.link.loss = [0.0, 0.0, 0.1][draft.random.usize(..3)];
 }
 
 /// A member is away while the others switch without it.
@@ -419,15 +419,15 @@ fn toggle_without(draft: &mut Draft) {
     if draft.plan.nodes < 3 {
         draft.plan.nodes = draft.nodes_wanted.unwrap_or(3);
     }
-    let writes = draft.dice.usize(50..200);
+    let writes = draft.random.usize(50..200);
     draft.kept_load(writes);
     let (node, at) = (draft.any_node(), draft.instant() / 2);
     let others: Vec<_> = (0..draft.plan.nodes).filter(|other| *other != node).collect();
     if others.is_empty() {
         return;
     }
-    let asked = others[draft.dice.usize(..others.len())];
-    if draft.dice.bool() {
+    let asked = others[draft.random.usize(..others.len())];
+    if draft.random.bool() {
         let (from, to) = (vec![node], others);
         draft.act(at, Act::Cut { from, to, one_way: false });
     } else {
@@ -438,7 +438,7 @@ fn toggle_without(draft: &mut Draft) {
     let requests = vec![ClientRequest::Switch { to: Mode::Strong, without: vec![node] }];
     draft.act(noticed, Act::Ask { node: asked, requests });
     draft.plan.faults_end = draft.plan.faults_end.max(noticed + 2_000 * MS);
-    let times = draft.dice.usize(..3);
+    let times = draft.random.usize(..3);
     draft.switches(times);
 }
 
@@ -446,17 +446,17 @@ fn toggle_without(draft: &mut Draft) {
 fn toggle_deadlines(draft: &mut Draft) {
     draft.either_mode();
     draft.plan.settings.durability = Durability::Always;
-    draft.plan.settings.interval = MS * [200, 500, 1_000][draft.dice.usize(..3)];
-    draft.plan.faults_end = MS * draft.dice.u32(80_000..160_000);
+    draft.plan.settings.interval = MS * [200, 500, 1_000][draft.random.usize(..3)];
+    draft.plan.faults_end = MS * draft.random.u32(80_000..160_000);
     draft.plan.encode = false;
     let (writes, requests, keys) =
-        (draft.dice.usize(1..20), draft.dice.usize(10..150), draft.dice.usize(1..10));
+        (draft.random.usize(1..20), draft.random.usize(10..150), draft.random.usize(1..10));
     draft.kept_load(writes);
     draft.ending_load(requests, keys);
-    let times = draft.dice.usize(..4);
+    let times = draft.random.usize(..4);
     draft.switches(times);
-    for _ in 0..draft.dice.usize(..4) {
-        let which = draft.dice.usize(..4);
+    for _ in 0..draft.random.usize(..4) {
+        let which = draft.random.usize(..4);
         draft.mishap(which);
     }
     draft.end_after_all();
@@ -466,8 +466,8 @@ fn toggle_deadlines(draft: &mut Draft) {
 fn log_brief(draft: &mut Draft) {
     draft.strong(true);
     draft.brief_load();
-    for _ in 0..draft.dice.usize(1..5) {
-        match draft.dice.usize(..5) {
+    for _ in 0..draft.random.usize(1..5) {
+        match draft.random.usize(..5) {
             4 => draft.pauses(1),
             which => draft.mishap(which),
         }
@@ -476,20 +476,20 @@ fn log_brief(draft: &mut Draft) {
 }
 
 /// A voter loses its seat, and a few other things go wrong around that.
-fn seats_brief(draft: &mut Draft) {
+fn voters_brief(draft: &mut Draft) {
     draft.strong(true);
     if let Some(strong) = draft.plan.settings.strong.as_mut().filter(|strong| strong.voters < 3) {
         draft.plan.nodes = draft.nodes_wanted.unwrap_or(3);
         strong.voters = 3.min(draft.plan.nodes);
     }
     draft.brief_load();
-    let (at, loss) = (draft.instant(), LOSSES[draft.dice.usize(..3)]);
-    draft.lose_seat(at, loss);
+    let (at, loss) = (draft.instant(), LOSSES[draft.random.usize(..3)]);
+    draft.lose_vote(at, loss);
     // An old disk is found out by others only as far as they are there. And nobody else puts away what it has: the
     // rest would be no majority.
-    let mishaps = if loss == Loss::Records { 0 } else { draft.dice.usize(..4) };
+    let mishaps = if loss == Loss::Records { 0 } else { draft.random.usize(..4) };
     for _ in 0..mishaps {
-        match draft.dice.usize(..5) {
+        match draft.random.usize(..5) {
             // Of two that are left both are needed.
             3 if loss != Loss::Disk => draft.departure(),
             4 => {
@@ -513,16 +513,16 @@ fn toggle_brief(draft: &mut Draft) {
     draft.either_mode();
     draft.plan.settings.durability = Durability::Always;
     draft.brief();
-    draft.plan.settings.retire_after = MS * [1_000, 100_000][draft.dice.usize(..2)];
-    let writes = draft.dice.usize(4..20);
+    draft.plan.settings.retire_after = MS * [1_000, 100_000][draft.random.usize(..2)];
+    let writes = draft.random.usize(4..20);
     draft.kept_load(writes);
     draft.gather_load();
-    let times = draft.dice.usize(1..4);
+    let times = draft.random.usize(1..4);
     draft.switches(times);
     // Who freezes is not told to go, and would stay.
-    let some_leave = draft.dice.bool();
-    for _ in 0..draft.dice.usize(1..4) {
-        match draft.dice.usize(..6) {
+    let some_leave = draft.random.bool();
+    for _ in 0..draft.random.usize(1..4) {
+        match draft.random.usize(..6) {
             4 => draft.absence(),
             5 if !some_leave => draft.pauses(1),
             5 => draft.departure(),
@@ -534,18 +534,18 @@ fn toggle_brief(draft: &mut Draft) {
 
 impl Draft {
     /// Some voter goes away, and comes back without its seat.
-    fn lose_seat(&mut self, at: Duration, loss: Loss) {
+    fn lose_vote(&mut self, at: Duration, loss: Loss) {
         let node = self.any_node();
         match loss {
             Loss::Disk => {
                 self.act(at, Act::Crash(node));
                 self.act(at + 5 * MS, Act::Wipe(node));
-                let away = MS * self.dice.u32(10..500);
+                let away = MS * self.random.u32(10..500);
                 self.act(at + away.max(10 * MS), Act::Restart(node));
             }
             Loss::Records => {
                 self.act(at, Act::Copy(node));
-                let later = at + MS * self.dice.u32(10..1_000);
+                let later = at + MS * self.random.u32(10..1_000);
                 self.act(later, Act::Crash(node));
                 self.act(later + 5 * MS, Act::BringBack(node));
                 self.act(later + 10 * MS, Act::Restart(node));
@@ -561,15 +561,15 @@ impl Draft {
 
     /// Seconds instead of minutes, and as little work for each message as can be.
     pub(super) fn brief(&mut self) {
-        self.plan.settings.interval = MS * [200, 500][self.dice.usize(..2)];
-        self.plan.faults_end = MS * self.dice.u32(1_000..6_000);
+        self.plan.settings.interval = MS * [200, 500][self.random.usize(..2)];
+        self.plan.faults_end = MS * self.random.u32(1_000..6_000);
         self.plan.encode = false;
     }
 
     /// A few requests within seconds.
     fn brief_load(&mut self) {
         self.brief();
-        let requests = self.dice.usize(5..30);
+        let requests = self.random.usize(5..30);
         self.judged_load(requests);
         self.gather_load();
     }
@@ -598,7 +598,7 @@ impl Draft {
 
     /// A cluster that starts in either mode. Whatever mode there is, what was acknowledged is to be kept.
     fn either_mode(&mut self) {
-        let starts = self.dice.bool();
+        let starts = self.random.bool();
         self.strong(starts);
         if let Some(strong) = &mut self.plan.settings.strong {
             strong.is_judged = false;

@@ -109,7 +109,7 @@ impl Draft {
         if let Some(strong) = &mut self.plan.settings.strong {
             strong.voters = strong.voters.max(3).min(self.plan.nodes);
         }
-        let requests = self.dice.usize(10..60);
+        let requests = self.random.usize(10..60);
         self.mixed_load(requests);
         self.ask_for(Mode::Strong, Vec::new());
     }
@@ -119,14 +119,14 @@ impl Draft {
         for number in 0..requests {
             let (at, node, other) = (self.instant(), self.any_node(), self.any_node());
             let value = format!("v{number}").into_bytes();
-            let lock = format!("lock{}", self.dice.usize(..3)).into_bytes();
-            let own = format!("n{node}.{}", self.dice.usize(..2)).into_bytes();
-            let request = match self.dice.usize(..10) {
+            let lock = format!("lock{}", self.random.usize(..3)).into_bytes();
+            let own = format!("n{node}.{}", self.random.usize(..2)).into_bytes();
+            let request = match self.random.usize(..10) {
                 0 => ClientRequest::SetAbsent(lock, value),
                 1 => ClientRequest::Delete(vec![own]),
                 2 => ClientRequest::Get(lock),
                 3..6 => {
-                    let of = self.dice.usize(..2);
+                    let of = self.random.usize(..2);
                     ClientRequest::Get(format!("n{other}.{of}").into_bytes())
                 }
                 _ => ClientRequest::Set(own, value),
@@ -148,40 +148,40 @@ impl Draft {
 
     /// Perhaps another switch or two.
     fn more_switches(&mut self) {
-        let times = [0, 0, 1, 2][self.dice.usize(..4)];
+        let times = [0, 0, 1, 2][self.random.usize(..4)];
         self.switches(times);
     }
 
     /// Has things happen at a step of the switch, at one of the first messages of it.
     fn turn(&mut self, step: Step, whom: Whom, acts: Vec<(Duration, Act)>) {
-        let count = self.dice.usize(1..self.plan.nodes.max(2));
+        let count = self.random.usize(1..self.plan.nodes.max(2));
         self.plan.turns.push(Turn { step, count, whom, acts });
     }
 
     fn step(&mut self) -> Step {
-        STEPS[self.dice.usize(..STEPS.len())]
+        STEPS[self.random.usize(..STEPS.len())]
     }
 
     /// At once, or up to so many milliseconds later.
     fn soon(&mut self, millis: u32) -> Duration {
-        if self.dice.bool() { Duration::ZERO } else { MS * self.dice.u32(..millis) }
+        if self.random.bool() { Duration::ZERO } else { MS * self.random.u32(..millis) }
     }
 }
 
 fn straggler(draft: &mut Draft) {
     draft.switching();
-    draft.link.latency = MS * draft.dice.u32(5..200);
+    draft.link.latency = MS * draft.random.u32(5..200);
     draft.link.jitter = draft.link.latency;
-    draft.link.reorder = 0.5 * draft.dice.f64();
+    draft.link.reorder = 0.5 * draft.random.f64();
     draft.more_switches();
 }
 
 fn unsynced(draft: &mut Draft) {
     draft.switching();
     (0..draft.plan.nodes).for_each(|node| draft.act(Duration::ZERO, Act::SlowDisk(node)));
-    for _ in 0..draft.dice.usize(1..3) {
+    for _ in 0..draft.random.usize(1..3) {
         let dies = draft.soon(60);
-        let back = dies + MS * draft.dice.u32(1..1_500);
+        let back = dies + MS * draft.random.u32(1..1_500);
         let acts = vec![(dies, Act::Crash(0)), (back, Act::Restart(0))];
         draft.turn(Step::Fence, Whom::Member, acts);
     }
@@ -191,15 +191,15 @@ fn unsynced(draft: &mut Draft) {
 fn old_epoch(draft: &mut Draft) {
     draft.switching();
     let dies = draft.soon(100);
-    let back = dies + MS * draft.dice.u32(1..1_500);
+    let back = dies + MS * draft.random.u32(1..1_500);
     let cut = Act::Cut { from: vec![0], to: (1..draft.plan.nodes).collect(), one_way: false };
     let mut acts = vec![(dies, Act::Crash(0)), (dies, cut), (back, Act::Restart(0))];
     for number in 0..4 {
         let set = ClientRequest::Set(format!("back{number}").into_bytes(), b"v".to_vec());
-        let at = back + MS * draft.dice.u32(1..400);
+        let at = back + MS * draft.random.u32(1..400);
         acts.push((at, Act::Ask { node: 0, requests: vec![set] }));
     }
-    acts.push((back + MS * draft.dice.u32(1..1_500), Act::Heal));
+    acts.push((back + MS * draft.random.u32(1..1_500), Act::Heal));
     let step = draft.step();
     draft.turn(step, Whom::Member, acts);
     draft.more_switches();
@@ -207,14 +207,14 @@ fn old_epoch(draft: &mut Draft) {
 
 fn primary(draft: &mut Draft) {
     draft.switching();
-    for _ in 0..draft.dice.usize(1..4) {
+    for _ in 0..draft.random.usize(1..4) {
         let (step, fails) = (draft.step(), draft.soon(100));
-        let back = fails + MS * draft.dice.u32(1..4_000);
-        let acts = match draft.dice.bool() {
+        let back = fails + MS * draft.random.u32(1..4_000);
+        let acts = match draft.random.bool() {
             true => vec![(fails, Act::Crash(0)), (back, Act::Restart(0))],
             false => vec![(fails, Act::Pause(0)), (back, Act::Resume(0))],
         };
-        let whom = if draft.dice.bool() { Whom::Primary } else { Whom::Driver };
+        let whom = if draft.random.bool() { Whom::Primary } else { Whom::Driver };
         draft.turn(step, whom, acts);
     }
     draft.more_switches();
@@ -222,21 +222,21 @@ fn primary(draft: &mut Draft) {
 
 fn answers(draft: &mut Draft) {
     draft.switching();
-    draft.link.loss = 0.3 * draft.dice.f64();
-    draft.link.duplicate = 0.5 * draft.dice.f64();
-    draft.link.reorder = 0.5 * draft.dice.f64();
+    draft.link.loss = 0.3 * draft.random.f64();
+    draft.link.duplicate = 0.5 * draft.random.f64();
+    draft.link.reorder = 0.5 * draft.random.f64();
     draft.more_switches();
 }
 
 fn counter(draft: &mut Draft) {
     draft.switching();
-    let (at, node, counter) = (draft.instant(), draft.any_node(), 1 << draft.dice.u32(10..43));
+    let (at, node, counter) = (draft.instant(), draft.any_node(), 1 << draft.random.u32(10..43));
     draft.act(at, Act::Tell { node, counter, value: b"late".to_vec() });
     // Whoever has drained writes nothing before the next epoch begins.
     let mut acts = Vec::new();
-    for number in 0..draft.dice.usize(1..5) {
+    for number in 0..draft.random.usize(1..5) {
         let set = ClientRequest::Set(b"late".to_vec(), format!("later{number}").into_bytes());
-        acts.push((MS * draft.dice.u32(..500), Act::Ask { node: 0, requests: vec![set] }));
+        acts.push((MS * draft.random.u32(..500), Act::Ask { node: 0, requests: vec![set] }));
     }
     draft.turn(Step::Drained, Whom::Member, acts);
     draft.more_switches();
@@ -245,15 +245,15 @@ fn counter(draft: &mut Draft) {
 fn locks(draft: &mut Draft) {
     draft.switching();
     draft.plan.settings.eager = false;
-    draft.link.loss = [0.0, 0.2][draft.dice.usize(..2)];
+    draft.link.loss = [0.0, 0.2][draft.random.usize(..2)];
     let mut acts = Vec::new();
-    for number in 0..draft.dice.usize(4..20) {
-        let lock = format!("lock{}", draft.dice.usize(..3)).into_bytes();
-        let request = match draft.dice.usize(..4) {
+    for number in 0..draft.random.usize(4..20) {
+        let lock = format!("lock{}", draft.random.usize(..3)).into_bytes();
+        let request = match draft.random.usize(..4) {
             0 => ClientRequest::Get(lock),
             _ => ClientRequest::SetAbsent(lock, format!("w{number}").into_bytes()),
         };
-        let (at, node) = (MS * draft.dice.u32(..100), draft.any_node());
+        let (at, node) = (MS * draft.random.u32(..100), draft.any_node());
         acts.push((at, Act::Ask { node, requests: vec![request] }));
     }
     draft.turn(Step::Drained, Whom::Member, acts);
@@ -262,18 +262,18 @@ fn locks(draft: &mut Draft) {
 
 fn deletes(draft: &mut Draft) {
     draft.switching();
-    draft.plan.settings.retire_after = MS * [1_000, 100_000][draft.dice.usize(..2)];
-    draft.plan.faults_end += MS * draft.dice.u32(..10_000);
-    for number in 0..draft.dice.usize(5..40) {
+    draft.plan.settings.retire_after = MS * [1_000, 100_000][draft.random.usize(..2)];
+    draft.plan.faults_end += MS * draft.random.u32(..10_000);
+    for number in 0..draft.random.usize(5..40) {
         let (at, node) = (draft.instant(), draft.any_node());
-        let key = format!("n{node}.{}", draft.dice.usize(..2)).into_bytes();
-        let request = match draft.dice.bool() {
+        let key = format!("n{node}.{}", draft.random.usize(..2)).into_bytes();
+        let request = match draft.random.bool() {
             true => ClientRequest::Delete(vec![key]),
             false => ClientRequest::Set(key, format!("d{number}").into_bytes()),
         };
         draft.act(at, Act::Ask { node, requests: vec![request] });
     }
-    match draft.dice.usize(..3) {
+    match draft.random.usize(..3) {
         0 => draft.absence(),
         1 => draft.restarts(2),
         _ => draft.splits(1, false),
@@ -284,10 +284,10 @@ fn deletes(draft: &mut Draft) {
 
 fn reads(draft: &mut Draft) {
     draft.switching();
-    let more = draft.dice.usize(50..200);
+    let more = draft.random.usize(50..200);
     draft.mixed_load(more);
     draft.switches(3);
-    let which = draft.dice.usize(..6);
+    let which = draft.random.usize(..6);
     if which < 3 {
         draft.mishap(which);
     }
@@ -296,17 +296,17 @@ fn reads(draft: &mut Draft) {
 
 fn orphans(draft: &mut Draft) {
     draft.switching();
-    draft.link.duplicate = 0.5 * draft.dice.f64();
+    draft.link.duplicate = 0.5 * draft.random.f64();
     let (node, at) = (draft.any_node(), draft.instant() / 4);
     let others = (0..draft.plan.nodes).filter(|other| *other != node).collect();
     draft.act(at, Act::Cut { from: vec![node], to: others, one_way: false });
     draft.ask_for(Mode::Strong, vec![node]);
-    let mut back = at + draft.plan.detection + MS * draft.dice.u32(..3_000);
-    for _ in 0..draft.dice.usize(1..3) {
+    let mut back = at + draft.plan.detection + MS * draft.random.u32(..3_000);
+    for _ in 0..draft.random.usize(1..3) {
         draft.act(back, Act::Heal);
-        back += MS * draft.dice.u32(1..100);
+        back += MS * draft.random.u32(1..100);
         draft.act(back, Act::Crash(node));
-        back += MS * draft.dice.u32(1..500);
+        back += MS * draft.random.u32(1..500);
         draft.act(back, Act::Restart(node));
     }
     draft.more_switches();
@@ -326,11 +326,11 @@ fn members(draft: &mut Draft) {
     draft.act(Duration::ZERO, Act::Wipe(comes));
     let step = draft.step();
     // Whoever is down starts, whoever is up stays.
-    let acts = (0..=comes).map(|node| (MS * draft.dice.u32(..50), Act::Restart(node))).collect();
+    let acts = (0..=comes).map(|node| (MS * draft.random.u32(..50), Act::Restart(node))).collect();
     draft.turn(step, Whom::Member, acts);
-    if draft.dice.bool() {
+    if draft.random.bool() {
         let (step, leaves) = (draft.step(), draft.soon(50));
-        let goes = leaves + MS * draft.dice.u32(10..2_000);
+        let goes = leaves + MS * draft.random.u32(10..2_000);
         draft.turn(step, Whom::Member, vec![(leaves, Act::Leave(0)), (goes, Act::Go(0))]);
     }
     draft.more_switches();
@@ -342,12 +342,12 @@ fn trimmed(draft: &mut Draft) {
     let (step, dies) = (draft.step(), draft.soon(100));
     let mut acts = vec![(dies, Act::Crash(0))];
     let mut at = dies + 500 * MS;
-    for number in 0..draft.dice.usize(20..60) {
+    for number in 0..draft.random.usize(20..60) {
         let node = 1 + number % (draft.plan.nodes - 1).max(1);
         let value = vec![b'v'; TRIMMED_VALUE_BYTES];
         let set = ClientRequest::Set(format!("large{}", number % 5).into_bytes(), value);
         acts.push((at, Act::Ask { node, requests: vec![set] }));
-        at += MS * draft.dice.u32(1..40);
+        at += MS * draft.random.u32(1..40);
     }
     acts.push((at, Act::Restart(0)));
     draft.plan.faults_end += at;
@@ -357,8 +357,8 @@ fn trimmed(draft: &mut Draft) {
 
 fn majority(draft: &mut Draft) {
     draft.switching();
-    let step = [Step::Drain, Step::Drained][draft.dice.usize(..2)];
-    let (fails, away) = (draft.soon(30), MS * draft.dice.u32(100..20_000));
+    let step = [Step::Drain, Step::Drained][draft.random.usize(..2)];
+    let (fails, away) = (draft.soon(30), MS * draft.random.u32(100..20_000));
     let mut acts = Vec::new();
     for node in 0..draft.plan.nodes.div_ceil(2) {
         let later = fails + draft.soon(20);
@@ -378,7 +378,7 @@ fn spoilt(draft: &mut Draft) {
         draft.act(Duration::ZERO, Act::Tell { node, counter: 1, value });
     }
     // Before they notice it themselves.
-    let (soon, node) = (MS * draft.dice.u32(1..300), draft.any_node());
+    let (soon, node) = (MS * draft.random.u32(1..300), draft.any_node());
     let requests = vec![ClientRequest::Switch { to: Mode::Strong, without: Vec::new() }];
     draft.act(soon, Act::Ask { node, requests });
     draft.more_switches();

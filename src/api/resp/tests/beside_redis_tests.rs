@@ -1,4 +1,4 @@
-//! What tools and test suites ask, asked of a door of ours and of a real Redis: the same bytes come back.
+//! What tools and test suites ask, asked of a listener of ours and of a real Redis: the same bytes come back.
 //!
 //! Where something else has to be answered here, the beginning of it is the same, since clients look at
 //! that.
@@ -121,8 +121,8 @@ const SAME: &[&str] = &[
 #[test]
 fn tools_are_told_the_same() {
     let mut redis = Redis::start();
-    let door = open(Settings::default());
-    let mut ours = std::io::BufReader::new(Client::to(&door).0);
+    let listener = open(Settings::default());
+    let mut ours = std::io::BufReader::new(Client::to(&listener).0);
     let mut both = |line: &str| {
         let request = request(line);
         ours.get_mut().write_all(&request).unwrap();
@@ -213,8 +213,8 @@ const TOGETHER: &[&str] = &[
 #[test]
 fn transactions_are_answered_the_same() {
     let mut redis = Redis::start();
-    let door = open(Settings::default());
-    let mut ours = std::io::BufReader::new(Client::to(&door).0);
+    let listener = open(Settings::default());
+    let mut ours = std::io::BufReader::new(Client::to(&listener).0);
     for line in TOGETHER {
         let request = request(line);
         ours.get_mut().write_all(&request).unwrap();
@@ -234,8 +234,8 @@ const NEWER: [&str; 3] = ["command|getkeys", "zrank", "zrevrank"];
 #[test]
 fn commands_are_described_as_in_redis() {
     let mut redis = Redis::start();
-    let door = open(Settings::default());
-    let mut ours = std::io::BufReader::new(Client::to(&door).0);
+    let listener = open(Settings::default());
+    let mut ours = std::io::BufReader::new(Client::to(&listener).0);
     ours.get_mut().write_all(&request("COMMAND")).unwrap();
     let (ours, theirs) =
         (described(Told::read(&mut ours)), described(redis.ask(&request("COMMAND"))));

@@ -17,11 +17,11 @@ fn no_request_sees_a_partial_store() {
     ] {
         for is_request_first in [false, true] {
             let heard = race_with_resync(is_request_first, |node| {
-                let door = open_at(node, Settings::default());
-                let mut client = Client::to(&door);
+                let listener = open_at(node, Settings::default());
+                let mut client = Client::to(&listener);
                 client.says("CONFIG SET conditional-writes local", "+OK\r\n");
                 move || {
-                    let _open = door;
+                    let _open = listener;
                     client.send(format!("{request}\r\n")).line()
                 }
             });

@@ -50,10 +50,10 @@ fn a_client_reads_its_writes_at_another_peer() {
 #[test]
 fn a_peer_describes_itself() {
     let node = node(Vec::new());
-    let door = open_at(&node, Settings::default());
+    let listener = open_at(&node, Settings::default());
     let (digest, fingerprint) = node.enter().shard().summary();
     let id = node.id();
-    let mut client = Client::to(&door);
+    let mut client = Client::to(&listener);
     client
         .says("QUORUMOR.MODE", "$8\r\neventual\r\n")
         .says("QUORUMOR.DIGEST", &format!(
@@ -69,8 +69,8 @@ fn a_peer_describes_itself() {
 /// Story: who asks for local reads in strong mode is told that they are, and how far everybody is.
 #[test]
 fn reads_say_what_they_are() {
-    let (nodes, [door, _other]) = pubsub_tests::pair();
-    let mut client = Client::to(&door);
+    let (nodes, [listener, _other]) = pubsub_tests::pair();
+    let mut client = Client::to(&listener);
     let line = |text: &str, name: &str| {
         let found = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
         found.unwrap_or_else(|| panic!("{name} is missing in {text}")).to_owned()
@@ -94,10 +94,10 @@ fn reads_say_what_they_are() {
 #[test]
 fn a_key_explains_itself() {
     let node = node(Vec::new());
-    let door = open_at(&node, Settings::default());
+    let listener = open_at(&node, Settings::default());
     let origin = node.enter().shard().config().origin;
     let id = node.id();
-    let mut client = Client::to(&door);
+    let mut client = Client::to(&listener);
     let explains = |client: &mut Client, line: &str, kind: &str, stamp: &str, bytes: &str| {
         let expected = format!(
             "*8\r\n$3\r\nkey\r\n$1\r\nk\r\n$4\r\nkind\r\n$4\r\n{kind}\r\n\

@@ -4,15 +4,15 @@ use super::*;
 use crate::protocol::operation::Mode;
 use crate::server::SwitchOptions;
 
-/// A pair of linked nodes, with a door each.
-pub(super) fn pair() -> ([Node; 2], [Door; 2]) {
+/// A pair of linked nodes, with a listener each.
+pub(super) fn pair() -> ([Node; 2], [RespListener; 2]) {
     let first = node(Vec::new());
     let second = node(vec![first.address()]);
     until("the peers are linked", || {
         [&first, &second].iter().all(|node| node.enter().shard().peers().count() == 1)
     });
-    let doors = [open_at(&first, Settings::default()), open_at(&second, Settings::default())];
-    ([first, second], doors)
+    let listeners = [open_at(&first, Settings::default()), open_at(&second, Settings::default())];
+    ([first, second], listeners)
 }
 
 /// Bulk strings as an array, or with another mark as something else.
@@ -24,8 +24,8 @@ fn words(mark: char, words: &[&str]) -> String {
 const HELLO: &str = "HELLO 3 SETNAME x";
 
 /// A client that speaks RESP3.
-fn resp3(door: &Door) -> Client {
-    let mut client = Client::to(door);
+fn resp3(listener: &RespListener) -> Client {
+    let mut client = Client::to(listener);
     client.send(format!("{HELLO}\r\nECHO done\r\n"));
     while client.line() != "done" {}
     client
@@ -77,8 +77,8 @@ fn messages_reach_subscribers_at_every_peer() {
 /// Story: a subscriber of RESP2 may only change its subscriptions, and is as others after the last.
 #[test]
 fn subscribers_are_told_what_they_may() {
-    let door = open(Settings::default());
-    let mut client = Client::to(&door);
+    let listener = open(Settings::default());
+    let mut client = Client::to(&listener);
     let refused = |name: &str| {
         format!(
             "-ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / \
@@ -94,7 +94,7 @@ fn subscribers_are_told_what_they_may() {
         .says("PING", "*2\r\n$4\r\npong\r\n$0\r\n\r\n")
         .says("PING hi", "*2\r\n$4\r\npong\r\n$2\r\nhi\r\n")
         .says("SUBSCRIBE", "-ERR wrong number of arguments for 'subscribe' command\r\n");
-    let mut other = Client::to(&door);
+    let mut other = Client::to(&listener);
     let list = other.asks("CLIENT LIST TYPE pubsub");
     assert!(list.contains(" flags=P ") && list.contains(" sub=0 psub=2 "), "{list}");
     assert_eq!(other.asks("CLIENT LIST TYPE normal").lines().count(), 1);
@@ -117,7 +117,7 @@ fn subscribers_are_told_what_they_may() {
     other.says("PUBLISH one x", ":0\r\n").says("PUBSUB CHANNELS", "*0\r\n");
     client.says("SUBSCRIBE one", "*3\r\n$9\r\nsubscribe\r\n$3\r\none\r\n:1\r\n");
     drop(client);
-    until("it leaves", || door.clients() == 1);
+    until("it leaves", || listener.clients() == 1);
     other.says("PUBLISH one x", ":0\r\n");
     other.says(
         &format!("PSUBSCRIBE {}", "*".repeat(4097)),
@@ -129,8 +129,8 @@ fn subscribers_are_told_what_they_may() {
 /// its reply, and those of other commands that are not about keys, stand where they were asked for.
 #[test]
 fn messages_leave_with_their_transaction() {
-    let door = open(Settings::default());
-    let (mut client, mut hearer) = (Client::to(&door), Client::to(&door));
+    let listener = open(Settings::default());
+    let (mut client, mut hearer) = (Client::to(&listener), Client::to(&listener));
     hearer.says("SUBSCRIBE c", "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n");
     let queued = |count: usize| format!("+OK\r\n{}", "+QUEUED\r\n".repeat(count));
     client
@@ -160,16 +160,16 @@ fn messages_leave_with_their_transaction() {
 /// Story: a subscriber that never reads is cut when too much waits for it; who reads gets everything.
 #[test]
 fn a_subscriber_that_never_reads_is_cut() {
-    let door = open(Settings::default());
-    let (mut deaf, mut keen) = (Client::to(&door), Client::to(&door));
+    let listener = open(Settings::default());
+    let (mut deaf, mut keen) = (Client::to(&listener), Client::to(&listener));
     for client in [&mut deaf, &mut keen] {
         client.says("SUBSCRIBE c", "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n");
     }
     let text = "x".repeat(500_000);
-    let mut publisher = Client::to(&door);
+    let mut publisher = Client::to(&listener);
     publisher.says("PING", "+PONG\r\n");
     let mut sent = 0;
-    while door.clients() == 3 {
+    while listener.clients() == 3 {
         publisher.send(format!("*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n$500000\r\n{text}\r\n"));
         publisher.hears(":", "a count").line();
         keen.hears(&words('*', &["message", "c", &text]), "everything");
@@ -185,43 +185,43 @@ fn a_subscriber_that_never_reads_is_cut() {
 /// and, in the same words, at the peer where they arrive.
 #[test]
 fn changes_of_keys_are_told() {
-    let (_nodes, doors) = pair();
+    let (_nodes, listeners) = pair();
     let ordered = [("INCRBY n 5", ":5\r\n", "n", &["incrby"][..])];
-    changes_are_told(&doors, &ordered);
+    changes_are_told(&listeners, &ordered);
 }
 
 /// The same in strong mode.
-pub(super) fn strong_pair() -> ([Node; 2], [Door; 2]) {
-    let (nodes, doors) = pair();
+pub(super) fn strong_pair() -> ([Node; 2], [RespListener; 2]) {
+    let (nodes, listeners) = pair();
     // They are linked, and about to exchange writes.
     until("strong mode", || {
         let switched =
             task::block_on(nodes[0].switch_mode(Mode::Strong, &SwitchOptions::default())).unwrap();
         switched.outcome == "done"
     });
-    (nodes, doors)
+    (nodes, listeners)
 }
 
 /// Story: in strong mode as well, where some commands write other cells.
 #[test]
 fn changes_of_keys_are_told_in_strong_mode() {
-    let (_nodes, doors) = strong_pair();
+    let (_nodes, listeners) = strong_pair();
     let ordered = [
         ("INCRBY n 5", ":5\r\n", "n", &["incrby"][..]),
         ("RPUSH m a b", ":2\r\n", "m", &["rpush"]),
         ("LINSERT m BEFORE b x", ":3\r\n", "m", &["linsert"]),
         ("LPOP m", "$1\r\na\r\n", "m", &["lpop"]),
     ];
-    changes_are_told(&doors, &ordered);
+    changes_are_told(&listeners, &ordered);
 }
 
 /// Story: who wants no replies is served like all others. In strong mode an answer comes later, and more follows from it
 /// than the reply: what was watched, what is published, and that the next request comes after it.
 #[test]
 fn who_wants_no_replies_is_served_in_order() {
-    let (_nodes, doors) = strong_pair();
-    for door in &doors {
-        let (mut client, mut other) = (Client::to(door), Client::to(door));
+    let (_nodes, listeners) = strong_pair();
+    for listener in &listeners {
+        let (mut client, mut other) = (Client::to(listener), Client::to(listener));
         client
             .says("SET k 1", "+OK\r\n")
             .says("CLIENT REPLY SKIP\r\nWATCH k\r\nECHO a", "$1\r\na\r\n");
@@ -244,9 +244,9 @@ fn who_wants_no_replies_is_served_in_order() {
     }
 }
 
-/// Writes at the first door, and hears the events of each write at both: those that are the same in both modes, and
+/// Writes at the first listener, and hears the events of each write at both: those that are the same in both modes, and
 /// those of `others`.
-fn changes_are_told([here, there]: &[Door; 2], others: &[(&str, &str, &str, &[&str])]) {
+fn changes_are_told([here, there]: &[RespListener; 2], others: &[(&str, &str, &str, &[&str])]) {
     let mut writer = Client::to(here);
     let mut setup = Client::to(there);
     for client in [&mut writer, &mut setup] {

@@ -5,7 +5,7 @@ use super::*;
 /// Story: what can change while the node runs does, all of it or nothing, and counts at once.
 #[test]
 fn some_settings_change() {
-    let door = open(Settings::default());
+    let listener = open(Settings::default());
     let failed = |setting: &str, why: &str| {
         format!("-ERR CONFIG SET failed (possibly related to argument '{setting}') - {why}\r\n")
     };
@@ -13,7 +13,7 @@ fn some_settings_change() {
     let full = "-OOM command not allowed when used memory > 'maxmemory'.\r\n";
     // What takes no more memory is done without any.
     let freed = format!(":1\r\n:1\r\n$2000\r\n{}\r\n:100\r\n", "v".repeat(2_000));
-    let mut client = Client::to(&door);
+    let mut client = Client::to(&listener);
     client
         .says("CONFIG GET maxmemory", "*2\r\n$9\r\nmaxmemory\r\n$1\r\n0\r\n")
         .says("CONFIG SET maxmemory 1kb maxclients 1", "+OK\r\n")
@@ -26,7 +26,7 @@ fn some_settings_change() {
         .says("EXPIRE k 100\r\nPERSIST k\r\nGETEX k EX 100\r\nTTL k", &freed);
     assert!(client.asks("INFO memory").contains("maxmemory:1024\r\n"));
     assert!(client.asks("INFO clients").contains("maxclients:1\r\n"));
-    Client::to(&door).hears("-ERR max number of clients reached\r\n", "a second").is_closed();
+    Client::to(&listener).hears("-ERR max number of clients reached\r\n", "a second").is_closed();
     client
         .says("CONFIG SET MaxMemory 0 databases 2", &failed("databases", immutable))
         .says("SET k v", full)
@@ -53,14 +53,14 @@ fn some_settings_change() {
 /// Story: of what does not exist here it is said that there is none, in the shapes that Redis has.
 #[test]
 fn there_is_none_of_it() {
-    let door = open(Settings::default());
+    let listener = open(Settings::default());
     let not_yet = |what: &str| {
         format!(
             "-ERR '{what}' is not supported yet by Quorumor; COMMAND LIST lists the supported commands\r\n"
         )
     };
     let count = "-ERR count should be greater than or equal to -1\r\n";
-    let mut client = Client::to(&door);
+    let mut client = Client::to(&listener);
     client
         .says("CONFIG SET slowlog-log-slower-than -1", "+OK\r\n")
         .says("SLOWLOG GET\r\nSLOWLOG GET -1\r\nSLOWLOG LEN\r\nSLOWLOG RESET", "*0\r\n*0\r\n:0\r\n+OK\r\n")
@@ -85,8 +85,8 @@ fn there_is_none_of_it() {
         .says("COMMAND GETKEYS LMPOP 2 a b LEFT", "*2\r\n$1\r\na\r\n$1\r\nb\r\n");
     assert!(client.asks("LATENCY DOCTOR").contains("not recorded"));
     // The password is in no answer.
-    let door = with_password();
-    let mut guarded = Client::to(&door);
+    let listener = with_password();
+    let mut guarded = Client::to(&listener);
     guarded
         .says("AUTH secret", "+OK\r\n")
         .says("ACL LIST", "*1\r\n$27\r\nuser default on ~* &* +@all\r\n");
@@ -96,8 +96,8 @@ fn there_is_none_of_it() {
 /// and goes on; later waiting is not touched by that.
 #[test]
 fn whoever_waits_is_let_go() {
-    let door = open(Settings::default());
-    let (mut waiting, mut other) = (Client::to(&door), Client::to(&door));
+    let listener = open(Settings::default());
+    let (mut waiting, mut other) = (Client::to(&listener), Client::to(&listener));
     let id = waiting.asks("CLIENT INFO").split_once(' ').unwrap().0["id=".len()..].to_owned();
     waiting.says("SET k v", "+OK\r\n");
     other.says(&format!("CLIENT UNBLOCK {id}"), ":0\r\n");
@@ -124,8 +124,8 @@ fn whoever_waits_is_let_go() {
 /// is said.
 #[test]
 fn memory_is_told() {
-    let door = open(Settings::default());
-    let mut client = Client::to(&door);
+    let listener = open(Settings::default());
+    let mut client = Client::to(&listener);
     client.says("SET k v\r\nSET other v", "+OK\r\n+OK\r\n");
     let info = client.asks("INFO memory");
     let used = info.lines().find_map(|line| line.strip_prefix("used_memory:")).unwrap();
@@ -148,12 +148,12 @@ fn memory_is_told() {
 /// Story: numbers that are none, or too great, or negative where that makes no sense, change nothing.
 #[test]
 fn numbers_are_judged_as_in_redis() {
-    let door = open(Settings::default());
+    let listener = open(Settings::default());
     let not_integer = "-ERR value is not an integer or out of range\r\n";
     let not_float = "-ERR value is not a valid float\r\n";
     let expire = |command: &str| format!("-ERR invalid expire time in '{command}' command\r\n");
     let range = "-ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807\r\n";
-    let mut client = Client::to(&door);
+    let mut client = Client::to(&listener);
     client.says("MSET big 9223372036854775807 small -9223372036854775808 word abc", "+OK\r\n");
     for by in ["x", "1.0", "\"\"", "+1", "01", "-0", "\" 1\"", "9223372036854775808"] {
         client.says(&format!("INCRBY big {by}"), not_integer);

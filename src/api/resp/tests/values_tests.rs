@@ -6,7 +6,7 @@ use super::*;
 /// order is refused when it is queued, and an argument that makes no sense is answered in its place.
 #[test]
 fn transactions_are_one_write() {
-    let door = open(Settings::default());
+    let listener = open(Settings::default());
     let abort = "-EXECABORT Transaction discarded because of previous errors.\r\n";
     let strong = |what: &str, why: &str| {
         format!(
@@ -17,7 +17,7 @@ fn transactions_are_one_write() {
     let take = "gives an element to one client only, and two peers could pop it at the same time";
     let together =
         "makes several commands atomic, and another peer's writes could fall between them";
-    Client::to(&door)
+    Client::to(&listener)
         .says("MULTI\r\nSET k v\r\nGET k\r\nINCR n\r\nINCR k\r\nEXEC", "+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*4\r\n+OK\r\n$1\r\nv\r\n:1\r\n-ERR value is not an integer or out of range\r\n")
         .says("MULTI\r\nSET k w\r\nDISCARD\r\nGET k", "+OK\r\n+QUEUED\r\n+OK\r\n$1\r\nv\r\n")
         .says("MULTI\r\nRESET\r\nGET k", "+OK\r\n+RESET\r\n$1\r\nv\r\n")
@@ -36,37 +36,38 @@ fn transactions_are_one_write() {
 /// are that come in lines, whatever stands between them.
 #[test]
 fn pushes_in_a_pipeline_are_answered_one_by_one() {
-    let doors = [open(Settings::default()), open(Settings::default())];
+    let listeners = [open(Settings::default()), open(Settings::default())];
     let long = "x".repeat(1_025);
-    let mut dice = fastrand::Rng::with_seed(7);
+    let mut random = fastrand::Rng::with_seed(7);
     for round in 0..60 {
         let (mut requests, mut last) = (vec!["SET s v".to_owned()], String::new());
-        for number in 0..dice.usize(1..200) {
+        for number in 0..random.usize(1..200) {
             let push = ["RPUSH l", "LPUSH l", "rpush l", "RPUSH m", "RPUSH l y", "LPUSH s"];
-            let same = dice.u8(..) < 220 && !last.is_empty();
-            last = if same { last } else { dice.choice(push).unwrap().to_owned() };
-            let element = if dice.u8(..) < 3 { &long } else { &format!("{round}.{number}") };
+            let same = random.u8(..) < 220 && !last.is_empty();
+            last = if same { last } else { random.choice(push).unwrap().to_owned() };
+            let element = if random.u8(..) < 3 { &long } else { &format!("{round}.{number}") };
             requests.push(format!("{last} {element}"));
             let other = ["LLEN l", "CLIENT REPLY SKIP", "DEL l", "SET l v", "RPUSH", "GET s"];
-            requests.extend((dice.u8(..) < 9).then(|| dice.choice(other).unwrap().to_owned()));
+            requests.extend((random.u8(..) < 9).then(|| random.choice(other).unwrap().to_owned()));
         }
         let ends = ["LRANGE l 0 -1", "LRANGE m 0 -1", "QUORUMOR.STAMP", "FLUSHALL", "PING"];
         requests.extend(ends.map(str::to_owned));
         let in_lines: String = requests.iter().map(|line| format!("{line}\r\n")).collect();
         let in_bulks = requests.iter().flat_map(|it| beside_redis_tests::request(it)).collect();
-        let mut heard = doors.iter().zip([in_lines.into_bytes(), in_bulks]).map(|(door, sent)| {
-            let mut client = Client::to(door);
-            client.send(sent);
-            let mut lines = vec![client.line()];
-            while lines.last().is_some_and(|line| line != "+PONG") {
-                let line = client.line();
-                // Of a stamp all but who wrote it.
-                let stamp =
-                    line.split_once('@').and_then(|(at, dot)| Some((at, dot.split_once('#')?)));
-                lines.push(stamp.map_or(line.clone(), |(at, (_, seq))| format!("{at}#{seq}")));
-            }
-            lines
-        });
+        let mut heard =
+            listeners.iter().zip([in_lines.into_bytes(), in_bulks]).map(|(listener, sent)| {
+                let mut client = Client::to(listener);
+                client.send(sent);
+                let mut lines = vec![client.line()];
+                while lines.last().is_some_and(|line| line != "+PONG") {
+                    let line = client.line();
+                    // Of a stamp all but who wrote it.
+                    let stamp =
+                        line.split_once('@').and_then(|(at, dot)| Some((at, dot.split_once('#')?)));
+                    lines.push(stamp.map_or(line.clone(), |(at, (_, seq))| format!("{at}#{seq}")));
+                }
+                lines
+            });
         assert_eq!(heard.next(), heard.next(), "round {round}");
     }
 }
@@ -74,9 +75,9 @@ fn pushes_in_a_pipeline_are_answered_one_by_one() {
 /// Story: every kind of value comes and goes, and none is taken for another.
 #[test]
 fn values_have_kinds() {
-    let door = open(Settings::default());
+    let listener = open(Settings::default());
     let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
-    Client::to(&door)
+    Client::to(&listener)
         .says(
             "HSET h a 1 b 2\r\nHSET h a 3\r\nHGETALL h",
             ":2\r\n:0\r\n*4\r\n$1\r\na\r\n$1\r\n3\r\n$1\r\nb\r\n$1\r\n2\r\n",
@@ -132,7 +133,7 @@ fn writes_reach_the_peer() {
 /// Story: what could not travel to the peers is refused where it is written.
 #[test]
 fn writes_are_bounded() {
-    let door = open(Settings::default());
+    let listener = open(Settings::default());
     let long = "k".repeat(KEY_BYTES_MAX + 1);
     let refused = format!(
         "-ERR too large: the limit is {KEY_BYTES_MAX} bytes for a key, {VALUE_BYTES_MAX} for a \
@@ -143,7 +144,7 @@ fn writes_are_bounded() {
         "*5\r\n$4\r\nMSET\r\n$1\r\na\r\n$1\r\n1\r\n${}\r\n{long}\r\n$1\r\nv\r\n",
         long.len()
     );
-    let mut client = Client::to(&door);
+    let mut client = Client::to(&listener);
     client.send(set(&long)).hears(&refused, "SET").send(mset).hears(&refused, "MSET");
     client.says("EXISTS a", ":0\r\n");
     client.send(set(&long[1..])).hears("+OK\r\n", "the longest key");
@@ -159,14 +160,14 @@ fn writes_are_bounded() {
 fn a_get_never_sees_half_of_a_write() {
     const WRITES: usize = 40_000;
     let node = node(Vec::new());
-    let door = open_at(&node, Settings::default());
+    let listener = open_at(&node, Settings::default());
     let writer = std::thread::spawn(move || {
         for _ in 0..WRITES {
             node.enter().set(b"key", b"v");
             node.enter().delete(&[b"key"]);
         }
     });
-    let mut client = Client::to(&door);
+    let mut client = Client::to(&listener);
     while !writer.is_finished() {
         client.send("GET key\r\n".repeat(100));
         let mut lines = 0;

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use crate::protocol::command::operation::{
-    Answer, Desk, Expiry, Refused, TEXT_BYTES_MAX, integer, write_text,
+    Answer, Execution, Expiry, Refused, TEXT_BYTES_MAX, integer, write_text,
 };
 use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
@@ -44,7 +44,7 @@ fn bit(text: &[u8], at: usize) -> bool {
 }
 
 /// `BITOP AND|OR|XOR|NOT destination key [key ...]`.
-pub(in crate::protocol::command) fn bitop(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn bitop(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     let combine: fn(u8, u8) -> u8 = match &it.word(1).to_ascii_lowercase()[..] {
         b"and" => |one, other| one & other,
         b"or" => |one, other| one | other,
@@ -56,9 +56,9 @@ pub(in crate::protocol::command) fn bitop(desk: &mut Desk<'_>, it: &Asked<'_>) -
         _ => return Err(Refused::Syntax.into()),
     };
     let mut result =
-        desk.look_for(&it.word(3), Kind::Text, |it| it.text().unwrap_or_default().into_owned())?;
+        cx.look_for(&it.word(3), Kind::Text, |it| it.text().unwrap_or_default().into_owned())?;
     for key in it.words(4) {
-        desk.look_for(&key, Kind::Text, |shown| {
+        cx.look_for(&key, Kind::Text, |shown| {
             let text = shown.text().unwrap_or_default();
             result.resize(result.len().max(text.len()), 0);
             let padded = text.iter().copied().chain(std::iter::repeat(0));
@@ -69,19 +69,19 @@ pub(in crate::protocol::command) fn bitop(desk: &mut Desk<'_>, it: &Asked<'_>) -
         result.iter_mut().for_each(|byte| *byte = !*byte);
     }
     match result.is_empty() {
-        true => drop(desk.delete(&it.word(2))),
-        false => write_text(desk, &it.word(2), &result, Expiry::None),
+        true => drop(cx.delete(&it.word(2))),
+        false => write_text(cx, &it.word(2), &result, Expiry::None),
     }
     Ok(Answer::count(result.len()))
 }
 
 /// `BITPOS key bit [start [end [BYTE|BIT]]]`.
-pub(in crate::protocol::command) fn bitpos(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn bitpos(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     let wanted = match it.integer(2)? {
         number @ (0 | 1) => number == 1,
         _ => return Err(Misread::Text("ERR The bit argument must be 1 or 0.")),
     };
-    desk.look_for(&it.word(1), Kind::Text, |shown| {
+    cx.look_for(&it.word(1), Kind::Text, |shown| {
         let Some(text) = shown.text() else { return Ok(Answer::Integer(-i64::from(wanted))) };
         if it.len() > 6 {
             return Err(Refused::Syntax.into());
@@ -209,7 +209,7 @@ fn accesses(it: &Asked<'_>) -> Result<Vec<(Bitfield, Access, Overflow)>, Misread
 }
 
 /// `BITFIELD` and `BITFIELD_RO`.
-pub(in crate::protocol::command) fn bitfield(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn bitfield(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     let (key, all) = (it.word(1), accesses(it)?);
     let writes = all.iter().filter(|(_, access, _)| *access != Access::Get);
     let length =
@@ -219,7 +219,7 @@ pub(in crate::protocol::command) fn bitfield(desk: &mut Desk<'_>, it: &Asked<'_>
     } else if length > TEXT_BYTES_MAX {
         return Err(Refused::TooLong.into());
     }
-    let (answers, changed) = desk.look_for(&key, Kind::Text, |shown| {
+    let (answers, changed) = cx.look_for(&key, Kind::Text, |shown| {
         let before = shown.text().unwrap_or_default();
         let mut text = Cow::Borrowed(&*before);
         if text.len() < length {
@@ -232,8 +232,8 @@ pub(in crate::protocol::command) fn bitfield(desk: &mut Desk<'_>, it: &Asked<'_>
         (answers, (length > 0 && *text != *before).then(|| text.into_owned()))
     })?;
     if let Some(text) = changed {
-        desk.name_events("setbit", "");
-        write_text(desk, &key, &text, Expiry::Keep);
+        cx.name_events("setbit", "");
+        write_text(cx, &key, &text, Expiry::Keep);
     }
     Ok(Answer::Array(answers))
 }

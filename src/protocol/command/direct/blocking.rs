@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{operate, sorted};
 use crate::protocol::command::context::Blocked;
 use crate::protocol::command::operation::{
-    Answer, Desk, End, Lists, Mode, Moment, Operation, Refused, Sorted, float,
+    Answer, End, Execution, Lists, Mode, Moment, Operation, Refused, Sorted, float,
 };
 use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Call, Flags, Kept, Misread, end_at, list_pop_at};
@@ -17,7 +17,7 @@ use crate::protocol::model::time::WallTime;
 use crate::protocol::store::{Kind, Store};
 
 /// Tries the commands of waiting clients one after the other, on changes that are then thrown away.
-pub(crate) struct Rehearsal<'a>(Desk<'a>);
+pub(crate) struct Rehearsal<'a>(Execution<'a>);
 
 /// What a waiting command would do now.
 pub(crate) enum Readiness {
@@ -31,37 +31,37 @@ pub(crate) enum Readiness {
 
 impl<'a> Rehearsal<'a> {
     pub(crate) fn new(store: &'a Store, wall: WallTime) -> Self {
-        let mut desk = Desk::new(
+        let mut cx = Execution::new(
             store.reader(),
             Some(store),
             Moment { wall, dice: 0 },
             Mode::Strong,
             Origin(0).into(),
         );
-        desk.context.may_block = true;
-        desk.stage();
-        Self(desk)
+        cx.context.may_block = true;
+        cx.stage();
+        Self(cx)
     }
 
     pub(crate) fn attempt(&mut self, database: Database, command: &Kept) -> Readiness {
-        let (desk, arguments) = (&mut self.0, command.arguments());
+        let (cx, arguments) = (&mut self.0, command.arguments());
         let Some(call) =
             Call::new(arguments).ok().filter(|call| call.command.flags.has(Flags::BLOCKING))
         else {
             return Readiness::Ready;
         };
-        desk.context.database = database;
+        cx.context.database = database;
         let kind = match call.command.name.as_bytes() {
             [b'x', ..] => None,
             [b'b', b'z', ..] => Some(Kind::Sorted),
             _ => Some(Kind::List),
         };
         // As in Redis, a value of another type does not wake a pop.
-        if kind.is_some() && !call.keys().into_iter().flatten().any(|key| desk.kind(key) == kind) {
+        if kind.is_some() && !call.keys().into_iter().flatten().any(|key| cx.kind(key) == kind) {
             return Readiness::Empty;
         }
-        super::perform(desk, arguments);
-        match desk.effects.blocked.take() {
+        super::perform(cx, arguments);
+        match cx.effects.blocked.take() {
             Some(_) => Readiness::Blocked,
             None => Readiness::Ready,
         }
@@ -70,7 +70,7 @@ impl<'a> Rehearsal<'a> {
     /// Whether a key, given by its stored name, would be gone by now.
     pub(crate) fn is_absent(&mut self, stored: &[u8]) -> bool {
         let (database, name) = Database::split(stored);
-        self.0.within(database, |desk| desk.kind(name).is_none())
+        self.0.within(database, |cx| cx.kind(name).is_none())
     }
 
     pub(crate) fn has_written(&self) -> bool {
@@ -92,79 +92,79 @@ fn timeout(it: &Asked<'_>, at: usize) -> Result<Duration, Misread> {
 }
 
 /// Asks the client to wait if the command found nothing. In a transaction or script it returns its nil.
-pub(super) fn block_on_nil(desk: &mut Desk<'_>, answer: Answer, blocked: Blocked) -> Answer {
-    if desk.context.may_block && matches!(answer, Answer::Nil | Answer::NilArray) {
-        desk.effects.blocked = Some(blocked);
+pub(super) fn block_on_nil(cx: &mut Execution<'_>, answer: Answer, blocked: Blocked) -> Answer {
+    if cx.context.may_block && matches!(answer, Answer::Nil | Answer::NilArray) {
+        cx.effects.blocked = Some(blocked);
     }
     answer
 }
 
-fn or_block(desk: &mut Desk<'_>, answer: Answer, timeout: Duration) -> Done {
-    Ok(block_on_nil(desk, answer, Blocked { timeout, resolved: Vec::new() }))
+fn or_block(cx: &mut Execution<'_>, answer: Answer, timeout: Duration) -> Done {
+    Ok(block_on_nil(cx, answer, Blocked { timeout, resolved: Vec::new() }))
 }
 
 /// `key [key ...] timeout`: pops from the first key that exists, and answers that key before the element.
-fn pop_first(desk: &mut Desk<'_>, it: &Asked<'_>, kind: Kind, from_front: bool) -> Done {
+fn pop_first(cx: &mut Execution<'_>, it: &Asked<'_>, kind: Kind, from_front: bool) -> Done {
     let timeout = timeout(it, it.len() - 1)?;
     for key in (1..it.len() - 1).map(|at| it.word(at)) {
-        if desk.look_for(&key, kind, |shown| shown.kind().is_some())? {
+        if cx.look_for(&key, kind, |shown| shown.kind().is_some())? {
             let (end, count) = (if from_front { End::Left } else { End::Right }, None);
             let pop = match kind {
                 Kind::List => Operation::Lists(Lists::Pop { key, end, count }),
                 _ => Operation::Sorted(Sorted::Pop { key, greatest: !from_front, count }),
             };
-            let popped = match operate(desk, &pop)? {
+            let popped = match operate(cx, &pop)? {
                 Answer::Array(member_and_score) => member_and_score,
                 element => vec![element],
             };
             return Ok(Answer::Array([Answer::bulk(key)].into_iter().chain(popped).collect()));
         }
     }
-    or_block(desk, Answer::NilArray, timeout)
+    or_block(cx, Answer::NilArray, timeout)
 }
 
-pub(in crate::protocol::command) fn blpop(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
-    pop_first(desk, it, Kind::List, true)
+pub(in crate::protocol::command) fn blpop(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
+    pop_first(cx, it, Kind::List, true)
 }
 
-pub(in crate::protocol::command) fn brpop(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
-    pop_first(desk, it, Kind::List, false)
+pub(in crate::protocol::command) fn brpop(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
+    pop_first(cx, it, Kind::List, false)
 }
 
-pub(in crate::protocol::command) fn bzpopmin(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
-    pop_first(desk, it, Kind::Sorted, true)
+pub(in crate::protocol::command) fn bzpopmin(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
+    pop_first(cx, it, Kind::Sorted, true)
 }
 
-pub(in crate::protocol::command) fn bzpopmax(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
-    pop_first(desk, it, Kind::Sorted, false)
+pub(in crate::protocol::command) fn bzpopmax(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
+    pop_first(cx, it, Kind::Sorted, false)
 }
 
-fn move_element(desk: &mut Desk<'_>, it: &Asked<'_>, from_end: End, to_end: End) -> Done {
+fn move_element(cx: &mut Execution<'_>, it: &Asked<'_>, from_end: End, to_end: End) -> Done {
     let timeout = timeout(it, it.len() - 1)?;
     let moved = operate(
-        desk,
+        cx,
         &Operation::Lists(Lists::Move { from: it.word(1), to: it.word(2), from_end, to_end }),
     )?;
-    or_block(desk, moved, timeout)
+    or_block(cx, moved, timeout)
 }
 
-pub(in crate::protocol::command) fn blmove(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
-    move_element(desk, it, end_at(it, 3)?, end_at(it, 4)?)
+pub(in crate::protocol::command) fn blmove(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
+    move_element(cx, it, end_at(it, 3)?, end_at(it, 4)?)
 }
 
-pub(in crate::protocol::command) fn brpoplpush(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
-    move_element(desk, it, End::Right, End::Left)
+pub(in crate::protocol::command) fn brpoplpush(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
+    move_element(cx, it, End::Right, End::Left)
 }
 
-pub(in crate::protocol::command) fn blmpop(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn blmpop(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     let (pop, timeout) = (list_pop_at(it, 2)?, timeout(it, 1)?);
-    let popped = operate(desk, &pop)?;
-    or_block(desk, popped, timeout)
+    let popped = operate(cx, &pop)?;
+    or_block(cx, popped, timeout)
 }
 
-pub(in crate::protocol::command) fn bzmpop(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn bzmpop(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     let (keys, next) = it.counted_keys(2)?.ok_or(Refused::Syntax)?;
     let (pop, timeout) = (sorted::Pop::parse(it, next)?, timeout(it, 1)?);
-    let popped = pop.first_of(desk, &keys)?;
-    or_block(desk, popped, timeout)
+    let popped = pop.first_of(cx, &keys)?;
+    or_block(cx, popped, timeout)
 }

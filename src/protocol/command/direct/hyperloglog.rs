@@ -3,7 +3,7 @@
 //! The hash and the encodings are part of that format and cannot come from a library that may change them.
 //! The estimator is from Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017).
 
-use crate::protocol::command::operation::{Answer, Desk, Expiry, Word, write_text};
+use crate::protocol::command::operation::{Answer, Argument, Execution, Expiry, write_text};
 use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
 use crate::protocol::store::Kind;
@@ -26,10 +26,10 @@ struct Sketch(Vec<u8>);
 
 impl Sketch {
     /// The union of the sketches at `keys`.
-    fn union(desk: &Desk<'_>, keys: &[Word<'_>]) -> Result<Self, Misread> {
+    fn union(cx: &Execution<'_>, keys: &[Argument<'_>]) -> Result<Self, Misread> {
         let mut sketch = Self(vec![0; REGISTERS]);
         for key in keys {
-            desk.look_for(key, Kind::Text, |shown| {
+            cx.look_for(key, Kind::Text, |shown| {
                 shown.text().map_or(Ok(()), |text| sketch.merge(&text))
             })??;
         }
@@ -167,27 +167,27 @@ fn murmur64a(bytes: &[u8]) -> u64 {
     fold(fold(hash).wrapping_mul(FACTOR))
 }
 
-fn store(desk: &mut Desk<'_>, key: &[u8], sketch: &Sketch) {
-    desk.name_events("pfadd", "");
-    write_text(desk, key, &sketch.encode(), Expiry::Keep);
+fn store(cx: &mut Execution<'_>, key: &[u8], sketch: &Sketch) {
+    cx.name_events("pfadd", "");
+    write_text(cx, key, &sketch.encode(), Expiry::Keep);
 }
 
-pub(in crate::protocol::command) fn pfadd(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn pfadd(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     let key = it.word(1);
-    let (mut sketch, mut is_changed) = (Sketch::union(desk, &[key])?, desk.kind(&key).is_none());
+    let (mut sketch, mut is_changed) = (Sketch::union(cx, &[key])?, cx.kind(&key).is_none());
     it.words(2).iter().for_each(|element| is_changed |= sketch.add(element));
     if is_changed {
-        store(desk, &key, &sketch);
+        store(cx, &key, &sketch);
     }
     Ok(Answer::flag(is_changed))
 }
 
-pub(in crate::protocol::command) fn pfcount(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
-    Ok(Answer::Integer(Sketch::union(desk, &it.words(1))?.estimate()))
+pub(in crate::protocol::command) fn pfcount(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
+    Ok(Answer::Integer(Sketch::union(cx, &it.words(1))?.estimate()))
 }
 
-pub(in crate::protocol::command) fn pfmerge(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
-    let sketch = Sketch::union(desk, &it.words(1))?;
-    store(desk, &it.word(1), &sketch);
+pub(in crate::protocol::command) fn pfmerge(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
+    let sketch = Sketch::union(cx, &it.words(1))?;
+    store(cx, &it.word(1), &sketch);
     Ok(Answer::Ok)
 }

@@ -1,6 +1,6 @@
 //! Commands on keys that involve databases.
 
-use crate::protocol::command::operation::{Answer, Desk, Refused, Snapshot};
+use crate::protocol::command::operation::{Answer, Execution, Refused, Snapshot};
 use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
 use crate::protocol::model::database::Database;
@@ -15,9 +15,9 @@ pub(in crate::protocol::command) fn database_at(
 }
 
 /// `COPY source destination [DB index] [REPLACE]`.
-pub(in crate::protocol::command) fn copy(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn copy(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     let (from, to) = (it.word(1), it.word(2));
-    let (mut target, mut replace, mut at) = (desk.context.database, false, 3);
+    let (mut target, mut replace, mut at) = (cx.context.database, false, 3);
     while at < it.len() {
         if it.is(at, "replace") {
             replace = true;
@@ -29,40 +29,40 @@ pub(in crate::protocol::command) fn copy(desk: &mut Desk<'_>, it: &Asked<'_>) ->
         }
         at += 1;
     }
-    if (target, to) == (desk.context.database, from) {
+    if (target, to) == (cx.context.database, from) {
         return Err(Refused::SameKey.into());
     }
     let is_copied =
-        desk.kind(&from).is_some() && (replace || desk.within(target, |it| it.kind(&to).is_none()));
+        cx.kind(&from).is_some() && (replace || cx.within(target, |it| it.kind(&to).is_none()));
     if is_copied {
-        let value = Snapshot::of(desk, &from);
-        desk.within(target, |desk| value.write(desk, &to, "copy_to"));
+        let value = Snapshot::of(cx, &from);
+        cx.within(target, |cx| value.write(cx, &to, "copy_to"));
     }
     Ok(Answer::flag(is_copied))
 }
 
 /// `MOVE key index`.
-pub(in crate::protocol::command) fn move_key(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn move_key(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     let (key, target) = (it.word(1), database_at(it, 2)?);
-    if target == desk.context.database {
+    if target == cx.context.database {
         return Err(Refused::SameKey.into());
     }
-    let is_moved = desk.kind(&key).is_some() && desk.within(target, |it| it.kind(&key).is_none());
+    let is_moved = cx.kind(&key).is_some() && cx.within(target, |it| it.kind(&key).is_none());
     if is_moved {
-        let value = Snapshot::of(desk, &key);
-        desk.name_events("", "move_from");
-        desk.delete(&key);
-        desk.within(target, |desk| value.write(desk, &key, "move_to"));
+        let value = Snapshot::of(cx, &key);
+        cx.name_events("", "move_from");
+        cx.delete(&key);
+        cx.within(target, |cx| value.write(cx, &key, "move_to"));
     }
     Ok(Answer::flag(is_moved))
 }
 
 /// `FLUSHDB [ASYNC|SYNC]`.
-pub(in crate::protocol::command) fn flushdb(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn flushdb(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     if it.len() > 2 || it.len() == 2 && !it.is(1, "sync") && !it.is(1, "async") {
         return Err(Refused::Syntax.into());
     }
-    let database = desk.context.database;
-    desk.flush(|key| Database::of(key) == database);
+    let database = cx.context.database;
+    cx.flush(|key| Database::of(key) == database);
     Ok(Answer::Ok)
 }

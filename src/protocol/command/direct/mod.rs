@@ -13,22 +13,22 @@ pub(super) mod streams;
 
 use serde::{Deserialize, Serialize};
 
-use super::operation::{Answer, Desk, Operation, Why, Word, perform_allowed};
+use super::operation::{Answer, Argument, Execution, Operation, Why, perform_allowed};
 use super::parse::Done;
 use super::parse::{Arguments, Asked, Call, Command, Flags, Kept, Misread, Run, served};
 
 /// A command's name and arguments.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(crate) struct Words<'a>(#[serde(borrow)] pub(crate) Vec<Word<'a>>);
+pub(crate) struct ArgumentList<'a>(#[serde(borrow)] pub(crate) Vec<Argument<'a>>);
 
-impl<'a> From<Arguments<'a>> for Words<'a> {
+impl<'a> From<Arguments<'a>> for ArgumentList<'a> {
     fn from(arguments: Arguments<'a>) -> Self {
-        Self(arguments.iter().map(Word).collect())
+        Self(arguments.iter().map(Argument).collect())
     }
 }
 
-impl<'a> Words<'a> {
+impl<'a> ArgumentList<'a> {
     fn command(&self) -> Option<&'static Command> {
         let command = served(self.0.first()?)?;
         self.0.get(1).and_then(|name| command.subcommand(name)).or(Some(command))
@@ -44,7 +44,7 @@ impl<'a> Words<'a> {
     }
 
     pub(crate) fn is_flush(&self) -> bool {
-        let is_option = |word: &Word<'_>| {
+        let is_option = |word: &Argument<'_>| {
             word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async")
         };
         self.0.len() <= 2
@@ -61,29 +61,29 @@ impl<'a> Words<'a> {
     }
 
     /// The keys that it names; none if its arguments are invalid.
-    pub(crate) fn keys(&self) -> Vec<Word<'a>> {
+    pub(crate) fn keys(&self) -> Vec<Argument<'a>> {
         let kept = self.kept();
         let positions = Call::new(kept.arguments()).ok().and_then(|call| call.key_positions());
         positions.into_iter().flatten().filter_map(|at| self.0.get(at).copied()).collect()
     }
 
-    pub(super) fn perform(&self, desk: &mut Desk<'_>) -> Answer {
-        perform(desk, self.kept().arguments())
+    pub(super) fn perform(&self, cx: &mut Execution<'_>) -> Answer {
+        perform(cx, self.kept().arguments())
     }
 }
 
 /// Performs a command whatever the mode says about it.
-fn perform(desk: &mut Desk<'_>, arguments: Arguments<'_>) -> Answer {
+fn perform(cx: &mut Execution<'_>, arguments: Arguments<'_>) -> Answer {
     let Ok(Call { command: command @ Command { run: Some(Run::Direct(run)), .. }, .. }) =
         Call::new(arguments)
     else {
         return Answer::Misread(b"ERR this node cannot execute the command; upgrade it".to_vec());
     };
     if command.flags.has(Flags::WRITE) {
-        desk.stage();
+        cx.stage();
     }
-    desk.name_events("", "");
-    match run.0(desk, &Asked { arguments, now: desk.now() }) {
+    cx.name_events("", "");
+    match run.0(cx, &Asked { arguments, now: cx.now() }) {
         Ok(answer) => answer,
         Err(Misread::Refused(refused)) => refused.into(),
         Err(misread) => Answer::Misread(misread.text(command.name)),
@@ -99,8 +99,8 @@ pub(crate) fn needs_strong(what: &str) -> String {
 }
 
 /// Performs an operation as part of a command.
-fn operate(desk: &mut Desk<'_>, operation: &Operation<'_>) -> Done {
-    match perform_allowed(desk, operation)? {
+fn operate(cx: &mut Execution<'_>, operation: &Operation<'_>) -> Done {
+    match perform_allowed(cx, operation)? {
         Answer::Refused(refused) => Err(refused.into()),
         answer => Ok(answer),
     }

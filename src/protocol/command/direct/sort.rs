@@ -2,7 +2,7 @@
 
 use crate::protocol::command::change::REPLACED;
 use crate::protocol::command::operation::{
-    ANSWER_BYTES_MAX, Answer, Desk, Refused, Word, range_end,
+    ANSWER_BYTES_MAX, Answer, Argument, Execution, Refused, range_end,
 };
 use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
@@ -12,10 +12,10 @@ use crate::protocol::store::{Kind, Order};
 
 #[derive(Default)]
 struct Options<'a> {
-    by: Option<Word<'a>>,
-    get: Vec<Word<'a>>,
+    by: Option<Argument<'a>>,
+    get: Vec<Argument<'a>>,
     limit: Option<(i64, i64)>,
-    store: Option<Word<'a>>,
+    store: Option<Argument<'a>>,
     is_descending: bool,
     is_alpha: bool,
     /// `BY` with a pattern that names no keys.
@@ -66,7 +66,7 @@ impl<'a> Options<'a> {
 }
 
 /// The string or hash field that `pattern` names for an element.
-fn look_up(desk: &Desk<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8>> {
+fn look_up(cx: &Execution<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8>> {
     if pattern == b"#" {
         return Some(element.to_vec());
     }
@@ -74,7 +74,7 @@ fn look_up(desk: &Desk<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8>> {
     let rest = &pattern[star + 1..];
     let arrow = memchr::memmem::find(rest, b"->").filter(|at| at + 2 < rest.len());
     let key = [&pattern[..star], element, &rest[..arrow.unwrap_or(rest.len())]].concat();
-    desk.look(&key, |shown| match (shown.kind()?, arrow) {
+    cx.look(&key, |shown| match (shown.kind()?, arrow) {
         (Kind::Text, None) => shown.text().map(|text| text.into_owned()),
         (Kind::Hash, Some(at)) => {
             shown.value(&role::hash_field(&rest[at + 2..])).map(<[u8]>::to_vec)
@@ -83,8 +83,8 @@ fn look_up(desk: &Desk<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8>> {
     })
 }
 
-fn elements(desk: &Desk<'_>, key: &[u8]) -> Result<Vec<Vec<u8>>, Refused> {
-    desk.look(key, |shown| match shown.kind() {
+fn elements(cx: &Execution<'_>, key: &[u8]) -> Result<Vec<Vec<u8>>, Refused> {
+    cx.look(key, |shown| match shown.kind() {
         None => Ok(Vec::new()),
         Some(Kind::List) => Ok(shown.elements().map(|(_, element)| element.to_vec()).collect()),
         Some(Kind::Set) => Ok(shown.members().map(<[u8]>::to_vec).collect()),
@@ -98,14 +98,14 @@ fn elements(desk: &Desk<'_>, key: &[u8]) -> Result<Vec<Vec<u8>>, Refused> {
 }
 
 fn sorted(
-    desk: &Desk<'_>,
+    cx: &Execution<'_>,
     elements: Vec<Vec<u8>>,
     options: &Options<'_>,
 ) -> Result<Vec<Vec<u8>>, Misread> {
     let pattern = options.by.map_or(&b"#"[..], |by| by.0);
     let (mut weighed, mut bytes) = (Vec::with_capacity(elements.len()), 0);
     for element in elements {
-        let (number, text) = match look_up(desk, pattern, &element) {
+        let (number, text) = match look_up(cx, pattern, &element) {
             Some(weight) if !options.is_alpha => {
                 let number = range_end(&weight).filter(|it| !it.is_nan());
                 (
@@ -129,12 +129,12 @@ fn sorted(
     Ok(weighed.into_iter().map(|(.., element)| element).collect())
 }
 
-pub(in crate::protocol::command) fn sort(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
-    let options = Options::parse(it, desk.context.slots.is_some())?;
-    let mut elements = elements(desk, &it.word(1))?;
+pub(in crate::protocol::command) fn sort(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
+    let options = Options::parse(it, cx.context.slots.is_some())?;
+    let mut elements = elements(cx, &it.word(1))?;
     if !options.keeps_order {
-        elements = sorted(desk, elements, &options)?;
-    } else if desk.kind(&it.word(1)) == Some(Kind::Set) {
+        elements = sorted(cx, elements, &options)?;
+    } else if cx.kind(&it.word(1)) == Some(Kind::Set) {
         elements.sort_unstable();
     }
     if options.is_descending {
@@ -145,17 +145,17 @@ pub(in crate::protocol::command) fn sort(desk: &mut Desk<'_>, it: &Asked<'_>) ->
         .iter()
         .skip(usize::try_from(offset).unwrap_or(0))
         .take(usize::try_from(count).unwrap_or(usize::MAX));
-    let patterns = if options.get.is_empty() { &[Word(b"#")] } else { &options.get[..] };
+    let patterns = if options.get.is_empty() { &[Argument(b"#")] } else { &options.get[..] };
     let values =
-        page.flat_map(|element| patterns.iter().map(|pattern| look_up(desk, pattern, element)));
+        page.flat_map(|element| patterns.iter().map(|pattern| look_up(cx, pattern, element)));
     let answer =
         Answer::several(Answer::Array, values.map(|value| value.map_or(Answer::Nil, Answer::Bulk)));
     let (Some(key), Answer::Array(values)) = (options.store, &answer) else { return Ok(answer) };
-    desk.name_events("sortstore", REPLACED);
-    desk.clear(&key, !values.is_empty());
+    cx.name_events("sortstore", REPLACED);
+    cx.clear(&key, !values.is_empty());
     for (index, value) in (0..).zip(values) {
-        let field = role::list_field(Place { number: 0, origin: desk.origin(), index });
-        desk.put(
+        let field = role::list_field(Place { number: 0, origin: cx.origin(), index });
+        cx.put(
             &key,
             field,
             Content::from(if let Answer::Bulk(bytes) = value { &bytes[..] } else { b"" }),

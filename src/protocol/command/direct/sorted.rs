@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::operate;
 use crate::protocol::command::change::REPLACED;
 use crate::protocol::command::operation::{
-    Answer, Combine, Desk, Operation, Refused, Sorted, Word, exact_score,
+    Answer, Argument, Combine, Execution, Operation, Refused, Sorted, exact_score,
 };
 use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
@@ -43,10 +43,10 @@ impl Pop {
         Ok(Self { greatest: it.is(at, "max"), count: it.pop_count(at + 1)? })
     }
 
-    pub(super) fn first_of(&self, desk: &mut Desk<'_>, keys: &[Word<'_>]) -> Done {
+    pub(super) fn first_of(&self, cx: &mut Execution<'_>, keys: &[Argument<'_>]) -> Done {
         for &key in keys {
             let pop = Sorted::Pop { key, greatest: self.greatest, count: Some(self.count) };
-            if let Answer::Pairs(flat) = operate(desk, &Operation::Sorted(pop))?
+            if let Answer::Pairs(flat) = operate(cx, &Operation::Sorted(pop))?
                 && !flat.is_empty()
             {
                 let pairs = flat.chunks(2).map(|pair| Answer::Array(pair.to_vec()));
@@ -125,14 +125,14 @@ fn score_in(shown: Shown<'_>, member: &[u8]) -> Option<f64> {
 
 /// The combination of `sources`, each with its weight, by name.
 fn combined(
-    desk: &Desk<'_>,
-    sources: &[(Word<'_>, f64)],
+    cx: &Execution<'_>,
+    sources: &[(Argument<'_>, f64)],
     how: Combine,
     options: &Options,
 ) -> BTreeMap<Vec<u8>, f64> {
     let mut scores = BTreeMap::new();
     for (at, (key, weight)) in sources.iter().enumerate() {
-        desk.look(key, |shown| match how {
+        cx.look(key, |shown| match how {
             _ if at == 0 || how == Combine::Union => members(shown).for_each(|(member, score)| {
                 let score = zero_if_nan(score * weight);
                 let total = scores.entry(member.to_vec());
@@ -151,7 +151,7 @@ fn combined(
     scores
 }
 
-fn combine(desk: &mut Desk<'_>, it: &Asked<'_>, how: Combine, output: Output) -> Done {
+fn combine(cx: &mut Execution<'_>, it: &Asked<'_>, how: Combine, output: Output) -> Done {
     let first = if output == Output::Stored { 3 } else { 2 };
     let Some(count) = usize::try_from(it.integer(first - 1)?).ok().filter(|count| *count > 0)
     else {
@@ -163,8 +163,8 @@ fn combine(desk: &mut Desk<'_>, it: &Asked<'_>, how: Combine, output: Output) ->
     if count > it.len() - first {
         return Err(Refused::Syntax.into());
     }
-    let size = |key: &Word<'_>| {
-        desk.look(key, |shown| match shown.kind() {
+    let size = |key: &Argument<'_>| {
+        cx.look(key, |shown| match shown.kind() {
             None | Some(Kind::Sorted) => Ok(shown.count_of(Kind::Sorted)),
             Some(Kind::Set) => Ok(shown.set_size()),
             Some(_) => Err(Refused::WrongKind),
@@ -178,13 +178,13 @@ fn combine(desk: &mut Desk<'_>, it: &Asked<'_>, how: Combine, output: Output) ->
         // Redis adds scores in this order, and an intersection starts with its smallest set.
         sources.sort_by_cached_key(|(key, _)| size(key).unwrap_or(0));
     }
-    let scores = combined(desk, &sources, how, &options);
+    let scores = combined(cx, &sources, how, &options);
     Ok(match output {
         Output::Count if options.limit > 0 => {
             Answer::count(scores.len().min(options.limit as usize))
         }
         Output::Count => Answer::count(scores.len()),
-        Output::Stored => store(desk, &it.word(1), &scores, how),
+        Output::Stored => store(cx, &it.word(1), &scores, how),
         Output::Members => {
             let mut ranked: Vec<_> =
                 scores.into_iter().map(|(member, score)| (member, score + 0.0)).collect();
@@ -198,22 +198,27 @@ fn combine(desk: &mut Desk<'_>, it: &Asked<'_>, how: Combine, output: Output) ->
     })
 }
 
-fn store(desk: &mut Desk<'_>, key: &[u8], scores: &BTreeMap<Vec<u8>, f64>, how: Combine) -> Answer {
+fn store(
+    cx: &mut Execution<'_>,
+    key: &[u8],
+    scores: &BTreeMap<Vec<u8>, f64>,
+    how: Combine,
+) -> Answer {
     let event = match how {
         Combine::Union => "zunionstore",
         Combine::Inter => "zinterstore",
         Combine::Diff => "zdiffstore",
     };
-    desk.name_events(event, REPLACED);
-    desk.clear(key, !scores.is_empty());
+    cx.name_events(event, REPLACED);
+    cx.clear(key, !scores.is_empty());
     for (member, score) in scores {
-        desk.put(key, role::sorted_field(member), Content::from(&role::score_value(*score)[..]));
+        cx.put(key, role::sorted_field(member), Content::from(&role::score_value(*score)[..]));
     }
     Answer::count(scores.len())
 }
 
 /// `ZUNION`, `ZINTER`, `ZDIFF`, their `STORE` forms, and `ZINTERCARD`.
-pub(in crate::protocol::command) fn combination(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn combination(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     let name = it.word(0).to_ascii_lowercase();
     let how = match name.get(1) {
         Some(b'u') => Combine::Union,
@@ -225,10 +230,10 @@ pub(in crate::protocol::command) fn combination(desk: &mut Desk<'_>, it: &Asked<
         () if name.ends_with(b"card") => Output::Count,
         () => Output::Members,
     };
-    combine(desk, it, how, output)
+    combine(cx, it, how, output)
 }
 
-pub(in crate::protocol::command) fn zmpop(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn zmpop(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     let (keys, next) = it.counted_keys(1)?.ok_or(Refused::Syntax)?;
-    Pop::parse(it, next)?.first_of(desk, &keys)
+    Pop::parse(it, next)?.first_of(cx, &keys)
 }

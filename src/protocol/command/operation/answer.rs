@@ -1,6 +1,6 @@
 //! What a client is told.
 //!
-//! An [`Answer`] is a value of its own: the door writes it in either version of the Redis protocol,
+//! An [`Answer`] is a value of its own: the listener writes it in either version of the Redis protocol,
 //! a program that embeds a peer matches on it, and the replicated log may carry it. [`Refused`] has
 //! Redis' own text where Redis has the case, because clients look into it.
 

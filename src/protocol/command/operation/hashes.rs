@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::desk::{Desk, fits};
+use super::execution::{Execution, fits};
 use super::part::Part;
-use super::{Answer, Refused, Why, Word, part};
+use super::{Answer, Argument, Refused, Why, part};
 use crate::protocol::model::cell::Content;
 use crate::protocol::model::number::{NoSum, integer};
 use crate::protocol::model::{number, role};
@@ -14,31 +14,31 @@ use crate::protocol::store::{Kind, Order, Shown};
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each is the command of that name, its fields are its arguments")]
 pub enum Hash<'a> {
-    Set(#[serde(borrow)] Word<'a>, Vec<(Word<'a>, Word<'a>)>),
+    Set(#[serde(borrow)] Argument<'a>, Vec<(Argument<'a>, Argument<'a>)>),
     /// HMSET, which answers less.
-    SetMany(#[serde(borrow)] Word<'a>, Vec<(Word<'a>, Word<'a>)>),
+    SetMany(#[serde(borrow)] Argument<'a>, Vec<(Argument<'a>, Argument<'a>)>),
     /// HSETNX.
-    SetAbsent(#[serde(borrow)] Word<'a>, Word<'a>, Word<'a>),
-    Get(#[serde(borrow)] Word<'a>, Word<'a>),
-    GetMany(#[serde(borrow)] Word<'a>, Vec<Word<'a>>),
-    Delete(#[serde(borrow)] Word<'a>, Vec<Word<'a>>),
-    Exists(#[serde(borrow)] Word<'a>, Word<'a>),
-    Size(#[serde(borrow)] Word<'a>),
-    Names(#[serde(borrow)] Word<'a>),
-    Values(#[serde(borrow)] Word<'a>),
-    All(#[serde(borrow)] Word<'a>),
+    SetAbsent(#[serde(borrow)] Argument<'a>, Argument<'a>, Argument<'a>),
+    Get(#[serde(borrow)] Argument<'a>, Argument<'a>),
+    GetMany(#[serde(borrow)] Argument<'a>, Vec<Argument<'a>>),
+    Delete(#[serde(borrow)] Argument<'a>, Vec<Argument<'a>>),
+    Exists(#[serde(borrow)] Argument<'a>, Argument<'a>),
+    Size(#[serde(borrow)] Argument<'a>),
+    Names(#[serde(borrow)] Argument<'a>),
+    Values(#[serde(borrow)] Argument<'a>),
+    All(#[serde(borrow)] Argument<'a>),
     /// HSTRLEN.
-    Length(#[serde(borrow)] Word<'a>, Word<'a>),
-    Add(#[serde(borrow)] Word<'a>, Word<'a>, i64),
-    AddFloat(#[serde(borrow)] Word<'a>, Word<'a>, Word<'a>),
+    Length(#[serde(borrow)] Argument<'a>, Argument<'a>),
+    Add(#[serde(borrow)] Argument<'a>, Argument<'a>, i64),
+    AddFloat(#[serde(borrow)] Argument<'a>, Argument<'a>, Argument<'a>),
     /// HRANDFIELD; a negative count may name a field twice.
     Random {
         #[serde(borrow)]
-        key: Word<'a>,
+        key: Argument<'a>,
         count: Option<i64>,
         values: bool,
     },
-    Scan(#[serde(borrow)] Word<'a>, #[serde(borrow)] Part<'a>),
+    Scan(#[serde(borrow)] Argument<'a>, #[serde(borrow)] Part<'a>),
 }
 
 impl<'a> Hash<'a> {
@@ -67,7 +67,7 @@ impl<'a> Hash<'a> {
         }
     }
 
-    pub(super) fn key(&self) -> Word<'a> {
+    pub(super) fn key(&self) -> Argument<'a> {
         match self {
             Self::Set(key, _)
             | Self::SetMany(key, _)
@@ -88,63 +88,61 @@ impl<'a> Hash<'a> {
         }
     }
 
-    pub(super) fn perform(&self, desk: &mut Desk<'_>) -> Result<Answer, Refused> {
+    pub(super) fn perform(&self, cx: &mut Execution<'_>) -> Result<Answer, Refused> {
         let key = self.key();
-        let look = |desk: &Desk<'_>, read: &dyn Fn(Shown<'_>) -> Answer| {
-            desk.look_for(&key, Kind::Hash, read)
+        let look = |cx: &Execution<'_>, read: &dyn Fn(Shown<'_>) -> Answer| {
+            cx.look_for(&key, Kind::Hash, read)
         };
         match self {
-            Self::Set(_, pairs) => Ok(Answer::count(set(desk, &key, pairs)?)),
-            Self::SetMany(_, pairs) => set(desk, &key, pairs).map(|_| Answer::Ok),
+            Self::Set(_, pairs) => Ok(Answer::count(set(cx, &key, pairs)?)),
+            Self::SetMany(_, pairs) => set(cx, &key, pairs).map(|_| Answer::Ok),
             Self::SetAbsent(_, name, value) => {
-                let absent = field(desk, &key, name)?.is_none();
+                let absent = field(cx, &key, name)?.is_none();
                 if absent {
-                    set(desk, &key, &[(*name, *value)])?;
+                    set(cx, &key, &[(*name, *value)])?;
                 }
                 Ok(Answer::flag(absent))
             }
-            Self::Get(_, name) => look(desk, &|shown| Answer::bulk_or_nil(value(shown, name))),
-            Self::GetMany(_, names) => look(desk, &|shown| {
+            Self::Get(_, name) => look(cx, &|shown| Answer::bulk_or_nil(value(shown, name))),
+            Self::GetMany(_, names) => look(cx, &|shown| {
                 let values = names.iter().map(|name| Answer::bulk_or_nil(value(shown, name)));
                 Answer::several(Answer::Array, values)
             }),
-            Self::Delete(_, names) => delete(desk, &key, names),
-            Self::Exists(_, name) => {
-                look(desk, &|shown| Answer::flag(value(shown, name).is_some()))
-            }
-            Self::Size(_) => look(desk, &|shown| Answer::count(shown.count_of(Kind::Hash))),
+            Self::Delete(_, names) => delete(cx, &key, names),
+            Self::Exists(_, name) => look(cx, &|shown| Answer::flag(value(shown, name).is_some())),
+            Self::Size(_) => look(cx, &|shown| Answer::count(shown.count_of(Kind::Hash))),
             Self::Names(_) => {
-                look(desk, &|shown| Answer::bulks(shown.named(Kind::Hash).map(|(name, _)| name)))
+                look(cx, &|shown| Answer::bulks(shown.named(Kind::Hash).map(|(name, _)| name)))
             }
             Self::Values(_) => {
-                look(desk, &|shown| Answer::bulks(shown.named(Kind::Hash).map(|(_, value)| value)))
+                look(cx, &|shown| Answer::bulks(shown.named(Kind::Hash).map(|(_, value)| value)))
             }
-            Self::All(_) => look(desk, &|shown| {
+            Self::All(_) => look(cx, &|shown| {
                 let pairs = shown.named(Kind::Hash).flat_map(|(name, value)| [name, value]);
                 Answer::several(Answer::Map, pairs.map(Answer::bulk))
             }),
             Self::Length(_, name) => {
-                look(desk, &|shown| Answer::count(value(shown, name).map_or(0, <[u8]>::len)))
+                look(cx, &|shown| Answer::count(value(shown, name).map_or(0, <[u8]>::len)))
             }
             Self::Add(_, name, by) => {
-                let before = field(desk, &key, name)?;
+                let before = field(cx, &key, name)?;
                 let before = before.map_or(Some(0), |text| integer(&text));
                 let before = before.ok_or(Refused::HashNotInteger)?;
                 let after = before.checked_add(*by).ok_or(Refused::Overflow)?;
-                set(desk, &key, &[(*name, Word(after.to_string().as_bytes()))])?;
+                set(cx, &key, &[(*name, Argument(after.to_string().as_bytes()))])?;
                 Ok(Answer::Integer(after))
             }
             Self::AddFloat(_, name, by) => {
-                let before = field(desk, &key, name)?.unwrap_or_else(|| b"0".to_vec());
+                let before = field(cx, &key, name)?.unwrap_or_else(|| b"0".to_vec());
                 let after = number::sum(&before, by).map_err(|not| match not {
                     NoSum::NotFloat => Refused::HashNotFloat,
                     NoSum::NotFinite => Refused::NotFinite,
                 })?;
-                set(desk, &key, &[(*name, Word(after.as_bytes()))])?;
+                set(cx, &key, &[(*name, Argument(after.as_bytes()))])?;
                 Ok(Answer::bulk(after))
             }
-            Self::Random { count, values, .. } => random(desk, &key, *count, *values),
-            Self::Scan(_, part) => look(desk, &|shown| {
+            Self::Random { count, values, .. } => random(cx, &key, *count, *values),
+            Self::Scan(_, part) => look(cx, &|shown| {
                 part.answer(shown, Kind::Hash, role::name, |value| Answer::bulk(value))
             }),
         }
@@ -155,57 +153,61 @@ fn value<'a>(shown: Shown<'a>, name: &[u8]) -> Option<&'a [u8]> {
     shown.kind().and_then(|_| shown.value(&role::hash_field(name)))
 }
 
-fn field(desk: &Desk<'_>, key: &[u8], name: &[u8]) -> Result<Option<Vec<u8>>, Refused> {
-    desk.look_for(key, Kind::Hash, |shown| value(shown, name).map(<[u8]>::to_vec))
+fn field(cx: &Execution<'_>, key: &[u8], name: &[u8]) -> Result<Option<Vec<u8>>, Refused> {
+    cx.look_for(key, Kind::Hash, |shown| value(shown, name).map(<[u8]>::to_vec))
 }
 
 /// Sets fields; how many are new. Of a field named twice the last value counts.
-fn set(desk: &mut Desk<'_>, key: &[u8], pairs: &[(Word<'_>, Word<'_>)]) -> Result<usize, Refused> {
+fn set(
+    cx: &mut Execution<'_>,
+    key: &[u8],
+    pairs: &[(Argument<'_>, Argument<'_>)],
+) -> Result<usize, Refused> {
     fits(pairs.iter().map(|(name, _)| name))?;
     let last = part::last_of_each(pairs);
     let fields = last.iter().map(|(name, value)| (role::hash_field(name), value));
     let fields: Vec<_> = fields.collect();
-    let (new, nothing) = desk.look_for(key, Kind::Hash, |shown| {
+    let (new, nothing) = cx.look_for(key, Kind::Hash, |shown| {
         let nothing = shown.kind().is_none();
         let is_new = |field| nothing || shown.value(field).is_none();
         (fields.iter().filter(|(field, _)| is_new(field)).count(), nothing)
     })?;
     if nothing {
-        desk.begin(key);
+        cx.begin(key);
     }
     for (field, value) in fields {
-        desk.put(key, field, Content::from(&**value));
+        cx.put(key, field, Content::from(&**value));
     }
     Ok(new)
 }
 
-fn delete(desk: &mut Desk<'_>, key: &[u8], names: &[Word<'_>]) -> Result<Answer, Refused> {
+fn delete(cx: &mut Execution<'_>, key: &[u8], names: &[Argument<'_>]) -> Result<Answer, Refused> {
     let names = part::each_once(names);
-    let (found, all) = desk.look_for(key, Kind::Hash, |shown| {
+    let (found, all) = cx.look_for(key, Kind::Hash, |shown| {
         let found = names.iter().copied().filter(|name| value(shown, name).is_some());
         (found.collect::<Vec<_>>(), shown.count_of(Kind::Hash))
     })?;
     for name in &found {
-        desk.put(key, role::hash_field(name), Content::Tombstone);
+        cx.put(key, role::hash_field(name), Content::Tombstone);
     }
     if !found.is_empty() && found.len() == all {
-        desk.end(key);
+        cx.end(key);
     }
     Ok(Answer::count(found.len()))
 }
 
 fn random(
-    desk: &mut Desk<'_>,
+    cx: &mut Execution<'_>,
     key: &[u8],
     count: Option<i64>,
     values: bool,
 ) -> Result<Answer, Refused> {
-    let size = desk.look_for(key, Kind::Hash, |shown| match shown.kind() {
+    let size = cx.look_for(key, Kind::Hash, |shown| match shown.kind() {
         Some(_) => shown.count_of(Kind::Hash),
         None => 0,
     })?;
-    let chosen = part::choose(desk, size, count)?;
-    desk.look_for(key, Kind::Hash, |shown| {
+    let chosen = part::choose(cx, size, count)?;
+    cx.look_for(key, Kind::Hash, |shown| {
         let fields = shown.ordered(Kind::Hash, Order::Hash);
         let chosen = fields.map(|fields| fields.chosen(&chosen)).unwrap_or_default();
         let mut chosen = chosen.into_iter().map(|(field, value)| (role::name(field), value));

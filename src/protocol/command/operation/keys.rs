@@ -1,4 +1,4 @@
-//! Keys of any kind: deleting, naming anew, deadlines, and looking through all of them.
+//! Keys of any kind: deleting, naming again, deadlines, and looking through all of them.
 //!
 //! A deadline is a cell of its own beside the value, because it holds for the whole key: EXPIRE on a
 //! hash of a million fields is one cell. SET and DEL cover it as they cover everything older; of an
@@ -10,8 +10,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::desk::Desk;
-use super::{ANSWER_BYTES_MAX, Answer, Refused, Why, Word};
+use super::execution::Execution;
+use super::{ANSWER_BYTES_MAX, Answer, Argument, Refused, Why};
 use crate::protocol::command::change::REPLACED;
 use crate::protocol::model::cell::{Content, Field};
 use crate::protocol::model::database::Database;
@@ -19,7 +19,7 @@ use crate::protocol::model::time::WallTime;
 use crate::protocol::model::{glob, role};
 use crate::protocol::store::Kind;
 
-use super::desk::SCANNED_MAX;
+use super::execution::SCANNED_MAX;
 
 /// How many slots are tried when a random key is wanted, before the next that has one will do.
 const TRIES_MAX: usize = 1_000;
@@ -65,74 +65,74 @@ impl Ends {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each is the command of that name, its fields are its arguments")]
 pub enum Keys<'a> {
-    Delete(#[serde(borrow)] Vec<Word<'a>>),
+    Delete(#[serde(borrow)] Vec<Argument<'a>>),
     /// EXISTS and TOUCH; a key that is named twice counts twice.
-    Exists(#[serde(borrow)] Vec<Word<'a>>),
-    Type(#[serde(borrow)] Word<'a>),
+    Exists(#[serde(borrow)] Vec<Argument<'a>>),
+    Type(#[serde(borrow)] Argument<'a>),
     Rename {
         #[serde(borrow)]
-        from: Word<'a>,
-        to: Word<'a>,
+        from: Argument<'a>,
+        to: Argument<'a>,
         /// RENAMENX.
         absent: bool,
     },
     Copy {
         #[serde(borrow)]
-        from: Word<'a>,
-        to: Word<'a>,
+        from: Argument<'a>,
+        to: Argument<'a>,
         replace: bool,
     },
     /// EXPIRE and its relatives.
     Expire {
         #[serde(borrow)]
-        key: Word<'a>,
+        key: Argument<'a>,
         ends: Ends,
         only: Only,
     },
-    Persist(#[serde(borrow)] Word<'a>),
+    Persist(#[serde(borrow)] Argument<'a>),
     /// TTL and PTTL.
     TimeToLive {
         #[serde(borrow)]
-        key: Word<'a>,
+        key: Argument<'a>,
         milliseconds: bool,
     },
     /// EXPIRETIME and PEXPIRETIME.
     ExpireTime {
         #[serde(borrow)]
-        key: Word<'a>,
+        key: Argument<'a>,
         milliseconds: bool,
     },
-    Encoding(#[serde(borrow)] Word<'a>),
-    Memory(#[serde(borrow)] Word<'a>),
+    Encoding(#[serde(borrow)] Argument<'a>),
+    Memory(#[serde(borrow)] Argument<'a>),
     /// DBSIZE.
     Size,
     Random,
     /// KEYS.
     All {
         #[serde(borrow)]
-        pattern: Word<'a>,
+        pattern: Argument<'a>,
     },
     Scan {
         cursor: u64,
         count: u64,
         #[serde(borrow)]
-        pattern: Option<Word<'a>>,
+        pattern: Option<Argument<'a>>,
         /// The only kind that is wanted; an unknown word finds nothing.
         #[serde(borrow)]
-        kind: Option<Word<'a>>,
+        kind: Option<Argument<'a>>,
     },
     /// FLUSHALL.
     Flush,
     /// OBJECT with what there is nothing to tell of.
     Inside {
         #[serde(borrow)]
-        key: Word<'a>,
+        key: Argument<'a>,
         wanted: Inside,
     },
     /// A command that looks at its key before it reads its other arguments, with which something is wrong.
     Faulty {
         #[serde(borrow)]
-        key: Word<'a>,
+        key: Argument<'a>,
         /// The kind of value that it is for.
         kind: Kind,
         /// What it answers without the key.
@@ -141,7 +141,7 @@ pub enum Keys<'a> {
         fault: Refused,
     },
     /// WATCH: the [`Version`](super::Version) of each.
-    Versions(#[serde(borrow)] Vec<Word<'a>>),
+    Versions(#[serde(borrow)] Vec<Argument<'a>>),
 }
 
 /// What OBJECT tells about the inside of a value.
@@ -186,7 +186,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    pub(super) fn keys(&self) -> Vec<Word<'a>> {
+    pub(super) fn keys(&self) -> Vec<Argument<'a>> {
         match self {
             Self::Delete(keys) | Self::Exists(keys) | Self::Versions(keys) => keys.clone(),
             Self::Rename { from, to, .. } | Self::Copy { from, to, .. } => vec![*from, *to],
@@ -205,75 +205,73 @@ impl<'a> Keys<'a> {
         }
     }
 
-    pub(super) fn perform(&self, desk: &mut Desk<'_>) -> Result<Answer, Refused> {
+    pub(super) fn perform(&self, cx: &mut Execution<'_>) -> Result<Answer, Refused> {
         Ok(match self {
             Self::Delete(keys) => {
                 let mut keys = keys.clone();
                 keys.sort_unstable();
                 keys.dedup();
-                Answer::count(keys.iter().filter(|key| desk.delete(key)).count())
+                Answer::count(keys.iter().filter(|key| cx.delete(key)).count())
             }
             Self::Exists(keys) => {
-                Answer::count(keys.iter().filter(|key| desk.kind(key).is_some()).count())
+                Answer::count(keys.iter().filter(|key| cx.kind(key).is_some()).count())
             }
-            Self::Type(key) => Answer::Status(desk.kind(key).map_or("none", Kind::name).to_owned()),
-            Self::Rename { from, to, absent } => return rename(desk, from, to, *absent),
+            Self::Type(key) => Answer::Status(cx.kind(key).map_or("none", Kind::name).to_owned()),
+            Self::Rename { from, to, absent } => return rename(cx, from, to, *absent),
             Self::Copy { from, to, replace } => {
                 if from == to {
                     return Err(Refused::SameKey);
                 }
-                let copied = desk.kind(from).is_some() && (*replace || desk.kind(to).is_none());
+                let copied = cx.kind(from).is_some() && (*replace || cx.kind(to).is_none());
                 if copied {
-                    Snapshot::of(desk, from).write(desk, to, "copy_to");
+                    Snapshot::of(cx, from).write(cx, to, "copy_to");
                 }
                 Answer::flag(copied)
             }
-            Self::Expire { key, ends, only } => expire(desk, key, *ends, *only),
-            Self::Persist(key) => Answer::flag(desk.persist(key)),
+            Self::Expire { key, ends, only } => expire(cx, key, *ends, *only),
+            Self::Persist(key) => Answer::flag(cx.persist(key)),
             Self::TimeToLive { key, milliseconds } => {
-                let now = desk.now().0;
-                time_of(desk, key, |deadline| told(deadline.saturating_sub(now), *milliseconds))
+                let now = cx.now().0;
+                time_of(cx, key, |deadline| told(deadline.saturating_sub(now), *milliseconds))
             }
             Self::ExpireTime { key, milliseconds } => {
-                time_of(desk, key, |deadline| told(deadline, *milliseconds))
+                time_of(cx, key, |deadline| told(deadline, *milliseconds))
             }
-            Self::Encoding(key) => desk.look(key, |shown| match shown.kind() {
+            Self::Encoding(key) => cx.look(key, |shown| match shown.kind() {
                 None => Answer::Nil,
                 Some(_) => Answer::bulk(shown.encoding()),
             }),
-            Self::Memory(key) => desk.look(key, |shown| match shown.kind() {
+            Self::Memory(key) => cx.look(key, |shown| match shown.kind() {
                 None => Answer::Nil,
                 Some(_) => Answer::count(key.len() + shown.bytes()),
             }),
-            Self::Inside { key, wanted } => match (desk.kind(key), wanted) {
+            Self::Inside { key, wanted } => match (cx.kind(key), wanted) {
                 (None, _) => Answer::Nil,
                 (_, Inside::References) => Answer::Integer(1),
                 (_, Inside::Frequency) => return Err(Refused::NoFrequency),
                 (_, Inside::IdleTime) => return Err(Refused::NoIdleTime),
             },
             Self::Faulty { key, kind, absent, fault } => {
-                match desk.look_for(key, *kind, |shown| shown.kind().is_some())? {
+                match cx.look_for(key, *kind, |shown| shown.kind().is_some())? {
                     true => return Err(*fault),
                     false => absent.clone(),
                 }
             }
             Self::Versions(keys) => {
-                let version = |key: &Word<'_>| Answer::Integer(desk.version(key).0.cast_signed());
+                let version = |key: &Argument<'_>| Answer::Integer(cx.version(key).0.cast_signed());
                 Answer::Array(keys.iter().map(version).collect())
             }
-            Self::Size => Answer::count(desk.keys_shown()),
-            Self::Random => random(desk),
-            Self::All { pattern } => {
-                matching(Some(*pattern), None, |found| desk.each_key(found))?.1
-            }
+            Self::Size => Answer::count(cx.keys_shown()),
+            Self::Random => random(cx),
+            Self::All { pattern } => matching(Some(*pattern), None, |found| cx.each_key(found))?.1,
             Self::Scan { cursor, count, pattern, kind } => {
                 let count = usize::try_from(*count).unwrap_or(SCANNED_MAX);
                 let (next, names) =
-                    matching(*pattern, *kind, |found| desk.scan(*cursor, count, found))?;
+                    matching(*pattern, *kind, |found| cx.scan(*cursor, count, found))?;
                 Answer::Array(vec![Answer::bulk(next.to_string()), names])
             }
             Self::Flush => {
-                desk.flush(|_| true);
+                cx.flush(|_| true);
                 Answer::Ok
             }
         })
@@ -286,20 +284,20 @@ fn told(time: u64, milliseconds: bool) -> u64 {
 }
 
 /// A time in a key's deadline: -2 if there is no key, -1 if it has no deadline.
-fn time_of(desk: &Desk<'_>, key: &[u8], time: impl FnOnce(u64) -> u64) -> Answer {
-    desk.look(key, |shown| match (shown.kind(), shown.deadline()) {
+fn time_of(cx: &Execution<'_>, key: &[u8], time: impl FnOnce(u64) -> u64) -> Answer {
+    cx.look(key, |shown| match (shown.kind(), shown.deadline()) {
         (None, _) => Answer::Integer(-2),
         (_, None) => Answer::Integer(-1),
         (_, Some(deadline)) => Answer::Integer(i64::try_from(time(deadline)).unwrap_or(i64::MAX)),
     })
 }
 
-fn expire(desk: &mut Desk<'_>, key: &[u8], ends: Ends, only: Only) -> Answer {
-    if desk.kind(key).is_none() {
+fn expire(cx: &mut Execution<'_>, key: &[u8], ends: Ends, only: Only) -> Answer {
+    if cx.kind(key).is_none() {
         return Answer::Integer(0);
     }
-    let at = ends.at(desk.now());
-    let old = desk.look(key, |shown| shown.deadline());
+    let at = ends.at(cx.now());
+    let old = cx.look(key, |shown| shown.deadline());
     let done = match (only, old) {
         (Only::Always, _) => true,
         (Only::Absent, old) => old.is_none(),
@@ -309,21 +307,21 @@ fn expire(desk: &mut Desk<'_>, key: &[u8], ends: Ends, only: Only) -> Answer {
         (Only::PresentEarlier, old) => old.is_some_and(|old| at < old),
     };
     if done {
-        desk.expire(key, at);
+        cx.expire(key, at);
     }
     Answer::flag(done)
 }
 
-fn rename(desk: &mut Desk<'_>, from: &[u8], to: &[u8], absent: bool) -> Result<Answer, Refused> {
-    if desk.kind(from).is_none() {
+fn rename(cx: &mut Execution<'_>, from: &[u8], to: &[u8], absent: bool) -> Result<Answer, Refused> {
+    if cx.kind(from).is_none() {
         return Err(Refused::NoKey);
     }
-    let done = !absent || desk.kind(to).is_none();
+    let done = !absent || cx.kind(to).is_none();
     if done && from != to {
-        let value = Snapshot::of(desk, from);
-        desk.name_events("", "rename_from");
-        desk.delete(from);
-        value.write(desk, to, "rename_to");
+        let value = Snapshot::of(cx, from);
+        cx.name_events("", "rename_from");
+        cx.delete(from);
+        value.write(cx, to, "rename_to");
     }
     Ok(if absent { Answer::flag(done) } else { Answer::Ok })
 }
@@ -335,76 +333,69 @@ pub(in crate::protocol::command) struct Snapshot {
 }
 
 impl Snapshot {
-    pub(in crate::protocol::command) fn of(desk: &Desk<'_>, key: &[u8]) -> Self {
-        desk.look(key, |shown| Self {
-            cells: shown.copied(desk.origin()),
-            deadline: shown.deadline(),
-        })
+    pub(in crate::protocol::command) fn of(cx: &Execution<'_>, key: &[u8]) -> Self {
+        cx.look(key, |shown| Self { cells: shown.copied(cx.origin()), deadline: shown.deadline() })
     }
 
     /// Replaces a key with the copy, as the keyspace event `event`.
     pub(in crate::protocol::command) fn write(
         self,
-        desk: &mut Desk<'_>,
+        cx: &mut Execution<'_>,
         key: &[u8],
         event: &'static str,
     ) {
-        desk.name_events(event, REPLACED);
+        cx.name_events(event, REPLACED);
         // What the other name had goes, so the whole key is written in any case.
         if !self.cells.iter().any(|(field, _)| field.is_whole_key()) {
-            desk.put(key, Field::whole_key(), Content::Tombstone);
+            cx.put(key, Field::whole_key(), Content::Tombstone);
         }
         for (field, value) in self.cells {
-            desk.put(key, field, Content::from(value));
+            cx.put(key, field, Content::from(value));
         }
         if let Some(deadline) = self.deadline {
-            desk.put(
-                key,
-                role::deadline_field(),
-                Content::from(&role::deadline_value(deadline)[..]),
-            );
+            cx.put(key, role::deadline_field(), Content::from(&role::deadline_value(deadline)[..]));
         }
     }
 }
 
-fn random(desk: &mut Desk<'_>) -> Answer {
-    if !desk.is_staged()
-        && let Some(store) = desk.store()
+fn random(cx: &mut Execution<'_>) -> Answer {
+    if !cx.is_staged()
+        && let Some(store) = cx.store()
     {
-        if desk.keys_shown() == 0 {
+        if cx.keys_shown() == 0 {
             return Answer::Nil;
         }
-        let (database, now) = (desk.context.database, desk.now());
+        let (database, now) = (cx.context.database, cx.now());
         let name_in = |slot| {
             let (stored, _) = store.shown_in(slot, now)?;
             let (of, name) = Database::split(&stored);
             (of == database).then(|| name.to_vec())
         };
         for _ in 0..TRIES_MAX {
-            if let Some(name) = name_in(desk.below(store.slots())) {
+            if let Some(name) = name_in(cx.below(store.slots())) {
                 return Answer::bulk(name);
             }
         }
         // Hardly any slot has a key that shows: the next one will do.
-        let from = desk.below(store.slots());
+        let from = cx.below(store.slots());
         return Answer::bulk_or_nil((from..store.slots()).chain(0..from).find_map(name_in));
     }
-    // Some are a batch's own. One throw of the dice decides among the names in their order, and not in that of the
+    // Some are a batch's own. One throw of the random seed decides among the names in their order, and not in that of the
     // slots: what later operations of the batch throw must be the same at every replica.
     let mut keys = Vec::new();
-    desk.each_key(|key, _| keys.push(key.to_vec()));
+    cx.each_key(|key, _| keys.push(key.to_vec()));
     if keys.is_empty() {
         return Answer::Nil;
     }
-    let at = desk.below(keys.len());
+    let at = cx.below(keys.len());
     let (_, key, _) = keys.select_nth_unstable(at);
     Answer::bulk(&**key)
 }
 
 /// The result of `walk`, and the names that match among those that it finds.
 fn matching<T>(
-    pattern: Option<Word<'_>>,
-    kind: Option<Word<'_>>,
+    pattern: Option<Argument<'_>>,
+    kind: Option<Argument<'_>>,
     walk: impl FnOnce(&mut dyn FnMut(&[u8], Kind)) -> T,
 ) -> Result<(T, Answer), Refused> {
     let (mut names, mut bytes) = (Vec::new(), 0);

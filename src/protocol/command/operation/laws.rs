@@ -177,13 +177,17 @@ impl Cluster {
 
 impl<'a> Operation<'a> {
     /// A `ZADD` of one member, without options.
-    pub(in crate::protocol) fn zadd(key: Word<'a>, member: Word<'a>, score: f64) -> Self {
+    pub(in crate::protocol) fn zadd(key: Argument<'a>, member: Argument<'a>, score: f64) -> Self {
         let (when, toward, pairs) = (When::Always, Toward::Any, vec![(member, score)]);
         Self::Sorted(Sorted::Add { key, when, toward, changed: false, increment: false, pairs })
     }
 
     /// An `LPUSH` or `RPUSH`.
-    pub(in crate::protocol) fn push(key: Word<'a>, elements: Vec<Word<'a>>, end: End) -> Self {
+    pub(in crate::protocol) fn push(
+        key: Argument<'a>,
+        elements: Vec<Argument<'a>>,
+        end: End,
+    ) -> Self {
         Self::Lists(Lists::Push { key, elements, end, present: false })
     }
 }
@@ -191,8 +195,8 @@ impl<'a> Operation<'a> {
 /// An operation that eventual mode takes.
 fn operation(kind: u8, key: &'static str, name: u8) -> Operation<'static> {
     let other = if key == MIXED[0] { MIXED[1] } else { MIXED[0] }.into();
-    let name: Word<'static> = ["x", "y", "z"][usize::from(name)].into();
-    let key: Word<'static> = key.into();
+    let name: Argument<'static> = ["x", "y", "z"][usize::from(name)].into();
+    let key: Argument<'static> = key.into();
     match kind {
         0 => Operation::set(key, "7", Expiry::None),
         1 => Operation::Keys(Keys::Delete(vec![key])),
@@ -240,9 +244,9 @@ fn operation(kind: u8, key: &'static str, name: u8) -> Operation<'static> {
     }
 }
 
-/// All kinds of questions about a key, but for those that dice answer.
+/// All kinds of questions about a key, but for those that random seed answer.
 pub(in crate::protocol) fn reads(key: &'static str) -> Vec<Operation<'static>> {
-    let (key, member): (Word<'static>, Word<'static>) = (key.into(), "x".into());
+    let (key, member): (Argument<'static>, Argument<'static>) = (key.into(), "x".into());
     let part = Part { cursor: 0, count: 2, pattern: None };
     let by = By::Rank(0, -1);
     let scores = By::Score(Score { at: 14.0, open: true }, Score { at: 15.0, open: false });
@@ -327,8 +331,8 @@ pub(in crate::protocol) fn reads(key: &'static str) -> Vec<Operation<'static>> {
 /// What a node answers to them.
 fn answers(cluster: &mut Cluster, at: usize, key: &'static str) -> Vec<Answer> {
     let mut answers: Vec<_> = reads(key).iter().map(|read| cluster.ask(at, read)).collect();
-    // By the same dice all choose the same.
-    let (key, scores): (Word<'static>, _) = (key.into(), true);
+    // By the same random seed all choose the same.
+    let (key, scores): (Argument<'static>, _) = (key.into(), true);
     let hash = Operation::Hash(Hash::Random { key, count: Some(2), values: true });
     let set = Operation::Sets(Sets::Random(key, Some(-2)));
     let sorted = Operation::Sorted(Sorted::Random { key, count: Some(2), scores });
@@ -509,7 +513,7 @@ proptest! {
         let stands: BTreeSet<u8> = stands.map(|(_, name)| *name).collect();
         for at in 0..NODES {
             for name in &stands {
-                let member: Word<'static> = ["x", "y", "z"][usize::from(*name)].into();
+                let member: Argument<'static> = ["x", "y", "z"][usize::from(*name)].into();
                 let shown = cluster.ask(at, &Operation::Sets(Sets::Contains("set".into(), member)));
                 prop_assert_eq!(shown, Answer::flag(true), "member {} at node {}", name, at);
             }

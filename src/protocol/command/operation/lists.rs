@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::desk::Desk;
-use super::{Answer, Mode, Refused, Why, Word, part};
+use super::execution::Execution;
+use super::{Answer, Argument, Mode, Refused, Why, part};
 use crate::protocol::model::cell::Content;
 use crate::protocol::model::number::span;
 use crate::protocol::model::role;
@@ -39,50 +39,50 @@ pub enum End {
 pub enum Lists<'a> {
     Push {
         #[serde(borrow)]
-        key: Word<'a>,
-        elements: Vec<Word<'a>>,
+        key: Argument<'a>,
+        elements: Vec<Argument<'a>>,
         end: End,
         /// LPUSHX and RPUSHX: only if there is a list.
         present: bool,
     },
     Pop {
         #[serde(borrow)]
-        key: Word<'a>,
+        key: Argument<'a>,
         end: End,
         count: Option<u64>,
     },
     /// LMPOP: from the first list that there is.
     PopFirst {
         #[serde(borrow)]
-        keys: Vec<Word<'a>>,
+        keys: Vec<Argument<'a>>,
         end: End,
         count: u64,
     },
-    Range(#[serde(borrow)] Word<'a>, i64, i64),
-    Length(#[serde(borrow)] Word<'a>),
-    Index(#[serde(borrow)] Word<'a>, i64),
-    Set(#[serde(borrow)] Word<'a>, i64, Word<'a>),
+    Range(#[serde(borrow)] Argument<'a>, i64, i64),
+    Length(#[serde(borrow)] Argument<'a>),
+    Index(#[serde(borrow)] Argument<'a>, i64),
+    Set(#[serde(borrow)] Argument<'a>, i64, Argument<'a>),
     Insert {
         #[serde(borrow)]
-        key: Word<'a>,
+        key: Argument<'a>,
         before: bool,
-        pivot: Word<'a>,
-        element: Word<'a>,
+        pivot: Argument<'a>,
+        element: Argument<'a>,
     },
-    Remove(#[serde(borrow)] Word<'a>, i64, Word<'a>),
-    Trim(#[serde(borrow)] Word<'a>, i64, i64),
+    Remove(#[serde(borrow)] Argument<'a>, i64, Argument<'a>),
+    Trim(#[serde(borrow)] Argument<'a>, i64, i64),
     Move {
         #[serde(borrow)]
-        from: Word<'a>,
-        to: Word<'a>,
+        from: Argument<'a>,
+        to: Argument<'a>,
         from_end: End,
         to_end: End,
     },
     /// LPOS; no bound is zero.
     Position {
         #[serde(borrow)]
-        key: Word<'a>,
-        element: Word<'a>,
+        key: Argument<'a>,
+        element: Argument<'a>,
         rank: i64,
         count: Option<u64>,
         compared_max: u64,
@@ -113,7 +113,7 @@ impl<'a> Lists<'a> {
         }
     }
 
-    pub(super) fn keys(&self) -> Vec<Word<'a>> {
+    pub(super) fn keys(&self) -> Vec<Argument<'a>> {
         match self {
             Self::Push { key, .. }
             | Self::Pop { key, .. }
@@ -130,14 +130,14 @@ impl<'a> Lists<'a> {
         }
     }
 
-    pub(super) fn perform(&self, desk: &mut Desk<'_>) -> Result<Answer, Refused> {
+    pub(super) fn perform(&self, cx: &mut Execution<'_>) -> Result<Answer, Refused> {
         match self {
             Self::Push { key, elements, end, present } => {
-                push(desk, key, elements, *end, *present).map(Answer::count)
+                push(cx, key, elements, *end, *present).map(Answer::count)
             }
             Self::Pop { key, end, count } => {
-                let exists = desk.look_for(key, Kind::List, |shown| shown.kind().is_some())?;
-                let popped = pop(desk, key, *end, count.unwrap_or(1))?;
+                let exists = cx.look_for(key, Kind::List, |shown| shown.kind().is_some())?;
+                let popped = pop(cx, key, *end, count.unwrap_or(1))?;
                 Ok(match count {
                     None => Answer::bulk_or_nil(popped.into_iter().next()),
                     Some(_) if !exists => Answer::NilArray,
@@ -146,41 +146,39 @@ impl<'a> Lists<'a> {
             }
             Self::PopFirst { keys, end, count } => {
                 for key in keys {
-                    if desk.look_for(key, Kind::List, |shown| shown.kind().is_some())? {
-                        let popped = pop(desk, key, *end, *count)?;
+                    if cx.look_for(key, Kind::List, |shown| shown.kind().is_some())? {
+                        let popped = pop(cx, key, *end, *count)?;
                         let popped = [Answer::bulk(key), Answer::bulks(popped)];
                         return Ok(Answer::several(Answer::Array, popped));
                     }
                 }
                 Ok(Answer::NilArray)
             }
-            Self::Range(key, start, end) => desk.look_for(key, Kind::List, |shown| {
+            Self::Range(key, start, end) => cx.look_for(key, Kind::List, |shown| {
                 let span = span(*start, *end, length(shown)).unwrap_or(0..0);
                 let skipped = shown.elements().skip(span.start).take(span.len());
                 Answer::bulks(skipped.map(|(_, element)| element))
             }),
-            Self::Length(key) => {
-                desk.look_for(key, Kind::List, |shown| Answer::count(length(shown)))
-            }
-            Self::Index(key, index) => desk.look_for(key, Kind::List, |shown| {
+            Self::Length(key) => cx.look_for(key, Kind::List, |shown| Answer::count(length(shown))),
+            Self::Index(key, index) => cx.look_for(key, Kind::List, |shown| {
                 let at = at(shown, *index);
                 Answer::bulk_or_nil(at.map(|(_, element)| element))
             }),
             Self::Set(key, index, element) => {
-                let found = desk.look_for(key, Kind::List, |shown| match shown.kind() {
+                let found = cx.look_for(key, Kind::List, |shown| match shown.kind() {
                     None => Err(Refused::NoKey),
                     Some(_) => at(shown, *index).map(|(place, _)| place).ok_or(Refused::NoIndex),
                 })??;
-                desk.put(key, role::list_field(found), Content::from(&**element));
+                cx.put(key, role::list_field(found), Content::from(&**element));
                 Ok(Answer::Ok)
             }
             Self::Insert { key, before, pivot, element } => {
-                insert(desk, key, *before, pivot, element)
+                insert(cx, key, *before, pivot, element)
             }
             Self::Remove(key, count, element) => {
                 let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
                 let wanted = if *count == 0 { usize::MAX } else { wanted };
-                let (found, all) = desk.look_for(key, Kind::List, |shown| {
+                let (found, all) = cx.look_for(key, Kind::List, |shown| {
                     let equal = |it: &(Place, &[u8])| it.1 == &**element;
                     let elements = shown.kind().map(|_| shown.elements());
                     let elements = elements.into_iter().flatten();
@@ -191,25 +189,23 @@ impl<'a> Lists<'a> {
                     let places: Vec<_> = places.into_iter().map(|(place, _)| place).collect();
                     (places, length(shown))
                 })?;
-                take(desk, key, &found, all);
+                take(cx, key, &found, all);
                 Ok(Answer::count(found.len()))
             }
             Self::Trim(key, start, end) => {
-                let (gone, all) = desk.look_for(key, Kind::List, |shown| {
+                let (gone, all) = cx.look_for(key, Kind::List, |shown| {
                     let all = length(shown);
                     let kept = span(*start, *end, all).unwrap_or(0..0);
                     let left = shown.elements().take(kept.start);
                     let right = shown.elements().rev().take(all - kept.end);
                     (left.chain(right).map(|(place, _)| place).collect::<Vec<_>>(), all)
                 })?;
-                take(desk, key, &gone, all);
+                take(cx, key, &gone, all);
                 Ok(Answer::Ok)
             }
-            Self::Move { from, to, from_end, to_end } => {
-                move_one(desk, from, to, *from_end, *to_end)
-            }
+            Self::Move { from, to, from_end, to_end } => move_one(cx, from, to, *from_end, *to_end),
             Self::Position { key, element, rank, count, compared_max } => {
-                desk.look_for(key, Kind::List, |shown| {
+                cx.look_for(key, Kind::List, |shown| {
                     position(shown, element, *rank, *count, *compared_max)
                 })
             }
@@ -252,73 +248,73 @@ fn further(number: i64, end: End) -> i64 {
 
 /// Adds elements; how many there are then.
 fn push(
-    desk: &mut Desk<'_>,
+    cx: &mut Execution<'_>,
     key: &[u8],
-    elements: &[Word<'_>],
+    elements: &[Argument<'_>],
     end: End,
     present: bool,
 ) -> Result<usize, Refused> {
     let (number, before) =
-        desk.look_for(key, Kind::List, |shown| (beyond(shown, end), length(shown)))?;
+        cx.look_for(key, Kind::List, |shown| (beyond(shown, end), length(shown)))?;
     if present && before == 0 {
         return Ok(0);
     }
     if before == 0 {
-        desk.begin(key);
+        cx.begin(key);
     }
-    let origin = desk.origin();
+    let origin = cx.origin();
     let last = elements.len().saturating_sub(1);
-    let first = first_index(desk, key, Place { number, origin, index: 0 });
+    let first = first_index(cx, key, Place { number, origin, index: 0 });
     for (at, element) in elements.iter().enumerate() {
         let at = if end == End::Left { last - at } else { at };
         let place = Place { number, origin, index: u32::try_from(first + at).unwrap_or(u32::MAX) };
-        desk.put(key, role::list_field(place), Content::from(&**element));
+        cx.put(key, role::list_field(place), Content::from(&**element));
     }
     Ok(before + elements.len())
 }
 
 /// The index of a push's first element. In eventual mode a push avoids a place that was popped: another node may be
 /// popping the same old element, and its tombstone would delete the new one.
-fn first_index(desk: &mut Desk<'_>, key: &[u8], place: Place) -> usize {
-    let was_used = desk.mode() == Mode::Eventual
-        && desk.look(key, |it| it.has_tombstone(&role::list_field(place)));
-    if was_used { (1 << 24) + desk.below(1 << 31) } else { 0 }
+fn first_index(cx: &mut Execution<'_>, key: &[u8], place: Place) -> usize {
+    let was_used = cx.mode() == Mode::Eventual
+        && cx.look(key, |it| it.has_tombstone(&role::list_field(place)));
+    if was_used { (1 << 24) + cx.below(1 << 31) } else { 0 }
 }
 
 /// Adds elements as so many pushes do, one after the other; how many there are then, if there were any before.
 pub(super) fn push_to_present(
-    desk: &mut Desk<'_>,
+    cx: &mut Execution<'_>,
     key: &[u8],
-    elements: &[Word<'_>],
+    elements: &[Argument<'_>],
     end: End,
 ) -> Result<Option<usize>, Refused> {
     let (mut number, before) =
-        desk.look_for(key, Kind::List, |shown| (beyond(shown, end), length(shown)))?;
+        cx.look_for(key, Kind::List, |shown| (beyond(shown, end), length(shown)))?;
     if before == 0 {
         return Ok(None);
     }
-    let origin = desk.origin();
+    let origin = cx.origin();
     for element in elements {
         let field = role::list_field(Place { number, origin, index: 0 });
-        desk.put(key, field, Content::from(&**element));
+        cx.put(key, field, Content::from(&**element));
         number = further(number, end);
     }
     Ok(Some(before + elements.len()))
 }
 
 /// Takes elements out of a list of `all`.
-fn take(desk: &mut Desk<'_>, key: &[u8], places: &[Place], all: usize) {
+fn take(cx: &mut Execution<'_>, key: &[u8], places: &[Place], all: usize) {
     for place in places {
-        desk.put(key, role::list_field(*place), Content::Tombstone);
+        cx.put(key, role::list_field(*place), Content::Tombstone);
     }
     if !places.is_empty() && places.len() == all {
-        desk.end(key);
+        cx.end(key);
     }
 }
 
-fn pop(desk: &mut Desk<'_>, key: &[u8], end: End, count: u64) -> Result<Vec<Vec<u8>>, Refused> {
+fn pop(cx: &mut Execution<'_>, key: &[u8], end: End, count: u64) -> Result<Vec<Vec<u8>>, Refused> {
     let count = usize::try_from(count).unwrap_or(usize::MAX);
-    let (popped, all) = desk.look_for(key, Kind::List, |shown| {
+    let (popped, all) = cx.look_for(key, Kind::List, |shown| {
         let all = length(shown);
         let own = |(place, element): (Place, &[u8])| (place, element.to_vec());
         let count = count.min(all);
@@ -330,23 +326,23 @@ fn pop(desk: &mut Desk<'_>, key: &[u8], end: End, count: u64) -> Result<Vec<Vec<
         Ok((popped.into_iter().map(own).collect::<Vec<_>>(), all))
     })??;
     let places: Vec<_> = popped.iter().map(|(place, _)| *place).collect();
-    take(desk, key, &places, all);
+    take(cx, key, &places, all);
     Ok(popped.into_iter().map(|(_, element)| element).collect())
 }
 
 fn move_one(
-    desk: &mut Desk<'_>,
+    cx: &mut Execution<'_>,
     from: &[u8],
     to: &[u8],
     from_end: End,
     to_end: End,
 ) -> Result<Answer, Refused> {
-    let exists = desk.look_for(from, Kind::List, |shown| shown.kind().is_some())?;
+    let exists = cx.look_for(from, Kind::List, |shown| shown.kind().is_some())?;
     if !exists {
         return Ok(Answer::Nil);
     }
-    desk.look_for(to, Kind::List, |_| ())?;
-    let (place, element, all) = desk
+    cx.look_for(to, Kind::List, |_| ())?;
+    let (place, element, all) = cx
         .look_for(from, Kind::List, |shown| {
             let mut elements = shown.elements();
             let one = if from_end == End::Left { elements.next() } else { elements.next_back() };
@@ -354,19 +350,19 @@ fn move_one(
         })?
         .ok_or(Refused::NoKey)?;
     // Put there before it is taken away here: a list of one that turns round is never empty.
-    push(desk, to, &[Word(&element)], to_end, false)?;
-    take(desk, from, &[place], if from == to { usize::MAX } else { all });
+    push(cx, to, &[Argument(&element)], to_end, false)?;
+    take(cx, from, &[place], if from == to { usize::MAX } else { all });
     Ok(Answer::Bulk(element))
 }
 
 fn insert(
-    desk: &mut Desk<'_>,
+    cx: &mut Execution<'_>,
     key: &[u8],
     before: bool,
     pivot: &[u8],
     element: &[u8],
 ) -> Result<Answer, Refused> {
-    let found = desk.look_for(key, Kind::List, |shown| {
+    let found = cx.look_for(key, Kind::List, |shown| {
         shown.kind()?;
         let at = shown.elements().position(|(_, it)| it == pivot);
         Some((at, length(shown)))
@@ -377,10 +373,10 @@ fn insert(
     let at = if before { at } else { at + 1 };
     if at == 0 || at == all {
         let end = if at == 0 { End::Left } else { End::Right };
-        return push(desk, key, &[Word(element)], end, false).map(Answer::count);
+        return push(cx, key, &[Argument(element)], end, false).map(Answer::count);
     }
     // If there is no room, those behind it are moved along, as few as have some together.
-    let (left, step, moved) = desk.look(key, |shown| {
+    let (left, step, moved) = cx.look(key, |shown| {
         let mut elements = shown.elements().skip(at - 1);
         let left = elements.next().map_or(0, |(place, _)| place.number);
         let mut moved = Vec::new();
@@ -397,13 +393,13 @@ fn insert(
     let mut places: BTreeMap<_, _> =
         moved.iter().map(|(place, _)| (*place, Content::Tombstone)).collect();
     let elements = moved.into_iter().map(|(_, element)| element);
-    let (origin, mut number) = (desk.origin(), left);
+    let (origin, mut number) = (cx.origin(), left);
     for element in std::iter::once(element.to_vec()).chain(elements) {
         number = number.saturating_add(step);
         places.insert(Place { number, origin, index: 0 }, element.into());
     }
     for (place, content) in places {
-        desk.put(key, role::list_field(place), content);
+        cx.put(key, role::list_field(place), content);
     }
     Ok(Answer::count(all + 1))
 }

@@ -10,7 +10,7 @@
 //!   tombstones, which one replica may have collected already, and on nothing that only one node
 //!   knows. In strong mode it does not depend on the node either.
 //! - What would differ from replica to replica was decided by whoever proposed the operation: the time
-//!   and the dice are in the [`Moment`].
+//!   and the random seed are in the [`Moment`].
 //! - In strong mode a command means what Redis means. In eventual mode the commands that
 //!   [`Operation::needs_order`] names are refused, and the others write such cells that merging them
 //!   loses no update that need not be lost.
@@ -19,12 +19,12 @@
 //!   mode writes only the string.
 //! - A refused operation changes nothing.
 //!
-//! One file for each kind of value, with its operations and what they do; `desk` is where they read
-//! and write. Names and options as clients send them are the affair of the door.
+//! One file for each kind of value, with its operations and what they do; `execution` is where they read
+//! and write. Names and options as clients send them are the affair of the listener.
 
 mod answer;
-mod desk;
 mod events;
+mod execution;
 mod hashes;
 mod keys;
 #[cfg(test)]
@@ -51,7 +51,7 @@ use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::store::{Reader, Store};
 
-pub(in crate::protocol::command) use desk::{Desk, fits};
+pub(in crate::protocol::command) use execution::{Execution, fits};
 pub(in crate::protocol::command) use keys::Snapshot;
 pub(in crate::protocol::command) use random::Sequence;
 pub(in crate::protocol::command) use text::write as write_text;
@@ -59,7 +59,7 @@ pub(in crate::protocol::command) use text::write as write_text;
 pub use crate::protocol::model::number::{exact_score, float, integer, range_end, score};
 pub use crate::protocol::store::Version;
 pub use answer::{ANSWER_BYTES_MAX, Answer, Refused, Why};
-pub use desk::SCANNED_MAX;
+pub use execution::SCANNED_MAX;
 pub use hashes::Hash;
 pub use keys::{Ends, Inside, Keys, Only};
 pub use lists::{End, Lists};
@@ -67,6 +67,9 @@ pub use part::Part;
 pub use sets::{Combine, Sets};
 pub use sorted::{By, Name, Score, Sorted, Toward};
 pub use text::{Expiry, Text, When};
+
+#[deprecated(note = "renamed to `Argument`")]
+pub use Argument as Word;
 
 /// The longest string that an operation makes: Redis' bound is half a gigabyte, ours is a cell's.
 pub const TEXT_BYTES_MAX: usize = crate::protocol::model::cell::VALUE_BYTES_MAX;
@@ -84,7 +87,7 @@ const PLAIN_SET: u8 = 0xc1;
 /// One argument of an operation: bytes that somebody else owns.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Word<'a>(#[serde(borrow, with = "serde_bytes")] pub &'a [u8]);
+pub struct Argument<'a>(#[serde(borrow, with = "serde_bytes")] pub &'a [u8]);
 
 /// A client's command on keys.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -105,7 +108,7 @@ pub enum Operation<'a> {
     Batch {
         /// Keys that must be as they were: their versions when the client began to watch them.
         #[serde(borrow)]
-        watched: Vec<(Word<'a>, Version)>,
+        watched: Vec<(Argument<'a>, Version)>,
         /// The operations, none of them a batch.
         #[serde(borrow)]
         operations: Vec<Operation<'a>>,
@@ -202,7 +205,7 @@ pub enum DecodeError {
     Batch,
 }
 
-impl Deref for Word<'_> {
+impl Deref for Argument<'_> {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -210,25 +213,25 @@ impl Deref for Word<'_> {
     }
 }
 
-impl Borrow<[u8]> for Word<'_> {
+impl Borrow<[u8]> for Argument<'_> {
     fn borrow(&self) -> &[u8] {
         self.0
     }
 }
 
-impl AsRef<[u8]> for Word<'_> {
+impl AsRef<[u8]> for Argument<'_> {
     fn as_ref(&self) -> &[u8] {
         self.0
     }
 }
 
-impl<'a> From<&'a [u8]> for Word<'a> {
+impl<'a> From<&'a [u8]> for Argument<'a> {
     fn from(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
 }
 
-impl<'a> From<&'a str> for Word<'a> {
+impl<'a> From<&'a str> for Argument<'a> {
     fn from(text: &'a str) -> Self {
         Self(text.as_bytes())
     }
@@ -279,7 +282,7 @@ impl<'a> Operation<'a> {
     }
 
     /// The keys that it names.
-    pub fn keys(&self) -> Vec<Word<'a>> {
+    pub fn keys(&self) -> Vec<Argument<'a>> {
         match self {
             Self::Keys(operation) => operation.keys(),
             Self::Text(operation) => operation.keys(),
@@ -296,8 +299,8 @@ impl<'a> Operation<'a> {
 
     /// A `SET` without a condition, which does not return the old value.
     pub(crate) fn set(
-        key: impl Into<Word<'a>>,
-        value: impl Into<Word<'a>>,
+        key: impl Into<Argument<'a>>,
+        value: impl Into<Argument<'a>>,
         expiry: Expiry,
     ) -> Self {
         let (key, value) = (key.into(), value.into());
@@ -376,28 +379,28 @@ pub fn execute(
     mode: Mode,
     writer: Writer,
 ) -> Executed {
-    let mut desk = Desk::new(store.reader(), Some(store), moment, mode, writer);
-    let answer = perform(&mut desk, operation);
-    executed(desk, answer)
+    let mut cx = Execution::new(store.reader(), Some(store), moment, mode, writer);
+    let answer = perform(&mut cx, operation);
+    executed(cx, answer)
 }
 
 /// Pushes elements to a list as so many operations would in eventual mode: the cells of all, and the answer to the
 /// last. [`None`] if there is no list yet.
 pub(crate) fn push_elements(
     store: &Store,
-    key: Word<'_>,
-    elements: &[Word<'_>],
+    key: Argument<'_>,
+    elements: &[Argument<'_>],
     end: End,
     moment: Moment,
     origin: Origin,
 ) -> Option<Executed> {
-    let mut desk = Desk::new(store.reader(), Some(store), moment, Mode::Eventual, origin.into());
-    let length = lists::push_to_present(&mut desk, &key, elements, end).transpose()?;
-    Some(executed(desk, length.map_or_else(Answer::Refused, Answer::count)))
+    let mut cx = Execution::new(store.reader(), Some(store), moment, Mode::Eventual, origin.into());
+    let length = lists::push_to_present(&mut cx, &key, elements, end).transpose()?;
+    Some(executed(cx, length.map_or_else(Answer::Refused, Answer::count)))
 }
 
-fn executed(desk: Desk<'_>, answer: Answer) -> Executed {
-    let (cells, answer) = desk.finish(answer);
+fn executed(cx: Execution<'_>, answer: Answer) -> Executed {
+    let (cells, answer) = cx.finish(answer);
     Executed { cells, answer, stands: None, renews: false }
 }
 
@@ -407,8 +410,8 @@ pub fn read(reader: &Reader, operation: &Operation<'_>, moment: Moment) -> Optio
     if operation.is_write() || operation.needs_store() {
         return None;
     }
-    let mut desk = Desk::new(reader, None, moment, Mode::Strong, Origin(0).into());
-    Some(perform(&mut desk, operation))
+    let mut cx = Execution::new(reader, None, moment, Mode::Strong, Origin(0).into());
+    Some(perform(&mut cx, operation))
 }
 
 /// Answers an operation that only reads; one that writes changes nothing.
@@ -417,42 +420,42 @@ pub fn look(store: &Store, operation: &Operation<'_>, moment: Moment) -> Answer 
     read.unwrap_or_else(|| execute(store, operation, moment, Mode::Strong, Origin(0).into()).answer)
 }
 
-fn perform(desk: &mut Desk<'_>, operation: &Operation<'_>) -> Answer {
-    if desk.mode() == Mode::Eventual
+fn perform(cx: &mut Execution<'_>, operation: &Operation<'_>) -> Answer {
+    if cx.mode() == Mode::Eventual
         && let Some(why) = operation.needs_order()
     {
         return Refused::NeedsOrder(why).into();
     }
-    perform_allowed(desk, operation).unwrap_or_else(Answer::Refused)
+    perform_allowed(cx, operation).unwrap_or_else(Answer::Refused)
 }
 
 /// Performs an operation whatever the mode says about it.
 pub(super) fn perform_allowed(
-    desk: &mut Desk<'_>,
+    cx: &mut Execution<'_>,
     operation: &Operation<'_>,
 ) -> Result<Answer, Refused> {
     let (of_values, of_tombstones) = operation.events();
-    desk.name_events(of_values, of_tombstones);
+    cx.name_events(of_values, of_tombstones);
     match operation {
-        Operation::Keys(operation) => operation.perform(desk),
-        Operation::Text(operation) => operation.perform(desk),
-        Operation::Hash(operation) => operation.perform(desk),
-        Operation::Sets(operation) => operation.perform(desk),
-        Operation::Lists(operation) => operation.perform(desk),
-        Operation::Sorted(operation) => operation.perform(desk),
+        Operation::Keys(operation) => operation.perform(cx),
+        Operation::Text(operation) => operation.perform(cx),
+        Operation::Hash(operation) => operation.perform(cx),
+        Operation::Sets(operation) => operation.perform(cx),
+        Operation::Lists(operation) => operation.perform(cx),
+        Operation::Sorted(operation) => operation.perform(cx),
         Operation::Batch { watched, operations } => {
-            let as_it_was = |(key, version): &(Word<'_>, Version)| desk.version(key) == *version;
+            let as_it_was = |(key, version): &(Argument<'_>, Version)| cx.version(key) == *version;
             if !watched.iter().all(as_it_was) {
                 return Ok(Answer::NilArray);
             }
-            desk.stage();
+            cx.stage();
             let steps = operations.iter().map(|operation| {
-                let perform = move |desk: &mut Desk<'_>| {
-                    perform_allowed(desk, operation).unwrap_or_else(Answer::Refused)
+                let perform = move |cx: &mut Execution<'_>| {
+                    perform_allowed(cx, operation).unwrap_or_else(Answer::Refused)
                 };
                 (Some(operation), operation.is_write(), perform)
             });
-            perform_together(desk, steps)
+            perform_together(cx, steps)
         }
     }
 }
@@ -460,9 +463,9 @@ pub(super) fn perform_allowed(
 /// One operation after the other. Those that are refused change nothing, and the others go on, as in Redis; but if all
 /// cannot be answered, none is done. Each step comes with its operation, if it is one, and whether it writes.
 pub(super) fn perform_together<'s>(
-    desk: &mut Desk<'_>,
+    cx: &mut Execution<'_>,
     steps: impl ExactSizeIterator<
-        Item = (Option<&'s Operation<'s>>, bool, impl FnOnce(&mut Desk<'_>) -> Answer),
+        Item = (Option<&'s Operation<'s>>, bool, impl FnOnce(&mut Execution<'_>) -> Answer),
     >,
 ) -> Result<Answer, Refused> {
     let (mut answers, mut bytes, mut scanned) = (Vec::with_capacity(steps.len()), 0, 0);
@@ -473,8 +476,8 @@ pub(super) fn perform_together<'s>(
             Some(Operation::Keys(Keys::Scan { cursor, .. })) if scanned > ANSWER_BYTES_MAX / 2 => {
                 Answer::Array(vec![Answer::bulk(cursor.to_string()), Answer::Array(Vec::new())])
             }
-            _ if desk.is_full() && is_write => Refused::TooLong.into(),
-            _ => perform(desk),
+            _ if cx.is_full() && is_write => Refused::TooLong.into(),
+            _ => perform(cx),
         };
         match operation {
             Some(Operation::Keys(Keys::Scan { .. })) => scanned += answer.bytes(),

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::answer::CHOSEN_MAX;
-use super::desk::Desk;
-use super::{ANSWER_BYTES_MAX, Answer, Refused, Word};
+use super::execution::Execution;
+use super::{ANSWER_BYTES_MAX, Answer, Argument, Refused};
 use crate::protocol::model::glob;
 use crate::protocol::store::{Kind, Order, Shown, hash};
 
@@ -26,7 +26,7 @@ pub struct Part<'a> {
     pub count: u64,
     /// Only those that match.
     #[serde(borrow)]
-    pub pattern: Option<Word<'a>>,
+    pub pattern: Option<Argument<'a>>,
 }
 
 impl Part<'_> {
@@ -77,8 +77,8 @@ pub(super) fn are_short<'a>(mut all: impl Iterator<Item = &'a [u8]>) -> Result<(
 
 /// The pairs, each name once, with the last value.
 pub(super) fn last_of_each<'a, 'p, T: Copy>(
-    pairs: &'p [(Word<'a>, T)],
-) -> Cow<'p, [(Word<'a>, T)]> {
+    pairs: &'p [(Argument<'a>, T)],
+) -> Cow<'p, [(Argument<'a>, T)]> {
     match pairs {
         [_] => pairs.into(),
         pairs => pairs.iter().copied().collect::<BTreeMap<_, _>>().into_iter().collect(),
@@ -86,7 +86,7 @@ pub(super) fn last_of_each<'a, 'p, T: Copy>(
 }
 
 /// The names, each once.
-pub(super) fn each_once<'a, 'p>(names: &'p [Word<'a>]) -> Cow<'p, [Word<'a>]> {
+pub(super) fn each_once<'a, 'p>(names: &'p [Argument<'a>]) -> Cow<'p, [Argument<'a>]> {
     match names {
         [_] => names.into(),
         names => names.iter().copied().collect::<BTreeSet<_>>().into_iter().collect(),
@@ -96,7 +96,7 @@ pub(super) fn each_once<'a, 'p>(names: &'p [Word<'a>]) -> Cow<'p, [Word<'a>]> {
 /// Which of `size` elements a random choice takes: one, so many different ones, or, if the count is
 /// negative, so many, of which some may be the same.
 pub(super) fn choose(
-    desk: &mut Desk<'_>,
+    cx: &mut Execution<'_>,
     size: usize,
     count: Option<i64>,
 ) -> Result<Vec<usize>, Refused> {
@@ -108,14 +108,14 @@ pub(super) fn choose(
         if count < -CHOSEN_MAX {
             return Err(Refused::TooMany);
         }
-        return Ok((count..0).map(|_| desk.below(size)).collect());
+        return Ok((count..0).map(|_| cx.below(size)).collect());
     }
     let count = usize::try_from(count).unwrap_or(usize::MAX).min(size);
     if count < size / 4 {
         // Source: Bentley and Floyd 1987, "Programming Pearls: A Sample of Brilliance", CACM 30(9).
         let mut taken = BTreeSet::new();
         let chosen = (size - count..size).map(|last| {
-            let one = desk.below(last + 1);
+            let one = cx.below(last + 1);
             let one = if taken.contains(&one) { last } else { one };
             taken.insert(one);
             one
@@ -124,7 +124,7 @@ pub(super) fn choose(
     }
     let mut all: Vec<usize> = (0..size).collect();
     for at in 0..count {
-        let other = at + desk.below(size - at);
+        let other = at + cx.below(size - at);
         all.swap(at, other);
     }
     all.truncate(count);

@@ -1,6 +1,6 @@
 //! Sets: an add wins over a removal that had not seen it.
 //!
-//! Of each member there is one cell per origin that has added it, which that origin writes anew with
+//! Of each member there is one cell per origin that has added it, which that origin writes again with
 //! every SADD. A removal puts tombstones into the cells that it sees; `role` says which prevails. In
 //! strong mode a member that is there is not written again.
 
@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-use super::desk::{Desk, fits};
+use super::execution::{Execution, fits};
 use super::part::Part;
-use super::{Answer, Mode, Refused, Why, Word, part};
+use super::{Answer, Argument, Mode, Refused, Why, part};
 use crate::protocol::model::cell::{Content, Field};
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::Dot;
@@ -32,35 +32,35 @@ pub enum Combine {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each is the command of that name, its fields are its arguments")]
 pub enum Sets<'a> {
-    Add(#[serde(borrow)] Word<'a>, Vec<Word<'a>>),
-    Remove(#[serde(borrow)] Word<'a>, Vec<Word<'a>>),
-    Members(#[serde(borrow)] Word<'a>),
-    Contains(#[serde(borrow)] Word<'a>, Word<'a>),
-    ContainsMany(#[serde(borrow)] Word<'a>, Vec<Word<'a>>),
-    Size(#[serde(borrow)] Word<'a>),
-    Pop(#[serde(borrow)] Word<'a>, Option<u64>),
-    Random(#[serde(borrow)] Word<'a>, Option<i64>),
+    Add(#[serde(borrow)] Argument<'a>, Vec<Argument<'a>>),
+    Remove(#[serde(borrow)] Argument<'a>, Vec<Argument<'a>>),
+    Members(#[serde(borrow)] Argument<'a>),
+    Contains(#[serde(borrow)] Argument<'a>, Argument<'a>),
+    ContainsMany(#[serde(borrow)] Argument<'a>, Vec<Argument<'a>>),
+    Size(#[serde(borrow)] Argument<'a>),
+    Pop(#[serde(borrow)] Argument<'a>, Option<u64>),
+    Random(#[serde(borrow)] Argument<'a>, Option<i64>),
     Move {
         #[serde(borrow)]
-        from: Word<'a>,
-        to: Word<'a>,
-        member: Word<'a>,
+        from: Argument<'a>,
+        to: Argument<'a>,
+        member: Argument<'a>,
     },
-    Combine(Combine, #[serde(borrow)] Vec<Word<'a>>),
+    Combine(Combine, #[serde(borrow)] Vec<Argument<'a>>),
     /// SINTERSTORE and its relatives.
     Store {
         how: Combine,
         #[serde(borrow)]
-        to: Word<'a>,
-        keys: Vec<Word<'a>>,
+        to: Argument<'a>,
+        keys: Vec<Argument<'a>>,
     },
     /// SINTERCARD; no limit is zero.
     InterSize {
         #[serde(borrow)]
-        keys: Vec<Word<'a>>,
+        keys: Vec<Argument<'a>>,
         limit: u64,
     },
-    Scan(#[serde(borrow)] Word<'a>, #[serde(borrow)] Part<'a>),
+    Scan(#[serde(borrow)] Argument<'a>, #[serde(borrow)] Part<'a>),
 }
 
 type Members = BTreeSet<Vec<u8>>;
@@ -90,7 +90,7 @@ impl<'a> Sets<'a> {
         }
     }
 
-    pub(super) fn keys(&self) -> Vec<Word<'a>> {
+    pub(super) fn keys(&self) -> Vec<Argument<'a>> {
         match self {
             Self::Add(key, _)
             | Self::Remove(key, _)
@@ -107,23 +107,23 @@ impl<'a> Sets<'a> {
         }
     }
 
-    pub(super) fn perform(&self, desk: &mut Desk<'_>) -> Result<Answer, Refused> {
+    pub(super) fn perform(&self, cx: &mut Execution<'_>) -> Result<Answer, Refused> {
         Ok(match self {
-            Self::Add(key, names) => Answer::count(add(desk, key, names)?),
-            Self::Remove(key, names) => Answer::count(remove(desk, key, names)?),
-            Self::Members(key) => desk.look_for(key, Kind::Set, |shown| {
+            Self::Add(key, names) => Answer::count(add(cx, key, names)?),
+            Self::Remove(key, names) => Answer::count(remove(cx, key, names)?),
+            Self::Members(key) => cx.look_for(key, Kind::Set, |shown| {
                 let members = shown.kind().map(|_| shown.members());
                 Answer::several(Answer::Set, members.into_iter().flatten().map(Answer::bulk))
             })?,
-            Self::Contains(key, member) => Answer::flag(contains(desk, key, member)?),
+            Self::Contains(key, member) => Answer::flag(contains(cx, key, member)?),
             Self::ContainsMany(key, names) => {
-                let each = names.iter().map(|name| contains(desk, key, name).map(Answer::flag));
+                let each = names.iter().map(|name| contains(cx, key, name).map(Answer::flag));
                 Answer::Array(each.collect::<Result<_, _>>()?)
             }
-            Self::Size(key) => Answer::count(size(desk, key)?),
-            Self::Pop(key, count) => return pop(desk, key, *count),
+            Self::Size(key) => Answer::count(size(cx, key)?),
+            Self::Pop(key, count) => return pop(cx, key, *count),
             Self::Random(key, count) => {
-                let mut chosen = chosen(desk, key, *count)?.into_iter();
+                let mut chosen = chosen(cx, key, *count)?.into_iter();
                 match count {
                     None => Answer::bulk_or_nil(chosen.next()),
                     Some(_) => Answer::bulks(chosen),
@@ -131,35 +131,35 @@ impl<'a> Sets<'a> {
             }
             Self::Move { from, to, member } => {
                 // From a key that does not exist nothing is moved, whatever the other one is.
-                if !desk.look_for(from, Kind::Set, |shown| shown.kind().is_some())? {
+                if !cx.look_for(from, Kind::Set, |shown| shown.kind().is_some())? {
                     return Ok(Answer::Integer(0));
                 }
-                desk.look_for(to, Kind::Set, |_| ())?;
-                let there = contains(desk, from, member)?;
+                cx.look_for(to, Kind::Set, |_| ())?;
+                let there = contains(cx, from, member)?;
                 if there && from != to {
-                    remove(desk, from, &[*member])?;
-                    add(desk, to, &[*member])?;
+                    remove(cx, from, &[*member])?;
+                    add(cx, to, &[*member])?;
                 }
                 Answer::flag(there)
             }
-            Self::Combine(how, keys) => told(&combined(desk, *how, keys)?),
+            Self::Combine(how, keys) => told(&combined(cx, *how, keys)?),
             Self::Store { how, to, keys } => {
-                let members = combined(desk, *how, keys)?;
-                let was_there = desk.kind(to).is_some();
+                let members = combined(cx, *how, keys)?;
+                let was_there = cx.kind(to).is_some();
                 if was_there || !members.is_empty() {
-                    desk.put(to, Field::whole_key(), Content::Tombstone);
+                    cx.put(to, Field::whole_key(), Content::Tombstone);
                 }
                 for member in &members {
-                    desk.put(to, role::set_field(member, desk.origin()), Content::from(&b""[..]));
+                    cx.put(to, role::set_field(member, cx.origin()), Content::from(&b""[..]));
                 }
                 Answer::count(members.len())
             }
             Self::InterSize { keys, limit } => {
-                let size = combined(desk, Combine::Inter, keys)?.len();
+                let size = combined(cx, Combine::Inter, keys)?.len();
                 let limit = usize::try_from(*limit).unwrap_or(usize::MAX);
                 Answer::count(if limit == 0 { size } else { size.min(limit) })
             }
-            Self::Scan(key, part) => desk.look_for(key, Kind::Set, |shown| {
+            Self::Scan(key, part) => cx.look_for(key, Kind::Set, |shown| {
                 part.answer(shown, Kind::Set, member_of, |_| Answer::Nil)
             })?,
         })
@@ -170,39 +170,39 @@ fn told(members: &Members) -> Answer {
     Answer::several(Answer::Set, members.iter().map(Answer::bulk))
 }
 
-fn members(desk: &Desk<'_>, key: &[u8]) -> Result<Members, Refused> {
-    desk.look_for(key, Kind::Set, |shown| match shown.kind() {
+fn members(cx: &Execution<'_>, key: &[u8]) -> Result<Members, Refused> {
+    cx.look_for(key, Kind::Set, |shown| match shown.kind() {
         Some(_) => shown.members().map(<[u8]>::to_vec).collect(),
         None => Members::new(),
     })
 }
 
-fn size(desk: &Desk<'_>, key: &[u8]) -> Result<usize, Refused> {
-    desk.look_for(key, Kind::Set, |shown| shown.kind().map_or(0, |_| shown.set_size()))
+fn size(cx: &Execution<'_>, key: &[u8]) -> Result<usize, Refused> {
+    cx.look_for(key, Kind::Set, |shown| shown.kind().map_or(0, |_| shown.set_size()))
 }
 
-fn contains(desk: &Desk<'_>, key: &[u8], member: &[u8]) -> Result<bool, Refused> {
-    desk.look_for(key, Kind::Set, |shown| has(&shown, member))
+fn contains(cx: &Execution<'_>, key: &[u8], member: &[u8]) -> Result<bool, Refused> {
+    cx.look_for(key, Kind::Set, |shown| has(&shown, member))
 }
 
 fn has(shown: &Shown<'_>, member: &[u8]) -> bool {
     shown.kind().is_some() && shown.adds(&role::set_prefix(member)).next().is_some()
 }
 
-fn combined(desk: &Desk<'_>, how: Combine, keys: &[Word<'_>]) -> Result<Members, Refused> {
+fn combined(cx: &Execution<'_>, how: Combine, keys: &[Argument<'_>]) -> Result<Members, Refused> {
     let mut keys = keys.to_vec();
     if how == Combine::Inter {
         // No more than the smallest is copied, and looked for in the others.
-        let sizes = keys.iter().map(|key| size(desk, key)).collect::<Result<Vec<_>, _>>()?;
+        let sizes = keys.iter().map(|key| size(cx, key)).collect::<Result<Vec<_>, _>>()?;
         let smallest = (0..keys.len()).min_by_key(|at| sizes[*at]).unwrap_or_default();
         keys.swap(0, smallest);
     }
     let Some((first, others)) = keys.split_first() else { return Ok(Members::new()) };
-    let mut all = members(desk, first)?;
+    let mut all = members(cx, first)?;
     for key in others {
         match how {
-            Combine::Union => all.extend(members(desk, key)?),
-            Combine::Inter | Combine::Diff => desk.look_for(key, Kind::Set, |shown| {
+            Combine::Union => all.extend(members(cx, key)?),
+            Combine::Inter | Combine::Diff => cx.look_for(key, Kind::Set, |shown| {
                 all.retain(|member| has(&shown, member) == (how == Combine::Inter));
             })?,
         }
@@ -211,12 +211,12 @@ fn combined(desk: &Desk<'_>, how: Combine, keys: &[Word<'_>]) -> Result<Members,
 }
 
 /// Adds members; how many were not there.
-fn add(desk: &mut Desk<'_>, key: &[u8], names: &[Word<'_>]) -> Result<usize, Refused> {
+fn add(cx: &mut Execution<'_>, key: &[u8], names: &[Argument<'_>]) -> Result<usize, Refused> {
     fits(names)?;
-    let (origin, names) = (desk.origin(), part::each_once(names));
-    let (found, nothing) = desk.look_for(key, Kind::Set, |shown| {
+    let (origin, names) = (cx.origin(), part::each_once(names));
+    let (found, nothing) = cx.look_for(key, Kind::Set, |shown| {
         let nothing = shown.kind().is_none();
-        let find = |name: &Word<'_>| {
+        let find = |name: &Argument<'_>| {
             let own = role::set_name(name, origin);
             let others = || shown.adds(role::set_prefix_of(own.as_bytes())).next().is_some();
             let is_member = shown.has(own.as_bytes()) || !nothing && others();
@@ -225,27 +225,31 @@ fn add(desk: &mut Desk<'_>, key: &[u8], names: &[Word<'_>]) -> Result<usize, Ref
         (names.iter().map(find).collect::<SmallVec<[_; 1]>>(), nothing)
     })?;
     if nothing {
-        desk.begin(key);
+        cx.begin(key);
     }
     let mut absent = 0;
     for (own, is_member) in found {
         absent += usize::from(!is_member);
         // In eventual mode a member is added again, so that a removal that has not seen this add does not take it.
-        if !is_member || desk.mode() == Mode::Eventual {
-            desk.put(key, own.field(), Content::from(&b""[..]));
+        if !is_member || cx.mode() == Mode::Eventual {
+            cx.put(key, own.field(), Content::from(&b""[..]));
         }
     }
     Ok(absent)
 }
 
 /// Removes members; how many were there.
-fn remove(desk: &mut Desk<'_>, key: &[u8], names: &[Word<'_>]) -> Result<usize, Refused> {
-    remove_each(desk, key, &part::each_once(names))
+fn remove(cx: &mut Execution<'_>, key: &[u8], names: &[Argument<'_>]) -> Result<usize, Refused> {
+    remove_each(cx, key, &part::each_once(names))
 }
 
 /// The same for members of which none is named twice.
-fn remove_each(desk: &mut Desk<'_>, key: &[u8], names: &[Word<'_>]) -> Result<usize, Refused> {
-    let (found, mut left) = desk.look_for(key, Kind::Set, |shown| {
+fn remove_each(
+    cx: &mut Execution<'_>,
+    key: &[u8],
+    names: &[Argument<'_>],
+) -> Result<usize, Refused> {
+    let (found, mut left) = cx.look_for(key, Kind::Set, |shown| {
         let nothing = shown.kind().is_none();
         let names = names.iter().filter(|_| !nothing);
         let adds = names.map(|name| {
@@ -257,11 +261,11 @@ fn remove_each(desk: &mut Desk<'_>, key: &[u8], names: &[Word<'_>]) -> Result<us
         (found, shown.count_of(Kind::Set))
     })?;
     for (field, dot) in found.iter().flatten() {
-        desk.put_over(key, field.clone(), Content::Tombstone, Some(*dot));
+        cx.put_over(key, field.clone(), Content::Tombstone, Some(*dot));
         left = left.saturating_sub(1);
     }
     if !found.is_empty() && left == 0 {
-        desk.end(key);
+        cx.end(key);
     }
     Ok(found.len())
 }
@@ -271,19 +275,19 @@ fn member_of(field: &[u8]) -> &[u8] {
     role::member(field).map_or(&[], |(member, _)| member)
 }
 
-/// Members that the dice name; see [`part::choose`].
-fn chosen(desk: &mut Desk<'_>, key: &[u8], count: Option<i64>) -> Result<Vec<Vec<u8>>, Refused> {
-    let (size, cells) = desk.look_for(key, Kind::Set, |shown| match shown.kind() {
+/// Members that the random seed name; see [`part::choose`].
+fn chosen(cx: &mut Execution<'_>, key: &[u8], count: Option<i64>) -> Result<Vec<Vec<u8>>, Refused> {
+    let (size, cells) = cx.look_for(key, Kind::Set, |shown| match shown.kind() {
         Some(_) => (shown.set_size(), shown.count_of(Kind::Set)),
         None => (0, 0),
     })?;
-    let chosen = part::choose(desk, size, count)?;
+    let chosen = part::choose(cx, size, count)?;
     if size != cells {
         // Some were added by several, and have as many cells.
-        let all: Vec<_> = members(desk, key)?.into_iter().collect();
+        let all: Vec<_> = members(cx, key)?.into_iter().collect();
         return copied(chosen.iter().filter_map(|at| all.get(*at).map(Vec::as_slice)));
     }
-    desk.look_for(key, Kind::Set, |shown| {
+    cx.look_for(key, Kind::Set, |shown| {
         let members = shown.ordered(Kind::Set, Order::Hash);
         let chosen = members.map(|members| members.chosen(&chosen)).unwrap_or_default();
         copied(chosen.into_iter().map(|(field, _)| member_of(field)))
@@ -296,11 +300,11 @@ fn copied<'a>(names: impl Iterator<Item = &'a [u8]> + Clone) -> Result<Vec<Vec<u
     Ok(names.map(<[u8]>::to_vec).collect())
 }
 
-fn pop(desk: &mut Desk<'_>, key: &[u8], count: Option<u64>) -> Result<Answer, Refused> {
+fn pop(cx: &mut Execution<'_>, key: &[u8], count: Option<u64>) -> Result<Answer, Refused> {
     let wanted = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
-    let chosen = chosen(desk, key, Some(wanted))?;
-    let names: Vec<_> = chosen.iter().map(|name| Word(name)).collect();
-    remove_each(desk, key, &names)?;
+    let chosen = chosen(cx, key, Some(wanted))?;
+    let names: Vec<_> = chosen.iter().map(|name| Argument(name)).collect();
+    remove_each(cx, key, &names)?;
     Ok(match count {
         None => Answer::bulk_or_nil(chosen.first()),
         Some(_) => Answer::several(Answer::Set, chosen.iter().map(Answer::bulk)),

@@ -5,9 +5,9 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::desk::{Desk, fits};
+use super::execution::{Execution, fits};
 use super::part::Part;
-use super::{Answer, Mode, Refused, When, Why, Word, part};
+use super::{Answer, Argument, Mode, Refused, When, Why, part};
 use crate::protocol::model::cell::{Content, Field};
 use crate::protocol::model::number::span;
 use crate::protocol::model::role;
@@ -30,9 +30,9 @@ pub enum Name<'a> {
     /// After all.
     Last,
     /// At this member.
-    Closed(#[serde(borrow)] Word<'a>),
+    Closed(#[serde(borrow)] Argument<'a>),
     /// Next to this member, which is not in the range.
-    Open(#[serde(borrow)] Word<'a>),
+    Open(#[serde(borrow)] Argument<'a>),
 }
 
 /// Which members.
@@ -64,26 +64,26 @@ pub enum Toward {
 pub enum Sorted<'a> {
     Add {
         #[serde(borrow)]
-        key: Word<'a>,
+        key: Argument<'a>,
         when: When,
         toward: Toward,
         /// CH: answers how many changed instead of how many are new.
         changed: bool,
         /// INCR, or ZINCRBY: adds to the score and answers it.
         increment: bool,
-        pairs: Vec<(Word<'a>, f64)>,
+        pairs: Vec<(Argument<'a>, f64)>,
     },
-    Remove(#[serde(borrow)] Word<'a>, Vec<Word<'a>>),
+    Remove(#[serde(borrow)] Argument<'a>, Vec<Argument<'a>>),
     /// ZREMRANGEBYRANK and its relatives.
-    RemoveRange(#[serde(borrow)] Word<'a>, #[serde(borrow)] By<'a>),
-    Score(#[serde(borrow)] Word<'a>, Word<'a>),
-    Scores(#[serde(borrow)] Word<'a>, Vec<Word<'a>>),
-    Size(#[serde(borrow)] Word<'a>),
+    RemoveRange(#[serde(borrow)] Argument<'a>, #[serde(borrow)] By<'a>),
+    Score(#[serde(borrow)] Argument<'a>, Argument<'a>),
+    Scores(#[serde(borrow)] Argument<'a>, Vec<Argument<'a>>),
+    Size(#[serde(borrow)] Argument<'a>),
     /// ZCOUNT and ZLEXCOUNT.
-    Count(#[serde(borrow)] Word<'a>, #[serde(borrow)] By<'a>),
+    Count(#[serde(borrow)] Argument<'a>, #[serde(borrow)] By<'a>),
     Range {
         #[serde(borrow)]
-        key: Word<'a>,
+        key: Argument<'a>,
         #[serde(borrow)]
         by: By<'a>,
         reverse: bool,
@@ -91,28 +91,28 @@ pub enum Sorted<'a> {
         scores: bool,
         /// ZRANGESTORE.
         #[serde(borrow)]
-        to: Option<Word<'a>>,
+        to: Option<Argument<'a>>,
     },
     Rank {
         #[serde(borrow)]
-        key: Word<'a>,
-        member: Word<'a>,
+        key: Argument<'a>,
+        member: Argument<'a>,
         reverse: bool,
         score: bool,
     },
     Pop {
         #[serde(borrow)]
-        key: Word<'a>,
+        key: Argument<'a>,
         greatest: bool,
         count: Option<u64>,
     },
     Random {
         #[serde(borrow)]
-        key: Word<'a>,
+        key: Argument<'a>,
         count: Option<i64>,
         scores: bool,
     },
-    Scan(#[serde(borrow)] Word<'a>, #[serde(borrow)] Part<'a>),
+    Scan(#[serde(borrow)] Argument<'a>, #[serde(borrow)] Part<'a>),
 }
 
 impl<'a> Sorted<'a> {
@@ -141,7 +141,7 @@ impl<'a> Sorted<'a> {
         }
     }
 
-    pub(super) fn keys(&self) -> Vec<Word<'a>> {
+    pub(super) fn keys(&self) -> Vec<Argument<'a>> {
         match self {
             Self::Range { key, to: Some(to), .. } => vec![*to, *key],
             Self::Add { key, .. }
@@ -159,37 +159,37 @@ impl<'a> Sorted<'a> {
         }
     }
 
-    pub(super) fn perform(&self, desk: &mut Desk<'_>) -> Result<Answer, Refused> {
+    pub(super) fn perform(&self, cx: &mut Execution<'_>) -> Result<Answer, Refused> {
         match self {
-            Self::Add { .. } => self.add(desk),
+            Self::Add { .. } => self.add(cx),
             Self::Remove(key, names) => {
                 let names = part::each_once(names);
-                let found = desk.look_for(key, Kind::Sorted, |shown| {
+                let found = cx.look_for(key, Kind::Sorted, |shown| {
                     let there = names.iter().filter(|name| score(shown, name).is_some());
                     there.map(|name| name.to_vec()).collect::<Vec<_>>()
                 })?;
-                remove(desk, key, &found);
+                remove(cx, key, &found);
                 Ok(Answer::count(found.len()))
             }
             Self::RemoveRange(key, by) => {
-                let found = desk.look_for(key, Kind::Sorted, |shown| {
+                let found = cx.look_for(key, Kind::Sorted, |shown| {
                     let found = ranged(shown, by, false, None);
                     found.into_iter().map(|(_, member)| member.to_vec()).collect::<Vec<_>>()
                 })?;
-                remove(desk, key, &found);
+                remove(cx, key, &found);
                 Ok(Answer::count(found.len()))
             }
-            Self::Score(key, member) => desk.look_for(key, Kind::Sorted, |shown| {
+            Self::Score(key, member) => cx.look_for(key, Kind::Sorted, |shown| {
                 score(shown, member).map_or(Answer::Nil, Answer::Double)
             }),
-            Self::Scores(key, names) => desk.look_for(key, Kind::Sorted, |shown| {
+            Self::Scores(key, names) => cx.look_for(key, Kind::Sorted, |shown| {
                 let scores = names.iter().map(|name| score(shown, name));
                 Answer::Array(scores.map(|it| it.map_or(Answer::Nil, Answer::Double)).collect())
             }),
-            Self::Size(key) => desk.look_for(key, Kind::Sorted, |shown| {
+            Self::Size(key) => cx.look_for(key, Kind::Sorted, |shown| {
                 Answer::count(shown.kind().map_or(0, |_| shown.count_of(Kind::Sorted)))
             }),
-            Self::Count(key, by) => desk.look_for(key, Kind::Sorted, |shown| {
+            Self::Count(key, by) => cx.look_for(key, Kind::Sorted, |shown| {
                 let members = Members::of(shown);
                 let span = members.span(by, false);
                 Answer::count(
@@ -198,26 +198,26 @@ impl<'a> Sorted<'a> {
             }),
             Self::Range { key, by, reverse, limit, scores, to } => {
                 let Some(to) = to else {
-                    return desk.look_for(key, Kind::Sorted, |shown| {
+                    return cx.look_for(key, Kind::Sorted, |shown| {
                         told(ranged(shown, by, *reverse, *limit), *scores)
                     });
                 };
-                let found = desk.look_for(key, Kind::Sorted, |shown| {
+                let found = cx.look_for(key, Kind::Sorted, |shown| {
                     let found = ranged(shown, by, *reverse, *limit);
                     let own = found.into_iter().map(|(score, member)| (score, member.to_vec()));
                     own.collect::<Vec<_>>()
                 })?;
-                let was_there = desk.kind(to).is_some();
+                let was_there = cx.kind(to).is_some();
                 if was_there || !found.is_empty() {
-                    desk.put(to, Field::whole_key(), Content::Tombstone);
+                    cx.put(to, Field::whole_key(), Content::Tombstone);
                 }
                 for (score, member) in &found {
-                    put(desk, to, member, *score);
+                    put(cx, to, member, *score);
                 }
                 Ok(Answer::count(found.len()))
             }
             Self::Rank { key, member, reverse, score: with_score } => {
-                desk.look_for(key, Kind::Sorted, |shown| {
+                cx.look_for(key, Kind::Sorted, |shown| {
                     let Some(score) = score(shown, member) else {
                         return if *with_score { Answer::NilArray } else { Answer::Nil };
                     };
@@ -232,7 +232,7 @@ impl<'a> Sorted<'a> {
             }
             Self::Pop { key, greatest, count } => {
                 let wanted = usize::try_from(count.unwrap_or(1)).unwrap_or(usize::MAX);
-                let popped = desk.look_for(key, Kind::Sorted, |shown| {
+                let popped = cx.look_for(key, Kind::Sorted, |shown| {
                     let members = Members::of(shown);
                     let wanted = wanted.min(members.len());
                     let popped = match greatest {
@@ -244,7 +244,7 @@ impl<'a> Sorted<'a> {
                     Ok(popped.into_iter().map(own).collect::<Vec<_>>())
                 })??;
                 let names: Vec<_> = popped.iter().map(|(_, member)| member.clone()).collect();
-                remove(desk, key, &names);
+                remove(cx, key, &names);
                 let flat = popped
                     .into_iter()
                     .flat_map(|(score, member)| [Answer::Bulk(member), Answer::Double(score)]);
@@ -254,11 +254,11 @@ impl<'a> Sorted<'a> {
                 })
             }
             Self::Random { key, count, scores } => {
-                let size = desk.look_for(key, Kind::Sorted, |shown| {
+                let size = cx.look_for(key, Kind::Sorted, |shown| {
                     shown.kind().map_or(0, |_| shown.count_of(Kind::Sorted))
                 })?;
-                let chosen = part::choose(desk, size, *count)?;
-                desk.look_for(key, Kind::Sorted, |shown| {
+                let chosen = part::choose(cx, size, *count)?;
+                cx.look_for(key, Kind::Sorted, |shown| {
                     let chosen = Members::of(shown).chosen(&chosen);
                     match count {
                         None => Answer::bulk_or_nil(chosen.first().map(|(_, member)| *member)),
@@ -266,7 +266,7 @@ impl<'a> Sorted<'a> {
                     }
                 })
             }
-            Self::Scan(key, part) => desk.look_for(key, Kind::Sorted, |shown| {
+            Self::Scan(key, part) => cx.look_for(key, Kind::Sorted, |shown| {
                 // Redis writes scores as text here, in both versions of its protocol.
                 let score = |value: &[u8]| {
                     Answer::bulk(crate::protocol::model::number::score(role::score(value)))
@@ -276,7 +276,7 @@ impl<'a> Sorted<'a> {
         }
     }
 
-    fn add(&self, desk: &mut Desk<'_>) -> Result<Answer, Refused> {
+    fn add(&self, cx: &mut Execution<'_>) -> Result<Answer, Refused> {
         let Self::Add { key, when, toward, changed, increment, pairs } = self else {
             return Err(Refused::Syntax);
         };
@@ -285,7 +285,7 @@ impl<'a> Sorted<'a> {
         let mut scores = BTreeMap::new();
         let (mut new_count, mut changed_count, mut score_now) = (0, 0, None);
         for &(name, wanted) in pairs {
-            let before = desk.look_for(key, Kind::Sorted, |shown| score(shown, &name))?;
+            let before = cx.look_for(key, Kind::Sorted, |shown| score(shown, &name))?;
             let old = scores.get(&name).copied().or(before);
             let wanted = match (increment, old) {
                 (true, Some(old)) => old + wanted,
@@ -310,15 +310,15 @@ impl<'a> Sorted<'a> {
             new_count += usize::from(old.is_none());
             changed_count += usize::from(old != Some(wanted));
             // In eventual mode a score that is the same here may not be at a peer.
-            if old != Some(wanted) || desk.mode() == Mode::Eventual {
+            if old != Some(wanted) || cx.mode() == Mode::Eventual {
                 scores.insert(name, wanted);
             }
         }
         if !scores.is_empty() {
-            desk.begin(key);
+            cx.begin(key);
         }
         for (name, score) in scores {
-            put(desk, key, &name, score);
+            put(cx, key, &name, score);
         }
         Ok(match (increment, changed) {
             (true, _) => score_now.map_or(Answer::Nil, Answer::Double),
@@ -333,17 +333,17 @@ fn score(shown: Shown<'_>, member: &[u8]) -> Option<f64> {
     shown.value(&role::sorted_field(member)).map(role::score)
 }
 
-fn put(desk: &mut Desk<'_>, key: &[u8], member: &[u8], score: f64) {
-    desk.put(key, role::sorted_field(member), Content::from(&role::score_value(score)[..]));
+fn put(cx: &mut Execution<'_>, key: &[u8], member: &[u8], score: f64) {
+    cx.put(key, role::sorted_field(member), Content::from(&role::score_value(score)[..]));
 }
 
-fn remove(desk: &mut Desk<'_>, key: &[u8], members: &[Vec<u8>]) {
-    let all = desk.look(key, |shown| shown.count_of(Kind::Sorted));
+fn remove(cx: &mut Execution<'_>, key: &[u8], members: &[Vec<u8>]) {
+    let all = cx.look(key, |shown| shown.count_of(Kind::Sorted));
     for member in members {
-        desk.put(key, role::sorted_field(member), Content::Tombstone);
+        cx.put(key, role::sorted_field(member), Content::Tombstone);
     }
     if !members.is_empty() && members.len() == all {
-        desk.end(key);
+        cx.end(key);
     }
 }
 

@@ -30,7 +30,7 @@ struct Staged<'a> {
     /// Made when the key is first read: most written keys are never read again.
     view: OnceCell<View<'a>>,
     cells: BTreeMap<Field, usize>,
-    /// Whether it had expired, and is written anew without a cell that says so.
+    /// Whether it had expired, and is written again without a cell that says so.
     begun: bool,
     existed: bool,
 }

@@ -42,7 +42,7 @@ fn incr(key: &'static str) -> Operation<'static> {
     Operation::Text(Text::Add { key: key.into(), by: 1 })
 }
 
-/// A key past its deadline shows nothing, and what is written then begins anew.
+/// A key past its deadline shows nothing, and what is written then begins again.
 #[test]
 fn a_deadline_passes_by_the_moment_alone() {
     for mode in [Mode::Eventual, Mode::Strong] {
@@ -81,7 +81,7 @@ fn a_batch_sees_itself() {
     for mode in [Mode::Eventual, Mode::Strong] {
         let mut one = One::new(mode);
         let add = |members: &[&'static str]| {
-            let members = members.iter().map(|member| Word::from(*member)).collect();
+            let members = members.iter().map(|member| Argument::from(*member)).collect();
             Operation::Sets(Sets::Add("s".into(), members))
         };
         one.at(0, add(&["a"]));
@@ -120,14 +120,14 @@ fn a_batch_sees_itself() {
 fn insertions_stand_where_they_belong() {
     let mut one = One::new(Mode::Strong);
     let elements: Vec<_> = (0..40).map(|number| number.to_string()).collect();
-    let words = elements.iter().map(|element| Word(element.as_bytes())).collect();
+    let words = elements.iter().map(|element| Argument(element.as_bytes())).collect();
     one.at(0, Operation::push("l".into(), words, End::Right));
     let mut expected = elements.clone();
     for round in 0..400usize {
         let (pivot, before) = ([7, 8, 7, 30][round % 4], round % 3 == 0);
         let pivot = pivot.to_string();
         let element = format!("new {round}");
-        let (pivot_word, element_word) = (Word(pivot.as_bytes()), Word(element.as_bytes()));
+        let (pivot_word, element_word) = (Argument(pivot.as_bytes()), Argument(element.as_bytes()));
         let key = "l".into();
         let insert = Lists::Insert { key, before, pivot: pivot_word, element: element_word };
         let at = expected.iter().position(|it| *it == pivot).unwrap();
@@ -150,7 +150,7 @@ fn insertions_stand_where_they_belong() {
 }
 
 fn add<'a>(kind: Kind, name: &'a str) -> Operation<'a> {
-    let (key, name) = ("k".into(), Word::from(name));
+    let (key, name) = ("k".into(), Argument::from(name));
     match kind {
         Kind::Hash => Operation::Hash(Hash::Set(key, vec![(name, name)])),
         Kind::Set => Operation::Sets(Sets::Add(key, vec![name])),
@@ -196,7 +196,7 @@ fn scans_tell_each_member_once() {
             }
             if changes {
                 one.at(0, add(kind, &format!("new {pages}")));
-                let (key, gone) = ("k".into(), vec![Word::from(names[pages].as_str())]);
+                let (key, gone) = ("k".into(), vec![Argument::from(names[pages].as_str())]);
                 one.at(
                     0,
                     match kind {
@@ -280,14 +280,14 @@ fn a_random_key_may_be_any() {
     let mut one = One::new(Mode::Eventual);
     let names: Vec<String> = (0..1_000).map(|at| at.to_string()).collect();
     for name in &names {
-        let (key, value) = (Word(name.as_bytes()), "1".into());
+        let (key, value) = (Argument(name.as_bytes()), "1".into());
         one.at(0, Operation::Text(Text::SetMany(vec![(key, value)])));
     }
     let gone = names.iter().filter(|name| !name.ends_with("99"));
-    one.at(0, Operation::Keys(Keys::Delete(gone.map(|name| Word(name.as_bytes())).collect())));
+    one.at(0, Operation::Keys(Keys::Delete(gone.map(|name| Argument(name.as_bytes())).collect())));
     let mut times = BTreeMap::new();
-    for dice in 0..5_000 {
-        let moment = Moment { wall: WallTime(0), dice };
+    for random in 0..5_000 {
+        let moment = Moment { wall: WallTime(0), dice: random };
         let random = Operation::Keys(Keys::Random);
         let Answer::Bulk(key) = look(&one.store, &random, moment) else { panic!("there are keys") };
         *times.entry(key).or_insert(0) += 1;
@@ -302,8 +302,8 @@ fn a_random_key_may_be_any() {
 fn what_is_too_long_to_be_answered_is_not_done() {
     let mut one = One::new(Mode::Strong);
     let value = vec![b'v'; 8 << 20];
-    one.at(0, Operation::Hash(Hash::Set("h".into(), vec![("f".into(), Word(&value))])));
-    one.at(0, Operation::push("l".into(), vec![Word(&value); 33], End::Left));
+    one.at(0, Operation::Hash(Hash::Set("h".into(), vec![("f".into(), Argument(&value))])));
+    one.at(0, Operation::push("l".into(), vec![Argument(&value); 33], End::Left));
     let too_much = Answer::Refused(Refused::TooMuch);
     let many = Hash::GetMany("h".into(), vec!["f".into(); 33]);
     assert_eq!(one.at(0, Operation::Hash(many)), too_much);
@@ -324,7 +324,7 @@ fn a_scan_does_not_decide_about_a_batch() {
     let mut one = One::new(Mode::Strong);
     let names: Vec<String> = (0..1_000).map(|at| format!("{at:060000}")).collect();
     for names in names.chunks(100) {
-        let pairs = names.iter().map(|name| (Word(name.as_bytes()), "1".into())).collect();
+        let pairs = names.iter().map(|name| (Argument(name.as_bytes()), "1".into())).collect();
         one.at(0, Operation::Text(Text::SetMany(pairs)));
     }
     let scan =

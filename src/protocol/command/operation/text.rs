@@ -2,16 +2,16 @@
 //!
 //! A string is the cell of its whole key. INCR in eventual mode does not write it: every origin has a
 //! cell with the sum of what it has added since the string was set, and what shows is the string plus
-//! these sums. So increments at different peers add up, and a SET begins anew. In strong mode INCR
+//! these sums. So increments at different peers add up, and a SET begins again. In strong mode INCR
 //! writes the string.
 
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::desk::Desk;
+use super::execution::Execution;
 use super::keys::Ends;
-use super::{Answer, Mode, Refused, TEXT_BYTES_MAX, Why, Word};
+use super::{Answer, Argument, Mode, Refused, TEXT_BYTES_MAX, Why};
 use crate::protocol::model::cell::{Content, Field};
 use crate::protocol::model::level::LEVEL_0_4;
 use crate::protocol::model::number::{NoSum, count_shown, integer};
@@ -46,12 +46,12 @@ pub enum When {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "each is the command of that name, its fields are its arguments")]
 pub enum Text<'a> {
-    Get(#[serde(borrow)] Word<'a>),
-    GetMany(#[serde(borrow)] Vec<Word<'a>>),
+    Get(#[serde(borrow)] Argument<'a>),
+    GetMany(#[serde(borrow)] Vec<Argument<'a>>),
     Set {
         #[serde(borrow)]
-        key: Word<'a>,
-        value: Word<'a>,
+        key: Argument<'a>,
+        value: Argument<'a>,
         expiry: Expiry,
         when: When,
         get: bool,
@@ -59,64 +59,64 @@ pub enum Text<'a> {
     /// SETNX: as SET with NX, but answers a number.
     SetAbsent {
         #[serde(borrow)]
-        key: Word<'a>,
-        value: Word<'a>,
+        key: Argument<'a>,
+        value: Argument<'a>,
     },
-    SetMany(#[serde(borrow)] Vec<(Word<'a>, Word<'a>)>),
+    SetMany(#[serde(borrow)] Vec<(Argument<'a>, Argument<'a>)>),
     /// MSETNX.
-    SetManyAbsent(#[serde(borrow)] Vec<(Word<'a>, Word<'a>)>),
+    SetManyAbsent(#[serde(borrow)] Vec<(Argument<'a>, Argument<'a>)>),
     /// GETDEL.
-    Take(#[serde(borrow)] Word<'a>),
+    Take(#[serde(borrow)] Argument<'a>),
     /// GETEX; [`Expiry::None`] is PERSIST, [`Expiry::Keep`] changes nothing.
     GetExpire {
         #[serde(borrow)]
-        key: Word<'a>,
+        key: Argument<'a>,
         expiry: Expiry,
     },
     Append {
         #[serde(borrow)]
-        key: Word<'a>,
-        value: Word<'a>,
+        key: Argument<'a>,
+        value: Argument<'a>,
     },
-    Length(#[serde(borrow)] Word<'a>),
+    Length(#[serde(borrow)] Argument<'a>),
     GetRange {
         #[serde(borrow)]
-        key: Word<'a>,
+        key: Argument<'a>,
         start: i64,
         end: i64,
     },
     SetRange {
         #[serde(borrow)]
-        key: Word<'a>,
+        key: Argument<'a>,
         offset: i64,
-        value: Word<'a>,
+        value: Argument<'a>,
     },
     Add {
         #[serde(borrow)]
-        key: Word<'a>,
+        key: Argument<'a>,
         by: i64,
     },
     AddFloat {
         #[serde(borrow)]
-        key: Word<'a>,
-        by: Word<'a>,
+        key: Argument<'a>,
+        by: Argument<'a>,
     },
     /// Bits are counted from the highest of the first byte on.
     GetBit {
         #[serde(borrow)]
-        key: Word<'a>,
+        key: Argument<'a>,
         at: u64,
     },
     SetBit {
         #[serde(borrow)]
-        key: Word<'a>,
+        key: Argument<'a>,
         at: u64,
         on: bool,
     },
     /// BITCOUNT.
     CountBits {
         #[serde(borrow)]
-        key: Word<'a>,
+        key: Argument<'a>,
         range: Option<(i64, i64)>,
         /// Whether the range is one of bits, not of bytes.
         by_bits: bool,
@@ -152,7 +152,7 @@ impl<'a> Text<'a> {
         }
     }
 
-    pub(super) fn keys(&self) -> Vec<Word<'a>> {
+    pub(super) fn keys(&self) -> Vec<Argument<'a>> {
         match self {
             Self::GetMany(keys) => keys.clone(),
             Self::SetMany(pairs) | Self::SetManyAbsent(pairs) => {
@@ -175,79 +175,79 @@ impl<'a> Text<'a> {
         }
     }
 
-    pub(super) fn perform(&self, desk: &mut Desk<'_>) -> Result<Answer, Refused> {
+    pub(super) fn perform(&self, cx: &mut Execution<'_>) -> Result<Answer, Refused> {
         match self {
-            Self::Get(key) => get(desk, key),
+            Self::Get(key) => get(cx, key),
             Self::GetMany(keys) => {
                 // What is no string reads as nothing here.
-                let one = |key: &Word<'_>| get(desk, key).unwrap_or(Answer::Nil);
+                let one = |key: &Argument<'_>| get(cx, key).unwrap_or(Answer::Nil);
                 Ok(Answer::several(Answer::Array, keys.iter().map(one)))
             }
             Self::Set { key, value, expiry, when, get } => {
-                self::set(desk, key, value, *expiry, *when, *get)
+                self::set(cx, key, value, *expiry, *when, *get)
             }
             Self::SetAbsent { key, value } => {
-                let absent = desk.kind(key).is_none();
+                let absent = cx.kind(key).is_none();
                 if absent {
-                    write(desk, key, value, Expiry::None);
+                    write(cx, key, value, Expiry::None);
                 }
                 Ok(Answer::flag(absent))
             }
             Self::SetMany(pairs) => {
-                set_many(desk, pairs);
+                set_many(cx, pairs);
                 Ok(Answer::Ok)
             }
             Self::SetManyAbsent(pairs) => {
-                let absent = pairs.iter().all(|(key, _)| desk.kind(key).is_none());
+                let absent = pairs.iter().all(|(key, _)| cx.kind(key).is_none());
                 if absent {
-                    set_many(desk, pairs);
+                    set_many(cx, pairs);
                 }
                 Ok(Answer::flag(absent))
             }
             Self::Take(key) => {
-                let answer = get(desk, key)?;
-                desk.delete(key);
+                let answer = get(cx, key)?;
+                cx.delete(key);
                 Ok(answer)
             }
             Self::GetExpire { key, expiry } => {
-                let answer = get(desk, key)?;
+                let answer = get(cx, key)?;
                 match (&answer, *expiry) {
                     (Answer::Nil, _) | (_, Expiry::Keep) => {}
-                    (_, Expiry::None) => drop(desk.persist(key)),
+                    (_, Expiry::None) => drop(cx.persist(key)),
                     (_, Expiry::Ends(ends)) => {
-                        let at = ends.at(desk.now());
-                        desk.expire(key, at);
+                        let at = ends.at(cx.now());
+                        cx.expire(key, at);
                     }
                 }
                 Ok(answer)
             }
             Self::Append { key, value } => {
-                let mut text = bytes(desk, key)?.unwrap_or_default();
+                let mut text = bytes(cx, key)?.unwrap_or_default();
                 bounded(text.len(), value.len())?;
                 text.extend_from_slice(value);
                 let length = text.len();
-                write(desk, key, &text, Expiry::Keep);
+                write(cx, key, &text, Expiry::Keep);
                 Ok(Answer::count(length))
             }
-            Self::Length(key) => desk.look_for(key, Kind::Text, |shown| {
+            Self::Length(key) => cx.look_for(key, Kind::Text, |shown| {
                 Answer::count(shown.text().map_or(0, |text| text.len()))
             }),
-            Self::GetRange { key, start, end } => desk.look_for(key, Kind::Text, |shown| {
+            Self::GetRange { key, start, end } => cx.look_for(key, Kind::Text, |shown| {
                 let text = shown.text().unwrap_or_default();
                 Answer::bulk(
                     number::text_span(*start, *end, text.len()).map_or(&[][..], |it| &text[it]),
                 )
             }),
-            Self::SetRange { key, offset, value } => set_range(desk, key, *offset, value),
-            Self::Add { key, by } => add(desk, key, *by),
-            Self::AddFloat { key, by } => add_float(desk, key, by),
-            Self::GetBit { key, at } => desk.look_for(key, Kind::Text, |shown| {
+            Self::SetRange { key, offset, value } => set_range(cx, key, *offset, value),
+            Self::Add { key, by } => add(cx, key, *by),
+            Self::AddFloat { key, by } => add_float(cx, key, by),
+            Self::GetBit { key, at } => cx.look_for(key, Kind::Text, |shown| {
                 let text = shown.text().unwrap_or_default();
                 let byte = usize::try_from(at / 8).ok().and_then(|at| text.get(at));
                 Answer::flag(byte.is_some_and(|byte| byte & mask(*at) != 0))
             }),
-            Self::SetBit { key, at, on } => set_bit(desk, key, *at, *on),
-            Self::CountBits { key, range, by_bits } => desk.look_for(key, Kind::Text, |shown| {
+            Self::SetBit { key, at, on } => set_bit(cx, key, *at, *on),
+            Self::CountBits { key, range, by_bits } => cx.look_for(key, Kind::Text, |shown| {
                 let text = shown.text().unwrap_or_default();
                 let (start, end) = range.unwrap_or((0, -1));
                 let unit = if *by_bits { 1 } else { 8 };
@@ -258,16 +258,16 @@ impl<'a> Text<'a> {
     }
 }
 
-fn get(desk: &Desk<'_>, key: &[u8]) -> Result<Answer, Refused> {
-    desk.look_for(key, Kind::Text, |shown| match shown.kind() {
+fn get(cx: &Execution<'_>, key: &[u8]) -> Result<Answer, Refused> {
+    cx.look_for(key, Kind::Text, |shown| match shown.kind() {
         Some(_) => Answer::bulk_or_nil(shown.text()),
         None => Answer::Nil,
     })
 }
 
 /// The string as bytes of its own.
-fn bytes(desk: &Desk<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Refused> {
-    desk.look_for(key, Kind::Text, |shown| {
+fn bytes(cx: &Execution<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Refused> {
+    cx.look_for(key, Kind::Text, |shown| {
         shown.kind().and_then(|_| shown.text()).map(|text| text.into_owned())
     })
 }
@@ -281,64 +281,64 @@ fn bounded(length: usize, more: usize) -> Result<(), Refused> {
 
 /// Sets a string, whatever was there.
 pub(in crate::protocol::command) fn write(
-    desk: &mut Desk<'_>,
+    cx: &mut Execution<'_>,
     key: &[u8],
     value: &[u8],
     expiry: Expiry,
 ) {
     let kept = match expiry {
-        Expiry::Keep => desk.look(key, |shown| shown.kind().and_then(|_| shown.deadline())),
+        Expiry::Keep => cx.look(key, |shown| shown.kind().and_then(|_| shown.deadline())),
         _ => None,
     };
     let ends = match expiry {
-        Expiry::Ends(ends) => Some(ends.at(desk.now())),
+        Expiry::Ends(ends) => Some(ends.at(cx.now())),
         _ => None,
     };
-    if ends.is_some_and(|at| at <= desk.now().0) {
-        return desk.put(key, Field::whole_key(), Content::Tombstone);
+    if ends.is_some_and(|at| at <= cx.now().0) {
+        return cx.put(key, Field::whole_key(), Content::Tombstone);
     }
-    desk.put(key, Field::whole_key(), Content::from(value));
+    cx.put(key, Field::whole_key(), Content::from(value));
     if let Some(at) = ends.or(kept) {
-        desk.expire(key, at);
+        cx.expire(key, at);
     }
 }
 
 fn set(
-    desk: &mut Desk<'_>,
+    cx: &mut Execution<'_>,
     key: &[u8],
     value: &[u8],
     expiry: Expiry,
     when: When,
     gets: bool,
 ) -> Result<Answer, Refused> {
-    let before = if gets { get(desk, key)? } else { Answer::Nil };
+    let before = if gets { get(cx, key)? } else { Answer::Nil };
     let done = match when {
         When::Always => true,
-        When::Absent => desk.kind(key).is_none(),
-        When::Present => desk.kind(key).is_some(),
+        When::Absent => cx.kind(key).is_none(),
+        When::Present => cx.kind(key).is_some(),
     };
     if done {
-        write(desk, key, value, expiry);
+        write(cx, key, value, expiry);
     }
     Ok(if gets || !done { before } else { Answer::Ok })
 }
 
 /// Of a key named twice the last value counts.
-fn set_many(desk: &mut Desk<'_>, pairs: &[(Word<'_>, Word<'_>)]) {
+fn set_many(cx: &mut Execution<'_>, pairs: &[(Argument<'_>, Argument<'_>)]) {
     let last: std::collections::BTreeMap<_, _> = pairs.iter().copied().collect();
     for (key, value) in last {
-        write(desk, &key, &value, Expiry::None);
+        write(cx, &key, &value, Expiry::None);
     }
 }
 
 fn set_range(
-    desk: &mut Desk<'_>,
+    cx: &mut Execution<'_>,
     key: &[u8],
     offset: i64,
     value: &[u8],
 ) -> Result<Answer, Refused> {
     let offset = usize::try_from(offset).map_err(|_| Refused::BadOffset)?;
-    let mut text = bytes(desk, key)?.unwrap_or_default();
+    let mut text = bytes(cx, key)?.unwrap_or_default();
     if value.is_empty() {
         return Ok(Answer::count(text.len()));
     }
@@ -348,7 +348,7 @@ fn set_range(
         text.resize(end, 0);
     }
     text[offset..end].copy_from_slice(value);
-    write(desk, key, &text, Expiry::Keep);
+    write(cx, key, &text, Expiry::Keep);
     Ok(Answer::count(text.len()))
 }
 
@@ -357,8 +357,8 @@ fn mask(at: u64) -> u8 {
     0x80 >> (at % 8)
 }
 
-fn set_bit(desk: &mut Desk<'_>, key: &[u8], at: u64, on: bool) -> Result<Answer, Refused> {
-    let mut text = bytes(desk, key)?.unwrap_or_default();
+fn set_bit(cx: &mut Execution<'_>, key: &[u8], at: u64, on: bool) -> Result<Answer, Refused> {
+    let mut text = bytes(cx, key)?.unwrap_or_default();
     let place = usize::try_from(at / 8).map_err(|_| Refused::BadOffset)?;
     bounded(place, 1)?;
     let grows = text.len() <= place;
@@ -370,7 +370,7 @@ fn set_bit(desk: &mut Desk<'_>, key: &[u8], at: u64, on: bool) -> Result<Answer,
         text[place] ^= mask(at);
     }
     if grows || was_on != on {
-        write(desk, key, &text, Expiry::Keep);
+        write(cx, key, &text, Expiry::Keep);
     }
     Ok(Answer::flag(was_on))
 }
@@ -386,9 +386,9 @@ fn count_bits(text: &[u8], bits: Range<usize>) -> usize {
     all - (before.count_ones() + behind.count_ones()) as usize
 }
 
-fn add(desk: &mut Desk<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
-    let (before, counted, nothing, is_counter) = desk.look_for(key, Kind::Text, |shown| {
-        let before = match (shown.sum(), desk.mode()) {
+fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
+    let (before, counted, nothing, is_counter) = cx.look_for(key, Kind::Text, |shown| {
+        let before = match (shown.sum(), cx.mode()) {
             // Peers may have counted beyond what shows, and from there it goes on.
             (Some(sum), Mode::Eventual) => Some(sum),
             (Some(sum), Mode::Strong) => Some(count_shown(sum).into()),
@@ -397,7 +397,7 @@ fn add(desk: &mut Desk<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
         let before = before.ok_or(Refused::NotInteger);
         let nothing = shown.kind().is_none();
         let is_counter = shown.sum().is_some_and(|sum| i64::try_from(sum).is_ok());
-        (before, shown.count(desk.origin()).filter(|_| !nothing), nothing, is_counter)
+        (before, shown.count(cx.origin()).filter(|_| !nothing), nothing, is_counter)
     })?;
     let sum = before? + i128::from(by);
     let after = count_shown(sum);
@@ -408,25 +408,25 @@ fn add(desk: &mut Desk<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
     let count =
         counted.map_or(Some((by, None)), |(sum, from)| Some((sum.checked_add(by)?, Some(from))));
     // The counts of eventual mode stay in strong mode: a member that is away may have added to its own.
-    let keeps_counts = is_counter && count.is_some() && desk.context.level >= Some(LEVEL_0_4);
-    if desk.mode() == Mode::Strong && !keeps_counts {
-        write(desk, key, after.to_string().as_bytes(), Expiry::Keep);
+    let keeps_counts = is_counter && count.is_some() && cx.context.level >= Some(LEVEL_0_4);
+    if cx.mode() == Mode::Strong && !keeps_counts {
+        write(cx, key, after.to_string().as_bytes(), Expiry::Keep);
     } else {
         let (sum, from) = count.ok_or(Refused::Overflow)?;
         if nothing {
-            desk.begin(key);
+            cx.begin(key);
         }
-        desk.put(key, role::count_field(desk.origin()), role::count_value(sum, from));
+        cx.put(key, role::count_field(cx.origin()), role::count_value(sum, from));
     }
     Ok(Answer::Integer(after))
 }
 
-fn add_float(desk: &mut Desk<'_>, key: &[u8], by: &[u8]) -> Result<Answer, Refused> {
-    let before = bytes(desk, key)?.unwrap_or_else(|| b"0".to_vec());
+fn add_float(cx: &mut Execution<'_>, key: &[u8], by: &[u8]) -> Result<Answer, Refused> {
+    let before = bytes(cx, key)?.unwrap_or_else(|| b"0".to_vec());
     let after = number::sum(&before, by).map_err(|not| match not {
         NoSum::NotFloat => Refused::NotFloat,
         NoSum::NotFinite => Refused::NotFinite,
     })?;
-    write(desk, key, after.as_bytes(), Expiry::Keep);
+    write(cx, key, after.as_bytes(), Expiry::Keep);
     Ok(Answer::bulk(after))
 }

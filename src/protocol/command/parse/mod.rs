@@ -112,7 +112,7 @@ impl<'a> Call<'_, 'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::command::operation::{Text, Word};
+    use crate::protocol::command::operation::{Argument, Text};
 
     fn kept(line: &str) -> Kept {
         line.split(' ').map(str::as_bytes).collect()
@@ -122,7 +122,7 @@ mod tests {
     fn a_list_of_arguments_parses_without_a_connection() {
         let (get, bad, ping) = (kept("GET k"), kept("set k v ex 0"), kept("ping"));
         let operation = |kept| Call::new(Kept::arguments(kept)).unwrap().operation(WallTime(0));
-        let Some(Ok(Operation::Text(Text::Get(Word(key))))) = operation(&get) else {
+        let Some(Ok(Operation::Text(Text::Get(Argument(key))))) = operation(&get) else {
             panic!("GET is an operation");
         };
         assert_eq!(key, b"k");

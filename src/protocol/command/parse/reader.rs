@@ -11,7 +11,7 @@ use std::fmt;
 
 use super::arguments::{Arguments, integer};
 use crate::protocol::command::operation::{
-    Answer, Ends, Expiry, Keys, Operation, Part, Refused, Word, exact_score, float,
+    Answer, Argument, Ends, Expiry, Keys, Operation, Part, Refused, exact_score, float,
 };
 use crate::protocol::model::time::WallTime;
 use crate::protocol::store::Kind;
@@ -96,12 +96,12 @@ impl<'a> Asked<'a> {
         self.arguments.len()
     }
 
-    pub(in crate::protocol::command) fn word(&self, index: usize) -> Word<'a> {
-        Word(self.arguments.at(index))
+    pub(in crate::protocol::command) fn word(&self, index: usize) -> Argument<'a> {
+        Argument(self.arguments.at(index))
     }
 
-    pub(in crate::protocol::command) fn words(&self, from: usize) -> Vec<Word<'a>> {
-        self.arguments.skip(from).iter().map(Word).collect()
+    pub(in crate::protocol::command) fn words(&self, from: usize) -> Vec<Argument<'a>> {
+        self.arguments.skip(from).iter().map(Argument).collect()
     }
 
     pub(in crate::protocol::command) fn integer(&self, index: usize) -> Result<i64, Misread> {
@@ -168,7 +168,7 @@ impl<'a> Asked<'a> {
     }
 
     /// The pairs from an argument on.
-    pub(super) fn pairs(&self, from: usize) -> Result<Vec<(Word<'a>, Word<'a>)>, Misread> {
+    pub(super) fn pairs(&self, from: usize) -> Result<Vec<(Argument<'a>, Argument<'a>)>, Misread> {
         if self.len() <= from || !(self.len() - from).is_multiple_of(2) {
             return Err(Misread::Arity);
         }
@@ -179,7 +179,7 @@ impl<'a> Asked<'a> {
     pub(in crate::protocol::command) fn counted_keys(
         &self,
         at: usize,
-    ) -> Result<Option<(Vec<Word<'a>>, usize)>, Misread> {
+    ) -> Result<Option<(Vec<Argument<'a>>, usize)>, Misread> {
         let count = self.at_least(1, at, "ERR numkeys should be greater than 0")?;
         let count = usize::try_from(count).ok().filter(|count| *count < self.len() - at);
         Ok(count
@@ -202,7 +202,7 @@ impl<'a> Asked<'a> {
     }
 
     /// A pattern; see [`PATTERN_BYTES_MAX`].
-    pub(super) fn pattern(&self, index: usize) -> Result<Word<'a>, Misread> {
+    pub(super) fn pattern(&self, index: usize) -> Result<Argument<'a>, Misread> {
         match self.arguments.at(index).len() {
             ..=PATTERN_BYTES_MAX => Ok(self.word(index)),
             _ => Err(Misread::Text(PATTERN_TOO_LONG)),
@@ -230,7 +230,7 @@ impl<'a> Asked<'a> {
     pub(super) fn part(
         &self,
         kind: Kind,
-        scan: impl FnOnce(Word<'a>, Part<'a>) -> Operation<'a>,
+        scan: impl FnOnce(Argument<'a>, Part<'a>) -> Operation<'a>,
     ) -> Read<'a> {
         let cursor = self.cursor(2)?;
         let part = match self.part_from(cursor, 3) {
@@ -255,7 +255,7 @@ impl<'a> Asked<'a> {
         &self,
         cursor: u64,
         at: usize,
-    ) -> Result<(Part<'a>, Option<Word<'a>>), Misread> {
+    ) -> Result<(Part<'a>, Option<Argument<'a>>), Misread> {
         let (mut part, mut kind) = (Part { cursor, count: 10, pattern: None }, None);
         for at in (at..self.len()).step_by(2) {
             if at + 1 == self.len() {

@@ -2,7 +2,7 @@
 
 use super::reader::{Asked, Misread, Read};
 use crate::protocol::command::operation::{
-    By, Name, Operation, Refused, Score, Sorted, Toward, When, Word, range_end,
+    Argument, By, Name, Operation, Refused, Score, Sorted, Toward, When, range_end,
 };
 use crate::protocol::store::Kind;
 
@@ -99,8 +99,8 @@ fn name_end(bytes: &[u8]) -> Result<Name<'_>, Misread> {
     match bytes {
         b"-" => Ok(Name::First),
         b"+" => Ok(Name::Last),
-        [b'[', name @ ..] => Ok(Name::Closed(Word(name))),
-        [b'(', name @ ..] => Ok(Name::Open(Word(name))),
+        [b'[', name @ ..] => Ok(Name::Closed(Argument(name))),
+        [b'(', name @ ..] => Ok(Name::Open(Argument(name))),
         _ => Err(Misread::Text("ERR min or max not valid string range item")),
     }
 }

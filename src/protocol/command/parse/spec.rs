@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::arguments::{Arguments, integer};
 use super::reader::{Ask, Asked, Misread};
-use crate::protocol::command::operation::{Answer, Desk, Why};
+use crate::protocol::command::operation::{Answer, Execution, Why};
 
 /// What a served command does, for the session to match on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -277,7 +277,7 @@ pub(crate) enum Run {
 /// Parses and executes a command.
 #[derive(Clone, Copy)]
 pub(crate) struct Direct(
-    pub(in crate::protocol::command) fn(&mut Desk<'_>, &Asked<'_>) -> Result<Answer, Misread>,
+    pub(in crate::protocol::command) fn(&mut Execution<'_>, &Asked<'_>) -> Result<Answer, Misread>,
 );
 
 /// Keys whose positions depend on the arguments.

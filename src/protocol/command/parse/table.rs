@@ -9,7 +9,7 @@ use super::spec::{Command, Direct, Flags, Group, Movable, Run, Variant, Verb};
 use super::{hashes, keys, lists, sets, sorted, text};
 use crate::protocol::command::direct::streams::{entries, groups, info, pending, reading};
 use crate::protocol::command::direct::{self, bits, blocking, hyperloglog};
-use crate::protocol::command::operation::{Answer, Desk, Why};
+use crate::protocol::command::operation::{Answer, Execution, Why};
 
 use Group::{
     Bits, Connection, Generic, Hash, List, Own, Pubsub, Server, Set, Sorted, Text, Together,
@@ -26,7 +26,7 @@ const ALWAYS: Flags = Flags::LOADING.and(Flags::STALE);
 const EXECUTES: Flags = Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE);
 const TOGETHER: Flags = EXECUTES.and(Flags::FAST).and(Flags::ALLOW_BUSY);
 const ALWAYS_FAST: Flags = ALWAYS.and(Flags::FAST);
-const DOOR: Flags = ALWAYS_FAST.and(Flags::NOSCRIPT).and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY);
+const LISTENER: Flags = ALWAYS_FAST.and(Flags::NOSCRIPT).and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY);
 const ABOUT_CLIENT: Flags = ALWAYS.and(Flags::NOSCRIPT);
 const ABOUT_TOPICS: Flags = ABOUT_CLIENT.and(Flags::PUBSUB);
 /// What Redis lets scripts call, too.
@@ -82,7 +82,7 @@ const fn on(
 
 /// Describes a command in [`direct`], of which the first argument is a key.
 const fn run(
-    run: fn(&mut Desk<'_>, &Asked<'_>) -> Result<Answer, Misread>,
+    run: fn(&mut Execution<'_>, &Asked<'_>) -> Result<Answer, Misread>,
     name: &'static str,
     arity: i16,
     flags: Flags,
@@ -97,7 +97,7 @@ const fn run(
 
 /// The same for a command on streams. One that writes needs strong mode.
 const fn stream(
-    perform: fn(&mut Desk<'_>, &Asked<'_>) -> Result<Answer, Misread>,
+    perform: fn(&mut Execution<'_>, &Asked<'_>) -> Result<Answer, Misread>,
     name: &'static str,
     arity: i16,
     flags: Flags,
@@ -527,12 +527,12 @@ pub(crate) static SERVED: &[Command] = &[
         .taking("[section [section ...]]"),
     row(Verb::Time, "time", 1, ALWAYS_FAST, Server, "2.6.0", "Returns this node's clock."),
     row(Verb::Role, "role", 1, ABOUT_CLIENT.and(Flags::FAST), Server, "2.8.12", ROLE_SUMMARY),
-    row(Verb::Auth, "auth", -2, DOOR, Connection, "1.0.0", "Authenticates the client.")
+    row(Verb::Auth, "auth", -2, LISTENER, Connection, "1.0.0", "Authenticates the client.")
         .taking("[username] password"),
-    row(Verb::Hello, "hello", -1, DOOR, Connection, "6.0.0", "Agrees on a protocol version.")
+    row(Verb::Hello, "hello", -1, LISTENER, Connection, "6.0.0", "Agrees on a protocol version.")
         .taking("[protover [AUTH username password] [SETNAME clientname]]"),
-    row(Verb::Quit, "quit", -1, DOOR, Connection, "1.0.0", "Closes the connection."),
-    row(Verb::Reset, "reset", 1, DOOR, Connection, "6.2.0", "Resets the connection."),
+    row(Verb::Quit, "quit", -1, LISTENER, Connection, "1.0.0", "Closes the connection."),
+    row(Verb::Reset, "reset", 1, LISTENER, Connection, "6.2.0", "Resets the connection."),
     row(Verb::Ping, "ping", -1, Flags::FAST, Connection, "1.0.0", "Answers PONG.")
         .taking("[message]"),
     row(Verb::Readonly, "readonly", 1, ALWAYS_FAST, Connection, "3.0.0", "In strong mode, allows local reads, which may be stale."),

@@ -9,7 +9,9 @@ use super::budget::{Abort, BYTES_PER_UNIT, Budget, Fault, MEMORY_BYTES_MAX, faul
 use super::portable::Text;
 use super::{Invocation, convert, lazy, sha1_hex};
 use crate::protocol::command::direct::keys::database_at;
-use crate::protocol::command::operation::{Answer, Desk, Keys, Mode, Operation, Refused, Sequence};
+use crate::protocol::command::operation::{
+    Answer, Execution, Keys, Mode, Operation, Refused, Sequence,
+};
 use crate::protocol::command::parse::{
     Arguments, Asked, Call, Flags, Misread, Refusal, Span, Verb,
 };
@@ -72,7 +74,7 @@ const LINEAR: &[&str] = &[
 
 /// One run's access to the keys.
 pub(super) struct Host<'h, 'd> {
-    desk: &'h mut Desk<'d>,
+    cx: &'h mut Execution<'d>,
     invocation: &'h Invocation<'h>,
     budget: &'h Budget,
     has_written: bool,
@@ -103,13 +105,13 @@ fn error(text: &str) -> Answer {
 
 impl<'h, 'd> Host<'h, 'd> {
     pub(super) fn new(
-        desk: &'h mut Desk<'d>,
+        cx: &'h mut Execution<'d>,
         invocation: &'h Invocation<'h>,
         budget: &'h Budget,
     ) -> Self {
-        (desk.context.is_resp3, desk.context.may_block) = (false, false);
+        (cx.context.is_resp3, cx.context.may_block) = (false, false);
         Self {
-            desk,
+            cx,
             invocation,
             budget,
             has_written: false,
@@ -121,7 +123,7 @@ impl<'h, 'd> Host<'h, 'd> {
     /// `redis.setresp`.
     pub(super) fn set_protocol(&mut self, version: Option<f64>) -> mlua::Result<()> {
         let version = version.filter(|it| [2.0, 3.0].contains(it));
-        self.desk.context.is_resp3 = version
+        self.cx.context.is_resp3 = version
             .ok_or_else(|| Error::external(Fault("ERR RESP version must be 2 or 3.".into())))?
             == 3.0;
         Ok(())
@@ -164,7 +166,7 @@ impl<'h, 'd> Host<'h, 'd> {
         };
         if let Answer::Array(all) | Answer::Set(all) | Answer::Map(all) | Answer::Pairs(all) =
             &answer
-            && !self.desk.context.is_resp3
+            && !self.cx.context.is_resp3
             && let Some(list) = lazy::list(lua, self.budget, all)?
         {
             return Ok(Value::Table(list));
@@ -173,7 +175,7 @@ impl<'h, 'd> Host<'h, 'd> {
         match answer {
             Answer::Misread(text) if !is_protected => Err(Error::external(Fault(text))),
             answer => self.budget.building(lua, bytes, convert::longest(&answer), || {
-                convert::to_lua(lua, &answer, self.desk.context.is_resp3)
+                convert::to_lua(lua, &answer, self.cx.context.is_resp3)
             }),
         }
     }
@@ -190,25 +192,23 @@ impl<'h, 'd> Host<'h, 'd> {
             }
             Err(_) => return Ok(error("ERR Unknown Redis command called from script")),
         };
-        let (command, written) = (call.command, self.desk.written());
+        let (command, written) = (call.command, self.cx.written());
         if let Some(refusal) = self.refusal(&call) {
             return Ok(error(refusal));
         }
-        let answer = match call
-            .step(self.desk.now(), None)
-            .filter(|_| !command.flags.has(Flags::NOSCRIPT))
-        {
-            Some(Ok(step)) => self.perform(&call, &step)?,
-            Some(Err(misread)) => Answer::Misread(misread.text(command.name)),
-            None => self
-                .keyless(&call)
-                .unwrap_or_else(|misread| Answer::Misread(misread.text(command.name))),
-        };
-        let cells = self.desk.written() - written;
+        let answer =
+            match call.step(self.cx.now(), None).filter(|_| !command.flags.has(Flags::NOSCRIPT)) {
+                Some(Ok(step)) => self.perform(&call, &step)?,
+                Some(Err(misread)) => Answer::Misread(misread.text(command.name)),
+                None => self
+                    .keyless(&call)
+                    .unwrap_or_else(|misread| Answer::Misread(misread.text(command.name))),
+            };
+        let cells = self.cx.written() - written;
         self.has_written |= command.flags.has(Flags::WRITE);
         // A stream read may find its reply too long only after it has marked entries as delivered.
         let is_half_done = cells > 0 && answer == Answer::Refused(Refused::TooMuch);
-        if is_half_done || self.desk.is_full() || self.bytes > MEMORY_BYTES_MAX {
+        if is_half_done || self.cx.is_full() || self.bytes > MEMORY_BYTES_MAX {
             return Err(self.budget.abort(Abort::Memory));
         }
         self.budget.charge(CELL_WORK * cells as u64)?;
@@ -216,7 +216,7 @@ impl<'h, 'd> Host<'h, 'd> {
     }
 
     fn refusal(&self, call: &Call<'_, '_>) -> Option<&'static str> {
-        let (flags, context) = (call.command.flags, self.desk.context);
+        let (flags, context) = (call.command.flags, self.cx.context);
         let is_elsewhere = |(first, last)| {
             call.keys().into_iter().flatten().any(|key| !(first..=last).contains(&slot_of(key)))
         };
@@ -238,23 +238,23 @@ impl<'h, 'd> Host<'h, 'd> {
     }
 
     fn perform(&mut self, call: &Call<'_, '_>, step: &Step<'_>) -> mlua::Result<Answer> {
-        let (desk, name) = (&mut *self.desk, call.command.name);
+        let (cx, name) = (&mut *self.cx, call.command.name);
         let what = || format!("'{}' in a script", name.to_ascii_uppercase().replace('|', " "));
-        if desk.mode() == Mode::Eventual
-            && let Some(text) = step.refusal(desk.context.decides_locally, what)
+        if cx.mode() == Mode::Eventual
+            && let Some(text) = step.refusal(cx.context.decides_locally, what)
         {
             return Ok(error(&text));
         } else if step.spans_database() {
-            if desk.context.slots.is_some() {
+            if cx.context.slots.is_some() {
                 return Ok(error(
                     "ERR a script runs in one shard, so it cannot call commands on the whole database",
                 ));
             } else if name != "dbsize" {
-                self.budget.charge(10 * desk.keys_in_all_databases() as u64)?;
+                self.budget.charge(10 * cx.keys_in_all_databases() as u64)?;
             }
         } else if LINEAR.binary_search(&name).is_ok() {
             let size = |key: &[u8]| {
-                desk.look(key, |shown| match shown.kind() {
+                cx.look(key, |shown| match shown.kind() {
                     Some(Kind::Text) => shown.text().map_or(0, |text| text.len() / BYTES_PER_UNIT),
                     kind => kind.map_or(0, |kind| shown.count_of(kind)),
                 })
@@ -277,21 +277,21 @@ impl<'h, 'd> Host<'h, 'd> {
         // Each replica keeps its keys in its own order, so a scan returns them all, sorted.
         Ok(match step {
             Step::Operation(Operation::Keys(Keys::All { pattern })) => {
-                sorted_keys(desk, Some(pattern), None)
+                sorted_keys(cx, Some(pattern), None)
             }
             Step::Operation(Operation::Keys(Keys::Scan { pattern, kind, .. })) => {
                 Answer::Array(vec![
                     Answer::bulk("0"),
-                    sorted_keys(desk, pattern.as_deref(), kind.as_deref()),
+                    sorted_keys(cx, pattern.as_deref(), kind.as_deref()),
                 ])
             }
-            step => step.perform(desk),
+            step => step.perform(cx),
         })
     }
 
     /// The few commands without keys that scripts may call.
     fn keyless(&mut self, call: &Call<'_, '_>) -> Result<Answer, Misread> {
-        let (arguments, now) = (call.arguments, self.desk.now());
+        let (arguments, now) = (call.arguments, self.cx.now());
         Ok(match (call.command.verb, call.command.name) {
             (Verb::Ping, _) if arguments.len() == 1 => Answer::Status("PONG".to_owned()),
             (Verb::Ping | Verb::Echo, _) => Answer::bulk(arguments.at(1)),
@@ -299,7 +299,7 @@ impl<'h, 'd> Host<'h, 'd> {
                 Answer::bulks([now.0 / 1_000, now.0 % 1_000 * 1_000].map(|part| part.to_string()))
             }
             (Verb::Select, _) => {
-                self.desk.context.database = database_at(&Asked { arguments, now }, 1)?;
+                self.cx.context.database = database_at(&Asked { arguments, now }, 1)?;
                 Answer::Ok
             }
             (_, name @ ("publish" | "spublish")) => {
@@ -310,7 +310,7 @@ impl<'h, 'd> Host<'h, 'd> {
                     ));
                 }
                 self.bytes += 64 + channel.len() + message.len();
-                self.desk.effects.published.push((
+                self.cx.effects.published.push((
                     channel.into(),
                     message.into(),
                     name == "spublish",
@@ -323,9 +323,9 @@ impl<'h, 'd> Host<'h, 'd> {
     }
 }
 
-fn sorted_keys(desk: &Desk<'_>, pattern: Option<&[u8]>, kind: Option<&[u8]>) -> Answer {
+fn sorted_keys(cx: &Execution<'_>, pattern: Option<&[u8]>, kind: Option<&[u8]>) -> Answer {
     let mut keys = Vec::new();
-    desk.each_key(|key, of_kind| {
+    cx.each_key(|key, of_kind| {
         if pattern.is_none_or(|pattern| crate::protocol::model::glob::matches(pattern, key))
             && kind.is_none_or(|kind| kind.eq_ignore_ascii_case(of_kind.name().as_bytes()))
         {

@@ -47,7 +47,7 @@ use twox_hash::XxHash3_64;
 
 pub(crate) use shared::SharedCode;
 
-use super::operation::{Answer, Desk, Mode, Moment, Word};
+use super::operation::{Answer, Argument, Execution, Mode, Moment};
 use super::parse::{Arguments, Misread, integer};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::time::WallTime;
@@ -75,9 +75,9 @@ pub(crate) struct Script {
 pub(crate) struct Invocation<'a> {
     sha: &'a str,
     #[serde(borrow)]
-    code: Word<'a>,
-    pub(super) keys: Vec<Word<'a>>,
-    arguments: Vec<Word<'a>>,
+    code: Argument<'a>,
+    pub(super) keys: Vec<Argument<'a>>,
+    arguments: Vec<Argument<'a>>,
     pub(super) is_read_only: bool,
     allows_oom: bool,
 }
@@ -90,12 +90,14 @@ pub(crate) fn sha1_hex(bytes: &[u8]) -> String {
 /// A hash of how this build runs `known.lua`. Builds with different fingerprints must not run the same scripts.
 pub(crate) fn fingerprint() -> u64 {
     let Ok(script) = Script::compile(include_bytes!("known.lua")) else { return 0 };
-    let (sha, code, keys, arguments) = (&script.sha, Word(&script.code), Vec::new(), Vec::new());
+    let (sha, code, keys, arguments) =
+        (&script.sha, Argument(&script.code), Vec::new(), Vec::new());
     let invocation =
         Invocation { sha, code, keys, arguments, is_read_only: true, allows_oom: false };
     let (store, moment) = (Store::new(0), Moment { wall: WallTime(0), dice: 0 });
-    let mut desk = Desk::new(store.reader(), Some(&store), moment, Mode::Strong, Origin(0).into());
-    match runtime::measure(&mut desk, &invocation) {
+    let mut cx =
+        Execution::new(store.reader(), Some(&store), moment, Mode::Strong, Origin(0).into());
+    match runtime::measure(&mut cx, &invocation) {
         Some((Answer::Bulk(text), bytes, work)) => {
             XxHash3_64::oneshot(&[text, format!(" {bytes} {work}").into_bytes()].concat())
         }
@@ -155,11 +157,11 @@ impl<'a> Invocation<'a> {
         arguments: Arguments<'a>,
         is_read_only: bool,
     ) -> Result<Self, Misread> {
-        let mut words = arguments.skip(3).iter().map(Word);
+        let mut words = arguments.skip(3).iter().map(Argument);
         let keys = words.by_ref().take(Self::key_count(arguments)?).collect();
         Ok(Self {
             sha: &script.sha,
-            code: Word(&script.code),
+            code: Argument(&script.code),
             keys,
             arguments: words.collect(),
             is_read_only: is_read_only || script.is_read_only,
@@ -168,11 +170,11 @@ impl<'a> Invocation<'a> {
     }
 
     /// Runs the script. As in Redis, its writes before an error stay; those of one that is aborted do not.
-    pub(super) fn perform(&self, desk: &mut Desk<'_>) -> Answer {
-        let context = desk.context;
-        desk.stage();
-        let answer = runtime::run(desk, self);
-        desk.context = context;
+    pub(super) fn perform(&self, cx: &mut Execution<'_>) -> Answer {
+        let context = cx.context;
+        cx.stage();
+        let answer = runtime::run(cx, self);
+        cx.context = context;
         answer
     }
 }

@@ -23,7 +23,7 @@ use super::host::{self, Host, Random};
 use super::instrument::{Cost, Instrumented, instrument};
 use super::meter::{self, Pass};
 use super::{Invocation, SOURCE_BYTES_MAX, bit, convert, json, lazy, msgpack, portable, strings};
-use crate::protocol::command::operation::{Answer, Desk, Mode, Word};
+use crate::protocol::command::operation::{Answer, Argument, Execution, Mode};
 use crate::protocol::command::parse::Misread;
 use crate::protocol::model::level::LEVEL_0_3;
 
@@ -67,29 +67,29 @@ enum Ended {
 }
 
 /// Runs a script on a staged context.
-pub(super) fn run(desk: &mut Desk<'_>, invocation: &Invocation<'_>) -> Answer {
-    if desk.work >= TRANSACTION_WORK_MAX {
+pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer {
+    if cx.work >= TRANSACTION_WORK_MAX {
         return Answer::Misread(
             b"ERR the scripts of this transaction have used up its 100 million steps".to_vec(),
         );
     }
-    let (savepoint, context) = (desk.savepoint(), desk.context);
+    let (savepoint, context) = (cx.savepoint(), cx.context);
     // In eventual mode no other replica runs the script.
-    let is_metered = context.level >= Some(LEVEL_0_3) || desk.mode() == Mode::Eventual;
+    let is_metered = context.level >= Some(LEVEL_0_3) || cx.mode() == Mode::Eventual;
     let pass = if is_metered { Pass::Estimated } else { Pass::Unmetered };
     let mut ended = REUSED.with_borrow_mut(|reused| {
         let reused = &mut reused[usize::from(is_metered)];
         let mut runtime = reused.take().map_or_else(|| Runtime::new(pass), Ok).ok()?;
-        let ended = runtime.run(desk, invocation, true, 0);
+        let ended = runtime.run(cx, invocation, true, 0);
         *reused = runtime.tidy();
         Some(ended).filter(|ended| !matches!(ended, Ended::Aborted(_)))
     });
     let mut spent = 0;
     let mut run_fresh = |pass| {
-        desk.roll_back(&savepoint);
-        desk.context = context;
+        cx.roll_back(&savepoint);
+        cx.context = context;
         let mut fresh = Runtime::new(pass).ok()?;
-        let ended = fresh.run(desk, invocation, false, spent);
+        let ended = fresh.run(cx, invocation, false, spent);
         spent = fresh.budget.work();
         Some(ended)
     };
@@ -102,26 +102,26 @@ pub(super) fn run(desk: &mut Desk<'_>, invocation: &Invocation<'_>) -> Answer {
     let answer = match ended.unwrap_or(Ended::Aborted(Abort::Memory)) {
         Ended::Answered(answer) => answer,
         Ended::NeedsStrong(answer) => {
-            desk.roll_back(&savepoint);
+            cx.roll_back(&savepoint);
             answer
         }
         Ended::Aborted(why) => {
-            desk.roll_back(&savepoint);
-            desk.work += WORK_MAX;
+            cx.roll_back(&savepoint);
+            cx.work += WORK_MAX;
             Answer::Misread(why.to_string().into_bytes())
         }
     };
-    desk.release();
+    cx.release();
     answer
 }
 
 /// Runs a script in a fresh interpreter. Returns its answer, and the bytes and work that the limits would count.
 pub(super) fn measure(
-    desk: &mut Desk<'_>,
+    cx: &mut Execution<'_>,
     invocation: &Invocation<'_>,
 ) -> Option<(Answer, usize, u64)> {
     let mut runtime = Runtime::new(Pass::Estimated).ok()?;
-    let Ended::Answered(answer) = runtime.run(desk, invocation, false, 0) else { return None };
+    let Ended::Answered(answer) = runtime.run(cx, invocation, false, 0) else { return None };
     Some((answer, runtime.lua.used_memory(), runtime.budget.work()))
 }
 
@@ -324,7 +324,7 @@ impl Runtime {
     }
 
     /// `KEYS` or `ARGV`.
-    fn list(&self, words: &[Word<'_>]) -> mlua::Result<Table> {
+    fn list(&self, words: &[Argument<'_>]) -> mlua::Result<Table> {
         let (lua, budget) = (&self.lua, &self.budget);
         if budget.is_exact() {
             let elements: Vec<_> = words.iter().map(|word| Answer::bulk(word.0)).collect();
@@ -341,7 +341,7 @@ impl Runtime {
     /// Runs a script that has `spent` some work in an earlier pass.
     fn run(
         &mut self,
-        desk: &mut Desk<'_>,
+        cx: &mut Execution<'_>,
         invocation: &Invocation<'_>,
         is_trial: bool,
         spent: u64,
@@ -358,13 +358,13 @@ impl Runtime {
         let result = self
             .budget
             .charge(spent)
-            .and_then(|()| self.attempt(desk, invocation, is_trial, longest));
+            .and_then(|()| self.attempt(cx, invocation, is_trial, longest));
         self.lua.remove_hook();
         // Zero lifts the limit.
         let _ = self.lua.set_memory_limit(0);
         let error = match result {
             Ok(Ok(answer)) if self.budget.aborted().is_none() => {
-                desk.work += self.budget.work();
+                cx.work += self.budget.work();
                 return Ended::Answered(answer);
             }
             Ok(Ok(_)) => Value::Nil,
@@ -377,7 +377,7 @@ impl Runtime {
         if let Some(why) = self.budget.aborted() {
             return Ended::Aborted(why);
         }
-        desk.work += self.budget.work();
+        cx.work += self.budget.work();
         let text = self.describe(&error, invocation.sha);
         match text.starts_with(b"NEEDSSTRONG") {
             true => Ended::NeedsStrong(Answer::Misread(text)),
@@ -388,7 +388,7 @@ impl Runtime {
     /// The script's answer, or the error that it raised.
     fn attempt(
         &mut self,
-        desk: &mut Desk<'_>,
+        cx: &mut Execution<'_>,
         invocation: &Invocation<'_>,
         is_trial: bool,
         longest: usize,
@@ -406,9 +406,9 @@ impl Runtime {
         if let Some(reset) = &self.reset {
             budget::bounded(lua, 0, || reset.call::<()>(()))?;
         }
-        self.random.seed(desk.below(1 << 31) as u64);
+        self.random.seed(cx.below(1 << 31) as u64);
         self.budget.launch(lua.used_memory(), longest);
-        let host = RefCell::new(Host::new(desk, invocation, &self.budget));
+        let host = RefCell::new(Host::new(cx, invocation, &self.budget));
         lua.scope(|scope| {
             let host = &host;
             let call = |is_protected| {

@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::protocol::command::operation::Word;
+use crate::protocol::command::operation::Argument;
 use crate::protocol::command::task::{Step, Task};
 
 /// The scripts that the calls of one entry have carried so far.
 #[derive(Default)]
-pub(crate) struct SharedCode<'a>(BTreeMap<&'a str, Word<'a>>);
+pub(crate) struct SharedCode<'a>(BTreeMap<&'a str, Argument<'a>>);
 
 impl<'a> SharedCode<'a> {
     /// The next encoded call without its code, if an earlier one carries that.
@@ -19,7 +19,7 @@ impl<'a> SharedCode<'a> {
         }
         let mut task = Task::decode(encoded).ok()?;
         let Step::Script(invocation) = &mut task.step else { return None };
-        let code = std::mem::replace(&mut invocation.code, Word(&[]));
+        let code = std::mem::replace(&mut invocation.code, Argument(&[]));
         (self.0.insert(invocation.sha, code) == Some(code))
             .then(|| task.encode(task.context.is_full))
     }

@@ -36,7 +36,7 @@ pub(super) struct Cluster {
     pub(super) cut: BTreeSet<(usize, usize)>,
     pub(super) damage: usize,
     /// Loses, doubles and turns around what is sent, and keeps what was written off the disk for a while.
-    dice: Option<fastrand::Rng>,
+    random: Option<fastrand::Rng>,
     /// How many of a disk's pieces a crash leaves, and what is to be called once all of them are durable.
     synced: Vec<(usize, Vec<u64>)>,
     /// Keys of which a node has told that their deadlines have passed, and when.
@@ -72,7 +72,7 @@ impl Cluster {
             asleep: BTreeSet::new(),
             cut: BTreeSet::new(),
             damage: 0,
-            dice: None,
+            random: None,
             synced: Vec::new(),
             passed: Vec::new(),
             wire: VecDeque::new(),
@@ -104,13 +104,13 @@ impl Cluster {
     pub(super) fn start(&mut self, at: usize) {
         self.stop(at);
         self.starts += 1;
-        if self.dice.is_some() {
+        if self.random.is_some() {
             let (synced, waiting) = &mut self.synced[at];
             self.disks[at].truncate(*synced);
             waiting.clear();
         }
         let mut config = Config::new(id(at), Origin(0), self.starts);
-        config.durability = match self.dice {
+        config.durability = match self.random {
             Some(_) => Durability::Interval,
             None => Durability::Always,
         };
@@ -146,7 +146,7 @@ impl Cluster {
         self.cut.contains(&(one.min(other), one.max(other)))
     }
 
-    /// Cuts a link, or mends it.
+    /// Cuts a link, or repairs it.
     pub(super) fn set_cut(&mut self, one: usize, other: usize, cut: bool) {
         let link = (one.min(other), one.max(other));
         if cut == self.cut.contains(&link) {
@@ -201,9 +201,9 @@ impl Cluster {
         self.sync(at, false);
     }
 
-    /// What a node has written becomes durable; with dice only where it is urgent.
+    /// What a node has written becomes durable; with random seed only where it is urgent.
     pub(super) fn sync(&mut self, at: usize, urgent: bool) {
-        if self.dice.is_some() && !urgent {
+        if self.random.is_some() && !urgent {
             return;
         }
         self.synced[at].0 = self.disks[at].len();
@@ -213,24 +213,24 @@ impl Cluster {
     }
 
     pub(super) fn wake(&mut self, at: usize) {
-        if self.dice.as_mut().is_some_and(|dice| dice.u8(..4) == 0) {
+        if self.random.as_mut().is_some_and(|random| random.u8(..4) == 0) {
             self.sync(at, true);
         }
         let wall = self.wall(at);
         self.handle(at, Input::Wake(wall));
     }
 
-    /// From now on messages are lost, doubled and turned around, and disks lag behind; without dice not.
-    pub(super) fn trouble(&mut self, dice: Option<u64>) {
-        self.dice = dice.map(fastrand::Rng::with_seed);
-        if dice.is_some() {
+    /// From now on messages are lost, doubled and turned around, and disks lag behind; without random seed not.
+    pub(super) fn trouble(&mut self, random: Option<u64>) {
+        self.random = random.map(fastrand::Rng::with_seed);
+        if random.is_some() {
             (0..self.shards.len()).for_each(|at| self.start(at));
         }
     }
 
     /// The end of that.
     pub(super) fn calm(&mut self) {
-        self.dice = None;
+        self.random = None;
         (0..self.shards.len()).for_each(|at| self.sync(at, true));
     }
 
@@ -249,9 +249,9 @@ impl Cluster {
             if self.wire.is_empty() {
                 return;
             }
-            let at = self.dice.as_mut().map_or(0, |dice| dice.usize(..self.wire.len()));
+            let at = self.random.as_mut().map_or(0, |random| random.usize(..self.wire.len()));
             let Some((from, to, frame)) = self.wire.remove(at) else { return };
-            let is_lost = match self.dice.as_mut().map(|dice| dice.u8(..20)) {
+            let is_lost = match self.random.as_mut().map(|random| random.u8(..20)) {
                 Some(0) => true,
                 Some(1) => {
                     self.wire.push_back((from, to, frame.clone()));

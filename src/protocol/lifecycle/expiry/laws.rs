@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::cluster_tests::{Cluster, LONG, SECOND, id};
 use crate::protocol::command::operation::laws::reads;
 use crate::protocol::command::operation::{
-    Answer, End, Ends, Expiry as Deadline, Hash, Keys, Lists, Only, Operation, Sets, Text, Word,
+    Answer, Argument, End, Ends, Expiry as Deadline, Hash, Keys, Lists, Only, Operation, Sets, Text,
 };
 use crate::protocol::shard::Careless;
 use crate::protocol::wire::boundary::{Input, Request};
@@ -64,8 +64,8 @@ fn steps(nodes: usize, with_trouble: bool) -> impl proptest::strategy::Strategy<
 }
 
 fn operation(kind: u8, key: usize, name: usize, end: u64) -> Operation<'static> {
-    let word: Word<'static> = KEYS[key].into();
-    let name: Word<'static> = ["x", "y", "z"][name].into();
+    let word: Argument<'static> = KEYS[key].into();
+    let name: Argument<'static> = ["x", "y", "z"][name].into();
     let at = i64::try_from(end).unwrap_or(i64::MAX);
     match kind {
         0 => Operation::set(word, name, Deadline::None),
@@ -135,7 +135,7 @@ fn heal(cluster: &mut Cluster) {
 
 /// What a node adds to a value of some kind: nothing that anybody else adds.
 fn addition(kind: u8, number: &str) -> Operation<'_> {
-    let (key, name) = (Word::from("key"), Word::from(number));
+    let (key, name) = (Argument::from("key"), Argument::from(number));
     match kind {
         0 => Operation::Text(Text::Add { key, by: 1 }),
         1 => Operation::Sets(Sets::Add(key, vec![name])),
@@ -203,7 +203,7 @@ proptest! {
 
     /// Of two runs that are alike but that in one nothing is ever forgotten, all answers are alike; and
     /// in the other nothing is left in the end of what has ended. Nodes that write a key that is over at
-    /// the same time do not know of each other here: each may begin it anew.
+    /// the same time do not know of each other here: each may begin it again.
     #[test]
     fn no_answer_tells_whether_anything_was_forgotten(
         steps in steps(2, false),
@@ -224,17 +224,17 @@ proptest! {
         prop_assert_eq!(&told[0], &told[1]);
     }
 
-    /// Whatever is lost, whoever crashes, fills itself anew or is retired: all answer alike in the end,
+    /// Whatever is lost, whoever crashes, resyncs again or is retired: all answer alike in the end,
     /// nobody takes another for damaged, and nothing is left of what has ended.
     #[test]
     fn all_end_with_the_same(
         steps in steps(3, true),
         ahead in 0..30_000u64,
-        dice in proptest::option::of(any::<u64>()),
+        random in proptest::option::of(any::<u64>()),
     ) {
         let mut cluster = Cluster::new(3);
         cluster.ahead[2] = ahead;
-        cluster.trouble(dice);
+        cluster.trouble(random);
         run(&mut cluster, &steps, true);
         heal(&mut cluster);
         let first = answers(&mut cluster, 0);

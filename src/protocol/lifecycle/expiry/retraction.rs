@@ -4,7 +4,7 @@
 //! live keys would count as purgeable, and a write to one would drop its other fields and its TTL.
 //! It cannot simply be dropped either, as another member may have purged keys by it. So a member
 //!
-//! 1. lowers `judged`, which stops every member's `ripe` from growing;
+//! 1. lowers `judged`, which stops every member's `purgeable` from growing;
 //! 2. waits until all have done so, and have agreed on what all claim to be purgeable;
 //! 3. purges those keys, and then lowers the rest of its claim.
 
@@ -14,7 +14,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::state::Replicated;
-use crate::protocol::store::claim::{Claim, Ripe};
+use crate::protocol::store::claim::{Claim, Purgeable};
 use crate::protocol::store::deadlines::bound_before;
 use crate::protocol::store::index::Slot;
 use crate::protocol::wire::boundary::Output;
@@ -23,7 +23,7 @@ impl Expiry {
     /// Whether this node's claim names a time that its clock has not reached.
     pub(crate) fn claim_is_ahead(&self, state: &Replicated) -> bool {
         let (own, heard) = (&self.own, state.wall_heard());
-        let claimed = own.judged.max(own.ripe.until);
+        let claimed = own.judged.max(own.purgeable.until);
         WallTime(0) < heard && heard < claimed && state.wall() < claimed
     }
 
@@ -40,12 +40,14 @@ impl Expiry {
             return Claim { judged: bound_before(self.well_passed(state)), ..own };
         }
         let all = || claims.into_iter().flatten().map(|(.., claim)| claim);
-        let Some(ripe) = Ripe::common(all().map(|claim| claim.ripe.clone())) else { return own };
+        let Some(purgeable) = Purgeable::common(all().map(|claim| claim.purgeable.clone())) else {
+            return own;
+        };
         if all().any(|claim| claim.judged > wall) {
             return own;
         }
-        if ripe.until > wall && !all().all(|claim| claim.agreed.covers(&ripe)) {
-            own.agreed.merge(&ripe);
+        if purgeable.until > wall && !all().all(|claim| claim.agreed.covers(&purgeable)) {
+            own.agreed.merge(&purgeable);
             return own;
         }
         let from = (bound_before(wall).0.saturating_add(1), Slot(0));
@@ -57,8 +59,8 @@ impl Expiry {
             self.take_out(state, gossip, Slice { agreed: own.agreed.clone(), from }, output);
             return own;
         }
-        own.ripe.until = own.ripe.until.min(bound_before(wall));
-        own.agreed.until = own.agreed.until.min(own.ripe.until);
+        own.purgeable.until = own.purgeable.until.min(bound_before(wall));
+        own.agreed.until = own.agreed.until.min(own.purgeable.until);
         own
     }
 }

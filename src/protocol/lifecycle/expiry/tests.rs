@@ -125,7 +125,7 @@ fn who_is_lost_for_good_is_retired_where_there_are_only_deadlines() {
     assert!(cluster.agree());
 }
 
-/// One node has forgotten a key and writes it anew, another still has what there was: both show the
+/// One node has forgotten a key and writes it again, another still has what there was: both show the
 /// same, with every command that may follow.
 #[test]
 fn a_write_after_forgetting_is_not_taken_for_an_old_one() {
@@ -162,7 +162,7 @@ fn a_write_after_forgetting_is_not_taken_for_an_old_one() {
     }
 }
 
-/// The snapshot has a key as it was written anew, and the journal that is read over it begins before it
+/// The snapshot has a key as it was written again, and the journal that is read over it begins before it
 /// was forgotten.
 #[test]
 fn older_records_do_not_bring_back_what_was_forgotten() {
@@ -186,7 +186,7 @@ fn older_records_do_not_bring_back_what_was_forgotten() {
     assert_eq!(cluster.cells(0), 2);
 }
 
-/// A node that is filled by one that claims that a key is ripe takes that over: it does not mix what is
+/// A node that is filled by one that claims that a key is purgeable takes that over: it does not mix what is
 /// left of the key with what is written by those who have forgotten it.
 #[test]
 fn who_is_filled_knows_what_is_ripe() {
@@ -195,7 +195,7 @@ fn who_is_filled_knows_what_is_ripe() {
     cluster.expire(0, "key", 10);
     cluster.deliver();
     let all_claim = |cluster: &Cluster| {
-        (0..2).all(|at| cluster.shard(at).expiry.own.ripe.until >= WallTime(BEGIN + 10_000))
+        (0..2).all(|at| cluster.shard(at).expiry.own.purgeable.until >= WallTime(BEGIN + 10_000))
     };
     while !all_claim(&cluster) {
         cluster.pass(Duration::from_millis(500));
@@ -209,7 +209,10 @@ fn who_is_filled_knows_what_is_ripe() {
     cluster.asleep.remove(&1);
     cluster.pass(20 * SECOND);
     assert_eq!(cluster.cells(new), 2);
-    assert!(!cluster.shard(new).expiry.own.ripe.dots.is_empty(), "it has taken over the claim");
+    assert!(
+        !cluster.shard(new).expiry.own.purgeable.dots.is_empty(),
+        "it has taken over the claim"
+    );
     cluster.set_cut(0, 1, false);
     cluster.set_cut(0, new, false);
     cluster.pass(LONG);
@@ -217,16 +220,17 @@ fn who_is_filled_knows_what_is_ripe() {
     assert!(cluster.agree());
 }
 
-/// Who writes to a node that fills itself, and gives the key a deadline, does not bring back what had ended under an
-/// earlier one: neither as long as everybody keeps that, nor where others claim that it is ripe.
+/// Who writes to a node that resyncs, and gives the key a deadline, does not bring back what had ended under an
+/// earlier one: neither as long as everybody keeps that, nor where others claim that it is purgeable.
 #[test]
 fn a_deadline_set_at_a_node_that_fills_itself_brings_nothing_back() {
-    for is_ripe in [false, true] {
+    for is_purgeable in [false, true] {
         let mut cluster = Cluster::new(2);
         cluster.hset(0, "key", "old");
         cluster.expire(0, "key", 10);
         cluster.pass(15 * SECOND);
-        while is_ripe && cluster.shard(0).expiry.own.ripe.until < WallTime(BEGIN + 15_000) {
+        while is_purgeable && cluster.shard(0).expiry.own.purgeable.until < WallTime(BEGIN + 15_000)
+        {
             cluster.pass(Duration::from_millis(500));
         }
         assert_eq!(cluster.cells(0), 2, "it has ended, and nobody has forgotten it");
@@ -236,12 +240,12 @@ fn a_deadline_set_at_a_node_that_fills_itself_brings_nothing_back() {
         assert!(cluster.shard(1).is_filling());
         cluster.pass(10 * SECOND);
         let shown = [0, 1].map(|at| cluster.hkeys(at, "key"));
-        assert_eq!(shown, [names(&["new"]), names(&["new"])], "{is_ripe}");
+        assert_eq!(shown, [names(&["new"]), names(&["new"])], "{is_purgeable}");
         assert!(cluster.agree());
     }
 }
 
-/// What a node has put away and makes anew begins anew where the key is over meanwhile.
+/// What a node has put away and makes again begins again where the key is over meanwhile.
 #[test]
 fn what_is_made_anew_does_not_join_what_is_over() {
     let mut cluster = Cluster::new(3);
@@ -264,7 +268,7 @@ fn incr() -> Operation<'static> {
     Operation::Text(Text::Add { key: "key".into(), by: 1 })
 }
 
-/// What a node has counted anew while nobody heard of it stays when it fills itself anew.
+/// What a node has counted again while nobody heard of it stays when it resyncs again.
 #[test]
 fn what_was_begun_after_a_deadline_outlives_a_rebuild() {
     let mut cluster = Cluster::new(3);
@@ -310,7 +314,7 @@ fn who_returns_does_not_end_what_was_written_since() {
     assert!(cluster.agree());
 }
 
-/// Several commands in one write begin a key anew as each alone does, also where nobody needs to be told of its end.
+/// Several commands in one write begin a key again as each alone does, also where nobody needs to be told of its end.
 #[test]
 fn a_batch_begins_a_key_that_is_agreed_on() {
     let mut cluster = Cluster::new(2);
@@ -530,9 +534,9 @@ fn memory_comes_back() {
 fn a_claim_survives_encoding() {
     let mut dots = VersionVector::default();
     dots.insert_all(Origin(7), 1, 9);
-    let ripe = Ripe { until: WallTime(16_000), dots: dots.clone() };
-    let agreed = Ripe { until: WallTime(8_000), dots: VersionVector::default() };
-    let claim = Claim { judged: WallTime(24_000), held: dots, ripe, agreed, urgent: true };
+    let purgeable = Purgeable { until: WallTime(16_000), dots: dots.clone() };
+    let agreed = Purgeable { until: WallTime(8_000), dots: VersionVector::default() };
+    let claim = Claim { judged: WallTime(24_000), held: dots, purgeable, agreed, urgent: true };
     let bytes = claim.encode();
     assert_eq!(Claim::decode(&bytes), Some(claim));
     assert_eq!(Claim::bound(&bytes), Some(WallTime(16_000)));

@@ -38,7 +38,7 @@ pub(super) struct Sides<'a> {
     pub(super) only_ours: Vec<Stamped>,
     pub(super) only_theirs: Vec<Stamped>,
     /// Of the peer's cells that this replica has not seen: their names, whether any has a value, and the greatest
-    /// stamp of those that begin the key anew.
+    /// stamp of those that begin the key again.
     news: BTreeSet<Field>,
     has_new_value: bool,
     begun: Option<Stamp>,
@@ -304,7 +304,7 @@ impl<'a> Sides<'a> {
         })
     }
 
-    /// A new write would begin a key anew that has expired at the peer. So the pending orphans of such a key are void if
+    /// A new write would begin a key again that has expired at the peer. So the pending orphans of such a key are void if
     /// it has expired here too, and otherwise bring the rest of it along.
     fn follow_expiry(&self, all: &mut Vec<(Stamped, Verdict)>) {
         if !all.iter().any(|(_, verdict)| *verdict == Verdict::Pending)

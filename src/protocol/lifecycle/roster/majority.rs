@@ -44,7 +44,7 @@ impl Roster {
         without: &[NodeId],
     ) -> bool {
         // Only the entry of a peer's present incarnation tells whether it rests.
-        let is_current = |node| self.active(node).is_some_and(|it| self.is_life(node, it));
+        let is_current = |node| self.active(node).is_some_and(|it| self.is_incarnation(node, it));
         self.is_majority(without, |node| {
             node == state.config().node || gossip.peers().live(node).is_some() && is_current(node)
         })

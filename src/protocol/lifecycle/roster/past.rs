@@ -67,7 +67,8 @@ impl Roster {
     pub(crate) fn forget_past(&mut self, state: &Replicated, gossip: &Gossip) {
         let Self { members, declarations, levels, is_full, .. } =
             Self::of(state.config(), state.store());
-        self.lives.retain(|node, _| members.contains_key(node) || gossip.is_linked(state, *node));
+        self.incarnations
+            .retain(|node, _| members.contains_key(node) || gossip.is_linked(state, *node));
         self.away.retain(|node, _| members.contains_key(node));
         self.changed.retain(|node| members.contains_key(node));
         (self.members, self.declarations, self.levels, self.is_full) =

@@ -154,8 +154,8 @@ impl WritePath<'_> {
         output: &mut Output,
     ) -> Option<Vec<Merge>> {
         // All are judged before any is applied: a message counts as a whole or not at all.
-        let misdeed = writes.iter().find_map(|write| self.state.judge(write).err());
-        if let Some(why) = misdeed.or_else(|| self.state.judge_origins(&writes).err()) {
+        let violation = writes.iter().find_map(|write| self.state.judge(write).err());
+        if let Some(why) = violation.or_else(|| self.state.judge_origins(&writes).err()) {
             self.gossip.distrust(self.state, peer, why, output);
             return None;
         }
@@ -196,7 +196,7 @@ impl WritePath<'_> {
         Some(merged)
     }
 
-    /// Takes a peer's own entry out of its greeting.
+    /// Takes a peer's own entry out of its handshake.
     pub(crate) fn take_entry(
         &mut self,
         peer: NodeId,

@@ -11,7 +11,7 @@ use crate::protocol::wire::outcome::Failure;
 
 impl WritePath<'_> {
     /// Restores the cells of one key. All are judged by what stands now, before any is written: a
-    /// whole key that is written anew is above fields that were above it.
+    /// whole key that is written again is above fields that were above it.
     pub(crate) fn restore_key(
         &mut self,
         now: Time,
@@ -29,13 +29,13 @@ impl WritePath<'_> {
         while !missing.is_empty() {
             let together = next_write(&mut missing);
             let beginning = std::mem::take(&mut beginning);
-            counts.restored += self.write_anew(now, beginning, together, output)?;
+            counts.restored += self.write_again(now, beginning, together, output)?;
         }
         Ok(())
     }
 
     /// Writes cells of one key, after what it begins with, as a write of this node; answers how many.
-    fn write_anew(
+    fn write_again(
         &mut self,
         now: Time,
         beginning: Vec<CellWrite>,

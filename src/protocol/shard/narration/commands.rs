@@ -3,7 +3,7 @@
 use std::fmt::{self, Write as _};
 
 use crate::protocol::command::operation::{
-    End, Expiry, Hash, Keys, Lists, Operation, Sets, Sorted, Text, When, Word,
+    Argument, End, Expiry, Hash, Keys, Lists, Operation, Sets, Sorted, Text, When,
 };
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::cell::{CellWrite, Write};
@@ -98,7 +98,7 @@ fn of_step(step: &Step<'_>) -> String {
 }
 
 fn of_operation(operation: &Operation<'_>) -> String {
-    let with = |name, key: &Word<'_>, rest: &[Word<'_>]| {
+    let with = |name, key: &Argument<'_>, rest: &[Argument<'_>]| {
         line(name, [key].into_iter().chain(rest).map(|word| word.0))
     };
     let name = match operation {
@@ -182,7 +182,7 @@ mod tests {
     #[test]
     fn commands_are_named_and_bounded() {
         let value = [b"\x1b".as_slice(), &vec![b'x'; 1 << 20], b"end"].concat();
-        let set = of_operation(&Operation::set(Word(b"k"), Word(&value), Expiry::None));
+        let set = of_operation(&Operation::set(Argument(b"k"), Argument(&value), Expiry::None));
         assert!(set.starts_with("SET k \u{fffd}xx") && set.ends_with("xend") && set.len() < 128);
         let (key, value, expiry) = ("k".into(), "v".into(), Expiry::None);
         let absent = Text::Set { key, value, expiry, when: When::Absent, get: false };

@@ -7,7 +7,7 @@ use super::commands;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::strong::group::Purpose;
 use crate::protocol::wire::message::Message;
-use crate::protocol::wire::word::Word;
+use crate::protocol::wire::strong_message::StrongMessage;
 
 /// How much of a consensus message identifies it: its header, slot and step.
 const IDENTIFYING_BYTES: usize = 64;
@@ -86,31 +86,35 @@ impl Narration {
         }
     }
 
-    fn of_word(word: &Word) -> Self {
+    fn of_word(word: &StrongMessage) -> Self {
         let (kind, text) = match word {
-            Word::Core { bytes, .. } => return Self::of_consensus(Purpose::of(bytes)),
-            Word::Forward { .. } => {
+            StrongMessage::Core { bytes, .. } => return Self::of_consensus(Purpose::of(bytes)),
+            StrongMessage::Forward { .. } => {
                 (Kind::Forward, "{from} passes clients' requests to {to}, a voter.")
             }
-            Word::Forwarded { .. } => (Kind::Forward, "{from} returns the results to {to}."),
-            Word::Ask { .. } => {
+            StrongMessage::Forwarded { .. } => {
+                (Kind::Forward, "{from} returns the results to {to}.")
+            }
+            StrongMessage::Ask { .. } => {
                 (Kind::Read, "Before it answers a read, {from} asks {to} how long the log is.")
             }
-            Word::Mark { mark, .. } => {
+            StrongMessage::Mark { mark, .. } => {
                 let text = format!(
                     "The log of {{from}} ends at slot {mark}. {{to}} applies that much before it \
                      answers the read."
                 );
                 return Self::new(Kind::Read, text);
             }
-            Word::Catch { .. } => {
+            StrongMessage::Catch { .. } => {
                 (Kind::Digest, "{from} is too far behind, and asks {to} for its data.")
             }
-            Word::Install(_) => (Kind::Delta, "{from} sends its data in place of old log slots."),
-            Word::Applied { .. } => {
+            StrongMessage::Install(_) => {
+                (Kind::Delta, "{from} sends its data in place of old log slots.")
+            }
+            StrongMessage::Applied { .. } => {
                 (Kind::Other, "{from} tells {to} how much of the log it has applied.")
             }
-            Word::Offer { .. } | Word::Decided { .. } => {
+            StrongMessage::Offer { .. } | StrongMessage::Decided { .. } => {
                 (Kind::Other, "{from} and {to} settle writes that missed a mode switch.")
             }
             _ => (Kind::Other, "{from} and {to} arrange who votes, or a mode switch."),
@@ -173,12 +177,12 @@ pub(crate) fn identity(message: &Message) -> u32 {
         | Message::Ask { round, .. }
         | Message::Answer { round, .. } => round.0,
         Message::Strong(word) => match &**word {
-            Word::Core { bytes, .. } => {
+            StrongMessage::Core { bytes, .. } => {
                 XxHash3_64::oneshot(bytes.get(..IDENTIFYING_BYTES).unwrap_or(bytes))
             }
-            Word::Ask { number, .. } => *number,
-            Word::Mark { number, .. } => !number,
-            Word::Applied { slot, wall, .. } => slot ^ wall.0,
+            StrongMessage::Ask { number, .. } => *number,
+            StrongMessage::Mark { number, .. } => !number,
+            StrongMessage::Applied { slot, wall, .. } => slot ^ wall.0,
             word => word.bytes() as u64,
         },
         other => other.bytes() as u64,

@@ -91,7 +91,9 @@ impl Generations {
             return Err(RecoveryRefused::HasQuorum);
         }
         let mut lost = view.members_without(&survivors);
-        lost.extend(view.standing.ledger.seats.values().filter(|node| !survivors.contains(node)));
+        lost.extend(
+            view.standing.ledger.voter_set.values().filter(|node| !survivors.contains(node)),
+        );
         lost.sort_unstable();
         lost.dedup();
         let mode = to.or(merging.map(|it| it.mode)).unwrap_or(current);
@@ -112,7 +114,7 @@ impl Generations {
             is_up(**node) && !lost.contains(&Some(**voter))
         };
         let ledger = &view.standing.ledger;
-        view.has_quorum() && ledger.seats.iter().filter(votes).count() >= ledger.majority()
+        view.has_quorum() && ledger.voter_set.iter().filter(votes).count() >= ledger.majority()
     }
 
     /// The new generation that carries out a plan.
@@ -138,7 +140,7 @@ impl Generations {
         let standing = &mut *cx.standing;
         let (epoch, wall) = (standing.lineage.generation.epoch, standing.ledger.wall);
         standing.ledger = Ledger { epoch, wall, wanted, ..Ledger::default() };
-        (standing.charter, standing.left_out, standing.fenced) = (None, false, Epoch(0));
+        (standing.initial_config, standing.left_out, standing.fenced) = (None, false, Epoch(0));
         standing.guests.clear();
         cx.state.begin_epoch(epoch);
     }
@@ -158,7 +160,7 @@ impl Generations {
                 Some(_) => ahead.push(node),
             }
         }
-        silent.iter().chain(&ahead).for_each(|node| cx.then(Effect::AskGreeting(*node)));
+        silent.iter().chain(&ahead).for_each(|node| cx.then(Effect::RequestHandshake(*node)));
         if cx.state.is_resyncing() {
             return None;
         }

@@ -98,7 +98,7 @@ impl Log {
         slot: u64,
         entries: Vec<Bytes>,
     ) -> Option<Vec<Bytes>> {
-        self.thrift.decide(now, slot);
+        self.batching.decide(now, slot);
         let next = standing.ledger.slot;
         if slot < next && self.applier.pending.is_empty() {
             // A start hands out again what was applied before it.
@@ -226,8 +226,8 @@ impl Log {
             return None;
         };
         let without = without.clone();
-        let Some(charter) = &standing.charter else { return None };
-        let origin = log_origin(&charter.id, epoch);
+        let Some(initial_config) = &standing.initial_config else { return None };
+        let origin = log_origin(&initial_config.id, epoch);
         let holds = state.vector().covers(&base.0) && !state.is_resyncing();
         let opened = Opened { epoch, base, lamport, origin, count: 0 };
         let held = match holds {
@@ -343,8 +343,8 @@ impl Log {
     }
 
     /// Names this process as a proposer.
-    pub(crate) fn life(&self) -> u64 {
-        self.life
+    pub(crate) fn incarnation(&self) -> u64 {
+        self.incarnation
     }
 
     /// Gives calls the log's time if they were timed before a rewind.

@@ -5,7 +5,7 @@
 //! state of the log of the same instant. From then on it holds exactly what that voter held there, and
 //! follows again.
 //!
-//! Where no voter follows any more nobody can send that, as when all of them have begun anew at once. Who
+//! Where no voter follows any more nobody can send that, as when all of them have begun again at once. Who
 //! then holds exactly what the log had written by the slot to which its ledger has come, and waits in vain,
 //! goes on from there by itself, and helps the others.
 //!
@@ -32,13 +32,13 @@ use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::store::Fingerprint;
-use crate::protocol::strong::{LOOK_INTERVAL, StrongEvent, Word};
+use crate::protocol::strong::{LOOK_INTERVAL, StrongEvent, StrongMessage};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::ExchangeId;
 use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::message::RoundId;
 use crate::protocol::wire::standing::Standing;
-use crate::protocol::wire::word::Install;
+use crate::protocol::wire::strong_message::Install;
 
 /// The most bytes of cells that are sent along with a voter's state: what is more goes ahead of it by
 /// rounds.
@@ -134,8 +134,8 @@ impl Log {
     ) -> bool {
         let holds_more = standing.left_out || state.is_resyncing();
         // Without a seat the log would tell it nothing more, and it would take itself for up to date.
-        let sits = standing.sits(&standing.ledger);
-        if self.group().is_none() || standing.following || holds_more || !sits {
+        let is_voter_in = standing.is_voter_in(&standing.ledger);
+        if self.group().is_none() || standing.following || holds_more || !is_voter_in {
             self.catch_up.lags_since = None;
             return false;
         }
@@ -152,7 +152,7 @@ impl Log {
             self.follow_again(state, standing, output);
             return true;
         }
-        let others = standing.ledger.seats.values().copied();
+        let others = standing.ledger.voter_set.values().copied();
         let others: Vec<_> = others
             .filter(|node| *node != state.config().node)
             .filter(|node| gossip.peers().live(*node).is_some_and(|it| it.takes && !it.filling))
@@ -168,7 +168,7 @@ impl Log {
             gossip.open_round(state, now, donor, output);
         }
         let held = Digest(state.vector().to_send());
-        self.say(state, donor, Word::Catch { held }, output);
+        self.say(state, donor, StrongMessage::Catch { held }, output);
         false
     }
 
@@ -196,7 +196,7 @@ impl Log {
     /// Follows from now on, from the slot that the ledger names.
     fn follow_again(&mut self, state: &Replicated, standing: &mut Standing, output: &mut Output) {
         standing.following = true;
-        standing.see_own_seat();
+        standing.confirm_own_vote();
         self.catch_up.ready = false;
         state.record_standing(standing, output);
         let slot = standing.ledger.slot;
@@ -251,7 +251,7 @@ impl Log {
         let Some(chunk) = chunk.filter(|chunk| chunk.captured.is_some()) else { return };
         let fingerprint = self.point(state, standing).map(|(_, _, fingerprint)| fingerprint);
         let install = Install { ledger: ledger.clone(), core: group.core(), chunk, fingerprint };
-        self.say(state, peer, Word::Install(Box::new(install)), output);
+        self.say(state, peer, StrongMessage::Install(Box::new(install)), output);
     }
 
     /// Looks whether all that happened before the present epoch is here by now.
@@ -301,7 +301,7 @@ impl Log {
             || epoch != standing.ledger.epoch
             || ledger.epoch != epoch
             || ledger.slot < standing.ledger.slot
-            || !standing.sits(ledger)
+            || !standing.is_voter_in(ledger)
         {
             return false;
         }
@@ -365,7 +365,7 @@ impl Log {
 }
 
 fn is_alone_in_group(state: &Replicated, standing: &Standing) -> bool {
-    standing.ledger.seats.values().all(|node| *node == state.config().node)
+    standing.ledger.voter_set.values().all(|node| *node == state.config().node)
 }
 
 /// Whether a client's cell is here that the last switch to strong mode went on without.

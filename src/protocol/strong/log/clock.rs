@@ -4,7 +4,7 @@
 //! clock of one node must not decide it, as one that is years ahead would end all that has a deadline. So
 //! voters tell each other the time, and whoever proposes an entry gives it the time that the clocks of a
 //! majority of the voters show by then, or have passed: one wrong clock among three does nothing. Between
-//! two words of a voter its clock is reckoned to go on as this node's does.
+//! two messages of a voter its clock is reckoned to go on as this node's does.
 
 use std::collections::BTreeMap;
 
@@ -68,7 +68,7 @@ impl Log {
             true => Some(state.wall()).filter(|wall| *wall > WallTime(0)),
             false => self.clocks.show(now, *node),
         };
-        let mut clocks: Vec<WallTime> = ledger.seats.values().filter_map(clock).collect();
+        let mut clocks: Vec<WallTime> = ledger.voter_set.values().filter_map(clock).collect();
         clocks.sort_unstable_by(|one, other| other.cmp(one));
         clocks
     }

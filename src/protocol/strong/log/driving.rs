@@ -17,7 +17,7 @@ use crate::protocol::strong::group::{Done, Group, Timing};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::standing::Standing;
-use crate::protocol::wire::word::Word;
+use crate::protocol::wire::strong_message::StrongMessage;
 
 /// How many slots may pass until the log is cut: as many as a voter can be away without having to be
 /// filled from another's state.
@@ -41,13 +41,13 @@ pub(super) struct Syncs {
     /// Whether no sync has been asked for the last of them yet.
     pub(super) unhurried: bool,
     /// What is said to members once what was recorded is durable.
-    pub(super) gated: VecDeque<(u64, NodeId, Word)>,
+    pub(super) gated: VecDeque<(u64, NodeId, StrongMessage)>,
 }
 
 impl Log {
     /// The timing that suits the links to the other voters now.
     pub(super) fn link_timing(peers: &Peers, standing: &Standing) -> Timing {
-        let links = standing.ledger.seats.values().filter_map(|node| peers.live(*node));
+        let links = standing.ledger.voter_set.values().filter_map(|node| peers.live(*node));
         Timing::of(links.map(|link| link.round_trip).collect())
     }
 
@@ -87,7 +87,7 @@ impl Log {
                 && applied.is_some_and(|it| it.saturating_add(kept / 2) < slot)
         };
         // Who lacks most of it would have to be filled from another's state, and large entries come faster than that.
-        let bytes = match standing.ledger.seats.iter().any(is_far) {
+        let bytes = match standing.ledger.voter_set.iter().any(is_far) {
             true => KEPT_BYTES_MAX,
             false => CUT_BYTES,
         };
@@ -151,12 +151,12 @@ impl Log {
     }
 
     /// Takes the next message that waited for the sync with this token.
-    pub(crate) fn take_gated(&mut self, token: u64) -> Option<(NodeId, Word)> {
+    pub(crate) fn take_gated(&mut self, token: u64) -> Option<(NodeId, StrongMessage)> {
         let (waits, ..) = self.syncs.gated.front()?;
         if *waits > token {
             return None;
         }
-        self.syncs.gated.pop_front().map(|(_, to, word)| (to, word))
+        self.syncs.gated.pop_front().map(|(_, to, message)| (to, message))
     }
 
     /// Records up to those with this token are durable. Returns what follows from that.
@@ -169,7 +169,7 @@ impl Log {
     }
 
     /// Whether this voter is the primary, and a change of the voters waits for slots to pass.
-    pub(crate) fn awaits_seating(&self, standing: &Standing) -> bool {
+    pub(crate) fn awaits_reconfiguration(&self, standing: &Standing) -> bool {
         let waits = |group: &Group| group.orders(standing.ledger.slot).nth(1).is_some();
         self.group().is_some_and(waits) && self.follows(standing) && self.is_primary(standing)
     }

@@ -13,7 +13,7 @@ use crate::protocol::wire::boundary::{Lane, Output, PUSH_BYTES_MAX};
 use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::message::{Message, RoundId};
 use crate::protocol::wire::standing::Standing;
-use crate::protocol::wire::word::Word;
+use crate::protocol::wire::strong_message::StrongMessage;
 
 /// How many words may wait for the disk: what is dropped is asked for again.
 const GATED_MAX: usize = 1_024;
@@ -24,10 +24,10 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         to: NodeId,
-        word: Word,
+        word: StrongMessage,
         output: &mut Output,
     ) {
-        for word in self.thrift.take_decisions(to).chain([word]) {
+        for word in self.batching.take_decisions(to).chain([word]) {
             let message = Message::Strong(Box::new(word));
             let lane = match message.bytes() > PUSH_BYTES_MAX {
                 true => Lane::Exchange { round: RoundId(state.rng().u64(..)), last: true },
@@ -42,7 +42,7 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         to: NodeId,
-        word: Word,
+        word: StrongMessage,
         output: &mut Output,
     ) {
         if !state.keeps_records() {
@@ -91,7 +91,7 @@ impl Log {
         bytes: Bytes,
     ) {
         self.see_message(now, bytes.len());
-        self.thrift.hear(now, peer, Purpose::of(&bytes));
+        self.batching.hear(now, peer, Purpose::of(&bytes));
         let follows = self.follows(standing);
         match self.role.group_mut() {
             // The message is as good as lost: the log waits for this voter, or goes on without it.
@@ -109,8 +109,8 @@ impl Log {
         now: Time,
         output: &mut Output,
     ) {
-        self.thrift.attend_all(now);
-        self.settle_thrift(state, now, output);
+        self.batching.attend_all(now);
+        self.settle_batching(state, now, output);
     }
 
     /// Sends a message of the log to a voter: now, or later if that can wait.
@@ -130,18 +130,23 @@ impl Log {
             self.see_message(now, bytes.len());
         }
         let purpose = Purpose::of(&bytes);
-        let word = Word::Core { to, from, applied: self.slots_applied(standing), bytes };
+        let word = StrongMessage::Core { to, from, applied: self.slots_applied(standing), bytes };
         let words = match purpose {
-            Purpose::Request(slot) => self.thrift.request(now, node, slot, word),
-            Purpose::Decision(slot) => [self.thrift.decision(now, node, slot, word), None],
+            Purpose::Request(slot) => self.batching.request(now, node, slot, word),
+            Purpose::Decision(slot) => [self.batching.decision(now, node, slot, word), None],
             _ => [Some(word), None],
         };
         words.into_iter().flatten().for_each(|word| self.say(state, node, word, output));
     }
 
     /// Sends what is not to be held back any longer.
-    pub(crate) fn settle_thrift(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
-        for (to, word) in self.thrift.release(now) {
+    pub(crate) fn settle_batching(
+        &mut self,
+        state: &mut Replicated,
+        now: Time,
+        output: &mut Output,
+    ) {
+        for (to, word) in self.batching.release(now) {
             self.say(state, to, word, output);
         }
     }
@@ -158,8 +163,8 @@ impl Log {
     ) {
         if let Some(group) = self.group().filter(|group| group.voter() == to) {
             let mark = group.mark();
-            self.thrift.attend(now, peer);
-            self.say(state, peer, Word::Mark { from: to, number, mark }, output);
+            self.batching.attend(now, peer);
+            self.say(state, peer, StrongMessage::Mark { from: to, number, mark }, output);
         }
     }
 }

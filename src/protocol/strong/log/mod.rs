@@ -40,8 +40,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::batching::Batching;
 use super::group::{Group, Refused};
-use super::thrift::Thrift;
 use super::{LOOK_INTERVAL, Posture};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::gossip::Peers;
@@ -52,7 +52,7 @@ use crate::protocol::state::Replicated;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::{Entry, Phase, VOTERS_MAX, Voter};
 use crate::protocol::wire::standing::Standing;
-use crate::protocol::wire::word::StrongEvent;
+use crate::protocol::wire::strong_message::StrongEvent;
 use apply::Applier;
 use catching_up::CatchUp;
 use clock::Clocks;
@@ -67,11 +67,11 @@ use takeover::Takeover;
 #[derive(Debug, Default)]
 pub(crate) struct Log {
     role: Role,
-    /// Names this life as a proposer.
-    life: u64,
+    /// Names this incarnation as a proposer.
+    incarnation: u64,
     /// Voters that have greeted since the start: they would have said if this one had forgotten
     /// anything.
-    greeted: BTreeSet<NodeId>,
+    peer_hello: BTreeSet<NodeId>,
     /// When to look next.
     next: Option<Time>,
     progress: Progress,
@@ -80,7 +80,7 @@ pub(crate) struct Log {
     catch_up: CatchUp,
     clocks: Clocks,
     log_time: LogTime,
-    thrift: Thrift,
+    batching: Batching,
     takeover: Option<Takeover>,
     /// With fewer voters, a write would have fewer copies than a data shard promises. 0 for any other shard.
     voters_min: usize,
@@ -123,7 +123,7 @@ impl Log {
     /// longer, and not yet if slots are to come that the log does not tell it.
     pub(crate) fn hears_what_it_puts(&self, standing: &Standing) -> bool {
         let votes = |group: &Group| group.votes_on(standing.ledger.slot);
-        self.group().is_some_and(votes) && standing.sits(&standing.ledger)
+        self.group().is_some_and(votes) && standing.is_voter_in(&standing.ledger)
     }
 
     /// Whether a majority of the voters can be reached, as far as links tell.
@@ -135,7 +135,7 @@ impl Log {
     ) -> bool {
         let ledger = &standing.ledger;
         let here = |node: NodeId| node == state.config().node || peers.live(node).is_some();
-        let up = ledger.seats.values().filter(|node| here(**node)).count();
+        let up = ledger.voter_set.values().filter(|node| here(**node)).count();
         // Who has a seat may not be taken in by the log yet, and who has lost its own may still vote.
         let may_vote = |voter: &&Voter| standing.node_of(**voter).is_none_or(here);
         let decides =
@@ -166,8 +166,8 @@ impl Log {
     }
 
     /// A voter of this group has completed a handshake.
-    pub(crate) fn note_greeted(&mut self, peer: NodeId) {
-        self.greeted.insert(peer);
+    pub(crate) fn note_hello(&mut self, peer: NodeId) {
+        self.peer_hello.insert(peer);
     }
 
     /// The standing has changed, and is recorded whole at the end of the slot.
@@ -191,9 +191,9 @@ impl Log {
     }
 
     /// Asks for these voters. It is ignored while another change is under way.
-    pub(crate) fn seat(&mut self, now: Time, voters: &[Voter]) {
+    pub(crate) fn voter_id(&mut self, now: Time, voters: &[Voter]) {
         if let Some(group) = self.role.group_mut() {
-            let _ = group.seat(now, voters);
+            let _ = group.voter_id(now, voters);
         }
     }
 
@@ -221,9 +221,9 @@ impl Log {
     pub(crate) fn reset(&mut self) {
         (self.progress.primary, self.progress.ahead, self.progress.stuck) = (None, 0, None);
         self.progress.heard.clear();
-        self.greeted.clear();
+        self.peer_hello.clear();
         self.syncs.gated.clear();
-        self.thrift = Default::default();
+        self.batching = Default::default();
     }
 
     /// How requests are answered here now.
@@ -238,12 +238,18 @@ impl Log {
             return Posture::Held;
         }
         match ledger.mode() {
-            Mode::Strong if self.lacks_voters(standing) && standing.sits(ledger) => Posture::Held,
+            Mode::Strong if self.lacks_voters(standing) && standing.is_voter_in(ledger) => {
+                Posture::Held
+            }
             Mode::Strong if standing.following && self.hears_what_it_puts(standing) => Posture::Log,
             // The log is about to take it in, and nobody else can be asked.
-            Mode::Strong if standing.sits(ledger) && ledger.seats.len() == 1 => Posture::Held,
+            Mode::Strong if standing.is_voter_in(ledger) && ledger.voter_set.len() == 1 => {
+                Posture::Held
+            }
             // It votes again as soon as enough others have greeted.
-            Mode::Strong if self.group().is_none() && standing.seated && standing.following => {
+            Mode::Strong
+                if self.group().is_none() && standing.is_confirmed && standing.following =>
+            {
                 Posture::Held
             }
             Mode::Strong => Posture::Forward,
@@ -254,7 +260,9 @@ impl Log {
             Mode::Eventual if state.store().is_flushing() => Posture::Held,
             // Which mode holds it may have forgotten.
             Mode::Eventual
-                if state.is_doubted() && standing.charter.is_some() && !self.follows(standing) =>
+                if state.is_doubted()
+                    && standing.initial_config.is_some()
+                    && !self.follows(standing) =>
             {
                 Posture::Held
             }
@@ -280,20 +288,27 @@ impl Log {
         now: Time,
     ) {
         let ledger = &mut standing.ledger;
-        let others = ledger.seats.values().filter(|node| **node != state.config().node);
+        let others = ledger.voter_set.values().filter(|node| **node != state.config().node);
         let is_alone =
             others.clone().count() > 0 && others.clone().all(|node| peers.live(*node).is_none());
-        let (Some(voter), Some(charter), true) = (standing.voter, &mut standing.charter, is_alone)
+        let (Some(voter), Some(initial_config), true) =
+            (standing.voter, &mut standing.initial_config, is_alone)
         else {
             return;
         };
-        charter.voters = [(voter, state.config().node)].into();
-        ledger.seats.clone_from(&charter.voters);
+        initial_config.voters = [(voter, state.config().node)].into();
+        ledger.voter_set.clone_from(&initial_config.voters);
         ledger.slot = 0;
-        let charter = charter.clone();
+        let initial_config = initial_config.clone();
         let nothing = (0, Vec::new());
-        let group =
-            Group::new(&charter, voter, [7; 32], nothing, now, Self::link_timing(peers, standing));
+        let group = Group::new(
+            &initial_config,
+            voter,
+            [7; 32],
+            nothing,
+            now,
+            Self::link_timing(peers, standing),
+        );
         self.role = Role::Voting(Box::new(group.expect("it has no records")));
     }
 
@@ -306,14 +321,14 @@ impl Log {
         now: Time,
         entropy: [u8; 32],
     ) {
-        let (Role::Idle(records), Some(charter), Some(voter)) =
-            (&self.role, &standing.charter, standing.voter)
+        let (Role::Idle(records), Some(initial_config), Some(voter)) =
+            (&self.role, &standing.initial_config, standing.voter)
         else {
             return;
         };
         // Who has spoken before waits until enough others have told what they have heard of it.
         let speaks_again = records.0 > 0;
-        if speaks_again && self.greeted.len() + 1 < standing.ledger.majority() {
+        if speaks_again && self.peer_hello.len() + 1 < standing.ledger.majority() {
             return;
         }
         let mut seed = [0; 32];
@@ -321,7 +336,7 @@ impl Log {
         // The library's priorities must be unpredictable, and the shard's generator is not.
         seed.iter_mut().zip(entropy).for_each(|(byte, secret)| *byte ^= secret);
         match Group::new(
-            charter,
+            initial_config,
             voter,
             seed,
             records.clone(),
@@ -330,7 +345,7 @@ impl Log {
         ) {
             Ok(group) => {
                 self.role = Role::Voting(Box::new(group));
-                self.life = state.rng().u64(..);
+                self.incarnation = state.rng().u64(..);
             }
             Err(error) => {
                 self.halt(state, &format!("it cannot read its consensus records ({error})"))
@@ -340,8 +355,8 @@ impl Log {
 
     /// The peers that get the log's writes by push: members that do not vote.
     pub(crate) fn learners(peers: &Peers, standing: &Standing) -> Arc<[NodeId]> {
-        let seats = &standing.ledger.seats;
-        let votes = |peer: &NodeId| seats.values().any(|node| node == peer);
+        let voter_set = &standing.ledger.voter_set;
+        let votes = |peer: &NodeId| voter_set.values().any(|node| node == peer);
         peers.receivers().filter(|peer| !votes(peer)).collect()
     }
 
@@ -349,7 +364,7 @@ impl Log {
     pub(crate) fn waits(&self, state: &Replicated, standing: &Standing) -> bool {
         standing.votes() && (!standing.following || standing.ledger.phase != Phase::Settled)
             || !self.catch_up.ready
-            || standing.ledger.seat_of(state.config().node) != standing.voter
+            || standing.ledger.voter_of(state.config().node) != standing.voter
             || self.is_behind(standing)
             || self.log_time.is_ahead()
             || self.syncs.unhurried
@@ -372,6 +387,6 @@ impl Log {
 
     /// When a consensus timer, a held-back message or a poll is due.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        [self.consensus_deadline(), self.thrift.deadline(), self.next].into_iter().flatten().min()
+        [self.consensus_deadline(), self.batching.deadline(), self.next].into_iter().flatten().min()
     }
 }

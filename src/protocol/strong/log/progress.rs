@@ -11,7 +11,7 @@ use super::Log;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
-use crate::protocol::strong::{Voter, Word};
+use crate::protocol::strong::{StrongMessage, Voter};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::standing::Standing;
 
@@ -86,7 +86,7 @@ impl Log {
         let heard = &mut self.progress.heard;
         if heard.len() >= HEARD_MAX && !heard.contains_key(&voter) {
             // Of those that voted once nobody needs it any more.
-            heard.retain(|voter, _| standing.ledger.seats.contains_key(voter));
+            heard.retain(|voter, _| standing.ledger.voter_set.contains_key(voter));
         }
         if heard.len() < HEARD_MAX || heard.contains_key(&voter) {
             let heard = heard.entry(voter).or_default();
@@ -141,19 +141,20 @@ impl Log {
         let Some(group) = self.group() else { return };
         let (told, at) = self.progress.told;
         // A new voter is taken in only by one that has heard this, and that one may have restarted since.
-        let awaits_vote = standing.sits(&standing.ledger) && !group.votes_on(standing.ledger.slot);
+        let awaits_vote =
+            standing.is_voter_in(&standing.ledger) && !group.votes_on(standing.ledger.slot);
         if told == slot && !awaits_vote || at.is_some_and(|at| now.since(at) < TELL_INTERVAL) {
             return;
         }
         let from = (group.voter(), group.durable());
         let (wall, primary) = (state.wall(), group.primary());
         self.progress.told = (slot, Some(now));
-        let seats = standing.ledger.seats.values().copied();
-        let voters = seats.filter(|node| *node != state.config().node);
+        let voter_set = standing.ledger.voter_set.values().copied();
+        let voters = voter_set.filter(|node| *node != state.config().node);
         let others: Vec<_> =
             voters.chain(Self::learners(peers, standing).iter().copied()).collect();
         for node in others {
-            self.say(state, node, Word::Applied { from, slot, wall, primary }, output);
+            self.say(state, node, StrongMessage::Applied { from, slot, wall, primary }, output);
         }
     }
 

@@ -73,7 +73,7 @@ impl Log {
             time.steady_at = Some(now);
             time.steady_since = Lamport(opened.lamport.0.saturating_add(opened.count));
         }
-        // A running time that was anchored anew would lose the latency of every commit.
+        // A running time that was anchored again would lose the latency of every commit.
         if jumped || !time.is_ahead() {
             time.anchor = Some((ledger.wall, now));
         }

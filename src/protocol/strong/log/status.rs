@@ -95,15 +95,15 @@ impl Log {
         standing: &Standing,
         count: usize,
     ) -> bool {
-        let seats = &standing.ledger.seats;
-        if count >= majority_of(seats.len()) {
+        let voter_set = &standing.ledger.voter_set;
+        if count >= majority_of(voter_set.len()) {
             return true;
         }
         let is_full = |group: &Group| group.records_bytes() > RECORDS_BYTES_MAX;
         let is_full = self.group().is_some_and(is_full);
         let counts = |node: &&NodeId| !is_full || peers.live(**node).is_some();
-        let others = seats.values().filter(|node| **node != state.config().node).filter(counts);
-        standing.ledger.seat_of(state.config().node).is_some()
+        let others = voter_set.values().filter(|node| **node != state.config().node).filter(counts);
+        standing.ledger.voter_of(state.config().node).is_some()
             && !self.follows(standing)
             && count >= others.count()
     }
@@ -119,7 +119,7 @@ impl Log {
         let votes = |group: &Group, voter| {
             group.orders(ledger.slot).next().is_some_and(|voters| voters.contains(voter))
         };
-        let voters = ledger.seats.iter().map(|(voter, node)| VoterStatus {
+        let voters = ledger.voter_set.iter().map(|(voter, node)| VoterStatus {
             voter: *voter,
             node: *node,
             up: *node == state.config().node || peers.live(*node).is_some(),
@@ -134,8 +134,8 @@ impl Log {
 
     /// The node of the primary, as far as this member knows.
     pub(crate) fn primary_node(&self, standing: &Standing) -> Option<NodeId> {
-        let seats = &standing.ledger.seats;
-        let only = || seats.keys().next().copied().filter(|_| seats.len() == 1);
+        let voter_set = &standing.ledger.voter_set;
+        let only = || voter_set.keys().next().copied().filter(|_| voter_set.len() == 1);
         standing
             .node_of(self.group().and_then(Group::primary).or(self.progress.primary).or_else(only)?)
     }

@@ -48,7 +48,7 @@ impl Log {
         drop(orders);
         // One that the log has yet to take in cannot propose.
         let first_up =
-            ledger.seats.iter().find(|(voter, node)| voting.contains(voter) && is_up(node));
+            ledger.voter_set.iter().find(|(voter, node)| voting.contains(voter) && is_up(node));
         let is_due = (standing.has_log() || is_changing)
             && self.primary_node(standing).is_some_and(|primary| !is_up(&primary))
             && first_up.is_some_and(|(_, node)| *node == own)
@@ -77,7 +77,7 @@ impl Log {
         self.next = self.next.min(Some(next_at));
         if is_time {
             // Not under this voter's name, since no request waits for it.
-            let (by, epoch, rewinds) = (!self.life, ledger.epoch, ledger.rewinds);
+            let (by, epoch, rewinds) = (!self.incarnation, ledger.epoch, ledger.rewinds);
             self.propose_entry(
                 now,
                 &Entry::Calls { by, number: 0, epoch, calls: Vec::new(), rewinds },

@@ -4,16 +4,17 @@ use super::*;
 use crate::protocol::model::config::Config;
 use crate::protocol::model::id::Origin;
 use crate::protocol::strong::group::Done;
-use crate::protocol::wire::ledger::Charter;
+use crate::protocol::wire::ledger::InitialConfig;
 
 const NOW: Time = Time::START;
 
 fn only_voter(records: (u64, Vec<Bytes>)) -> (Log, Replicated, Standing) {
     let mut state = Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
     let mut standing = Standing { voter: Some(Voter(9)), following: true, ..Standing::default() };
-    standing.ledger.seats.insert(Voter(9), NodeId(1));
-    let voters = standing.ledger.seats.clone();
-    standing.charter = Some(Charter { id: [1; 16], voters, wanted: 1, succeeds: Vec::new() });
+    standing.ledger.voter_set.insert(Voter(9), NodeId(1));
+    let voters = standing.ledger.voter_set.clone();
+    standing.initial_config =
+        Some(InitialConfig { id: [1; 16], voters, wanted: 1, succeeds: Vec::new() });
     let mut log = Log::of(records);
     log.begin_voting(&mut state, &Peers::default(), &standing, NOW, [0; 32]);
     (log, state, standing)

@@ -38,8 +38,9 @@ impl Switch {
     /// Says what a switch requested by flag waits for, and what the operator can do.
     pub(crate) fn flag_waits_for(&self, view: View<'_>) -> Option<String> {
         let (mode, to) = (view.standing.ledger.mode(), other_mode(view));
-        let is_founder = self.awaits_first_strong(view) && view.members_without(&[]).len() == 1;
-        if is_founder || !has_changed_to(view, to) && requesters(view).is_empty() {
+        let is_initial_member =
+            self.awaits_first_strong(view) && view.members_without(&[]).len() == 1;
+        if is_initial_member || !has_changed_to(view, to) && requesters(view).is_empty() {
             return None;
         }
         let (what, remedy) = match self.obstacle(view)? {

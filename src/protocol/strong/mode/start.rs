@@ -1,12 +1,12 @@
 //! How a new cluster begins: in strong mode, if any of its members was started for that.
 //!
-//! Whoever was *awaits* it: it answers no client by itself, and its greetings say with how many members it would
+//! Whoever was *awaits* it: it answers no client by itself, and its handshakes say with how many members it would
 //! begin. The others answer by themselves until then, as in any cluster. Once as many members are linked as the least
 //! of these numbers says, whoever named it has the cluster switched, of several the one with the smallest id: two that
-//! begin at once would hold each other up (`founding`). The others consent, and need not have been told anything.
+//! begin at once would hold each other up (`bootstrap`). The others consent, and need not have been told anything.
 //!
 //! How members were started counts only where nobody has decided about the mode yet. The ledger knows of the last
-//! strong epoch. That somebody asked to do without one, before there was any, is told with every greeting and
+//! strong epoch. That somebody asked to do without one, before there was any, is told with every handshake and
 //! stored with the flag. Later changes of the flag are the job of `flag`.
 
 use std::collections::BTreeSet;
@@ -20,8 +20,8 @@ use crate::protocol::model::time::Time;
 use crate::protocol::strong::context::{Context, Effect, View};
 use crate::protocol::strong::voters::Voters;
 use crate::protocol::wire::ledger::Phase;
+use crate::protocol::wire::strong_message::StrongEvent;
 use crate::protocol::wire::switch::{Start, SwitchOrder};
-use crate::protocol::wire::word::StrongEvent;
 
 /// How long after a first attempt to begin comes the next one.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -107,7 +107,7 @@ impl Switch {
         {
             return;
         }
-        if self.wishes.waits() {
+        if self.requests.waits() {
             return self.starting.extend_attempt(cx.now);
         }
         let since = *self.starting.since.get_or_insert(cx.now);
@@ -136,7 +136,7 @@ impl Switch {
 
     /// Asks for a switch, with growing pauses between attempts.
     pub(super) fn try_switch(&mut self, cx: &mut Context<'_>, order: SwitchOrder) {
-        if self.wishes.waits() {
+        if self.requests.waits() {
             return self.starting.extend_attempt(cx.now);
         }
         let is_due = self.starting.tried.is_none_or(|(at, times)| {
@@ -145,7 +145,7 @@ impl Switch {
         if is_due {
             let times = self.starting.tried.map_or(0, |(_, times)| times + 1);
             self.starting.tried = Some((cx.now, times));
-            self.wish_to_start(cx.now, order);
+            self.request_start(cx.now, order);
         }
     }
 
@@ -165,7 +165,7 @@ impl Switch {
     pub(super) fn start_eventual(&mut self, cx: &mut Context<'_>, voters: &Voters) {
         if !has_begun(cx.view(), voters) && !self.starting.is_declined {
             self.decline_strong_start(cx);
-            cx.then(Effect::GreetAll);
+            cx.then(Effect::HandshakeAll);
         }
     }
 
@@ -206,8 +206,8 @@ impl Switch {
 /// Whether the cluster has been in strong mode or is on its way there.
 fn has_begun(view: View<'_>, voters: &Voters) -> bool {
     let ledger = &view.standing.ledger;
-    let is_founding = voters.is_bootstrapping();
-    ledger.opened.is_some() || ledger.phase != Phase::Settled || is_founding
+    let is_bootstrap = voters.is_bootstrapping();
+    ledger.opened.is_some() || ledger.phase != Phase::Settled || is_bootstrap
 }
 
 /// The members between which and this one writes go both ways, and this one.

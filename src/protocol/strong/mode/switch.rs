@@ -40,7 +40,7 @@ use crate::protocol::strong::context::{Answers, Context, Effect, View, join, not
 use crate::protocol::strong::voters::Voters;
 use crate::protocol::wire::ledger::{Entry, Phase};
 use crate::protocol::wire::standing::Standing;
-use crate::protocol::wire::word::{StrongEvent, Word};
+use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
 /// After how long without an end another voter drives a switch; twice as long for the next, and so on.
 const TAKEOVER: Duration = Duration::from_secs(3);
@@ -120,9 +120,12 @@ impl Switch {
             // Another voter drives.
             Stage::Fencing if drive.answers.is_empty() => Vec::new(),
             Stage::Fencing => fenced.copied().collect(),
-            Stage::Draining(Draining { drained, .. }) => {
-                ledger.seats.values().filter(|node| !drained.contains_key(node)).copied().collect()
-            }
+            Stage::Draining(Draining { drained, .. }) => ledger
+                .voter_set
+                .values()
+                .filter(|node| !drained.contains_key(node))
+                .copied()
+                .collect(),
         }
     }
 
@@ -172,7 +175,7 @@ impl Switch {
             return None;
         }
         for node in lacking {
-            let fence = Word::Fence { epoch, members: members.clone() };
+            let fence = StrongMessage::Fence { epoch, members: members.clone() };
             cx.then(Effect::Say(node, fence));
         }
         Some(members)
@@ -229,7 +232,7 @@ impl Switch {
 
     /// Once all members are fenced, has the voters drain.
     pub(crate) fn drain(&mut self, cx: &mut Context<'_>, members: &[NodeId]) {
-        let voters: Vec<_> = cx.standing.ledger.seats.values().copied().collect();
+        let voters: Vec<_> = cx.standing.ledger.voter_set.values().copied().collect();
         let Some(drive) = &mut self.drive else { return };
         if !members.iter().all(|node| drive.answers.contains_key(node)) {
             return;
@@ -246,7 +249,7 @@ impl Switch {
             .filter(|node| members.contains(node) && !drained.contains_key(node))
             .collect();
         for node in lacking {
-            let drain = Word::Drain { epoch, base: base.clone() };
+            let drain = StrongMessage::Drain { epoch, base: base.clone() };
             cx.then(Effect::Say(node, drain));
         }
     }
@@ -259,7 +262,7 @@ impl Switch {
         base: DigestHash,
         fingerprint: Fingerprint,
     ) {
-        let is_voter = cx.standing.ledger.seat_of(peer).is_some();
+        let is_voter = cx.standing.ledger.voter_of(peer).is_some();
         let Some(drive) = &mut self.drive else { return };
         let Stage::Draining(Draining { hash, drained, .. }) = &mut drive.stage else { return };
         if drive.epoch != epoch || *hash != base || !is_voter || drive.proposed.is_some() {
@@ -314,7 +317,7 @@ impl Switch {
             let base = DigestHash::of(base);
             self.fencing.drain = None;
             let fingerprint = cx.state.store().clients_fingerprint();
-            let drained = Word::Drained { epoch, base, fingerprint };
+            let drained = StrongMessage::Drained { epoch, base, fingerprint };
             return cx.then(Effect::SayDurably(peer, drained));
         }
         let asked = self.fencing.rounds;
@@ -336,7 +339,7 @@ impl Switch {
         let Phase::Preparing { by, .. } = &ledger.phase else { return false };
         let Some(epoch) = ledger.epoch.0.checked_add(1).map(Epoch) else { return false };
         let own = standing.voter;
-        let rank = ledger.seats.keys().position(|voter| Some(*voter) == own).unwrap_or(0);
+        let rank = ledger.voter_set.keys().position(|voter| Some(*voter) == own).unwrap_or(0);
         let pause = match own == Some(*by) {
             true => Duration::ZERO,
             false => {
@@ -353,9 +356,9 @@ impl Switch {
             proposed: None,
             in_the_way: None,
         });
-        for wish in &mut self.wishes.waiting {
+        for request in &mut self.requests.waiting {
             // Of several that were proposed the first has come to pass.
-            wish.begun = wish.order.refused_by(ledger).is_none();
+            request.begun = request.order.refused_by(ledger).is_none();
         }
         true
     }
@@ -371,7 +374,7 @@ impl Switch {
     pub(crate) fn end_epoch(&mut self, cx: &mut Context<'_>) {
         let in_the_way = self.drive.take().and_then(|drive| drive.in_the_way).unwrap_or_default();
         self.fencing = Fencing::default();
-        self.wishes_end(cx, &in_the_way);
+        self.requests_end(cx, &in_the_way);
     }
 }
 
@@ -399,10 +402,10 @@ pub(crate) fn receive_fence(
     }
     // Voters that were replaced, or a rival replacement, must not open the same epoch.
     if !cx.standing.ledger.replaced.is_empty() && !cx.view().votes(peer) {
-        return cx.then(Effect::AskGreeting(peer));
+        return cx.then(Effect::RequestHandshake(peer));
     }
     cx.be_fenced(epoch, &members);
     let held = Digest(cx.state.vector().clone());
     let lamport = cx.state.lamport();
-    cx.then(Effect::SayDurably(peer, Word::Fenced { epoch, held, lamport }));
+    cx.then(Effect::SayDurably(peer, StrongMessage::Fenced { epoch, held, lamport }));
 }

@@ -10,7 +10,7 @@ use crate::protocol::state::why::Writer;
 use crate::protocol::strong::mode;
 use crate::protocol::strong::{Posture, voters};
 use crate::protocol::wire::declaration::Declaration;
-use crate::protocol::wire::member::{Greet, State};
+use crate::protocol::wire::member::{Handshake, State};
 
 impl ReplicaView<'_> {
     /// The peers that are up.
@@ -86,12 +86,12 @@ impl ReplicaView<'_> {
     }
 
     /// Whether this node has forgotten deletes, has never had a peer, and shares no history with a peer's cluster.
-    pub(crate) fn is_stranger_to(self, greet: &Greet) -> bool {
+    pub(crate) fn is_stranger_to(self, handshake: &Handshake) -> bool {
         !self.state.horizon().is_empty()
-            && greet.rank.members > 1
-            && !greet.filling
+            && handshake.rank.members > 1
+            && !handshake.filling
             && self.roster.members().all(|(node, _)| node == self.state.config().node)
-            && greet
+            && handshake
                 .digest
                 .0
                 .iter()

@@ -16,7 +16,7 @@ use crate::protocol::strong::log::Log;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::{Call, Voter};
 use crate::protocol::wire::standing::Standing;
-use crate::protocol::wire::word::Word;
+use crate::protocol::wire::strong_message::StrongMessage;
 
 /// For how long others are asked rather than a voter that has refused.
 const REFUSING_TIME: Duration = Duration::from_secs(1);
@@ -55,10 +55,11 @@ impl Requests {
         let refuses = |node| self.refusing.get(node).is_some_and(|until| state.now() < *until);
         // Whoever has just got its seat does not follow the log yet.
         let follows = |voter: &Voter| log.heard(*voter).is_some();
-        let seats = standing.ledger.seats.iter().filter(|(_, node)| **node != state.config().node);
+        let voter_set =
+            standing.ledger.voter_set.iter().filter(|(_, node)| **node != state.config().node);
         // Before the handshake is complete, a voter drops this member's requests without an answer.
         let is_open = |node| peers.live(node).is_some_and(|link| link.takes && link.gives);
-        let linked = seats
+        let linked = voter_set
             .filter(|(_, node)| peers.live(**node).is_some_and(|peer| !peer.filling))
             .map(|(voter, node)| ((refuses(node), !is_open(*node), !follows(voter)), *node));
         let linked: Vec<_> = linked.collect();
@@ -77,8 +78,8 @@ impl Requests {
         willing.get((state.config().node.0 % willing.len() as u128) as usize).copied()
     }
 
-    /// A number that this member has not used for a request before, in no life: it begins at random, far
-    /// above what an earlier life can have come to, or far below.
+    /// A number that this member has not used for a request before, in no incarnation: it begins at random, far
+    /// above what an earlier incarnation can have come to, or far below.
     fn next_passed(&mut self, state: &mut Replicated) -> u64 {
         let next = &mut self.next_passed;
         if *next == 0 {
@@ -110,7 +111,7 @@ impl Requests {
     }
 
     /// Passes on what has gathered. Two words may come in any order, so what one leaves over waits until
-    /// it is answered. Returns the requests that have to be dispatched anew.
+    /// it is answered. Returns the requests that have to be dispatched again.
     pub(crate) fn pass_on(
         &mut self,
         cx: &mut RequestContext<'_>,
@@ -145,7 +146,7 @@ impl Requests {
             calls.push((number, call));
         }
         let anew = self.returned_by.remove(&to);
-        cx.log.say(cx.state, to, Word::Forward { calls, anew }, output);
+        cx.log.say(cx.state, to, StrongMessage::Forward { calls, anew }, output);
         Vec::new()
     }
 
@@ -198,10 +199,11 @@ impl Requests {
             while !outcomes.is_empty() {
                 let sizes = outcomes.iter().map(|(_, outcome)| outcome.bytes());
                 let rest = outcomes.split_off(fitting(sizes));
-                let word = Word::Forwarded { outcomes: std::mem::replace(&mut outcomes, rest) };
+                let message =
+                    StrongMessage::Forwarded { outcomes: std::mem::replace(&mut outcomes, rest) };
                 match waits {
-                    true => cx.log.say_durably(cx.state, peer, word, output),
-                    false => cx.log.say(cx.state, peer, word, output),
+                    true => cx.log.say_durably(cx.state, peer, message, output),
+                    false => cx.log.say(cx.state, peer, message, output),
                 }
             }
         }

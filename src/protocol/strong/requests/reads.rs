@@ -26,7 +26,7 @@ use crate::protocol::model::time::Time;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::outcome::Outcome;
-use crate::protocol::wire::word::Word;
+use crate::protocol::wire::strong_message::StrongMessage;
 
 /// How long an answer may take until it is asked for again: many round trips of a LAN.
 const ASK_INTERVAL: Duration = Duration::from_millis(250);
@@ -102,7 +102,7 @@ impl Requests {
         let silent: Vec<Voter> = voters.difference(&question.answered).copied().collect();
         for voter in silent {
             if let Some(node) = cx.standing.node_of(voter) {
-                cx.log.say(cx.state, node, Word::Ask { to: voter, number }, output);
+                cx.log.say(cx.state, node, StrongMessage::Ask { to: voter, number }, output);
             }
         }
     }

@@ -42,7 +42,7 @@ fn requests_go_to_the_voter_whose_handshake_is_complete() {
     let state = Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
     let voters = [NodeId(2), NodeId(3)];
     let mut standing = Standing::default();
-    standing.ledger.seats = (1..).map(Voter).zip(voters).collect();
+    standing.ledger.voter_set = (1..).map(Voter).zip(voters).collect();
     for open in voters {
         let mut peers = Peers::default();
         for voter in voters {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crate::protocol::command::operation::Mode;
-use crate::protocol::command::operation::{Answer, Moment, Operation, Text, Word as Argument};
+use crate::protocol::command::operation::{Answer, Argument, Moment, Operation, Text};
 use crate::protocol::lifecycle::startup::Launch;
 use crate::protocol::model::config::{Config, Durability};
 use crate::protocol::model::id::NodeId;
@@ -308,7 +308,7 @@ impl Cluster {
     /// What happens to what a strong word says, by this rule; everything else arrives.
     pub(super) fn on_words(
         &mut self,
-        mut rule: impl FnMut(usize, usize, &Word) -> Passing + 'static,
+        mut rule: impl FnMut(usize, usize, &StrongMessage) -> Passing + 'static,
     ) {
         self.network = Box::new(move |from, to, envelope| match &envelope.message {
             Message::Strong(word) => rule(from, to, word),
@@ -317,7 +317,10 @@ impl Cluster {
     }
 
     /// The strong words for which `rule` holds are lost; everything else arrives.
-    pub(super) fn lose(&mut self, mut rule: impl FnMut(usize, usize, &Word) -> bool + 'static) {
+    pub(super) fn lose(
+        &mut self,
+        mut rule: impl FnMut(usize, usize, &StrongMessage) -> bool + 'static,
+    ) {
         self.on_words(move |from, to, word| match rule(from, to, word) {
             true => Passing::Lost,
             false => Passing::Arrives,
@@ -327,7 +330,7 @@ impl Cluster {
     /// What happens to the reports that a voter has drained, without which no switch ends.
     pub(super) fn on_drained(&mut self, passing: Passing) {
         self.on_words(move |_, _, word| match word {
-            Word::Drained { .. } => passing,
+            StrongMessage::Drained { .. } => passing,
             _ => Passing::Arrives,
         });
     }

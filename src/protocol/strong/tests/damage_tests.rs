@@ -6,7 +6,7 @@ use super::*;
 fn spoil(cluster: &mut Cluster, at: usize) {
     let shard = cluster.shards[at].as_mut().unwrap();
     shard.state.store_mut().spoil(b"k", Some(b"rotten"));
-    shard.state.store_mut().fingerprint_anew();
+    shard.state.store_mut().recompute_fingerprint();
 }
 
 fn shows(cluster: &Cluster, at: usize) -> Option<String> {

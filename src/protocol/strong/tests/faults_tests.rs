@@ -30,7 +30,7 @@ fn a_crash_between_a_fence_and_its_sync() {
     let answered = Rc::new(Cell::new(false));
     let seen = answered.clone();
     cluster.on_words(move |from, _, word| {
-        if from == 2 && matches!(word, Word::Fenced { .. }) {
+        if from == 2 && matches!(word, StrongMessage::Fenced { .. }) {
             seen.set(true);
         }
         Passing::Arrives
@@ -107,14 +107,14 @@ enum Dies {
 /// once it is back, go on with it, or give it up where they cannot, and lose nothing.
 #[test]
 fn a_new_primary_at_every_step_of_the_switch() {
-    type Step = fn(&Word) -> bool;
+    type Step = fn(&StrongMessage) -> bool;
     let steps: [(&str, usize, Step); 6] = [
-        ("the first fence is asked for", 1, |word| matches!(word, Word::Fence { .. })),
-        ("the first fence is answered", 1, |word| matches!(word, Word::Fenced { .. })),
-        ("the last fence is answered", 2, |word| matches!(word, Word::Fenced { .. })),
-        ("the first drain is asked for", 1, |word| matches!(word, Word::Drain { .. })),
-        ("the first has drained", 1, |word| matches!(word, Word::Drained { .. })),
-        ("all have drained", 2, |word| matches!(word, Word::Drained { .. })),
+        ("the first fence is asked for", 1, |word| matches!(word, StrongMessage::Fence { .. })),
+        ("the first fence is answered", 1, |word| matches!(word, StrongMessage::Fenced { .. })),
+        ("the last fence is answered", 2, |word| matches!(word, StrongMessage::Fenced { .. })),
+        ("the first drain is asked for", 1, |word| matches!(word, StrongMessage::Drain { .. })),
+        ("the first has drained", 1, |word| matches!(word, StrongMessage::Drained { .. })),
+        ("all have drained", 2, |word| matches!(word, StrongMessage::Drained { .. })),
     ];
     for (at, (name, times, step)) in steps.into_iter().enumerate() {
         for dies in [Dies::Driver, Dies::DriverShortly, Dies::Primary] {
@@ -131,7 +131,7 @@ fn a_new_primary_at_every_step_of_the_switch() {
 }
 
 /// The epoch in which a switch has ended, as the survivors say.
-fn dies_at(name: &str, times: usize, step: fn(&Word) -> bool, dies: Dies) -> Epoch {
+fn dies_at(name: &str, times: usize, step: fn(&StrongMessage) -> bool, dies: Dies) -> Epoch {
     let mut cluster = three();
     let count = Rc::new(Cell::new(0));
     let seen = count.clone();
@@ -189,12 +189,14 @@ fn lost_and_repeated_fence_answers() {
     let mut cluster = three();
     let mut lost = 0;
     cluster.on_words(move |from, _, word| match word {
-        Word::Fenced { .. } if lost < 6 => {
+        StrongMessage::Fenced { .. } if lost < 6 => {
             lost += 1;
             Passing::Lost
         }
-        Word::Fenced { .. } if from == 2 => Passing::Again,
-        Word::Fenced { .. } | Word::Drained { .. } | Word::Fence { .. } => Passing::Twice,
+        StrongMessage::Fenced { .. } if from == 2 => Passing::Again,
+        StrongMessage::Fenced { .. }
+        | StrongMessage::Drained { .. }
+        | StrongMessage::Fence { .. } => Passing::Twice,
         _ => Passing::Arrives,
     });
     cluster.write(1, "k", "first");
@@ -207,7 +209,9 @@ fn lost_and_repeated_fence_answers() {
     cluster.converge();
     // Nobody else has it, and no new answer arrives.
     cluster.network = Box::new(|from, _, envelope| match &envelope.message {
-        Message::Strong(word) if !matches!(**word, Word::Fenced { .. }) => Passing::Arrives,
+        Message::Strong(word) if !matches!(**word, StrongMessage::Fenced { .. }) => {
+            Passing::Arrives
+        }
         _ if from == 2 => Passing::Lost,
         _ => Passing::Arrives,
     });
@@ -303,7 +307,7 @@ fn compare_and_set_on_what_is_not_drained() {
     let mut cluster = three();
     cluster.write(0, "lock", "taken");
     cluster.network = Box::new(|_, to, envelope| match &envelope.message {
-        Message::Strong(word) if !matches!(**word, Word::Install(_)) => Passing::Arrives,
+        Message::Strong(word) if !matches!(**word, StrongMessage::Install(_)) => Passing::Arrives,
         _ if to == 2 => Passing::Waits,
         _ => Passing::Arrives,
     });

@@ -109,7 +109,7 @@ impl Fleet {
 fn restarts_leave_no_trace_in_either_mode() {
     for mode in [Mode::Eventual, Mode::Strong] {
         let mut fleet = Fleet::new(3, Some(mode), false);
-        (0..20).for_each(|life| fleet.live(life % 3));
+        (0..20).for_each(|incarnation| fleet.live(incarnation % 3));
         let resyncs = fleet.resyncs();
         fleet.settle();
         assert_eq!(fleet.resyncs(), resyncs);
@@ -145,13 +145,13 @@ fn nothing_is_folded_while_a_member_is_down() {
 
 #[test]
 fn a_member_that_restarts_all_the_time_does_not_prevent_folds() {
-    let (mut fleet, mut dice) = (Fleet::new(3, None, false), fastrand::Rng::with_seed(1));
+    let (mut fleet, mut random) = (Fleet::new(3, None, false), fastrand::Rng::with_seed(1));
     for _ in 0..200 {
         fleet.stop(2, false);
-        fleet.cluster.pass(SECOND * dice.u32(2..5) / 10);
+        fleet.cluster.pass(SECOND * random.u32(2..5) / 10);
         fleet.start(2);
         fleet.run(2, "incr|n");
-        fleet.cluster.pass(SECOND * dice.u32(3..9) / 10);
+        fleet.cluster.pass(SECOND * random.u32(3..9) / 10);
     }
     assert!(fleet.shard(0).vector().len() < 100, "{}", fleet.shard(0).vector().len());
     fleet.settle();
@@ -164,7 +164,7 @@ fn after_the_past_returns(careless: Careless) -> (i64, bool, Fleet) {
     let mut fleet = Fleet::forgetful(4);
     fleet.live(3);
     fleet.run(3, "set|doomed|1");
-    (0..4).for_each(|life| fleet.live(life % 3));
+    (0..4).for_each(|incarnation| fleet.live(incarnation % 3));
     let (backup, directory) = (fleet.backup(0), fleet.cluster.disks[fleet.nodes[1]].clone());
     (0..3).for_each(|other| fleet.cluster.set_cut(fleet.nodes[3], other, true));
     fleet.run(3, "set|offline|1");
@@ -206,7 +206,7 @@ fn a_recently_retired_member_keeps_what_it_wrote_offline() {
     (0..2).for_each(|other| fleet.cluster.set_cut(2, other, true));
     fleet.run(2, "incrby|n|100");
     fleet.retire(2);
-    (0..4).for_each(|life| fleet.live(life % 2));
+    (0..4).for_each(|incarnation| fleet.live(incarnation % 2));
     fleet.cluster.pass(30 * SECOND);
     assert!(fleet.shard(0).vector().floor() > 0);
     (0..2).for_each(|other| fleet.cluster.set_cut(2, other, false));
@@ -317,7 +317,7 @@ fn two_nodes_that_have_folded_alone_add_up_their_counts() {
     let mut fleet = Fleet::new(1, None, false);
     fleet.cluster.cut.push((0, 1));
     fleet.add(None);
-    (0..18).for_each(|life| fleet.live(life % 2));
+    (0..18).for_each(|incarnation| fleet.live(incarnation % 2));
     (0..2).for_each(|it| fleet.stand_alone(it));
     fleet.cluster.pass(30 * SECOND);
     assert!((0..2).all(|it| fleet.shard(it).vector().floor() > 0 && fleet.number(it, "n") == 9));
@@ -392,23 +392,23 @@ fn keys_of_dropped_origins_expire() {
 
 /// Crashes, cuts, switches, visitors, snapshots and restores at random instants of the folds.
 fn churn(seed: u64) {
-    let (mut dice, mut fleet) = (fastrand::Rng::with_seed(seed), Fleet::forgetful(4));
+    let (mut random, mut fleet) = (fastrand::Rng::with_seed(seed), Fleet::forgetful(4));
     let (mut mode, mut count, mut backups) = (Mode::Eventual, 0, Vec::new());
     let (mut members, mut has_log) = (BTreeSet::new(), false);
     for _ in 0..40 {
-        let machine = dice.usize(..4);
+        let machine = random.usize(..4);
         // Stops at a step of a fold, or in the milliseconds in which its marker spreads.
         let leader = |fleet: &Fleet| fleet.shard(0).summary().0;
-        let (before, end) = (leader(&fleet), fleet.cluster.now + dice.u32(..12) * SECOND);
+        let (before, end) = (leader(&fleet), fleet.cluster.now + random.u32(..12) * SECOND);
         while leader(&fleet) == before && fleet.cluster.now < end {
             fleet.cluster.pass(Duration::from_millis(2));
         }
-        match dice.u8(..10) {
+        match random.u8(..10) {
             0 | 1 => fleet.restart(machine, None, false),
             2 => {
-                let other = (machine + dice.usize(1..4)) % 4;
+                let other = (machine + random.usize(1..4)) % 4;
                 fleet.cluster.set_cut(machine, other, true);
-                fleet.cluster.pass(dice.u32(..3) * SECOND);
+                fleet.cluster.pass(random.u32(..3) * SECOND);
                 fleet.cluster.set_cut(machine, other, false);
             }
             3 => {
@@ -426,14 +426,14 @@ fn churn(seed: u64) {
             5 if !has_log => fleet.compact(machine),
             6 => backups.push(fleet.backup(machine)),
             7 if !backups.is_empty() => {
-                let restored = fleet.restore(machine, &backups[dice.usize(..backups.len())]);
+                let restored = fleet.restore(machine, &backups[random.usize(..backups.len())]);
                 assert_eq!(restored.restored, 0);
             }
             _ => {
-                let member = dice.u8(..3);
+                let member = random.u8(..3);
                 fleet.run(machine, "incr|n");
                 count += 1;
-                let adds = dice.u8(..4) > 0;
+                let adds = random.u8(..4) > 0;
                 fleet.run(machine, &format!("{}|s|{member}", if adds { "sadd" } else { "srem" }));
                 _ = if adds { members.insert(member) } else { members.remove(&member) };
                 fleet.cluster.converge();
@@ -479,10 +479,10 @@ const COUNTERS: usize = 500;
 #[test]
 #[ignore = "takes minutes: the figures of docs/design.md"]
 fn a_year_of_churn() {
-    let (mut dice, mut totals) = (fastrand::Rng::with_seed(1), [0; COUNTERS]);
+    let (mut random, mut totals) = (fastrand::Rng::with_seed(1), [0; COUNTERS]);
     let [mut fresh, mut aged] = [(); 2].map(|()| Fleet::forgetful(30));
     for start in 0..15_000 {
-        let (machine, counter) = (dice.usize(..30), dice.usize(..COUNTERS));
+        let (machine, counter) = (random.usize(..30), random.usize(..COUNTERS));
         totals[counter] += 1;
         if start % 3 == 0 {
             aged.visit_with(&format!("incr|n{counter}"));

@@ -28,7 +28,7 @@ fn a_wish_outlives_the_voter_that_it_was_passed_to() {
     let asked = std::sync::Arc::new(std::sync::Mutex::new(None));
     let first = std::sync::Arc::clone(&asked);
     cluster.on_words(move |_, to, word| match word {
-        Word::Switch { .. } if first.lock().unwrap().is_none() => {
+        StrongMessage::Switch { .. } if first.lock().unwrap().is_none() => {
             *first.lock().unwrap() = Some(to);
             Passing::Lost
         }

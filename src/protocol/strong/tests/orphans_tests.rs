@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use super::*;
 use crate::protocol::command::operation::{
-    Ends, Expiry, Hash, Keys, Mode, Operation, Text, Word as Argument,
+    Argument, Ends, Expiry, Hash, Keys, Mode, Operation, Text,
 };
 use crate::protocol::model::cell::{CellWrite, Content};
 use crate::protocol::model::id::Origin;
@@ -114,7 +114,7 @@ fn an_orphan_that_no_entry_can_hold_is_set_aside() {
 fn an_increment_that_is_sent_twice_counts_once() {
     let mut cluster =
         left_out_with(0, |cluster| (0..5).for_each(|_| _ = cluster.run(3, 0, "incr|n")));
-    cluster.lose(|_, to, word| to == 3 && matches!(word, Word::Forwarded { .. }));
+    cluster.lose(|_, to, word| to == 3 && matches!(word, StrongMessage::Forwarded { .. }));
     reconnect(&mut cluster);
     assert_eq!(cluster.run(0, 0, "incr|n"), Answer::Integer(6));
     cluster.restart(3);
@@ -200,9 +200,10 @@ fn very_many_orphans_are_recorded_in_short_pieces() {
     shard.mark_orphans_adopted(&dots, &mut output);
     let longest = output.append.pieces().map(<[u8]>::len).max().unwrap();
     assert!(longest < 3 << 20, "{longest} bytes");
-    let (risen, _) = Recovery::of(1, output.append.pieces()).into_shard(shard.config().clone(), 9);
-    assert_eq!(risen.orphans().filter(|orphan| orphan.adopted).count(), 80);
-    assert!(risen.orphans().eq(shard.orphans()));
+    let (recovered, _) =
+        Recovery::of(1, output.append.pieces()).into_shard(shard.config().clone(), 9);
+    assert_eq!(recovered.orphans().filter(|orphan| orphan.adopted).count(), 80);
+    assert!(recovered.orphans().eq(shard.orphans()));
 }
 
 /// Orphans are put into a snapshot in slices, of which each is short unless a single one is longer, and what
@@ -231,9 +232,9 @@ fn orphans_are_exported_in_slices() {
     }
     assert!(slices >= 10, "{slices} slices");
     journal.append.pieces().for_each(|piece| recovery.apply(piece).unwrap());
-    let (risen, _) = recovery.into_shard(shard.config().clone(), 9);
-    assert_eq!(risen.orphans().count(), 47);
-    assert!(risen.orphans().eq(shard.orphans()));
+    let (recovered, _) = recovery.into_shard(shard.config().clone(), 9);
+    assert_eq!(recovered.orphans().count(), 47);
+    assert!(recovered.orphans().eq(shard.orphans()));
 }
 
 /// However many there are, all are kept; one event tells of them, and they count towards the limit of memory as they
@@ -266,7 +267,8 @@ fn dismissed_orphans_are_gone() {
     assert!(shard.dismiss_orphans(10, &mut output));
     assert_eq!((shard.memory_bytes(), shard.orphan_bytes()), before);
     keep(shard, 20..=20, 100, &mut output);
-    let (risen, _) = Recovery::of(1, output.append.pieces()).into_shard(shard.config().clone(), 9);
-    assert_eq!(risen.orphans().map(|orphan| orphan.dot.seq).collect::<Vec<_>>(), [20]);
-    assert!(risen.orphans().eq(shard.orphans()));
+    let (recovered, _) =
+        Recovery::of(1, output.append.pieces()).into_shard(shard.config().clone(), 9);
+    assert_eq!(recovered.orphans().map(|orphan| orphan.dot.seq).collect::<Vec<_>>(), [20]);
+    assert!(recovered.orphans().eq(shard.orphans()));
 }

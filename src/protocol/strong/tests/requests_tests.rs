@@ -121,7 +121,7 @@ fn what_was_passed_on_is_answered_when_it_is_durable() {
     let mut output = Output::default();
     shard.dispatch(cluster.now, Asker::Peer(peer, 7), call, &mut output);
     shard.finish(cluster.now, &mut output);
-    let is_outcome = |send: &crate::protocol::wire::boundary::Send| matches!(&send.envelope.message, Message::Strong(word) if matches!(**word, Word::Forwarded { .. }));
+    let is_outcome = |send: &crate::protocol::wire::boundary::Send| matches!(&send.envelope.message, Message::Strong(word) if matches!(**word, StrongMessage::Forwarded { .. }));
     assert!(!output.append.records.is_empty() && !output.send.iter().any(is_outcome));
     let token = output.append.tell.unwrap();
     let mut output = Output::default();
@@ -165,7 +165,7 @@ fn many_writes_at_once_are_done_in_their_order() {
     }
 }
 
-/// A member that is mistaken about who votes gets back what it has passed on, and passes it on anew, in its order:
+/// A member that is mistaken about who votes gets back what it has passed on, and passes it on again, in its order:
 /// its clients do not notice.
 #[test]
 fn what_was_passed_to_the_wrong_member_goes_on() {
@@ -175,7 +175,7 @@ fn what_was_passed_to_the_wrong_member_goes_on() {
     let outside: Vec<_> = (0..5).filter(|at| !votes(at)).collect();
     let [at, other] = outside[..] else { panic!("{outside:?}") };
     let ledger = &mut cluster.shards[at].as_mut().unwrap().strong.standing.ledger;
-    (ledger.seats, ledger.slot) = ([(Voter(901), Cluster::id(other))].into(), 0);
+    (ledger.voter_set, ledger.slot) = ([(Voter(901), Cluster::id(other))].into(), 0);
     for token in push_at_once(&mut cluster, at) {
         let reply = cluster.answer(token);
         assert!(matches!(reply, Reply::Operated { written: Some(_), .. }), "{reply:?}");
@@ -244,8 +244,8 @@ fn what_waits_behind_an_unknown_outcome_is_not_done() {
     assert_eq!(voters, [true, false]);
     for at in [0, 3] {
         cluster.on_words(move |from, _, word| match word {
-            Word::Core { .. } if from == at => Passing::Lost,
-            Word::Forward { .. } if from == at => Passing::Waits,
+            StrongMessage::Core { .. } if from == at => Passing::Lost,
+            StrongMessage::Forward { .. } if from == at => Passing::Waits,
             _ => Passing::Arrives,
         });
         let tokens = push_at_once(&mut cluster, at);
@@ -329,7 +329,7 @@ fn a_wrong_clock_ends_nobodys_keys() {
 }
 
 /// While as many requests are held as may be, those that are refused cost next to nothing: what waits is
-/// counted anew now and then, not for each. All that were held go on when the switch is over.
+/// counted again now and then, not for each. All that were held go on when the switch is over.
 #[test]
 fn refusing_very_many_requests_is_cheap() {
     let mut cluster = Cluster::new(3, plain);
@@ -391,7 +391,8 @@ fn a_read_does_not_wait_for_what_nobody_drives() {
     cluster.write(0, "k", "1");
     cluster.pass(Duration::from_secs(1));
     let primary = (0..3).find(|at| cluster.shard(*at).view().is_primary()).unwrap();
-    cluster.lose(move |from, _, word| from == primary && matches!(word, Word::Core { .. }));
+    cluster
+        .lose(move |from, _, word| from == primary && matches!(word, StrongMessage::Core { .. }));
     cluster.set(primary, "k", "2");
     let read = cluster.get((primary + 1) % 3, "k");
     cluster.pass(Duration::from_millis(10));
@@ -412,7 +413,7 @@ fn a_large_value_is_sent_once_or_twice_to_each_voter() {
     let sent = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&sent);
     cluster.on_words(move |_, _, word| {
-        if let Word::Core { bytes, .. } = word {
+        if let StrongMessage::Core { bytes, .. } = word {
             counted.fetch_add(bytes.len(), Ordering::Relaxed);
         }
         Passing::Arrives

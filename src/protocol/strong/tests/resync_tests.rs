@@ -13,7 +13,7 @@ fn all_voters_resync() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
     cluster.converge();
-    cluster.lose(|_, _, word| matches!(word, Word::Install(_)));
+    cluster.lose(|_, _, word| matches!(word, StrongMessage::Install(_)));
     for at in 0..3 {
         cluster.ask(at, Request::Rebuild);
         cluster.until("it is filled", |cluster| !cluster.shard(at).is_filling());
@@ -72,7 +72,7 @@ fn a_fenced_member_resyncs() {
     let mut cluster = Cluster::new(3, |config| config.eager = false);
     cluster.found_group(Mode::Eventual);
     cluster.converge();
-    cluster.lose(|from, _, word| from == 2 && matches!(word, Word::Fenced { .. }));
+    cluster.lose(|from, _, word| from == 2 && matches!(word, StrongMessage::Fenced { .. }));
     cluster.write(0, "k", "v");
     let wish = cluster.wish(1, Mode::Strong, &[]);
     cluster.until("the fence", |cluster| cluster.shard(0).view().is_fenced());

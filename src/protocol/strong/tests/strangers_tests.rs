@@ -138,7 +138,7 @@ fn a_message_of_the_log_counts_from_its_sender_only() {
     let forger = 3 - primary - at;
     let mut message = crate::protocol::wire::codec::decode(&frame).unwrap().message;
     let Message::Strong(word) = &mut message else { panic!("no word") };
-    let Word::Core { from, .. } = &mut **word else { panic!("not of the log") };
+    let StrongMessage::Core { from, .. } = &mut **word else { panic!("not of the log") };
     *from = (cluster.shard(forger).strong.standing.voter.unwrap(), 0);
     let mark = |cluster: &Cluster| cluster.shard(at).strong.log.group().unwrap().mark();
     let (before, forged) = (mark(&cluster), cluster.shard(forger).wrap(message));
@@ -154,7 +154,7 @@ fn a_message_of_the_log_counts_from_its_sender_only() {
 fn messages_of_an_earlier_life_change_nothing() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "n", "0");
-    let again = |word: &Word| matches!(word, Word::Core { .. });
+    let again = |word: &StrongMessage| matches!(word, StrongMessage::Core { .. });
     cluster.on_words(move |_, _, word| if again(word) { Passing::Again } else { Passing::Arrives });
     for at in (0..3).cycle().take(9) {
         cluster.execute(at, &Operation::Text(Text::Add { key: Argument(b"n"), by: 1 }));

@@ -41,7 +41,7 @@ fn a_huge_counter_does_not_beat_a_later_epoch() {
 }
 
 /// Voters whose cells differ although they hold the same do not open strong mode: it is given up. One
-/// that differs from a majority fills itself from the others.
+/// that differs from a majority resyncs from the others.
 #[test]
 fn different_fingerprints_give_a_switch_up() {
     for spoilt in [&[0usize, 1][..], &[1]] {
@@ -273,8 +273,8 @@ fn nobody_speaks_for_another_voter() {
     let from = (voter, 1 << 40);
     let bytes = Bytes::from_static(b"rubbish");
     for word in [
-        Word::Applied { from, slot: 1 << 40, wall: WallTime(0), primary: None },
-        Word::Core { to, from, applied: 1 << 40, bytes },
+        StrongMessage::Applied { from, slot: 1 << 40, wall: WallTime(0), primary: None },
+        StrongMessage::Core { to, from, applied: 1 << 40, bytes },
     ] {
         let envelope = cluster.shard(1).wrap(Message::Strong(Box::new(word)));
         cluster.handle(0, Input::Message(Cluster::id(1), envelope));
@@ -368,7 +368,7 @@ fn a_member_leaves_during_a_switch() {
 }
 
 /// A member that dies while a switch is under way, and is retired, does not hold it up, nor the next one. When
-/// it comes back it is a member in a new life.
+/// it comes back it is a member in a new incarnation.
 #[test]
 fn a_member_is_retired_during_a_switch() {
     for (pause, dead) in MOMENTS.into_iter().flat_map(|pause| (0..4).map(move |at| (pause, at))) {
@@ -466,13 +466,13 @@ fn rubbish_is_passed_over() {
     let to = cluster.shard(0).strong.standing.voter.unwrap();
     let from = (Voter(77), 9);
     for word in [
-        Word::Core { to, from, applied: 1 << 60, bytes: Bytes::from_static(b"rubbish") },
-        Word::Forward { calls: vec![(1, call.clone()), (1, call)], anew: false },
-        Word::Fence { epoch: Epoch(9), members: vec![Cluster::id(0), Cluster::id(1)] },
-        Word::Drain { epoch: Epoch(9), base: Digest(VersionVector::default()) },
-        Word::Seat { voter: Voter(5) },
-        Word::Founded { id: [9; 16] },
-        Word::Unfound { id: [9; 16] },
+        StrongMessage::Core { to, from, applied: 1 << 60, bytes: Bytes::from_static(b"rubbish") },
+        StrongMessage::Forward { calls: vec![(1, call.clone()), (1, call)], anew: false },
+        StrongMessage::Fence { epoch: Epoch(9), members: vec![Cluster::id(0), Cluster::id(1)] },
+        StrongMessage::Drain { epoch: Epoch(9), base: Digest(VersionVector::default()) },
+        StrongMessage::Seat { voter: Voter(5) },
+        StrongMessage::Founded { id: [9; 16] },
+        StrongMessage::Unfound { id: [9; 16] },
     ] {
         let envelope = cluster.shard(1).wrap(Message::Strong(Box::new(word)));
         cluster.handle(0, Input::Message(Cluster::id(1), envelope));
@@ -517,33 +517,33 @@ fn a_group_that_was_taken_back_is_no_obstacle() {
     for next in 0..3 {
         let mut cluster = Cluster::new(3, plain);
         cluster.on_words(|_, to, word| match word {
-            Word::Found { .. } if to == 2 => Passing::Lost,
-            Word::Unfound { .. } => Passing::Lost,
+            StrongMessage::Found { .. } if to == 2 => Passing::Lost,
+            StrongMessage::Unfound { .. } => Passing::Lost,
             _ => Passing::Arrives,
         });
         let refused = cluster.switch(0, Mode::Strong, &[]);
         assert_eq!(refused, Switched::Unreachable { nodes: vec![Cluster::id(2)] });
         cluster.let_go();
-        assert!(cluster.shard(1).strong.standing.charter.is_some());
+        assert!(cluster.shard(1).strong.standing.initial_config.is_some());
         let done = cluster.switch(next, Mode::Strong, &[]);
         assert_eq!(done, Switched::Done { epoch: Epoch(1) });
     }
 }
 
-/// Nor does a member go on with it by itself: its founder would take back what the others have consented to.
+/// Nor does a member go on with it by itself: its initiator would take back what the others have consented to.
 #[test]
 fn only_its_founder_goes_on_with_a_group() {
     let mut cluster = Cluster::new(4, plain);
     cluster.on_words(|from, _, word| match word {
-        Word::Founded { .. } if from == 2 => Passing::Lost,
-        Word::Unfound { .. } => Passing::Lost,
+        StrongMessage::Founded { .. } if from == 2 => Passing::Lost,
+        StrongMessage::Unfound { .. } => Passing::Lost,
         _ => Passing::Arrives,
     });
     let refused = cluster.switch(0, Mode::Strong, &[]);
     assert_eq!(refused, Switched::Unreachable { nodes: vec![Cluster::id(2)] });
     let mut lost = false;
     cluster.lose(move |from, to, word| {
-        matches!(word, Word::Found { .. })
+        matches!(word, StrongMessage::Found { .. })
             && (from, to) == (3, 0)
             && !std::mem::replace(&mut lost, true)
     });
@@ -555,12 +555,12 @@ fn only_its_founder_goes_on_with_a_group() {
     }
 }
 
-/// A founder that has restarted goes on with its group when another one is wanted.
+/// An initiator that has restarted goes on with its group when another one is wanted.
 #[test]
 fn a_founder_comes_back() {
     for next in 0..3 {
         let mut cluster = Cluster::new(3, plain);
-        cluster.lose(|_, to, word| to == 2 && matches!(word, Word::Found { .. }));
+        cluster.lose(|_, to, word| to == 2 && matches!(word, StrongMessage::Found { .. }));
         cluster.wish(0, Mode::Strong, &[]);
         cluster.pass(Duration::from_millis(100));
         cluster.restart(0);

@@ -11,23 +11,23 @@ use crate::protocol::strong::log::{CUT_BYTES, RECORDS_BYTES_MAX};
 use crate::protocol::wire::record;
 use crate::protocol::wire::record::{Append, Record};
 
-fn seats(cluster: &Cluster, at: usize) -> usize {
-    cluster.shard(at).strong.ledger().seats.len()
+fn voter_set(cluster: &Cluster, at: usize) -> usize {
+    cluster.shard(at).strong.ledger().voter_set.len()
 }
 
-fn propose_seat(cluster: &mut Cluster, at: usize, voter: Voter, node: Option<NodeId>) {
+fn propose_voter(cluster: &mut Cluster, at: usize, voter: Voter, node: Option<NodeId>) {
     let (now, shard) = (cluster.now, cluster.shards[at].as_mut().unwrap());
-    let after = shard.strong.ledger().seatings;
+    let after = shard.strong.ledger().reconfigurations;
     let entry = Entry::Seats { changes: vec![(voter, node)], after };
     assert!(shard.strong.log.propose_entry(now, &entry));
     cluster.handle(at, Input::Wake(WallTime(0)));
 }
 
 /// The seats that everybody is told of, in what a member sends.
-fn seats_told(output: &Output) -> Vec<(NodeId, BTreeMap<Voter, NodeId>)> {
+fn voters_told(output: &Output) -> Vec<(NodeId, BTreeMap<Voter, NodeId>)> {
     let told = output.send.iter().filter_map(|send| match &send.envelope.message {
-        Message::Greet(greet) => {
-            Some((send.to[0], greet.knows.as_ref()?.ledger.as_ref()?.seats.clone()))
+        Message::Greet(handshake) => {
+            Some((send.to[0], handshake.knows.as_ref()?.ledger.as_ref()?.voter_set.clone()))
         }
         _ => None,
     });
@@ -44,8 +44,8 @@ fn nobody_is_told_of_half_a_slot() {
     let (now, node) = (cluster.now, Cluster::id(2));
     let shard = cluster.shards[0].as_mut().unwrap();
     let ledger = shard.strong.ledger();
-    let (old, new, slot) = (ledger.seat_of(node).unwrap(), Voter(901), ledger.slot);
-    let after = ledger.seatings;
+    let (old, new, slot) = (ledger.voter_of(node).unwrap(), Voter(901), ledger.slot);
+    let after = ledger.reconfigurations;
     let entries = [
         Entry::Seats { changes: vec![(old, None)], after },
         Entry::Seats { changes: vec![(new, Some(node))], after: after + 1 },
@@ -53,15 +53,15 @@ fn nobody_is_told_of_half_a_slot() {
     let entries = entries.iter().map(|entry| entry.encode().into()).collect();
     let mut output = Output::default();
     shard.apply_slot(now, slot, entries, &mut output);
-    let seats = shard.strong.ledger().seats.clone();
-    assert!(seats.get(&new) == Some(&node) && !seats.contains_key(&old), "{seats:?}");
-    let told = seats_told(&output);
+    let voter_set = shard.strong.ledger().voter_set.clone();
+    assert!(voter_set.get(&new) == Some(&node) && !voter_set.contains_key(&old), "{voter_set:?}");
+    let told = voters_told(&output);
     assert_eq!(told.len(), 2, "{told:?}");
-    assert!(told.iter().all(|(_, told)| *told == seats), "{told:?}, {seats:?}");
+    assert!(told.iter().all(|(_, told)| *told == voter_set), "{told:?}, {voter_set:?}");
     // Whoever asks for a seat that it has was not told of it, or did not hear it.
     let mut output = Output::default();
-    shard.step(now, &mut output, |it, cx| it.voters.receive_seat(cx, node, new));
-    assert_eq!(seats_told(&output), [(node, seats)]);
+    shard.step(now, &mut output, |it, cx| it.voters.receive_candidate(cx, node, new));
+    assert_eq!(voters_told(&output), [(node, voter_set)]);
 }
 
 /// Seats that are proposed at the same time are given to as many as there should be.
@@ -69,7 +69,7 @@ fn nobody_is_told_of_half_a_slot() {
 fn seats_at_the_same_time_are_not_too_many() {
     let mut cluster = Cluster::new(5, strong);
     cluster.write(0, "k", "1");
-    let gone = *cluster.shard(0).strong.ledger().seats.keys().next_back().unwrap();
+    let gone = *cluster.shard(0).strong.ledger().voter_set.keys().next_back().unwrap();
     let by = (0..5).find(|at| {
         let voter = cluster.shard(*at).strong.standing.voter;
         voter.is_some() && voter != Some(gone)
@@ -77,16 +77,16 @@ fn seats_at_the_same_time_are_not_too_many() {
     let by = by.unwrap();
     let outside: Vec<_> =
         (0..5).filter(|at| cluster.shard(*at).strong.standing.voter.is_none()).collect();
-    propose_seat(&mut cluster, by, gone, None);
+    propose_voter(&mut cluster, by, gone, None);
     cluster.pass(Duration::from_millis(5));
     for (number, at) in (901..).zip(&outside) {
-        propose_seat(&mut cluster, by, Voter(number), Some(Cluster::id(*at)));
+        propose_voter(&mut cluster, by, Voter(number), Some(Cluster::id(*at)));
     }
     for _ in 0..200 {
         cluster.pass(Duration::from_millis(50));
-        assert!((0..5).all(|at| seats(&cluster, at) <= 3), "{:#?}", cluster.status());
+        assert!((0..5).all(|at| voter_set(&cluster, at) <= 3), "{:#?}", cluster.status());
     }
-    assert_eq!(seats(&cluster, by), 3);
+    assert_eq!(voter_set(&cluster, by), 3);
     for at in 0..5 {
         cluster.write(at, "k", "2");
     }
@@ -109,7 +109,7 @@ fn who_votes_no_longer_is_needed_until_the_others_have_come_past_its_slots() {
     let (own, since) = (group.voter(), group.since(strong.standing.ledger.slot));
     assert!(since > 0);
     let others: Vec<Voter> =
-        strong.standing.ledger.seats.keys().copied().filter(|voter| *voter != own).collect();
+        strong.standing.ledger.voter_set.keys().copied().filter(|voter| *voter != own).collect();
     for (applied, wanted) in [([since - 1; 2], 0), ([since - 1, since], 3), ([since; 2], 3)] {
         for (voter, applied) in others.iter().zip(applied) {
             cluster.shards[0].as_mut().unwrap().strong.log.set_applied(*voter, applied);
@@ -133,7 +133,7 @@ fn the_seat_of_who_stays_away_goes_to_another() {
         });
         cluster.write(new, "k", &new.to_string());
     }
-    assert_eq!(seats(&cluster, 2), 3);
+    assert_eq!(voter_set(&cluster, 2), 3);
 }
 
 /// While too few voters are up none of them is replaced: that would be done as soon as one more is back, which could
@@ -169,9 +169,9 @@ fn seats_do_not_go_to_and_fro_where_links_are_missing() {
         cluster.pass(Duration::from_secs(60));
         cluster.events.clear();
         cluster.pass(Duration::from_secs(60));
-        let is_seated =
+        let is_in_voter_set =
             |(_, event): &&(NodeId, StrongEvent)| matches!(event, StrongEvent::Seated { .. });
-        assert_eq!(cluster.events.iter().filter(is_seated).count(), 0, "without {one} and 3");
+        assert_eq!(cluster.events.iter().filter(is_in_voter_set).count(), 0, "without {one} and 3");
         cluster.write(one, "k", "1");
     }
 }
@@ -195,7 +195,11 @@ fn clients_do_not_notice_that_voters_change() {
             cluster.pass(Duration::from_millis(5));
         }
         assert!(matches!(cluster.switched(wish), Switched::Already { .. }));
-        assert!((0..5).all(|at| seats(&cluster, at) == voters as usize), "{:#?}", cluster.status());
+        assert!(
+            (0..5).all(|at| voter_set(&cluster, at) == voters as usize),
+            "{:#?}",
+            cluster.status()
+        );
         for token in waiting {
             let reply = cluster.answer(token);
             assert!(!matches!(reply, Reply::Refused(_)), "{voters} voters: {reply:?}");
@@ -208,16 +212,16 @@ fn clients_do_not_notice_that_voters_change() {
 #[test]
 fn what_is_proposed_again_counts_once() {
     let mut cluster = Cluster::new(5, strong_with::<5>);
-    cluster.until("five to vote", |cluster| seats(cluster, 0) == 5);
+    cluster.until("five to vote", |cluster| voter_set(cluster, 0) == 5);
     cluster.write(0, "k", "1");
     let shard = cluster.shards[0].as_mut().unwrap();
     let (now, ledger) = (cluster.now, shard.strong.ledger());
-    let voters: Vec<Voter> = ledger.seats.keys().copied().collect();
-    let (slot, after) = (ledger.slot, ledger.seatings);
+    let voters: Vec<Voter> = ledger.voter_set.keys().copied().collect();
+    let (slot, after) = (ledger.slot, ledger.reconfigurations);
     let leaves = |voter: &Voter| Entry::Seats { changes: vec![(*voter, None)], after };
     let entries = voters[1..].iter().map(|voter| leaves(voter).encode().into()).collect();
     shard.apply_slot(now, slot, entries, &mut Output::default());
-    assert_eq!(shard.strong.ledger().seats.len(), 4);
+    assert_eq!(shard.strong.ledger().voter_set.len(), 4);
 }
 
 /// A seat beyond an odd number is given up.
@@ -227,16 +231,16 @@ fn a_seat_that_is_too_many_is_given_up() {
     // It waits for five.
     cluster.pass(Duration::from_millis(100));
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
-    assert_eq!(seats(&cluster, 0), 3);
+    assert_eq!(voter_set(&cluster, 0), 3);
     let by = (0..4).find(|at| cluster.shard(*at).strong.standing.voter.is_some()).unwrap();
     let other = (0..4).find(|at| cluster.shard(*at).strong.standing.voter.is_none()).unwrap();
     let node = Some(Cluster::id(other));
-    propose_seat(&mut cluster, by, Voter(901), node);
+    propose_voter(&mut cluster, by, Voter(901), node);
     cluster.pass(Duration::from_millis(20));
-    assert_eq!(seats(&cluster, by), 4);
+    assert_eq!(voter_set(&cluster, by), 4);
     cluster.pass(Duration::from_secs(20));
     for at in 0..4 {
-        assert_eq!(seats(&cluster, at), 3, "at {at}");
+        assert_eq!(voter_set(&cluster, at), 3, "at {at}");
         cluster.write(at, "k", "1");
     }
 }
@@ -247,13 +251,13 @@ fn seats_stay_as_they_are_during_a_switch() {
     let mut cluster = Cluster::new(4, |config| config.voters = 4);
     cluster.found_group(Mode::Eventual);
     cluster.on_drained(Passing::Waits);
-    let before = cluster.shard(0).strong.ledger().seats.clone();
+    let before = cluster.shard(0).strong.ledger().voter_set.clone();
     let wish = cluster.wish(0, Mode::Strong, &[]);
     cluster.until("the drain", |cluster| !cluster.waiting.is_empty());
     let (voter, by) = (*before.keys().next().unwrap(), 0);
-    propose_seat(&mut cluster, by, voter, None);
+    propose_voter(&mut cluster, by, voter, None);
     cluster.pass(Duration::from_millis(50));
-    assert_eq!(cluster.shard(0).strong.ledger().seats, before);
+    assert_eq!(cluster.shard(0).strong.ledger().voter_set, before);
     cluster.let_go();
     assert_eq!(cluster.switched(wish), Switched::Done { epoch: Epoch(3) });
 }
@@ -264,7 +268,7 @@ fn seats_stay_as_they_are_during_a_switch() {
 fn the_records_of_a_voter_that_does_not_follow_are_bounded() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
-    cluster.lose(|_, to, word| to == 2 && matches!(word, Word::Install(_)));
+    cluster.lose(|_, to, word| to == 2 && matches!(word, StrongMessage::Install(_)));
     let mut output = Output::default();
     let shard = cluster.shards[2].as_mut().unwrap();
     shard.strong.log.stop_following(&shard.state, &mut shard.strong.standing, &mut output);
@@ -306,8 +310,8 @@ fn the_records_of_the_log_are_exported_in_pieces() {
         config.origin = Origin(0);
         let journal = journal.iter().map(Vec::as_slice);
         let recovery = Recovery::of(config.hash_seed, pieces.iter().copied().chain(journal));
-        let (risen, _) = recovery.into_shard(config, 9);
-        let (risen_number, risen_records) = &risen.strong.log.records();
+        let (recovered, _) = recovery.into_shard(config, 9);
+        let (risen_number, risen_records) = &recovered.strong.log.records();
         assert_eq!((*risen_number, &risen_records[..]), (number, records));
     }
 }
@@ -323,7 +327,7 @@ fn a_checkpoint_of_very_many_bytes_replaces_what_was_before_as_a_whole_or_not_at
     let primary = (0..3).find(|at| cluster.shard(*at).view().is_primary()).unwrap();
     // The backups record several slots before they hear that the first one is decided.
     cluster.on_words(move |_, to, word| match word {
-        Word::Core { bytes, .. }
+        StrongMessage::Core { bytes, .. }
             if to != primary && !matches!(Purpose::of(bytes), Purpose::Request(_)) =>
         {
             Passing::Waits

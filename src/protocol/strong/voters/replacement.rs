@@ -6,7 +6,7 @@
 //!
 //! Several groups may exist for a while: the old one, and replacements begun at the same time. They are
 //! compared in handshakes ([`judge`]). At most one of them can open a strong epoch with the same members, because
-//! that needs every founder's fence, and a founder gives it only to its own voters. Groups that each left the
+//! that needs every initiator's fence, and an initiator gives it only to its own voters. Groups that each left the
 //! other's members out stay apart, like any two clusters that have been in strong mode.
 
 use std::cmp::Reverse;
@@ -14,15 +14,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Voters;
-use super::founding::fresh_voter;
-use super::seats::has_free_seat;
-use super::telling::votes_alone;
+use super::bootstrap::fresh_voter;
+use super::handshake::votes_alone;
+use super::voter_set::has_vacancy;
 use crate::protocol::model::level::LEVEL_0_3;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::strong::context::{Context, Effect, View};
-use crate::protocol::wire::ledger::{Charter, Ledger, Phase};
+use crate::protocol::wire::ledger::{InitialConfig, Ledger, Phase};
 use crate::protocol::wire::notice::Notice;
-use crate::protocol::wire::word::StrongEvent;
+use crate::protocol::wire::strong_message::StrongEvent;
 
 /// How long retired voters must have denied the quorum: their removal may just be taking effect.
 const REPLACE_AFTER: Duration = Duration::from_secs(2);
@@ -58,7 +58,7 @@ impl Voters {
 
     /// Begins a new group with this member as its voter. The old one must be [replaceable](is_replaceable).
     pub(crate) fn replace_group(&mut self, cx: &mut Context<'_>) {
-        let Some(old) = cx.standing.charter.clone() else { return };
+        let Some(old) = cx.standing.initial_config.clone() else { return };
         self.leave_group(cx);
         let voter = fresh_voter(cx, &old.voters);
         let voters = BTreeMap::from([(voter, cx.state.config().node)]);
@@ -68,14 +68,14 @@ impl Voters {
         let ledger = &mut standing.ledger;
         ledger.replaced.push((old.id, ledger.epoch));
         ledger.replaced.drain(..ledger.replaced.len().saturating_sub(REPLACED_MAX));
-        (ledger.seats, ledger.slot) = (voters.clone(), 0);
-        standing.charter = Some(Charter { id, voters, ..old });
-        (standing.voter, standing.seated, standing.following) = (Some(voter), true, true);
+        (ledger.voter_set, ledger.slot) = (voters.clone(), 0);
+        standing.initial_config = Some(InitialConfig { id, voters, ..old });
+        (standing.voter, standing.is_confirmed, standing.following) = (Some(voter), true, true);
         cx.record_standing();
         cx.output.append.urgent = true;
         let notice = "most voters are gone: the members that are up choose new ones";
         cx.state.notify(Notice::Info(notice.to_owned()));
-        cx.then(Effect::GreetAll);
+        cx.then(Effect::HandshakeAll);
     }
 
     /// Forgets this member's part in its group, before it enters another.
@@ -109,7 +109,7 @@ pub(crate) fn is_replaceable(view: View<'_>) -> bool {
         && !is_unsure
         && standing.ledger.is_ready(state.vector())
         // A node that has just joined may not know the members yet.
-        && standing.ledger.seats.values().all(|node| view.roster.member(*node).is_some())
+        && standing.ledger.voter_set.values().all(|node| view.roster.member(*node).is_some())
 }
 
 /// Whether a replacement group in eventual mode is still taking in voters.
@@ -117,7 +117,7 @@ pub(crate) fn is_growing(view: View<'_>) -> bool {
     let ledger = &view.standing.ledger;
     !ledger.replaced.is_empty()
         && !view.standing.has_log()
-        && (has_free_seat(view) || !votes_alone(view).iter().eq(ledger.seats.keys()))
+        && (has_vacancy(view) || !votes_alone(view).iter().eq(ledger.voter_set.keys()))
 }
 
 /// Compares two groups. Both sides come to matching verdicts.

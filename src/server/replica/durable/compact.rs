@@ -1,4 +1,4 @@
-//! Snapshots: the state is written anew when the journal has become long, and frees it.
+//! Snapshots: the state is written again when the journal has become long, and frees it.
 //!
 //! Whether one is due is looked at every second, and with every segment that is begun. A snapshot that cannot
 //! be written is tried again; why is told to clients whose writes are refused meanwhile.
@@ -19,7 +19,7 @@ use crate::protocol::store::Cursor;
 use crate::server::replica::Replica;
 use crate::storage::{Position, SEGMENT_BYTES, SnapshotWriter, StorageError};
 
-/// How long the journal may become before the state is written anew, however large the state is:
+/// How long the journal may become before the state is written again, however large the state is:
 /// what a start reads in half a second.
 const JOURNAL_BYTES_MAX: u64 = 256 << 20;
 
@@ -63,7 +63,7 @@ impl Durable {
         self.journal.directory().unlock();
     }
 
-    /// Whether the state should be written anew, now that the files have so many bytes.
+    /// Whether the state should be written again, now that the files have so many bytes.
     ///
     /// Sooner where nothing is being written: it holds up nobody, and the next start has less to read.
     fn wants_snapshot(&self, disk_bytes: u64, live_bytes: u64, is_quiet: bool) -> bool {
@@ -83,7 +83,7 @@ impl Durable {
     }
 }
 
-/// Writes the state anew when the journal has become long.
+/// Writes the state again when the journal has become long.
 pub(in crate::server) async fn keep_compact(weak: Weak<Replica>) {
     let mut before = Position::default();
     loop {
@@ -122,7 +122,7 @@ pub(in crate::server) async fn keep_compact(weak: Weak<Replica>) {
     }
 }
 
-/// Writes the state anew, unless that is being done; tells what came of it.
+/// Writes the state again, unless that is being done; tells what came of it.
 pub(super) async fn snapshot(weak: &Weak<Replica>) {
     let weak = weak.clone();
     let written = async_std::task::spawn_blocking(move || {

@@ -47,7 +47,7 @@ pub(crate) fn rise(
     identity: &NodeIdentity,
     layout: Option<Layout>,
     config: impl Fn(NodeId, Option<(Layout, ShardId)>) -> Result<Config, StartError>,
-    dice: u32,
+    random: u32,
 ) -> Result<Risen, StartError> {
     let started = Instant::now();
     let (directory, lost) = match storage.salvage {
@@ -120,12 +120,12 @@ pub(crate) fn rise(
     if !found.skipped.is_empty() || is_substitute {
         recoveries.all().for_each(Recovery::doubt);
     }
-    let (shard, append) = recoveries.home.into_shard(home_config, dice);
+    let (shard, append) = recoveries.home.into_shard(home_config, random);
     let mut others = Vec::new();
     for (id, recovery) in recoveries.others {
         others.push(recovery.into_shard(
             Config { hash_seed, ..config(id)? },
-            dice.wrapping_add(u32::from(id.0) + 1),
+            random.wrapping_add(u32::from(id.0) + 1),
         ));
     }
     settled.confirm(&directory, &shard, others.iter().map(|(other, _)| other))?;

@@ -2,7 +2,7 @@
 
 use super::id::Id;
 use super::layout::Stream;
-use crate::protocol::command::operation::{Answer, Desk, Refused};
+use crate::protocol::command::operation::{Answer, Execution, Refused};
 use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
 
@@ -105,7 +105,7 @@ impl Options {
     }
 
     /// Saves the stream, trimmed. Returns how many entries were removed.
-    fn trim(&self, desk: &mut Desk<'_>, mut stream: Stream<'_>, is_changed: bool) -> usize {
+    fn trim(&self, cx: &mut Execution<'_>, mut stream: Stream<'_>, is_changed: bool) -> usize {
         let limit = self
             .limit
             .or(self.is_approximate.then_some(APPROXIMATE_LIMIT))
@@ -118,18 +118,18 @@ impl Options {
         };
         let count = usize::try_from(count.min(limit)).unwrap_or(usize::MAX);
         let mut trimmed =
-            if count > 0 { stream.ids(desk, (Id::MIN, last), false, count) } else { Vec::new() };
+            if count > 0 { stream.ids(cx, (Id::MIN, last), false, count) } else { Vec::new() };
         trimmed
             .pop_if(|id| matches!(self.threshold, Some(Threshold::MinId(least)) if least == *id));
         stream.meta.length = stream.meta.length.saturating_sub(trimmed.len() as u64);
         if is_changed || !trimmed.is_empty() {
-            stream.save(desk);
+            stream.save(cx);
         }
-        trimmed.iter().filter(|id| stream.remove_entry(desk, **id)).count()
+        trimmed.iter().filter(|id| stream.remove_entry(cx, **id)).count()
     }
 }
 
-pub(in crate::protocol::command) fn xadd(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn xadd(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     let (key, options) = (it.word(1), Options::parse(it, true)?);
     let fields = it.words(options.fields_at);
     if fields.is_empty() || fields.len() % 2 == 1 {
@@ -137,7 +137,7 @@ pub(in crate::protocol::command) fn xadd(desk: &mut Desk<'_>, it: &Asked<'_>) ->
     } else if matches!(options.id, NewId::Given(Id::MIN)) {
         return Err(Misread::Text("ERR The ID specified in XADD must be greater than 0-0"));
     }
-    let existing = Stream::open(desk, &key)?;
+    let existing = Stream::open(cx, &key)?;
     if existing.is_none() && options.must_exist {
         return Ok(Answer::Nil);
     }
@@ -147,36 +147,34 @@ pub(in crate::protocol::command) fn xadd(desk: &mut Desk<'_>, it: &Asked<'_>) ->
     );
     let next = last.next().ok_or(exhausted)?;
     let id = match options.id {
-        NewId::Automatic => next.max(Id(desk.now().0, 0)),
+        NewId::Automatic => next.max(Id(cx.now().0, 0)),
         NewId::AutomaticAt(milliseconds) if milliseconds >= next.0 => next.max(Id(milliseconds, 0)),
         NewId::Given(id) if id >= next => id,
         _ => return Err(NOT_ABOVE_TOP),
     };
-    let mut stream = existing.unwrap_or_else(|| Stream::create(desk, &key));
-    desk.name_events("xadd", "xtrim");
-    stream.add_entry(desk, id, &fields);
+    let mut stream = existing.unwrap_or_else(|| Stream::create(cx, &key));
+    cx.name_events("xadd", "xtrim");
+    stream.add_entry(cx, id, &fields);
     (stream.meta.last, stream.meta.length, stream.meta.added) =
         (id, stream.meta.length + 1, stream.meta.added + 1);
-    options.trim(desk, stream, true);
+    options.trim(cx, stream, true);
     Ok(id.into())
 }
 
-pub(in crate::protocol::command) fn xtrim(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn xtrim(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     let (key, options) = (it.word(1), Options::parse(it, false)?);
-    desk.name_events("xtrim", "xtrim");
-    Ok(Answer::count(
-        Stream::open(desk, &key)?.map_or(0, |stream| options.trim(desk, stream, false)),
-    ))
+    cx.name_events("xtrim", "xtrim");
+    Ok(Answer::count(Stream::open(cx, &key)?.map_or(0, |stream| options.trim(cx, stream, false))))
 }
 
-pub(in crate::protocol::command) fn xlen(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn xlen(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     Ok(Answer::Integer(
-        Stream::open(desk, &it.word(1))?.map_or(0, |stream| stream.meta.length.cast_signed()),
+        Stream::open(cx, &it.word(1))?.map_or(0, |stream| stream.meta.length.cast_signed()),
     ))
 }
 
 /// `XRANGE` and `XREVRANGE`.
-pub(in crate::protocol::command) fn xrange(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn xrange(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     let (key, is_reverse) = (it.word(1), it.is(0, "xrevrange"));
     let (start, end) = if is_reverse { (3, 2) } else { (2, 3) };
     let (range, mut count) =
@@ -187,29 +185,29 @@ pub(in crate::protocol::command) fn xrange(desk: &mut Desk<'_>, it: &Asked<'_>) 
         }
         count = usize::try_from(it.integer(at + 1)?).unwrap_or(0);
     }
-    Ok(match Stream::open(desk, &key)? {
+    Ok(match Stream::open(cx, &key)? {
         None => Answer::Array(Vec::new()),
         Some(_) if count == 0 => Answer::NilArray,
-        Some(stream) => Answer::Array(stream.entries(desk, range, is_reverse, count)?),
+        Some(stream) => Answer::Array(stream.entries(cx, range, is_reverse, count)?),
     })
 }
 
-pub(in crate::protocol::command) fn xdel(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn xdel(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     let key = it.word(1);
-    let Some(mut stream) = Stream::open(desk, &key)? else { return Ok(Answer::Integer(0)) };
+    let Some(mut stream) = Stream::open(cx, &key)? else { return Ok(Answer::Integer(0)) };
     let mut ids = it.words(2).iter().map(|id| Id::parse(id)).collect::<Result<Vec<_>, _>>()?;
-    desk.name_events("xdel", "xdel");
-    ids.retain(|id| stream.remove_entry(desk, *id));
+    cx.name_events("xdel", "xdel");
+    ids.retain(|id| stream.remove_entry(cx, *id));
     if let Some(highest) = ids.iter().max() {
         stream.meta.max_deleted = stream.meta.max_deleted.max(*highest);
         stream.meta.length = stream.meta.length.saturating_sub(ids.len() as u64);
-        stream.save(desk);
+        stream.save(cx);
     }
     Ok(Answer::count(ids.len()))
 }
 
 /// `XSETID key id [ENTRIESADDED count] [MAXDELETEDID id]`.
-pub(in crate::protocol::command) fn xsetid(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn xsetid(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     let (key, last, mut added, mut max_deleted) =
         (it.word(1), Id::parse(&it.word(2))?, None, Id::MIN);
     for at in (3..it.len()).step_by(2) {
@@ -227,8 +225,8 @@ pub(in crate::protocol::command) fn xsetid(desk: &mut Desk<'_>, it: &Asked<'_>) 
             return Err(Refused::Syntax.into());
         }
     }
-    let mut stream = Stream::open(desk, &key)?.ok_or(Refused::NoKey)?;
-    if stream.ids(desk, (Id::MIN, Id::MAX), true, 1).pop().is_some_and(|top| last < top) {
+    let mut stream = Stream::open(cx, &key)?.ok_or(Refused::NoKey)?;
+    if stream.ids(cx, (Id::MIN, Id::MAX), true, 1).pop().is_some_and(|top| last < top) {
         return Err(Misread::Text(
             "ERR The ID specified in XSETID is smaller than the target stream top item",
         ));
@@ -241,7 +239,7 @@ pub(in crate::protocol::command) fn xsetid(desk: &mut Desk<'_>, it: &Asked<'_>) 
     if max_deleted != Id::MIN {
         stream.meta.max_deleted = max_deleted;
     }
-    desk.name_events("xsetid", "");
-    stream.save(desk);
+    cx.name_events("xsetid", "");
+    stream.save(cx);
     Ok(Answer::Ok)
 }

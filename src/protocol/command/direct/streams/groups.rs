@@ -3,7 +3,7 @@
 use super::id::Id;
 use super::layout::{Group, Meta, Stream, names_fit};
 use super::{error_with, no_group};
-use crate::protocol::command::operation::{Answer, Desk};
+use crate::protocol::command::operation::{Answer, Execution};
 use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
 
@@ -19,8 +19,8 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub(super) fn of(desk: &Desk<'_>, stream: Stream<'_>) -> Self {
-        Self { meta: stream.meta, first: stream.first_id(desk) }
+    pub(super) fn of(cx: &Execution<'_>, stream: Stream<'_>) -> Self {
+        Self { meta: stream.meta, first: stream.first_id(cx) }
     }
 
     /// The group after it was given `id`.
@@ -87,14 +87,14 @@ fn options(it: &Asked<'_>) -> Result<(bool, Option<u64>), Misread> {
 }
 
 /// The stream of `XGROUP subcommand key group`, if it has that group.
-fn with_group<'k>(desk: &Desk<'_>, it: &Asked<'k>) -> Result<Stream<'k>, Misread> {
-    let stream = Stream::open(desk, it.word(2).0)?.ok_or(NO_KEY)?;
-    stream.group(desk, &it.word(3)).map(|_| stream).ok_or_else(|| no_group(stream.key, &it.word(3)))
+fn with_group<'k>(cx: &Execution<'_>, it: &Asked<'k>) -> Result<Stream<'k>, Misread> {
+    let stream = Stream::open(cx, it.word(2).0)?.ok_or(NO_KEY)?;
+    stream.group(cx, &it.word(3)).map(|_| stream).ok_or_else(|| no_group(stream.key, &it.word(3)))
 }
 
-pub(in crate::protocol::command) fn create(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn create(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     let (key, name, (makes_stream, entries_read)) = (it.word(2), it.word(3), options(it)?);
-    let existing = Stream::open(desk, &key)?;
+    let existing = Stream::open(cx, &key)?;
     if existing.is_none() && !makes_stream {
         return Err(NO_KEY);
     }
@@ -104,46 +104,52 @@ pub(in crate::protocol::command) fn create(desk: &mut Desk<'_>, it: &Asked<'_>) 
         Id::parse(&it.word(4))?
     };
     names_fit(&name, b"")?;
-    if existing.and_then(|stream| stream.group(desk, &name)).is_some() {
+    if existing.and_then(|stream| stream.group(cx, &name)).is_some() {
         return Err(Misread::Text("BUSYGROUP Consumer Group name already exists"));
     }
-    let stream = existing.unwrap_or_else(|| Stream::create(desk, &key));
-    desk.name_events("xgroup-create", "");
-    stream.save(desk);
-    stream.save_group(desk, &name, Group { last_delivered, entries_read });
+    let stream = existing.unwrap_or_else(|| Stream::create(cx, &key));
+    cx.name_events("xgroup-create", "");
+    stream.save(cx);
+    stream.save_group(cx, &name, Group { last_delivered, entries_read });
     Ok(Answer::Ok)
 }
 
-pub(in crate::protocol::command) fn setid(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
-    let ((_, entries_read), stream) = (options(it)?, with_group(desk, it)?);
+pub(in crate::protocol::command) fn setid(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
+    let ((_, entries_read), stream) = (options(it)?, with_group(cx, it)?);
     let last_delivered =
         if it.is(4, "$") { stream.meta.last } else { Id::parse_bound(&it.word(4), 0)? };
-    desk.name_events("xgroup-setid", "");
-    stream.save_group(desk, &it.word(3), Group { last_delivered, entries_read });
+    cx.name_events("xgroup-setid", "");
+    stream.save_group(cx, &it.word(3), Group { last_delivered, entries_read });
     Ok(Answer::Ok)
 }
 
-pub(in crate::protocol::command) fn destroy(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
-    let stream = Stream::open(desk, it.word(2).0)?.ok_or(NO_KEY)?;
-    desk.name_events("", "xgroup-destroy");
-    Ok(Answer::flag(stream.remove_group(desk, &it.word(3))))
+pub(in crate::protocol::command) fn destroy(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
+    let stream = Stream::open(cx, it.word(2).0)?.ok_or(NO_KEY)?;
+    cx.name_events("", "xgroup-destroy");
+    Ok(Answer::flag(stream.remove_group(cx, &it.word(3))))
 }
 
-pub(in crate::protocol::command) fn create_consumer(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
-    let (stream, group, consumer) = (with_group(desk, it)?, it.word(3), it.word(4));
+pub(in crate::protocol::command) fn create_consumer(
+    cx: &mut Execution<'_>,
+    it: &Asked<'_>,
+) -> Done {
+    let (stream, group, consumer) = (with_group(cx, it)?, it.word(3), it.word(4));
     names_fit(&group, &consumer)?;
-    let is_new = !stream.has_consumer(desk, &group, &consumer);
+    let is_new = !stream.has_consumer(cx, &group, &consumer);
     if is_new {
-        stream.see_consumer(desk, &group, &consumer);
+        stream.see_consumer(cx, &group, &consumer);
     }
     Ok(Answer::flag(is_new))
 }
 
-pub(in crate::protocol::command) fn delete_consumer(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
-    let (stream, group, consumer) = (with_group(desk, it)?, it.word(3), it.word(4));
+pub(in crate::protocol::command) fn delete_consumer(
+    cx: &mut Execution<'_>,
+    it: &Asked<'_>,
+) -> Done {
+    let (stream, group, consumer) = (with_group(cx, it)?, it.word(3), it.word(4));
     let own = stream
-        .pending_in(desk, &group, (Id::MIN, Id::MAX), usize::MAX, |it| **it.consumer == *consumer);
-    desk.name_events("", "xgroup-delconsumer");
-    stream.remove_consumer(desk, &group, &consumer);
-    Ok(Answer::count(own.iter().filter(|(id, _)| stream.acknowledge(desk, &group, *id)).count()))
+        .pending_in(cx, &group, (Id::MIN, Id::MAX), usize::MAX, |it| **it.consumer == *consumer);
+    cx.name_events("", "xgroup-delconsumer");
+    stream.remove_consumer(cx, &group, &consumer);
+    Ok(Answer::count(own.iter().filter(|(id, _)| stream.acknowledge(cx, &group, *id)).count()))
 }

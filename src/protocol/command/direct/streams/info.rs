@@ -6,7 +6,7 @@ use super::layout::{Group, Pending, Stream};
 use super::pending::by_consumer;
 use super::{error_with, no_group};
 use crate::protocol::command::direct::named;
-use crate::protocol::command::operation::{Answer, Desk, Refused};
+use crate::protocol::command::operation::{Answer, Execution, Refused};
 use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
 
@@ -16,8 +16,8 @@ fn number(number: u64) -> Answer {
     Answer::Integer(number.cast_signed())
 }
 
-fn open<'k>(desk: &Desk<'_>, it: &Asked<'k>) -> Result<Stream<'k>, Misread> {
-    Ok(Stream::open(desk, it.word(2).0)?.ok_or(Refused::NoKey)?)
+fn open<'k>(cx: &Execution<'_>, it: &Asked<'k>) -> Result<Stream<'k>, Misread> {
+    Ok(Stream::open(cx, it.word(2).0)?.ok_or(Refused::NoKey)?)
 }
 
 fn joined<const N: usize>(maps: [Answer; N]) -> Answer {
@@ -28,48 +28,48 @@ fn joined<const N: usize>(maps: [Answer; N]) -> Answer {
     )
 }
 
-fn progress(desk: &Desk<'_>, stream: Stream<'_>, group: Group) -> Answer {
+fn progress(cx: &Execution<'_>, stream: Stream<'_>, group: Group) -> Answer {
     named([
         ("last-delivered-id", group.last_delivered.into()),
         ("entries-read", group.entries_read.map_or(Answer::Nil, number)),
-        ("lag", Progress::of(desk, stream).lag(group).map_or(Answer::Nil, Answer::Integer)),
+        ("lag", Progress::of(cx, stream).lag(group).map_or(Answer::Nil, Answer::Integer)),
     ])
 }
 
-pub(in crate::protocol::command) fn groups(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
-    let stream = open(desk, it)?;
+pub(in crate::protocol::command) fn groups(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
+    let stream = open(cx, it)?;
     let describe = |(name, group): (Vec<u8>, Group)| {
         let (consumers, pending) =
-            (stream.consumers(desk, &name).len(), stream.all_pending(desk, &name).len());
+            (stream.consumers(cx, &name).len(), stream.all_pending(cx, &name).len());
         let counts = named([
             ("name", Answer::Bulk(name)),
             ("consumers", Answer::count(consumers)),
             ("pending", Answer::count(pending)),
         ]);
-        joined([counts, progress(desk, stream, group)])
+        joined([counts, progress(cx, stream, group)])
     };
-    Ok(Answer::Array(stream.groups(desk).into_iter().map(describe).collect()))
+    Ok(Answer::Array(stream.groups(cx).into_iter().map(describe).collect()))
 }
 
-pub(in crate::protocol::command) fn consumers(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
-    let (stream, group) = (open(desk, it)?, it.word(3));
-    stream.group(desk, &group).ok_or_else(|| no_group(stream.key, &group))?;
-    let pending = stream.all_pending(desk, &group);
+pub(in crate::protocol::command) fn consumers(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
+    let (stream, group) = (open(cx, it)?, it.word(3));
+    stream.group(cx, &group).ok_or_else(|| no_group(stream.key, &group))?;
+    let pending = stream.all_pending(cx, &group);
     let counts = by_consumer(&pending);
     let describe = |(name, seen): (Vec<u8>, u64)| {
         let pending = Answer::count(counts.get(&name[..]).copied().unwrap_or(0));
         named([
             ("name", Answer::Bulk(name)),
             ("pending", pending),
-            ("idle", number(desk.now().0.saturating_sub(seen))),
+            ("idle", number(cx.now().0.saturating_sub(seen))),
         ])
     };
-    Ok(Answer::Array(stream.consumers(desk, &group).into_iter().map(describe).collect()))
+    Ok(Answer::Array(stream.consumers(cx, &group).into_iter().map(describe).collect()))
 }
 
 /// `XINFO STREAM key [FULL [COUNT count]]`.
-pub(in crate::protocol::command) fn stream(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
-    let stream = open(desk, it)?;
+pub(in crate::protocol::command) fn stream(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
+    let stream = open(cx, it)?;
     let full = match it.len() {
         3 => None,
         4 if it.is(3, "full") => Some(10),
@@ -83,7 +83,7 @@ pub(in crate::protocol::command) fn stream(desk: &mut Desk<'_>, it: &Asked<'_>) 
             ));
         }
     };
-    let (meta, groups) = (stream.meta, stream.groups(desk));
+    let (meta, groups) = (stream.meta, stream.groups(cx));
     let totals = named([
         ("length", number(meta.length)),
         ("radix-tree-keys", number(meta.length.div_ceil(100))),
@@ -91,10 +91,10 @@ pub(in crate::protocol::command) fn stream(desk: &mut Desk<'_>, it: &Asked<'_>) 
         ("last-generated-id", meta.last.into()),
         ("max-deleted-entry-id", meta.max_deleted.into()),
         ("entries-added", number(meta.added)),
-        ("recorded-first-entry-id", stream.first_id(desk).into()),
+        ("recorded-first-entry-id", stream.first_id(cx).into()),
     ]);
     let edge = |is_last| {
-        stream.entries(desk, ALL, is_last, 1).map(|mut one| one.pop().unwrap_or(Answer::Nil))
+        stream.entries(cx, ALL, is_last, 1).map(|mut one| one.pop().unwrap_or(Answer::Nil))
     };
     let details = match full.map(|count| if count == 0 { usize::MAX } else { count }) {
         None => named([
@@ -103,13 +103,13 @@ pub(in crate::protocol::command) fn stream(desk: &mut Desk<'_>, it: &Asked<'_>) 
             ("last-entry", edge(true)?),
         ]),
         Some(count) => named([
-            ("entries", Answer::Array(stream.entries(desk, ALL, false, count)?)),
+            ("entries", Answer::Array(stream.entries(cx, ALL, false, count)?)),
             (
                 "groups",
                 Answer::Array(
                     groups
                         .into_iter()
-                        .map(|group| group_in_full(desk, stream, group, count))
+                        .map(|group| group_in_full(cx, stream, group, count))
                         .collect(),
                 ),
             ),
@@ -119,12 +119,12 @@ pub(in crate::protocol::command) fn stream(desk: &mut Desk<'_>, it: &Asked<'_>) 
 }
 
 fn group_in_full(
-    desk: &Desk<'_>,
+    cx: &Execution<'_>,
     stream: Stream<'_>,
     (name, group): (Vec<u8>, Group),
     count: usize,
 ) -> Answer {
-    let all = stream.all_pending(desk, &name);
+    let all = stream.all_pending(cx, &name);
     let row = |(id, it): &(Id, Pending), with_consumer: bool| {
         let consumer = with_consumer.then(|| Answer::bulk(&it.consumer));
         Answer::Array(
@@ -135,7 +135,7 @@ fn group_in_full(
                 .collect(),
         )
     };
-    let consumers = stream.consumers(desk, &name).into_iter().map(|(consumer, seen)| {
+    let consumers = stream.consumers(cx, &name).into_iter().map(|(consumer, seen)| {
         let own = all.iter().filter(|(_, it)| *it.consumer == consumer);
         let (total, rows) =
             (own.clone().count(), own.take(count).map(|it| row(it, false)).collect());
@@ -151,5 +151,5 @@ fn group_in_full(
         ("pending", Answer::Array(all.iter().take(count).map(|it| row(it, true)).collect())),
         ("consumers", Answer::Array(consumers.collect())),
     ]);
-    joined([named([("name", Answer::Bulk(name))]), progress(desk, stream, group), lists])
+    joined([named([("name", Answer::Bulk(name))]), progress(cx, stream, group), lists])
 }

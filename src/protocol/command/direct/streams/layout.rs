@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::id::Id;
-use crate::protocol::command::operation::{Answer, Desk, Refused, Word, fits};
+use crate::protocol::command::operation::{Answer, Argument, Execution, Refused, fits};
 use crate::protocol::model::cell::{Content, Field};
 use crate::protocol::model::role::STREAM;
 use crate::protocol::store::Kind;
@@ -83,7 +83,7 @@ fn decode<T: DeserializeOwned + Default>(value: &[u8]) -> T {
 fn entry_answer(id: Id, value: &[u8]) -> Answer {
     Answer::Array(vec![
         id.into(),
-        Answer::bulks(rmp_serde::from_slice::<Vec<Word<'_>>>(value).unwrap_or_default()),
+        Answer::bulks(rmp_serde::from_slice::<Vec<Argument<'_>>>(value).unwrap_or_default()),
     ])
 }
 
@@ -93,8 +93,8 @@ pub(super) fn names_fit(group: &[u8], consumer: &[u8]) -> Result<(), Refused> {
 }
 
 impl<'k> Stream<'k> {
-    pub(super) fn open(desk: &Desk<'_>, key: &'k [u8]) -> Result<Option<Self>, Refused> {
-        desk.look_for(key, Kind::Other, |shown| {
+    pub(super) fn open(cx: &Execution<'_>, key: &'k [u8]) -> Result<Option<Self>, Refused> {
+        cx.look_for(key, Kind::Other, |shown| {
             shown.kind().map(|_| Self {
                 key,
                 meta: shown.value(&Field::new(&META)).map(decode).unwrap_or_default(),
@@ -103,66 +103,66 @@ impl<'k> Stream<'k> {
     }
 
     /// Writes its [`Meta`], which creates it.
-    pub(super) fn save(&self, desk: &mut Desk<'_>) {
-        self.put(desk, &META, &self.meta);
+    pub(super) fn save(&self, cx: &mut Execution<'_>) {
+        self.put(cx, &META, &self.meta);
     }
 
     /// Prepares a key that does not exist.
-    pub(super) fn create(desk: &mut Desk<'_>, key: &'k [u8]) -> Self {
-        desk.begin(key);
+    pub(super) fn create(cx: &mut Execution<'_>, key: &'k [u8]) -> Self {
+        cx.begin(key);
         Self { key, meta: Meta::default() }
     }
 
-    fn put(&self, desk: &mut Desk<'_>, name: &[u8], value: &impl Serialize) {
+    fn put(&self, cx: &mut Execution<'_>, name: &[u8], value: &impl Serialize) {
         let bytes = rmp_serde::to_vec(value).expect("a value in memory can be encoded");
-        desk.put(self.key, Field::new(name), bytes.into());
+        cx.put(self.key, Field::new(name), bytes.into());
     }
 
-    fn get<T>(&self, desk: &Desk<'_>, name: &[u8], read: impl FnOnce(&[u8]) -> T) -> Option<T> {
-        desk.look(self.key, |shown| shown.value(&Field::new(name)).map(read))
+    fn get<T>(&self, cx: &Execution<'_>, name: &[u8], read: impl FnOnce(&[u8]) -> T) -> Option<T> {
+        cx.look(self.key, |shown| shown.value(&Field::new(name)).map(read))
     }
 
     /// Returns whether it was there.
-    fn remove(&self, desk: &mut Desk<'_>, name: &[u8]) -> bool {
-        self.get(desk, name, |_| ())
-            .map(|()| desk.put(self.key, Field::new(name), Content::Tombstone))
+    fn remove(&self, cx: &mut Execution<'_>, name: &[u8]) -> bool {
+        self.get(cx, name, |_| ())
+            .map(|()| cx.put(self.key, Field::new(name), Content::Tombstone))
             .is_some()
     }
 
     /// Every name in a range, without the prefix `from`, with its value.
     fn all<T: DeserializeOwned + Default>(
         &self,
-        desk: &Desk<'_>,
+        cx: &Execution<'_>,
         from: &[u8],
         to: &[u8],
     ) -> Vec<(Vec<u8>, T)> {
         let own = |(name, value): (&[u8], &[u8])| {
             (name.get(from.len()..).unwrap_or_default().to_vec(), decode(value))
         };
-        desk.look(self.key, |shown| shown.stream_range(from, to).map(own).collect())
+        cx.look(self.key, |shown| shown.stream_range(from, to).map(own).collect())
     }
 
-    pub(super) fn add_entry(&self, desk: &mut Desk<'_>, id: Id, fields: &[Word<'_>]) {
-        self.put(desk, &entry_name(id), &fields);
+    pub(super) fn add_entry(&self, cx: &mut Execution<'_>, id: Id, fields: &[Argument<'_>]) {
+        self.put(cx, &entry_name(id), &fields);
     }
 
-    pub(super) fn remove_entry(&self, desk: &mut Desk<'_>, id: Id) -> bool {
-        self.remove(desk, &entry_name(id))
+    pub(super) fn remove_entry(&self, cx: &mut Execution<'_>, id: Id) -> bool {
+        self.remove(cx, &entry_name(id))
     }
 
-    pub(super) fn entry(&self, desk: &Desk<'_>, id: Id) -> Option<Answer> {
-        self.get(desk, &entry_name(id), |value| entry_answer(id, value))
+    pub(super) fn entry(&self, cx: &Execution<'_>, id: Id) -> Option<Answer> {
+        self.get(cx, &entry_name(id), |value| entry_answer(id, value))
     }
 
     /// Hands the IDs and values from `first` to `last` to `read`.
     fn scan<T>(
         &self,
-        desk: &Desk<'_>,
+        cx: &Execution<'_>,
         (first, last): (Id, Id),
         is_reverse: bool,
         read: impl FnOnce(&mut dyn Iterator<Item = (Id, &[u8])>) -> T,
     ) -> T {
-        desk.look(self.key, |shown| {
+        cx.look(self.key, |shown| {
             let mut all = shown
                 .stream_range(&entry_name(first), &entry_name(last))
                 .map(|(name, it)| (Id::ending(name), it));
@@ -173,7 +173,7 @@ impl<'k> Stream<'k> {
     /// Up to `count` entries of a range, as an array.
     pub(super) fn entries(
         &self,
-        desk: &Desk<'_>,
+        cx: &Execution<'_>,
         range: (Id, Id),
         is_reverse: bool,
         count: usize,
@@ -184,7 +184,7 @@ impl<'k> Stream<'k> {
                 all.take(count).map(|(id, value)| entry_answer(id, value)),
             )
         };
-        match self.scan(desk, range, is_reverse, answers) {
+        match self.scan(cx, range, is_reverse, answers) {
             Answer::Array(entries) => Ok(entries),
             _ => Err(Refused::TooMuch),
         }
@@ -192,97 +192,97 @@ impl<'k> Stream<'k> {
 
     pub(super) fn ids(
         &self,
-        desk: &Desk<'_>,
+        cx: &Execution<'_>,
         range: (Id, Id),
         is_reverse: bool,
         count: usize,
     ) -> Vec<Id> {
-        self.scan(desk, range, is_reverse, |all| all.take(count).map(|(id, _)| id).collect())
+        self.scan(cx, range, is_reverse, |all| all.take(count).map(|(id, _)| id).collect())
     }
 
     /// The ID of its first entry; `0-0` if it is empty.
-    pub(super) fn first_id(&self, desk: &Desk<'_>) -> Id {
-        self.ids(desk, (Id::MIN, Id::MAX), false, 1).pop().unwrap_or_default()
+    pub(super) fn first_id(&self, cx: &Execution<'_>) -> Id {
+        self.ids(cx, (Id::MIN, Id::MAX), false, 1).pop().unwrap_or_default()
     }
 
-    pub(super) fn group(&self, desk: &Desk<'_>, name: &[u8]) -> Option<Group> {
-        self.get(desk, &group_name(name), decode)
+    pub(super) fn group(&self, cx: &Execution<'_>, name: &[u8]) -> Option<Group> {
+        self.get(cx, &group_name(name), decode)
     }
 
-    pub(super) fn groups(&self, desk: &Desk<'_>) -> Vec<(Vec<u8>, Group)> {
-        self.all(desk, &[STREAM, b'g'], &[STREAM, b'h'])
+    pub(super) fn groups(&self, cx: &Execution<'_>) -> Vec<(Vec<u8>, Group)> {
+        self.all(cx, &[STREAM, b'g'], &[STREAM, b'h'])
     }
 
-    pub(super) fn save_group(&self, desk: &mut Desk<'_>, name: &[u8], group: Group) {
-        self.put(desk, &group_name(name), &group);
+    pub(super) fn save_group(&self, cx: &mut Execution<'_>, name: &[u8], group: Group) {
+        self.put(cx, &group_name(name), &group);
     }
 
-    pub(super) fn remove_group(&self, desk: &mut Desk<'_>, name: &[u8]) -> bool {
-        for (consumer, _) in self.consumers(desk, name) {
-            self.remove_consumer(desk, name, &consumer);
+    pub(super) fn remove_group(&self, cx: &mut Execution<'_>, name: &[u8]) -> bool {
+        for (consumer, _) in self.consumers(cx, name) {
+            self.remove_consumer(cx, name, &consumer);
         }
-        for (id, _) in self.all_pending(desk, name) {
-            self.acknowledge(desk, name, id);
+        for (id, _) in self.all_pending(cx, name) {
+            self.acknowledge(cx, name, id);
         }
-        self.remove(desk, &group_name(name))
+        self.remove(cx, &group_name(name))
     }
 
     /// The consumers of a group, and when each was last seen.
-    pub(super) fn consumers(&self, desk: &Desk<'_>, group: &[u8]) -> Vec<(Vec<u8>, u64)> {
-        self.all(desk, &within_group(b'c', group, &[0]), &within_group(b'c', group, &[1]))
+    pub(super) fn consumers(&self, cx: &Execution<'_>, group: &[u8]) -> Vec<(Vec<u8>, u64)> {
+        self.all(cx, &within_group(b'c', group, &[0]), &within_group(b'c', group, &[1]))
     }
 
-    pub(super) fn has_consumer(&self, desk: &Desk<'_>, group: &[u8], consumer: &[u8]) -> bool {
-        self.get(desk, &consumer_name(group, consumer), |_| ()).is_some()
+    pub(super) fn has_consumer(&self, cx: &Execution<'_>, group: &[u8], consumer: &[u8]) -> bool {
+        self.get(cx, &consumer_name(group, consumer), |_| ()).is_some()
     }
 
     /// Creates a consumer, or notes that it was seen now.
-    pub(super) fn see_consumer(&self, desk: &mut Desk<'_>, group: &[u8], consumer: &[u8]) {
-        let is_new = !self.has_consumer(desk, group, consumer);
-        desk.name_events(if is_new { "xgroup-createconsumer" } else { "" }, "");
-        self.put(desk, &consumer_name(group, consumer), &desk.now().0);
-        desk.name_events("", "");
+    pub(super) fn see_consumer(&self, cx: &mut Execution<'_>, group: &[u8], consumer: &[u8]) {
+        let is_new = !self.has_consumer(cx, group, consumer);
+        cx.name_events(if is_new { "xgroup-createconsumer" } else { "" }, "");
+        self.put(cx, &consumer_name(group, consumer), &cx.now().0);
+        cx.name_events("", "");
     }
 
-    pub(super) fn remove_consumer(&self, desk: &mut Desk<'_>, group: &[u8], consumer: &[u8]) {
-        self.remove(desk, &consumer_name(group, consumer));
+    pub(super) fn remove_consumer(&self, cx: &mut Execution<'_>, group: &[u8], consumer: &[u8]) {
+        self.remove(cx, &consumer_name(group, consumer));
     }
 
-    pub(super) fn pending(&self, desk: &Desk<'_>, group: &[u8], id: Id) -> Option<Pending> {
-        self.get(desk, &pending_name(group, id), decode)
+    pub(super) fn pending(&self, cx: &Execution<'_>, group: &[u8], id: Id) -> Option<Pending> {
+        self.get(cx, &pending_name(group, id), decode)
     }
 
     /// Up to `count` pending entries of a range that `is_wanted` accepts.
     pub(super) fn pending_in(
         &self,
-        desk: &Desk<'_>,
+        cx: &Execution<'_>,
         group: &[u8],
         (first, last): (Id, Id),
         count: usize,
         is_wanted: impl Fn(&Pending) -> bool,
     ) -> Vec<(Id, Pending)> {
-        desk.look(self.key, |shown| {
+        cx.look(self.key, |shown| {
             let all = shown.stream_range(&pending_name(group, first), &pending_name(group, last));
             let all = all.map(|(name, value)| (Id::ending(name), decode(value)));
             all.filter(|(_, pending)| is_wanted(pending)).take(count).collect()
         })
     }
 
-    pub(super) fn all_pending(&self, desk: &Desk<'_>, group: &[u8]) -> Vec<(Id, Pending)> {
-        self.pending_in(desk, group, (Id::MIN, Id::MAX), usize::MAX, |_| true)
+    pub(super) fn all_pending(&self, cx: &Execution<'_>, group: &[u8]) -> Vec<(Id, Pending)> {
+        self.pending_in(cx, group, (Id::MIN, Id::MAX), usize::MAX, |_| true)
     }
 
     pub(super) fn save_pending(
         &self,
-        desk: &mut Desk<'_>,
+        cx: &mut Execution<'_>,
         group: &[u8],
         id: Id,
         pending: &Pending,
     ) {
-        self.put(desk, &pending_name(group, id), pending);
+        self.put(cx, &pending_name(group, id), pending);
     }
 
-    pub(super) fn acknowledge(&self, desk: &mut Desk<'_>, group: &[u8], id: Id) -> bool {
-        self.remove(desk, &pending_name(group, id))
+    pub(super) fn acknowledge(&self, cx: &mut Execution<'_>, group: &[u8], id: Id) -> bool {
+        self.remove(cx, &pending_name(group, id))
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::id::Id;
 use super::layout::{Group, Pending, Stream, names_fit};
 use super::{error_with, no_key_or_group};
-use crate::protocol::command::operation::{Answer, Desk, Refused, Word, integer};
+use crate::protocol::command::operation::{Answer, Argument, Execution, Refused, integer};
 use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
 
@@ -15,8 +15,8 @@ const ATTEMPTS_PER_CLAIM: usize = 10;
 /// How entries change their owner.
 struct Claim<'a> {
     stream: Stream<'a>,
-    group: Word<'a>,
-    consumer: Word<'a>,
+    group: Argument<'a>,
+    consumer: Argument<'a>,
     min_idle: u64,
     delivered_at: u64,
     deliveries: Option<u64>,
@@ -28,22 +28,22 @@ fn integer_or(it: &Asked<'_>, at: usize, error: &'static str) -> Result<i64, Mis
 }
 
 /// The stream and the group of `command key group`.
-fn with_group<'k>(desk: &Desk<'_>, it: &Asked<'k>) -> Result<(Stream<'k>, Group), Misread> {
+fn with_group<'k>(cx: &Execution<'_>, it: &Asked<'k>) -> Result<(Stream<'k>, Group), Misread> {
     let (key, group) = (it.word(1), it.word(2));
     let found =
-        Stream::open(desk, key.0)?.and_then(|stream| Some((stream, stream.group(desk, &group)?)));
+        Stream::open(cx, key.0)?.and_then(|stream| Some((stream, stream.group(cx, &group)?)));
     found.ok_or_else(|| no_key_or_group(&key, &group))
 }
 
 impl Pending {
-    pub(super) fn idle(&self, desk: &Desk<'_>) -> u64 {
-        desk.now().0.saturating_sub(self.delivered_at)
+    pub(super) fn idle(&self, cx: &Execution<'_>) -> u64 {
+        cx.now().0.saturating_sub(self.delivered_at)
     }
 }
 
 impl<'a> Claim<'a> {
     fn new(
-        desk: &Desk<'_>,
+        cx: &Execution<'_>,
         it: &Asked<'a>,
         stream: Stream<'a>,
         min_idle: i64,
@@ -56,14 +56,14 @@ impl<'a> Claim<'a> {
             group,
             consumer,
             min_idle,
-            delivered_at: desk.now().0,
+            delivered_at: cx.now().0,
             deliveries: None,
             wants_ids: false,
         })
     }
 
     /// Claims an entry, and returns its part of the reply.
-    fn take(&self, desk: &mut Desk<'_>, id: Id, pending: &Pending, entry: Answer) -> Answer {
+    fn take(&self, cx: &mut Execution<'_>, id: Id, pending: &Pending, entry: Answer) -> Answer {
         let deliveries = self
             .deliveries
             .unwrap_or(pending.deliveries.saturating_add(u64::from(!self.wants_ids)));
@@ -72,27 +72,26 @@ impl<'a> Claim<'a> {
             delivered_at: self.delivered_at,
             deliveries,
         };
-        self.stream.see_consumer(desk, &self.group, &self.consumer);
-        self.stream.save_pending(desk, &self.group, id, &claimed);
+        self.stream.see_consumer(cx, &self.group, &self.consumer);
+        self.stream.save_pending(cx, &self.group, id, &claimed);
         if self.wants_ids { id.into() } else { entry }
     }
 }
 
-pub(in crate::protocol::command) fn xack(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn xack(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     let (key, group) = (it.word(1), it.word(2));
-    let Some(stream) =
-        Stream::open(desk, &key)?.filter(|stream| stream.group(desk, &group).is_some())
+    let Some(stream) = Stream::open(cx, &key)?.filter(|stream| stream.group(cx, &group).is_some())
     else {
         return Ok(Answer::Integer(0));
     };
     let ids = it.words(3).iter().map(|id| Id::parse(id)).collect::<Result<Vec<_>, _>>()?;
-    Ok(Answer::count(ids.into_iter().filter(|id| stream.acknowledge(desk, &group, *id)).count()))
+    Ok(Answer::count(ids.into_iter().filter(|id| stream.acknowledge(cx, &group, *id)).count()))
 }
 
 /// `XPENDING key group [[IDLE ms] start end count [consumer]]`.
-pub(in crate::protocol::command) fn xpending(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn xpending(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     if it.len() == 3 {
-        return Ok(summary(&with_group(desk, it)?.0.all_pending(desk, &it.word(2))));
+        return Ok(summary(&with_group(cx, it)?.0.all_pending(cx, &it.word(2))));
     } else if !(6..=9).contains(&it.len()) {
         return Err(Refused::Syntax.into());
     }
@@ -105,12 +104,12 @@ pub(in crate::protocol::command) fn xpending(desk: &mut Desk<'_>, it: &Asked<'_>
     let range = (Id::parse_start(&it.word(at))?, Id::parse_end(&it.word(at + 1))?);
     let consumer = (at + 3 < it.len()).then(|| it.word(at + 3));
     let is_wanted = |it: &Pending| {
-        it.idle(desk) >= min_idle && consumer.is_none_or(|name| **it.consumer == *name)
+        it.idle(cx) >= min_idle && consumer.is_none_or(|name| **it.consumer == *name)
     };
-    let listed = with_group(desk, it)?.0.pending_in(desk, &it.word(2), range, count, is_wanted);
+    let listed = with_group(cx, it)?.0.pending_in(cx, &it.word(2), range, count, is_wanted);
     let row = |(id, it): (Id, Pending)| {
         let numbers =
-            [it.idle(desk), it.deliveries].map(|number| Answer::Integer(number.cast_signed()));
+            [it.idle(cx), it.deliveries].map(|number| Answer::Integer(number.cast_signed()));
         Answer::Array([id.into(), Answer::bulk(&it.consumer)].into_iter().chain(numbers).collect())
     };
     Ok(Answer::several(Answer::Array, listed.into_iter().map(row)))
@@ -138,16 +137,16 @@ fn summary(all: &[(Id, Pending)]) -> Answer {
     ])
 }
 
-pub(in crate::protocol::command) fn xclaim(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
-    let (stream, mut state) = with_group(desk, it)?;
+pub(in crate::protocol::command) fn xclaim(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
+    let (stream, mut state) = with_group(cx, it)?;
     let mut claim = Claim::new(
-        desk,
+        cx,
         it,
         stream,
         integer_or(it, 4, "ERR Invalid min-idle-time argument for XCLAIM")?,
     )?;
     let ids: Vec<_> = it.words(5).iter().map_while(|id| Id::parse(id).ok()).collect();
-    let (now, mut is_forced, mut last, mut at) = (desk.now().0, false, Id::MIN, 5 + ids.len());
+    let (now, mut is_forced, mut last, mut at) = (cx.now().0, false, Id::MIN, 5 + ids.len());
     let in_the_past = |time: i64| u64::try_from(time).map_or(now, |time| time.min(now));
     while at < it.len() {
         let (option, has_value) = (it.word(at).to_ascii_lowercase(), at + 1 < it.len());
@@ -183,24 +182,24 @@ pub(in crate::protocol::command) fn xclaim(desk: &mut Desk<'_>, it: &Asked<'_>) 
     }
     if last > state.last_delivered {
         state.last_delivered = last;
-        stream.save_group(desk, &claim.group, state);
+        stream.save_group(cx, &claim.group, state);
     }
     let claimed = ids.into_iter().filter_map(|id| {
-        let Some(entry) = stream.entry(desk, id) else {
-            stream.acknowledge(desk, &claim.group, id);
+        let Some(entry) = stream.entry(cx, id) else {
+            stream.acknowledge(cx, &claim.group, id);
             return None;
         };
-        let pending = match stream.pending(desk, &claim.group, id) {
-            Some(pending) => Some(pending).filter(|it| it.idle(desk) >= claim.min_idle),
+        let pending = match stream.pending(cx, &claim.group, id) {
+            Some(pending) => Some(pending).filter(|it| it.idle(cx) >= claim.min_idle),
             None => is_forced.then(|| Pending { deliveries: 1, ..Pending::default() }),
         };
-        Some(claim.take(desk, id, &pending?, entry))
+        Some(claim.take(cx, id, &pending?, entry))
     });
     Ok(Answer::several(Answer::Array, claimed))
 }
 
 /// `XAUTOCLAIM key group consumer min-idle start [COUNT count] [JUSTID]`.
-pub(in crate::protocol::command) fn xautoclaim(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn xautoclaim(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     let min_idle = integer_or(it, 4, "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
     let (start, mut count, mut wants_ids, mut at) = (Id::parse_start(&it.word(5))?, 100, false, 6);
     while at < it.len() {
@@ -215,21 +214,21 @@ pub(in crate::protocol::command) fn xautoclaim(desk: &mut Desk<'_>, it: &Asked<'
         }
         at += 1;
     }
-    let (stream, _) = with_group(desk, it)?;
-    let claim = Claim { wants_ids, ..Claim::new(desk, it, stream, min_idle)? };
+    let (stream, _) = with_group(cx, it)?;
+    let claim = Claim { wants_ids, ..Claim::new(cx, it, stream, min_idle)? };
     let attempts = count.saturating_mul(ATTEMPTS_PER_CLAIM);
     let mut listed = stream
-        .pending_in(desk, &claim.group, (start, Id::MAX), attempts.saturating_add(1), |_| true)
+        .pending_in(cx, &claim.group, (start, Id::MAX), attempts.saturating_add(1), |_| true)
         .into_iter();
     let (mut claimed, mut deleted) = (Vec::new(), Vec::new());
     for (id, pending) in listed.by_ref().take(attempts) {
-        match stream.entry(desk, id) {
+        match stream.entry(cx, id) {
             None => {
-                stream.acknowledge(desk, &claim.group, id);
+                stream.acknowledge(cx, &claim.group, id);
                 deleted.push(id.into());
             }
-            Some(entry) if pending.idle(desk) >= claim.min_idle => {
-                claimed.push(claim.take(desk, id, &pending, entry))
+            Some(entry) if pending.idle(cx) >= claim.min_idle => {
+                claimed.push(claim.take(cx, id, &pending, entry))
             }
             Some(_) => {}
         }

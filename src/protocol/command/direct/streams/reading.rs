@@ -8,7 +8,9 @@ use super::id::Id;
 use super::layout::{Pending, Stream, names_fit};
 use crate::protocol::command::context::Blocked;
 use crate::protocol::command::direct::blocking::block_on_nil;
-use crate::protocol::command::operation::{ANSWER_BYTES_MAX, Answer, Desk, Refused, Word, integer};
+use crate::protocol::command::operation::{
+    ANSWER_BYTES_MAX, Answer, Argument, Execution, Refused, integer,
+};
 use crate::protocol::command::parse::Done;
 use crate::protocol::command::parse::{Asked, Misread};
 
@@ -17,7 +19,7 @@ struct Options<'a> {
     count: usize,
     block: Option<Duration>,
     /// The group and the consumer.
-    reader: Option<(Word<'a>, Word<'a>)>,
+    reader: Option<(Argument<'a>, Argument<'a>)>,
     needs_no_ack: bool,
     /// The position of the first key, and how many there are. As many IDs follow them.
     streams: (usize, usize),
@@ -89,10 +91,10 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    fn position(&self, desk: &Desk<'_>, key: &[u8], id: &[u8]) -> Result<Position, Misread> {
-        let stream = Stream::open(desk, key)?;
+    fn position(&self, cx: &Execution<'_>, key: &[u8], id: &[u8]) -> Result<Position, Misread> {
+        let stream = Stream::open(cx, key)?;
         if let Some((group, _)) = self.reader
-            && stream.and_then(|stream| stream.group(desk, &group)).is_none()
+            && stream.and_then(|stream| stream.group(cx, &group)).is_none()
         {
             let text =
                 "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option";
@@ -117,66 +119,66 @@ impl<'a> Options<'a> {
     /// The entries for the client; `None` if the stream is left out of the reply.
     fn read(
         &self,
-        desk: &mut Desk<'_>,
+        cx: &mut Execution<'_>,
         stream: Stream<'_>,
         position: Position,
     ) -> Result<Option<Vec<Answer>>, Refused> {
-        let (group, consumer) = self.reader.unwrap_or((Word(b""), Word(b"")));
-        let state = stream.group(desk, &group).unwrap_or_default();
+        let (group, consumer) = self.reader.unwrap_or((Argument(b""), Argument(b"")));
+        let state = stream.group(cx, &group).unwrap_or_default();
         let after = match position {
             Position::After(id) => id,
             Position::Undelivered => state.last_delivered,
             Position::History(id) => {
-                return Ok(Some(self.history(desk, stream, &group, &consumer, id)));
+                return Ok(Some(self.history(cx, stream, &group, &consumer, id)));
             }
         };
         let Some(range) = after.next().map(|first| (first, Id::MAX)) else { return Ok(None) };
-        let entries = stream.entries(desk, range, false, self.count)?;
+        let entries = stream.entries(cx, range, false, self.count)?;
         if entries.is_empty() {
             return Ok(None);
         } else if matches!(position, Position::Undelivered) {
             let (ids, progress) =
-                (stream.ids(desk, range, false, entries.len()), Progress::of(desk, stream));
-            stream.see_consumer(desk, &group, &consumer);
+                (stream.ids(cx, range, false, entries.len()), Progress::of(cx, stream));
+            stream.see_consumer(cx, &group, &consumer);
             stream.save_group(
-                desk,
+                cx,
                 &group,
                 ids.iter().fold(state, |state, id| progress.advance(state, *id)),
             );
             let pending = Pending {
                 consumer: consumer.to_vec().into(),
-                delivered_at: desk.now().0,
+                delivered_at: cx.now().0,
                 deliveries: 1,
             };
             ids.iter()
                 .filter(|_| !self.needs_no_ack)
-                .for_each(|id| stream.save_pending(desk, &group, *id, &pending));
+                .for_each(|id| stream.save_pending(cx, &group, *id, &pending));
         }
         Ok(Some(entries))
     }
 
     fn history(
         &self,
-        desk: &mut Desk<'_>,
+        cx: &mut Execution<'_>,
         stream: Stream<'_>,
         group: &[u8],
         consumer: &[u8],
         after: Id,
     ) -> Vec<Answer> {
-        stream.see_consumer(desk, group, consumer);
+        stream.see_consumer(cx, group, consumer);
         let Some(first) = after.next() else { return Vec::new() };
         let own = stream
-            .pending_in(desk, group, (first, Id::MAX), self.count, |it| *it.consumer == *consumer);
+            .pending_in(cx, group, (first, Id::MAX), self.count, |it| *it.consumer == *consumer);
         let mut redeliver = |(id, pending): (Id, Pending)| {
-            let Some(entry) = stream.entry(desk, id) else {
+            let Some(entry) = stream.entry(cx, id) else {
                 return Answer::Array(vec![id.into(), Answer::NilArray]);
             };
             let again = Pending {
-                delivered_at: desk.now().0,
+                delivered_at: cx.now().0,
                 deliveries: pending.deliveries.saturating_add(1),
                 ..pending
             };
-            stream.save_pending(desk, group, id, &again);
+            stream.save_pending(cx, group, id, &again);
             entry
         };
         own.into_iter().map(&mut redeliver).collect()
@@ -184,16 +186,16 @@ impl<'a> Options<'a> {
 }
 
 /// `XREAD` and `XREADGROUP`.
-pub(in crate::protocol::command) fn xread(desk: &mut Desk<'_>, it: &Asked<'_>) -> Done {
+pub(in crate::protocol::command) fn xread(cx: &mut Execution<'_>, it: &Asked<'_>) -> Done {
     let options = Options::parse(it)?;
     let (first, count) = options.streams;
-    let position = |at| Ok((at, options.position(desk, &it.word(at), &it.word(at + count))?));
+    let position = |at| Ok((at, options.position(cx, &it.word(at), &it.word(at + count))?));
     let positions = (first..first + count).map(position).collect::<Result<Vec<_>, Misread>>()?;
     let (mut found, mut bytes) = (Vec::new(), 0);
     for &(at, position) in &positions {
         let key = it.word(at);
-        let Some(stream) = Stream::open(desk, &key)? else { continue };
-        if let Some(entries) = options.read(desk, stream, position)?.map(Answer::Array) {
+        let Some(stream) = Stream::open(cx, &key)? else { continue };
+        if let Some(entries) = options.read(cx, stream, position)?.map(Answer::Array) {
             bytes += entries.bytes();
             found.push([Answer::bulk(key), entries]);
         }
@@ -203,7 +205,7 @@ pub(in crate::protocol::command) fn xread(desk: &mut Desk<'_>, it: &Asked<'_>) -
     }
     let answer = match () {
         () if found.is_empty() => Answer::NilArray,
-        () if desk.context.is_resp3 => Answer::Map(found.into_iter().flatten().collect()),
+        () if cx.context.is_resp3 => Answer::Map(found.into_iter().flatten().collect()),
         () => Answer::Array(found.into_iter().map(|pair| Answer::Array(pair.into())).collect()),
     };
     let Some(timeout) = options.block else { return Ok(answer) };
@@ -211,5 +213,5 @@ pub(in crate::protocol::command) fn xread(desk: &mut Desk<'_>, it: &Asked<'_>) -
         Position::After(id) => Some((at + count, id.to_string())),
         _ => None,
     });
-    Ok(block_on_nil(desk, answer, Blocked { timeout, resolved: resolved.collect() }))
+    Ok(block_on_nil(cx, answer, Blocked { timeout, resolved: resolved.collect() }))
 }

@@ -1,4 +1,4 @@
-//! The door's thread: all connections in one loop, turn after turn.
+//! The listener's thread: all connections in one loop, turn after turn.
 //!
 //! A turn looks at what has happened to the sockets, reads from those that have something, executes all
 //! of that in one batch, and sends all replies. So the requests of many clients enter the shard
@@ -10,7 +10,7 @@
 //! a client that never stops sending does not starve the others, and a batch leaves the shard for a
 //! moment after many commands or a long time.
 //!
-//! Nothing here waits but the poll, and the door as a whole for a sync that many clients wait for: what
+//! Nothing here waits but the poll, and the listener as a whole for a sync that many clients wait for: what
 //! they write meanwhile would have to wait for the next one in any case, and gathers. A connection whose
 //! replies wait is left alone until a [`Completion`] comes for it: replies that wait for the journal stand
 //! in one line by their place in it, those that the shard gives later are found by their token.
@@ -52,7 +52,7 @@ const WRITE_PATIENCE: Duration = Duration::from_secs(60);
 /// How long a connection that is closed after an error is read from.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// How long a closing door waits for replies that are under way.
+/// How long a closing listener waits for replies that are under way.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
 
 /// How long a client that waits for peers may have closed its side before it is forgotten: it may only
@@ -63,13 +63,13 @@ const WAIT_LOOK: Duration = Duration::from_secs(1);
 /// so and not nothing: many round trips of a LAN.
 const LAST_LOOK: Duration = Duration::from_millis(100);
 
-/// How long the door rests while the disk is too far behind.
+/// How long the listener rests while the disk is too far behind.
 const CROWDED_PAUSE: Duration = Duration::from_millis(5);
 
-/// How many connections have to wait for a sync for the door to wait as well.
+/// How many connections have to wait for a sync for the listener to wait as well.
 const REST_FROM: usize = 8;
 
-/// How long the door waits for a sync: who only reads is not held up by a slow disk.
+/// How long the listener waits for a sync: who only reads is not held up by a slow disk.
 const REST_MAX: Duration = Duration::from_millis(1);
 
 /// How many connections one turn serves: more would not make a batch cheaper, and each has a buffer of
@@ -80,8 +80,8 @@ const SERVED_MAX: usize = 64;
 const LISTENER: Source = Source(usize::MAX - 1);
 pub(super) const COMPLETIONS: Source = Source(usize::MAX - 2);
 
-/// What the door's thread owns, and leaves at its [post](post::Post) while it sleeps.
-pub(super) struct Porter {
+/// What the listener's thread owns, and leaves at its [post](post::Post) while it sleeps.
+pub(super) struct EventLoop {
     shared: Arc<Shared>,
     registry: Registry,
     listener: Option<TcpListener>,
@@ -107,22 +107,22 @@ pub(super) struct Porter {
     /// Buffers for replies, the last used on top.
     outputs: Vec<Vec<u8>>,
     taken: Vec<Completion>,
-    /// By when a closing door is closed.
+    /// By when a closing listener is closed.
     closing: Option<Instant>,
     /// Kept, so that syncs are told.
     _journaled: Arc<Journaled>,
     failover: Option<JoinHandle<()>>,
 }
 
-/// How the door's thread waits between two turns.
+/// How the listener's thread waits between two turns.
 struct Sleep {
     timeout: Option<Duration>,
     /// Whether the disk is so far behind that nobody is served afterwards.
     crowded: bool,
 }
 
-impl Porter {
-    /// A door that listens already.
+impl EventLoop {
+    /// A listener that listens already.
     pub(super) fn new(
         shared: Arc<Shared>,
         registry: Registry,
@@ -155,7 +155,7 @@ impl Porter {
         })
     }
 
-    /// Does what is to be done after a sleep; whether the door is still open.
+    /// Does what is to be done after a sleep; whether the listener is still open.
     fn turn(&mut self, events: &Events, crowded: bool) -> bool {
         if self.look_at_completions() {
             return false;
@@ -193,7 +193,7 @@ impl Porter {
 
     // --- what has happened ----------------------------------------------------------------------
 
-    /// Takes what has come to pass elsewhere; whether the door is to be closed at once.
+    /// Takes what has come to pass elsewhere; whether the listener is to be closed at once.
     fn look_at_completions(&mut self) -> bool {
         let mut taken = std::mem::take(&mut self.taken);
         let synced = self.shared.completions.take(&mut taken);
@@ -481,7 +481,7 @@ impl Porter {
         }
     }
 
-    /// Publishes, to clients at this door, what has changed at this peer.
+    /// Publishes, to clients at this listener, what has changed at this peer.
     fn notify(&mut self, changes: &Changes) {
         let shared = Arc::clone(&self.shared);
         if shared.subscriptions.is_empty() {
@@ -609,7 +609,7 @@ impl Porter {
         self.closing.get_or_insert_with(|| Instant::now() + CLOSE_PATIENCE);
     }
 
-    /// Whether the door is closed: all that was read is answered, or has taken too long.
+    /// Whether the listener is closed: all that was read is answered, or has taken too long.
     fn is_closed(&mut self) -> bool {
         let Some(until) = self.closing else { return false };
         for place in 0..self.connections.len() {
@@ -622,7 +622,7 @@ impl Porter {
     }
 }
 
-impl Drop for Porter {
+impl Drop for EventLoop {
     fn drop(&mut self) {
         if let Some(failover) = self.failover.take() {
             task::spawn(failover.cancel());

@@ -18,9 +18,9 @@ fn two(mode: Mode) -> (Cluster, usize) {
 }
 
 fn with_only_voter(cluster: Cluster) -> (Cluster, usize) {
-    let seats = &cluster.shard(0).strong.ledger().seats;
-    assert_eq!(seats.len(), 1);
-    let voter = seats.values().next().unwrap().0 as usize - 1;
+    let voter_set = &cluster.shard(0).strong.ledger().voter_set;
+    assert_eq!(voter_set.len(), 1);
+    let voter = voter_set.values().next().unwrap().0 as usize - 1;
     (cluster, voter)
 }
 
@@ -97,7 +97,7 @@ fn with_holes_it_waits_for_all_members() {
     }
 }
 
-/// Somebody asks it to begin anew, with writes that the other one has not heard of.
+/// Somebody asks it to begin again, with writes that the other one has not heard of.
 #[test]
 fn the_only_voter_begins_anew() {
     for mode in [Mode::Strong, Mode::Eventual] {
@@ -199,7 +199,7 @@ fn all_members_have_to_be_asked() {
     }
 }
 
-/// A third member is away while the voter fills itself: what only the voter had is made anew all the same,
+/// A third member is away while the voter resyncs: what only the voter had is made again all the same,
 /// since its records are whole, and nothing that others hold becomes an orphan.
 #[test]
 fn a_member_is_away_while_the_voter_fills_itself() {
@@ -225,7 +225,7 @@ fn a_member_is_away_while_the_voter_fills_itself() {
     }
 }
 
-/// Both have holes: they fill themselves from nobody, and what one of them still has is not lost.
+/// Both have holes: they resync from nobody, and what one of them still has is not lost.
 #[test]
 fn both_have_holes() {
     for mode in [Mode::Strong, Mode::Eventual] {
@@ -257,7 +257,7 @@ fn who_has_consented_loses_its_disk() {
     cluster.stop(late);
     cluster.set_cut(other, late, true);
     cluster.disks[voter].clear();
-    // What the members hold does not arrive at the founder.
+    // What the members hold does not arrive at the initiator.
     cluster.network = Box::new(move |_, to, envelope| match &envelope.message {
         Message::Strong(_) | Message::Greet(_) => Passing::Arrives,
         _ if to == voter => Passing::Lost,
@@ -288,7 +288,7 @@ fn set_halves_apart(cluster: &mut Cluster, apart: bool) {
 fn grown() -> (Cluster, usize, usize) {
     let mut cluster = Cluster::of(4, 2, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
-    let voter = cluster.shard(0).strong.ledger().seats.values().next().unwrap().0 as usize - 1;
+    let voter = cluster.shard(0).strong.ledger().voter_set.values().next().unwrap().0 as usize - 1;
     let stale = 1 - voter;
     cluster.converge();
     cluster.stop(stale);
@@ -306,7 +306,7 @@ fn grown() -> (Cluster, usize, usize) {
     (cluster, voter, stale)
 }
 
-/// All that the founder could ask was as much out of date as itself, and others have gone on with more
+/// All that the initiator could ask was as much out of date as itself, and others have gone on with more
 /// voters: these stay apart, and say so. Nothing of what they have acknowledged is lost.
 #[test]
 fn who_knows_of_another_voter_does_not_take_the_new_group_over() {
@@ -326,14 +326,14 @@ fn who_knows_of_another_voter_does_not_take_the_new_group_over() {
     assert!(cluster.events.iter().any(apart));
 }
 
-/// The founder hears of other voters after it has asked: the fences that it has asked for end.
+/// The initiator hears of other voters after it has asked: the fences that it has asked for end.
 #[test]
 fn a_succession_that_is_given_up_ends_the_fences() {
     let (mut cluster, voter, stale) = grown();
     cluster.stop(voter);
     cluster.disks[voter].clear();
     cluster.cut.extend(HALVES);
-    cluster.lose(|_, _, word| matches!(word, Word::Consent { .. }));
+    cluster.lose(|_, _, word| matches!(word, StrongMessage::Consent { .. }));
     cluster.start(voter);
     cluster.start(stale);
     cluster.until("fences", |cluster| {

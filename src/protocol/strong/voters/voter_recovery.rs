@@ -1,33 +1,27 @@
-//! What comes after a group whose only voter has lost what it knew.
+//! Recovers a cluster whose only voter has lost its records.
 //!
-//! With fewer than three members one of them votes. If it comes back without its records, or has to begin
-//! anew, nobody could give it another seat: a majority of the voters is that very one. But it knows that it
-//! was the only one, so no log can go on without it, and it never speaks under its number again. It founds
-//! another group, which *succeeds* the old one.
+//! With fewer than three members, one votes. If it loses its records or resyncs, no majority is left to add it again. But it
+//! knows that no log can continue without it, so it bootstraps a new voter set that *succeeds* the old one.
 //!
-//! 1. Once every active member can be reached it asks them to write nothing more by themselves and to say what
-//!    they hold, as a switch of the mode does. Who knows of other voters, or of a later epoch, says that instead
-//!    of consenting.
-//! 2. Once all have answered it fetches what it lacks. What all hold together is the base.
-//! 3. It begins a later epoch of the same mode under a new charter, which names the groups that it succeeds.
-//!    The others take it over as soon as they hear of it.
+//! 1. Once every active member is reachable, it fences them and asks what they hold, as a mode switch does. A member that
+//!    knows of other voters or a later epoch says so instead of consenting.
+//! 2. It fetches what it lacks. The union is the base.
+//! 3. It begins a later epoch of the same mode, under an initial configuration that names its predecessors. The others adopt it.
 //!
-//! What must stay true:
-//! - all active members have been asked, also those that the others have heard of by then; who cannot be
-//!   reached holds it up until it is retired;
-//! - who knows of another voter does not take the new group over. If all that could be asked were as much out
-//!   of date as the founder, there are two clusters, which stay apart and say so;
-//! - no stamp and no dot of the old group is used again: the epoch of the new log is beyond any that the old
-//!   group can have begun, and its origin follows from the new charter;
-//! - what the voter alone had and has not lost is not lost by this: it is there again when it has filled itself;
-//! - it asks only once it has forgotten durably that it was the voter.
+//! Invariants:
+//! - All active members are asked, including those that the others name. An unreachable one blocks until it is retired.
+//! - A member that knows of another voter does not adopt the new set. If all who were asked are out of date, there are two
+//!   clusters, which stay apart and say so.
+//! - No stamp or dot is reused: the new epoch is beyond any that the old log can have begun, and the log has a new origin.
+//! - Writes that only the voter held, and still holds, survive its resync.
+//! - It asks only after it has durably given up its old voter id.
 //!
-//! What nobody holds any more is lost: one voter survives no failure of its disk.
+//! What nobody holds is lost: a single voter survives no disk failure.
 
 use std::collections::BTreeMap;
 
 use super::Voters;
-use super::founding::fresh_voter;
+use super::bootstrap::fresh_voter;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::NodeId;
@@ -36,22 +30,22 @@ use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::strong::LOOK_INTERVAL;
 use crate::protocol::strong::context::{Answers, Context, Effect, View, join, note_answer};
-use crate::protocol::wire::ledger::{Charter, Ledger, Opened, log_origin};
-use crate::protocol::wire::word::{Proposal, StrongEvent, Word};
+use crate::protocol::wire::ledger::{InitialConfig, Ledger, Opened, log_origin};
+use crate::protocol::wire::strong_message::{Proposal, StrongEvent, StrongMessage};
 
-/// The most groups that a charter names as those before it: a greeting has them all. Who has been away for
+/// The most groups that an initial configuration names as those before it: a handshake has them all. Who has been away for
 /// longer is sent away as a stranger.
 const SUCCEEDED_MAX: usize = 64;
 
 /// A succession that is under way here.
 #[derive(Debug)]
-pub(super) struct Succession {
+pub(super) struct VoterRecovery {
     proposal: Proposal,
     answers: Answers,
     asked: Option<Time>,
 }
 
-impl Succession {
+impl VoterRecovery {
     /// Who has not answered yet.
     fn waits_for(&self) -> Vec<NodeId> {
         let members = self.proposal.members.iter().copied();
@@ -77,8 +71,8 @@ fn begins_at(log: Epoch, mode: Mode) -> Option<Epoch> {
 impl Voters {
     /// For whom a member waits that is bereft.
     pub(super) fn bereft_waits_for(&self, view: View<'_>) -> Vec<NodeId> {
-        match &self.succession {
-            Some(succession) => succession.waits_for(),
+        match &self.voter_recovery {
+            Some(voter_recovery) => voter_recovery.waits_for(),
             None if view.is_bereft() => {
                 let members = view.members_without(&[]);
                 members.into_iter().filter(|node| !view.is_open_to(*node)).collect()
@@ -88,26 +82,26 @@ impl Voters {
     }
 
     /// Goes on with a succession, or begins one.
-    pub(crate) fn look_at_succession(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn poll_voter_recovery(&mut self, cx: &mut Context<'_>) {
         if !cx.view().is_bereft() || cx.roster.is_leaving() {
-            self.succession = None;
+            self.voter_recovery = None;
             self.lacking.clear();
             return;
         }
         let members = cx.view().members_without(&[]);
-        let must_fill = cx.state.is_resyncing() || cx.state.is_doubted() && members.len() > 1;
-        if must_fill || cx.standing.left_out {
-            self.succession = None;
+        let must_resync = cx.state.is_resyncing() || cx.state.is_doubted() && members.len() > 1;
+        if must_resync || cx.standing.left_out {
+            self.voter_recovery = None;
             return self.tell_lacking(cx);
         }
-        if !self.proposes_to(cx.view(), &members) && !self.propose_succession(cx, members) {
+        if !self.proposes_to(cx.view(), &members) && !self.propose_voter_recovery(cx, members) {
             return self.tell_lacking(cx);
         }
-        let Some(succession) = &mut self.succession else { return };
-        let is_due = succession.asked.is_none_or(|at| cx.now.since(at) >= LOOK_INTERVAL);
-        let have_all_answered = succession.waits_for().is_empty();
+        let Some(voter_recovery) = &mut self.voter_recovery else { return };
+        let is_due = voter_recovery.asked.is_none_or(|at| cx.now.since(at) >= LOOK_INTERVAL);
+        let have_all_answered = voter_recovery.waits_for().is_empty();
         if have_all_answered {
-            let (base, lamport) = join(&succession.answers);
+            let (base, lamport) = join(&voter_recovery.answers);
             if cx.state.has_all(&base) {
                 return self.succeed(cx, lamport);
             }
@@ -115,13 +109,13 @@ impl Voters {
         if !is_due {
             return;
         }
-        succession.asked = Some(cx.now);
+        voter_recovery.asked = Some(cx.now);
         // Also those that have answered: one may have lost since what it held then.
-        let proposal = succession.proposal.clone();
+        let proposal = voter_recovery.proposal.clone();
         let own = cx.state.config().node;
         for node in proposal.members.iter().filter(|node| **node != own) {
             // Durably: who is asked must not hear of the old voter again.
-            cx.then(Effect::SayDurably(*node, Word::Succeed(proposal.clone())));
+            cx.then(Effect::SayDurably(*node, StrongMessage::Succeed(proposal.clone())));
         }
         if have_all_answered {
             cx.then(Effect::Fetch(proposal.members));
@@ -142,23 +136,23 @@ impl Voters {
     /// Whether the succession that is under way is what these members should be asked for.
     fn proposes_to(&self, view: View<'_>, members: &[NodeId]) -> bool {
         let ledger = &view.standing.ledger;
-        self.succession.as_ref().is_some_and(|succession| {
-            let Proposal { after, members: asked, .. } = &succession.proposal;
+        self.voter_recovery.as_ref().is_some_and(|voter_recovery| {
+            let Proposal { after, members: asked, .. } = &voter_recovery.proposal;
             *after == (ledger.epoch, ledger.slot) && asked == members
         })
     }
 
     /// Begins a succession, if all members can be reached: who is asked makes no more writes until it has
     /// ended. Says whether it did.
-    fn propose_succession(&mut self, cx: &mut Context<'_>, members: Vec<NodeId>) -> bool {
-        self.succession = None;
+    fn propose_voter_recovery(&mut self, cx: &mut Context<'_>, members: Vec<NodeId>) -> bool {
+        self.voter_recovery = None;
         let ledger = &cx.standing.ledger;
         let (after, mode) = ((ledger.epoch, ledger.slot), ledger.mode());
         let epoch = log_after(ledger.epoch).and_then(|log| begins_at(log, mode));
-        let (Some(charter), Some(epoch)) = (&cx.standing.charter, epoch) else {
+        let (Some(initial_config), Some(epoch)) = (&cx.standing.initial_config, epoch) else {
             return false;
         };
-        let group = charter.id;
+        let group = initial_config.id;
         if !members.iter().all(|node| cx.view().is_open_to(*node)) {
             return false;
         }
@@ -169,13 +163,14 @@ impl Voters {
         let proposal = Proposal { number: cx.state.rng().u64(..), group, after, epoch, members };
         let answers =
             [(cx.state.config().node, (VersionVector::default(), cx.state.lamport()))].into();
-        self.succession = Some(Succession { proposal, answers, asked: None });
+        self.voter_recovery = Some(VoterRecovery { proposal, answers, asked: None });
         true
     }
 
     /// Begins the new group: all active members write nothing by themselves, and what they hold is here.
     fn succeed(&mut self, cx: &mut Context<'_>, lamport: Lamport) {
-        let Some(Succession { proposal: Proposal { epoch, .. }, .. }) = self.succession.take()
+        let Some(VoterRecovery { proposal: Proposal { epoch, .. }, .. }) =
+            self.voter_recovery.take()
         else {
             return;
         };
@@ -192,7 +187,9 @@ impl Voters {
         held: VersionVector,
         lamport: Lamport,
     ) -> bool {
-        let Some(Succession { proposal, answers, .. }) = &mut self.succession else { return false };
+        let Some(VoterRecovery { proposal, answers, .. }) = &mut self.voter_recovery else {
+            return false;
+        };
         let was_asked = proposal.number == number && proposal.members.contains(&peer);
         if was_asked {
             note_answer(answers, peer, held, lamport);
@@ -205,11 +202,11 @@ impl Voters {
 /// what this node holds.
 fn begin_log_alone(cx: &mut Context<'_>, log: Epoch, epoch: Epoch) {
     let old = std::mem::take(&mut cx.standing.ledger);
-    let before = cx.standing.charter.take();
+    let before = cx.standing.initial_config.take();
     let wanted = before.as_ref().map_or(old.wanted, |before| before.wanted);
     let mut id = [0; 16];
     cx.state.rng().fill(&mut id);
-    let voter = fresh_voter(cx, &old.seats);
+    let voter = fresh_voter(cx, &old.voter_set);
     let voters: BTreeMap<_, _> = [(voter, cx.state.config().node)].into();
     let mut succeeds = before.map_or_else(Vec::new, |it| [it.succeeds, vec![it.id]].concat());
     succeeds.drain(..succeeds.len().saturating_sub(SUCCEEDED_MAX));
@@ -220,14 +217,14 @@ fn begin_log_alone(cx: &mut Context<'_>, log: Epoch, epoch: Epoch) {
     standing.ledger = Ledger {
         epoch,
         opened: Some(opened),
-        seats: voters.clone(),
+        voter_set: voters.clone(),
         wanted: old.wanted,
         wall: old.wall,
         replaced: old.replaced,
         ..Ledger::default()
     };
-    standing.charter = Some(Charter { id, voters, wanted, succeeds });
-    (standing.voter, standing.seated, standing.following) = (Some(voter), true, true);
+    standing.initial_config = Some(InitialConfig { id, voters, wanted, succeeds });
+    (standing.voter, standing.is_confirmed, standing.following) = (Some(voter), true, true);
     standing.guests.clear();
     cx.record_standing();
     cx.output.append.urgent = true;
@@ -237,7 +234,7 @@ fn begin_log_alone(cx: &mut Context<'_>, log: Epoch, epoch: Epoch) {
 }
 
 /// A member that was the only voter asks for consent.
-pub(crate) fn receive_succeed(cx: &mut Context<'_>, peer: NodeId, proposal: Proposal) {
+pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposal: Proposal) {
     let standing = &*cx.standing;
     let ledger = &standing.ledger;
     let takes_part = |node: NodeId| proposal.members.contains(&node);
@@ -245,13 +242,13 @@ pub(crate) fn receive_succeed(cx: &mut Context<'_>, peer: NodeId, proposal: Prop
     if !takes_part(cx.state.config().node) || !takes_part(peer) || cannot_tell {
         return;
     }
-    let is_ours = standing.charter.as_ref().is_some_and(|ours| ours.id == proposal.group);
+    let is_ours = standing.initial_config.as_ref().is_some_and(|ours| ours.id == proposal.group);
     let knows_more = (ledger.epoch, ledger.slot) > proposal.after
-        || !ledger.seats.values().all(|node| *node == peer);
+        || !ledger.voter_set.values().all(|node| *node == peer);
     // It has just been seated, and may hold what was decided with its consent.
     let votes = cx.log.group().is_some_and(|it| it.members().contains(&it.voter()));
     if !is_ours || knows_more || votes || proposal.epoch <= ledger.epoch {
-        return cx.then(Effect::AskGreeting(peer));
+        return cx.then(Effect::RequestHandshake(peer));
     }
     if standing.voter.is_some() {
         cx.forget_voter(StrongEvent::Unseated);
@@ -259,16 +256,20 @@ pub(crate) fn receive_succeed(cx: &mut Context<'_>, peer: NodeId, proposal: Prop
     cx.be_fenced(proposal.epoch, &proposal.members);
     let (number, held, lamport) =
         (proposal.number, Digest(cx.state.vector().clone()), cx.state.lamport());
-    cx.then(Effect::SayDurably(peer, Word::Consent { number, held, lamport }));
+    cx.then(Effect::SayDurably(peer, StrongMessage::Consent { number, held, lamport }));
 }
 
-/// Whether a group that comes after this member's own may be taken over: its founder was the only voter
+/// Whether a group that comes after this member's own may be taken over: its initiator was the only voter
 /// by all that is known here, so nobody can have gone on without it.
-pub(super) fn is_succeeded_by(view: View<'_>, charter: &Charter, epoch: Epoch) -> bool {
-    let ours = &view.standing.charter;
-    let founder = charter.voters.values().next();
-    ours.as_ref().is_some_and(|ours| charter.succeeds.contains(&ours.id))
-        && view.standing.ledger.seats.values().all(|node| Some(node) == founder)
+pub(super) fn is_succeeded_by(
+    view: View<'_>,
+    initial_config: &InitialConfig,
+    epoch: Epoch,
+) -> bool {
+    let ours = &view.standing.initial_config;
+    let initial_member = initial_config.voters.values().next();
+    ours.as_ref().is_some_and(|ours| initial_config.succeeds.contains(&ours.id))
+        && view.standing.ledger.voter_set.values().all(|node| Some(node) == initial_member)
         && epoch > view.state.epoch()
 }
 
@@ -276,8 +277,8 @@ pub(super) fn is_succeeded_by(view: View<'_>, charter: &Charter, epoch: Epoch) -
 pub(super) fn lift_fence(cx: &mut Context<'_>, theirs: &Ledger) {
     let standing = &mut *cx.standing;
     let next = standing.ledger.epoch.0.saturating_add(1);
-    let founders: Vec<_> = standing.ledger.seats.values().copied().collect();
-    if standing.fenced.0 > next && !theirs.seats.values().all(|node| founders.contains(node)) {
+    let founders: Vec<_> = standing.ledger.voter_set.values().copied().collect();
+    if standing.fenced.0 > next && !theirs.voter_set.values().all(|node| founders.contains(node)) {
         standing.fenced = Epoch(0);
         standing.fenced_with.clear();
     }

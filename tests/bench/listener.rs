@@ -1,6 +1,6 @@
 //! Three nodes against Redis with two replicas, by redis-benchmark, turn by turn in one run.
 //!
-//! `cargo bench --bench door -- [name=value ...]` prints for each case the ratio of requests per second,
+//! `cargo bench --bench listener -- [name=value ...]` prints for each case the ratio of requests per second,
 //! ours to Redis', as median and range over the runs, and with `paced=yes` the p99 of both when `rate` requests
 //! a second come at an even pace, usually about half of what Redis can take. Needs redis-server and redis-benchmark; all listens on free
 //! ports of the loopback interface and writes below the system's folder for temporary files. For people;

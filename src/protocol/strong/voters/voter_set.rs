@@ -1,28 +1,27 @@
-//! Who votes: voters that come, go, and come back without their records.
+//! Adds, replaces and removes voters.
 //!
-//! A change is two steps. An entry of the log tells where the new voter sits, so that every voter can
-//! send to it; then the log itself is asked to take it in. One change at a time, so that no majority of
-//! the old voters and of the new ones could fail to meet.
+//! A change has two steps. A log entry names the new voter's node, so that every voter can send to it. Then the consensus
+//! library is reconfigured. One change runs at a time, so the old and new majorities intersect.
 //!
-//! A voter whose records are gone, or older than what others have heard from it, could contradict what
-//! it has said. It never speaks under its number again, but asks for a seat under a new one.
+//! A voter whose records are lost or rolled back could contradict itself. It never uses its voter id again, and asks to be
+//! added under a new one.
 //!
-//! There should be as many voters as was asked for, an odd number of them, as far as there are members.
-//! Where no number was asked for, the set also shrinks to three when the others stay away.
+//! The set grows to the requested number, which is odd, as far as there are members. Without a requested number it also
+//! shrinks to three when the others stay away.
 
 use std::time::Duration;
 
 use super::Voters;
-use super::founding::fresh_voter;
+use super::bootstrap::fresh_voter;
+use super::handshake::votes_alone;
 use super::replacement::needs_quorum;
-use super::telling::votes_alone;
 use crate::protocol::model::config::VOTERS_DEFAULT;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::context::{Context, Effect, View};
 use crate::protocol::strong::group::Group;
 use crate::protocol::wire::ledger::{Entry, Phase, Voter};
-use crate::protocol::wire::word::{StrongEvent, Word};
+use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
 /// How often a member asks for a seat.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
@@ -51,28 +50,28 @@ impl Voters {
             return false;
         }
         if !view.votes(view.state.config().node) {
-            let is_changing = !self.voting.iter().eq(ledger.seats.keys());
-            return has_free_seat(view)
-                || ledger.seats.values().any(|node| !view.gossip.is_linked(view.state, *node))
+            let is_changing = !self.voting.iter().eq(ledger.voter_set.keys());
+            return has_vacancy(view)
+                || ledger.voter_set.values().any(|node| !view.gossip.is_linked(view.state, *node))
                 || is_changing;
         }
         view.log.is_behind(view.standing)
             || !view.log.hears_what_it_puts(view.standing)
-            || !votes_alone(view).iter().eq(ledger.seats.keys())
+            || !votes_alone(view).iter().eq(ledger.voter_set.keys())
     }
 
     /// The seat of a voter that this member has not reached for long.
-    fn seat_of_away(&self, view: View<'_>, now: Time) -> Option<Voter> {
+    fn voter_of_absent(&self, view: View<'_>, now: Time) -> Option<Voter> {
         let away = |node: &NodeId| {
             let since = self.away.get(node);
             since.is_some_and(|since| now.since(*since) >= REPLACED_AFTER)
         };
-        let mut seats = view.standing.ledger.seats.iter();
-        seats.find(|(_, node)| away(node)).map(|(voter, _)| *voter)
+        let mut voter_set = view.standing.ledger.voter_set.iter();
+        voter_set.find(|(_, node)| away(node)).map(|(voter, _)| *voter)
     }
 
     /// The seat of an absent voter that the set can do without, so that it tolerates a failure again.
-    fn seat_to_shed(&self, view: View<'_>, now: Time) -> Option<Voter> {
+    fn voter_to_remove(&self, view: View<'_>, now: Time) -> Option<Voter> {
         let ledger = &view.standing.ledger;
         let is_automatic = view.launched().is_some_and(|it| it.initial_voters.is_some())
             && ledger.wanted as usize == VOTERS_DEFAULT
@@ -84,8 +83,12 @@ impl Voters {
             |node: &NodeId| view.votes(*node) || view.gossip.is_linked(view.state, *node);
         let staying = || candidates(view).filter(|it| may_stay(it) && !stays_away(it)).count();
         let shrinks =
-            is_automatic && ledger.seats.len() > SHRUNK_VOTERS && staying() <= SHRUNK_VOTERS;
-        ledger.seats.iter().find(|(_, node)| shrinks && stays_away(node)).map(|(voter, _)| *voter)
+            is_automatic && ledger.voter_set.len() > SHRUNK_VOTERS && staying() <= SHRUNK_VOTERS;
+        ledger
+            .voter_set
+            .iter()
+            .find(|(_, node)| shrinks && stays_away(node))
+            .map(|(voter, _)| *voter)
     }
 
     /// Whether this voter is needed to complete a change of the voters: until the others have applied it, they
@@ -93,61 +96,63 @@ impl Voters {
     pub(crate) fn is_changing_voters(&self, view: View<'_>, now: Time) -> bool {
         let ledger = &view.standing.ledger;
         let Some(group) = view.log.group() else { return false };
-        let has_former = |voters: &[Voter]| voters.iter().any(|it| !ledger.seats.contains_key(it));
+        let has_former =
+            |voters: &[Voter]| voters.iter().any(|it| !ledger.voter_set.contains_key(it));
         let lags = |(voter, node): (&Voter, &NodeId)| {
             view.gossip.peers().live(*node).is_some()
                 && view.log.heard(*voter).is_some_and(|it| it.1 < group.since(ledger.slot))
         };
         view.votes(view.state.config().node)
             && view.has_quorum()
-            && (self.seat_to_shed(view, now).is_some()
+            && (self.voter_to_remove(view, now).is_some()
                 || group.orders(ledger.slot).any(has_former)
-                || ledger.seats.iter().any(lags))
+                || ledger.voter_set.iter().any(lags))
     }
 
     /// Takes note of the voters that cannot be reached.
     fn see_who_is_away(&mut self, cx: &mut Context<'_>) {
         let others =
-            cx.standing.ledger.seats.values().filter(|node| **node != cx.state.config().node);
+            cx.standing.ledger.voter_set.values().filter(|node| **node != cx.state.config().node);
         let away = others.filter(|node| cx.gossip.peers().live(**node).is_none());
         let since = |node: &NodeId| self.away.get(node).copied().unwrap_or(cx.now);
         self.away = away.map(|node| (*node, since(node))).collect();
     }
 
     /// Asks for a seat, if there should be one; and sees to changes that are under way.
-    pub(crate) fn look_at_seats(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn poll_voter_set(&mut self, cx: &mut Context<'_>) {
         if !cx.standing.has_group() || cx.state.is_resyncing() || cx.view().is_bereft() {
             return;
         }
         self.replace_lost_group(cx);
         self.see_who_is_away(cx);
         let is_recent = |at: Option<Time>, pause| at.is_some_and(|at| cx.now.since(at) < pause);
-        if is_recent(self.asked_seat, ASK_INTERVAL) || is_recent(self.unseated, HANDOVER) {
+        if is_recent(self.asked_to_vote, ASK_INTERVAL) || is_recent(self.removed_at, HANDOVER) {
             return;
         }
-        self.asked_seat = Some(cx.now);
-        self.see_to_seats(cx);
+        self.asked_to_vote = Some(cx.now);
+        self.manage_voters(cx);
         if cx.roster.is_leaving() || cx.roster.abstaining.contains(&cx.state.config().node) {
             return;
         }
         let ledger = &cx.standing.ledger;
-        let own = ledger.seat_of(cx.state.config().node);
+        let own = ledger.voter_of(cx.state.config().node);
         let voter = cx.standing.voter;
         if own.is_some() && own == voter {
             return;
         }
-        let may_replace =
-            || seat_of_gone(cx.view()).or_else(|| self.seat_of_away(cx.view(), cx.now)).is_some();
-        let room = has_free_seat(cx.view()) || may_replace();
+        let may_replace = || {
+            voter_of_gone(cx.view()).or_else(|| self.voter_of_absent(cx.view(), cx.now)).is_some()
+        };
+        let room = has_vacancy(cx.view()) || may_replace();
         if own.is_none() && !room {
             // Somebody else was seated: without a seat the log tells it nothing.
             match cx.log.group().map(Group::is_needed) {
                 Some(false) => cx.forget_voter(StrongEvent::Unseated),
                 // A handshake says whether the others still need its records.
                 Some(true) => {
-                    let mut linked: Vec<_> = ledger.seats.values().copied().collect();
+                    let mut linked: Vec<_> = ledger.voter_set.values().copied().collect();
                     linked.retain(|it| cx.gossip.peers().live(*it).is_some());
-                    linked.into_iter().for_each(|voter| cx.then(Effect::AskGreeting(voter)));
+                    linked.into_iter().for_each(|voter| cx.then(Effect::RequestHandshake(voter)));
                 }
                 None => {}
             }
@@ -156,7 +161,7 @@ impl Voters {
         let voter = match voter {
             Some(voter) => voter,
             None => {
-                let taken = ledger.seats.clone();
+                let taken = ledger.voter_set.clone();
                 let voter = fresh_voter(cx, &taken);
                 cx.standing.voter = Some(voter);
                 cx.standing.following = false;
@@ -164,19 +169,19 @@ impl Voters {
                 voter
             }
         };
-        let seats = cx.standing.ledger.seats.values().copied();
-        let others: Vec<_> = seats
+        let voter_set = cx.standing.ledger.voter_set.values().copied();
+        let others: Vec<_> = voter_set
             .filter(|node| {
                 *node != cx.state.config().node && cx.gossip.peers().live(*node).is_some()
             })
             .collect();
         if let Some(node) = cx.state.rng().choice(others) {
-            cx.then(Effect::SayDurably(node, Word::Seat { voter }));
+            cx.then(Effect::SayDurably(node, StrongMessage::Seat { voter }));
         }
     }
 
     /// Has the log take in the voters of the ledger, and gives up seats that are too many.
-    fn see_to_seats(&self, cx: &mut Context<'_>) {
+    fn manage_voters(&self, cx: &mut Context<'_>) {
         if !cx.log.follows(cx.standing) || cx.standing.ledger.phase != Phase::Settled {
             return;
         }
@@ -184,73 +189,73 @@ impl Voters {
         let Some(mut members) = cx.log.group().map(Group::members) else {
             return;
         };
-        if !sees_to_seats(cx.view(), &members) {
+        if !manages_voters(cx.view(), &members) {
             return;
         }
-        let seats: Vec<Voter> = ledger.seats.keys().copied().collect();
-        let is_left_even =
-            seats.len() > voters_among(cx.view(), seats.len()).max(2) && !has_free_seat(cx.view());
-        let shed = self.seat_to_shed(cx.view(), cx.now);
+        let voter_set: Vec<Voter> = ledger.voter_set.keys().copied().collect();
+        let is_left_even = voter_set.len() > voters_among(cx.view(), voter_set.len()).max(2)
+            && !has_vacancy(cx.view());
+        let shed = self.voter_to_remove(cx.view(), cx.now);
         let too_many =
-            ledger.seats.len() > voters_wanted(cx.view()) || is_left_even || shed.is_some();
-        let gone = seat_of_gone(cx.view()).or(shed);
+            ledger.voter_set.len() > voters_wanted(cx.view()) || is_left_even || shed.is_some();
+        let gone = voter_of_gone(cx.view()).or(shed);
         let can_decide = cx.view().has_quorum();
         // Without whoever is taken in nothing may be decided any more: it has to be there, under this number, and to
         // know of its seat.
         let knows = |voter: &Voter| {
             let heard = cx.log.heard(*voter);
-            heard.is_some_and(|(_, applied)| applied >= self.seated_at)
+            heard.is_some_and(|(_, applied)| applied >= self.reconfigured_at)
         };
-        let mut joining = ledger.seats.iter().filter(|(voter, _)| !members.contains(voter));
+        let mut joining = ledger.voter_set.iter().filter(|(voter, _)| !members.contains(voter));
         let absent = joining.find(|(voter, _)| !knows(voter)).map(|(voter, node)| (*voter, *node));
         members.sort_unstable();
         if let Some((voter, node)) = absent {
             if cx.gossip.peers().live(node).is_none() {
-                propose_seats(cx, vec![(voter, None)]);
+                propose_voters(cx, vec![(voter, None)]);
             }
-        } else if members != seats {
+        } else if members != voter_set {
             // If a change is under way it is tried again. Those who vote then must be able to decide something.
             if can_decide {
                 // The first becomes the primary, which drives the next change.
                 let is_down = |voter: &Voter| {
-                    let node = ledger.seats.get(voter);
+                    let node = ledger.voter_set.get(voter);
                     node.is_none_or(|node| !cx.gossip.is_linked(cx.state, *node))
                 };
-                let mut order = seats;
+                let mut order = voter_set;
                 order.sort_by_key(is_down);
-                cx.log.seat(cx.now, &order);
+                cx.log.voter_id(cx.now, &order);
             }
         } else if too_many
             && can_decide
-            && let Some(voter) = gone.or_else(|| seat_too_many(cx.view()))
+            && let Some(voter) = gone.or_else(|| surplus_voter(cx.view()))
         {
-            propose_seats(cx, vec![(voter, None)]);
+            propose_voters(cx, vec![(voter, None)]);
         }
     }
 
-    pub(crate) fn receive_seat(&self, cx: &mut Context<'_>, peer: NodeId, voter: Voter) {
+    pub(crate) fn receive_candidate(&self, cx: &mut Context<'_>, peer: NodeId, voter: Voter) {
         let ledger = &cx.standing.ledger;
-        if ledger.seats.get(&voter) == Some(&peer) {
+        if ledger.voter_set.get(&voter) == Some(&peer) {
             // It has not heard of it.
-            return cx.then(Effect::Greet(peer));
+            return cx.then(Effect::Handshake(peer));
         }
         if !cx.log.follows(cx.standing)
             || ledger.phase != Phase::Settled
-            || ledger.seats.contains_key(&voter)
+            || ledger.voter_set.contains_key(&voter)
         {
             return;
         }
         let Some(group) = cx.log.group() else { return };
         let mut members = group.members();
         members.sort_unstable();
-        if !members.iter().eq(ledger.seats.keys()) {
+        if !members.iter().eq(ledger.voter_set.keys()) {
             // A change is under way. If it is to seat this peer under a number that it has given up, it is taken back;
             // and if those who are to vote could decide nothing, whose vote still counts keeps it.
-            let given_up = ledger.seat_of(peer).filter(|voter| !members.contains(voter));
+            let given_up = ledger.voter_of(peer).filter(|voter| !members.contains(voter));
             if let Some(voter) = given_up {
-                propose_seats(cx, vec![(voter, None)]);
+                propose_voters(cx, vec![(voter, None)]);
             } else if members.contains(&voter) && !cx.view().has_quorum() {
-                propose_seats(cx, vec![(voter, Some(peer))]);
+                propose_voters(cx, vec![(voter, Some(peer))]);
             }
             return;
         }
@@ -259,22 +264,22 @@ impl Voters {
             return;
         }
         // One judges who is away, and gives away free seats: where a link is missing others would give them to and fro.
-        let sees_to_seats = sees_to_seats(cx.view(), &members);
-        let away = self.seat_of_away(cx.view(), cx.now).filter(|_| sees_to_seats);
-        let old = ledger.seat_of(peer).or_else(|| seat_of_gone(cx.view())).or(away);
+        let manages_voters = manages_voters(cx.view(), &members);
+        let away = self.voter_of_absent(cx.view(), cx.now).filter(|_| manages_voters);
+        let old = ledger.voter_of(peer).or_else(|| voter_of_gone(cx.view())).or(away);
         let is_member = may_vote(cx.view(), peer);
-        let room = has_free_seat(cx.view());
-        if !is_member || old.is_none() && !(room && sees_to_seats) {
+        let room = has_vacancy(cx.view());
+        if !is_member || old.is_none() && !(room && manages_voters) {
             return;
         }
         // The only voter keeps its seat until another has one, and gives it up then as one too many.
-        let is_only = ledger.seats.len() == 1;
-        let replaces = old.filter(|_| !is_only && (!room || ledger.seat_of(peer).is_some()));
+        let is_only = ledger.voter_set.len() == 1;
+        let replaces = old.filter(|_| !is_only && (!room || ledger.voter_of(peer).is_some()));
         let leaves = replaces.map(|voter| (voter, None));
-        propose_seats(cx, leaves.into_iter().chain([(voter, Some(peer))]).collect());
+        propose_voters(cx, leaves.into_iter().chain([(voter, Some(peer))]).collect());
     }
 
-    pub(crate) fn apply_seats(
+    pub(crate) fn apply_voter_changes(
         &mut self,
         cx: &mut Context<'_>,
         changes: &[(Voter, Option<NodeId>)],
@@ -282,21 +287,22 @@ impl Voters {
     ) {
         let standing = &mut *cx.standing;
         // While a switch is under way the majority that drains is that of before.
-        if standing.ledger.phase != Phase::Settled || after != standing.ledger.seatings {
+        if standing.ledger.phase != Phase::Settled || after != standing.ledger.reconfigurations {
             return;
         }
-        let changed = changes.iter().filter(|(voter, node)| standing.seat(*voter, *node)).count();
+        let changed =
+            changes.iter().filter(|(voter, node)| standing.voter_id(*voter, *node)).count();
         if changed == 0 {
             return;
         }
-        standing.ledger.seatings += 1;
-        cx.standing.see_own_seat();
+        standing.ledger.reconfigurations += 1;
+        cx.standing.confirm_own_vote();
         // Whose seat another one takes at once is gone, or has forgotten what it had put to the log.
         let is_given_up = changes.iter().all(|(_, node)| node.is_none());
-        self.unseated = is_given_up.then_some(cx.now);
-        self.seated_at = cx.standing.ledger.slot;
+        self.removed_at = is_given_up.then_some(cx.now);
+        self.reconfigured_at = cx.standing.ledger.slot;
         cx.log.note_changed();
-        self.asked_seat = None;
+        self.asked_to_vote = None;
         cx.log.poll_now(cx.now);
         cx.then(Effect::TellLedger);
     }
@@ -310,7 +316,7 @@ impl Voters {
         }
         ledger.wanted = wanted;
         cx.log.note_changed();
-        self.asked_seat = None;
+        self.asked_to_vote = None;
         cx.then(Effect::TellLedger);
     }
 }
@@ -337,14 +343,14 @@ fn voters_possible(view: View<'_>) -> usize {
 }
 
 /// Whether the voter set should grow.
-pub(super) fn has_free_seat(view: View<'_>) -> bool {
-    view.standing.ledger.seats.len() < voters_possible(view)
+pub(super) fn has_vacancy(view: View<'_>) -> bool {
+    view.standing.ledger.voter_set.len() < voters_possible(view)
 }
 
 /// Whether this member is linked with a majority of the voters in its ledger.
 pub(crate) fn links_most_voters(view: View<'_>) -> bool {
     let ledger = &view.standing.ledger;
-    ledger.seats.values().filter(|node| view.gossip.is_linked(view.state, **node)).count()
+    ledger.voter_set.values().filter(|node| view.gossip.is_linked(view.state, **node)).count()
         >= ledger.majority()
 }
 
@@ -354,51 +360,51 @@ fn voters_among(view: View<'_>, members: usize) -> usize {
 }
 
 /// The seats of members that have gone for good.
-fn seats_of_gone(view: View<'_>) -> impl Iterator<Item = (Voter, NodeId)> {
+fn voters_of_gone(view: View<'_>) -> impl Iterator<Item = (Voter, NodeId)> {
     let gone = move |node: &NodeId| {
         view.roster.member(*node).is_some() && view.roster.active(*node).is_none()
     };
-    let seats = view.standing.ledger.seats.iter().map(|(voter, node)| (*voter, *node));
-    seats.filter(move |(_, node)| gone(node))
+    let voter_set = view.standing.ledger.voter_set.iter().map(|(voter, node)| (*voter, *node));
+    voter_set.filter(move |(_, node)| gone(node))
 }
 
 /// A seat to give away: that of a member that has gone, or else of one that abstains.
-fn seat_of_gone(view: View<'_>) -> Option<Voter> {
+fn voter_of_gone(view: View<'_>) -> Option<Voter> {
     let abstaining =
-        || view.roster.abstaining.iter().find_map(|it| view.standing.ledger.seat_of(*it));
-    seats_of_gone(view).next().map(|(voter, _)| voter).or_else(abstaining)
+        || view.roster.abstaining.iter().find_map(|it| view.standing.ledger.voter_of(*it));
+    voters_of_gone(view).next().map(|(voter, _)| voter).or_else(abstaining)
 }
 
 /// The members that have gone for good and whose votes the log counts on all the same, as too few voters are up to
 /// give their seats up.
 pub(crate) fn votes_of_gone(view: View<'_>) -> Vec<NodeId> {
-    let gone = seats_of_gone(view).filter(|_| needs_quorum(view) && !view.has_quorum());
+    let gone = voters_of_gone(view).filter(|_| needs_quorum(view) && !view.has_quorum());
     gone.map(|(_, node)| node).collect()
 }
 
 /// Whether strong mode has fewer voters among its members than it could have.
 pub(crate) fn is_short_of_voters(view: View<'_>) -> bool {
-    let seats = view.standing.ledger.seats.len() - seats_of_gone(view).count();
+    let voter_set = view.standing.ledger.voter_set.len() - voters_of_gone(view).count();
     let slot = view.standing.ledger.slot;
     let orders = view.log.group().into_iter().flat_map(|group| group.orders(slot));
     view.standing.has_log()
-        && orders.map(<[_]>::len).fold(seats, usize::min) < voters_possible(view)
+        && orders.map(<[_]>::len).fold(voter_set, usize::min) < voters_possible(view)
 }
 
-/// Whether two members vote, or are about to: see `seat_too_many`.
+/// Whether two members vote, or are about to: see `surplus_voter`.
 pub(crate) fn has_two_voters(view: View<'_>) -> bool {
     let ledger = &view.standing.ledger;
-    ledger.seats.len() > 1 && ledger.wanted > 1 && view.roster.actives().count() == 2
+    ledger.voter_set.len() > 1 && ledger.wanted > 1 && view.roster.actives().count() == 2
 }
 
 /// Whether this voter is the one that sees to the seats: the first that is up and that the log has taken in, who
 /// leaves only if there is nobody else. If two take themselves for it, the log takes what comes first.
-fn sees_to_seats(view: View<'_>, members: &[Voter]) -> bool {
+fn manages_voters(view: View<'_>, members: &[Voter]) -> bool {
     // Whoever the log has not taken in may not be able to: it may have come back without that number.
     let is_up =
         |node: NodeId| node == view.state.config().node || view.gossip.peers().live(node).is_some();
-    let seats = view.standing.ledger.seats.iter();
-    let able = seats.filter(|(voter, node)| members.contains(voter) && is_up(**node));
+    let voter_set = view.standing.ledger.voter_set.iter();
+    let able = voter_set.filter(|(voter, node)| members.contains(voter) && is_up(**node));
     let stays = |(_, node): &(&Voter, &NodeId)| may_vote(view, **node);
     let first = able.clone().find(stays).or_else(|| able.clone().next());
     first.map(|(_, node)| *node) == Some(view.state.config().node)
@@ -411,13 +417,13 @@ pub(crate) fn claim_primary(cx: &mut Context<'_>) -> bool {
     let Some(own) = cx.standing.voter.filter(|own| members.contains(own)) else { return false };
     members.sort_unstable();
     let ledger = &cx.standing.ledger;
-    let is_settled = ledger.phase == Phase::Settled && members.iter().eq(ledger.seats.keys());
+    let is_settled = ledger.phase == Phase::Settled && members.iter().eq(ledger.voter_set.keys());
     let is_fit = cx.log.hears_what_it_puts(cx.standing) && !cx.log.is_behind(cx.standing);
     if !is_settled || !is_fit || !cx.view().has_quorum() {
         return false;
     }
     members.sort_by_key(|voter| *voter != own);
-    cx.log.seat(cx.now, &members);
+    cx.log.voter_id(cx.now, &members);
     cx.log.poll_now(cx.now);
     true
 }
@@ -431,8 +437,8 @@ pub(crate) fn has_vote(view: View<'_>) -> bool {
 
 /// The other voters that are away, if without this one too few would be up to decide anything.
 pub(crate) fn voters_missed(view: View<'_>) -> Vec<NodeId> {
-    let seats = &view.standing.ledger.seats;
-    let others = seats.values().copied().filter(|node| *node != view.state.config().node);
+    let voter_set = &view.standing.ledger.voter_set;
+    let others = voter_set.values().copied().filter(|node| *node != view.state.config().node);
     let (up, away): (Vec<_>, Vec<_>) =
         others.partition(|node| view.gossip.peers().live(*node).is_some());
     let suffices = away.is_empty() || up.len() > away.len();
@@ -440,25 +446,25 @@ pub(crate) fn voters_missed(view: View<'_>) -> Vec<NodeId> {
 }
 
 /// Puts changes of seats to the log, which count only if no others come before them.
-fn propose_seats(cx: &mut Context<'_>, changes: Vec<(Voter, Option<NodeId>)>) {
-    let after = cx.standing.ledger.seatings;
+fn propose_voters(cx: &mut Context<'_>, changes: Vec<(Voter, Option<NodeId>)>) {
+    let after = cx.standing.ledger.reconfigurations;
     cx.log.propose_entry(cx.now, &Entry::Seats { changes, after });
 }
 
 /// A seat beyond an odd number of them: it makes writes slower and nothing safer. One of somebody who
 /// cannot be reached, else the last one; this member's own only if there is no other. Two are left as they are
 /// unless there should be one, since the other one is a copy.
-fn seat_too_many(view: View<'_>) -> Option<Voter> {
+fn surplus_voter(view: View<'_>) -> Option<Voter> {
     let ledger = &view.standing.ledger;
-    let seats = &ledger.seats;
-    if seats.len() < 3 && ledger.wanted > 1 {
+    let voter_set = &ledger.voter_set;
+    if voter_set.len() < 3 && ledger.wanted > 1 {
         return None;
     }
-    let mut others = seats.iter().filter(|(voter, node)| {
+    let mut others = voter_set.iter().filter(|(voter, node)| {
         **node != view.state.config().node && Some(**voter) != view.log.primary()
     });
     let is_down = |(_, node): &(&Voter, &NodeId)| view.gossip.peers().live(**node).is_none();
     let last = others.clone().next_back();
     let other = others.find(is_down).or(last).map(|(voter, _)| *voter);
-    other.or_else(|| ledger.seat_of(view.state.config().node))
+    other.or_else(|| ledger.voter_of(view.state.config().node))
 }

@@ -1,4 +1,4 @@
-//! Thrift: a primary that is busy asks no more voters than it needs, and tells decisions to those who wait for them.
+//! A primary that is busy asks no more voters than it needs, and tells decisions to those who wait for them.
 //!
 //! The log's library asks all voters to record each slot, and tells each decision to all at once. Among three that is
 //! six packets and three syncs, of which a write waits for two each. So while one slot follows right upon the other:
@@ -18,7 +18,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::Word;
+use super::StrongMessage;
 use super::group::Purpose;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
@@ -46,7 +46,7 @@ const AWAITED_TIME: Duration = Duration::from_millis(100);
 
 /// What a primary holds back, and what it judges that by.
 #[derive(Debug, Default)]
-pub(super) struct Thrift {
+pub(super) struct Batching {
     /// The slot that is under way, and when it began.
     slot: Option<(u64, Time)>,
     /// When the one before was decided.
@@ -66,9 +66,9 @@ struct Backup {
     /// Until when somebody is taken to wait for it to apply what is decided.
     awaited_until: Time,
     /// The request for the slot that is under way, and when it is due.
-    request: Option<(Time, Word)>,
+    request: Option<(Time, StrongMessage)>,
     /// The same of decisions.
-    decisions: Vec<(Time, Word)>,
+    decisions: Vec<(Time, StrongMessage)>,
 }
 
 impl Backup {
@@ -86,13 +86,13 @@ impl Backup {
         now < self.awaited_until
     }
 
-    fn has_room(&self, decision: &Word) -> bool {
-        let held: usize = self.decisions.iter().map(|(_, word)| word.bytes()).sum();
+    fn has_room(&self, decision: &StrongMessage) -> bool {
+        let held: usize = self.decisions.iter().map(|(_, message)| message.bytes()).sum();
         held + decision.bytes() <= HELD_BYTES_MAX
     }
 }
 
-impl Thrift {
+impl Batching {
     /// Takes note of a message of the log that has come.
     pub(super) fn hear(&mut self, now: Time, from: NodeId, purpose: Purpose) {
         match purpose {
@@ -125,9 +125,12 @@ impl Thrift {
     }
 
     /// Takes the decisions that were held back for a member.
-    pub(super) fn take_decisions(&mut self, to: NodeId) -> impl Iterator<Item = Word> + use<> {
+    pub(super) fn take_decisions(
+        &mut self,
+        to: NodeId,
+    ) -> impl Iterator<Item = StrongMessage> + use<> {
         let held = self.backups.get_mut(&to).map(|backup| std::mem::take(&mut backup.decisions));
-        held.into_iter().flatten().map(|(_, word)| word)
+        held.into_iter().flatten().map(|(_, message)| message)
     }
 
     /// When something has been held back for long enough.
@@ -144,18 +147,18 @@ impl Thrift {
         now: Time,
         to: NodeId,
         slot: u64,
-        word: Word,
-    ) -> [Option<Word>; 2] {
+        message: StrongMessage,
+    ) -> [Option<StrongMessage>; 2] {
         if !self.is_under_way(slot) {
             self.begin(now, slot);
         }
         let may_hold = self.is_thrifty(now, slot) && !slot.is_multiple_of(PROBE_SLOTS);
         let backup = self.backups.entry(to).or_default();
         if may_hold && !backup.is_needed(slot) {
-            backup.request = Some((now + HELD_MAX, word));
+            backup.request = Some((now + HELD_MAX, message));
             return [None, None];
         }
-        [Some(word), backup.decisions.pop().map(|(_, decision)| decision)]
+        [Some(message), backup.decisions.pop().map(|(_, decision)| decision)]
     }
 
     /// Takes a decision, and hands it back if it is to be sent now.
@@ -164,14 +167,14 @@ impl Thrift {
         now: Time,
         to: NodeId,
         slot: u64,
-        word: Word,
-    ) -> Option<Word> {
+        message: StrongMessage,
+    ) -> Option<StrongMessage> {
         let may_hold = self.is_thrifty(now, slot);
-        let Some(backup) = self.backups.get_mut(&to) else { return Some(word) };
-        if !may_hold || backup.misses_decisions(now) || !backup.has_room(&word) {
-            return Some(word);
+        let Some(backup) = self.backups.get_mut(&to) else { return Some(message) };
+        if !may_hold || backup.misses_decisions(now) || !backup.has_room(&message) {
+            return Some(message);
         }
-        backup.decisions.push((now + HELD_MAX, word));
+        backup.decisions.push((now + HELD_MAX, message));
         None
     }
 
@@ -185,13 +188,13 @@ impl Thrift {
     }
 
     /// Takes the requests that are due, and all decisions for whom anything is due or somebody waits.
-    pub(super) fn release(&mut self, now: Time) -> Vec<(NodeId, Word)> {
+    pub(super) fn release(&mut self, now: Time) -> Vec<(NodeId, StrongMessage)> {
         let mut released = Vec::new();
         for (to, backup) in &mut self.backups {
             if backup.deadline().is_some_and(|due| due <= now || backup.misses_decisions(now)) {
                 let request = backup.request.take_if(|(due, _)| *due <= now);
                 let words = backup.decisions.drain(..).chain(request);
-                released.extend(words.map(|(_, word)| (*to, word)));
+                released.extend(words.map(|(_, message)| (*to, message)));
             }
         }
         released

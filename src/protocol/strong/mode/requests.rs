@@ -1,8 +1,7 @@
-//! Wishes for a switch of the mode: who may have one, and what becomes of it.
+//! Switch requests: taking them, forwarding them and answering them.
 //!
-//! Anybody may wish, at any member. One that does not follow the log passes the wish to a voter, which
-//! looks whether a switch can be begun and has the log prepare it (`switch`). Wishes that come meanwhile
-//! join it if they want the very same, and are told otherwise.
+//! Any member takes a request. One that does not follow the log forwards it to a voter, which checks whether a switch can
+//! begin and has the log prepare it (`switch`). A later request joins it if it is identical, and is refused otherwise.
 
 use std::time::Duration;
 
@@ -17,26 +16,26 @@ use crate::protocol::strong::voters::{Voters, is_growing, is_replaceable};
 use crate::protocol::wire::boundary::Reply;
 use crate::protocol::wire::ledger::{Entry, Phase};
 use crate::protocol::wire::outcome::Token;
+use crate::protocol::wire::strong_message::StrongMessage;
 use crate::protocol::wire::switch::{SwitchOrder, Switched};
-use crate::protocol::wire::word::Word;
 
 /// How long whoever wishes for a switch waits for its end.
-const WISH_PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_PATIENCE: Duration = Duration::from_secs(30);
 
 /// How many round trips that may take on slow links: the first switch also bootstraps the log.
-const WISH_ROUND_TRIPS: u32 = 14;
+const REQUEST_ROUND_TRIPS: u32 = 14;
 
 /// How long a wish waits for members that have just been linked.
-const GREETING_PATIENCE: Duration = Duration::from_secs(3);
+const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(3);
 
 /// How long a switch waits until the voters that replace a lost majority are complete.
 const GROWTH_PATIENCE: Duration = Duration::from_secs(10);
 
-/// How often a wish is passed on anew while voters say that something else is under way: for half a second.
+/// How often a wish is passed on again while voters say that something else is under way: for half a second.
 const REFUSED_MAX: u32 = 10;
 
 /// How many wishes may wait at one member.
-const WISHES_MAX: usize = 64;
+const REQUESTS_MAX: usize = 64;
 
 /// Who wishes for a switch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,7 +48,7 @@ enum Wisher {
 
 /// A request for a switch.
 #[derive(Debug)]
-pub(crate) struct Wish {
+pub(crate) struct SwitchRequest {
     by: Wisher,
     pub(super) order: SwitchOrder,
     deadline: Time,
@@ -76,18 +75,18 @@ enum Claim {
 
 /// The wishes that wait here.
 #[derive(Debug, Default)]
-pub(super) struct Wishes {
-    pub(super) waiting: Vec<Wish>,
+pub(super) struct SwitchRequests {
+    pub(super) waiting: Vec<SwitchRequest>,
 }
 
-impl Wish {
+impl SwitchRequest {
     fn new(by: Wisher, order: SwitchOrder, deadline: Time) -> Self {
         let claim = Claim::default();
         Self { by, order, deadline, passed: None, refused: 0, begun: false, heard: None, claim }
     }
 }
 
-impl Wishes {
+impl SwitchRequests {
     pub(super) fn waits(&self) -> bool {
         !self.waiting.is_empty()
     }
@@ -95,8 +94,8 @@ impl Wishes {
 
 impl Switch {
     /// Wishes for a switch; the answer comes later.
-    pub(crate) fn wish(&mut self, cx: &mut Context<'_>, token: Token, order: &SwitchOrder) {
-        self.add_wish(cx, Wisher::Client(token), order.clone());
+    pub(crate) fn request(&mut self, cx: &mut Context<'_>, token: Token, order: &SwitchOrder) {
+        self.add_request(cx, Wisher::Client(token), order.clone());
     }
 
     pub(crate) fn receive_switch(
@@ -107,24 +106,24 @@ impl Switch {
         order: SwitchOrder,
     ) {
         let by = Wisher::Peer(peer, id);
-        if self.wishes.waiting.iter().all(|wish| wish.by != by) {
-            self.add_wish(cx, by, order);
+        if self.requests.waiting.iter().all(|request| request.by != by) {
+            self.add_request(cx, by, order);
         }
     }
 
-    fn add_wish(&mut self, cx: &mut Context<'_>, by: Wisher, order: SwitchOrder) {
-        if self.wishes.waiting.len() >= WISHES_MAX {
+    fn add_request(&mut self, cx: &mut Context<'_>, by: Wisher, order: SwitchOrder) {
+        if self.requests.waiting.len() >= REQUESTS_MAX {
             return answer_wisher(cx, by, Switched::Underway);
         }
-        let deadline = cx.now + WISH_PATIENCE;
-        self.wishes.waiting.push(Wish::new(by, order, deadline));
+        let deadline = cx.now + REQUEST_PATIENCE;
+        self.requests.waiting.push(SwitchRequest::new(by, order, deadline));
         cx.then(Effect::AdvanceSwitch);
     }
 
     /// Answers all wishes alike.
-    pub(crate) fn answer_wishes(&mut self, cx: &mut Context<'_>, outcome: Switched) {
-        for wish in std::mem::take(&mut self.wishes.waiting) {
-            answer_wisher(cx, wish.by, outcome.clone());
+    pub(crate) fn answer_requests(&mut self, cx: &mut Context<'_>, outcome: Switched) {
+        for request in std::mem::take(&mut self.requests.waiting) {
+            answer_wisher(cx, request.by, outcome.clone());
         }
     }
 
@@ -136,39 +135,43 @@ impl Switch {
         outcome: Switched,
     ) {
         let epoch = cx.standing.ledger.epoch;
-        let waiting = &mut self.wishes.waiting;
-        let Some(at) = waiting.iter().position(|wish| wish.passed == Some((peer, id))) else {
+        let waiting = &mut self.requests.waiting;
+        let Some(at) = waiting.iter().position(|request| request.passed == Some((peer, id))) else {
             return;
         };
-        let wish = waiting.swap_remove(at);
-        if outcome == Switched::Underway && wish.refused < REFUSED_MAX {
-            // It may be that seats change: the next look passes it on anew.
-            return waiting.push(Wish { passed: None, refused: wish.refused + 1, ..wish });
+        let request = waiting.swap_remove(at);
+        if outcome == Switched::Underway && request.refused < REFUSED_MAX {
+            // It may be that seats change: the next look passes it on again.
+            return waiting.push(SwitchRequest {
+                passed: None,
+                refused: request.refused + 1,
+                ..request
+            });
         }
         if outcome.epoch() > Some(epoch) {
             // Whoever hears of it finds it so here.
-            return waiting.push(Wish { heard: Some(outcome), ..wish });
+            return waiting.push(SwitchRequest { heard: Some(outcome), ..request });
         }
-        answer_wisher(cx, wish.by, outcome);
+        answer_wisher(cx, request.by, outcome);
     }
 
     /// An epoch has begun: the wishes that had begun, or were for it, are answered, others are looked at again.
     /// If a switch was given up, these members were in the way.
-    pub(super) fn wishes_end(&mut self, cx: &mut Context<'_>, in_the_way: &[NodeId]) {
+    pub(super) fn requests_end(&mut self, cx: &mut Context<'_>, in_the_way: &[NodeId]) {
         let (epoch, mode) = (cx.standing.ledger.epoch, cx.standing.ledger.mode());
-        let is_over = |wish: &mut Wish| match &wish.heard {
+        let is_over = |request: &mut SwitchRequest| match &request.heard {
             Some(heard) => heard.epoch() <= Some(epoch),
-            None => wish.begun,
+            None => request.begun,
         };
-        let over = self.wishes.waiting.extract_if(.., is_over);
-        for wish in over.collect::<Vec<_>>() {
-            let outcome = wish.heard.unwrap_or(match wish.order.to == mode {
+        let over = self.requests.waiting.extract_if(.., is_over);
+        for request in over.collect::<Vec<_>>() {
+            let outcome = request.heard.unwrap_or(match request.order.to == mode {
                 true => Switched::Done { epoch },
                 false => Switched::Aborted { epoch, nodes: in_the_way.to_vec() },
             });
-            answer_wisher(cx, wish.by, outcome);
+            answer_wisher(cx, request.by, outcome);
         }
-        self.ask_anew();
+        self.ask_again();
     }
 
     /// What a wish comes to for the mode that holds.
@@ -204,51 +207,53 @@ impl Switch {
         &mut self,
         cx: &mut Context<'_>,
         voters: &mut Voters,
-        wish: &mut Wish,
+        request: &mut SwitchRequest,
         reaches_voters: bool,
     ) -> Option<Switched> {
         // Whom it was passed to may be gone with it.
-        wish.passed = wish.passed.filter(|(voter, _)| cx.gossip.peers().live(*voter).is_some());
-        if cx.state.config().hesitates.is_some() && matches!(wish.by, Wisher::Client(_)) {
+        request.passed =
+            request.passed.filter(|(voter, _)| cx.gossip.peers().live(*voter).is_some());
+        if cx.state.config().hesitates.is_some() && matches!(request.by, Wisher::Client(_)) {
             // Another mode may hold than it seems, and others have a log already.
             return None;
         }
-        let is_asked = wish.begun || wish.passed.is_some() || matches!(wish.claim, Claim::Asked(_));
-        let is_asked = is_asked || wish.heard.is_some();
+        let is_asked =
+            request.begun || request.passed.is_some() || matches!(request.claim, Claim::Asked(_));
+        let is_asked = is_asked || request.heard.is_some();
         if is_asked || voters.is_bootstrapping() {
             return None;
         }
         let ledger = &cx.standing.ledger;
-        let (epoch, to) = (ledger.epoch, wish.order.to);
+        let (epoch, to) = (ledger.epoch, request.order.to);
         let settled = ledger.phase == Phase::Settled;
         let differs = |voters: &u32| *voters != ledger.wanted && cx.standing.has_group();
-        let wanted = wish.order.voters.filter(differs);
+        let wanted = request.order.voters.filter(differs);
         let holds = ledger.mode() == to && settled && wanted.is_none();
         let is_claim = holds
             && to == Mode::Strong
             && cx.standing.has_group()
-            && wish.claim != Claim::Confirmed;
+            && request.claim != Claim::Confirmed;
         if holds && !is_claim {
-            return Some(self.keep_mode(cx, voters, &wish.order, reaches_voters));
+            return Some(self.keep_mode(cx, voters, &request.order, reaches_voters));
         }
         if !settled {
-            let refused = wish.order.refused_by(ledger);
-            wish.begun = refused.is_none();
+            let refused = request.order.refused_by(ledger);
+            request.begun = refused.is_none();
             return refused;
         }
-        let members = cx.view().members_without(&wish.order.without);
+        let members = cx.view().members_without(&request.order.without);
         if to != ledger.mode()
             && to == Mode::Strong
-            && let Some(refused) = judge_members(cx.view(), &wish.order, &members)
+            && let Some(refused) = judge_members(cx.view(), &request.order, &members)
         {
-            let patience = GREETING_PATIENCE + cx.gossip.peers().slack.times(3, cx.now);
-            let is_new = cx.now + WISH_PATIENCE < wish.deadline + patience;
-            return if is_new && are_greeting(cx.view(), &refused) { None } else { Some(refused) };
+            let patience = HANDSHAKE_PATIENCE + cx.gossip.peers().slack.times(3, cx.now);
+            let is_new = cx.now + REQUEST_PATIENCE < request.deadline + patience;
+            return if is_new && are_in_hello(cx.view(), &refused) { None } else { Some(refused) };
         }
         let replaces = to != ledger.mode() && is_replaceable(cx.view());
         if !cx.standing.has_group() || replaces {
-            if wish.order.dry_run {
-                let count = wish.order.voters.map_or(cx.state.config().voters, |it| it as usize);
+            if request.order.dry_run {
+                let count = request.order.voters.map_or(cx.state.config().voters, |it| it as usize);
                 let voters =
                     members.iter().copied().take(cx.log.voters_among(count, members.len()));
                 return Some(Switched::Possible { voters: voters.collect(), members });
@@ -256,34 +261,34 @@ impl Switch {
             if replaces {
                 voters.replace_group(cx)
             } else {
-                voters.found(cx, &wish.order)
+                voters.found(cx, &request.order)
             }
             return None;
         }
         if !cx.view().has_quorum() {
             return Some(Switched::NoQuorum);
         }
-        if wish.order.dry_run && !is_claim {
-            let voters = cx.standing.ledger.seats.values().copied();
-            let voters = voters.filter(|node| !wish.order.without.contains(node)).collect();
+        if request.order.dry_run && !is_claim {
+            let voters = cx.standing.ledger.voter_set.values().copied();
+            let voters = voters.filter(|node| !request.order.without.contains(node)).collect();
             return Some(Switched::Possible { members, voters });
         }
         if !cx.log.follows(cx.standing) {
-            if cx.log.group().is_none() && cx.standing.seated {
+            if cx.log.group().is_none() && cx.standing.is_confirmed {
                 // It is about to vote.
                 return None;
             }
-            if matches!(wish.by, Wisher::Peer(..)) {
+            if matches!(request.by, Wisher::Peer(..)) {
                 return Some(Switched::Underway);
             }
-            let seats = cx.standing.ledger.seats.values().copied();
-            let voter = seats
+            let voter_set = cx.standing.ledger.voter_set.values().copied();
+            let voter = voter_set
                 .filter(|node| *node != cx.state.config().node)
                 .find(|it| cx.view().is_open_to(*it));
             let Some(voter) = voter else { return Some(Switched::NoQuorum) };
             let id = cx.state.rng().u64(..);
-            wish.passed = Some((voter, id));
-            cx.say(voter, Word::Switch { id, order: wish.order.clone() });
+            request.passed = Some((voter, id));
+            cx.say(voter, StrongMessage::Switch { id, order: request.order.clone() });
             return None;
         }
         if is_claim {
@@ -291,15 +296,15 @@ impl Switch {
             let number = cx.state.rng().u32(1 << 16..);
             let entry = Entry::Voters { wanted: number, before: number };
             let is_asked = cx.log.propose_entry(cx.now, &entry);
-            wish.claim = if is_asked { Claim::Asked(number) } else { Claim::Unasked };
+            request.claim = if is_asked { Claim::Asked(number) } else { Claim::Unasked };
             return None;
         }
         if let Some(wanted) = wanted {
             let before = cx.standing.ledger.wanted;
-            wish.begun = cx.log.propose_entry(cx.now, &Entry::Voters { wanted, before });
+            request.begun = cx.log.propose_entry(cx.now, &Entry::Voters { wanted, before });
             return None;
         }
-        if is_growing(cx.view()) && cx.now + WISH_PATIENCE < wish.deadline + GROWTH_PATIENCE {
+        if is_growing(cx.view()) && cx.now + REQUEST_PATIENCE < request.deadline + GROWTH_PATIENCE {
             return None;
         }
         let Some(next) = epoch.0.checked_add(1).map(Epoch) else {
@@ -308,61 +313,65 @@ impl Switch {
         let entry = match to {
             Mode::Strong => {
                 let by = cx.standing.voter.unwrap_or_default();
-                let life = |node: &NodeId| {
+                let instance = |node: &NodeId| {
                     let member = cx.roster.member(*node);
                     (*node, member.map_or(0, |member| member.incarnation))
                 };
-                let without = wish.order.without.iter().map(life).collect();
+                let without = request.order.without.iter().map(instance).collect();
                 Entry::Prepare { epoch: next, members, by, without }
             }
             Mode::Eventual => Entry::Relax { epoch: next },
         };
-        wish.begun = cx.log.propose_entry(cx.now, &entry);
+        request.begun = cx.log.propose_entry(cx.now, &entry);
         None
     }
 
     /// Takes the waiting wishes, to consider them one by one.
-    pub(crate) fn take_wishes(&mut self) -> Vec<Wish> {
-        std::mem::take(&mut self.wishes.waiting)
+    pub(crate) fn take_requests(&mut self) -> Vec<SwitchRequest> {
+        std::mem::take(&mut self.requests.waiting)
     }
 
     /// Lets wishes go on waiting, ahead of those that came since they were taken.
-    pub(crate) fn put_back(&mut self, mut wishes: Vec<Wish>) {
-        wishes.append(&mut self.wishes.waiting);
-        self.wishes.waiting = wishes;
+    pub(crate) fn put_back(&mut self, mut requests: Vec<SwitchRequest>) {
+        requests.append(&mut self.requests.waiting);
+        self.requests.waiting = requests;
     }
 
     /// There should be so many voters from now on: the wishes for that go on, and those that asked whether the log
     /// goes on in this mode.
     pub(crate) fn voters_decided(&mut self, wanted: u32) {
-        for wish in &mut self.wishes.waiting {
-            wish.begun &= wish.order.voters != Some(wanted);
-            if wish.claim == Claim::Asked(wanted) {
-                wish.claim = Claim::Confirmed;
+        for request in &mut self.requests.waiting {
+            request.begun &= request.order.voters != Some(wanted);
+            if request.claim == Claim::Asked(wanted) {
+                request.claim = Claim::Confirmed;
             }
         }
     }
 
     /// Wishes for the mode that this member was started for.
-    pub(super) fn wish_to_start(&mut self, now: Time, order: SwitchOrder) {
-        self.wishes.waiting.push(Wish::new(Wisher::Start, order, now + WISH_PATIENCE));
+    pub(super) fn request_start(&mut self, now: Time, order: SwitchOrder) {
+        self.requests.waiting.push(SwitchRequest::new(
+            Wisher::Start,
+            order,
+            now + REQUEST_PATIENCE,
+        ));
     }
 
     /// Somebody has asked to do without strong mode from the start.
     pub(crate) fn forget_start(&mut self) {
-        self.wishes.waiting.retain(|wish| wish.by != Wisher::Start);
+        self.requests.waiting.retain(|request| request.by != Wisher::Start);
     }
 
     /// Has the log asked once more which mode holds.
-    pub(crate) fn ask_anew(&mut self) {
-        self.wishes.waiting.iter_mut().for_each(|wish| wish.claim = Claim::Unasked);
+    pub(crate) fn ask_again(&mut self) {
+        self.requests.waiting.iter_mut().for_each(|request| request.claim = Claim::Unasked);
     }
 }
 
 fn answer_wisher(cx: &mut Context<'_>, by: Wisher, outcome: Switched) {
     match by {
         Wisher::Client(token) => cx.output.reply.push((token, Reply::Switched(outcome))),
-        Wisher::Peer(peer, id) => cx.say(peer, Word::Switched { id, outcome }),
+        Wisher::Peer(peer, id) => cx.say(peer, StrongMessage::Switched { id, outcome }),
         Wisher::Start => {}
     }
 }
@@ -385,7 +394,7 @@ fn judge_members(view: View<'_>, order: &SwitchOrder, members: &[NodeId]) -> Opt
 }
 
 /// Whether all that is in the way are members that are linked and have not greeted yet.
-fn are_greeting(view: View<'_>, refused: &Switched) -> bool {
+fn are_in_hello(view: View<'_>, refused: &Switched) -> bool {
     let Switched::Unreachable { nodes } = refused else { return false };
     nodes.iter().all(|node| view.gossip.peers().live(*node).is_some())
 }
@@ -393,11 +402,14 @@ fn are_greeting(view: View<'_>, refused: &Switched) -> bool {
 /// Answers a wish that has an outcome or has waited too long. Returns one that goes on waiting.
 pub(crate) fn conclude(
     cx: &mut Context<'_>,
-    wish: Wish,
+    request: SwitchRequest,
     outcome: Option<Switched>,
-) -> Option<Wish> {
-    let is_late = wish.deadline + cx.gossip.peers().slack.times(WISH_ROUND_TRIPS, cx.now) <= cx.now;
-    let Some(outcome) = outcome.or(is_late.then_some(Switched::Unknown)) else { return Some(wish) };
-    answer_wisher(cx, wish.by, outcome);
+) -> Option<SwitchRequest> {
+    let is_late =
+        request.deadline + cx.gossip.peers().slack.times(REQUEST_ROUND_TRIPS, cx.now) <= cx.now;
+    let Some(outcome) = outcome.or(is_late.then_some(Switched::Unknown)) else {
+        return Some(request);
+    };
+    answer_wisher(cx, request.by, outcome);
     None
 }

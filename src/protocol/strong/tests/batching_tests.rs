@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use super::*;
+use crate::protocol::strong::batching::{BUSY_SLOTS, HELD_MAX, PROBE_SLOTS};
 use crate::protocol::strong::group::Purpose;
-use crate::protocol::strong::thrift::{BUSY_SLOTS, HELD_MAX, PROBE_SLOTS};
 
 /// How long a message takes.
 const HOP: Duration = Duration::from_micros(100);
@@ -36,7 +36,7 @@ impl Busy {
     fn freeze(&mut self, frozen: Option<usize>) {
         let asked = Rc::clone(&self.asked);
         self.cluster.on_words(move |_, to, word| {
-            if let Word::Core { bytes, .. } = word
+            if let StrongMessage::Core { bytes, .. } = word
                 && let Purpose::Request(_) = Purpose::of(bytes)
             {
                 asked.borrow_mut().push(to);

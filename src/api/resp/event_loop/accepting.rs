@@ -1,4 +1,4 @@
-//! Who is let in at the door, and what the others are told.
+//! Who is let in at the listener, and what the others are told.
 
 use std::io::{ErrorKind, Write};
 use std::net::{Shutdown, SocketAddr};
@@ -8,7 +8,7 @@ use mio::net::TcpStream;
 use mio::{Interest, Token as Source};
 use socket2::{SockRef, TcpKeepalive};
 
-use super::{Connection, Porter, Shared};
+use super::{Connection, EventLoop, Shared};
 use crate::api::resp::config::KEEPALIVE;
 use crate::api::resp::tls::Tls;
 
@@ -28,7 +28,7 @@ const DENIED: &str = "-DENIED Quorumor is running in protected mode because prot
 
 const TOO_MANY: &str = "-ERR max number of clients reached\r\n";
 
-impl Porter {
+impl EventLoop {
     /// Lets in those who stand outside.
     pub(super) fn accept(&mut self) {
         let Some(listener) = self.listener.as_ref().filter(|_| self.knocking) else {

@@ -1,6 +1,6 @@
-//! The door itself: opening, closing cleanly, and what all connections share.
+//! The listener itself: opening, closing cleanly, and what all connections share.
 //!
-//! Everything else is done by the door's own thread, see `porter`. It is a thread rather than a task
+//! Everything else is done by the listener's own thread, see `event_loop`. It is a thread rather than a task
 //! because it has a poll of its own: the executor's costs several system calls per request, for a
 //! timer, for waking and for asking again, and hands every request over through a queue.
 
@@ -18,11 +18,11 @@ use mio::net::TcpListener;
 use super::buffers::Buffers;
 use super::clients::Clients;
 use super::completions::{Completion, Completions};
+use super::event_loop::post::Post;
+use super::event_loop::{COMPLETIONS, EventLoop};
 use super::monitor::Monitors;
 use super::notify::Notify;
 use super::parse::BULK_BYTES_MAX;
-use super::porter::post::Post;
-use super::porter::{COMPLETIONS, Porter};
 use super::pubsub::Subscriptions;
 use super::rate::Rate;
 use super::settings::Settings;
@@ -39,7 +39,10 @@ pub use super::shared::Shared;
 
 pub use super::shared::Counters;
 
-/// Says why a door could not be opened.
+#[deprecated(note = "renamed to `RespListener`")]
+pub use RespListener as Door;
+
+/// Says why a listener could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The address is taken, not ours, or not allowed; the operator's to settle.
@@ -53,14 +56,14 @@ pub enum OpenError {
     },
 }
 
-/// An open door. Dropping it closes it at once; [`Door::close`] closes it cleanly.
-pub struct Door {
+/// An open listener. Dropping it closes it at once; [`RespListener::close`] closes it cleanly.
+pub struct RespListener {
     shared: Arc<Shared>,
-    /// Closes when the door's thread has ended, however it did.
+    /// Closes when the listener's thread has ended, however it did.
     ended: Receiver<()>,
 }
 
-impl Door {
+impl RespListener {
     /// Listens on `address` and serves everybody who connects.
     ///
     /// # Errors
@@ -69,7 +72,7 @@ impl Door {
         Self::open_with_tls(node, address, settings, None)
     }
 
-    /// As [`Door::open`]. With `tls`, clients must use TLS.
+    /// As [`RespListener::open`]. With `tls`, clients must use TLS.
     pub(crate) fn open_with_tls(
         node: Node,
         address: SocketAddr,
@@ -135,13 +138,13 @@ impl Door {
         });
         shared.node.redis().add_listener(Arc::<Shared>::downgrade(&shared));
         let registry = poll.registry().try_clone().map_err(failed)?;
-        let porter = Porter::new(Arc::clone(&shared), registry, listener).map_err(failed)?;
+        let event_loop = EventLoop::new(Arc::clone(&shared), registry, listener).map_err(failed)?;
         let (ending, ended) = channel::bounded(1);
         thread::Builder::new()
             .name("redis-door".to_owned())
             .spawn(move || {
                 let _ending = ending;
-                post.hold(porter, poll);
+                post.hold(event_loop, poll);
             })
             .map_err(failed)?;
         Ok(Self { shared, ended })
@@ -169,7 +172,7 @@ impl Door {
     }
 }
 
-impl Drop for Door {
+impl Drop for RespListener {
     fn drop(&mut self) {
         self.shared.completions.push(Completion::Close { at_once: true });
     }

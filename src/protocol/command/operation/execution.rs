@@ -1,7 +1,7 @@
 //! The execution context of a task: what keys show at its moment, and the cells that it writes.
 //!
 //! Callers use clients' key names; the context maps them into the selected database. A single operation reads the
-//! store and gathers cells. Once [`Desk::stage`] is called, later reads also see earlier writes (`staging`).
+//! store and gathers cells. Once [`Execution::stage`] is called, later reads also see earlier writes (`staging`).
 
 use std::borrow::Cow;
 
@@ -26,7 +26,7 @@ use crate::protocol::store::{Kind, Reader, Shown, Store};
 const BATCH_BYTES_MAX: usize = 256 << 20;
 
 /// See the module's documentation.
-pub(in crate::protocol::command) struct Desk<'a> {
+pub(in crate::protocol::command) struct Execution<'a> {
     pub(in crate::protocol::command) context: Context,
     pub(in crate::protocol::command) effects: Effects,
     /// The work of the scripts so far.
@@ -34,13 +34,13 @@ pub(in crate::protocol::command) struct Desk<'a> {
     reader: &'a Reader,
     store: Option<&'a Store>,
     now: WallTime,
-    dice: Sequence,
+    random: Sequence,
     mode: Mode,
     writer: Writer,
     cells: Cells,
     /// Of their values.
     bytes: usize,
-    /// The last end of a key that is written anew.
+    /// The last end of a key that is written again.
     end: WallTime,
     staging: Option<Staging<'a>>,
     /// Staged cells that do not say yet what their writer had seen, each with `end` as it was then.
@@ -50,17 +50,17 @@ pub(in crate::protocol::command) struct Desk<'a> {
     has_written_reserved: bool,
 }
 
-/// A point that a [`Desk`] can return to.
+/// A point that a [`Execution`] can return to.
 pub(in crate::protocol::command) struct Savepoint {
     length: usize,
-    dice: Sequence,
+    random: Sequence,
     end: WallTime,
     published: usize,
     begun: usize,
     has_written_reserved: bool,
 }
 
-impl<'a> Desk<'a> {
+impl<'a> Execution<'a> {
     pub(in crate::protocol::command) fn new(
         reader: &'a Reader,
         store: Option<&'a Store>,
@@ -75,7 +75,7 @@ impl<'a> Desk<'a> {
             reader,
             store,
             now: moment.wall,
-            dice: Sequence::new(moment.dice),
+            random: Sequence::new(moment.dice),
             mode,
             writer,
             cells: Cells::new(),
@@ -130,7 +130,7 @@ impl<'a> Desk<'a> {
     /// A number below `end`, which is not zero.
     pub(in crate::protocol::command) fn below(&mut self, end: usize) -> usize {
         // As many bits on every machine: all replicas have to throw the same.
-        self.dice.below(end as u64) as usize
+        self.random.below(end as u64) as usize
     }
 
     /// The store, for what goes beyond single keys; only operations that say so may use it.
@@ -156,12 +156,12 @@ impl<'a> Desk<'a> {
         self.staging.get_or_insert_with(|| Staging::new(reader, origin));
     }
 
-    /// Marks the present state of a staged context. Until [`Desk::release`], replaced cells keep their values.
+    /// Marks the present state of a staged context. Until [`Execution::release`], replaced cells keep their values.
     pub(in crate::protocol::command) fn savepoint(&mut self) -> Savepoint {
         Savepoint {
             begun: self.staging.as_mut().map_or(0, |it| it.pin(self.cells.len())),
             length: self.cells.len(),
-            dice: self.dice.clone(),
+            random: self.random.clone(),
             end: self.end,
             published: self.effects.published.len(),
             has_written_reserved: self.has_written_reserved,
@@ -174,8 +174,8 @@ impl<'a> Desk<'a> {
         self.cells.truncate(to.length);
         self.unprepared.retain(|(at, _)| *at < to.length);
         self.effects.published.truncate(to.published);
-        (self.dice, self.end, self.has_written_reserved) =
-            (to.dice.clone(), to.end, to.has_written_reserved);
+        (self.random, self.end, self.has_written_reserved) =
+            (to.random.clone(), to.end, to.has_written_reserved);
         let mut staging = Staging::new(self.reader, self.origin());
         begun.iter().take(to.begun).for_each(|key| staging.begin(key, self.now));
         self.cells.iter().enumerate().for_each(|(at, cell)| drop(staging.add(cell, at, self.now)));
@@ -287,7 +287,7 @@ impl<'a> Desk<'a> {
 
     /// How many keys a scan passes.
     pub(in crate::protocol::command) fn keys_in_all_databases(&mut self) -> usize {
-        Database::all().map(|database| self.within(database, |desk| desk.keys_shown())).sum()
+        Database::all().map(|database| self.within(database, |cx| cx.keys_shown())).sum()
     }
 
     /// Deletes the keys whose stored names `covers` accepts.
@@ -313,7 +313,7 @@ impl<'a> Desk<'a> {
         }
     }
 
-    /// Hands what a key shows to `read`, which must not come back to the desk.
+    /// Hands what a key shows to `read`, which must not come back to the execution context.
     #[inline]
     pub(in crate::protocol::command) fn look<T>(
         &self,
@@ -323,7 +323,7 @@ impl<'a> Desk<'a> {
         self.look_stored(&self.stored(key), read)
     }
 
-    /// As [`Desk::look`], for an operation on one kind of value: any other kind is refused.
+    /// As [`Execution::look`], for an operation on one kind of value: any other kind is refused.
     pub(in crate::protocol::command) fn look_for<T>(
         &self,
         key: &[u8],
@@ -438,7 +438,7 @@ impl<'a> Desk<'a> {
         }
     }
 
-    /// Makes sure that what is written next begins anew, if the key shows nothing: what has expired
+    /// Makes sure that what is written next begins again, if the key shows nothing: what has expired
     /// must not come back, nor a deadline that is left behind hold for it. In strong mode one replica may
     /// have forgotten what another still has, and all must write the same.
     pub(in crate::protocol::command) fn begin(&mut self, key: &[u8]) {

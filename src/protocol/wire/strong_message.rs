@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::chunk::Chunk;
 use super::compat::Relayed;
-use super::ledger::{Call, Charter, Ledger, Voter};
+use super::ledger::{Call, InitialConfig, Ledger, Voter};
 use super::lineage::Lineage;
 use super::orphan::Orphan;
 use super::switch::{SwitchOrder, Switched};
@@ -23,7 +23,7 @@ use crate::protocol::store::Fingerprint;
 
 /// What members say to each other about the log and the mode.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub enum Word {
+pub enum StrongMessage {
     /// What a voter's log has to say to another's. Lost: it is said again.
     Core {
         /// For which voter.
@@ -72,9 +72,9 @@ pub enum Word {
     /// Asks for consent to a group. Lost: asked again.
     Found {
         /// The group.
-        charter: Charter,
+        charter: InitialConfig,
     },
-    /// Answers `Found`: the group that the sender has consented to. Its founder is told as well if that is not
+    /// Answers `Found`: the group that the sender has consented to. Its initiator is told as well if that is not
     /// the one that was asked for; whoever asks says so again if it is lost.
     Founded {
         /// It.
@@ -181,7 +181,7 @@ pub enum Word {
     },
 }
 
-impl Word {
+impl StrongMessage {
     /// About how many bytes it takes on the wire.
     pub(crate) fn bytes(&self) -> usize {
         let of_vector = |vector: &VersionVector| 16 * vector.len() + 8 * vector.ranges();
@@ -218,7 +218,7 @@ impl Word {
     }
 }
 
-impl fmt::Display for Word {
+impl fmt::Display for StrongMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Voted { vote, .. } => write!(f, "voted on slot {}", vote.slot),
@@ -232,7 +232,7 @@ impl fmt::Display for Word {
             Self::Forwarded { outcomes } => write!(f, "outcomes of {} operations", outcomes.len()),
             Self::Offer { orphans } => write!(f, "{} orphans for the log", orphans.len()),
             Self::Install(_) => f.write_str("a voter's state"),
-            word => write!(f, "{word:?}"),
+            message => write!(f, "{message:?}"),
         }
     }
 }
@@ -326,18 +326,18 @@ pub enum StrongEvent {
     },
 }
 
-/// The payload of [`Word::Voted`].
+/// The payload of [`StrongMessage::Voted`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Vote {
     slot: u64,
     proposal: (Voter, u64, u64),
 }
 
-/// What a greeting says of the group.
+/// What a handshake says of the group.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Knows {
     /// The group that the sender has consented to.
-    pub(crate) charter: Option<Charter>,
+    pub(crate) initial_config: Option<InitialConfig>,
     /// How far it has come, if it has begun.
     pub(crate) ledger: Option<Ledger>,
     /// The number of the last record that the sender has heard of from the receiver, as a voter.

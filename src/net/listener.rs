@@ -1,9 +1,9 @@
 //! Who gets in: accepting connections, exchanging hellos, and deciding which become links.
 //!
-//! Both ends of every connection pass through [`Net::greet`], whoever dialled. The rule for "one link
+//! Both ends of every connection pass through [`Net::handshake`], whoever dialled. The rule for "one link
 //! per pair" is explained in `hello.rs`; here it is carried out under one lock.
 //!
-//! What must stay true: strangers cost little. Attempts at the door are bounded in number, in bytes
+//! What must stay true: strangers cost little. Attempts at the listener are bounded in number, in bytes
 //! and in time; when many wait, a newcomer must first show that its address is real (QUIC retry).
 //! Every refusal is counted and told; the log hears of the same address once a minute.
 
@@ -21,7 +21,7 @@ use super::driver;
 use super::emulation::canonical;
 use super::frame::{FrameReader, STREAM_PUSH};
 use super::hello::{
-    Ending, Farewell, FarewellCode, Greeted, HELLO_BYTES_MAX, Hello, RefusedReason,
+    Ending, Farewell, FarewellCode, HELLO_BYTES_MAX, Hello, PeerHello, RefusedReason,
 };
 use super::identity::node_id_of_certificate;
 use super::link::Link;
@@ -41,15 +41,15 @@ const HANDSHAKES_BEFORE_RETRY: usize = 128;
 const HANDSHAKE_MAX: Duration = Duration::from_secs(15);
 /// What the hellos may take after the handshake; also how long a hello may be on its way,
 /// which the rule for "one link per pair" needs to know.
-const GREETING_MAX: Duration = Duration::from_secs(5);
+const HELLOS_MAX: Duration = Duration::from_secs(5);
 /// How often the log hears about refusals of one address.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Addresses remembered for that; beyond it every refusal is told at debug level only.
 const REFUSAL_LOG_ADDRESSES_MAX: usize = 256;
 
-/// [`GREETING_MAX`] for a link with this round trip.
-pub(super) fn greeting_max(round_trip: Duration) -> Duration {
-    GREETING_MAX + 2 * slack::of(round_trip)
+/// [`HELLOS_MAX`] for a link with this round trip.
+pub(super) fn hellos_max(round_trip: Duration) -> Duration {
+    HELLOS_MAX + 2 * slack::of(round_trip)
 }
 
 /// What became of a connection.
@@ -141,7 +141,7 @@ impl Net {
             Err(error) => return self.ended(address, None, &error),
         };
         match unless(self.pause(HANDSHAKE_MAX), connecting).await {
-            Some(Ok(connection)) => self.greet(connection, false).await,
+            Some(Ok(connection)) => self.handshake(connection, false).await,
             None | Some(Err(ConnectionError::TimedOut)) => {
                 self.refused(address, None, RefusedReason::Silent, "handshake timed out");
                 Met::Refused
@@ -151,10 +151,10 @@ impl Net {
     }
 
     /// Exchanges hellos over a connection whose handshake is done, and makes it a link or closes it.
-    pub(super) async fn greet(&self, connection: Connection, dialled: bool) -> Met {
+    pub(super) async fn handshake(&self, connection: Connection, dialled: bool) -> Met {
         let address = canonical(connection.remote_address());
         let result = future::or(self.exchange_hellos(&connection, dialled), async {
-            self.pause(greeting_max(connection.min_rtt())).await;
+            self.pause(hellos_max(connection.min_rtt())).await;
             Err(Farewell::no_hello().into())
         })
         .await;
@@ -200,41 +200,41 @@ impl Net {
         if speaks_first {
             let (was_empty, hello) = (self.is_empty(), self.hello(self.is_linked(peer)));
             let to_peer = Link::open_push(connection, hello).await?;
-            let greeted = self.read_hello(connection).await?;
+            let peer_hello = self.read_hello(connection).await?;
             if peer == self.node_id() {
                 let words = "a node with our own identity answered";
                 return Err(Farewell::new(FarewellCode::Clone, words).into());
             }
-            let link = self.introduce(connection, peer, &greeted)?;
+            let link = self.introduce(connection, peer, &peer_hello)?;
             self.part_twins(&link).await?;
-            let is_peer_empty = greeted.hello.claim.as_ref().is_some_and(|claim| claim.empty);
+            let is_peer_empty = peer_hello.hello.claim.as_ref().is_some_and(|claim| claim.empty);
             if is_peer_empty && was_empty && !self.is_empty() {
                 // The peer has to see the home that this node took since its hello.
                 let reason = "joined a cluster; reconnecting";
                 connection.close(FarewellCode::Replaced.number(), reason.as_bytes());
                 return Ok(Met::Lost(reason.to_owned()));
             }
-            self.affiliate(peer, &greeted.hello)?;
+            self.affiliate(peer, &peer_hello.hello)?;
             self.admit(&link)?;
-            return Ok(self.start(link, to_peer, greeted));
+            return Ok(self.start(link, to_peer, peer_hello));
         }
-        let greeted = self.read_hello(connection).await?;
+        let peer_hello = self.read_hello(connection).await?;
         if peer == self.node_id() {
-            return Err(self.myself_or_twin(&greeted.hello, connection).into());
+            return Err(self.myself_or_twin(&peer_hello.hello, connection).into());
         }
-        let link = self.introduce(connection, peer, &greeted)?;
+        let link = self.introduce(connection, peer, &peer_hello)?;
         self.part_twins(&link).await?;
-        self.affiliate(peer, &greeted.hello)?;
-        if !self.admit_unless_linked(&link, greeted.hello.linked)? {
+        self.affiliate(peer, &peer_hello.hello)?;
+        if !self.admit_unless_linked(&link, peer_hello.hello.linked)? {
             connection.close(FarewellCode::Duplicate.number(), b"there is a link already");
             return Ok(Met::Known(peer));
         }
         let to_peer = Link::open_push(connection, self.hello(true)).await?;
-        Ok(self.start(link, to_peer, greeted))
+        Ok(self.start(link, to_peer, peer_hello))
     }
 
-    fn start(&self, link: Arc<Link>, to_peer: SendStream, greeted: Greeted) -> Met {
-        let Greeted { stream, reader, hello, .. } = greeted;
+    fn start(&self, link: Arc<Link>, to_peer: SendStream, peer_hello: PeerHello) -> Met {
+        let PeerHello { stream, reader, hello, .. } = peer_hello;
         link.start(self, hello.extra.into(), to_peer, stream, reader);
         self.inner.candidates.lock().withdraw_announcements(link.peer);
         self.inner.unlinked.clear(link.address, Some(link.peer));
@@ -246,18 +246,18 @@ impl Net {
         &self,
         connection: &Connection,
         peer: NodeId,
-        greeted: &Greeted,
+        peer_hello: &PeerHello,
     ) -> Result<Arc<Link>, Farewell> {
         let closing = || Farewell::new(FarewellCode::ShuttingDown, "shutting down");
         let handler = self.handler().ok_or_else(closing)?;
-        Ok(Link::new(self, handler, connection.clone(), peer, greeted))
+        Ok(Link::new(self, handler, connection.clone(), peer, peer_hello))
     }
 
     /// Reads the peer's hello and checks that it fits.
-    async fn read_hello(&self, connection: &Connection) -> Result<Greeted, NoHello> {
-        let greeted = read_hello(connection, self.levels()).await?;
-        greeted.hello.check_fits(self.cluster(), self.name(), self.inner.layout)?;
-        Ok(greeted)
+    async fn read_hello(&self, connection: &Connection) -> Result<PeerHello, NoHello> {
+        let peer_hello = read_hello(connection, self.levels()).await?;
+        peer_hello.hello.check_fits(self.cluster(), self.name(), self.inner.layout)?;
+        Ok(peer_hello)
     }
 
     fn hello(&self, linked: bool) -> Bytes {
@@ -267,7 +267,7 @@ impl Net {
             run: self.inner.run,
             linked,
             extra: self.inner.extra.clone(),
-            age_ms: u64::try_from(self.standing().age.as_millis()).unwrap_or(u64::MAX),
+            age_ms: u64::try_from(self.seniority().age.as_millis()).unwrap_or(u64::MAX),
             level_max: Some(self.levels().max),
             layout: self.inner.layout,
             claim: Some(self.inner.affiliation.lock().claim()),
@@ -338,7 +338,7 @@ impl Net {
 pub(super) async fn read_hello(
     connection: &Connection,
     levels: Levels,
-) -> Result<Greeted, NoHello> {
+) -> Result<PeerHello, NoHello> {
     let malformed = |words: &str| Farewell::new(FarewellCode::Malformed, words);
     let mut stream = connection.accept_uni().await?;
     let mut reader = FrameReader::new(HELLO_BYTES_MAX);
@@ -363,7 +363,7 @@ pub(super) async fn read_hello(
             }
         }
     };
-    Ok(Greeted { stream, reader, hello, level })
+    Ok(PeerHello { stream, reader, hello, level })
 }
 
 /// The node at the other end, by the key in its certificate.
@@ -475,7 +475,7 @@ mod tests {
         (secret, node)
     }
 
-    /// A QUIC client that knows the secret and may do with it as it likes.
+    /// A QUIC client that knows the secret and may do with it likes.
     struct Rogue {
         connection: Connection,
         _endpoint: quinn::Endpoint,
@@ -491,7 +491,7 @@ mod tests {
 
         fn linked(secret: &Secret, node: &Node, then: &[u8]) -> (Self, SendStream) {
             let rogue = async_std::task::block_on(Self::dial(secret, node));
-            let stream = async_std::task::block_on(rogue.greet(then));
+            let stream = async_std::task::block_on(rogue.handshake(then));
             (rogue, stream)
         }
 
@@ -515,7 +515,7 @@ mod tests {
         }
 
         /// Says a proper hello and goes on on the same stream with whatever comes to mind.
-        async fn greet(&self, then: &[u8]) -> SendStream {
+        async fn handshake(&self, then: &[u8]) -> SendStream {
             let hello = Hello {
                 cluster: "test".into(),
                 name: "rogue".into(),
@@ -598,7 +598,7 @@ mod tests {
         let (secret, node) = first_node();
         let rogue = async_std::task::block_on(async {
             let rogue = Rogue::dial(&secret, &node).await;
-            let push = rogue.greet(&[]).await;
+            let push = rogue.handshake(&[]).await;
             let mut stream = rogue.connection.open_uni().await.unwrap();
             stream.write_all(&[77; 20]).await.unwrap();
             (rogue, push)
@@ -616,7 +616,7 @@ mod tests {
         let node = Node::start(&secret, 1, limits);
         let rogue = async_std::task::block_on(async {
             let rogue = Rogue::dial(&secret, &node).await;
-            let mut streams = vec![rogue.greet(&[]).await];
+            let mut streams = vec![rogue.handshake(&[]).await];
             for id in 0..10u8 {
                 // The node may have closed the link before the last of them.
                 let Ok(mut stream) = rogue.connection.open_uni().await else { break };

@@ -1,4 +1,4 @@
-//! What greetings tell of the group and the mode.
+//! What handshakes tell of the group and the mode.
 //!
 //! A member that does not vote, or has been away, learns here in which epoch the cluster is. A voter
 //! that follows the log believes the log only. Two groups cannot become one once both have been in use:
@@ -7,18 +7,18 @@
 use std::collections::BTreeSet;
 
 use super::Voters;
-use super::founding::begin_group;
+use super::bootstrap::begin_group;
 use super::replacement::{Verdict, judge};
-use super::succession::{is_succeeded_by, lift_fence};
+use super::voter_recovery::{is_succeeded_by, lift_fence};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::majority::majority_of;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::state::clock::Clock;
 use crate::protocol::strong::context::{Context, Effect, View};
-use crate::protocol::wire::event::Misdeed;
-use crate::protocol::wire::ledger::{Charter, Ledger, Phase, Voter};
+use crate::protocol::wire::event::ProtocolViolation;
+use crate::protocol::wire::ledger::{InitialConfig, Ledger, Phase, Voter};
 use crate::protocol::wire::lineage::Lineage;
-use crate::protocol::wire::word::{Knows, StrongEvent};
+use crate::protocol::wire::strong_message::{Knows, StrongEvent};
 
 /// After how many slots a change of the voters takes effect in the library.
 const CHANGE_SLOTS: u64 = 64;
@@ -32,53 +32,53 @@ impl Voters {
         epoch: Epoch,
         knows: Knows,
     ) -> bool {
-        let Knows { charter, ledger, heard, primary, votes, .. } = knows;
-        let Some(charter) = charter else { return reach_epoch(cx, epoch) };
+        let Knows { initial_config, ledger, heard, primary, votes, .. } = knows;
+        let Some(initial_config) = initial_config else { return reach_epoch(cx, epoch) };
         recall(cx, heard);
         let Some(theirs) = ledger else { return true };
-        let ours = cx.standing.charter.as_ref().map(|charter| charter.id);
-        if ours == Some(charter.id) && cx.standing.ledger.seat_of(peer).is_some() {
-            cx.log.note_greeted(peer);
+        let ours = cx.standing.initial_config.as_ref().map(|initial_config| initial_config.id);
+        if ours == Some(initial_config.id) && cx.standing.ledger.voter_of(peer).is_some() {
+            cx.log.note_hello(peer);
         }
-        if cx.standing.has_group() && is_succeeded_by(cx.view(), &charter, theirs.epoch) {
+        if cx.standing.has_group() && is_succeeded_by(cx.view(), &initial_config, theirs.epoch) {
             if cx.standing.voter.is_some() {
                 cx.forget_voter(StrongEvent::Unseated);
             }
-            cx.standing.ledger.seats.clear();
+            cx.standing.ledger.voter_set.clear();
         }
-        let is_succeeded = |ours: &Charter| ours.succeeds.contains(&charter.id);
-        if cx.standing.charter.as_ref().is_some_and(is_succeeded) {
-            // It will hear from the greeting that answers.
+        let is_succeeded = |ours: &InitialConfig| ours.succeeds.contains(&initial_config.id);
+        if cx.standing.initial_config.as_ref().is_some_and(is_succeeded) {
+            // It will hear from the handshake that answers.
             return true;
         }
-        if let Some(id) = ours.filter(|id| *id != charter.id && cx.standing.has_group()) {
-            match judge((id, &cx.standing.ledger), (charter.id, &theirs)) {
+        if let Some(id) = ours.filter(|id| *id != initial_config.id && cx.standing.has_group()) {
+            match judge((id, &cx.standing.ledger), (initial_config.id, &theirs)) {
                 Verdict::Part => {
-                    let voters = |ledger: &Ledger| ledger.seats.values().copied().collect();
+                    let voters = |ledger: &Ledger| ledger.voter_set.values().copied().collect();
                     let (ours, theirs) = (voters(&cx.standing.ledger), voters(&theirs));
                     cx.output.tell_strong(StrongEvent::Strangers { peer, ours, theirs });
-                    cx.gossip.quarantine(cx.state, peer, Misdeed::Stranger, cx.output);
+                    cx.gossip.quarantine(cx.state, peer, ProtocolViolation::Stranger, cx.output);
                     return false;
                 }
                 Verdict::Keep => return true,
                 Verdict::Adopt => self.leave_group(cx),
             }
         }
-        if ours != Some(charter.id) {
+        if ours != Some(initial_config.id) {
             // Its own group gives way, or there was none.
-            self.founding = None;
-            cx.standing.charter = Some(charter);
+            self.bootstrap = None;
+            cx.standing.initial_config = Some(initial_config);
             cx.standing.ledger = Ledger { epoch: cx.state.epoch(), ..Ledger::default() };
             cx.record_standing();
         } else if !cx.standing.has_group() {
-            self.founding = None;
-            begin_group(cx, &charter);
+            self.bootstrap = None;
+            begin_group(cx, &initial_config);
         }
         let standing = &*cx.standing;
         let is_removed = |voter: &Voter| {
-            standing.seated
+            standing.is_confirmed
                 && theirs.slot >= standing.ledger.slot
-                && !theirs.seats.contains_key(voter)
+                && !theirs.voter_set.contains_key(voter)
         };
         match standing.voter.filter(is_removed) {
             // The log goes on without this voter, which may never be told so by it.
@@ -103,14 +103,17 @@ impl Voters {
 
 /// What to tell a peer.
 pub(crate) fn knows(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
-    let charter = view.standing.charter.clone();
+    let initial_config = view.standing.initial_config.clone();
     let lineage = view.standing.lineage.clone();
-    if charter.is_none() && lineage == Lineage::default() && view.state.clock() == Clock::Lamport {
+    if initial_config.is_none()
+        && lineage == Lineage::default()
+        && view.state.clock() == Clock::Lamport
+    {
         return None;
     }
     let ledger = &view.standing.ledger;
-    let seat = ledger.seat_of(peer);
-    let heard = seat.and_then(|voter| Some((voter, view.log.heard(voter)?.0)));
+    let voter_id = ledger.voter_of(peer);
+    let heard = voter_id.and_then(|voter| Some((voter, view.log.heard(voter)?.0)));
     let mut ledger = view.standing.has_group().then(|| ledger.clone());
     let standing = view.standing;
     if let Some(ledger) = &mut ledger
@@ -124,7 +127,16 @@ pub(crate) fn knows(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
     let (wall, primary) = (view.state.wall(), view.log.primary());
     let votes = votes_alone(view);
     let lost_vote = view.lost_vote();
-    Some(Box::new(Knows { charter, ledger, heard, wall, primary, votes, lineage, lost_vote }))
+    Some(Box::new(Knows {
+        initial_config,
+        ledger,
+        heard,
+        wall,
+        primary,
+        votes,
+        lineage,
+        lost_vote,
+    }))
 }
 
 /// Who votes from now on, once most of them have applied all slots that others voted on. Until then somebody
@@ -149,7 +161,7 @@ pub(crate) fn votes_alone(view: View<'_>) -> BTreeSet<Voter> {
 /// that has switched.
 pub(crate) fn reach_epoch(cx: &mut Context<'_>, epoch: Epoch) -> bool {
     let is_eventual = epoch.0.is_multiple_of(2);
-    if cx.standing.charter.is_none() && epoch > cx.state.epoch() && is_eventual {
+    if cx.standing.initial_config.is_none() && epoch > cx.state.epoch() && is_eventual {
         cx.state.begin_epoch(epoch);
         cx.standing.ledger.epoch = epoch;
         cx.record_standing();
@@ -161,7 +173,8 @@ pub(crate) fn reach_epoch(cx: &mut Context<'_>, epoch: Epoch) -> bool {
 fn adopt(cx: &mut Context<'_>, theirs: Ledger) {
     let standing = &*cx.standing;
     let ours = &standing.ledger;
-    let further = (theirs.epoch, theirs.slot) > (ours.epoch, ours.slot) || ours.seats.is_empty();
+    let further =
+        (theirs.epoch, theirs.slot) > (ours.epoch, ours.slot) || ours.voter_set.is_empty();
     if !further || standing.voter.is_some() && standing.following {
         return;
     }

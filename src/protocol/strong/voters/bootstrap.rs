@@ -1,0 +1,261 @@
+//! Bootstraps the first voter set, with the consent of every member.
+//!
+//! Two members might each propose one. So a voter set begins only when all active members have durably consented, and a
+//! member consents to one proposal until its initiator cancels it. A refused initiator cancels its own proposal if the
+//! other has the smaller id, so one is left.
+//!
+//! Only the initiator continues a proposal, or one member could cancel what another begins. A member whose earlier consent
+//! is in the way tells that initiator, which continues, repeats the cancellation, or sends a handshake if it has begun.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::Voters;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+use crate::protocol::strong::context::{Context, Effect};
+use crate::protocol::wire::ledger::{InitialConfig, Ledger, VOTERS_MAX, Voter};
+use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
+use crate::protocol::wire::switch::SwitchOrder;
+
+/// How long members may take to consent.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// A group that is about to begin.
+#[derive(Debug)]
+pub(super) struct Bootstrap {
+    initial_config: InitialConfig,
+    waits_for: BTreeSet<NodeId>,
+    deadline: Time,
+}
+
+impl Bootstrap {
+    /// Who has not consented yet.
+    pub(super) fn waits_for(&self) -> Vec<NodeId> {
+        self.waits_for.iter().copied().collect()
+    }
+}
+
+impl Voters {
+    /// Begins to found a group among the active members, but for those that the order leaves out.
+    pub(crate) fn found(&mut self, cx: &mut Context<'_>, order: &SwitchOrder) {
+        if self.bootstrap.is_some() || cx.standing.has_group() || cx.view().is_recovering() {
+            return;
+        }
+        let members: BTreeSet<NodeId> =
+            cx.view().members_without(&order.without).into_iter().collect();
+        let initial_config = match cx.standing.initial_config.clone() {
+            Some(initial_config) => match initiator_of(&initial_config) {
+                Some(node) if node != cx.state.config().node && members.contains(&node) => {
+                    return cx.then(Effect::SayDurably(
+                        node,
+                        StrongMessage::Founded { id: initial_config.id },
+                    ));
+                }
+                // This node's own of an earlier incarnation, or that of somebody who is gone.
+                _ => initial_config,
+            },
+            None => {
+                let wanted =
+                    order.voters.map_or(cx.state.config().voters, |voters| voters as usize);
+                let count = cx.log.voters_among(wanted, members.len());
+                let own = [cx.state.config().node];
+                let others = members.iter().copied().filter(|node| *node != own[0]);
+                let nodes: Vec<_> = own.into_iter().chain(others).take(count).collect();
+                let mut voters = BTreeMap::new();
+                for node in nodes {
+                    voters.insert(fresh_voter(cx, &voters), node);
+                }
+                let id = fresh_group(cx);
+                let wanted = u32::try_from(wanted).unwrap_or(u32::MAX);
+                InitialConfig { id, voters, wanted, succeeds: Vec::new() }
+            }
+        };
+        consent(cx, initial_config.clone());
+        let waits_for =
+            members.into_iter().filter(|node| *node != cx.state.config().node).collect();
+        self.bootstrap = Some(Bootstrap { initial_config, waits_for, deadline: cx.now + PATIENCE });
+        self.poll_bootstrap(cx);
+    }
+
+    /// Asks those who have not consented, and begins when all have.
+    pub(crate) fn poll_bootstrap(&mut self, cx: &mut Context<'_>) {
+        let slack = cx.gossip.peers().slack.times(2, cx.now);
+        let Some(bootstrap) = &self.bootstrap else { return };
+        if bootstrap.waits_for.is_empty() {
+            let initial_config = bootstrap.initial_config.clone();
+            self.bootstrap = None;
+            begin_group(cx, &initial_config);
+            // Whoever wished for a switch gets it now.
+            cx.then(Effect::AdvanceSwitch);
+            cx.then(Effect::HandshakeAll);
+            return;
+        }
+        let initial_config = bootstrap.initial_config.clone();
+        let waits_for: Vec<_> = bootstrap.waits_for.iter().copied().collect();
+        if bootstrap.deadline + slack <= cx.now {
+            self.bootstrap = None;
+            cancel_bootstrap(cx, &initial_config.id);
+            return cx.then(Effect::FailSwitch(waits_for));
+        }
+        for node in waits_for {
+            cx.say(node, StrongMessage::Found { charter: initial_config.clone() });
+        }
+    }
+
+    pub(crate) fn receive_bootstrap(
+        &mut self,
+        cx: &mut Context<'_>,
+        peer: NodeId,
+        initial_config: InitialConfig,
+    ) {
+        let is_sound = !initial_config.voters.is_empty()
+            && initial_config.voters.len() <= VOTERS_MAX
+            && initial_config.voters.values().collect::<BTreeSet<_>>().len()
+                == initial_config.voters.len();
+        if !is_sound || cx.state.is_resyncing() || cx.view().is_recovering() {
+            return;
+        }
+        let wanted = initial_config.id;
+        let ours = cx.standing.initial_config.as_ref().map(|initial_config| initial_config.id);
+        match ours {
+            None => consent(cx, initial_config),
+            Some(id) if id == wanted => {}
+            // The handshake tells which group there is.
+            Some(_) if cx.standing.has_group() => return cx.then(Effect::Handshake(peer)),
+            Some(id) => {
+                if let Some(bootstrap) = &self.bootstrap
+                    && bootstrap.initial_config.id == id
+                    && wanted < id
+                {
+                    self.bootstrap = None;
+                    cancel_bootstrap(cx, &id);
+                    consent(cx, initial_config);
+                }
+            }
+        }
+        let Some(ours) = &cx.standing.initial_config else { return };
+        let id = ours.id;
+        let other = initiator_of(ours).filter(|node| wanted != id && *node != peer);
+        for to in std::iter::once(peer).chain(other) {
+            cx.then(Effect::SayDurably(to, StrongMessage::Founded { id }));
+        }
+    }
+
+    pub(crate) fn receive_bootstrap_consent(
+        &mut self,
+        cx: &mut Context<'_>,
+        peer: NodeId,
+        id: [u8; 16],
+    ) {
+        let stands = cx
+            .standing
+            .initial_config
+            .as_ref()
+            .is_some_and(|initial_config| initial_config.id == id);
+        if is_initial_member(&id, cx.state.config().node) {
+            match (cx.standing.has_group(), stands) {
+                // It has begun, or was taken back, and the peer has not heard of it.
+                (true, true) => return cx.then(Effect::Handshake(peer)),
+                (false, false) => return cx.say(peer, StrongMessage::Unfound { id }),
+                // One of an earlier incarnation.
+                (false, true) => self.found(cx, &SwitchOrder::to(Mode::Strong)),
+                (true, false) => {}
+            }
+        }
+        let Some(bootstrap) = &mut self.bootstrap else { return };
+        if bootstrap.initial_config.id == id {
+            bootstrap.waits_for.remove(&peer);
+            if bootstrap.waits_for.is_empty() {
+                self.poll_bootstrap(cx);
+            }
+        } else if id < bootstrap.initial_config.id {
+            // Whoever wishes for a switch waits for what becomes of the other one.
+            let own = bootstrap.initial_config.id;
+            self.bootstrap = None;
+            cancel_bootstrap(cx, &own);
+        }
+    }
+
+    pub(crate) fn receive_bootstrap_cancel(&mut self, cx: &mut Context<'_>, id: [u8; 16]) {
+        if cx.standing.has_group() || self.bootstrap.is_some() {
+            return;
+        }
+        if cx.standing.initial_config.take_if(|initial_config| initial_config.id == id).is_some() {
+            cx.record_standing();
+        }
+    }
+}
+
+/// A name for a group: half is drawn at random, the other half says who founds it.
+fn fresh_group(cx: &mut Context<'_>) -> [u8; 16] {
+    let mut id = initial_member(cx.state.config().node);
+    cx.state.rng().fill(&mut id[..8]);
+    id
+}
+
+/// A number that no voter has had: drawn at random.
+pub(super) fn fresh_voter(cx: &mut Context<'_>, taken: &BTreeMap<Voter, NodeId>) -> Voter {
+    loop {
+        let voter = Voter(cx.state.rng().u32(1..));
+        if !taken.contains_key(&voter) && !cx.standing.ledger.voter_set.contains_key(&voter) {
+            return voter;
+        }
+    }
+}
+
+fn consent(cx: &mut Context<'_>, initial_config: InitialConfig) {
+    if cx.standing.initial_config.as_ref() == Some(&initial_config) {
+        return;
+    }
+    cx.standing.initial_config = Some(initial_config);
+    cx.record_standing();
+    cx.output.append.urgent = true;
+}
+
+/// The group begins: all have consented.
+pub(super) fn begin_group(cx: &mut Context<'_>, initial_config: &InitialConfig) {
+    let voter_set = initial_config.voters.clone();
+    let voter = voter_set.iter().find(|(_, node)| **node == cx.state.config().node);
+    let voter = voter.map(|(voter, _)| *voter);
+    let standing = &mut *cx.standing;
+    let (epoch, wanted) = (cx.state.epoch(), initial_config.wanted);
+    standing.ledger = Ledger { epoch, voter_set, wanted, ..Ledger::default() };
+    (standing.voter, standing.following) = (voter, voter.is_some());
+    standing.is_confirmed = voter.is_some();
+    cx.record_standing();
+    cx.output.append.urgent = true;
+    cx.output.tell_strong(StrongEvent::Founded);
+}
+
+fn cancel_bootstrap(cx: &mut Context<'_>, id: &[u8; 16]) {
+    if cx.standing.has_group() {
+        return;
+    }
+    let standing = &mut *cx.standing;
+    if standing.initial_config.take_if(|initial_config| initial_config.id == *id).is_some() {
+        cx.record_standing();
+        let peers: Vec<_> = cx.gossip.peers().ids().collect();
+        for peer in peers {
+            cx.say(peer, StrongMessage::Unfound { id: *id });
+        }
+    }
+}
+
+/// The name of a group that this node founds, without what is drawn at random.
+fn initial_member(node: NodeId) -> [u8; 16] {
+    (node.0 & u128::from(u64::MAX)).to_be_bytes()
+}
+
+fn initiator_of(initial_config: &InitialConfig) -> Option<NodeId> {
+    initial_config
+        .voters
+        .values()
+        .copied()
+        .find(|node| is_initial_member(&initial_config.id, *node))
+}
+
+fn is_initial_member(group: &[u8; 16], node: NodeId) -> bool {
+    group[8..] == initial_member(node)[8..]
+}
