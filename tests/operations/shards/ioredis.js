@@ -6,6 +6,23 @@ const { Cluster } = require("ioredis");
 const port = Number(process.argv.at(-1));
 const keys = Array.from({ length: 60 }, (_, number) => `io:${number}`);
 
+/**
+ * Deletes a key once. While a master is down, ioredis asks any node, which forwards the command to that master until it
+ * has noticed the failure. The outcome is then unknown, and the client must read before it repeats the command.
+ * @param {Cluster} client
+ * @param {string} key
+ * @returns {Promise<number>}
+ */
+async function remove(client, key) {
+  try {
+    return await client.del(key);
+  } catch (error) {
+    assert.match(String(error), /UNKNOWN /);
+    assert.equal(await client.get(key), key, "the master was dead before the command");
+    return remove(client, key);
+  }
+}
+
 /** @returns {Promise<void>} */
 async function main() {
   // Up to 50 s of retries while the cluster notices the failure.
@@ -18,8 +35,11 @@ async function main() {
   console.log("written");
   await once(process.stdin, "data");
 
-  assert.deepEqual(await Promise.all(keys.map((key) => client.get(key))), keys);
-  assert.deepEqual(await Promise.all(keys.map((key) => client.del(key))), keys.map(() => 1));
+  const half = keys.length / 2;
+  await Promise.all([
+    ...keys.slice(0, half).map(async (key) => assert.equal(await client.get(key), key)),
+    ...keys.slice(half).map(async (key) => assert.equal(await remove(client, key), 1)),
+  ]);
   client.disconnect();
 }
 
