@@ -37,16 +37,12 @@
 //!
 //! A failed call has changed nothing, unless the error is [`Error::OutcomeUnknown`].
 //!
-//! # Lower layers
+//! [`Db::node`] leads to the [`server`] module, which has status, membership and backups.
 //!
-//! Most programs need only the items at the crate root. The modules are the parts they are built from:
+//! # Cargo features
 //!
-//! - [`server`]: a node, with membership, status and backups. Its `get` and `read` may be stale.
-//! - [`api`]: the Redis and HTTP listeners.
-//! - [`protocol`]: the replication protocol, as a deterministic state machine.
-//! - [`net`], [`storage`]: QUIC links; the journal and snapshots.
-//! - [`sim`], [`lab`]: simulated clusters; experiments and statistics.
-//! - [`cli`]: the command line.
+//! - `cli` (default): the command line, lab, simulator and web pages. A program that embeds a node can turn it off.
+//! - `internal-docs`: also documents the modules that a node is built from. They stay public and compatible.
 
 #![cfg_attr(not(windows), forbid(unsafe_code))]
 // The lower layers have items that only the program uses. The default build finds what nobody uses.
@@ -58,22 +54,29 @@
 // FaceTwit names the public API by the paths that another crate would use.
 extern crate self as quorumor;
 
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod api;
 #[cfg(feature = "cli")]
 mod classroom;
 #[cfg(feature = "cli")]
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod cli;
 mod embed;
 #[cfg(feature = "cli")]
 mod facetwit;
 #[cfg(feature = "cli")]
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod lab;
 mod lock;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod net;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod protocol;
 pub mod server;
 #[cfg(feature = "cli")]
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod sim;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod storage;
 mod system;
 mod text;
