@@ -139,6 +139,27 @@ fn a_function_that_takes_the_shard_counts_as_a_method() {
     assert_eq!(methods("Shard", "fn a(it: &mut Shard) {}\nfn b(it: &mut ShardId) {}"), 1);
 }
 
+/// The lines that assign a field of a `Standing` other than its ledger.
+fn standing_assignments(file: &str, text: &str) -> Vec<String> {
+    let assigns = |line: &&str| {
+        let target = line.split(" = ").next().filter(|it| it.len() < line.len());
+        let target = target.or_else(|| line.split_once(" |= ").map(|(it, _)| it));
+        target.is_some_and(|it| {
+            !it.contains("let ")
+                && it.split("standing.").skip(1).any(|it| !it.starts_with("ledger"))
+        })
+    };
+    let code = without_tests(&code(text));
+    code.lines().filter(assigns).map(|line| format!("{file}: {}", line.trim())).collect()
+}
+
+#[test]
+fn a_standing_changes_by_its_own_methods() {
+    none(judge(&product_files("src/protocol"), standing_assignments));
+    let text = "cx.standing.voter = None;\nstanding.left_out |= a;\nstanding.ledger.slot = 1;";
+    assert_eq!(standing_assignments("", text).len(), 2);
+}
+
 /// What differs between the layouts belongs behind `Router` or `Procedures`.
 #[test]
 fn few_places_ask_for_the_layout() {

@@ -112,8 +112,8 @@ impl Shard {
             let theirs = knows.map(|knows| knows.lineage.clone()).unwrap_or_default();
             self.join_generation(now, Lineage::new(theirs.generation, theirs.merging), output);
             relation = Relation::Same;
-        } else if superseded_by.is_some() && !self.view().is_superseded() {
-            self.strong.standing.lineage.superseded_by = superseded_by;
+        } else if let Some(by) = superseded_by.filter(|_| !self.view().is_superseded()) {
+            self.strong.standing.supersede(by);
             self.state.record_standing(&self.strong.standing, output);
             output.append.urgent = true;
             self.handshake_all(now, output);

@@ -373,7 +373,9 @@ impl Recovery {
         let recovered = Recovered { vector, horizon, lamport, doubted, recording };
         let state = Replicated::recovered(config, store, recovered);
         // 0.3.0 forgot that it was left out when its resync began.
-        standing.left_out |= had_data == Some(true) && holds_what_does_not_count(&state, &standing);
+        if had_data == Some(true) && holds_what_does_not_count(&state, &standing) {
+            standing.leave_out();
+        }
         let is_partial = had_data == Some(false) && state.store().has_data();
         let need = (had_data.is_some() || standing.left_out)
             .then(|| Need::resumed(had_data.is_some(), is_partial));
@@ -381,7 +383,7 @@ impl Recovery {
         let (mut shard, mut output) = (Shard::recovered(state, need, strong), Output::default());
         output.append = append;
         // The first start of a restored directory retires the members of the backed-up cluster.
-        if std::mem::take(&mut shard.strong.standing.lineage.has_old_roster) {
+        if shard.strong.standing.take_old_roster() {
             for node in shard.view().members_without(&[shard.config().node]) {
                 shard.retire(Time::START, node, false, &mut output);
             }

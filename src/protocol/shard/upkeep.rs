@@ -317,7 +317,7 @@ impl Shard {
     /// Resyncs if a switch has gone on without this member's writes, or without its fold.
     pub(crate) fn resync_if_left_out(&mut self, now: Time, output: &mut Output) {
         if !self.strong.standing.left_out && self.view().has_void_fold() {
-            self.strong.standing.left_out = true;
+            self.strong.standing.leave_out();
             self.state.record_standing(&self.strong.standing, output);
         }
         if self.strong.standing.left_out {
@@ -374,7 +374,7 @@ impl Shard {
             output.append.urgent = true;
         }
         self.strong.orphans.keep_all(&mut self.state, orphans, output);
-        if std::mem::take(&mut self.strong.standing.left_out) {
+        if self.strong.standing.rejoin() {
             self.state.record_standing(&self.strong.standing, output);
         }
         output.append.release();

@@ -205,8 +205,7 @@ impl Context<'_> {
     /// Makes no more writes of its own until this epoch has begun.
     pub(crate) fn be_fenced(&mut self, epoch: Epoch, members: &[NodeId]) {
         if self.standing.fenced != epoch || self.standing.fenced_with != members {
-            self.standing.fenced = epoch;
-            self.standing.fenced_with = members.to_vec();
+            self.standing.fence(epoch, members);
             // What it tells of its cells from now on must stay true.
             self.gossip.give_up_repair();
             self.record_standing();

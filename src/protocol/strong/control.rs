@@ -109,7 +109,7 @@ impl Control {
 
     /// Ends a recovery, as the new log exists. The caller records the standing.
     pub(crate) fn end_merging(&mut self, cx: &mut Context<'_>) {
-        if cx.standing.lineage.merging.take().is_some() {
+        if cx.standing.end_merging() {
             // The operator has chosen the mode; `--consistency` does not bootstrap another.
             self.switch.forget_start();
             let number = cx.view().generation();

@@ -292,7 +292,7 @@ impl Generations {
     /// Moves this node to another generation. Every link needs a new handshake.
     pub(crate) fn join(&mut self, cx: &mut Context<'_>, lineage: Lineage) {
         cx.state.notify(Notice::Info(format!("joined generation {}", lineage.generation.number)));
-        cx.standing.lineage = lineage;
+        cx.standing.join_generation(lineage);
         for seen in self.peers.values_mut() {
             seen.held = None;
             if seen.relation == Relation::Same {

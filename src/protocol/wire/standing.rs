@@ -1,4 +1,6 @@
 //! A node's durable state in strong mode: its vote, its fence and its copy of the ledger.
+//!
+//! Only this file changes a [`Standing`], apart from its ledger, which the log's entries change.
 
 use std::collections::BTreeMap;
 
@@ -89,6 +91,89 @@ impl Standing {
     /// Takes note if this member is in its seat.
     pub(crate) fn confirm_own_vote(&mut self) {
         self.is_confirmed |= self.is_voter_in(&self.ledger);
+    }
+
+    /// Consents to a voter set, in place of any earlier one.
+    pub(crate) fn consent(&mut self, initial_config: InitialConfig) {
+        self.initial_config = Some(initial_config);
+    }
+
+    /// Takes back the consent to this voter set, and returns whether there was one.
+    pub(crate) fn withdraw_consent(&mut self, id: [u8; 16]) -> bool {
+        self.initial_config.take_if(|it| it.id == id).is_some()
+    }
+
+    /// Begins a new log, as one of its first voters or as none.
+    pub(crate) fn begin_log(&mut self, voter: Option<Voter>) {
+        (self.voter, self.is_confirmed, self.following) = (voter, voter.is_some(), voter.is_some());
+    }
+
+    /// Forgets the former voters of a log that has ended.
+    pub(crate) fn forget_guests(&mut self) {
+        self.guests.clear();
+    }
+
+    /// Takes the id under which it asks to be added to the voter set.
+    pub(crate) fn become_candidate(&mut self, voter: Voter) {
+        (self.voter, self.following) = (Some(voter), false);
+    }
+
+    /// Takes the log's writes from the log only, from now on.
+    pub(crate) fn follow(&mut self) {
+        self.following = true;
+        self.confirm_own_vote();
+    }
+
+    /// Returns whether it was following.
+    pub(crate) fn stop_following(&mut self) -> bool {
+        std::mem::take(&mut self.following)
+    }
+
+    /// Makes no more writes of its own until `epoch` has begun. `Epoch(0)` lifts the fence.
+    pub(crate) fn fence(&mut self, epoch: Epoch, members: &[NodeId]) {
+        (self.fenced, self.fenced_with) = (epoch, members.to_vec());
+    }
+
+    /// Notes that a switch has gone on without something that is here.
+    pub(crate) fn leave_out(&mut self) {
+        self.left_out = true;
+    }
+
+    /// Returns whether it was left out until this join.
+    pub(crate) fn rejoin(&mut self) -> bool {
+        std::mem::take(&mut self.left_out)
+    }
+
+    pub(crate) fn store_flag(&mut self, flag: StoredFlag) {
+        self.flag = Some(flag);
+    }
+
+    pub(crate) fn join_generation(&mut self, lineage: Lineage) {
+        self.lineage = lineage;
+    }
+
+    /// Begins the generation that it has joined, without a log, and with so many voters wanted.
+    pub(crate) fn begin_generation(&mut self, wanted: u32) -> Epoch {
+        let (epoch, wall) = (self.lineage.generation.epoch, self.ledger.wall);
+        self.ledger = Ledger { epoch, wall, wanted, ..Ledger::default() };
+        (self.initial_config, self.left_out, self.fenced) = (None, false, Epoch(0));
+        self.forget_guests();
+        epoch
+    }
+
+    /// Notes that the cluster was recovered without this node, as generation number `by`.
+    pub(crate) fn supersede(&mut self, by: u32) {
+        self.lineage.superseded_by = Some(by);
+    }
+
+    /// Returns whether a recovery was merging the survivors' data.
+    pub(crate) fn end_merging(&mut self) -> bool {
+        self.lineage.merging.take().is_some()
+    }
+
+    /// Returns whether the roster is still that of a backed-up cluster.
+    pub(crate) fn take_old_roster(&mut self) -> bool {
+        std::mem::take(&mut self.lineage.has_old_roster)
     }
 
     /// The node never speaks again as the voter that it was.

@@ -48,10 +48,7 @@ async fn not_serving(replica: Arc<Replica>) -> Option<String> {
         Readiness::Unready(why) => why,
         Readiness::Undecided => probe_quorum(&replica).await?,
     };
-    Some(match replica.host.layout {
-        Some(_) => format!("shard {}: {why}", replica.id.0),
-        None => why,
-    })
+    Some(if replica.is_placed { format!("shard {}: {why}", replica.id.0) } else { why })
 }
 
 /// Says why a linearizable read at this replica fails.

@@ -17,7 +17,7 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::strong::context::{Context, Effect, View};
-use crate::protocol::wire::ledger::{Ledger, Voter};
+use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::lineage::{Lineage, Merging};
 
 /// How long the coordinator waits for a survivor that does not answer: long enough for a restart.
@@ -137,11 +137,7 @@ impl Generations {
     pub(crate) fn reset_ledger(&mut self, cx: &mut Context<'_>, wanted: u32) {
         self.merging_since = None;
         cx.log.poll_now(cx.now);
-        let standing = &mut *cx.standing;
-        let (epoch, wall) = (standing.lineage.generation.epoch, standing.ledger.wall);
-        standing.ledger = Ledger { epoch, wall, wanted, ..Ledger::default() };
-        (standing.initial_config, standing.left_out, standing.fenced) = (None, false, Epoch(0));
-        standing.guests.clear();
+        let epoch = cx.standing.begin_generation(wanted);
         cx.state.begin_epoch(epoch);
     }
 

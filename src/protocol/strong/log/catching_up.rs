@@ -80,7 +80,7 @@ impl Log {
         standing: &mut Standing,
         output: &mut Output,
     ) {
-        if !std::mem::take(&mut standing.following) {
+        if !standing.stop_following() {
             return;
         }
         self.applier.changed = true;
@@ -195,8 +195,7 @@ impl Log {
 
     /// Follows from now on, from the slot that the ledger names.
     fn follow_again(&mut self, state: &Replicated, standing: &mut Standing, output: &mut Output) {
-        standing.following = true;
-        standing.confirm_own_vote();
+        standing.follow();
         self.catch_up.ready = false;
         state.record_standing(standing, output);
         let slot = standing.ledger.slot;
@@ -355,7 +354,9 @@ impl Log {
             // Deletes that it has collected left no cell.
             let has_forgotten =
                 standing.fenced < opened.epoch && !opened.base.0.covers(state.horizon());
-            standing.left_out |= has_forgotten || holds_what_does_not_count(state, standing);
+            if has_forgotten || holds_what_does_not_count(state, standing) {
+                standing.leave_out();
+            }
         }
         state.begin_epoch(epoch);
         self.catch_up.ready = false;

@@ -340,7 +340,7 @@ fn update_flag(cx: &mut Context<'_>, update: impl FnOnce(&mut StoredFlag)) {
 
 fn record_flag(cx: &mut Context<'_>, stored: StoredFlag) {
     if cx.standing.flag.as_ref() != Some(&stored) {
-        cx.standing.flag = Some(stored);
+        cx.standing.store_flag(stored);
         cx.record_standing();
         cx.output.append.urgent = true;
     }

@@ -182,7 +182,7 @@ impl Voters {
         if cx.standing.has_group() || self.bootstrap.is_some() {
             return;
         }
-        if cx.standing.initial_config.take_if(|initial_config| initial_config.id == id).is_some() {
+        if cx.standing.withdraw_consent(id) {
             cx.record_standing();
         }
     }
@@ -209,7 +209,7 @@ fn consent(cx: &mut Context<'_>, initial_config: InitialConfig) {
     if cx.standing.initial_config.as_ref() == Some(&initial_config) {
         return;
     }
-    cx.standing.initial_config = Some(initial_config);
+    cx.standing.consent(initial_config);
     cx.record_standing();
     cx.output.append.urgent = true;
 }
@@ -222,8 +222,7 @@ pub(super) fn begin_group(cx: &mut Context<'_>, initial_config: &InitialConfig) 
     let standing = &mut *cx.standing;
     let (epoch, wanted) = (cx.state.epoch(), initial_config.wanted);
     standing.ledger = Ledger { epoch, voter_set, wanted, ..Ledger::default() };
-    (standing.voter, standing.following) = (voter, voter.is_some());
-    standing.is_confirmed = voter.is_some();
+    standing.begin_log(voter);
     cx.record_standing();
     cx.output.append.urgent = true;
     cx.output.tell_strong(StrongEvent::Founded);
@@ -234,7 +233,7 @@ fn cancel_bootstrap(cx: &mut Context<'_>, id: &[u8; 16]) {
         return;
     }
     let standing = &mut *cx.standing;
-    if standing.initial_config.take_if(|initial_config| initial_config.id == *id).is_some() {
+    if standing.withdraw_consent(*id) {
         cx.record_standing();
         let peers: Vec<_> = cx.gossip.peers().ids().collect();
         for peer in peers {

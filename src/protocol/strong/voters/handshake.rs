@@ -67,7 +67,7 @@ impl Voters {
         if ours != Some(initial_config.id) {
             // Its own group gives way, or there was none.
             self.bootstrap = None;
-            cx.standing.initial_config = Some(initial_config);
+            cx.standing.consent(initial_config);
             cx.standing.ledger = Ledger { epoch: cx.state.epoch(), ..Ledger::default() };
             cx.record_standing();
         } else if !cx.standing.has_group() {

@@ -69,8 +69,8 @@ impl Voters {
         ledger.replaced.push((old.id, ledger.epoch));
         ledger.replaced.drain(..ledger.replaced.len().saturating_sub(REPLACED_MAX));
         (ledger.voter_set, ledger.slot) = (voters.clone(), 0);
-        standing.initial_config = Some(InitialConfig { id, voters, ..old });
-        (standing.voter, standing.is_confirmed, standing.following) = (Some(voter), true, true);
+        standing.consent(InitialConfig { id, voters, ..old });
+        standing.begin_log(Some(voter));
         cx.record_standing();
         cx.output.append.urgent = true;
         let notice = "most voters are gone: the members that are up choose new ones";
@@ -85,7 +85,7 @@ impl Voters {
         }
         self.reset();
         cx.log.reset();
-        cx.standing.guests.clear();
+        cx.standing.forget_guests();
         cx.log.poll_now(cx.now);
     }
 }

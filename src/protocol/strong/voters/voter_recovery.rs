@@ -202,7 +202,7 @@ impl Voters {
 /// what this node holds.
 fn begin_log_alone(cx: &mut Context<'_>, log: Epoch, epoch: Epoch) {
     let old = std::mem::take(&mut cx.standing.ledger);
-    let before = cx.standing.initial_config.take();
+    let before = cx.standing.initial_config.clone();
     let wanted = before.as_ref().map_or(old.wanted, |before| before.wanted);
     let mut id = [0; 16];
     cx.state.rng().fill(&mut id);
@@ -223,9 +223,9 @@ fn begin_log_alone(cx: &mut Context<'_>, log: Epoch, epoch: Epoch) {
         replaced: old.replaced,
         ..Ledger::default()
     };
-    standing.initial_config = Some(InitialConfig { id, voters, wanted, succeeds });
-    (standing.voter, standing.is_confirmed, standing.following) = (Some(voter), true, true);
-    standing.guests.clear();
+    standing.consent(InitialConfig { id, voters, wanted, succeeds });
+    standing.begin_log(Some(voter));
+    standing.forget_guests();
     cx.record_standing();
     cx.output.append.urgent = true;
     cx.output.tell_strong(StrongEvent::Succeeded { epoch });
@@ -279,8 +279,7 @@ pub(super) fn lift_fence(cx: &mut Context<'_>, theirs: &Ledger) {
     let next = standing.ledger.epoch.0.saturating_add(1);
     let founders: Vec<_> = standing.ledger.voter_set.values().copied().collect();
     if standing.fenced.0 > next && !theirs.voter_set.values().all(|node| founders.contains(node)) {
-        standing.fenced = Epoch(0);
-        standing.fenced_with.clear();
+        standing.fence(Epoch(0), &[]);
     }
 }
 

@@ -163,8 +163,7 @@ impl Voters {
             None => {
                 let taken = ledger.voter_set.clone();
                 let voter = fresh_voter(cx, &taken);
-                cx.standing.voter = Some(voter);
-                cx.standing.following = false;
+                cx.standing.become_candidate(voter);
                 cx.record_standing();
                 voter
             }
