@@ -93,7 +93,7 @@ struct State {
 }
 
 impl Emulation {
-    /// The network that `profile` describes around node number `me`, with random seed from `seed`. Its
+    /// The network that `profile` describes around node number `me`, seeded with `seed`. Its
     /// timetable starts now, unless [`begin`](Self::begin) says otherwise. Who lives where the profile
     /// says need not be [placed](Self::place).
     pub fn new(profile: Profile, me: usize, seed: u64) -> Self {

@@ -475,7 +475,7 @@ mod tests {
         (secret, node)
     }
 
-    /// A QUIC client that knows the secret and may do with it likes.
+    /// A QUIC client that knows the secret and may do with it as it likes.
     struct Rogue {
         connection: Connection,
         _endpoint: quinn::Endpoint,

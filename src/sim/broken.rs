@@ -79,7 +79,7 @@ impl Breach {
         let mut plan = scenario.plan(seed, None);
         (self.plan)(&mut plan);
         if self.fate == Fate::Forgets {
-            // With a roster such a node notices that others know more of it, and begins again.
+            // With a roster such a node notices that others know more of it, and resyncs.
             plan.settings.roster = false;
         }
         if broken && matches!(self.fate, Fate::Dies | Fate::Forgets) {

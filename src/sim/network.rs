@@ -266,7 +266,7 @@ impl Network {
             return Fate::Drop(DropReason::Cut);
         }
         let at = self.described_time(now);
-        // The random seed are lent out, because the link is part of this network, too.
+        // The generator is lent out, because the link is part of this network, too.
         let mut rng = std::mem::replace(&mut self.rng, fastrand::Rng::with_seed(0));
         let fate = self.link(now, from, to).fate(at, bytes, &mut rng);
         self.rng = rng;

@@ -185,7 +185,7 @@ fn check_lists(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), C
         }
         () if is_attached && axes.layout.is_some() => {
             "--shards starts its own clusters, because a running one cannot change its layout: leave out --shards \
-             to measure it is, or leave out --attach"
+             to measure it as it is, or leave out --attach"
         }
         () if is_attached && has_session => {
             "session needs a client that moves between peers faster than their links: leave it or --attach out"

@@ -3,7 +3,7 @@
 //! Every node says on every network card where it is, and asks who else is there. What it hears is
 //! worth an attempt to dial and nothing more: whether somebody belongs to the cluster is decided by
 //! the handshake. A tag that follows from the secret and the cluster's name keeps the clusters of
-//! one LAN from knocking at each other's listeners, without saying which cluster it is.
+//! one LAN from dialling each other, without saying which cluster it is.
 //!
 //! It is in this module, and not with the server, because it is about addresses and sockets only
 //! and needs the secret, which does not leave `net`.
@@ -520,7 +520,7 @@ fn address_of(
     Some(scoped(usable.min_by_key(|ip| *ip != from.ip())?, node.port, index))
 }
 
-/// Whether an address can be one of a LAN, so that nobody can make this node knock at listeners on the
+/// Whether an address can be one of a LAN, so that nobody can make this node dial addresses on the
 /// internet. A LAN with public addresses is served by the sender's own.
 fn is_of_a_lan(address: IpAddr) -> bool {
     match address {

@@ -50,7 +50,7 @@ fn cursor_shard(cursor: u64) -> ShardId {
     ShardId((cursor % (1 << CURSOR_SHARD_BITS)) as u16)
 }
 
-/// Decides where `task` goes. `random` is random.
+/// Decides where `task` goes.
 #[inline]
 pub(crate) fn split<'a>(layout: Layout, task: &Task<'a>, random: u64) -> Split<'a> {
     let everywhere = |merge| many(layout.ids().map(|id| (id, task.clone())).collect(), merge);

@@ -11,7 +11,7 @@
 //! not be there any more cannot be known either, and to keep too much loses less.
 //!
 //! In strong mode the voters have applied one log, so what most of them hold is right. Nobody takes single cells then:
-//! who differs from most voters begins again.
+//! a node that differs from most voters resyncs.
 //!
 //! Left out: comparing hashes of parts first, which would save traffic in something that should never
 //! happen.

@@ -25,7 +25,7 @@
 //! [`GRACE`] says how far a clock may go *back*, or be behind those of others where a node has been let
 //! in that has not claimed anything yet.
 //!
-//! A write to a purgeable key drops what there is of it first (`Shard::clear`): then it does not matter whether its writer
+//! A write to a purgeable key drops what there is of it first (`Expiry::clear`): then it does not matter whether its writer
 //! still had that or had forgotten it. So who claims that a key is agreed writes it without an end. And once all
 //! members claim that, its cells are taken out (`Shard::expire`), a bounded number in one waking. It is recorded which
 //! keys were forgotten, so that older records do not bring them back; nobody is told.

@@ -218,7 +218,7 @@ impl Swim {
         self.settle(now);
     }
 
-    /// Fits the incarnation of rumours to the number of those that have to hear them.
+    /// Fits the lifetime of rumours to the number of those that have to hear them.
     pub(super) fn resize(&mut self, members: usize) {
         if members != self.members {
             self.members = members;

@@ -33,7 +33,7 @@ fn tag(origin: Origin) -> Tag {
     [a, b, c, d, e]
 }
 
-/// The marker of a fold with this floor. `random` is random.
+/// The marker of a fold with this floor.
 pub(crate) fn marker(floor: Lamport, random: u32) -> Dot {
     Dot { origin: Origin(MARKERS.start().0 | u64::from(random)), seq: floor.0 }
 }

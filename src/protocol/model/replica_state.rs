@@ -47,8 +47,8 @@ pub(crate) enum Need {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Admission {
     Serve,
-    /// Served here, unless another replica of the shard can be asked.
-    LastResort,
+    /// Served, unless the router has sent it: that tries another replica instead.
+    ServeUnrouted,
     /// Held until the mode is known.
     Hold,
     /// Held briefly, and then refused with `-LOADING`.
@@ -78,7 +78,7 @@ impl ReplicaState {
             (Self::Halted, _) => Admission::Halted,
             (Self::Starting, Need::Copy | Need::Log) => Admission::Hold,
             (Self::CatchingUp, Need::Copy | Need::StaleCopy) => Admission::Loading,
-            (Self::Stranded, Need::Copy | Need::StaleCopy) => Admission::LastResort,
+            (Self::Stranded, Need::Copy | Need::StaleCopy) => Admission::ServeUnrouted,
             _ => Admission::Serve,
         }
     }
@@ -109,7 +109,7 @@ impl SharedState {
 
 #[cfg(test)]
 mod tests {
-    use super::Admission::{Hold, LastResort, Loading, Serve};
+    use super::Admission::{Hold, Loading, Serve, ServeUnrouted};
     use super::ReplicaState::{CatchingUp, Halted, Serving, Starting, Stranded};
     use super::*;
 
@@ -138,7 +138,7 @@ mod tests {
             (Serving, [Serve, Serve, Serve, Serve], false),
             (Starting, [Serve, Hold, Serve, Hold], false),
             (CatchingUp, [Serve, Loading, Loading, Serve], true),
-            (Stranded, [Serve, LastResort, LastResort, Serve], true),
+            (Stranded, [Serve, ServeUnrouted, ServeUnrouted, Serve], true),
             (Halted, [Admission::Halted; 4], false),
         ];
         assert_eq!(table.map(|(state, ..)| state), ReplicaState::ALL);

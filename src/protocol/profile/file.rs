@@ -443,9 +443,9 @@ fn deserialize_words<'de, D: Deserializer<'de>, T>(
     form: &'static str,
     read: impl Fn(&str) -> Option<T>,
 ) -> Result<T, D::Error> {
-    struct ArgumentList<F>(&'static str, F);
+    struct Parser<F>(&'static str, F);
 
-    impl<T, F: Fn(&str) -> Option<T>> Visitor<'_> for ArgumentList<F> {
+    impl<T, F: Fn(&str) -> Option<T>> Visitor<'_> for Parser<F> {
         type Value = T;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -457,7 +457,7 @@ fn deserialize_words<'de, D: Deserializer<'de>, T>(
         }
     }
 
-    source.deserialize_any(ArgumentList(form, read))
+    source.deserialize_any(Parser(form, read))
 }
 
 impl<'de> Deserialize<'de> for NodesText {
@@ -504,11 +504,11 @@ impl<'de> Deserialize<'de> for OneNode {
         #[serde(untagged, expecting = "a node's number, or a set of nodes in quotes")]
         enum Either {
             Number(u32),
-            Argument(String),
+            Text(String),
         }
         Ok(Self(match Either::deserialize(source)? {
             Either::Number(number) => number.to_string(),
-            Either::Argument(word) => word,
+            Either::Text(word) => word,
         }))
     }
 }

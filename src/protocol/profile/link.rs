@@ -222,7 +222,7 @@ fn up_to(most: Duration, rng: &mut fastrand::Rng) -> Duration {
 }
 
 /// Draws whether something of this probability happens; draws nothing for the impossible, so that a
-/// feature which a profile does not use does not shift the random seed of the others.
+/// feature which a profile does not use does not shift the random draws of the others.
 fn happens(probability: f64, rng: &mut fastrand::Rng) -> bool {
     probability > 0.0 && rng.f64() < probability
 }

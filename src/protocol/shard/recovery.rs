@@ -321,7 +321,7 @@ impl Recovery {
 
     /// The shard, and what has to be durable before it does anything.
     ///
-    /// `config` may name any origin and incarnation: they follow from the records. `random` is random.
+    /// `config` may name any origin and incarnation: they follow from the records.
     pub fn into_shard(mut self, mut config: Config, random: u32) -> (Shard, Append) {
         let had_data = self.take_back();
         let incarnation =

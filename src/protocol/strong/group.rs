@@ -234,7 +234,7 @@ impl Group {
         self.orders[self.holds(slot)..].iter().map(|(_, voters)| &voters[..])
     }
 
-    /// The first of the slots that the same vote on `slot`.
+    /// The first of the slots with the same voters as `slot`.
     pub(crate) fn since(&self, slot: u64) -> u64 {
         self.orders[self.holds(slot)].0
     }

@@ -23,7 +23,7 @@ pub(super) struct Answers {
 #[derive(Debug)]
 struct Asked {
     peer: usize,
-    /// Which life of the peer it was, and how often it had begun again.
+    /// Which incarnation of the peer it was, and how often it had resynced.
     incarnation: u32,
     rebuilds: u64,
     dot: Option<Dot>,

@@ -193,7 +193,7 @@ impl Draft {
 }
 
 /// Of two or three nodes one votes. Its disk is whole, so all that it acknowledged must still be there when it
-/// has begun again.
+/// has resynced.
 fn log_alone(draft: &mut Draft) {
     draft.strong(true);
     let two_or_three = draft.random.usize(2..4);

@@ -50,7 +50,7 @@ pub(in crate::protocol::command) struct Execution<'a> {
     has_written_reserved: bool,
 }
 
-/// A point that a [`Execution`] can return to.
+/// A point that an [`Execution`] can return to.
 pub(in crate::protocol::command) struct Savepoint {
     length: usize,
     random: Sequence,
@@ -438,7 +438,7 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// Makes sure that what is written next begins again, if the key shows nothing: what has expired
+    /// Makes sure that the next write starts a new key, if the key shows nothing: what has expired
     /// must not come back, nor a deadline that is left behind hold for it. In strong mode one replica may
     /// have forgotten what another still has, and all must write the same.
     pub(in crate::protocol::command) fn begin(&mut self, key: &[u8]) {

@@ -1,4 +1,4 @@
-//! Keys of any kind: deleting, naming again, deadlines, and looking through all of them.
+//! Keys of any kind: deleting, renaming, deadlines, and looking through all of them.
 //!
 //! A deadline is a cell of its own beside the value, because it holds for the whole key: EXPIRE on a
 //! hash of a million fields is one cell. SET and DEL cover it as they cover everything older; of an
@@ -380,7 +380,7 @@ fn random(cx: &mut Execution<'_>) -> Answer {
         let from = cx.below(store.slots());
         return Answer::bulk_or_nil((from..store.slots()).chain(0..from).find_map(name_in));
     }
-    // Some are a batch's own. One throw of the random seed decides among the names in their order, and not in that of the
+    // Some are a batch's own. One random draw decides among the names in their order, and not in that of the
     // slots: what later operations of the batch throw must be the same at every replica.
     let mut keys = Vec::new();
     cx.each_key(|key, _| keys.push(key.to_vec()));

@@ -244,7 +244,7 @@ fn operation(kind: u8, key: &'static str, name: u8) -> Operation<'static> {
     }
 }
 
-/// All kinds of questions about a key, but for those that random seed answer.
+/// All kinds of questions about a key, but for those with random answers.
 pub(in crate::protocol) fn reads(key: &'static str) -> Vec<Operation<'static>> {
     let (key, member): (Argument<'static>, Argument<'static>) = (key.into(), "x".into());
     let part = Part { cursor: 0, count: 2, pattern: None };

@@ -275,7 +275,7 @@ fn member_of(field: &[u8]) -> &[u8] {
     role::member(field).map_or(&[], |(member, _)| member)
 }
 
-/// Members that the random seed name; see [`part::choose`].
+/// Randomly chosen members; see [`part::choose`].
 fn chosen(cx: &mut Execution<'_>, key: &[u8], count: Option<i64>) -> Result<Vec<Vec<u8>>, Refused> {
     let (size, cells) = cx.look_for(key, Kind::Set, |shown| match shown.kind() {
         Some(_) => (shown.set_size(), shown.count_of(Kind::Set)),

@@ -2,7 +2,7 @@
 //!
 //! A string is the cell of its whole key. INCR in eventual mode does not write it: every origin has a
 //! cell with the sum of what it has added since the string was set, and what shows is the string plus
-//! these sums. So increments at different peers add up, and a SET begins again. In strong mode INCR
+//! these sums. So increments at different peers add up, and a SET resets them. In strong mode INCR
 //! writes the string.
 
 use std::ops::Range;

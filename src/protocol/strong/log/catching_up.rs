@@ -5,7 +5,7 @@
 //! state of the log of the same instant. From then on it holds exactly what that voter held there, and
 //! follows again.
 //!
-//! Where no voter follows any more nobody can send that, as when all of them have begun again at once. Who
+//! Where no voter follows any more nobody can send that, as when all of them have resynced at once. Who
 //! then holds exactly what the log had written by the slot to which its ledger has come, and waits in vain,
 //! goes on from there by itself, and helps the others.
 //!

@@ -39,7 +39,7 @@ const REQUESTS_MAX: usize = 64;
 
 /// Who wishes for a switch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Wisher {
+enum Requester {
     Client(Token),
     Peer(NodeId, u64),
     /// The configuration.
@@ -49,7 +49,7 @@ enum Wisher {
 /// A request for a switch.
 #[derive(Debug)]
 pub(crate) struct SwitchRequest {
-    by: Wisher,
+    by: Requester,
     pub(super) order: SwitchOrder,
     deadline: Time,
     /// The voter it was passed to, under this number.
@@ -80,7 +80,7 @@ pub(super) struct SwitchRequests {
 }
 
 impl SwitchRequest {
-    fn new(by: Wisher, order: SwitchOrder, deadline: Time) -> Self {
+    fn new(by: Requester, order: SwitchOrder, deadline: Time) -> Self {
         let claim = Claim::default();
         Self { by, order, deadline, passed: None, refused: 0, begun: false, heard: None, claim }
     }
@@ -95,7 +95,7 @@ impl SwitchRequests {
 impl Switch {
     /// Wishes for a switch; the answer comes later.
     pub(crate) fn request(&mut self, cx: &mut Context<'_>, token: Token, order: &SwitchOrder) {
-        self.add_request(cx, Wisher::Client(token), order.clone());
+        self.add_request(cx, Requester::Client(token), order.clone());
     }
 
     pub(crate) fn receive_switch(
@@ -105,15 +105,15 @@ impl Switch {
         id: u64,
         order: SwitchOrder,
     ) {
-        let by = Wisher::Peer(peer, id);
+        let by = Requester::Peer(peer, id);
         if self.requests.waiting.iter().all(|request| request.by != by) {
             self.add_request(cx, by, order);
         }
     }
 
-    fn add_request(&mut self, cx: &mut Context<'_>, by: Wisher, order: SwitchOrder) {
+    fn add_request(&mut self, cx: &mut Context<'_>, by: Requester, order: SwitchOrder) {
         if self.requests.waiting.len() >= REQUESTS_MAX {
-            return answer_wisher(cx, by, Switched::Underway);
+            return answer_requester(cx, by, Switched::Underway);
         }
         let deadline = cx.now + REQUEST_PATIENCE;
         self.requests.waiting.push(SwitchRequest::new(by, order, deadline));
@@ -123,7 +123,7 @@ impl Switch {
     /// Answers all wishes alike.
     pub(crate) fn answer_requests(&mut self, cx: &mut Context<'_>, outcome: Switched) {
         for request in std::mem::take(&mut self.requests.waiting) {
-            answer_wisher(cx, request.by, outcome.clone());
+            answer_requester(cx, request.by, outcome.clone());
         }
     }
 
@@ -152,7 +152,7 @@ impl Switch {
             // Whoever hears of it finds it so here.
             return waiting.push(SwitchRequest { heard: Some(outcome), ..request });
         }
-        answer_wisher(cx, request.by, outcome);
+        answer_requester(cx, request.by, outcome);
     }
 
     /// An epoch has begun: the wishes that had begun, or were for it, are answered, others are looked at again.
@@ -169,7 +169,7 @@ impl Switch {
                 true => Switched::Done { epoch },
                 false => Switched::Aborted { epoch, nodes: in_the_way.to_vec() },
             });
-            answer_wisher(cx, request.by, outcome);
+            answer_requester(cx, request.by, outcome);
         }
         self.ask_again();
     }
@@ -213,7 +213,7 @@ impl Switch {
         // Whom it was passed to may be gone with it.
         request.passed =
             request.passed.filter(|(voter, _)| cx.gossip.peers().live(*voter).is_some());
-        if cx.state.config().hesitates.is_some() && matches!(request.by, Wisher::Client(_)) {
+        if cx.state.config().hesitates.is_some() && matches!(request.by, Requester::Client(_)) {
             // Another mode may hold than it seems, and others have a log already.
             return None;
         }
@@ -278,7 +278,7 @@ impl Switch {
                 // It is about to vote.
                 return None;
             }
-            if matches!(request.by, Wisher::Peer(..)) {
+            if matches!(request.by, Requester::Peer(..)) {
                 return Some(Switched::Underway);
             }
             let voter_set = cx.standing.ledger.voter_set.values().copied();
@@ -351,7 +351,7 @@ impl Switch {
     /// Wishes for the mode that this member was started for.
     pub(super) fn request_start(&mut self, now: Time, order: SwitchOrder) {
         self.requests.waiting.push(SwitchRequest::new(
-            Wisher::Start,
+            Requester::Start,
             order,
             now + REQUEST_PATIENCE,
         ));
@@ -359,7 +359,7 @@ impl Switch {
 
     /// Somebody has asked to do without strong mode from the start.
     pub(crate) fn forget_start(&mut self) {
-        self.requests.waiting.retain(|request| request.by != Wisher::Start);
+        self.requests.waiting.retain(|request| request.by != Requester::Start);
     }
 
     /// Has the log asked once more which mode holds.
@@ -368,11 +368,11 @@ impl Switch {
     }
 }
 
-fn answer_wisher(cx: &mut Context<'_>, by: Wisher, outcome: Switched) {
+fn answer_requester(cx: &mut Context<'_>, by: Requester, outcome: Switched) {
     match by {
-        Wisher::Client(token) => cx.output.reply.push((token, Reply::Switched(outcome))),
-        Wisher::Peer(peer, id) => cx.say(peer, StrongMessage::Switched { id, outcome }),
-        Wisher::Start => {}
+        Requester::Client(token) => cx.output.reply.push((token, Reply::Switched(outcome))),
+        Requester::Peer(peer, id) => cx.say(peer, StrongMessage::Switched { id, outcome }),
+        Requester::Start => {}
     }
 }
 
@@ -410,6 +410,6 @@ pub(crate) fn conclude(
     let Some(outcome) = outcome.or(is_late.then_some(Switched::Unknown)) else {
         return Some(request);
     };
-    answer_wisher(cx, request.by, outcome);
+    answer_requester(cx, request.by, outcome);
     None
 }
