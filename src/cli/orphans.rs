@@ -120,7 +120,7 @@ fn skipped(line: &Value) -> String {
     let why = match line.get("reason").and_then(Value::as_str) {
         Some("other-type") => "it has another type now",
         Some("counter") => {
-            "the counter was written since; --overwrite adds the orphan's whole count, including \
+            "the counter may have been written or deleted since; --overwrite adds the orphan's whole count, including \
              any part that it holds already"
         }
         Some("too-large") => "its orphans are too large for one write",

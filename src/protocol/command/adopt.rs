@@ -45,7 +45,7 @@ pub(crate) enum Conflict {
     Newer = 1,
     /// The key has another type now.
     OtherType = 2,
-    /// A newer string or a merged sum may include part of the orphaned count.
+    /// A newer string or a merged sum may include part of the orphaned count, or a delete may have removed it.
     Counter = 3,
 }
 
@@ -157,21 +157,15 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Whether adding a count could add part of it again, or would hide a string that is no number.
-    fn may_double(shown: Shown<'_>, field: &Field, stamp: Stamp, content: &Content) -> bool {
-        let is_merged = |value: &[u8]| role::is_merged_count(&Content::from(value));
-        let whole = shown.cell(&Field::whole_key());
+    /// Whether adding a count could add a part that was merged or deleted, or would hide a string that is no number.
+    fn may_double(shown: Shown<'_>, field: &Field, content: &Content) -> bool {
+        let is_text = |(text, _)| integer(text).is_none();
         match shown.cell(field) {
             _ if role::is_merged_count(content) => true,
-            Some((value, _)) => is_merged(value),
-            None if role::is_first_count(content) => {
-                whole.is_some_and(|(text, _)| integer(text).is_none())
-            }
+            Some((value, _)) => role::is_merged_count(&Content::from(value)),
             None => {
-                whole.is_some_and(|(_, set)| set > floor(Role::Count, stamp, content))
-                    || shown
-                        .cells()
-                        .any(|(field, value, _)| role_of(&field) == Role::Count && is_merged(value))
+                !role::is_first_count(content)
+                    || shown.cell(&Field::whole_key()).is_some_and(is_text)
             }
         }
     }
@@ -210,7 +204,7 @@ impl<'a> Target<'a> {
         let conflict = changes.iter().find_map(|(field, (stamp, content))| match role_of(field) {
             Role::Deadline => (newest_other() > Some(*stamp)).then_some(Conflict::Newer),
             Role::Count if self.seen.is_some() && content.value().is_some() => {
-                Self::may_double(shown, field, *stamp, content).then_some(Conflict::Counter)
+                Self::may_double(shown, field, content).then_some(Conflict::Counter)
             }
             Role::Count
                 if stamp_of(&Field::whole_key()) > Some(floor(Role::Count, *stamp, content)) =>
@@ -337,5 +331,39 @@ fn is_same(field: &Field, one: Option<&[u8]>, other: Option<&[u8]>) -> bool {
     match role_of(field) {
         Role::Count => one.map(role::count_sum) == other.map(role::count_sum),
         _ => one == other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::command::context::Context;
+    use crate::protocol::command::operation::{Mode, Moment};
+    use crate::protocol::command::task::{Step, Task};
+    use crate::protocol::model::stamp::{Epoch, Lamport};
+    use crate::protocol::model::time::WallTime;
+    use crate::protocol::store::Store;
+
+    /// The cluster may have deleted the part of a running total that it had seen.
+    #[test]
+    fn a_running_total_without_its_earlier_part_needs_overwrite() {
+        let origin = Origin(7);
+        let stamp = |lamport| Stamp { epoch: Epoch(0), lamport: Lamport(lamport), origin };
+        let apply = |mode, from, overwrites| {
+            let cells = vec![(stamp(9), role::count_field(origin), role::count_value(105, from))];
+            let history =
+                Some(History { dots: vec![Dot { origin, seq: 2 }], seen: Seen::default() });
+            let keys = vec![OrphanedKey { key: Argument(b"n"), cells, history }];
+            let task = Task::new(Context::default(), Step::Adopt { keys, overwrites });
+            let moment = Moment { wall: WallTime(1), dice: 0 };
+            let done = task.execute(&Store::new(0), moment, mode, Origin(8), false);
+            let Answer::Array(answers) = done.answer else { panic!("{:?}", done.answer) };
+            (Conflict::of(&answers[0]), done.cells.is_empty())
+        };
+        for mode in [Mode::Eventual, Mode::Strong] {
+            assert_eq!(apply(mode, Some(stamp(1)), false), (Some(Conflict::Counter), true));
+            assert_eq!(apply(mode, Some(stamp(1)), true), (None, false));
+            assert_eq!(apply(mode, None, false), (None, false));
+        }
     }
 }
