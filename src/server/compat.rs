@@ -143,7 +143,7 @@ impl Node {
 
     /// Whether it is resyncing, and reads show only what has arrived.
     pub fn is_filling(&self) -> bool {
-        self.home().enter().shard().is_filling()
+        self.home().is_resyncing()
     }
 
     /// Waits until `count` peers hold `dot` and all before it of its origin, or until `deadline`

@@ -94,15 +94,23 @@ impl ReplicaState {
 pub(crate) struct SharedState(Arc<AtomicU8>);
 
 impl SharedState {
+    /// The bit that says whether a resync is under way, as it may be in any state but `Serving`.
+    const RESYNC: u8 = 1 << 7;
+
     #[inline]
     pub(crate) fn get(&self) -> ReplicaState {
-        ReplicaState::ALL[usize::from(self.0.load(Ordering::Acquire))]
+        ReplicaState::ALL[usize::from(self.0.load(Ordering::Acquire) & !Self::RESYNC)]
+    }
+
+    pub(crate) fn is_resyncing(&self) -> bool {
+        self.0.load(Ordering::Acquire) & Self::RESYNC != 0
     }
 
     pub(crate) fn update(&self, facts: Facts) {
-        let next = ReplicaState::of(facts);
-        if next != self.get() {
-            self.0.store(next as u8, Ordering::Release);
+        let next =
+            ReplicaState::of(facts) as u8 | if facts.is_resyncing { Self::RESYNC } else { 0 };
+        if next != self.0.load(Ordering::Acquire) {
+            self.0.store(next, Ordering::Release);
         }
     }
 }
@@ -129,6 +137,7 @@ mod tests {
             shared.update(facts(from));
             shared.update(facts(to));
             assert_eq!(shared.get(), expected[to], "{:?}", facts(to));
+            assert_eq!(shared.is_resyncing(), facts(to).is_resyncing);
         }
     }
 

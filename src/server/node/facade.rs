@@ -137,10 +137,7 @@ impl Node {
     /// the library's own methods keep working on what has arrived.
     /// A partitioned node is loading while one of its serving replicas is; a move to it does not count.
     pub fn is_loading(&self) -> bool {
-        self.router()
-            .serving()
-            .iter()
-            .any(|it| it.state().is_behind() || it.enter().shard().is_filling())
+        self.router().serving().iter().any(|it| it.state().is_behind() || it.is_resyncing())
     }
 
     /// Waits until this node stops because it cannot read the replicated log; answers the reason

@@ -126,3 +126,14 @@ fn agreement_takes_somebody_to_agree_with() {
     }
     assert!(!async_std::task::block_on(first.agreement(Instant::now())).is_unanimous());
 }
+
+/// A program may ask while it holds the shard.
+#[test]
+fn loading_and_resyncing_are_read_without_the_lock() {
+    let (node, _peer) = pair();
+    let (answers, answered) = mpsc::channel();
+    let (entered, asker) = (node.enter(), node.clone());
+    std::thread::spawn(move || answers.send((asker.is_loading(), asker.is_filling())));
+    assert!(answered.recv_timeout(Duration::from_secs(10)).is_ok(), "they wait for the shard");
+    drop(entered);
+}

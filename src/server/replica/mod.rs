@@ -251,6 +251,10 @@ impl Replica {
         self.reader.replica_state().get()
     }
 
+    pub(crate) fn is_resyncing(&self) -> bool {
+        self.reader.replica_state().is_resyncing()
+    }
+
     /// Whether it answers requests at once, by itself: in eventual mode, unless a switch is under way.
     #[inline]
     pub(crate) fn is_direct(&self) -> bool {
