@@ -69,8 +69,8 @@ pub(crate) fn cluster_starting(overview: &Overview, control: &Shard) -> Option<S
 
 /// A copy that replaces one of this node's predecessor may be on another node, and has to vote too.
 pub(crate) fn voters_starting(overview: &Overview, reports: &Reports) -> Option<String> {
-    let removed_at = reports.awaiting_voters(overview);
-    removed_at.first().map(|shard| format!("a replica of shard {} does not vote yet", shard.0))
+    let waiting = reports.awaiting_voters(overview);
+    waiting.first().map(|shard| format!("a replica of shard {} does not vote yet", shard.0))
 }
 
 /// Whether a serving replica can answer requests now. If it is undecided, a linearizable read decides.

@@ -108,7 +108,7 @@ impl Service {
         for (token, outcome) in own.collect::<Vec<_>>() {
             if let Some(caller) = self.open.remove(&token) {
                 if let Some((stamp, dot)) = outcome.last_write()
-                    && stamp.epoch.0.is_multiple_of(2)
+                    && !stamp.epoch.is_strong()
                     && !shard.holds(dot)
                 {
                     self.forwarded.insert(caller.node, (dot, shard.state.now()));
@@ -278,6 +278,6 @@ fn is_unknown_to_voters(shard: &Shard) -> bool {
 /// its own writes and older ones, but not those of replicas that have already left it.
 fn lacks_earlier_writes(shard: &Shard, batch: &Batch) -> bool {
     let (epoch, is_direct) = (shard.state.epoch(), shard.posture() == Posture::Direct);
-    let is_covered = !is_direct && !epoch.0.is_multiple_of(2) && epoch >= batch.epoch;
+    let is_covered = !is_direct && epoch.is_strong() && epoch >= batch.epoch;
     !is_covered && !batch.after.iter().all(|dot| shard.holds(*dot))
 }

@@ -139,7 +139,7 @@ impl Folding {
             };
             let is_provisional = state.fold().is_some_and(|last| {
                 last.terms.dropped.len() > RECORD_ORIGINS_MAX
-                    || !last.merges_cells() && state.epoch().0.is_multiple_of(2)
+                    || !last.merges_cells() && !state.epoch().is_strong()
             });
             // Otherwise members that are retired one by one would add up to a majority.
             let is_due = is_provisional || !roster.rivals(state.vector().floor()).is_empty();

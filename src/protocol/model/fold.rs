@@ -239,7 +239,7 @@ impl Fold {
 
     /// Whether it merges counts and adds. Strong mode writes none per origin, and its voters must not differ.
     pub(crate) fn merges_cells(&self) -> bool {
-        self.terms.epoch.0.is_multiple_of(2)
+        !self.terms.epoch.is_strong()
     }
 }
 

@@ -28,6 +28,14 @@ use super::id::Origin;
 )]
 pub struct Epoch(pub u32);
 
+impl Epoch {
+    /// Whether it is an epoch of strong mode. Those are the odd ones.
+    #[inline]
+    pub(crate) fn is_strong(self) -> bool {
+        self.0 % 2 == 1
+    }
+}
+
 /// A Lamport counter: greater than the greatest its writer had seen.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize,

@@ -285,7 +285,7 @@ impl Shard {
 
     /// Whether a live peer wants a full copy, as far as it has said so.
     pub fn fills_itself(&self, peer: NodeId) -> bool {
-        self.gossip.peers().live(peer).is_some_and(|peer| peer.filling)
+        self.view().fills_itself(peer)
     }
 
     /// Begins a resync under a new origin, unless this node is about to leave. Returns whether it did.

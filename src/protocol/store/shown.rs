@@ -294,7 +294,7 @@ impl<'a> Shown<'a> {
 
     /// The orphan that the log has made a visible cell from. Its other values name nothing that they replace.
     pub(in crate::protocol) fn source(&self, field: &[u8]) -> Option<Dot> {
-        let is_logged = |cell: &&Cell| cell.shows() && !cell.stamp().epoch.0.is_multiple_of(2);
+        let is_logged = |cell: &&Cell| cell.shows() && cell.stamp().epoch.is_strong();
         self.entry?.cell(field).filter(is_logged)?.seen().iter().next()
     }
 

@@ -91,7 +91,7 @@ impl BackupSource {
     /// the latest of any cell, which is all that a backup of version 0.1.0 tells of the mode.
     pub(crate) fn fork(&self, id: u64, epoch: Epoch, held: &VersionVector, append: &mut Append) {
         let epoch = epoch.max(self.epoch);
-        let (kind, epoch) = match epoch.0.is_multiple_of(2) && !self.is_switching {
+        let (kind, epoch) = match !epoch.is_strong() && !self.is_switching {
             true => (Kind::Seeded, epoch),
             false => (Kind::Restored, epoch_after(epoch)),
         };

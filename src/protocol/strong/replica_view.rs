@@ -188,7 +188,7 @@ impl<'a> ReplicaView<'a> {
         self.strong.control.generations.has_working_majority(self.view)
     }
 
-    /// What [`Self::recover`] would do now.
+    /// What a quorum-loss recovery would do now.
     pub(crate) fn plan_recovery(self, to: Option<Mode>) -> Result<RecoveryPlan, RecoveryRefused> {
         self.strong.control.generations.plan_recovery(self.view, to, self.mode(), false)
     }

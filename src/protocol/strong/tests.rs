@@ -82,8 +82,8 @@ fn a_member_that_does_not_vote_answers_too() {
     let order = SwitchOrder { voters: Some(1), ..SwitchOrder::to(Mode::Strong) };
     cluster.ask(0, Request::Switch(&order));
     cluster.until("one voter", |cluster| {
-        let removed_at = cluster.events.iter().filter(|(_, it)| *it == StrongEvent::Unseated);
-        removed_at.count() == 2
+        let removals = cluster.events.iter().filter(|(_, it)| *it == StrongEvent::Unseated);
+        removals.count() == 2
     });
     assert!(cluster.events.iter().all(|(_, it)| *it != StrongEvent::Forgot));
 }

@@ -188,7 +188,7 @@ pub(crate) enum Entry<'a> {
 impl Ledger {
     /// How writes are ordered.
     pub(crate) fn mode(&self) -> Mode {
-        if self.epoch.0 % 2 == 1 { Mode::Strong } else { Mode::Eventual }
+        if self.epoch.is_strong() { Mode::Strong } else { Mode::Eventual }
     }
 
     /// Whether a write with this stamp and dot counts; one to the store's own keys always does.

@@ -37,7 +37,7 @@ pub(super) fn key(replica: &Replica, key: &[u8], field: Option<&[u8]>) -> Inspec
 fn version(shard: &Shard, stamp: Stamp) -> Version {
     let writer = match shard.view().writer_of(stamp.origin).node {
         Some((_, name)) => name,
-        None if stamp.epoch.0 % 2 == 1 => "the log".to_owned(),
+        None if stamp.epoch.is_strong() => "the log".to_owned(),
         None => format!("origin {}", stamp.origin),
     };
     Version { stamp, writer }

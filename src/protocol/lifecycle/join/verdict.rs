@@ -179,7 +179,7 @@ impl<'a> Sides<'a> {
         }
         // Another member may have had the same orphan.
         let is_logged = |(of, _, it): &Stamped| {
-            !of.epoch.0.is_multiple_of(2) && it.field == cell.field && it.seen.contains(*dot)
+            of.epoch.is_strong() && it.field == cell.field && it.seen.contains(*dot)
         };
         if theirs.contains(*dot)
             || trust.left_out.is_some() && self.only_theirs.iter().any(is_logged)
@@ -229,9 +229,7 @@ impl<'a> Sides<'a> {
         let may_stay = may_stay && is_eventual && state.level().get() >= LEVEL_0_4;
         // A write of a strong epoch is outside the base only if its log was lost.
         if *is_blind
-            || !may_stay
-                && !stamp.epoch.0.is_multiple_of(2)
-                && state.store().stamp(version.1).is_some()
+            || !may_stay && stamp.epoch.is_strong() && state.store().stamp(version.1).is_some()
         {
             return Verdict::Aside;
         }
@@ -336,7 +334,7 @@ impl Join<'_> {
     /// Whether this replica has seen a cell of the peer, or the orphan of which the log made it.
     fn knows(&self, (stamp, dot, cell): &Stamped) -> bool {
         let ours = self.state.context();
-        let is_reapplied = !stamp.epoch.0.is_multiple_of(2)
+        let is_reapplied = stamp.epoch.is_strong()
             && (is_live(cell) || role::role_of(&cell.key, &cell.field) != Role::Set)
             && !cell.seen.is_empty();
         ours.contains(*dot) || is_reapplied && cell.seen.iter().all(|it| ours.contains(it))

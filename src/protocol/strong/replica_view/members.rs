@@ -68,8 +68,7 @@ impl ReplicaView<'_> {
     /// Whether the roster is complete: this node has caught up with its cluster, or expects none.
     pub(crate) fn knows_all_members(self, now: Time) -> bool {
         let expects_none = self.launched().is_some() && self.state.config().alone_after.is_some();
-        let has_joined = self.startup.is_some_and(Startup::has_joined);
-        (has_joined || expects_none && self.unready(now).is_none())
+        (self.has_joined() || expects_none && self.unready(now).is_none())
             && !self.state.is_resyncing()
             && !self.roster.is_leaving()
     }
@@ -104,7 +103,7 @@ impl ReplicaView<'_> {
         startup.unready(now, &self.startup_view())
     }
 
-    /// Whether [`Self::advance_startup`] has work to do.
+    /// Whether start-up has work to do.
     pub(crate) fn is_starting(self) -> bool {
         self.startup.is_some_and(|it| it.is_starting(self.peers().next().is_some()))
     }

@@ -160,7 +160,7 @@ pub(crate) fn votes_alone(view: View<'_>) -> BTreeSet<Voter> {
 /// Takes over a peer's epoch, if neither knows of a group: what it has was brought back from a cluster
 /// that has switched.
 pub(crate) fn reach_epoch(cx: &mut Context<'_>, epoch: Epoch) -> bool {
-    let is_eventual = epoch.0.is_multiple_of(2);
+    let is_eventual = !epoch.is_strong();
     if cx.standing.initial_config.is_none() && epoch > cx.state.epoch() && is_eventual {
         cx.state.begin_epoch(epoch);
         cx.standing.ledger.epoch = epoch;
