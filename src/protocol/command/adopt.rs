@@ -90,6 +90,8 @@ struct Target<'a> {
     /// From wire level 23: the dots by field, and what the writers had seen.
     dots: BTreeMap<Field, Dot>,
     seen: Option<&'a Seen>,
+    /// The number of each writer's last orphan.
+    latest: BTreeMap<Origin, u64>,
 }
 
 /// What applying a [`Target`] does to the key as it is now.
@@ -128,19 +130,19 @@ impl<'a> Target<'a> {
         let dots = history.into_iter().flat_map(|it| {
             orphans.iter().map(|(_, field, _)| canonical(field)).zip(it.dots.iter().copied())
         });
-        Self {
-            cells: cells.collect(),
-            kind,
-            dots: dots.collect(),
-            seen: history.map(|it| &it.seen),
+        let (dots, mut latest) = (dots.collect::<BTreeMap<_, _>>(), BTreeMap::new());
+        for dot in dots.values() {
+            let last = latest.entry(dot.origin).or_insert(dot.seq);
+            *last = dot.seq.max(*last);
         }
+        Self { cells: cells.collect(), kind, dots, latest, seen: history.map(|it| &it.seen) }
     }
 
     /// The stamp of a visible cell, unless the orphans' writers had seen it, or the orphan that it is made from.
     fn unseen(&self, shown: Shown<'_>, field: &Field, stamp: Stamp) -> Option<Stamp> {
         let is_seen = |dot: Dot| {
             self.seen.is_some_and(|seen| seen.contains(dot))
-                || self.dots.values().any(|own| own.origin == dot.origin && own.seq >= dot.seq)
+                || self.latest.get(&dot.origin).is_some_and(|last| *last >= dot.seq)
         };
         let is_known =
             shown.dot(field).is_some_and(is_seen) || shown.source(field).is_some_and(is_seen);

@@ -6,7 +6,7 @@
 //!
 //! They become orphans, which are either applied by themselves as new writes, or set aside for an operator.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Join;
 use crate::protocol::command::operation::Mode;
@@ -46,6 +46,8 @@ pub(super) struct Sides<'a> {
     merged: Option<Stamp>,
     /// The names of this replica's merged sums and set members, if it has a fold that the peer lacks.
     folded: BTreeSet<Field>,
+    /// If a switch has left this replica out: the orphans that the log has made the peer's cells from.
+    logged: BTreeMap<Field, Seen>,
 }
 
 /// One name for all adds of a set member, and one for all counts.
@@ -84,7 +86,12 @@ impl<'a> Sides<'a> {
             role::is_merged(cell) || is_live(cell) && role::role_of(key, &cell.field) == Role::Set
         };
         let ours = shared.iter().chain(&only_ours).filter(|_| join.foreign.is_some());
+        let is_logged = |(stamp, _, cell): &&Stamped| {
+            join.trust.left_out.is_some() && stamp.epoch.is_strong() && !cell.seen.is_empty()
+        };
+        let logged = only_theirs.iter().filter(is_logged);
         Self {
+            logged: logged.map(|(.., cell)| (cell.field.clone(), cell.seen.clone())).collect(),
             news: new().map(|(.., cell)| group(cell)).collect(),
             has_new_value: new().any(|(.., cell)| is_live(cell)),
             begun: begins.map(|(stamp, ..)| *stamp).max(),
@@ -142,9 +149,10 @@ impl<'a> Sides<'a> {
             {
                 *verdict = Verdict::Pending;
                 version.2.seen.merge(&known);
-                if !self
-                    .theirs()
-                    .any(|(.., cell)| cell.field == version.2.field && is_live_count(cell))
+                if role::is_count(&version.2)
+                    && !self
+                        .theirs()
+                        .any(|(.., cell)| cell.field == version.2.field && is_live_count(cell))
                 {
                     role::count_from_now(&mut version.2);
                 }
@@ -178,11 +186,7 @@ impl<'a> Sides<'a> {
             };
         }
         // Another member may have had the same orphan.
-        let is_logged = |(of, _, it): &Stamped| {
-            of.epoch.is_strong() && it.field == cell.field && it.seen.contains(*dot)
-        };
-        if theirs.contains(*dot)
-            || trust.left_out.is_some() && self.only_theirs.iter().any(is_logged)
+        if theirs.contains(*dot) || self.logged.get(&cell.field).is_some_and(|it| it.contains(*dot))
         {
             return Verdict::Gone;
         }
