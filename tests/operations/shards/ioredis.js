@@ -5,6 +5,8 @@ const { Cluster } = require("ioredis");
 
 const port = Number(process.argv.at(-1));
 const keys = Array.from({ length: 60 }, (_, number) => `io:${number}`);
+// Deleted right after the failure, before the cluster has noticed it.
+const early = keys.map((key) => `${key}:early`);
 
 /**
  * Deletes a key once. While a master is down, ioredis asks any node, which forwards the command to that master until it
@@ -28,18 +30,16 @@ async function main() {
   // Up to 50 s of retries while the cluster notices the failure.
   const options = { maxRedirections: 500, retryDelayOnFailover: 100, slotsRefreshTimeout: 20_000 };
   const client = new Cluster([{ host: "127.0.0.1", port }], options);
-  await Promise.all(keys.map((key) => client.set(key, key)));
+  await Promise.all([...keys, ...early].map((key) => client.set(key, key)));
   assert.equal(client.nodes("master").length, 3);
   assert.deepEqual(await client.multi().set("{io}a", 1).incr("{io}b").exec(), [[null, "OK"], [null, 1]]);
 
   console.log("written");
   await once(process.stdin, "data");
 
-  const half = keys.length / 2;
-  await Promise.all([
-    ...keys.slice(0, half).map(async (key) => assert.equal(await client.get(key), key)),
-    ...keys.slice(half).map(async (key) => assert.equal(await remove(client, key), 1)),
-  ]);
+  assert.deepEqual(await Promise.all(early.map((key) => remove(client, key))), early.map(() => 1));
+  assert.deepEqual(await Promise.all(keys.map((key) => client.get(key))), keys);
+  assert.deepEqual(await Promise.all(keys.map((key) => remove(client, key))), keys.map(() => 1));
   client.disconnect();
 }
 
