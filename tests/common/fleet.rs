@@ -124,3 +124,13 @@ pub(crate) fn load(node: &NodeProcess, numbers: std::ops::Range<usize>) {
         }
     }
 }
+
+/// Waits until the node has `count` voters, all of them up.
+pub(crate) fn await_voters(node: &NodeProcess, count: usize) {
+    eventually(&format!("{count} voters"), || {
+        let status = node.status();
+        let voters = status["strong"]["voters"].as_array()?;
+        let all_vote = voters.iter().all(|it| it["up"] == true && it["joins"] == false);
+        (voters.len() == count && all_vote).then_some(())
+    });
+}

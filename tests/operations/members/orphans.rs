@@ -6,7 +6,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use super::absent::await_state;
-use crate::common::fleet::{Fleet, assert_loaded, command, load, shards};
+use crate::common::fleet::{Fleet, assert_loaded, await_voters, command, load, shards};
 use crate::common::{NodeProcess, Reply, eventually, succeed};
 
 const PARTITIONED: &[&str] = &["--shards=3", "--replicas=3"];
@@ -228,6 +228,8 @@ fn applying_twice_changes_nothing() {
         run(&fleet.nodes[2], &["status", "--wait-converged=50s"]);
         await_orphans(&fleet, 0);
         expect(&fleet.nodes[0], &[("GET count", "5"), ("LRANGE list 0 -1", "b c d")]);
+        // While the voter set is growing, it has no majority without n2's records.
+        fleet.nodes[..2].iter().for_each(|node| await_voters(node, 3));
         fleet.nodes[2].end();
         std::fs::remove_dir_all(&folder).unwrap();
         copy_files(copy.path(), &folder);

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::attach::{assert_measured, await_links, compare};
-use crate::common::fleet::{Fleet, assert_loaded, command, shards};
+use crate::common::fleet::{Fleet, assert_loaded, await_voters, command, shards};
 use crate::common::{NodeProcess, Reply, eventually};
 
 const PARTITIONED: &[&str] = &["--shards=6", "--replicas=3"];
@@ -56,16 +56,6 @@ fn await_strong(node: &NodeProcess) {
     eventually(&format!("strong mode at {}", node.name()), || {
         let strong = &node.status()["strong"];
         (strong["mode"] == "strong" && strong["posture"] != "held").then_some(())
-    });
-}
-
-/// Waits until the node has `count` voters, all of them up.
-fn await_voters(node: &NodeProcess, count: usize) {
-    eventually(&format!("{count} voters"), || {
-        let status = node.status();
-        let voters = status["strong"]["voters"].as_array()?;
-        let all_vote = voters.iter().all(|it| it["up"] == true && it["joins"] == false);
-        (voters.len() == count && all_vote).then_some(())
     });
 }
 
