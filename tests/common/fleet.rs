@@ -87,9 +87,11 @@ pub(crate) fn command(node: &NodeProcess, arguments: &[&str]) -> Finished {
 pub(crate) fn start_leave(node: &NodeProcess) -> std::thread::JoinHandle<Finished> {
     let address = node.http.to_string();
     let leave = std::thread::spawn(move || finish(quorumor().args(["leave", &address])));
-    eventually("the drain to begin", || {
-        shards(node)["nodes"].as_array()?.iter().any(|it| it["leaving"] == true).then_some(())
+    let has_begun = eventually("the drain to begin", || {
+        let has_begun = shards(node)["nodes"].as_array()?.iter().any(|it| it["leaving"] == true);
+        (has_begun || leave.is_finished()).then_some(has_begun)
     });
+    assert!(has_begun, "leave has ended: {}", leave.join().unwrap().stderr);
     leave
 }
 

@@ -63,29 +63,35 @@ impl Partition {
     }
 
     /// Applies `edit` to the latest table and commits the result; `edit` may run several times.
-    /// Returns its last result and the table's version then.
+    /// Returns the result of the run that took effect, and the table's version.
     pub(crate) async fn edit<T>(
         &self,
         mut edit: impl FnMut(&mut Table) -> T,
     ) -> Result<(T, u64), TableError> {
         let (control, deadline) = (&self.replicas.home, Instant::now() + EDIT_TIME);
+        // The result of an attempt whose voter failed before it answered. A compare-and-set is safe to repeat.
+        let mut in_doubt = None;
         while Instant::now() < deadline {
             let stored = Stored::read(control.enter().shard());
             if let Some(stored) = stored {
                 let mut draft = stored.table.clone();
                 let result = edit(&mut draft);
+                let was_applied = draft == stored.table;
                 let proposal = stored.replace(draft);
                 let outcome = control.execute(proposal.operation()).await;
                 match outcome.answer {
-                    _ if Proposal::is_committed(&outcome) => return Ok((result, proposal.version)),
-                    Ok(_) => {}
-                    Err(Failure::Refused(Refusal::Unknown)) => return Err(TableError::Unknown),
+                    _ if Proposal::is_committed(&outcome) => {
+                        let result = in_doubt.filter(|_| was_applied).unwrap_or(result);
+                        return Ok((result, proposal.version));
+                    }
+                    Ok(_) | Err(Failure::Refused(Refusal::Busy)) => {}
+                    Err(Failure::Refused(Refusal::Unknown)) => in_doubt = in_doubt.or(Some(result)),
                     Err(_) => break,
                 }
             }
             Timer::after(PASS_INTERVAL_MIN).await;
         }
-        Err(TableError::NoQuorum)
+        Err(if in_doubt.is_some() { TableError::Unknown } else { TableError::NoQuorum })
     }
 
     pub(super) fn create_replica(&self, id: ShardId) -> Result<(), StartError> {

@@ -160,3 +160,24 @@ fn a_leave_is_refused_cancelled_or_completed() {
     fleet.await_rest();
     assert_eq!(shards(&fleet.nodes[0])["nodes"][3]["replicas"], 4);
 }
+
+/// One of four nodes does not vote in the control shard, and forwards its edit to a voter that may be dead.
+#[test]
+fn an_edit_of_the_placement_outlasts_the_crash_of_any_voter() {
+    let mut fleet = Fleet::start(4, &["--shards=2", "--replicas=2"]);
+    for _ in 0..4 {
+        fleet.await_rest();
+        fleet.await_ready();
+        let mut crashed = fleet.nodes.remove(0);
+        crashed.kill();
+        thread::scope(|scope| {
+            for node in &fleet.nodes {
+                scope.spawn(|| {
+                    assert_says(&command(node, &["leave", "--cancel"]), 7, "not leaving")
+                });
+            }
+        });
+        crashed.start_again(&[]);
+        fleet.nodes.push(crashed);
+    }
+}
