@@ -68,6 +68,7 @@ mod facetwit;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod lab;
 mod lock;
+mod msgpack;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod net;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
@@ -79,6 +80,7 @@ pub mod sim;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod storage;
 mod system;
+mod task;
 mod text;
 
 pub use embed::{Builder, Change, Client, Db, Error, Receipt, Scan, Watch};

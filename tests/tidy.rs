@@ -26,21 +26,24 @@ const ROOMS: &[(&str, u8)] = &[
     ("lock", 0),
     ("system", 0),
     ("text", 0),
-    ("protocol", 0),
-    ("net", 1),
-    ("storage", 1),
-    ("sim", 1),
-    ("server", 2),
-    ("api", 3),
-    ("embed", 4),
-    ("lab", 4),
-    ("facetwit", 5),
-    ("classroom", 6),
-    ("cli", 7),
+    ("msgpack", 0),
+    ("task", 0),
+    ("protocol", 1),
+    ("net", 2),
+    ("storage", 2),
+    ("sim", 2),
+    ("server", 3),
+    ("api", 4),
+    ("embed", 5),
+    ("lab", 5),
+    ("facetwit", 6),
+    ("classroom", 7),
+    ("cli", 8),
 ];
 
 /// The rooms that may name async-std, so that replacing it stays a change of these alone.
-const ASYNC_STD_ROOMS: &[&str] = &["net", "server", "api", "embed", "facetwit", "classroom", "cli"];
+const ASYNC_STD_ROOMS: &[&str] =
+    &["task", "net", "server", "api", "embed", "facetwit", "classroom", "cli"];
 
 /// What would let a run of the protocol depend on more than its inputs.
 const NOT_IN_PROTOCOL: &[&str] = &[
@@ -66,6 +69,8 @@ const NOT_IN_PROTOCOL: &[&str] = &[
     "async_io",
     "async_signal",
     "async_std",
+    "crate::system",
+    "crate::task",
     "env_logger",
     "futures_lite",
     "getrandom",

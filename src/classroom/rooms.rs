@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 
 use super::room::{Label, Room};
 use crate::lock::Mutex;
+use crate::task;
 
 /// Without the characters that are read as others. A code of 8 has 40 bits.
 const ALPHABET: &[u8; 32] = b"23456789ABCDEFGHJKLMNPQRSTUVWXYZ";
@@ -64,7 +65,7 @@ impl Rooms {
         if let Some(place) = self.open.lock().iter_mut().find(|it| it.label.code == code) {
             std::mem::swap(place, &mut room);
         }
-        async_std::task::spawn(async move { room.close().await });
+        task::spawn(async move { room.close().await });
         Ok(())
     }
 

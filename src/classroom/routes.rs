@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use async_std::future::timeout;
 use async_std::net::TcpListener;
-use async_std::task;
 use futures_lite::future;
 use futures_util::future::join_all;
 use http_body_util::{BodyExt, Limited};
@@ -30,6 +29,7 @@ use super::site::enter;
 use crate::api::resp::settings::Password;
 use crate::facetwit::http::{self, Response, message};
 use crate::facetwit::{listener, routes, text};
+use crate::task;
 
 const ASSETS: &[(&str, &[u8])] = &[
     ("", include_bytes!("assets/lobby.html")),

@@ -27,6 +27,7 @@ use super::settings::parse;
 use crate::api::http::HEADER;
 use crate::net::{IdentityError, read_private};
 use crate::system::advice::quoted;
+use crate::task;
 use crate::text;
 
 /// The node that is asked unless the command line or [`ADDRESS_VARIABLE`] names another.
@@ -236,7 +237,7 @@ pub(super) struct Connection {
     sender: hyper::client::conn::http1::SendRequest<Body>,
     address: SocketAddr,
     password: Option<Vec<u8>>,
-    driver: Option<async_std::task::JoinHandle<hyper::Result<()>>>,
+    driver: Option<task::JoinHandle<hyper::Result<()>>>,
 }
 
 impl Connection {
@@ -252,13 +253,13 @@ impl Connection {
         let look_up = move || {
             (host.as_str(), port).to_socket_addrs().map(Iterator::collect::<Vec<SocketAddr>>)
         };
-        let addresses = async_std::task::spawn_blocking(look_up).await?;
+        let addresses = task::spawn_blocking(look_up).await?;
         let stream = TcpStream::connect(&addresses[..]).await?;
         // The node is asked by its address, whatever name led to it: it takes no other.
         let address = stream.peer_addr()?;
         let (sender, driver) =
             hyper::client::conn::http1::handshake(FuturesIo::new(stream)).await?;
-        let driver = Some(async_std::task::spawn(driver));
+        let driver = Some(task::spawn(driver));
         Ok(Self { sender, address, password, driver })
     }
 
@@ -305,7 +306,7 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         if let Some(driver) = self.driver.take() {
-            async_std::task::spawn(driver.cancel());
+            task::spawn(driver.cancel());
         }
     }
 }

@@ -24,6 +24,7 @@ use crate::protocol::operation::Mode;
 use crate::protocol::profile::topology::Topology;
 use crate::server::requests::policy::ConditionalWrites;
 use crate::server::{Cluster, Layout, LocalOptions, Node};
+use crate::task;
 
 /// The Redis port of the first peer; the next ones are ten higher each.
 const RESP_PORT: u16 = 7401;
@@ -208,8 +209,7 @@ pub async fn run(args: DevArgs) -> Exit {
         }
     }
     // Concurrently, since each peer waits up to a second for those behind a cut or slow link.
-    let closing: Vec<_> =
-        peers.into_iter().map(|peer| async_std::task::spawn(peer.close())).collect();
+    let closing: Vec<_> = peers.into_iter().map(|peer| task::spawn(peer.close())).collect();
     for peer in closing {
         peer.await;
     }
@@ -224,7 +224,7 @@ async fn shards_open(cluster: &Cluster) {
         if notice_at.take_if(|at| *at <= Instant::now()).is_some() {
             print("waiting for the shards to open…\n");
         }
-        async_std::task::sleep(FORMING_POLL_INTERVAL).await;
+        task::sleep(FORMING_POLL_INTERVAL).await;
     }
 }
 

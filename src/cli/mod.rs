@@ -39,6 +39,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use futures_lite::future;
 
 use crate::system::{self, advice::quoted};
+use crate::task;
 pub use exit::Exit;
 
 /// A replicated key-value store for a LAN: every peer accepts writes, and peers gossip over QUIC
@@ -207,7 +208,7 @@ pub fn main() -> ExitCode {
     async_global_executor::init_with_config(one_thread);
     // This thread sleeps meanwhile: async-std's own `block_on` would have it wait for the sockets, and
     // hand every packet over to the thread that runs the tasks.
-    let exit = future::block_on(async_std::task::spawn(async move {
+    let exit = future::block_on(task::spawn(async move {
         match command {
             Command::Dev(args) => dev::run(args).await,
             Command::Facetwit(args) => Box::pin(facetwit::run(*args)).await,
@@ -225,14 +226,10 @@ pub fn main() -> ExitCode {
             Command::Retire(args) => members::retire(args).await,
             Command::Backup(args) => backup::run(args).await,
             Command::Restore(args) => restore::run(args).await,
-            Command::Import(args) => {
-                async_std::task::spawn_blocking(move || import::run(&args)).await
-            }
+            Command::Import(args) => task::spawn_blocking(move || import::run(&args)).await,
             Command::Recover(args) => recover::run(args).await,
             Command::Simulate(args) => simulate::run(&args),
-            Command::Doctor(args) => {
-                async_std::task::spawn_blocking(move || doctor::run(&args)).await
-            }
+            Command::Doctor(args) => task::spawn_blocking(move || doctor::run(&args)).await,
             Command::Completions(args) => generate::completions(&args, Cli::command()),
             Command::Man(args) => generate::man(&args, Cli::command()),
             Command::Keygen(args) => keygen::run(&args),

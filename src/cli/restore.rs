@@ -22,6 +22,7 @@ use super::client::{Body, Connection, FetchError, HttpAddress, HttpArgs, whole};
 use super::exit::{json_text, print};
 use super::settings::parse;
 use crate::server::{self, MakeError, Restored};
+use crate::task;
 
 /// How many bytes are read at a time.
 const PORTION_BYTES: usize = 256 * 1024;
@@ -75,7 +76,7 @@ struct Answer {
 pub async fn run(mut args: RestoreArgs) -> Exit {
     args.peer.select(args.address.take());
     match args.data.clone() {
-        Some(data) => async_std::task::spawn_blocking(move || make(&args, &data)).await,
+        Some(data) => task::spawn_blocking(move || make(&args, &data)).await,
         None => send(args).await,
     }
 }
@@ -135,7 +136,7 @@ async fn send(args: RestoreArgs) -> Exit {
         Err(error) => return unreadable(file, &error),
     };
     if length.is_some() {
-        let checked = async_std::task::spawn_blocking(move || {
+        let checked = task::spawn_blocking(move || {
             let bar = bytes_bar(length);
             bar.set_prefix("checking ");
             let checked = server::check(from, |bytes| bar.set_position(bytes));
@@ -181,7 +182,7 @@ async fn post(
     let mut connection = Connection::open(&args.peer.http).await?;
     let bar = bytes_bar(length);
     let (sender, portions) = channel::bounded(PORTIONS_MAX);
-    let reading = async_std::task::spawn_blocking(move || read(from, &sender));
+    let reading = task::spawn_blocking(move || read(from, &sender));
     let counted = bar.clone();
     let response = connection.send(Method::POST, "/restore", Some(body(portions, counted))).await;
     bar.finish_and_clear();

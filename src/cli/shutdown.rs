@@ -6,6 +6,7 @@ use std::io;
 use futures_lite::StreamExt;
 
 use crate::system::{Signal, Signals};
+use crate::task;
 
 /// Listens for requests to end, from its making on: none is missed while a node starts.
 #[derive(Debug)]
@@ -36,7 +37,7 @@ impl Shutdown {
         if let Some(Ok(signal)) = signals.next().await {
             log::info!("shutting down on signal {signal:?}; send it again to exit immediately");
         }
-        async_std::task::spawn(async move {
+        task::spawn(async move {
             // A closing terminal sends SIGHUP more than once.
             if signals.any(|signal| !matches!(signal, Ok(Signal::Hup))).await {
                 std::process::exit(1);

@@ -8,8 +8,8 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use async_std::channel;
 use async_std::future::timeout;
-use async_std::{channel, task};
 use futures_lite::FutureExt;
 
 use super::builder::Builder;
@@ -21,6 +21,7 @@ use crate::api::http::HttpListener;
 use crate::api::resp::listener::RespListener;
 use crate::protocol::operation::{Keys, Mode, Operation};
 use crate::server::{Node, SwitchOptions};
+use crate::task;
 
 /// How long a stopping node hands data over: less than the 30 s that Kubernetes allows by default.
 pub(crate) const DRAIN_TIME: Duration = Duration::from_secs(25);

@@ -12,7 +12,6 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use async_std::channel::{self, Receiver, Sender};
-use async_std::task;
 use futures_lite::{Stream, StreamExt};
 
 use crate::lock::Mutex;
@@ -20,6 +19,7 @@ use crate::protocol::cell::RESERVED_PREFIX;
 use crate::protocol::change::{self, Changes};
 use crate::protocol::cluster::layout::hash_tag;
 use crate::server::Node;
+use crate::task;
 
 /// How many changes wait for a slow reader.
 const QUEUED_MAX: usize = 1_024;

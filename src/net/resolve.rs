@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::obstacle::Obstacle;
 use super::{Net, driver};
+use crate::task;
 
 /// The first pause between lookups while an address is unlinked. It doubles up to the maximum.
 const UNLINKED_INTERVAL_FIRST: Duration = Duration::from_secs(1);
@@ -25,7 +26,7 @@ impl Net {
         if let Ok(ip) = host.parse::<IpAddr>() {
             self.dial((ip, port).into());
         } else {
-            async_std::task::spawn(self.unguarded().keep_resolved(host.to_owned(), port));
+            task::spawn(self.unguarded().keep_resolved(host.to_owned(), port));
         }
     }
 
@@ -36,7 +37,7 @@ impl Net {
         port: u16,
     ) -> impl Future<Output = io::Result<BTreeSet<SocketAddr>>> + use<> {
         let (host, local) = (host.to_owned(), self.local_address());
-        async_std::task::spawn_blocking(move || lookup(&host, port, local))
+        task::spawn_blocking(move || lookup(&host, port, local))
     }
 
     async fn keep_resolved(self, host: String, port: u16) {

@@ -32,6 +32,7 @@ use super::driver::{self, Alarm, Readiness};
 use super::emulation::Emulation;
 use super::faults::Faults;
 use super::tuning::LOOPBACK_PACKET_BYTES;
+use crate::task;
 
 /// What the kernel is asked to buffer in each direction, in bytes; it may grant less. A burst to
 /// many peers at once should not be lost in our own machine: this is 2 ms of 10 Gbit/s.
@@ -140,7 +141,7 @@ impl Socket {
             full: AtomicBool::new(false),
         });
         if let Some(emulation) = &socket.emulation {
-            async_std::task::spawn(emulation.deliver_for(Arc::downgrade(&socket)));
+            task::spawn(emulation.deliver_for(Arc::downgrade(&socket)));
         }
         if let Some(faults) = socket.faults.clone() {
             driver::spawn(Self::send_delayed(Arc::downgrade(&socket), faults));

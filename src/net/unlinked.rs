@@ -17,6 +17,7 @@ use super::Net;
 use super::obstacle::Obstacle;
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
+use crate::task;
 
 /// Entries in the table: more than anybody reads.
 const ENTRIES_MAX: usize = 64;
@@ -143,7 +144,7 @@ impl Net {
         }
         let Some(permit) = self.inner.unlinked.diagnoses.try_acquire_arc() else { return };
         let (net, began) = (self.unguarded(), self.now());
-        async_std::task::spawn(async move {
+        task::spawn(async move {
             let obstacle =
                 Obstacle::diagnose(net.local_address().ip(), address, PROBE_INTERVAL).await;
             drop(permit);

@@ -11,7 +11,6 @@ mod local;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_std::task;
 use event_listener::Event as Signal;
 use serde::Serialize;
 
@@ -23,6 +22,7 @@ use crate::protocol::cluster::table::Stored;
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Operation;
 use crate::protocol::stamp::Dot;
+use crate::task;
 
 pub use links::Link;
 pub use local::LocalOptions;

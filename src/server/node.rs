@@ -7,8 +7,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Instant;
 
-use async_std::task;
-
 use super::admin::cluster_file::{self, ClusterFile, ClusterRecord};
 use super::admin::members::Members;
 use super::admin::partitioned::Partitioned;
@@ -35,6 +33,7 @@ use crate::protocol::cluster::layout::CONTROL;
 use crate::protocol::cluster::template::Template;
 use crate::protocol::operation::Mode;
 use crate::protocol::shard::Shard;
+use crate::task;
 
 /// A running member of a cluster; clones are handles to the same one.
 ///

@@ -16,7 +16,6 @@ use std::time::Duration;
 use async_std::future::timeout;
 use async_std::io::{ReadExt, WriteExt};
 use async_std::net::{TcpListener, TcpStream};
-use async_std::task;
 use futures_lite::future;
 use http_body_util::Either;
 use hyper::server::conn::http1;
@@ -26,6 +25,7 @@ use smol_hyper::rt::{FuturesIo, SmolTimer};
 use super::shared::{CONNECTIONS_MAX, Caller, Lease, Place, Shared};
 use super::{CLOSE_TIME_MAX, answer};
 use crate::server::Node;
+use crate::task;
 
 /// How many more are told at a time that there are too many; beyond these they are just closed.
 const REFUSALS_MAX: usize = 64;

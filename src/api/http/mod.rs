@@ -56,10 +56,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_std::net::TcpListener;
-use async_std::task;
 use shared::Shared;
 
 use crate::server::{Cluster, Node};
+use crate::task;
 
 pub use access::HttpAccess;
 pub use answer::{HEADER, WITHIN_MAX};

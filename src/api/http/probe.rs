@@ -10,6 +10,7 @@ use hyper::body::Incoming;
 use hyper::{Response, StatusCode};
 
 use super::response::{Body, respond, text};
+use crate::msgpack;
 use crate::protocol::message::MEMBERS_MAX;
 use crate::server::{Node, rpc};
 
@@ -18,13 +19,12 @@ const UPLOAD_TIME_MAX: Duration = Duration::from_secs(10);
 pub(super) async fn answer(node: &Node, body: Incoming) -> Response<Body> {
     let upload = timeout(UPLOAD_TIME_MAX, Limited::new(body, rpc::FRAME_BYTES_MAX).collect());
     let bytes = upload.await.ok().and_then(Result::ok).map(|body| body.to_bytes());
-    let requests = bytes.and_then(|bytes| rmp_serde::from_slice::<Vec<_>>(&bytes).ok());
+    let requests = bytes.and_then(|bytes| msgpack::decode::<Vec<_>>(&bytes).ok());
     let Some(requests) = requests.filter(|requests| requests.len() <= MEMBERS_MAX) else {
         let why =
             "cannot read the request: use `quorumor compare --attach` of the node's version\n";
         return text(StatusCode::BAD_REQUEST, why);
     };
-    let body =
-        rmp_serde::to_vec(&node.host().call_all(requests).await).expect("responses can be encoded");
+    let body = msgpack::encode(&node.host().call_all(requests).await);
     respond(StatusCode::OK, "application/vnd.msgpack", body.into())
 }

@@ -4,7 +4,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use async_std::task;
 use futures_lite::future;
 
 use super::clients::Card;
@@ -19,6 +18,7 @@ use crate::protocol::wire::outcome::Outcome;
 use crate::server::Node;
 use crate::server::replica::ask::time_left;
 use crate::server::requests::Client;
+use crate::task;
 
 /// The pause before another attempt if a wait failed, or woke at once for nothing: the replica that was asked lags.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(5);

@@ -9,7 +9,7 @@ use std::net::Shutdown;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use async_std::task::{self, JoinHandle};
+use async_std::task::JoinHandle;
 
 use super::blocked::Blocking;
 use super::buffers::{BUFFER_BYTES, Buffers};
@@ -27,6 +27,7 @@ use crate::protocol::message::Published;
 use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::Position;
 use crate::server::requests::batch::Batch;
+use crate::task;
 
 /// For how many bytes a connection that is closed after an error is read from, so that the error
 /// reaches the client: closing with bytes unread makes the kernel throw it away.

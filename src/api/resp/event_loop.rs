@@ -24,7 +24,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use async_std::task::{self, JoinHandle};
+use async_std::task::JoinHandle;
 use futures_lite::future;
 use mio::net::TcpListener;
 use mio::{Events, Interest, Registry, Token as Source};
@@ -41,6 +41,7 @@ use crate::protocol::message::Published;
 use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::requests::batch::Batch;
 use crate::server::{Journaled, Position};
+use crate::task;
 
 mod accepting;
 pub(super) mod post;

@@ -6,8 +6,6 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use async_std::task;
-
 use super::command::Command;
 use super::loading::Gate;
 use super::parse::Arguments;
@@ -18,6 +16,7 @@ use crate::protocol::command::script::{Invocation, Script, sha1_hex};
 use crate::protocol::operation::Answer;
 use crate::server::redis::scripts::Scripts;
 use crate::server::rpc::scripts::{Message, Sha};
+use crate::task;
 
 /// The most scripts that one `SCRIPT EXISTS` asks the peers for: under 1 MB of digests.
 const LOOKUP_SHAS_MAX: usize = 16 << 10;

@@ -4,8 +4,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use async_std::task;
-
 use super::buffers::Buffers;
 use super::clients::Clients;
 use super::completions::{Completion, Completions};
@@ -25,6 +23,7 @@ use crate::protocol::wire::outcome::Outcome;
 use crate::server::redis::RedisListener;
 use crate::server::rpc::redis::{SubscriptionQuery, Tally};
 use crate::server::{Answers, Listener, Node};
+use crate::task;
 
 /// What all connections of one listener share.
 pub struct Shared {

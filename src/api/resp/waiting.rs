@@ -18,7 +18,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_std::channel::{self, Receiver};
-use async_std::task;
 use foldhash::fast::RandomState;
 
 use self::table::{Append, Class, Name, Round, Table, Turn};
@@ -31,6 +30,7 @@ use crate::protocol::command::parse::{Call, Run};
 use crate::protocol::model::database::Database;
 use crate::protocol::wire::outcome::Outcome;
 use crate::server::Node;
+use crate::task;
 
 mod table;
 

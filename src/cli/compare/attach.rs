@@ -12,15 +12,16 @@ use crate::cli::client::{self, Endpoint, FetchError};
 use crate::cli::shutdown::Shutdown;
 use crate::lab::attached::{AttachError, Attached, Relay, Update};
 use crate::lab::run::Measurements;
+use crate::msgpack;
 use crate::protocol::id::NodeId;
 use crate::server::rpc::{Request, Responses};
 
 impl Relay for Endpoint {
     async fn call_all(&self, requests: Vec<(NodeId, Request)>) -> Result<Responses, AttachError> {
         let within = requests.iter().map(|it| it.1.time_limit()).max().unwrap_or_default();
-        let body = rmp_serde::to_vec(&requests).expect("requests can be encoded");
+        let body = msgpack::encode(&requests);
         match client::post(self, "/probe", body.into(), within).await {
-            Ok(bytes) => rmp_serde::from_slice(&bytes)
+            Ok(bytes) => msgpack::decode(&bytes)
                 .ok()
                 .filter(|responses: &Responses| responses.each.len() == requests.len())
                 .ok_or_else(other_version),

@@ -1,12 +1,12 @@
 //! Tries a handshake with each peer that `--peer` names or mDNS finds, without joining.
 
 use crate::server::host::identity::examine_id;
+use crate::task;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use async_std::task;
 use futures_lite::future;
 
 use super::{Finding, Health};

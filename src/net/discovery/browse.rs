@@ -11,6 +11,7 @@ use super::message::{self, Heard, PACKET_BYTES_MAX, Tag};
 use super::sockets::{self, Via};
 use super::{FOUND_MAX, address_of, interfaces, is_own};
 use crate::net::socket::pause;
+use crate::task;
 
 /// The time to answer a question. Together they outlast the second for which a node stays silent
 /// after an answer.
@@ -22,7 +23,7 @@ pub(in crate::net) async fn browse(listen: SocketAddr, tags: &[Tag]) -> BTreeMap
     let mut cards = interfaces().unwrap_or_default();
     cards.retain(|card| listen.ip().is_unspecified() || card.addresses.contains(&listen.ip()));
     let ways = cards.iter().flat_map(|card| card.ways().into_iter().map(|via| (card.index, via)));
-    let spawn = |(index, via)| async_std::task::spawn(ask(index, via, listen, tags.to_vec()));
+    let spawn = |(index, via)| task::spawn(ask(index, via, listen, tags.to_vec()));
     let mut found = BTreeMap::new();
     for answers in ways.map(spawn).collect::<Vec<_>>() {
         for (address, is_ours) in answers.await {

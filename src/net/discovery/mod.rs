@@ -44,6 +44,7 @@ use super::socket::pause;
 use super::unlinked::OTHER_CLUSTERS_MAX;
 use super::{Net, NodeId};
 use crate::lock::Mutex;
+use crate::task;
 pub(super) use browse::browse;
 use message::{ADDRESSES_MAX, Announcement, Heard, PACKET_BYTES_MAX, Tag};
 use sockets::Via;
@@ -209,7 +210,7 @@ impl Net {
         state.state = DiscoveryState::On;
         state.tags.push(secret.discovery_tag(self.cluster()));
         drop(state);
-        async_std::task::spawn(self.unguarded().look_around());
+        task::spawn(self.unguarded().look_around());
     }
 
     /// What discovery on the LAN has come to.
@@ -243,7 +244,7 @@ impl Net {
         let mut ears: Vec<(Arc<Channel>, JoinHandle<()>)> = Vec::new();
         let mut questions = Questions::new(self.now());
         while !self.is_closing() {
-            let seen = async_std::task::spawn_blocking(sockets::interfaces).await;
+            let seen = task::spawn_blocking(sockets::interfaces).await;
             if self.follow(seen, &mut ears).await {
                 questions = Questions::new(self.now());
             }
@@ -307,7 +308,7 @@ impl Net {
                     let said = Mutex::new(None);
                     let channel = Arc::new(Channel { index, name, via, socket, said });
                     let ear = self.unguarded().listen_on(Arc::clone(&channel));
-                    ears.push((channel, async_std::task::spawn(ear)));
+                    ears.push((channel, task::spawn(ear)));
                 }
                 Err(error) => {
                     trouble = Some(format!("{name}: {error}"));

@@ -28,7 +28,6 @@ use async_lock::Semaphore;
 use async_std::channel::{self, Sender};
 use async_std::io::timeout;
 use async_std::net::{TcpListener, TcpStream};
-use async_std::task;
 use futures_lite::{AsyncReadExt, AsyncWriteExt, future};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use spake2::{Ed25519Group, Identity, Password, Spake2};
@@ -36,6 +35,7 @@ use spake2::{Ed25519Group, Identity, Password, Spake2};
 pub(crate) use code::Code;
 
 use super::socket::pause;
+use crate::task;
 
 /// Names the protocol and its version.
 const MAGIC: &[u8] = b"quorumor join 1";

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::msgpack;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::packed::DEPTH_MAX;
 use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::wire::compat::Relayed;
@@ -84,8 +84,7 @@ impl Message {
     pub(crate) fn encode(&self, shard: ShardId) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.bytes());
         bytes.extend(FRAME_MARK);
-        rmp_serde::encode::write(&mut bytes, &(shard, self))
-            .expect("writing to memory cannot fail");
+        msgpack::append(&mut bytes, &(shard, self));
         bytes
     }
 
@@ -93,9 +92,7 @@ impl Message {
     pub(crate) fn decode(
         frame: &[u8],
     ) -> Option<Result<(ShardId, Self), rmp_serde::decode::Error>> {
-        let mut reader = rmp_serde::Deserializer::from_read_ref(frame.strip_prefix(&FRAME_MARK)?);
-        reader.set_max_depth(DEPTH_MAX);
-        Some(Deserialize::deserialize(&mut reader))
+        Some(msgpack::decode(frame.strip_prefix(&FRAME_MARK)?))
     }
 
     /// About how many bytes it takes.

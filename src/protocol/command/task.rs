@@ -19,11 +19,11 @@ use super::operation::{
 };
 use super::parse::Flags;
 use super::script::Invocation;
+use crate::msgpack;
 use crate::protocol::model::cell::Cells;
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::level::{LEVEL_0_3, LEVEL_0_4, LEVEL_MAX};
-use crate::protocol::model::packed::DEPTH_MAX;
 use crate::protocol::store::{Reader, Store};
 
 /// Starts an encoded task: MessagePack's `false`, which starts no operation and no restore batch.
@@ -318,8 +318,7 @@ impl<'a> Task<'a> {
         bytes.push(TAG);
         let level = Some(level).filter(|level| *level >= LEVEL_0_3);
         let context = Context { is_full, level, ..self.context };
-        rmp_serde::encode::write(&mut bytes, &(context, &self.step))
-            .expect("a task in memory can be encoded");
+        msgpack::append(&mut bytes, &(context, &self.step));
         bytes
     }
 
@@ -333,9 +332,7 @@ impl<'a> Task<'a> {
         let Some(rest) = bytes.strip_prefix(&[TAG]) else {
             return Operation::decode(bytes).map(Self::from);
         };
-        let mut deserializer = rmp_serde::Deserializer::from_read_ref(rest);
-        deserializer.set_max_depth(DEPTH_MAX);
-        let (context, step) = <(Context, Step<'a>)>::deserialize(&mut deserializer)?;
+        let (context, step): (Context, Step<'a>) = msgpack::decode(rest)?;
         if let Some(level) = context.level.filter(|level| *level > LEVEL_MAX) {
             let problem = format!("the task needs wire level {level}");
             Err(rmp_serde::decode::Error::Syntax(problem).into())

@@ -16,6 +16,7 @@ use super::id::Origin;
 use super::packed::{Packed, Packer};
 use super::stamp::{Dot, Epoch, Lamport, Stamp};
 use super::version::{Intervals, VersionVector};
+use crate::msgpack;
 
 /// The key of the records.
 pub(crate) const FOLD_KEY: &[u8] = b"\0quorumor/fold";
@@ -140,8 +141,7 @@ impl Fold {
         let mut all: Vec<_> = new.iter().map(|(tag, dots)| (*tag, &dots[..])).chain(old).collect();
         all.sort_by_key(|(tag, _)| *tag);
         all.dedup_by_key(|(tag, _)| *tag);
-        let mut bytes =
-            rmp_serde::to_vec(&(terms, all.len())).expect("terms in memory can be encoded");
+        let mut bytes = msgpack::encode(&(terms, all.len()));
         bytes.extend(all.iter().flat_map(|(tag, _)| tag));
         bytes.extend(all.iter().flat_map(|(_, dots)| *dots));
         bytes
@@ -149,7 +149,7 @@ impl Fold {
 
     pub(crate) fn decode(bytes: &Arc<[u8]>) -> Option<Self> {
         let mut rest = &bytes[..];
-        let (terms, count): (Terms, usize) = rmp_serde::from_read(&mut rest).ok()?;
+        let (terms, count): (Terms, usize) = msgpack::take(&mut rest).ok()?;
         let from = bytes.len() - rest.len();
         let tags = from..count.checked_mul(TAG_BYTES)?.checked_add(from)?;
         let is_valid = MARKERS.contains(&terms.marker.origin)

@@ -279,9 +279,6 @@ impl<'a> Packed<'a> {
     }
 }
 
-/// The levels of nesting that a message can have, with room for the deepest reply of a script.
-pub(crate) const DEPTH_MAX: usize = 48;
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::deadlines::bound_before;
+use crate::msgpack;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
 
@@ -43,7 +44,7 @@ impl Claim {
             self.agreed.dots.to_send(),
             self.urgent,
         );
-        rmp_serde::encode::write(&mut bytes, &tail).expect("vectors in memory can be encoded");
+        msgpack::append(&mut bytes, &tail);
         bytes
     }
 
@@ -52,7 +53,7 @@ impl Claim {
         let (judged, rest) = bytes.split_first_chunk::<8>()?;
         let (purgeable, rest) = rest.split_first_chunk::<8>()?;
         let (agreed, tail) = rest.split_first_chunk::<8>()?;
-        let Tail(held, purgeable_dots, agreed_dots, urgent) = rmp_serde::from_slice(tail).ok()?;
+        let Tail(held, purgeable_dots, agreed_dots, urgent) = msgpack::decode(tail).ok()?;
         let time = |bytes: &[u8; 8]| WallTime(u64::from_be_bytes(*bytes));
         let purgeable = Purgeable { until: time(purgeable), dots: purgeable_dots };
         let agreed = Purgeable { until: time(agreed), dots: agreed_dots };

@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
+use crate::msgpack;
 use crate::protocol::command::operation::{Answer, Moment};
 use crate::protocol::lifecycle::restore::{BackedUp, RestoreRefused, Restored};
 use crate::protocol::model::cell::{CellWrite, Content, Key, Seen};
@@ -92,7 +93,7 @@ impl Batch {
     /// The call that submits it to the log.
     pub(crate) fn call(&self, moment: Moment) -> Call {
         let mut operation = vec![TAG];
-        rmp_serde::encode::write(&mut operation, self).expect("a batch in memory can be encoded");
+        msgpack::append(&mut operation, self);
         Call { operation, moment, in_order: true }
     }
 
@@ -128,17 +129,17 @@ impl Batch {
 
     /// The answer that [`Self::outcome`] reads.
     pub(crate) fn answer(counts: &Restored) -> Answer {
-        Answer::Bulk(rmp_serde::to_vec(counts).expect("numbers can be encoded"))
+        Answer::Bulk(msgpack::encode(counts))
     }
 
     /// What became of a batch; `None` if strong mode ended before it was applied.
     pub(crate) fn outcome(answer: &Answer) -> Option<Restored> {
         let Answer::Bulk(bytes) = answer else { return None };
-        rmp_serde::from_slice(bytes).ok()
+        msgpack::decode(bytes).ok()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let batch: Self = rmp_serde::from_slice(bytes.strip_prefix(&[TAG])?).ok()?;
+        let batch: Self = msgpack::decode(bytes.strip_prefix(&[TAG])?).ok()?;
         let cells = batch.cells.iter().map(|(_, cell)| cell);
         let is_valid = cells.clone().all(|cell| cell.fits() && !cell.key.is_reserved())
             && cells.map(|cell| (&cell.key, &cell.field)).is_sorted_by(|a, b| a < b);

@@ -7,15 +7,13 @@
 //! Decoding allocates no more than a small multiple of the bytes that are really there, whatever
 //! lengths they claim, and does not go deeper than a message is.
 
-use serde::Deserialize;
-use serde::Serialize;
-use std::io::{Result as Written, Write};
+use std::io::Write;
 
 use twox_hash::XxHash3_64;
 
 use super::level::Levels;
 use super::message::Envelope;
-use crate::protocol::model::packed::DEPTH_MAX;
+use crate::msgpack;
 
 /// The bytes of the checksum before the message.
 const CHECKSUM_BYTES: usize = 4;
@@ -55,32 +53,14 @@ pub fn encode_into(envelope: &Envelope, bytes: &mut Vec<u8>) {
     bytes.clear();
     bytes.reserve(CHECKSUM_BYTES + envelope.message.bytes());
     bytes.extend([0; CHECKSUM_BYTES]);
-    let mut serializer = rmp_serde::Serializer::new(&mut *bytes);
-    envelope.serialize(&mut serializer).expect("a message in memory can be encoded");
+    msgpack::append(bytes, envelope);
     let checksum = checksum(&bytes[CHECKSUM_BYTES..]);
     bytes[..CHECKSUM_BYTES].copy_from_slice(&checksum);
 }
 
-/// How many bytes [`encode`] makes of a message, without keeping them.
+/// How many bytes [`encode`] makes of a message.
 pub fn encoded_bytes(envelope: &Envelope) -> usize {
-    /// Takes everything and keeps only its length.
-    struct Length(usize);
-
-    impl Write for Length {
-        fn write(&mut self, bytes: &[u8]) -> Written<usize> {
-            self.0 += bytes.len();
-            Ok(bytes.len())
-        }
-
-        fn flush(&mut self) -> Written<()> {
-            Ok(())
-        }
-    }
-
-    let mut length = Length(CHECKSUM_BYTES);
-    let mut serializer = rmp_serde::Serializer::new(&mut length);
-    envelope.serialize(&mut serializer).expect("a message in memory can be encoded");
-    length.0
+    encode(envelope).len()
 }
 
 /// The message in a frame.
@@ -105,14 +85,9 @@ pub(crate) fn decode_within(frame: &[u8], levels: Levels) -> Result<Envelope, De
     {
         return Err(DecodeError::Version { theirs: *version });
     }
-    let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
-    deserializer.set_max_depth(DEPTH_MAX);
-    let envelope = Envelope::deserialize(&mut deserializer)?;
-    // The decoder does not say how far it has come, but reading on must find the end.
-    match u8::deserialize(&mut deserializer) {
-        Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(envelope),
-        _ => Err(DecodeError::Surplus),
-    }
+    let mut rest = bytes;
+    let envelope = msgpack::take(&mut rest)?;
+    if rest.is_empty() { Ok(envelope) } else { Err(DecodeError::Surplus) }
 }
 
 fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ledger::Call;
 use super::outcome::{Failure, Outcome, Refusal, Written};
+use crate::msgpack;
 use crate::protocol::command::operation::{Answer, Refused};
 use crate::protocol::model::id::ShardId;
 use crate::protocol::model::stamp::{Dot, Stamp};
@@ -50,7 +51,7 @@ impl Relayed {
         if let Answer::Pairs(parts) = &mut answer
             && let [Answer::Misread(bytes), inner] = &mut parts[..]
         {
-            effects = rmp_serde::from_slice(bytes).ok();
+            effects = msgpack::decode(bytes).ok();
             answer = std::mem::replace(inner, Answer::Nil);
         }
         let written = written.map(|(stamp, dot)| Written { shard, stamp, dot });
@@ -69,7 +70,7 @@ impl From<Outcome> for Relayed {
             Err(failure) => failure.as_answer(),
         };
         if let Some(effects) = effects {
-            let bytes = rmp_serde::to_vec(&effects).expect("effects in memory can be encoded");
+            let bytes = msgpack::encode(&effects);
             answer = Answer::Pairs(vec![Answer::Misread(bytes), answer]);
         }
         Self::Executed { answer, written }

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::level::DeclaredLevels;
 use super::member::Member;
+use crate::msgpack::{self, DEPTH_MAX};
 use crate::protocol::command::operation::Mode;
-use crate::protocol::model::packed::DEPTH_MAX;
 use crate::protocol::model::stamp::Epoch;
 
 /// Where a node runs. A node that lost its identity recognizes its predecessor by this.
@@ -65,7 +65,7 @@ pub(crate) fn encode(
     member: &Member,
     declaration: Option<(&Declaration, DeclaredLevels)>,
 ) -> Vec<u8> {
-    let mut value = rmp_serde::to_vec(member).expect("an entry in memory can be encoded");
+    let mut value = msgpack::encode(member);
     if let Some((declaration, levels)) = declaration {
         rmp_serde::encode::write_named(&mut value, declaration).expect("a Vec takes all bytes");
         rmp_serde::encode::write_named(&mut value, &levels).expect("a Vec takes all bytes");

@@ -16,12 +16,12 @@ use std::ops::Not;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
+use crate::msgpack;
 use crate::protocol::command::operation::{Mode, Moment};
 use crate::protocol::model::cell::CellWrite;
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::majority::majority_of;
-use crate::protocol::model::packed::DEPTH_MAX;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
@@ -245,16 +245,13 @@ impl<'a> Entry<'a> {
         let calls = if let Self::Calls { calls, .. } = self { &calls[..] } else { &[] };
         let room: usize = calls.iter().map(|call| call.operation.len() + CALL_BYTES_EXTRA).sum();
         let mut bytes = Vec::with_capacity(room + CALL_BYTES_EXTRA);
-        let mut serializer = rmp_serde::Serializer::new(&mut bytes);
-        self.serialize(&mut serializer).expect("an entry in memory can be encoded");
+        msgpack::append(&mut bytes, self);
         bytes
     }
 
     /// The entry that `bytes` are; none if they are not.
     pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
-        let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
-        deserializer.set_max_depth(DEPTH_MAX);
-        Self::deserialize(&mut deserializer).ok()
+        msgpack::decode(bytes).ok()
     }
 }
 

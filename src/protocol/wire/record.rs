@@ -23,9 +23,9 @@ use serde::{Deserialize, Serialize};
 
 use super::orphan::Orphan;
 use super::standing::{Applied, Standing};
+use crate::msgpack;
 use crate::protocol::model::cell::{CellWrite, Content, Field, KeptCell, Key, Seen};
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::packed::DEPTH_MAX;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::version::VersionVector;
 
@@ -227,8 +227,7 @@ impl Append {
     fn add(&mut self, kind: u8, body: &impl Serialize) {
         let head = self.records.len();
         self.records.extend(head_of(kind));
-        let mut serializer = rmp_serde::Serializer::new(&mut self.records);
-        body.serialize(&mut serializer).expect("a record in memory can be encoded");
+        msgpack::append(&mut self.records, body);
         let body = self.records.len() - head - HEAD_BYTES;
         let length = u32::try_from(body).expect("a record has less than 4 GiB");
         self.records[head..head + 4].copy_from_slice(&length.to_le_bytes());
@@ -612,9 +611,7 @@ fn decode(kind: u8, body: &[u8], last: Option<(Stamp, u64)>) -> Result<Record, R
 }
 
 fn of<T: DeserializeOwned>(body: &[u8]) -> Result<T, RecordError> {
-    let mut deserializer = rmp_serde::Deserializer::from_read_ref(body);
-    deserializer.set_max_depth(DEPTH_MAX);
-    Ok(T::deserialize(&mut deserializer)?)
+    Ok(msgpack::decode(body)?)
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use crate::protocol::roster::State;
 use crate::protocol::shard::Shard;
 use crate::server::replica::Replica;
 use crate::storage::{self, Directory};
+use crate::task;
 
 const BLOB: &str = "cluster";
 
@@ -90,7 +91,7 @@ impl ClusterFile {
             let mut known = host.addresses.of_peers(host.net());
             let active = active.into_iter().map(|id| (id, known.remove(&id).unwrap_or_default()));
             let (file, active) = (Arc::clone(self), active.collect());
-            async_std::task::spawn_blocking(move || file.update(membership, active))
+            task::spawn_blocking(move || file.update(membership, active))
         });
         async {
             if let Some(write) = write {
@@ -136,6 +137,6 @@ pub(crate) async fn keep_recorded(file: Weak<ClusterFile>) {
     while let Some(recorded) = running().map(|file| file.record()) {
         recorded.await;
         let is_empty = running().is_some_and(|file| file.home.host.net().is_empty());
-        async_std::task::sleep(if is_empty { EMPTY_INTERVAL } else { INTERVAL }).await;
+        task::sleep(if is_empty { EMPTY_INTERVAL } else { INTERVAL }).await;
     }
 }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_std::future::timeout;
-use async_std::task;
 
 use super::Admin;
 use crate::net::RefusedReason;
@@ -13,6 +12,7 @@ use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::operation::{Keys, Mode, Operation};
 use crate::server::replica::Replica;
 use crate::server::replica::list::Replicas;
+use crate::task;
 
 /// How long the readiness check waits for a linearizable read.
 const PROBE_TIME: Duration = Duration::from_secs(2);

@@ -14,6 +14,7 @@ use crate::server::measure::inspect::CONFLICTS_MAX;
 use crate::server::rpc::member::Conflict;
 use crate::server::rpc::member::{Command, Done, Inspection, PeerError, Snapshot};
 use crate::server::rpc::timeline::Timeline;
+use crate::task;
 
 /// How many notes one request for the timelines returns, from all members together.
 const NOTES_MAX: usize = 18_000;
@@ -74,8 +75,7 @@ impl Cluster {
                 links.iter().find(|it| it.id == peer).map_or(Duration::ZERO, |it| it.round_trip);
             let command = Command::Timeline { cursor: cursors.get(&peer).copied(), notes_max };
             let (cluster, asked) = (self.clone(), Instant::now());
-            let call =
-                async_std::task::spawn(async move { cluster.call_at(peer, shard, command).await });
+            let call = task::spawn(async move { cluster.call_at(peer, shard, command).await });
             let Ok(Ok(Done::Timeline(timeline))) =
                 timeout(TIMELINE_WAIT + 2 * round_trip, call).await
             else {

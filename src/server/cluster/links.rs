@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use async_std::future::timeout;
-use async_std::task;
 
 use super::{Cluster, Peer};
 use crate::net::LinkFault;
 use crate::protocol::id::NodeId;
 use crate::server::measure::faults::FaultError;
 use crate::server::rpc::member::{Command, Done, PeerError};
+use crate::task;
 
 /// How long [`Cluster::heal`] waits for members behind a cut that it has just removed.
 const RELINK_TIME: Duration = Duration::from_secs(10);

@@ -20,6 +20,7 @@ use crate::net::discovery::{Interface, interfaces};
 use crate::net::{Lane, Net};
 use crate::protocol::id::NodeId;
 use crate::protocol::message::{MEMBERS_MAX, Member, Message};
+use crate::task;
 
 /// Advertised addresses kept per node; a host name may have several.
 const ADVERTISED_MAX: usize = 4;
@@ -51,7 +52,7 @@ impl Addresses {
             .get(&new)
             .is_some_and(|it| it.ip().to_canonical().is_ipv6() && !it.ip().is_loopback());
         if is_ipv6 && !self.follows_interfaces.swap(true, Ordering::Relaxed) {
-            async_std::task::spawn(keep_advertising_interfaces(Arc::downgrade(node)));
+            task::spawn(keep_advertising_interfaces(Arc::downgrade(node)));
         }
         let mut members = Vec::new();
         self.advertised.lock().retain(|id, addresses| {
@@ -79,8 +80,8 @@ impl Addresses {
         let is_announcement = members.windows(2).all(|pair| pair[0].node == pair[1].node);
         if is_announcement && linked.len() > ANNOUNCERS && !hints.is_empty() {
             let node = Arc::downgrade(node);
-            async_std::task::spawn(async move {
-                async_std::task::sleep(NEWCOMER_TIME).await;
+            task::spawn(async move {
+                task::sleep(NEWCOMER_TIME).await;
                 if let Some(net) = node.upgrade().as_ref().and_then(|node| node.net.get()) {
                     for (member, address) in hints {
                         net.hint_at(member, address);
@@ -135,7 +136,7 @@ pub(crate) async fn keep_advertising(node: Weak<Host>, host: String, port: u16) 
             _ => {}
         }
         was_failing = resolved.is_err();
-        async_std::task::sleep(ADVERTISE_INTERVAL).await;
+        task::sleep(ADVERTISE_INTERVAL).await;
     }
 }
 
@@ -149,7 +150,7 @@ async fn keep_advertising_interfaces(node: Weak<Host>) {
             advertise(&node, found.into_iter());
         }
         drop(node);
-        async_std::task::sleep(ADVERTISE_INTERVAL).await;
+        task::sleep(ADVERTISE_INTERVAL).await;
     }
 }
 

@@ -19,6 +19,7 @@ use crate::net::{Lane as Link, URGENT_EXCHANGE};
 use crate::protocol::boundary::{Lane, Send};
 use crate::protocol::id::NodeId;
 use crate::protocol::message::RoundId;
+use crate::task;
 
 /// Messages longer than this are large: it takes a millisecond to copy one.
 const LARGE_BYTES: usize = 1 << 20;
@@ -92,7 +93,7 @@ impl Host {
             host.aside.bytes.fetch_sub(bytes, Ordering::AcqRel);
         };
         match before + bytes <= ASIDE_BYTES_MAX {
-            true => drop(async_std::task::spawn_blocking(done)),
+            true => drop(task::spawn_blocking(done)),
             false => done(),
         }
     }

@@ -11,16 +11,17 @@ use std::time::Duration;
 
 use async_std::channel::{self, Sender};
 use async_std::future::timeout;
-use async_std::task;
 use futures_lite::future::Boxed;
 use serde::{Deserialize, Serialize};
 
 use super::Host;
 use crate::lock::Mutex;
+use crate::msgpack;
 use crate::net::{Lane, Sent, URGENT_EXCHANGE};
 use crate::protocol::id::{NodeId, ShardId};
 use crate::server::rpc::member::{Command, CommandResult, PeerError};
 use crate::server::rpc::{Request, Response, Responses, Sampling, Timing};
+use crate::task;
 
 /// Tags the frames of this channel. The protocol's exchanges have random ids.
 pub(crate) const EXCHANGE: u64 = URGENT_EXCHANGE - 1;
@@ -117,7 +118,7 @@ impl Host {
         bytes: &[u8],
     ) -> Option<(ShardId, Sampling)> {
         let (calls, server, arrived) = (&self.calls, self.calls.server.get()?, self.uptime());
-        match rmp_serde::from_slice(bytes) {
+        match msgpack::decode(bytes) {
             Ok(Frame::Request { .. }) if calls.serving.load(Ordering::Relaxed) >= SERVING_MAX => {}
             Ok(Frame::Request { id, sent, request }) => {
                 let (host, response) = (Arc::clone(self), server(request)?);
@@ -147,7 +148,7 @@ impl Host {
 
     /// Returns whether the frame was queued.
     fn send_rpc(&self, peer: NodeId, frame: &Frame) -> bool {
-        let bytes = rmp_serde::to_vec(frame).expect("a frame in memory can be encoded");
+        let bytes = msgpack::encode(frame);
         let lane = Lane::Exchange { id: EXCHANGE, last: false };
         self.net.get().is_some_and(|net| net.send(peer, lane, bytes.into()) == Sent::Queued)
     }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use async_std::task;
 use twox_hash::XxHash3_64;
 
 use crate::lock::Mutex;
@@ -18,6 +17,7 @@ use crate::server::rpc::probe::{
     OPERATIONS_MAX, Plan, Progress, Records, Refusal, ShardRecords, Step, VALUES_BYTES_MAX,
     key_name, key_prefix,
 };
+use crate::task;
 
 /// Further operations wait for a reply first, which the report shows as issue lag.
 const IN_FLIGHT_MAX: usize = 512;

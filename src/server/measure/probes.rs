@@ -8,10 +8,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use async_std::task;
-
 use super::phase::{InFlight, Phase, ProbeKeys};
 use crate::lock::Mutex;
+use crate::msgpack;
 use crate::protocol::cluster::switching::last_epoch;
 use crate::protocol::config::{Strategy, Tuning};
 use crate::protocol::model::level::LEVEL_0_3;
@@ -26,6 +25,7 @@ use crate::server::replica::Replica;
 use crate::server::rpc::probe::{
     Command, Description, LEASE, OPERATIONS_MAX, Outcome, Refusal, Structure, Terms, Variation,
 };
+use crate::task;
 
 const MARKER: &[u8] = b"__probe:quorumor-session";
 
@@ -290,7 +290,7 @@ fn retune(admin: &Admin, spreading: Option<(Strategy, bool)>, variation: &Variat
 }
 
 fn decode(marker: &[u8]) -> Option<(u64, Terms)> {
-    rmp_serde::from_slice(marker).ok()
+    msgpack::decode(marker).ok()
 }
 
 fn stored_marker(replica: &Replica) -> Option<(u64, Terms)> {
@@ -311,7 +311,7 @@ async fn write_marker(admin: &Admin, id: u64, terms: Terms) -> Result<(), String
     if marker(admin).await?.is_some_and(|value| decode(&value).is_none()) {
         return Err(format!("the key {} holds user data: rename it", MARKER.escape_ascii()));
     }
-    let value = rmp_serde::to_vec(&(id, terms)).expect("terms can be encoded");
+    let value = msgpack::encode(&(id, terms));
     admin.requests.set(MARKER, &value).await.checked().map(drop).map_err(|error| error.to_string())
 }
 

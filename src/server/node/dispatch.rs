@@ -17,6 +17,7 @@ use crate::server::host::{Host, addresses, calls, detect};
 use crate::server::measure;
 use crate::server::replica::reads;
 use crate::server::rpc::{Request, Response};
+use crate::task;
 
 impl Parts {
     /// Binds the socket, starts to look for peers that speak `level` and starts the host's tasks.
@@ -56,7 +57,7 @@ impl Parts {
         let weak = Arc::downgrade(self);
         host.serve_with(Box::new(move |request| Some(Box::pin(weak.upgrade()?.serve(request)))));
         if let Some((name, port)) = options.advertise {
-            async_std::task::spawn(addresses::keep_advertising(Arc::downgrade(host), name, port));
+            task::spawn(addresses::keep_advertising(Arc::downgrade(host), name, port));
         }
         net::spawn(detect::keep_time(Arc::downgrade(host)));
         Ok(())

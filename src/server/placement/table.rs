@@ -1,13 +1,13 @@
 //! Follows the placement table: creates and deletes replicas, and writes this node's edits.
 
 use crate::protocol::wire::outcome::Failure;
+use crate::task;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use async_io::Timer;
-use async_std::task;
 use futures_lite::future;
 
 use super::partition::{Driven, Partition};

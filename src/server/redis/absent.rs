@@ -8,8 +8,8 @@ use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use async_std::io;
 use async_std::net::TcpStream;
-use async_std::{io, task};
 
 use super::Redis;
 use super::topology::PeerAddresses;
@@ -18,6 +18,7 @@ use crate::protocol::id::NodeId;
 use crate::protocol::operation::Mode;
 use crate::protocol::roster::State;
 use crate::server::rpc::redis::{Request, Response};
+use crate::task;
 
 /// How many peers are asked for their listeners at a time, so that a large cluster forms undisturbed.
 const ASKED_MAX: usize = 4;

@@ -10,8 +10,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use async_lock::Semaphore;
+use async_std::channel;
 use async_std::future::timeout;
-use async_std::{channel, task};
 
 use crate::lock::Mutex;
 use crate::protocol::command::script::Script;
@@ -21,6 +21,7 @@ use crate::server::host::wall;
 use crate::server::replica::Replica;
 use crate::server::rpc;
 use crate::server::rpc::scripts::{CacheTime, Entry, Message, PEER_TIME, Sha};
+use crate::task;
 
 /// The most memory for scripts that came with `SCRIPT LOAD`, and as much again for those of `EVAL`.
 const CACHE_BYTES_MAX: usize = 32 << 20;

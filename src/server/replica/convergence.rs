@@ -28,6 +28,7 @@ use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::outcome::Token;
 use crate::server::host::Host;
 use crate::server::rpc::Sampling;
+use crate::task;
 
 pub(crate) use samples::ConvergenceMetrics;
 
@@ -180,7 +181,7 @@ impl Replica {
                     && let Some(replica) = self.this.upgrade()
                 {
                     // The thread in the shard may be past its own check.
-                    async_std::task::spawn_blocking(move || {
+                    task::spawn_blocking(move || {
                         let slot = replica.inside();
                         replica.convergence.watches.lock().begin_check();
                         replica.answer_watches(&slot.shard);

@@ -21,6 +21,7 @@ use crate::protocol::id::NodeId;
 use crate::protocol::lifecycle::budget::Contender;
 use crate::protocol::lifecycle::eviction::EvictionPolicy;
 use crate::server::host::Host;
+use crate::task;
 
 /// How often the task runs while it has work: reads wait this long for their report.
 const TICK: Duration = Duration::from_millis(20);
@@ -53,7 +54,7 @@ impl Evictor {
     /// Starts the task, once the node has its links.
     pub(crate) fn start(self: &Arc<Self>) {
         let this = Arc::downgrade(self);
-        async_std::task::spawn(keep_budget(this.clone()));
+        task::spawn(keep_budget(this.clone()));
         self.host.memory.evict_with(move || this.upgrade().iter().for_each(|it| it.relieve()));
     }
 

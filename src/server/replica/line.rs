@@ -20,6 +20,7 @@ use crate::net::Cork;
 use crate::protocol::boundary::Input;
 use crate::protocol::cluster::replica::Event;
 use crate::server::host::wall;
+use crate::task;
 
 /// So many bytes of messages may stand in the line: a few of the largest. Who brings more waits.
 const BYTES_MAX: usize = 256 << 20;
@@ -184,7 +185,7 @@ impl Replica {
                 && !self.line.is_empty()
                 && let Some(replica) = self.this.upgrade()
             {
-                drop(async_std::task::spawn_blocking(move || replica.work_off()));
+                drop(task::spawn_blocking(move || replica.work_off()));
                 return self.relieve_memory();
             }
         }

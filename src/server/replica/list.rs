@@ -16,6 +16,7 @@ use crate::protocol::id::ShardId;
 use crate::protocol::model::database::{DATABASES, Database};
 use crate::protocol::shard::Shard;
 use crate::server::host::{Host, wall};
+use crate::task;
 
 /// The home replica, and the replicas that hold user keys.
 pub(crate) struct Replicas {
@@ -83,7 +84,7 @@ impl Replicas {
         *deleted = add_counters(&deleted, replica.inside().shard.counters());
         *self.data[usize::from(shard.0)].write() = None;
         // Freeing a large store takes a while.
-        drop(async_std::task::spawn_blocking(move || drop(replica)));
+        drop(task::spawn_blocking(move || drop(replica)));
     }
 
     /// Has the shards report changes of keys while any listener wants that. `has_begun`: whether one just began to.

@@ -51,6 +51,7 @@ use crate::protocol::store::Reader;
 use crate::protocol::strong::Posture;
 use crate::protocol::time::Time;
 use crate::storage::Position;
+use crate::task;
 
 /// How often a read is tried past the shard while writes of several cells are merged.
 const READ_ATTEMPTS: usize = 8;
@@ -144,9 +145,9 @@ impl Replica {
             let weak = || self.this.clone();
             // The replica is dropped with the node's last handle, whatever this task waits for.
             let journal = durable.journal.unguarded();
-            async_std::task::spawn(durable::keep_answering(weak()));
-            async_std::task::spawn(durable::keep_state(weak(), journal));
-            async_std::task::spawn(durable::compact::keep_compact(weak()));
+            task::spawn(durable::keep_answering(weak()));
+            task::spawn(durable::keep_state(weak(), journal));
+            task::spawn(durable::compact::keep_compact(weak()));
         }
     }
 
@@ -155,7 +156,7 @@ impl Replica {
         // So that the shard says when it wants to be woken.
         self.handle(Input::Wake(wall()));
         net::spawn(timers::keep_time(self.this.clone()));
-        async_std::task::spawn(timers::keep_round_trips(self.this.clone()));
+        task::spawn(timers::keep_round_trips(self.this.clone()));
     }
 
     /// Ends the timer and sends what is still batched, once the host is closed.

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::list::Replicas;
 use crate::lock::Mutex;
+use crate::msgpack;
 use crate::net::{Lane, Sent, URGENT_EXCHANGE};
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::lifecycle::budget::LEASE_MILLISECONDS;
@@ -125,7 +126,7 @@ impl Reads {
     /// Takes in a peer's message without entering a shard. Returns whether it was a subscription.
     pub(super) fn receive(&self, peer: NodeId, frame: &[u8]) -> bool {
         let host = &self.replicas.home.host;
-        match rmp_serde::from_slice(frame) {
+        match msgpack::decode(frame) {
             Ok(Message::Subscribe(mut shards)) => {
                 shards.truncate(host.shards().shards());
                 self.subscriptions.lock().subscribers.insert(peer, (shards, host.now()));
@@ -143,7 +144,7 @@ impl Reads {
 }
 
 fn send(host: &Host, peer: NodeId, message: &Message) {
-    let frame = rmp_serde::to_vec(message).expect("a message in memory can be encoded");
+    let frame = msgpack::encode(message);
     let (bytes, lane) = (frame.len(), Lane::Exchange { id: EXCHANGE, last: false });
     if host.net().send(peer, lane, frame.into()) == Sent::Queued {
         host.sent.count("reads", bytes);

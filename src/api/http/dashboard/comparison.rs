@@ -4,7 +4,6 @@
 
 use std::sync::{Arc, OnceLock};
 
-use async_std::task;
 use bytes::Bytes;
 use futures_lite::future::Boxed;
 use hyper::StatusCode;
@@ -14,6 +13,7 @@ use crate::api::http::action::{ActionResult, Failure};
 use crate::api::http::response::{json, respond};
 use crate::lock::Mutex;
 use crate::server::Node;
+use crate::task;
 
 /// The report has one inline style sheet and no script.
 const REPORT_POLICY: &str =

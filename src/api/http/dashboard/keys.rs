@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use async_std::task;
 use hyper::body::Incoming;
 use hyper::{Response, StatusCode};
 use serde::{Deserialize, Serialize};
@@ -18,6 +17,7 @@ use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::{Answer, Expiry, Operation, Text, When};
 use crate::protocol::stamp::Dot;
 use crate::server::{Cluster, Version};
+use crate::task;
 
 /// How long a write is followed to a member that lacks it.
 const FOLLOW_TIME_MAX: Duration = Duration::from_secs(600);

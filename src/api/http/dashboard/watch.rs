@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_std::future::timeout;
-use async_std::task;
 use bytes::Bytes;
 
 use super::Dashboard;
@@ -18,6 +17,7 @@ use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 use crate::server::rpc::member::Snapshot;
 use crate::server::{Cluster, Node, Peer, Presence};
+use crate::task;
 
 /// The time between views: this much for each member, within the two bounds. A view's size grows with
 /// the square of the members.

@@ -44,9 +44,9 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::msgpack;
 use crate::protocol::model::cell::Cells;
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::packed::DEPTH_MAX;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::store::{Reader, Store};
@@ -333,8 +333,7 @@ impl<'a> Operation<'a> {
             return [&[PLAIN_SET, length], key.0, value.0].concat();
         }
         let mut bytes = Vec::with_capacity(USUAL_BYTES);
-        let mut serializer = rmp_serde::Serializer::new(&mut bytes);
-        self.serialize(&mut serializer).expect("an operation in memory can be encoded");
+        msgpack::append(&mut bytes, self);
         bytes
     }
 
@@ -348,14 +347,9 @@ impl<'a> Operation<'a> {
         {
             return Ok(Self::set(key, value, Expiry::None));
         }
-        let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
-        deserializer.set_max_depth(DEPTH_MAX);
-        let operation = Self::deserialize(&mut deserializer)?;
-        // The decoder does not say how far it has come, but reading on must find the end.
-        if !matches!(
-            u8::deserialize(&mut deserializer),
-            Err(rmp_serde::decode::Error::InvalidMarkerRead(_))
-        ) {
+        let mut rest = bytes;
+        let operation: Self = msgpack::take(&mut rest)?;
+        if !rest.is_empty() {
             return Err(DecodeError::Surplus);
         }
         if operation.is_well_formed() { Ok(operation) } else { Err(DecodeError::Batch) }

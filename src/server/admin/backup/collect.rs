@@ -9,8 +9,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use async_std::task;
-
 use super::{BackupAborted, reachable, serving_replicas, transfer};
 use crate::protocol::cluster::table::Placement;
 use crate::protocol::id::{NodeId, ShardId};
@@ -20,6 +18,7 @@ use crate::server::admin::Admin;
 use crate::server::replica::Replica;
 use crate::server::replica::advice::called;
 use crate::server::rpc::transfer::{Described, Request, Response, Slice, StoreId};
+use crate::task;
 
 /// How long a shard may be without an up-to-date replica.
 const SEARCH_TIME: Duration = Duration::from_secs(20);

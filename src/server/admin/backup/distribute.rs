@@ -7,8 +7,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use async_std::task;
-
 use super::{RestoreError, serving_replicas, transfer};
 use crate::protocol::id::ShardId;
 use crate::protocol::record::Append;
@@ -16,6 +14,7 @@ use crate::protocol::restore::{self, BackedUp, Restored};
 use crate::server::admin::Admin;
 use crate::server::replica::advice::called;
 use crate::server::rpc::transfer::{Request, Response};
+use crate::task;
 
 /// How many shards are written at once: half of the requests that one node serves.
 const SHARDS_AT_ONCE_MAX: usize = 32;

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use async_io::Timer;
 use async_std::future::timeout;
-use async_std::task;
 
 use super::Partitioned;
 use super::notices::listed;
@@ -20,6 +19,7 @@ use crate::server::placement::Router as _;
 use crate::server::placement::table::TableError;
 use crate::server::replica::Replica;
 use crate::server::replica::list::Replicas;
+use crate::task;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -21,6 +21,7 @@ use super::backup::RestoreError;
 use super::backup::distribute::distribute;
 use crate::protocol::cluster::readiness::Readiness;
 use crate::protocol::restore::{BackedUp, Restored};
+use crate::task;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
@@ -60,7 +61,7 @@ impl Partitioned {
     /// Starts to follow the table, once the node has its links.
     pub(crate) fn start(self: &Arc<Self>) {
         self.partition.start();
-        async_std::task::spawn(leave::leave_when_drained(Arc::downgrade(self)));
+        task::spawn(leave::leave_when_drained(Arc::downgrade(self)));
     }
 }
 

@@ -18,6 +18,7 @@ use crate::protocol::stamp::Dot;
 use crate::protocol::store::Cursor;
 use crate::server::replica::Replica;
 use crate::storage::{Position, SEGMENT_BYTES, SnapshotWriter, StorageError};
+use crate::task;
 
 /// How long the journal may become before the state is written again, however large the state is:
 /// what a start reads in half a second.
@@ -125,7 +126,7 @@ pub(in crate::server) async fn keep_compact(weak: Weak<Replica>) {
 /// Writes the state again, unless that is being done; tells what came of it.
 pub(super) async fn snapshot(weak: &Weak<Replica>) {
     let weak = weak.clone();
-    let written = async_std::task::spawn_blocking(move || {
+    let written = task::spawn_blocking(move || {
         let Some(replica) = weak.upgrade() else { return };
         let Some(durable) = &replica.durable else { return };
         if durable.snapshotting.swap(true, Ordering::AcqRel) {

@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use crate::msgpack;
 use crate::net::NetError;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::cluster::table::Stored;
@@ -95,7 +96,7 @@ impl Settled {
 
     fn keep(self, directory: &Directory) -> Result<(), StartError> {
         let Some(layout) = self.layout.filter(|_| self.is_assumed) else { return Ok(()) };
-        let bytes = rmp_serde::to_vec(&layout).expect("two numbers can be encoded");
+        let bytes = msgpack::encode(&layout);
         Ok(directory.write_blob(LAYOUT_BLOB, &bytes)?)
     }
 }
@@ -105,7 +106,7 @@ fn read(path: &Path, wanted: Option<Layout>, salvage: bool) -> Result<Settled, S
         Err(StorageError::Damaged { .. }) if salvage && wanted.is_some() => None,
         Err(StorageError::Damaged { .. }) => return Err(lost_file()),
         found => match found? {
-            Some(bytes) => Some(rmp_serde::from_slice(&bytes).map_err(|_| lost_file())?),
+            Some(bytes) => Some(msgpack::decode(&bytes).map_err(|_| lost_file())?),
             None => None,
         },
     };

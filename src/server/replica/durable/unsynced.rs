@@ -13,6 +13,7 @@ use crate::protocol::strong::Refusal;
 use crate::protocol::wire::outcome::{Answered, Outcome, Token};
 use crate::server::replica::Replica;
 use crate::storage::Position;
+use crate::task;
 
 /// Records of an output that are longer than this are handed to the journal instead of copied there.
 const LARGE_RECORDS_BYTES: usize = 1 << 20;
@@ -60,7 +61,7 @@ impl Replica {
                 tells.waiting.push_back((last, token));
                 if let Some(replica) = self.this.upgrade().filter(|_| last <= journal.durable()) {
                     // No sync will come for it; and the shard is locked here.
-                    async_std::task::spawn(async move { replica.released(last) });
+                    task::spawn(async move { replica.released(last) });
                 }
             }
             let lags = durable.durability == Durability::Interval

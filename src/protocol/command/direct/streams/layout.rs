@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::id::Id;
+use crate::msgpack;
 use crate::protocol::command::operation::{Answer, Argument, Execution, Refused, fits};
 use crate::protocol::model::cell::{Content, Field};
 use crate::protocol::model::role::STREAM;
@@ -76,14 +77,14 @@ fn pending_name(group: &[u8], id: Id) -> Vec<u8> {
 }
 
 fn decode<T: DeserializeOwned + Default>(value: &[u8]) -> T {
-    rmp_serde::from_slice(value).unwrap_or_default()
+    msgpack::decode(value).unwrap_or_default()
 }
 
 /// `[id, [field, value, ...]]`.
 fn entry_answer(id: Id, value: &[u8]) -> Answer {
     Answer::Array(vec![
         id.into(),
-        Answer::bulks(rmp_serde::from_slice::<Vec<Argument<'_>>>(value).unwrap_or_default()),
+        Answer::bulks(msgpack::decode::<Vec<Argument<'_>>>(value).unwrap_or_default()),
     ])
 }
 
@@ -114,7 +115,7 @@ impl<'k> Stream<'k> {
     }
 
     fn put(&self, cx: &mut Execution<'_>, name: &[u8], value: &impl Serialize) {
-        let bytes = rmp_serde::to_vec(value).expect("a value in memory can be encoded");
+        let bytes = msgpack::encode(value);
         cx.put(self.key, Field::new(name), bytes.into());
     }
 

@@ -1,0 +1,271 @@
+//! Connects serde to the parser in `rmp`, for exactly the forms that `rmp_serde` writes by default.
+//!
+//! `rmp_serde`'s deserializer offers every MessagePack type to every visitor. For this crate's 700 visitors that is a
+//! quarter of all compiled code. This one reads only the type that a visitor asks for.
+
+use std::io::ErrorKind;
+
+use rmp::Marker;
+use rmp::decode as parse;
+use rmp_serde::decode::Error as Cause;
+use serde::de::value::BorrowedBytesDeserializer;
+use serde::de::{self, DeserializeSeed, Deserializer, Visitor};
+
+/// Boxed, so that the result of each field stays small.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub(super) struct Error(pub(super) Box<Cause>);
+
+type Result<T> = std::result::Result<T, Error>;
+
+impl de::Error for Error {
+    fn custom<T: std::fmt::Display>(message: T) -> Self {
+        fail(Cause::Syntax(message.to_string()))
+    }
+}
+
+#[cold]
+fn fail(cause: impl Into<Cause>) -> Error {
+    Error(Box::new(cause.into()))
+}
+
+fn truncated() -> Error {
+    fail(Cause::InvalidDataRead(ErrorKind::UnexpectedEof.into()))
+}
+
+pub(super) struct Reader<'de> {
+    pub(super) rest: &'de [u8],
+    pub(super) depth_left: usize,
+}
+
+/// The elements of an array, or the entries of a map.
+struct Items<'a, 'de> {
+    reader: &'a mut Reader<'de>,
+    left: u32,
+}
+
+/// An enum's variant: a name, or a map from the name to its content.
+struct Variant<'a, 'de> {
+    name: &'de [u8],
+    content: Option<&'a mut Reader<'de>>,
+}
+
+impl<'de> Reader<'de> {
+    fn peek(&self) -> Result<Marker> {
+        self.rest.first().copied().map(Marker::from_u8).ok_or_else(truncated)
+    }
+
+    fn skip(&mut self, marker: Marker) -> bool {
+        self.rest.strip_prefix(&[marker.to_u8()]).map(|rest| self.rest = rest).is_some()
+    }
+
+    #[inline(never)]
+    fn unsigned(&mut self) -> Result<u64> {
+        parse::read_int(&mut self.rest).map_err(fail)
+    }
+
+    /// Reads a string or a byte string.
+    #[inline(never)]
+    fn bytes(&mut self) -> Result<&'de [u8]> {
+        let length = match self.peek()? {
+            Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => parse::read_bin_len(&mut self.rest),
+            _ => parse::read_str_len(&mut self.rest),
+        };
+        self.rest.split_off(..length.map_err(fail)? as usize).ok_or_else(truncated)
+    }
+
+    fn wide(&mut self) -> Result<[u8; 16]> {
+        self.bytes()?.try_into().map_err(|_| fail(Cause::OutOfRange))
+    }
+
+    #[inline(never)]
+    fn array(&mut self) -> Result<Items<'_, 'de>> {
+        let length = parse::read_array_len(&mut self.rest).map_err(fail)?;
+        self.open(length)
+    }
+
+    fn open(&mut self, length: u32) -> Result<Items<'_, 'de>> {
+        if self.depth_left <= 1 {
+            return Err(fail(Cause::DepthLimitExceeded));
+        } else if length as usize > self.rest.len() {
+            return Err(truncated());
+        }
+        self.depth_left -= 1;
+        Ok(Items { reader: self, left: length })
+    }
+}
+
+impl Items<'_, '_> {
+    fn close(self) -> Result<()> {
+        self.reader.depth_left += 1;
+        if self.left == 0 { Ok(()) } else { Err(de::Error::custom("too many elements")) }
+    }
+}
+
+/// Defines methods that ignore their hints and call another.
+macro_rules! forward {
+    ($to:ident: $($name:ident($($hint:ty),*))*) => {$(
+        fn $name<V: Visitor<'de>>(self, $(_: $hint,)* visitor: V) -> Result<V::Value> {
+            self.$to(visitor)
+        }
+    )*};
+}
+
+impl<'de> Deserializer<'de> for &mut Reader<'de> {
+    type Error = Error;
+
+    forward!(deserialize_u64: deserialize_u8() deserialize_u16() deserialize_u32());
+    forward!(deserialize_any: deserialize_bool() deserialize_unit() deserialize_f32() deserialize_f64());
+    forward!(deserialize_any: deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64());
+    forward!(deserialize_any: deserialize_bytes() deserialize_byte_buf() deserialize_ignored_any());
+    forward!(deserialize_str: deserialize_char() deserialize_string() deserialize_identifier());
+    forward!(deserialize_seq: deserialize_tuple(usize) deserialize_tuple_struct(&str, usize));
+    forward!(deserialize_seq: deserialize_struct(&str, &[&str]));
+
+    fn is_human_readable(&self) -> bool {
+        false
+    }
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        let (marker, rest) = (self.peek()?, &mut self.rest);
+        match marker {
+            Marker::Null => parse::read_nil(rest).map_err(fail).and_then(|()| visitor.visit_unit()),
+            Marker::True | Marker::False => {
+                visitor.visit_bool(parse::read_bool(rest).map_err(fail)?)
+            }
+            Marker::F32 => visitor.visit_f32(parse::read_f32(rest).map_err(fail)?),
+            Marker::F64 => visitor.visit_f64(parse::read_f64(rest).map_err(fail)?),
+            Marker::FixNeg(_) | Marker::I8 | Marker::I16 | Marker::I32 | Marker::I64 => {
+                visitor.visit_i64(parse::read_int(rest).map_err(fail)?)
+            }
+            Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => {
+                self.deserialize_str(visitor)
+            }
+            Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => {
+                visitor.visit_borrowed_bytes(self.bytes()?)
+            }
+            Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => {
+                self.deserialize_seq(visitor)
+            }
+            Marker::FixMap(_) | Marker::Map16 | Marker::Map32 => self.deserialize_map(visitor),
+            _ => self.deserialize_u64(visitor),
+        }
+    }
+
+    fn deserialize_u64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        visitor.visit_u64(self.unsigned()?)
+    }
+
+    fn deserialize_u128<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        visitor.visit_u128(u128::from_be_bytes(self.wide()?))
+    }
+
+    fn deserialize_i128<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        visitor.visit_i128(i128::from_be_bytes(self.wide()?))
+    }
+
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        visitor.visit_borrowed_str(str::from_utf8(self.bytes()?).map_err(fail)?)
+    }
+
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        if self.skip(Marker::Null) { visitor.visit_none() } else { visitor.visit_some(self) }
+    }
+
+    fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value> {
+        self.array()?.close()?;
+        visitor.visit_unit()
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value> {
+        visitor.visit_newtype_struct(self)
+    }
+
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        let mut items = self.array()?;
+        let value = visitor.visit_seq(&mut items)?;
+        items.close()?;
+        Ok(value)
+    }
+
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        let length = parse::read_map_len(&mut self.rest).map_err(fail)?;
+        let mut items = self.open(length)?;
+        let value = visitor.visit_map(&mut items)?;
+        items.close()?;
+        Ok(value)
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        _: &str,
+        _: &[&str],
+        visitor: V,
+    ) -> Result<V::Value> {
+        let has_content = self.skip(Marker::FixMap(1));
+        visitor.visit_enum(Variant { name: self.bytes()?, content: has_content.then_some(self) })
+    }
+}
+
+impl<'de> de::SeqAccess<'de> for Items<'_, 'de> {
+    type Error = Error;
+
+    #[inline(never)]
+    fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>> {
+        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
+        self.left = left;
+        seed.deserialize(&mut *self.reader).map(Some)
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        Some(self.left as usize)
+    }
+}
+
+impl<'de> de::MapAccess<'de> for Items<'_, 'de> {
+    type Error = Error;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>> {
+        de::SeqAccess::next_element_seed(self, seed)
+    }
+
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value> {
+        seed.deserialize(&mut *self.reader)
+    }
+}
+
+impl<'a, 'de> Variant<'a, 'de> {
+    fn content(self) -> Result<&'a mut Reader<'de>> {
+        self.content.ok_or_else(|| de::Error::custom("a variant lacks its content"))
+    }
+}
+
+impl<'de> de::EnumAccess<'de> for Variant<'_, 'de> {
+    type Error = Error;
+    type Variant = Self;
+
+    fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Result<(V::Value, Self)> {
+        Ok((seed.deserialize(BorrowedBytesDeserializer::new(self.name))?, self))
+    }
+}
+
+impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
+    type Error = Error;
+
+    #[inline(never)]
+    fn unit_variant(self) -> Result<()> {
+        self.content.map_or(Ok(()), |it| parse::read_nil(&mut it.rest).map_err(fail))
+    }
+
+    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value> {
+        seed.deserialize(self.content()?)
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value> {
+        self.content()?.deserialize_seq(visitor)
+    }
+
+    fn struct_variant<V: Visitor<'de>>(self, _: &[&str], visitor: V) -> Result<V::Value> {
+        self.content()?.deserialize_seq(visitor)
+    }
+}

@@ -1,0 +1,88 @@
+//! Compares the reader with `rmp_serde`'s, on every shape of serde's data model.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use proptest::collection::{btree_map, vec};
+use proptest::prelude::*;
+use serde::de::IgnoredAny;
+
+use super::*;
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+struct Nothing;
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+struct Id(u128);
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+enum Shape {
+    Unit,
+    Numbers((u8, u16, u32, u64, i8, i16, i32, i64, i128)),
+    Floats(f32, f64),
+    Others((bool, char, String, (), [u8; 3], Duration, Result<u8, String>)),
+    Address(SocketAddr, Id, Nothing),
+    Bytes(#[serde(with = "serde_bytes")] Vec<u8>),
+    Grown {
+        list: Vec<Shape>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        added: Option<u32>,
+    },
+    Map(BTreeMap<u16, Option<Shape>>),
+}
+
+fn shapes() -> impl Strategy<Value = Shape> {
+    let leaves = prop_oneof![
+        Just(Shape::Unit),
+        any::<_>().prop_map(Shape::Numbers),
+        (-9e9_f32..9e9, -9e99..9e99).prop_map(|(a, b)| Shape::Floats(a, b)),
+        any::<_>().prop_map(Shape::Others),
+        any::<(([u8; 4], u16), u128)>().prop_map(|(at, id)| Shape::Address(
+            at.into(),
+            Id(id),
+            Nothing
+        )),
+        vec(any::<u8>(), 0..300).prop_map(Shape::Bytes),
+    ];
+    leaves.prop_recursive(3, 40, 20, |inner| {
+        prop_oneof![
+            (vec(inner.clone(), 0..20), any::<_>())
+                .prop_map(|(list, added)| Shape::Grown { list, added }),
+            btree_map(any::<u16>(), proptest::option::of(inner), 0..20).prop_map(Shape::Map),
+        ]
+    })
+}
+
+proptest! {
+    #[test]
+    fn reads_what_the_library_writes_and_no_part_of_it(shape in shapes(), cut: prop::sample::Index) {
+        let mut bytes = rmp_serde::to_vec(&shape).unwrap();
+        prop_assert_eq!(&encode(&shape), &bytes);
+        prop_assert!(decode::<Shape>(&bytes[..cut.index(bytes.len())]).is_err());
+        bytes.push(7);
+        let (mut rest, mut skipped) = (&bytes[..], &bytes[..]);
+        prop_assert_eq!(take::<Shape>(&mut rest).unwrap(), shape);
+        take::<IgnoredAny>(&mut skipped).unwrap();
+        prop_assert_eq!([rest, skipped], [[7]; 2]);
+    }
+
+    #[test]
+    fn damaged_bytes_never_mean_something_else_than_to_the_library(shape in shapes(), at: prop::sample::Index, byte: u8) {
+        let mut bytes = encode(&shape);
+        *at.get_mut(&mut bytes) = byte;
+        if let (Ok(ours), Ok(theirs)) = (decode::<Shape>(&bytes), rmp_serde::from_slice::<Shape>(&bytes)) {
+            prop_assert_eq!(encode(&ours), encode(&theirs));
+        }
+    }
+}
+
+#[test]
+fn depth_lengths_and_ranges_are_checked() {
+    let nested = |depth| decode::<IgnoredAny>(&[vec![0x91; depth], vec![0]].concat());
+    assert!(nested(DEPTH_MAX - 1).is_ok());
+    assert!(matches!(nested(DEPTH_MAX), Err(Error::DepthLimitExceeded)));
+    assert!(decode::<Vec<u64>>(&[0xdd, 0xff, 0xff, 0xff, 0xff, 0]).is_err());
+    assert!(decode::<(u8, u8)>(&encode(&(1, 2, 3))).is_err());
+    assert!(decode::<u8>(&encode(&256)).is_err() && decode::<u64>(&encode(&-1)).is_err());
+}
