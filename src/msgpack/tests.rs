@@ -10,6 +10,9 @@ use serde::de::IgnoredAny;
 
 use super::*;
 
+type Numbers = (u8, u16, u32, u64, i8, i16, i32, i64, i128);
+type Others = (bool, char, String, (), [u8; 3], Duration, Result<u8, String>);
+
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 struct Nothing;
 
@@ -19,9 +22,9 @@ struct Id(u128);
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 enum Shape {
     Unit,
-    Numbers((u8, u16, u32, u64, i8, i16, i32, i64, i128)),
+    Numbers(Numbers),
     Floats(f32, f64),
-    Others((bool, char, String, (), [u8; 3], Duration, Result<u8, String>)),
+    Others(Others),
     Address(SocketAddr, Id, Nothing),
     Bytes(#[serde(with = "serde_bytes")] Vec<u8>),
     Grown {
@@ -35,9 +38,9 @@ enum Shape {
 fn shapes() -> impl Strategy<Value = Shape> {
     let leaves = prop_oneof![
         Just(Shape::Unit),
-        any::<_>().prop_map(Shape::Numbers),
+        any::<Numbers>().prop_map(Shape::Numbers),
         (-9e9_f32..9e9, -9e99..9e99).prop_map(|(a, b)| Shape::Floats(a, b)),
-        any::<_>().prop_map(Shape::Others),
+        any::<Others>().prop_map(Shape::Others),
         any::<(([u8; 4], u16), u128)>().prop_map(|(at, id)| Shape::Address(
             at.into(),
             Id(id),
@@ -47,7 +50,7 @@ fn shapes() -> impl Strategy<Value = Shape> {
     ];
     leaves.prop_recursive(3, 40, 20, |inner| {
         prop_oneof![
-            (vec(inner.clone(), 0..20), any::<_>())
+            (vec(inner.clone(), 0..20), any::<Option<u32>>())
                 .prop_map(|(list, added)| Shape::Grown { list, added }),
             btree_map(any::<u16>(), proptest::option::of(inner), 0..20).prop_map(Shape::Map),
         ]

@@ -121,7 +121,7 @@ impl Net {
                     let address = canonical(incoming.remote_address());
                     let met = net.meet(incoming).await;
                     handshakes.fetch_sub(1, Ordering::Relaxed);
-                    log::debug!("{address} came to the door: {met:?}");
+                    log::debug!("{address} connected: {met:?}");
                 });
             }
         }

@@ -120,7 +120,9 @@ impl Completions {
     pub(super) fn offer(&self, completion: Completion) {
         let bytes = completion.bytes();
         if self.offered.load(Ordering::Relaxed) + bytes > OFFERED_BYTES_MAX {
-            log::debug!("the door's thread is behind; {bytes} bytes for subscribers are dropped");
+            log::debug!(
+                "the listener's thread is behind; {bytes} bytes for subscribers are dropped"
+            );
             return;
         }
         self.offered.fetch_add(bytes, Ordering::Relaxed);

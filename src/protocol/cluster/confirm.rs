@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::message::{Message, Outgoing};
 use super::replica::Step;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::replica_state::Duty;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
@@ -86,6 +87,5 @@ impl Confirmation {
 
 /// Whether `shard` may confirm a check, once its journal is synced.
 pub(super) fn passes(shard: &Shard, epoch: Epoch, vector: &VersionVector) -> bool {
-    let is_whole = !shard.is_filling() && !shard.state.is_doubted();
-    is_whole && shard.state.epoch() >= epoch && shard.state.has_all(vector)
+    shard.state.may(Duty::Vouch) && shard.state.epoch() >= epoch && shard.state.has_all(vector)
 }

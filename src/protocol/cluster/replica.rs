@@ -15,6 +15,7 @@ use super::service::Service;
 use super::table::{Placement, Role};
 use crate::protocol::model::config::{Config, HESITATION};
 use crate::protocol::model::id::{NodeId, ShardId};
+use crate::protocol::model::replica_state::Duty;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::shard::Shard;
@@ -220,7 +221,7 @@ impl ReplicaAgent {
 /// The other members that a replica replicates with.
 fn peers(shard: &Shard, placement: &Placement, driver: Option<NodeId>) -> BTreeSet<NodeId> {
     let me = shard.config().node;
-    let is_damaged = shard.is_filling() || shard.state.is_doubted();
+    let is_damaged = !shard.state.may(Duty::Vouch);
     let has_source = shard.progress().is_some() || shard.counters().deltas_filled > 0;
     let others = placement.members.iter().filter(|(node, _)| *node != me);
     match placement.role(me) {

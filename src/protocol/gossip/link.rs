@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::Gossip;
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::replica_state::Duty;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
@@ -56,7 +57,7 @@ impl Gossip {
             handshake.standing_of(state.config().origin) == Some(Clearance::Active);
         link.takes = cleared && !handshake.filling;
         // What a node holds by its vector may be lost, if its records have a hole.
-        link.gives = cleared && !is_filling && !state.is_doubted() && is_cleared_there;
+        link.gives = cleared && !is_filling && state.may(Duty::Vouch) && is_cleared_there;
         let (takes, gives) = (link.takes, link.gives);
         if takes && gives || is_later_incarnation {
             link.asked_in_vain = 0;
@@ -74,7 +75,7 @@ impl Gossip {
     }
 
     /// Notes what a peer that has greeted holds, if this node can catch up from it.
-    pub(crate) fn note_backlog(
+    pub(crate) fn note_target(
         &mut self,
         state: &Replicated,
         peer: NodeId,
@@ -82,11 +83,11 @@ impl Gossip {
         clearance: Clearance,
     ) {
         if self.peers.live(peer).is_some_and(|link| link.floor != handshake.digest.0.floor()) {
-            self.backlog.forget(peer);
+            self.lag.forget(peer);
         }
         match clearance == Clearance::Active && !handshake.filling {
-            true => self.backlog.observe(peer, &handshake.digest.0, state.vector()),
-            false => self.backlog.forget(peer),
+            true => self.lag.observe(peer, &handshake.digest.0, state.vector()),
+            false => self.lag.forget(peer),
         }
     }
 
@@ -114,7 +115,7 @@ impl Gossip {
             return None;
         }
         if self.peers.is_empty() {
-            self.backlog.reconnect(now);
+            self.lag.reconnect(now);
         }
         let is_new = self.peers.up(peer, round_trip, !state.config().roster);
         self.peers.update_slack(now);
@@ -154,7 +155,7 @@ impl Gossip {
         self.give_up(state, |other, _| other == peer, output);
         self.exchanges.forget(peer);
         self.source.take_if(|source| *source == peer);
-        self.backlog.forget(peer);
+        self.lag.forget(peer);
         self.asked.retain(|(_, _, asked)| *asked != peer);
         if !self.peers.down(peer) {
             return;
@@ -191,7 +192,7 @@ impl Gossip {
             return false;
         };
         self.close(state, peer, output);
-        self.backlog.forget(peer);
+        self.lag.forget(peer);
         self.peers.live_mut(peer).is_some_and(|link| {
             link.clearance = clearance;
             std::mem::replace(&mut link.is_stale, is_stale) != is_stale

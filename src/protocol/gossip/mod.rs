@@ -7,10 +7,10 @@
 //! - `overlay`: topologies and rumors, for experiments.
 //! - `round`, `delta`: digests and the deltas that answer them.
 //! - `repair`: a full comparison when equal vectors hide different cells.
-//! - `backlog`: how far this node is behind its peers.
+//! - `lag`: how far this node is behind its peers.
 
-mod backlog;
 pub mod delta;
+mod lag;
 mod link;
 pub(crate) mod overlay;
 mod peers;
@@ -32,8 +32,8 @@ use crate::protocol::state::Replicated;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::Chunk;
 use crate::protocol::wire::message::RoundId;
-use backlog::Backlog;
 use delta::Exchanges;
+use lag::Lag;
 use overlay::{Arrival, Overlay};
 use push::Pushes;
 use repair::Repair;
@@ -52,7 +52,7 @@ pub(crate) struct Gossip {
     /// Questions to peers, and who waits for each answer.
     asked: VecDeque<(RoundId, Token, NodeId)>,
     repair: Repair,
-    backlog: Backlog,
+    lag: Lag,
     overlay: Overlay,
     arrivals: Vec<Arrival>,
 }
@@ -132,7 +132,7 @@ impl Gossip {
 
     /// Whether this node takes nothing but a full copy from a peer, and gives it nothing.
     pub(crate) fn is_filling(&self, state: &Replicated, peer: NodeId) -> bool {
-        state.is_resyncing() || self.source == Some(peer)
+        state.integrity().is_resyncing() || self.source == Some(peer)
     }
 
     /// Whether a delta of this round is coming in.
@@ -160,13 +160,13 @@ impl Gossip {
         self.exchanges = Exchanges::default();
     }
 
-    pub(crate) fn advance_backlog(&mut self, state: &Replicated, now: Time) {
-        self.backlog.advance(now, state.vector(), || self.exchanges.progress().is_some());
+    pub(crate) fn advance_lag(&mut self, state: &Replicated, now: Time) {
+        self.lag.advance(now, state.vector(), || self.exchanges.progress().is_some());
     }
 
     /// Whether this node lacks too much to serve reads.
     pub(crate) fn is_far_behind(&self) -> bool {
-        self.backlog.is_far_behind()
+        self.lag.is_far_behind()
     }
 }
 

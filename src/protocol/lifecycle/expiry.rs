@@ -16,7 +16,7 @@
 //!    horizon.
 //! 2. *purgeable*: "Of keys that end by this time, and whose cells have these dots, there will be no other
 //!    write but by somebody who knew that they are over."
-//! 3. *agreed*: "Of these keys all members claim that they are ripe."
+//! 3. *agreed*: "Of these keys all members claim that they are purgeable."
 //!
 //! A member makes the second claim once it has the first from every member, in this incarnation and epoch of
 //! theirs, and all that those had when they made it. The time is the least of the times, the dots are
@@ -65,6 +65,7 @@ use crate::protocol::gossip::Gossip;
 use crate::protocol::model::cell::{CellWrite, Content, Field, Key};
 use crate::protocol::model::config::Config;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::replica_state::Duty;
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::model::version::VersionVector;
@@ -157,7 +158,7 @@ impl Expiry {
 
     /// Goes on with what this node had claimed to be agreed, unless it resyncs.
     pub(crate) fn go_on_claiming(&self, state: &mut Replicated) {
-        if !state.is_resyncing() {
+        if state.may(Duty::Upkeep) {
             state.store_mut().agree(self.own.agreed.clone());
         }
     }
@@ -455,7 +456,7 @@ impl Expiry {
         let until = self.own.purgeable.until;
         until > WallTime(0)
             && state.store().first_deadline().is_some_and(|deadline| deadline <= until)
-            && !state.is_resyncing()
+            && state.may(Duty::Upkeep)
     }
 
     /// Drops what there is of a key that is purgeable, before a write to it is merged.
@@ -508,7 +509,7 @@ impl Expiry {
             return None;
         }
         let slice = self.slice.take();
-        if state.is_resyncing() {
+        if !state.may(Duty::Upkeep) {
             return None;
         }
         if let Some(slice) = slice {

@@ -24,6 +24,7 @@ use super::roster::Roster;
 use crate::protocol::model::cell::{CellWrite, Content, Field, RESERVED_PREFIX};
 use crate::protocol::model::fold::{FOLD_KEY, Fold, Terms, marker};
 use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::replica_state::Duty;
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Epoch, Stamp};
 use crate::protocol::model::time::Time;
@@ -230,8 +231,7 @@ pub(crate) fn can_apply(state: &Replicated, fold: &Fold) -> bool {
     };
     let beyond = held.without(&terms.cut).without(&terms.dropped);
     held.marker() == terms.previous
-        && !state.is_resyncing()
-        && !state.is_doubted()
+        && state.may(Duty::Vouch)
         && !fold.drops(state.config().origin)
         && held.covers(&terms.cut)
         && terms.dropped.iter().all(is_same)

@@ -37,7 +37,7 @@ const UPGRADE_PAUSE: Duration = Duration::from_secs(10);
 /// The copy that this replica fetches, and its resync.
 #[derive(Debug, Default)]
 pub(crate) struct Resync {
-    /// The resync that is under way. `Replicated::is_resyncing` tells the other parts.
+    /// The resync that is under way. `Integrity` tells the other parts.
     need: Option<Need>,
     copy: Option<(RoundId, FullCopy)>,
     /// When the source was chosen or last sent a chunk.
@@ -87,7 +87,7 @@ impl Resync {
     }
 
     /// Whether clients should wait for the resync: the store is partial, or a copy is likely to come soon.
-    pub(crate) fn is_loading(&self, gossip: &Gossip, now: Time) -> bool {
+    pub(crate) fn expects_copy(&self, gossip: &Gossip, now: Time) -> bool {
         let peers = gossip.peers();
         let has_giver = || peers.ids().any(|peer| peers.live(peer).is_some_and(|it| !it.filling));
         self.need.is_some_and(|need| {
@@ -213,7 +213,7 @@ impl Resync {
         peer: Option<Peer<'_>>,
     ) -> Option<Plan> {
         let (need, now) = (self.need, state.now());
-        let is_damaged = state.is_doubted() || need.is_some_and(|it| it.is_damaged);
+        let is_damaged = state.integrity().is_damaged() || need.is_some_and(|it| it.is_damaged);
         let trust =
             Trust { is_damaged, is_stranger: need.is_some_and(|it| it.is_stranger), left_out };
         let Some(peer) = peer else {

@@ -41,6 +41,7 @@ use super::roster::Roster;
 use crate::protocol::gossip::Gossip;
 use crate::protocol::model::digest::{Digest, DigestHash};
 use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::replica_state::Duty;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::{Intervals, VersionVector};
@@ -189,7 +190,7 @@ impl Collection {
         output: &mut Output,
     ) {
         let waits = state.store().tombstones() > 0 || expiry_waits;
-        if !waits || !state.config().roster || state.is_resyncing() {
+        if !waits || !state.config().roster || !state.may(Duty::Upkeep) {
             return;
         }
         state.make_reportable(output);
@@ -268,7 +269,7 @@ impl Collection {
             return false;
         }
         self.next = Some(now + Self::interval(state));
-        !state.is_resyncing()
+        state.may(Duty::Upkeep)
     }
 
     /// Collects the next slice of the tombstones that everybody has.

@@ -1,6 +1,6 @@
-//! What a replica may do now, and what follows from that for a request and for readiness.
+//! What a replica may do now: [`ReplicaState::admit`] for a client's request, and [`Integrity::permits`] for its own work.
 //!
-//! The shard reports [`Facts`] after every input, and [`ReplicaState::of`] is the only transition. The listener, `Db`,
+//! The shard reports [`Facts`] after every input, and [`ReplicaState::of`] derives the state from them. The listener, `Db`,
 //! the router and `/ready` read the result without the shard's lock. ARCHITECTURE.md has the diagram.
 
 use std::sync::Arc;
@@ -21,13 +21,43 @@ pub(crate) enum ReplicaState {
     Halted,
 }
 
+/// Whether a replica's data is fit to be passed on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum Integrity {
+    #[default]
+    Sound,
+    /// Part of its journal was lost, so its vector may name cells that it lacks. It resyncs when it meets a member.
+    Damaged,
+    /// It gives nothing to its peers until it has joined the copy of one.
+    Resyncing { is_damaged: bool },
+}
+
+/// Work that depends on a replica's [`Integrity`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Duty {
+    /// Collecting tombstones, purging expired keys, leading folds, repairing cells and applying orphans.
+    Upkeep,
+    /// Judging who the members are, and retiring them.
+    Membership,
+    /// Joining the voters, following the log, and taking part in a switch.
+    Consensus,
+    /// Being read as a whole: for a snapshot, a backup or the placement table.
+    Export,
+    /// Claiming to hold all that its vector names: in a delta, a move, a fold, or the start of a new log.
+    Vouch,
+}
+
 /// What decides a replica's state.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Facts {
+    pub(crate) integrity: Integrity,
     pub(crate) is_halted: bool,
-    pub(crate) is_fetching: bool,
+    /// It resyncs, and has part of its first copy, is fetching one, or has a peer that is likely to give one soon.
+    pub(crate) expects_copy: bool,
+    /// It has just started or regained its first link, and lacks many writes of a peer (`gossip::lag`).
+    pub(crate) is_far_behind: bool,
+    /// It has just started, and the cluster may have switched to strong mode meanwhile.
     pub(crate) awaits_mode: bool,
-    pub(crate) is_resyncing: bool,
 }
 
 /// What a request needs of the replica's own copy.
@@ -57,6 +87,30 @@ pub(crate) enum Admission {
     Halted,
 }
 
+impl Integrity {
+    /// Whether the replica does this work now. A damaged replica that is alone must go on, so it only does not vouch.
+    pub(crate) fn permits(self, duty: Duty) -> bool {
+        match self {
+            Self::Sound => true,
+            Self::Damaged => duty != Duty::Vouch,
+            Self::Resyncing { .. } => false,
+        }
+    }
+
+    /// Only a join ends a resync, and makes the replica sound.
+    pub(crate) fn begin_resync(&mut self) {
+        *self = Self::Resyncing { is_damaged: self.is_damaged() };
+    }
+
+    pub(crate) fn is_resyncing(self) -> bool {
+        matches!(self, Self::Resyncing { .. })
+    }
+
+    pub(crate) fn is_damaged(self) -> bool {
+        matches!(self, Self::Damaged | Self::Resyncing { is_damaged: true })
+    }
+}
+
 impl ReplicaState {
     const ALL: [Self; 5] =
         [Self::Serving, Self::Starting, Self::CatchingUp, Self::Stranded, Self::Halted];
@@ -64,9 +118,11 @@ impl ReplicaState {
     pub(crate) fn of(facts: Facts) -> Self {
         match facts {
             Facts { is_halted: true, .. } => Self::Halted,
-            Facts { is_fetching: true, .. } => Self::CatchingUp,
+            Facts { expects_copy: true, .. } | Facts { is_far_behind: true, .. } => {
+                Self::CatchingUp
+            }
             Facts { awaits_mode: true, .. } => Self::Starting,
-            Facts { is_resyncing: true, .. } => Self::Stranded,
+            Facts { integrity: Integrity::Resyncing { .. }, .. } => Self::Stranded,
             _ => Self::Serving,
         }
     }
@@ -107,8 +163,8 @@ impl SharedState {
     }
 
     pub(crate) fn update(&self, facts: Facts) {
-        let next =
-            ReplicaState::of(facts) as u8 | if facts.is_resyncing { Self::RESYNC } else { 0 };
+        let next = ReplicaState::of(facts) as u8
+            | if facts.integrity.is_resyncing() { Self::RESYNC } else { 0 };
         if next != self.0.load(Ordering::Acquire) {
             self.0.store(next, Ordering::Release);
         }
@@ -124,20 +180,37 @@ mod tests {
     #[test]
     fn all_facts_lead_from_every_state_to_the_one_in_the_diagram() {
         let facts = |bits: usize| Facts {
-            is_resyncing: bits & 1 != 0,
+            integrity: [Integrity::Sound, Integrity::Resyncing { is_damaged: false }][bits & 1],
             awaits_mode: bits & 2 != 0,
-            is_fetching: bits & 4 != 0,
-            is_halted: bits & 8 != 0,
+            expects_copy: bits & 4 != 0,
+            is_far_behind: bits & 8 != 0,
+            is_halted: bits & 16 != 0,
         };
         let expected =
-            [&[Serving, Stranded][..], &[Starting; 2], &[CatchingUp; 4], &[Halted; 8]].concat();
+            [&[Serving, Stranded][..], &[Starting; 2], &[CatchingUp; 12], &[Halted; 16]].concat();
         let shared = SharedState::default();
         assert_eq!(shared.get(), Serving);
-        for (from, to) in (0..16).flat_map(|from| (0..16).map(move |to| (from, to))) {
+        for (from, to) in (0..32).flat_map(|from| (0..32).map(move |to| (from, to))) {
             shared.update(facts(from));
             shared.update(facts(to));
             assert_eq!(shared.get(), expected[to], "{:?}", facts(to));
-            assert_eq!(shared.is_resyncing(), facts(to).is_resyncing);
+            assert_eq!(shared.is_resyncing(), to & 1 != 0);
+        }
+    }
+
+    #[test]
+    fn a_resync_stops_all_duties_and_remembers_damage() {
+        let duties = [Duty::Upkeep, Duty::Membership, Duty::Consensus, Duty::Export, Duty::Vouch];
+        for (mut integrity, is_damaged) in [(Integrity::Sound, false), (Integrity::Damaged, true)] {
+            assert_eq!(
+                duties.map(|it| integrity.permits(it)),
+                [true, true, true, true, !is_damaged]
+            );
+            for _ in 0..2 {
+                integrity.begin_resync();
+                assert_eq!(integrity, Integrity::Resyncing { is_damaged });
+                assert_eq!(duties.map(|it| integrity.permits(it)), [false; 5]);
+            }
         }
     }
 

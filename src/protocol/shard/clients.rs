@@ -105,8 +105,8 @@ impl Shard {
             // A peer that knows that it had left says so in a handshake, and by then it may renew.
             Request::Stay => self.enroll_self(now, output),
             Request::Rebuild => {
-                self.rebuild(now, Distrust::Asked, None, output);
-                if self.state.is_resyncing() { Reply::Begun } else { Reply::Nothing }
+                self.begin_resync(now, Distrust::Asked, None, output);
+                if self.state.integrity().is_resyncing() { Reply::Begun } else { Reply::Nothing }
             }
             Request::Ask { peer, dot } => {
                 self.strong.log.tell_decisions(&mut self.state, now, output);

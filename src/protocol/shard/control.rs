@@ -7,8 +7,9 @@ use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::context::{Context, Effect};
 use crate::protocol::strong::control::Control;
-use crate::protocol::strong::generation::{RecoveryPlan, Relation};
-use crate::protocol::strong::{Posture, Strong, generation, mode, voters};
+use crate::protocol::strong::generation::RecoveryPlan;
+use crate::protocol::strong::history::{History, Relation};
+use crate::protocol::strong::{Posture, Strong, mode, voters};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::lineage::Lineage;
@@ -107,7 +108,8 @@ impl Shard {
         output: &mut Output,
     ) -> bool {
         let knows = handshake.knows.as_deref();
-        let (mut relation, superseded_by) = generation::compare(*self.view(), peer, handshake);
+        let (ours, theirs) = History::pair(*self.view(), peer, handshake);
+        let (mut relation, superseded_by) = (ours.relate(&theirs), ours.superseded_by(&theirs));
         if relation == Relation::Join {
             let theirs = knows.map(|knows| knows.lineage.clone()).unwrap_or_default();
             self.join_generation(now, Lineage::new(theirs.generation, theirs.merging), output);
@@ -137,8 +139,8 @@ impl Shard {
             self.step(now, output, |it, cx| it.reset(cx, merging.wanted));
             if merging.coordinator == self.state.config().node {
                 // No donor is left for a salvaged or resyncing coordinator: what it has is all there is.
-                if self.state.is_doubted() {
-                    self.rebuild(now, Distrust::Asked, None, output);
+                if self.state.integrity().is_damaged() {
+                    self.begin_resync(now, Distrust::Asked, None, output);
                 }
                 self.join(now, None, output);
             }

@@ -15,6 +15,7 @@ use crate::protocol::lifecycle::write_path::WritePath;
 use crate::protocol::model::cell::{CellWrite, Seen};
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::replica_state::Duty;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport};
 use crate::protocol::model::time::Time;
 #[cfg(test)]
@@ -339,7 +340,7 @@ impl Shard {
             Done::Lacks => {
                 self.strong.log.stop_following(&self.state, &mut self.strong.standing, output)
             }
-            Done::Seated(voters) => {
+            Done::Reconfigured(voters) => {
                 let nodes = voters.iter().filter_map(|voter| self.strong.standing.node_of(*voter));
                 output.tell_strong(StrongEvent::Seated { nodes: nodes.collect() });
                 self.with_requests(|requests, cx| requests.ask_voters(cx, now, output));
@@ -450,10 +451,10 @@ impl Shard {
             self.strong.log.stop_following(&self.state, &mut self.strong.standing, output);
         }
         if held == Base::Differs {
-            self.rebuild(now, Distrust::Differs, None, output);
+            self.begin_resync(now, Distrust::Differs, None, output);
         }
         // Every voter retires the members that were left out, since any may fail. A later incarnation is not meant.
-        if self.state.is_resyncing() {
+        if !self.state.may(Duty::Membership) {
             return;
         }
         if !without.is_empty() {
@@ -588,7 +589,10 @@ impl Shard {
     /// Applies the next batch of pending orphans, as a client's write.
     fn apply_orphans(&mut self, now: Time, output: &mut Output) {
         self.settle_orphans(output);
-        if self.state.is_resyncing() || self.posture() == Posture::Held || !self.reaches_voters() {
+        if !self.state.may(Duty::Upkeep)
+            || self.posture() == Posture::Held
+            || !self.reaches_voters()
+        {
             return;
         }
         let level = self.view().wire_level();

@@ -11,8 +11,8 @@
 //!
 //! # Components
 //! The shard owns the replicated state and one value of each component, and routes between them: a component
-//! decides, and the shard does what involves several. `clients` takes requests, `replication` deltas and copies, and
-//! `members` handshakes. `upkeep` runs collection, expiry, folding and joins, and `log` and `control` serve strong mode.
+//! decides, and the shard does what involves several. `clients` takes requests, `replication` deltas and copies, `handshake`
+//! new links and joins, and `members` the roster. `upkeep` runs collection, expiry and folding; `log` and `control` serve strong mode.
 //!
 //! # Eventual mode
 //! A request is applied at once, stamped above everything seen, and pushed to the peers (`gossip`).
@@ -66,6 +66,7 @@ pub(crate) use crate::protocol::state::Careless;
 
 mod clients;
 mod control;
+mod handshake;
 mod log;
 mod members;
 pub(crate) mod narration;
@@ -252,7 +253,7 @@ impl Shard {
         self.state.note_arrivals(now);
         if self.state.config().roster {
             if self.state.take_amnesia() {
-                self.rebuild(now, Distrust::Amnesia, None, output);
+                self.begin_resync(now, Distrust::Amnesia, None, output);
             }
             self.resync_if_left_out(now, output);
             self.settle_roster(now, output);
@@ -265,7 +266,7 @@ impl Shard {
         self.sweep(now, output);
         self.state.store_mut().free_garbage();
         self.settle_waiters(now);
-        self.gossip.advance_backlog(&self.state, now);
+        self.gossip.advance_lag(&self.state, now);
         self.publish_state();
         output.wake = self.next_wake();
     }
@@ -436,7 +437,7 @@ impl Shard {
         }
         if self.gossip.is_round_due(now) {
             self.resync.fetch(&mut self.state, &mut self.gossip, now, output);
-            if self.state.is_resyncing() {
+            if self.state.integrity().is_resyncing() {
                 self.seek_source(now, output);
             } else if let Some(partner) = self.gossip.next_partner(&mut self.state) {
                 let link = self.gossip.peers().live(partner).map(|link| (link.takes, link.gives));
@@ -489,10 +490,10 @@ impl Shard {
     pub(crate) fn publish_state(&self) {
         self.state.store().reader().replica_state().update(Facts {
             is_halted: self.view().halted().is_some(),
-            is_fetching: self.resync.is_loading(&self.gossip, self.state.now())
-                || self.gossip.is_far_behind(),
+            expects_copy: self.resync.expects_copy(&self.gossip, self.state.now()),
+            is_far_behind: self.gossip.is_far_behind(),
             awaits_mode: self.state.config().hesitates.is_some() && self.mode() == Mode::Eventual,
-            is_resyncing: self.state.is_resyncing(),
+            integrity: self.state.integrity(),
         });
     }
 

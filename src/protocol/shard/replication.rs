@@ -7,6 +7,7 @@ use crate::protocol::lifecycle::join::Peer;
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::digest::{Digest, DigestHash};
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::replica_state::Duty;
 use crate::protocol::model::time::Time;
 #[cfg(test)]
 use crate::protocol::state::Careless;
@@ -114,7 +115,7 @@ impl Shard {
         hash: DigestHash,
         output: &mut Output,
     ) {
-        if self.state.is_resyncing() {
+        if !self.state.may(Duty::Upkeep) {
             return;
         }
         let is_new = self.gossip.report_damage(&mut self.state, now, peer, hash, output);
@@ -143,7 +144,7 @@ impl Shard {
             &self.strong.standing,
             voters.count(),
         ) {
-            self.rebuild(now, Distrust::Differs, Some(peer), output);
+            self.begin_resync(now, Distrust::Differs, Some(peer), output);
         }
     }
 }

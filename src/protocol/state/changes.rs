@@ -26,7 +26,10 @@ impl Replicated {
     ) {
         let is_there = self.store.reader().remains(key);
         // What comes while this node resyncs is old to everybody else.
-        if self.is_resyncing || change == Some(Change::SILENT) || !was_there && !is_there {
+        if self.integrity.is_resyncing()
+            || change == Some(Change::SILENT)
+            || !was_there && !is_there
+        {
             return;
         }
         let mut tell = |change| {

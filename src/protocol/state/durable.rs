@@ -70,7 +70,7 @@ impl Replicated {
     /// Records what it holds, apart from the cells.
     pub(crate) fn export_head(&self, append: &mut Append) {
         append.counter(self.lamport);
-        if self.doubted {
+        if self.integrity.is_damaged() {
             append.doubted();
         }
         append.held(&self.vector);

@@ -31,6 +31,7 @@ use crate::protocol::model::config::{Config, Durability, Tuning};
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::fold::Fold;
 use crate::protocol::model::id::Origin;
+use crate::protocol::model::replica_state::Integrity;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::model::version::{Intervals, VersionVector};
@@ -58,10 +59,7 @@ pub(crate) struct Replicated {
     /// Up to where tombstones were collected; never more than the vector.
     horizon: VersionVector,
     fold: Option<Fold>,
-    /// Whether this replica gives nothing to its peers until it has joined the data of one.
-    is_resyncing: bool,
-    /// Whether the vector may name what the store lacks, as part of the records was lost.
-    doubted: bool,
+    integrity: Integrity,
     /// Whether somebody showed more of this origin than is known here.
     forgot: bool,
     /// The memory of the orphans, which counts towards the limit.
@@ -113,11 +111,10 @@ impl Replicated {
             vector,
             horizon,
             lamport,
-            doubted,
+            integrity: if doubted { Integrity::Damaged } else { Integrity::Sound },
             recording,
             level: ClusterLevel::new(Levels::BUILD),
             epoch: Epoch::default(),
-            is_resyncing: false,
             forgot: false,
             orphan_bytes: 0,
             other_bytes: 0,
@@ -145,7 +142,10 @@ impl Replicated {
 
     /// Takes over what the components above have recovered, before the first input.
     pub(crate) fn resume(&mut self, epoch: Epoch, orphan_bytes: usize, is_resyncing: bool) {
-        (self.epoch, self.orphan_bytes, self.is_resyncing) = (epoch, orphan_bytes, is_resyncing);
+        (self.epoch, self.orphan_bytes) = (epoch, orphan_bytes);
+        if is_resyncing {
+            self.begin_resync();
+        }
     }
 
     /// Stamps and messages carry `epoch` from now on. The Lamport counter and the dots go on, so none is reused.

@@ -2,6 +2,7 @@
 
 use super::Replicated;
 use crate::protocol::model::cell::{CellWrite, Key};
+use crate::protocol::model::replica_state::{Duty, Integrity};
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::store::Cursor;
@@ -15,12 +16,12 @@ impl Replicated {
         &self.horizon
     }
 
-    pub(crate) fn is_resyncing(&self) -> bool {
-        self.is_resyncing
+    pub(crate) fn integrity(&self) -> Integrity {
+        self.integrity
     }
 
-    pub(crate) fn is_doubted(&self) -> bool {
-        self.doubted
+    pub(crate) fn may(&self, duty: Duty) -> bool {
+        self.integrity.permits(duty)
     }
 
     /// Raises the horizon over `held` dots, before their cells are removed. The journal has every rise.
@@ -32,7 +33,7 @@ impl Replicated {
     }
 
     pub(crate) fn begin_resync(&mut self) {
-        self.is_resyncing = true;
+        self.integrity.begin_resync();
     }
 
     /// Collects the tombstones that would beat a peer's cell although that peer has `seen` them. It has forgotten
@@ -87,7 +88,7 @@ impl Replicated {
         output: &mut Output,
     ) {
         (self.vector, self.horizon, self.fold) = (vector, horizon, None);
-        (self.is_resyncing, self.doubted) = (false, false);
+        self.integrity = Integrity::Sound;
         self.nothing_is_durable();
         self.resume_fold();
         if shrinks {

@@ -26,8 +26,9 @@ impl Replicated {
     /// Whether there is room for all origins that a message names.
     pub(crate) fn judge_origins(&self, writes: &[Write]) -> Result<(), ProtocolViolation> {
         // A full sync brings the cells of dropped origins too, which leave the vector when it ends.
-        let writes =
-            writes.iter().filter(|write| !self.is_resyncing && !self.fold_holds(write.dot()));
+        let writes = writes
+            .iter()
+            .filter(|write| !self.integrity.is_resyncing() && !self.fold_holds(write.dot()));
         let origins = writes.map(|write| write.stamp.origin);
         let unknown = origins.filter(|origin| self.vector.origin(*origin).is_none());
         // Nearly every message names none that is unknown.
@@ -79,7 +80,7 @@ impl Replicated {
         }
         let theirs = &captured.vector;
         let origins = self.vector.len_with(theirs);
-        if origins > ORIGINS_MAX && !self.is_resyncing {
+        if origins > ORIGINS_MAX && !self.integrity.is_resyncing() {
             return Err(ProtocolViolation::Crowd { origins });
         }
         let dots = theirs.iter().map(|(origin, held)| Dot { origin, seq: held.last() });

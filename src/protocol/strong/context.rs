@@ -145,8 +145,8 @@ impl<'a> View<'a> {
     }
 
     /// Whether this member was the only voter, as far as it knows, and cannot go on as that.
-    pub(crate) fn is_bereft(self) -> bool {
-        self.standing.is_bereft(self.state.config().node)
+    pub(crate) fn has_lost_only_vote(self) -> bool {
+        self.standing.has_lost_only_vote(self.state.config().node)
     }
 
     /// This node's place among the voters, if it has lost that voter's records.

@@ -24,7 +24,7 @@ impl Control {
     /// Whether a switch, a bootstrap or a recovery needs polling.
     pub(crate) fn waits(&self, view: View<'_>) -> bool {
         self.voters.is_bootstrapping()
-            || view.is_bereft()
+            || view.has_lost_only_vote()
             || view.is_recovering()
             || self.switch.waits(view)
     }

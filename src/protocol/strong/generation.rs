@@ -2,11 +2,11 @@
 //!
 //! `quorumor recover` and `quorumor restore --data` fork a cluster's history. Each fork is a
 //! [`Generation`] with a random id; a cluster that was never forked is generation 0. Every handshake
-//! carries the sender's generation, and both sides evaluate the same [`relate`] on it. A link between
+//! carries the sender's generation, and both sides compare them (`history`). A link between
 //! two generations stays up but carries only handshakes, so neither side overwrites, retires or
 //! resyncs the other.
 //!
-//! A node changes generation only where that loses nothing; see [`Side::moves_to`].
+//! A node changes generation only where that loses nothing.
 //!
 //! A node that learns that its generation was replaced is *superseded*. It keeps its data, but stops
 //! serving clients and accepts no new members: what it acknowledged would be lost when it rejoins.
@@ -15,15 +15,15 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::command::operation::Mode;
-use crate::protocol::lifecycle::roster::{Handshake, MEMBERS_MAX, Rank};
+use crate::protocol::lifecycle::roster::{Handshake, MEMBERS_MAX};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::strong::Posture;
 use crate::protocol::strong::context::{Context, View};
-use crate::protocol::wire::ledger::{Ledger, Phase, Voter};
+use crate::protocol::strong::history::Relation;
+use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::lineage::{Generation, Kind, Lineage};
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::record::Append;
@@ -65,27 +65,6 @@ struct Seen {
     held: Option<VersionVector>,
 }
 
-/// How a peer's generation relates to this node's.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Relation {
-    Same,
-    /// This node moves to the peer's generation.
-    Join,
-    /// One side is about to move to the other's generation.
-    Pending,
-    Foreign,
-}
-
-/// One end of a handshake.
-struct Side<'a> {
-    node: NodeId,
-    lineage: &'a Lineage,
-    ledger: Option<&'a Ledger>,
-    held: &'a VersionVector,
-    /// Whether its fold has dropped origins that the other end holds.
-    has_folded_other: bool,
-}
-
 impl BackupSource {
     /// Records the generation of a directory that is made of the backup. `id` is random; `epoch` is
     /// the latest of any cell, which is all that a backup of version 0.1.0 tells of the mode.
@@ -106,87 +85,6 @@ impl BackupSource {
         standing.begin_at(epoch);
         append.begin(crate::protocol::wire::record::Begin { incarnation: 0 });
         append.standing(&standing);
-    }
-}
-
-impl Side<'_> {
-    fn generation(&self) -> &Generation {
-        &self.lineage.generation
-    }
-
-    fn last_strong_epoch(&self) -> Option<Epoch> {
-        Some(self.ledger?.opened.as_ref()?.epoch)
-    }
-
-    /// Whether this node holds writes from before `fork`.
-    fn predates(&self, fork: &Generation) -> bool {
-        fork.origins.iter().any(|origin| self.held.origin(*origin).is_some())
-    }
-
-    fn is_new_to(&self, other: &Self) -> bool {
-        *self.lineage == Lineage::default()
-            && self.last_strong_epoch().is_none()
-            && !self.predates(other.generation())
-            && self.held.marker().is_none()
-            && other.lineage.superseded_by.is_none()
-    }
-
-    /// Whether this node moves to the other's generation. It does if it is
-    /// - a survivor that a running recovery names,
-    /// - a new node,
-    /// - seeded from the other's cluster, which has been in eventual mode ever since the backup, or
-    /// - restored from the same cluster as the other, and neither has voters yet.
-    fn moves_to(&self, other: &Self) -> bool {
-        let (ours, theirs) = (self.generation(), other.generation());
-        if let Some(merging) = &other.lineage.merging {
-            return merging.survivors.contains(&self.node) && theirs.replaced.contains(&ours.id);
-        }
-        if self.is_new_to(other) {
-            return true;
-        }
-        let is_superseded = self.lineage.superseded_by.or(other.lineage.superseded_by).is_some();
-        if is_superseded || self.ledger.is_some() {
-            return false;
-        }
-        if ours.kind == Kind::Seeded && ours.parent == theirs.id {
-            let is_eventual =
-                |it: &Ledger| it.mode() == Mode::Eventual && it.phase == Phase::Settled;
-            return (other.predates(ours) || other.has_folded_other)
-                && other.ledger.is_none_or(is_eventual)
-                && other.last_strong_epoch() < Some(ours.epoch);
-        }
-        matches!(theirs.kind, Kind::Restored | Kind::Seeded)
-            && ours.parent == theirs.parent
-            && other.ledger.is_none()
-            && (theirs.kind, theirs.id) < (ours.kind, ours.id)
-    }
-
-    fn shares_writes_with(&self, other: &Self) -> bool {
-        self.held.iter().any(|(origin, _)| other.held.origin(origin).is_some())
-    }
-
-    /// The number of the generation that replaced this node's, if the other knows of one.
-    fn superseded_by(&self, other: &Self) -> Option<u32> {
-        let (ours, theirs) = (self.generation(), other.generation());
-        if ours.id == theirs.id {
-            return other.lineage.superseded_by.filter(|_| self.shares_writes_with(other));
-        }
-        // Unrelated clusters are all generation 0.
-        let is_related = ours.kind != Kind::Original || self.predates(theirs);
-        (is_related && theirs.replaced.contains(&ours.id)).then_some(theirs.number)
-    }
-}
-
-fn relate(ours: &Side<'_>, theirs: &Side<'_>) -> Relation {
-    if ours.generation().id == theirs.generation().id {
-        let agree = ours.lineage.superseded_by.is_some() == theirs.lineage.superseded_by.is_some();
-        if agree || ours.shares_writes_with(theirs) { Relation::Same } else { Relation::Foreign }
-    } else if ours.moves_to(theirs) {
-        Relation::Join
-    } else if theirs.moves_to(ours) || ours.is_new_to(theirs) || theirs.is_new_to(ours) {
-        Relation::Pending
-    } else {
-        Relation::Foreign
     }
 }
 
@@ -301,26 +199,4 @@ impl Generations {
         }
         cx.gossip.close_all(cx.state, cx.output);
     }
-}
-
-/// How this node's generation relates to that of a handshake, and the number of the generation that has
-/// replaced this node's, if the peer knows of one.
-pub(crate) fn compare(
-    view: View<'_>,
-    peer: NodeId,
-    handshake: &Handshake,
-) -> (Relation, Option<u32>) {
-    let (knows, original) = (handshake.knows.as_deref(), Lineage::default());
-    let lineage = knows.map_or(&original, |knows| &knows.lineage);
-    let ledger = knows.and_then(|knows| knows.ledger.as_ref());
-    let has_folded_other = handshake.rank.members == Rank::SUCCESSOR;
-    let theirs = Side { node: peer, lineage, ledger, held: &handshake.digest.0, has_folded_other };
-    let ours = Side {
-        node: view.state.config().node,
-        lineage: &view.standing.lineage,
-        ledger: view.standing.has_group().then_some(&view.standing.ledger),
-        held: view.state.vector(),
-        has_folded_other: view.state.fold().is_some_and(|it| it.succeeds(&handshake.digest.0)),
-    };
-    (relate(&ours, &theirs), ours.superseded_by(&theirs))
 }

@@ -65,7 +65,7 @@ pub(crate) enum Done {
     /// Others have dropped what this voter lacks: it needs their state.
     Lacks,
     /// These vote from now on.
-    Seated(Vec<Voter>),
+    Reconfigured(Vec<Voter>),
 }
 
 /// Why the log takes nothing now.
@@ -313,7 +313,7 @@ impl Group {
     }
 
     /// Proposes that these vote from now on, with the first as primary.
-    pub(crate) fn voter_id(&mut self, now: Time, voters: &[Voter]) -> Result<(), Refused> {
+    pub(crate) fn reconfigure(&mut self, now: Time, voters: &[Voter]) -> Result<(), Refused> {
         let voters: Vec<_> = voters.iter().map(|voter| NodeId(voter.0)).collect();
         let result = self.replica.propose_reconfiguration(at(now), voters.clone(), voters);
         self.drain();
@@ -434,7 +434,9 @@ impl Group {
                 Action::SnapshotNeeded { .. } => done.push(Done::Lacks),
                 Action::Reconfigured { members, .. } => {
                     self.learn_orders();
-                    done.push(Done::Seated(members.into_iter().map(|it| Voter(it.0)).collect()));
+                    done.push(Done::Reconfigured(
+                        members.into_iter().map(|it| Voter(it.0)).collect(),
+                    ));
                 }
                 Action::Retired { .. } => self.is_needed = false,
                 // What became of a proposal is seen from the entries themselves.

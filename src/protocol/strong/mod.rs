@@ -39,6 +39,7 @@ pub(crate) mod context;
 pub(crate) mod control;
 pub(crate) mod generation;
 pub(crate) mod group;
+pub(crate) mod history;
 pub(crate) mod log;
 pub(crate) mod mode;
 pub(crate) mod orphans;

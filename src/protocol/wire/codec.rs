@@ -7,8 +7,6 @@
 //! Decoding allocates no more than a small multiple of the bytes that are really there, whatever
 //! lengths they claim, and does not go deeper than a message is.
 
-use std::io::Write;
-
 use twox_hash::XxHash3_64;
 
 use super::level::Levels;

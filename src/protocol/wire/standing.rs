@@ -72,7 +72,7 @@ impl Standing {
     }
 
     /// Whether this member, `own`, was the only voter and cannot go on as that.
-    pub(crate) fn is_bereft(&self, own: NodeId) -> bool {
+    pub(crate) fn has_lost_only_vote(&self, own: NodeId) -> bool {
         self.ledger.voter_set.values().eq([&own])
             && !(self.is_voter_in(&self.ledger) && self.following)
     }
@@ -195,7 +195,7 @@ impl Standing {
 
     /// Gives a voter its seat, or takes it away; whether that changed anything. Only as many are seated as there
     /// should be, and the last voter stays.
-    pub(crate) fn voter_id(&mut self, voter: Voter, node: Option<NodeId>) -> bool {
+    pub(crate) fn change_voter(&mut self, voter: Voter, node: Option<NodeId>) -> bool {
         let ledger = &mut self.ledger;
         let voter_set = ledger.voter_set.len();
         let Some(node) = node else {

@@ -26,6 +26,7 @@ use super::Admin;
 use crate::net::{IdentityError, NodeIdentity};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::model::replica_state::Duty;
 use crate::protocol::record::{Append, RECORD_VERSION, RecordError};
 use crate::protocol::restore::{BackedUp, Extent, RestoreRefused, Restored, cells};
 use crate::protocol::store::Cursor;
@@ -268,7 +269,9 @@ impl Backup {
         let (layout, config) = (admin.host.layout, &admin.host.config);
         let collector = layout.map(|_| Collector::new(Arc::clone(admin), is_local));
         let is_own = is_local || collector.is_none();
-        if is_own && admin.replicas.data().iter().any(|it| it.enter().shard().is_filling()) {
+        if is_own
+            && admin.replicas.data().iter().any(|it| !it.enter().shard().state.may(Duty::Export))
+        {
             return Err(BackupRefused::Filling);
         }
         let source = match collector {

@@ -18,7 +18,6 @@ pub(super) mod status;
 pub(super) mod unpartitioned;
 
 use self::backup::RestoreError;
-use crate::protocol::cluster::readiness::Readiness;
 use crate::protocol::restore::{BackedUp, Restored};
 use std::fmt;
 use std::pin::Pin;
@@ -61,9 +60,6 @@ pub(crate) trait Procedures: Send + Sync {
 
     /// How many shards are held, moving or short of replicas.
     fn shard_counts(&self) -> ShardCounts;
-
-    /// The layout's part of [readiness](ready::unready). If it is undecided, the replicas decide.
-    fn startup<'a>(&'a self, admin: &'a Admin) -> Running<'a, Readiness>;
 
     /// Waits until the live replicas of every shard hold the same, or until `deadline`.
     fn agreement(&self, deadline: Instant) -> Running<'_, Agreement>;

@@ -1,15 +1,23 @@
 //! Whether a node serves correctly, and the next one may be restarted.
+//!
+//! `protocol::lifecycle::startup` judges the start-up of one replica, and `protocol::cluster::readiness` the rest.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_std::future::timeout;
 
 use super::Admin;
+use super::partitioned::{Partitioned, report};
+use super::status::{self, Status, SyncStatus};
 use crate::net::RefusedReason;
+use crate::protocol::cluster::overview::Overview;
 use crate::protocol::cluster::readiness::{self, Readiness};
+use crate::protocol::lifecycle::rebuild::LONELY_MAX;
 use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::operation::{Keys, Mode, Operation};
+use crate::server::placement::Router as _;
 use crate::server::replica::Replica;
 use crate::server::replica::list::Replicas;
 use crate::task;
@@ -20,13 +28,20 @@ const PROBE_TIME: Duration = Duration::from_secs(2);
 /// How often [`halted`] looks. A halted node already refuses requests, so it need not be often.
 const HALT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// How long after its start a node without a first peer is not ready. There may be none.
+const UNMET_SECONDS_MAX: f64 = 2.0;
+
 /// Why the node is not ready. It is ready when nothing waits for an operator, its start-up has ended, and each
 /// replica that it serves from can answer.
 pub(crate) async fn unready(admin: &Admin) -> Option<String> {
     if let Some(why) = blocked(&admin.replicas.home) {
         return Some(why);
     }
-    match admin.procedures.startup(admin).await {
+    let startup = match admin.procedures.partitioned() {
+        Some(node) => node.startup().await,
+        None => startup(admin),
+    };
+    match startup {
         Readiness::Ready => return None,
         Readiness::Unready(why) => return Some(why),
         Readiness::Undecided => {}
@@ -38,6 +53,80 @@ pub(crate) async fn unready(admin: &Admin) -> Option<String> {
         first = first.or(check.await);
     }
     first
+}
+
+/// Judges a node without `--shards`. One that only waits for more nodes to start is ready.
+fn startup(admin: &Admin) -> Readiness {
+    let home = &admin.replicas.home;
+    let starting = || Some(home.enter().shard().view().unready(home.host.now())?.to_string());
+    match status::of(admin).unready().or_else(starting) {
+        Some(why) => Readiness::Unready(why),
+        None if admin.procedures.waits_to_begin().is_some() => Readiness::Ready,
+        None => Readiness::Undecided,
+    }
+}
+
+impl Status {
+    /// Why clients should rather ask another peer for now, if so.
+    ///
+    /// A node that expects peers is not ready until its first round, for at most two seconds.
+    pub fn unready(&self) -> Option<String> {
+        if let Some(fill) = &self.fill {
+            let SyncStatus { from, percent, .. } = fill;
+            return Some(format!("syncing from {from}: {percent} % received"));
+        }
+        if self.filling {
+            let patience = LONELY_MAX.as_secs();
+            return Some(format!(
+                "is resyncing and waits for an up-to-date peer; if all peers are resyncing, they \
+                 continue with their own data after {patience} seconds"
+            ));
+        }
+        if self.unmet && self.uptime_seconds < UNMET_SECONDS_MAX {
+            return Some("has just been started and has met no peer yet".to_owned());
+        }
+        if !self.strong.reaches_voters {
+            return Some("reaches too few voters".to_owned());
+        }
+        self.writes_refused.as_ref().map(|why| format!("refuses writes: {why}"))
+    }
+}
+
+impl Partitioned {
+    /// Judges the node apart from its replicas.
+    async fn startup(&self) -> Readiness {
+        let overview = self.partition.overview();
+        if let Some(why) = self.replicas.home.refuses_writes() {
+            return Readiness::Unready(format!("refuses writes: {why}"));
+        }
+        let node = readiness::node(&overview, self.replicas.home.enter().shard(), self.host.now());
+        if node == Readiness::Undecided && !self.has_been_ready.load(Ordering::Relaxed) {
+            if let Some(why) = self.starting(&overview).await {
+                return Readiness::Unready(format!("starting: {why}"));
+            }
+            self.has_been_ready.store(overview.has_quorum, Ordering::Relaxed);
+        }
+        node
+    }
+
+    /// What is left of start-up.
+    async fn starting(&self, overview: &Overview) -> Option<String> {
+        let starting = |it: &Arc<Replica>| {
+            readiness::replica_starting(overview, it.enter().shard(), self.host.now())
+        };
+        let why = self.partition.serving().iter().find_map(starting);
+        if why.is_some() || !readiness::expects_quorum(overview) {
+            return why;
+        }
+        let why = readiness::cluster_starting(overview, self.replicas.home.enter().shard());
+        match why {
+            None => readiness::voters_starting(
+                overview,
+                &report::collect(&self.partition, overview).await,
+            ),
+            why => why,
+        }
+    }
 }
 
 /// Why a serving replica cannot answer requests now.

@@ -13,7 +13,6 @@ use crate::protocol::config::Durability;
 use crate::protocol::delta::Progress;
 use crate::protocol::digest::DigestHash;
 use crate::protocol::membership::{MembershipCounters, PeerState};
-use crate::protocol::rebuild::LONELY_MAX;
 use crate::protocol::roster::State;
 use crate::protocol::shard::Shard;
 use crate::protocol::stability::Reason;
@@ -25,9 +24,6 @@ use crate::server::host::detect::Liveness;
 use crate::server::host::wall;
 use crate::server::replica::advice::{called, name_in};
 use crate::server::replica::durable::Durable;
-
-/// How long after its start a node without a first peer is not ready. There may be none.
-const UNMET_SECONDS_MAX: f64 = 2.0;
 
 /// The progress of a full sync.
 #[derive(Clone, PartialEq, Debug, Serialize)]
@@ -289,32 +285,6 @@ pub struct Status {
     pub detector: MembershipCounters,
 }
 
-impl Status {
-    /// Why clients should rather ask another peer for now, if so.
-    ///
-    /// A node that expects peers is not ready until its first round, for at most two seconds.
-    pub fn unready(&self) -> Option<String> {
-        if let Some(fill) = &self.fill {
-            let SyncStatus { from, percent, .. } = fill;
-            return Some(format!("syncing from {from}: {percent} % received"));
-        }
-        if self.filling {
-            let patience = LONELY_MAX.as_secs();
-            return Some(format!(
-                "is resyncing and waits for an up-to-date peer; if all peers are resyncing, they \
-                 continue with their own data after {patience} seconds"
-            ));
-        }
-        if self.unmet && self.uptime_seconds < UNMET_SECONDS_MAX {
-            return Some("has just been started and has met no peer yet".to_owned());
-        }
-        if !self.strong.reaches_voters {
-            return Some("reaches too few voters".to_owned());
-        }
-        self.writes_refused.as_ref().map(|why| format!("refuses writes: {why}"))
-    }
-}
-
 impl Security {
     pub(crate) fn of(config: &NodeConfig) -> Self {
         if config.secret.is_some() { Self::Secret } else { Self::LoopbackOnly }
@@ -484,7 +454,7 @@ mod tests {
         assert_eq!(alone.unready(), None);
         let unmet = Status { uptime_seconds: 0.0, ..status(vec![([127, 0, 0, 1], 9).into()]) };
         assert!(unmet.unready().unwrap().contains("no peer yet"));
-        let waited_in_vain = Status { uptime_seconds: UNMET_SECONDS_MAX, ..unmet };
+        let waited_in_vain = Status { uptime_seconds: 2.0, ..unmet };
         assert_eq!(waited_in_vain.unready(), None);
         let filling = Status { filling: true, ..alone.clone() };
         assert!(filling.unready().unwrap().contains("is resyncing"));

@@ -2,7 +2,6 @@
 
 use super::backup::RestoreError;
 use super::backup::write::write;
-use crate::protocol::cluster::readiness::Readiness;
 use crate::protocol::restore::{BackedUp, Restored};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,7 +10,7 @@ use super::members::{LeaveError, Members};
 use super::mode::{StrongStatus, SwitchReport};
 use super::partitioned::counts::ShardCounts;
 use super::recover::{self, RecoverError, RecoverOptions, RecoveryReport};
-use super::{Admin, Procedures, Running, drain, status};
+use super::{Admin, Procedures, Running, drain};
 use crate::protocol::strong::SwitchOrder;
 use crate::server::replica::advice;
 use crate::server::replica::ask::Agreement;
@@ -38,16 +37,6 @@ impl Procedures for SingleShard {
 
     fn shard_counts(&self) -> ShardCounts {
         ShardCounts { total: 1, held: 1, ..ShardCounts::default() }
-    }
-
-    fn startup<'a>(&'a self, admin: &'a Admin) -> Running<'a, Readiness> {
-        let home = &self.replicas.home;
-        let starting = || Some(home.enter().shard().view().unready(home.host.now())?.to_string());
-        Box::pin(std::future::ready(match status::of(admin).unready().or_else(starting) {
-            Some(why) => Readiness::Unready(why),
-            None if self.waits_to_begin().is_some() => Readiness::Ready,
-            None => Readiness::Undecided,
-        }))
     }
 
     fn agreement(&self, deadline: Instant) -> Running<'_, Agreement> {

@@ -318,7 +318,7 @@ pub(super) mod tests {
     #[test]
     fn diverged_members_do_not_share_a_digest() {
         let mut damaged = Snapshot::default();
-        damaged.summary.1 = msgpack::decode(&rmp_serde::to_vec(&7_u128).unwrap()).unwrap();
+        damaged.summary.1 = rmp_serde::from_slice(&rmp_serde::to_vec(&7_u128).unwrap()).unwrap();
         let sound = Snapshot::default;
         let all = [observed(1, sound()), observed(2, damaged), observed(3, sound())];
         let views = peers(&all, &sound(), &BTreeSet::from([1, 2, 3].map(NodeId)));

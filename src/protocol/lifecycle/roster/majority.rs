@@ -12,6 +12,7 @@ use super::Roster;
 use crate::protocol::gossip::Gossip;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::majority::Tally;
+use crate::protocol::model::replica_state::Duty;
 use crate::protocol::state::Replicated;
 
 /// Whether this node counts.
@@ -65,7 +66,7 @@ impl Roster {
     /// Counts again once it is linked with a majority. Returns whether the entry must be written.
     pub(crate) fn end_rest(&mut self, state: &Replicated, gossip: &Gossip) -> bool {
         let ends = self.rest == Rest::Returned
-            && !state.is_resyncing()
+            && state.may(Duty::Membership)
             && self.is_with_most(state, gossip, &[]);
         if ends {
             self.rest = Rest::Counts;

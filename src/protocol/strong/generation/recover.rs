@@ -15,6 +15,7 @@ use std::time::Duration;
 use super::{Generations, Relation};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::replica_state::Duty;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::strong::context::{Context, Effect, View};
 use crate::protocol::wire::ledger::Voter;
@@ -78,7 +79,7 @@ impl Generations {
         let is_successor = |peer| {
             self.is_foreign(peer) && self.peers.get(&peer).is_some_and(|it| !it.is_superseded)
         };
-        let is_donor = |peer| view.state.is_resyncing() && !view.fills_itself(peer);
+        let is_donor = |peer| view.state.integrity().is_resyncing() && !view.fills_itself(peer);
         if view.roster.is_leaving() {
             return Err(RecoveryRefused::Leaving);
         } else if view.standing.is_superseded() && view.gossip.peers().ids().any(is_successor) {
@@ -157,7 +158,7 @@ impl Generations {
             }
         }
         silent.iter().chain(&ahead).for_each(|node| cx.then(Effect::RequestHandshake(*node)));
-        if cx.state.is_resyncing() {
+        if !cx.state.may(Duty::Consensus) {
             return None;
         }
         let is_done =

@@ -18,6 +18,7 @@ use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::model::cell::{CellWrite, Cells, KEY_BYTES_MAX, VALUE_BYTES_MAX, Write};
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::replica_state::Duty;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
@@ -228,7 +229,7 @@ impl Log {
         let without = without.clone();
         let Some(initial_config) = &standing.initial_config else { return None };
         let origin = log_origin(&initial_config.id, epoch);
-        let holds = state.vector().covers(&base.0) && !state.is_resyncing();
+        let holds = state.vector().covers(&base.0) && state.may(Duty::Consensus);
         let opened = Opened { epoch, base, lamport, origin, count: 0 };
         let held = match holds {
             false => Base::Missing,

@@ -27,6 +27,7 @@ use crate::protocol::gossip::{Gossip, Peers};
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::digest::{Digest, DigestHash};
 use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::replica_state::Duty;
 use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
@@ -132,7 +133,7 @@ impl Log {
         now: Time,
         output: &mut Output,
     ) -> bool {
-        let holds_more = standing.left_out || state.is_resyncing();
+        let holds_more = standing.left_out || !state.may(Duty::Consensus);
         // Without a seat the log would tell it nothing more, and it would take itself for up to date.
         let is_voter_in = standing.is_voter_in(&standing.ledger);
         if self.group().is_none() || standing.following || holds_more || !is_voter_in {
@@ -296,7 +297,7 @@ impl Log {
         if self.group().is_none()
             || standing.following
             || standing.left_out
-            || state.is_resyncing()
+            || !state.may(Duty::Consensus)
             || epoch != standing.ledger.epoch
             || ledger.epoch != epoch
             || ledger.slot < standing.ledger.slot

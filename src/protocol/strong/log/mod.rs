@@ -143,7 +143,7 @@ impl Log {
         let mut orders = self.group().into_iter().flat_map(|group| group.orders(ledger.slot));
         up >= ledger.majority()
             && orders.all(decides)
-            && !standing.is_bereft(state.config().node)
+            && !standing.has_lost_only_vote(state.config().node)
             && !standing.is_superseded()
     }
 
@@ -191,9 +191,9 @@ impl Log {
     }
 
     /// Asks for these voters. It is ignored while another change is under way.
-    pub(crate) fn voter_id(&mut self, now: Time, voters: &[Voter]) {
+    pub(crate) fn reconfigure(&mut self, now: Time, voters: &[Voter]) {
         if let Some(group) = self.role.group_mut() {
-            let _ = group.voter_id(now, voters);
+            let _ = group.reconfigure(now, voters);
         }
     }
 
@@ -260,7 +260,7 @@ impl Log {
             Mode::Eventual if state.store().is_flushing() => Posture::Held,
             // Which mode holds it may have forgotten.
             Mode::Eventual
-                if state.is_doubted()
+                if state.integrity().is_damaged()
                     && standing.initial_config.is_some()
                     && !self.follows(standing) =>
             {

@@ -14,6 +14,7 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::lifecycle::roster::Declaration;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::majority::STAYING_MIN;
+use crate::protocol::model::replica_state::Duty;
 use crate::protocol::strong::context::{Context, View};
 use crate::protocol::strong::voters::{Voters, needs_quorum};
 use crate::protocol::wire::declaration::ModeRequest;
@@ -173,7 +174,10 @@ impl Switch {
 
     /// Makes or ends this node's request. Returns whether this node follows its flag now.
     pub(crate) fn update_request(&mut self, cx: &mut Context<'_>) -> bool {
-        if cx.view().launched().is_none() || cx.state.is_resyncing() || cx.roster.is_leaving() {
+        if cx.view().launched().is_none()
+            || !cx.state.may(Duty::Consensus)
+            || cx.roster.is_leaving()
+        {
             return false;
         }
         let change = match (flag_change(cx.view()), flag(cx.view())) {

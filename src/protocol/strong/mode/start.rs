@@ -16,6 +16,7 @@ use super::Switch;
 use super::flag::flag_awaits_strong;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::{NodeId, ShardId};
+use crate::protocol::model::replica_state::Duty;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::context::{Context, Effect, View};
 use crate::protocol::strong::voters::Voters;
@@ -102,7 +103,7 @@ impl Switch {
     pub(crate) fn begin_strong(&mut self, cx: &mut Context<'_>, voters: &Voters) {
         // Who lacks much would hold up all others until it has that.
         if !self.awaits_first_strong(cx.view())
-            || cx.state.is_resyncing()
+            || !cx.state.may(Duty::Consensus)
             || cx.gossip.progress().is_some()
         {
             return;

@@ -31,6 +31,7 @@ use super::Switch;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::digest::{Digest, DigestHash};
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::replica_state::Duty;
 use crate::protocol::model::stamp::{Epoch, Lamport};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
@@ -313,7 +314,7 @@ impl Switch {
     pub(crate) fn look_at_fence(&mut self, cx: &mut Context<'_>) {
         let Some((peer, epoch, base)) = &self.fencing.drain else { return };
         let (peer, epoch) = (*peer, *epoch);
-        if !cx.state.is_resyncing() && cx.state.vector().covers(base) {
+        if cx.state.may(Duty::Consensus) && cx.state.vector().covers(base) {
             let base = DigestHash::of(base);
             self.fencing.drain = None;
             let fingerprint = cx.state.store().clients_fingerprint();
@@ -397,7 +398,7 @@ pub(crate) fn receive_fence(
 ) {
     let next = cx.state.epoch().0.checked_add(1).map(Epoch);
     let takes_part = members.contains(&cx.state.config().node) && members.contains(&peer);
-    if next != Some(epoch) || !takes_part || cx.state.is_resyncing() {
+    if next != Some(epoch) || !takes_part || !cx.state.may(Duty::Consensus) {
         return;
     }
     // Voters that were replaced, or a rival replacement, must not open the same epoch.

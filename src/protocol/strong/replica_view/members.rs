@@ -4,7 +4,7 @@ use super::ReplicaView;
 use crate::protocol::lifecycle::startup::{Startup, StartupView, Unready};
 use crate::protocol::model::id::{NodeId, Origin, ShardId};
 use crate::protocol::model::level::LEVEL_0_3;
-use crate::protocol::model::replica_state::ReplicaState;
+use crate::protocol::model::replica_state::{Duty, ReplicaState};
 use crate::protocol::model::time::Time;
 use crate::protocol::state::why::Writer;
 use crate::protocol::strong::mode;
@@ -69,7 +69,7 @@ impl ReplicaView<'_> {
     pub(crate) fn knows_all_members(self, now: Time) -> bool {
         let expects_none = self.launched().is_some() && self.state.config().alone_after.is_some();
         (self.has_joined() || expects_none && self.unready(now).is_none())
-            && !self.state.is_resyncing()
+            && self.state.may(Duty::Membership)
             && !self.roster.is_leaving()
     }
 
@@ -117,9 +117,9 @@ impl ReplicaView<'_> {
             has_members: self.roster.actives().count() > 1,
             has_data: !self.state.vector().is_empty(),
             is_durable: self.state.keeps_records(),
-            is_catching_up: self.state.is_resyncing()
+            is_catching_up: self.state.integrity().is_resyncing()
                 || self.gossip.source().is_some()
-                || self.gossip.backlog(self.state) > 0,
+                || self.gossip.missing_dots(self.state) > 0,
             owes_vote: self.owes_vote(),
             is_strong: self.has_log(),
             is_switch_due: self
@@ -139,7 +139,7 @@ impl ReplicaView<'_> {
 
     /// Whether a resync or a join is under way or due, or its pending orphans are not applied yet.
     pub(crate) fn is_resync_pending(self) -> bool {
-        self.state.is_resyncing()
+        self.state.integrity().is_resyncing()
             || self.standing.left_out
             || self.gossip.source().is_some()
             || self.strong.orphans.has_pending()
@@ -160,9 +160,8 @@ impl ReplicaView<'_> {
             && !self.peers().any(|peer| has_left(peer) || self.fills_itself(peer))
             && ledger.opened.as_ref().is_none_or(|it| self.state.vector().spans(&it.base.0))
             && ledger.is_ready(self.state.vector())
-            && !(self.state.is_resyncing()
-                || self.roster.is_leaving()
-                || self.gossip.source().is_some())
+            && self.state.may(Duty::Upkeep)
+            && !(self.roster.is_leaving() || self.gossip.source().is_some())
             && !(self.is_switching() || self.is_recovering() || self.standing.is_superseded())
     }
 

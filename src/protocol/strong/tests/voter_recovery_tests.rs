@@ -114,7 +114,7 @@ fn the_only_voter_begins_anew() {
         assert!(!cluster.shard(other).vector().covers(cluster.shard(voter).vector()));
         let before = epoch(&cluster);
         cluster.step(voter, |shard, now, output| {
-            shard.rebuild(now, Distrust::Asked, None, output);
+            shard.begin_resync(now, Distrust::Asked, None, output);
             assert!(shard.is_filling());
         });
         cluster.let_go();
@@ -210,7 +210,9 @@ fn a_member_is_away_while_the_voter_fills_itself() {
         cluster.set_cut(voter, other, true);
         cluster.write(voter, "only", "here");
         cluster.set_cut(voter, other, false);
-        cluster.step(voter, |shard, now, output| shard.rebuild(now, Distrust::Asked, None, output));
+        cluster.step(voter, |shard, now, output| {
+            shard.begin_resync(now, Distrust::Asked, None, output)
+        });
         cluster.until("it is filled", |cluster| !cluster.shard(voter).is_filling());
         assert_eq!(cluster.shard(voter).orphans().count(), 0);
         cluster.start(away);

@@ -13,6 +13,7 @@ use std::time::Duration;
 use super::Voters;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::replica_state::Duty;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::context::{Context, Effect};
 use crate::protocol::wire::ledger::{InitialConfig, Ledger, VOTERS_MAX, Voter};
@@ -114,7 +115,7 @@ impl Voters {
             && initial_config.voters.len() <= VOTERS_MAX
             && initial_config.voters.values().collect::<BTreeSet<_>>().len()
                 == initial_config.voters.len();
-        if !is_sound || cx.state.is_resyncing() || cx.view().is_recovering() {
+        if !is_sound || !cx.state.may(Duty::Consensus) || cx.view().is_recovering() {
             return;
         }
         let wanted = initial_config.id;

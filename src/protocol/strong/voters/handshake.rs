@@ -8,15 +8,15 @@ use std::collections::BTreeSet;
 
 use super::Voters;
 use super::bootstrap::begin_group;
-use super::replacement::{Verdict, judge};
-use super::voter_recovery::{is_succeeded_by, lift_fence};
+use super::voter_recovery::lift_fence;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::majority::majority_of;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::state::clock::Clock;
 use crate::protocol::strong::context::{Context, Effect, View};
+use crate::protocol::strong::history::Verdict;
 use crate::protocol::wire::event::ProtocolViolation;
-use crate::protocol::wire::ledger::{InitialConfig, Ledger, Phase, Voter};
+use crate::protocol::wire::ledger::{Ledger, Phase, Voter};
 use crate::protocol::wire::lineage::Lineage;
 use crate::protocol::wire::strong_message::{Knows, StrongEvent};
 
@@ -31,6 +31,7 @@ impl Voters {
         peer: NodeId,
         epoch: Epoch,
         knows: Knows,
+        verdict: Option<Verdict>,
     ) -> bool {
         let Knows { initial_config, ledger, heard, primary, votes, .. } = knows;
         let Some(initial_config) = initial_config else { return reach_epoch(cx, epoch) };
@@ -40,29 +41,24 @@ impl Voters {
         if ours == Some(initial_config.id) && cx.standing.ledger.voter_of(peer).is_some() {
             cx.log.note_hello(peer);
         }
-        if cx.standing.has_group() && is_succeeded_by(cx.view(), &initial_config, theirs.epoch) {
-            if cx.standing.voter.is_some() {
-                cx.forget_voter(StrongEvent::Unseated);
-            }
-            cx.standing.ledger.voter_set.clear();
-        }
-        let is_succeeded = |ours: &InitialConfig| ours.succeeds.contains(&initial_config.id);
-        if cx.standing.initial_config.as_ref().is_some_and(is_succeeded) {
-            // It will hear from the handshake that answers.
-            return true;
-        }
-        if let Some(id) = ours.filter(|id| *id != initial_config.id && cx.standing.has_group()) {
-            match judge((id, &cx.standing.ledger), (initial_config.id, &theirs)) {
-                Verdict::Part => {
-                    let voters = |ledger: &Ledger| ledger.voter_set.values().copied().collect();
-                    let (ours, theirs) = (voters(&cx.standing.ledger), voters(&theirs));
-                    cx.output.tell_strong(StrongEvent::Strangers { peer, ours, theirs });
-                    cx.gossip.quarantine(cx.state, peer, ProtocolViolation::Stranger, cx.output);
-                    return false;
+        match verdict {
+            Some(Verdict::Succeeded) => {
+                if cx.standing.voter.is_some() {
+                    cx.forget_voter(StrongEvent::Unseated);
                 }
-                Verdict::Keep => return true,
-                Verdict::Adopt => self.leave_group(cx),
+                cx.standing.ledger.voter_set.clear();
             }
+            Some(Verdict::Part) => {
+                let voters = |ledger: &Ledger| ledger.voter_set.values().copied().collect();
+                let (ours, theirs) = (voters(&cx.standing.ledger), voters(&theirs));
+                cx.output.tell_strong(StrongEvent::Strangers { peer, ours, theirs });
+                cx.gossip.quarantine(cx.state, peer, ProtocolViolation::Stranger, cx.output);
+                return false;
+            }
+            // The peer learns of this group from the handshake that answers.
+            Some(Verdict::Keep) => return true,
+            Some(Verdict::Adopt) => self.leave_group(cx),
+            None => {}
         }
         if ours != Some(initial_config.id) {
             // Its own group gives way, or there was none.

@@ -5,11 +5,10 @@
 //! leaves the absent voters out, or by itself once they are retired.
 //!
 //! Several groups may exist for a while: the old one, and replacements begun at the same time. They are
-//! compared in handshakes ([`judge`]). At most one of them can open a strong epoch with the same members, because
+//! compared in handshakes (`history`). At most one of them can open a strong epoch with the same members, because
 //! that needs every initiator's fence, and an initiator gives it only to its own voters. Groups that each left the
 //! other's members out stay apart, like any two clusters that have been in strong mode.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -18,9 +17,9 @@ use super::bootstrap::fresh_voter;
 use super::handshake::votes_alone;
 use super::voter_set::has_vacancy;
 use crate::protocol::model::level::LEVEL_0_3;
-use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::replica_state::Duty;
 use crate::protocol::strong::context::{Context, Effect, View};
-use crate::protocol::wire::ledger::{InitialConfig, Ledger, Phase};
+use crate::protocol::wire::ledger::{InitialConfig, Phase};
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::strong_message::StrongEvent;
 
@@ -29,18 +28,6 @@ const REPLACE_AFTER: Duration = Duration::from_secs(2);
 
 /// How many replaced groups a ledger names. A member of an earlier one is taken for another cluster's.
 const REPLACED_MAX: usize = 64;
-
-/// A group by its id and ledger.
-type Side<'a> = ([u8; 16], &'a Ledger);
-
-/// What a member does about another group than its own.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Verdict {
-    Keep,
-    Adopt,
-    /// Both have a history that the other lacks.
-    Part,
-}
 
 impl Voters {
     /// Replaces the voters if all members are here and the missing votes are those of former members.
@@ -102,8 +89,8 @@ pub(crate) fn needs_quorum(view: View<'_>) -> bool {
 pub(crate) fn is_replaceable(view: View<'_>) -> bool {
     let (standing, state) = (view.standing, view.state);
     let is_lost = standing.has_group() && !needs_quorum(view) && !view.has_quorum();
-    let is_out = view.is_bereft() || standing.is_superseded() || view.roster.is_leaving();
-    let is_unsure = state.is_resyncing() || state.is_doubted() || standing.left_out;
+    let is_out = view.has_lost_only_vote() || standing.is_superseded() || view.roster.is_leaving();
+    let is_unsure = !state.may(Duty::Vouch) || standing.left_out;
     is_lost
         && !is_out
         && !is_unsure
@@ -118,33 +105,4 @@ pub(crate) fn is_growing(view: View<'_>) -> bool {
     !ledger.replaced.is_empty()
         && !view.standing.has_log()
         && (has_vacancy(view) || !votes_alone(view).iter().eq(ledger.voter_set.keys()))
-}
-
-/// Compares two groups. Both sides come to matching verdicts.
-pub(super) fn judge(ours: Side<'_>, theirs: Side<'_>) -> Verdict {
-    let fork = forked_in(ours, theirs);
-    let was_used = |(_, ledger): Side<'_>| {
-        ledger.opened.as_ref().is_some_and(|opened| Some(opened.epoch) > fork)
-    };
-    let rank = |side @ (id, ledger): Side<'_>| {
-        (was_used(side), fork.map(|_| (ledger.epoch, ledger.replaced.len())), Reverse(id))
-    };
-    let (verdict, winner, loser) = match rank(ours) > rank(theirs) {
-        true => (Verdict::Keep, ours, theirs),
-        false => (Verdict::Adopt, theirs, ours),
-    };
-    // Epochs never go back.
-    let is_ahead = fork.is_some() && loser.1.epoch > winner.1.epoch;
-    if was_used(loser) || is_ahead { Verdict::Part } else { verdict }
-}
-
-/// The epoch in which two related groups parted.
-fn forked_in(ours: Side<'_>, theirs: Side<'_>) -> Option<Epoch> {
-    let replaced_in = |(_, ledger): Side<'_>, id| {
-        ledger.replaced.iter().find(|(group, _)| *group == id).map(|(_, epoch)| *epoch)
-    };
-    let mut ancestors = ours.1.replaced.iter().rev();
-    replaced_in(theirs, ours.0)
-        .or(replaced_in(ours, theirs.0))
-        .or_else(|| ancestors.find_map(|(id, epoch)| Some(replaced_in(theirs, *id)?.min(*epoch))))
 }

@@ -25,6 +25,7 @@ use super::bootstrap::fresh_voter;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::replica_state::Duty;
 use crate::protocol::model::stamp::{Epoch, Lamport};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
@@ -69,11 +70,11 @@ fn begins_at(log: Epoch, mode: Mode) -> Option<Epoch> {
 }
 
 impl Voters {
-    /// For whom a member waits that is bereft.
+    /// For whom a member waits that has lost the only vote.
     pub(super) fn bereft_waits_for(&self, view: View<'_>) -> Vec<NodeId> {
         match &self.voter_recovery {
             Some(voter_recovery) => voter_recovery.waits_for(),
-            None if view.is_bereft() => {
+            None if view.has_lost_only_vote() => {
                 let members = view.members_without(&[]);
                 members.into_iter().filter(|node| !view.is_open_to(*node)).collect()
             }
@@ -83,14 +84,14 @@ impl Voters {
 
     /// Goes on with a succession, or begins one.
     pub(crate) fn poll_voter_recovery(&mut self, cx: &mut Context<'_>) {
-        if !cx.view().is_bereft() || cx.roster.is_leaving() {
+        if !cx.view().has_lost_only_vote() || cx.roster.is_leaving() {
             self.voter_recovery = None;
             self.lacking.clear();
             return;
         }
         let members = cx.view().members_without(&[]);
-        let must_resync = cx.state.is_resyncing() || cx.state.is_doubted() && members.len() > 1;
-        if must_resync || cx.standing.left_out {
+        let duty = if members.len() > 1 { Duty::Vouch } else { Duty::Consensus };
+        if !cx.state.may(duty) || cx.standing.left_out {
             self.voter_recovery = None;
             return self.tell_lacking(cx);
         }
@@ -238,7 +239,7 @@ pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposa
     let standing = &*cx.standing;
     let ledger = &standing.ledger;
     let takes_part = |node: NodeId| proposal.members.contains(&node);
-    let cannot_tell = cx.state.is_resyncing() || cx.state.is_doubted() || standing.left_out;
+    let cannot_tell = !cx.state.may(Duty::Vouch) || standing.left_out;
     if !takes_part(cx.state.config().node) || !takes_part(peer) || cannot_tell {
         return;
     }
@@ -257,20 +258,6 @@ pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposa
     let (number, held, lamport) =
         (proposal.number, Digest(cx.state.vector().clone()), cx.state.lamport());
     cx.then(Effect::SayDurably(peer, StrongMessage::Consent { number, held, lamport }));
-}
-
-/// Whether a group that comes after this member's own may be taken over: its initiator was the only voter
-/// by all that is known here, so nobody can have gone on without it.
-pub(super) fn is_succeeded_by(
-    view: View<'_>,
-    initial_config: &InitialConfig,
-    epoch: Epoch,
-) -> bool {
-    let ours = &view.standing.initial_config;
-    let initial_member = initial_config.voters.values().next();
-    ours.as_ref().is_some_and(|ours| initial_config.succeeds.contains(&ours.id))
-        && view.standing.ledger.voter_set.values().all(|node| Some(node) == initial_member)
-        && epoch > view.state.epoch()
 }
 
 /// The fence of a succession ends with it, if another member's ledger shows that there are other voters.

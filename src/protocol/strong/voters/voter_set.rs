@@ -17,6 +17,7 @@ use super::handshake::votes_alone;
 use super::replacement::needs_quorum;
 use crate::protocol::model::config::VOTERS_DEFAULT;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::replica_state::Duty;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::context::{Context, Effect, View};
 use crate::protocol::strong::group::Group;
@@ -120,7 +121,10 @@ impl Voters {
 
     /// Asks for a seat, if there should be one; and sees to changes that are under way.
     pub(crate) fn poll_voter_set(&mut self, cx: &mut Context<'_>) {
-        if !cx.standing.has_group() || cx.state.is_resyncing() || cx.view().is_bereft() {
+        if !cx.standing.has_group()
+            || !cx.state.may(Duty::Consensus)
+            || cx.view().has_lost_only_vote()
+        {
             return;
         }
         self.replace_lost_group(cx);
@@ -222,7 +226,7 @@ impl Voters {
                 };
                 let mut order = voter_set;
                 order.sort_by_key(is_down);
-                cx.log.voter_id(cx.now, &order);
+                cx.log.reconfigure(cx.now, &order);
             }
         } else if too_many
             && can_decide
@@ -290,7 +294,7 @@ impl Voters {
             return;
         }
         let changed =
-            changes.iter().filter(|(voter, node)| standing.voter_id(*voter, *node)).count();
+            changes.iter().filter(|(voter, node)| standing.change_voter(*voter, *node)).count();
         if changed == 0 {
             return;
         }
@@ -422,7 +426,7 @@ pub(crate) fn claim_primary(cx: &mut Context<'_>) -> bool {
         return false;
     }
     members.sort_by_key(|voter| *voter != own);
-    cx.log.voter_id(cx.now, &members);
+    cx.log.reconfigure(cx.now, &members);
     cx.log.poll_now(cx.now);
     true
 }

@@ -13,6 +13,7 @@ use futures_lite::future;
 use super::write::write;
 use super::{RestoreError, SLICE_BYTES, reachable};
 use crate::protocol::id::{NodeId, ShardId};
+use crate::protocol::model::replica_state::Duty;
 use crate::protocol::operation::{Keys, Operation};
 use crate::protocol::restore::{self, BackedUp, Restored};
 use crate::protocol::store::Cursor;
@@ -67,7 +68,7 @@ pub(crate) async fn serve(replicas: &Replicas, shard: ShardId, request: Request)
 /// The user keys of a replica from `cursor` on.
 pub(super) fn slice(replica: &Replica, store: StoreId, cursor: &Cursor) -> Result<Slice, String> {
     let entered = replica.enter();
-    if StoreId::of(entered.shard()) != store || entered.shard().is_filling() {
+    if StoreId::of(entered.shard()) != store || !entered.shard().state.may(Duty::Export) {
         return Err("its replica restarted or began a resync; try again".to_owned());
     }
     let (mut cells, next) = entered.shard().back_up(cursor, SLICE_BYTES);

@@ -2,14 +2,13 @@
 //!
 //! - `report`: what the other nodes say about their replicas. `agreement`: whether those hold the same.
 //! - `status`, `notices`, `counts`: the whole cluster, and what it waits for. `summary`: its mode at this node.
-//! - `ready`, `switch`, `leave`: readiness, changing the mode, and taking this node out.
+//! - `switch`, `leave`: changing the mode, and taking this node out.
 //! - `recover`, `survey`: quorum-loss recovery, and the other survivors' part in it.
 
 mod agreement;
 pub(crate) mod counts;
 pub(crate) mod leave;
 pub(crate) mod notices;
-mod ready;
 pub(crate) mod recover;
 pub(crate) mod report;
 pub(crate) mod status;
@@ -19,7 +18,6 @@ mod switch;
 
 use super::backup::RestoreError;
 use super::backup::distribute::distribute;
-use crate::protocol::cluster::readiness::Readiness;
 use crate::protocol::restore::{BackedUp, Restored};
 use crate::task;
 use std::sync::Arc;
@@ -44,12 +42,12 @@ use crate::server::replica::list::Replicas;
 
 /// Administers a node of a partitioned cluster.
 pub(crate) struct Partitioned {
-    host: Arc<Host>,
-    replicas: Arc<Replicas>,
-    partition: Arc<Partition>,
+    pub(super) host: Arc<Host>,
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) partition: Arc<Partition>,
     members: Members,
     /// Whether start-up has ended; see `ready`.
-    has_been_ready: AtomicBool,
+    pub(super) has_been_ready: AtomicBool,
 }
 
 impl Partitioned {
@@ -80,10 +78,6 @@ impl Procedures for Partitioned {
 
     fn shard_counts(&self) -> ShardCounts {
         ShardCounts::of(&self.partition)
-    }
-
-    fn startup<'a>(&'a self, _: &'a Admin) -> Running<'a, Readiness> {
-        Box::pin(self.readiness())
     }
 
     fn agreement(&self, deadline: Instant) -> Running<'_, Agreement> {

@@ -27,7 +27,7 @@ pub(crate) fn own(router: &dyn Router) -> NodeReport {
 }
 
 /// Asks all nodes that are up, this one included.
-pub(super) async fn collect(partition: &Partition, overview: &Overview) -> Reports {
+pub(crate) async fn collect(partition: &Partition, overview: &Overview) -> Reports {
     let host = &partition.replicas.home.host;
     let round_trip = host.net().peers().iter().map(|peer| peer.round_trip).max();
     let within = REPORT_TIME + 3 * round_trip.unwrap_or_default();

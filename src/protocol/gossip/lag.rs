@@ -26,7 +26,7 @@ const STALL_MAX: Duration = Duration::from_secs(5);
 
 /// The dots that each linked peer had and this node had not.
 #[derive(Debug, Default)]
-pub(crate) struct Backlog {
+pub(crate) struct Lag {
     targets: BTreeMap<NodeId, VersionVector>,
     /// Until when a handshake may start a catch-up.
     returning_until: Option<Time>,
@@ -41,7 +41,7 @@ struct CatchUp {
     active_at: Option<Time>,
 }
 
-impl Backlog {
+impl Lag {
     /// Sets the target from a peer's first handshake on this link.
     pub(crate) fn observe(&mut self, peer: NodeId, theirs: &VersionVector, ours: &VersionVector) {
         self.targets.entry(peer).or_insert_with(|| {
@@ -91,9 +91,8 @@ impl Backlog {
 
 impl Gossip {
     /// Counts the dots still missing from the peer that was furthest ahead.
-    pub(crate) fn backlog(&self, state: &Replicated) -> u64 {
-        let missing =
-            self.backlog.targets.values().map(|target| target.without(state.vector()).dots());
+    pub(crate) fn missing_dots(&self, state: &Replicated) -> u64 {
+        let missing = self.lag.targets.values().map(|target| target.without(state.vector()).dots());
         missing.max().unwrap_or(0)
     }
 }
@@ -111,25 +110,25 @@ mod tests {
         vector
     }
 
-    fn returned(theirs: &VersionVector, ours: &VersionVector) -> Backlog {
-        let mut backlog = Backlog::default();
-        backlog.reconnect(Time::START);
-        backlog.observe(PEER, theirs, ours);
-        backlog.advance(Time::START, ours, || false);
-        backlog
+    fn returned(theirs: &VersionVector, ours: &VersionVector) -> Lag {
+        let mut lag = Lag::default();
+        lag.reconnect(Time::START);
+        lag.observe(PEER, theirs, ours);
+        lag.advance(Time::START, ours, || false);
+        lag
     }
 
     #[test]
     fn a_node_is_behind_until_it_has_the_first_target_and_not_again_under_load() {
-        let mut backlog = returned(&dots(1, 5_000), &dots(1, 1));
+        let mut lag = returned(&dots(1, 5_000), &dots(1, 1));
         let later = Time::START + 10 * STALL_MAX;
-        backlog.observe(PEER, &dots(1, 900_000), &dots(1, 4_999));
-        backlog.advance(later, &dots(1, 4_999), || true);
-        assert!(backlog.is_far_behind());
-        backlog.advance(later, &dots(1, 5_000), || true);
-        backlog.observe(NodeId(2), &dots(1, 900_000), &dots(1, 5_000));
-        backlog.advance(later, &dots(1, 5_000), || true);
-        assert!(!backlog.is_far_behind());
+        lag.observe(PEER, &dots(1, 900_000), &dots(1, 4_999));
+        lag.advance(later, &dots(1, 4_999), || true);
+        assert!(lag.is_far_behind());
+        lag.advance(later, &dots(1, 5_000), || true);
+        lag.observe(NodeId(2), &dots(1, 900_000), &dots(1, 5_000));
+        lag.advance(later, &dots(1, 5_000), || true);
+        assert!(!lag.is_far_behind());
     }
 
     #[test]
@@ -142,10 +141,10 @@ mod tests {
 
     #[test]
     fn few_writes_count_only_if_they_are_large() {
-        let mut backlog = returned(&dots(1, 50), &dots(1, 1));
-        assert!(!backlog.is_far_behind());
-        backlog.advance(Time::START, &dots(1, 2), || true);
-        assert!(backlog.is_far_behind());
+        let mut lag = returned(&dots(1, 50), &dots(1, 1));
+        assert!(!lag.is_far_behind());
+        lag.advance(Time::START, &dots(1, 2), || true);
+        assert!(lag.is_far_behind());
     }
 
     #[test]

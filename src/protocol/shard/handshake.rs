@@ -1,0 +1,440 @@
+//! What happens when two replicas meet, as when a laptop returns. [`Shard::receive_handshake`] decides, in this order:
+//!
+//! | The handshake shows that | This replica |
+//! |---|---|
+//! | the peer has another history (`strong::history`) | exchanges no data with it |
+//! | strong mode began without some of its writes | resyncs: it gives nothing until it has joined a peer's copy |
+//! | it missed a fold | applies the fold if it can, and otherwise joins the peer's copy |
+//! | it was retired | takes a new origin, keeps its data, and repeats the handshake |
+//! | it lacks deletes that the peer has forgotten, past the backlog | joins the peer's copy, and serves meanwhile |
+//! | none of these holds | opens the link, and ordinary rounds merge both sides' writes |
+//!
+//! [`Shard::join`] carries out a join in one step; `lifecycle::join` decides which cells it keeps.
+
+use super::Shard;
+use crate::protocol::lifecycle::folding::can_apply;
+use crate::protocol::lifecycle::join::{Peer, Plan};
+use crate::protocol::lifecycle::roster::INCARNATION_MAX;
+use crate::protocol::model::cell::Write;
+use crate::protocol::model::digest::Digest;
+use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::replica_state::Integrity;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::time::Time;
+use crate::protocol::strong::history::History;
+use crate::protocol::strong::{Posture, voters};
+use crate::protocol::wire::boundary::{Lane, Output};
+use crate::protocol::wire::event::{Distrust, Event, ProtocolViolation};
+use crate::protocol::wire::member::{Clearance, Handshake, Rank};
+use crate::protocol::wire::message::Message;
+
+impl Shard {
+    /// Sends a handshake, which `asks` for one in return or not.
+    pub(crate) fn handshake(&mut self, now: Time, peer: NodeId, asks: bool, output: &mut Output) {
+        if self.resync.is_unsynced() {
+            return;
+        }
+        let Some(handshake) =
+            self.roster.handshake_for(&self.state, &mut self.gossip, now, peer, asks)
+        else {
+            return;
+        };
+        let (view, direct) = (*self.view(), self.posture() == Posture::Direct);
+        let (knows, start) = (voters::knows(view, peer), self.strong.control.switch.start(view));
+        let mut handshake = Handshake { knows, direct, start, ..handshake };
+        if self.state.fold().is_some()
+            && self.gossip.peers().live(peer).is_some_and(|it| it.is_stale)
+        {
+            handshake.rank.members = Rank::SUCCESSOR;
+        }
+        self.state.sender().send(peer, Lane::Push, Message::Greet(Box::new(handshake)), output);
+    }
+
+    /// Exchanges handshakes with all peers.
+    pub(crate) fn handshake_all(&mut self, now: Time, output: &mut Output) {
+        let peers: Vec<_> = self.gossip.peers().ids().collect();
+        peers.into_iter().for_each(|peer| self.handshake(now, peer, true, output));
+    }
+
+    /// Asks a peer for a handshake, unless that has just been done.
+    pub(crate) fn request_handshake(&mut self, now: Time, peer: NodeId, output: &mut Output) {
+        if self.gossip.is_handshake_due(&self.state, now, peer) {
+            self.handshake(now, peer, true, output);
+        }
+    }
+
+    pub(crate) fn receive_handshake(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        origin: Origin,
+        epoch: Epoch,
+        mut handshake: Handshake,
+        output: &mut Output,
+    ) {
+        if !self.state.config().roster
+            || self.gossip.peers().live(peer).is_none()
+            || self.resync.is_unsynced()
+        {
+            return;
+        }
+        if !self.meet_generation(now, peer, epoch, &handshake, output) {
+            self.gossip.close(&mut self.state, peer, output);
+            // A node that was seeded from a backup cannot tell by itself that this cluster has folded its writers.
+            let is_stale = self.state.fold().is_some_and(|it| it.succeeds(&handshake.digest.0));
+            if self.gossip.suspend(&mut self.state, peer, is_stale, output) || handshake.asks {
+                self.handshake(now, peer, false, output);
+            }
+            return;
+        }
+        if handshake.yours > self.state.config().incarnation && handshake.yours <= INCARNATION_MAX {
+            // The directory is an old copy: nobody takes this incarnation for the present one.
+            self.renew(now, handshake.yours, output);
+            return;
+        }
+        let (ours, theirs) = History::pair(*self.view(), peer, &handshake);
+        let groups = ours.relate_groups(&theirs, self.state.epoch());
+        let meets = match handshake.knows.take() {
+            Some(knows) => {
+                self.strong.log.hear_clock(now, peer, knows.wall);
+                self.step(now, output, |it, cx| {
+                    it.voters.receive_knows(cx, peer, epoch, *knows, groups)
+                })
+            }
+            None => self.step(now, output, |_, cx| voters::reach_epoch(cx, epoch)),
+        };
+        if !meets {
+            return;
+        }
+        if handshake.filling {
+            // It will have other cells than those that were compared.
+            self.gossip.forget_difference(peer);
+        }
+        if handshake.direct {
+            self.state.stop_hesitating();
+        }
+        self.step(now, output, |it, cx| it.switch.hear_of_start(cx, peer, handshake.start));
+        let Some(is_new_incarnation) = self.roster.meet(peer, origin, &handshake) else {
+            self.state.counters_mut().messages_gated += 1;
+            if self.roster.is_older(peer, handshake.incarnation) {
+                self.request_handshake(now, peer, output);
+            }
+            return;
+        };
+        let (theirs, ours) = (handshake.lamport, self.state.lamport());
+        if self.state.is_runaway(theirs) {
+            return self.gossip.quarantine(
+                &mut self.state,
+                peer,
+                ProtocolViolation::Runaway { theirs, ours },
+                output,
+            );
+        }
+        self.state.reach(theirs);
+        if is_new_incarnation {
+            self.gossip.close(&mut self.state, peer, output);
+        }
+        if self.view().is_stranger_to(&handshake)
+            && self.begin_resync(now, Distrust::Behind, Some(peer), output)
+        {
+            return self.resync.note_stranger();
+        }
+        if handshake.filling && self.gossip.source() == Some(peer) {
+            // It has no copy to give.
+            self.gossip.close(&mut self.state, peer, output);
+        }
+        if !self.meet_fold(now, peer, epoch, &mut handshake, output) {
+            return;
+        }
+        let Digest(held) = &handshake.digest;
+        if self.state.judge_claim(held).is_err() {
+            self.begin_resync(now, Distrust::Amnesia, None, output);
+            return;
+        }
+        let covered = self.gossip.is_filling(&self.state, peer)
+            || self.collection.is_covered_by(&self.state, peer, origin, held);
+        if !self.roster.is_over(peer, handshake.incarnation)
+            && (covered || handshake.filling)
+            && let Some(entry) = handshake.entry.take()
+        {
+            self.writer().take_entry(peer, origin, entry, output);
+        }
+        self.read_clocks(now);
+        let clearance = self.roster.clearance(peer, origin, &handshake, covered);
+        self.gossip.note_target(&self.state, peer, &handshake, clearance);
+        if let Some(enrolled) = self.hear_own_clearance(now, peer, epoch, &handshake, output) {
+            handshake.asks |= enrolled;
+            self.open_link(now, peer, origin, &handshake, clearance, is_new_incarnation, output);
+        }
+    }
+
+    /// The part of a handshake that concerns folds. Returns whether the handshake goes on.
+    fn meet_fold(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        epoch: Epoch,
+        handshake: &mut Handshake,
+        output: &mut Output,
+    ) -> bool {
+        let (theirs, ours) = (handshake.digest.0.fold_order(), self.state.vector().fold_order());
+        if handshake.filling || self.gossip.is_filling(&self.state, peer) || theirs == ours {
+            return true;
+        }
+        // A fold from outside the fence would not be part of the switch's base.
+        if theirs > ours && self.view().fence_admits(peer) {
+            let opened = self.strong.ledger().opened.as_ref().map(|it| it.epoch);
+            let fold = self.state.store().fold_record(handshake.digest.0.marker());
+            if let Some(fold) =
+                fold.filter(|it| Some(it.terms.epoch) >= opened && can_apply(&self.state, it))
+            {
+                self.apply_fold(now, fold, Some(peer), output);
+                handshake.asks = true;
+                return true;
+            }
+            if self.ask_for_copy(now, peer, epoch, handshake, output) {
+                return false;
+            }
+        }
+        if self.gossip.suspend(&mut self.state, peer, theirs < ours, output) || handshake.asks {
+            self.handshake(now, peer, false, output);
+        }
+        false
+    }
+
+    /// Acts on what a peer says of this node. Returns whether this node has enrolled again; `None` if the
+    /// handshake must start over.
+    fn hear_own_clearance(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        epoch: Epoch,
+        handshake: &Handshake,
+        output: &mut Output,
+    ) -> Option<bool> {
+        match handshake.standing_of(self.state.config().origin) {
+            Some(Clearance::Unknown)
+                if self.roster.must_enroll(
+                    &self.state,
+                    &mut self.gossip,
+                    peer,
+                    handshake.lamport,
+                ) =>
+            {
+                self.enroll_self(now, output);
+                Some(true)
+            }
+            Some(Clearance::Retired) => {
+                self.renew(now, 0, output);
+                None
+            }
+            Some(Clearance::Behind)
+                if !self.gossip.is_filling(&self.state, peer)
+                    && (handshake.digest.0.covers(self.state.horizon())
+                        || self.roster.rank(&self.state) < handshake.rank) =>
+            {
+                (!self.ask_for_copy(now, peer, epoch, handshake, output)).then_some(false)
+            }
+            _ => Some(false),
+        }
+    }
+
+    /// Completes a handshake: opens the link as far as both standings allow, and answers if needed.
+    fn open_link(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        origin: Origin,
+        handshake: &Handshake,
+        clearance: Clearance,
+        is_new_incarnation: bool,
+        output: &mut Output,
+    ) {
+        let filling = self.gossip.is_filling(&self.state, peer);
+        let Some(opened) =
+            self.gossip.open(&self.state, peer, origin, handshake, clearance, is_new_incarnation)
+        else {
+            return;
+        };
+        if handshake.asks || opened.is_untold {
+            self.handshake(now, peer, false, output);
+        }
+        if self.state.integrity() == Integrity::Damaged && clearance == Clearance::Active {
+            self.begin_resync(now, Distrust::Asked, None, output);
+        } else if filling {
+            self.resync.fetch(&mut self.state, &mut self.gossip, now, output);
+        } else if opened.is_newly_open {
+            self.gossip.open_first_round(&mut self.state, now, peer, output);
+        }
+    }
+
+    /// Goes on as a new origin, with all that is here: the old one is over, and what it said and is
+    /// still under way does not count any more. The new incarnation has a greater number than `after`.
+    /// Answers whether it may begin now; if not, nothing has changed. An incarnation that has been left is not
+    /// followed by another one.
+    pub(crate) fn renew(&mut self, now: Time, after: u64, output: &mut Output) -> bool {
+        if self.roster.is_leaving() || !self.resync.may_renew(now) {
+            return false;
+        }
+        self.writer().begin_incarnation(after, output);
+        output.events.push(Event::Renewed { origin: self.state.config().origin });
+        self.gossip.close_all(&mut self.state, output);
+        self.enroll_self(now, output);
+        self.handshake_all(now, output);
+        true
+    }
+
+    /// Begins to fetch a peer's copy for a join, unless another is being fetched. Returns whether it did.
+    fn ask_for_copy(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        epoch: Epoch,
+        handshake: &Handshake,
+        output: &mut Output,
+    ) -> bool {
+        // A peer in an earlier epoch may have been left out.
+        if self.gossip.source().is_some()
+            || handshake.filling
+            || epoch != self.state.epoch()
+            || self.roster.is_leaving()
+        {
+            return false;
+        }
+        if !self.state.store().has_data() {
+            return self.begin_resync(now, Distrust::Behind, Some(peer), output);
+        }
+        if !self.resync.may_ask(now) {
+            return false;
+        }
+        self.gossip.close(&mut self.state, peer, output);
+        self.resync.choose(&mut self.gossip, now, peer);
+        output.events.push(Event::Rebuilding { why: Distrust::Behind });
+        self.handshake(now, peer, true, output);
+        true
+    }
+
+    /// Whether this node resyncs: it gives nothing to its peers until it has joined the data of one.
+    pub fn is_filling(&self) -> bool {
+        self.state.integrity().is_resyncing()
+    }
+
+    /// Whether a live peer wants a full copy, as far as it has said so.
+    pub fn fills_itself(&self, peer: NodeId) -> bool {
+        self.view().fills_itself(peer)
+    }
+
+    /// Begins a resync under a new origin, unless this node is about to leave. Returns whether it did.
+    pub(crate) fn begin_resync(
+        &mut self,
+        now: Time,
+        why: Distrust,
+        preferred: Option<NodeId>,
+        output: &mut Output,
+    ) -> bool {
+        if self.roster.is_leaving() || !self.resync.begin(now, why, preferred) {
+            return false;
+        }
+        self.strong.log.stop_following(&self.state, &mut self.strong.standing, output);
+        self.state.begin_resync();
+        self.state.counters_mut().rebuilds += 1;
+        self.writer().begin_incarnation(0, output);
+        self.gossip.close_all(&mut self.state, output);
+        if why == Distrust::Differs {
+            // What differed from the cells that were here says nothing of those to come.
+            self.gossip.give_up_repair();
+        }
+        output.events.push(Event::Rebuilding { why });
+        self.enroll_self(now, output);
+        self.handshake_all(now, output);
+        true
+    }
+
+    /// Resyncs if a switch has gone on without this member's writes, or without its fold.
+    pub(crate) fn resync_if_left_out(&mut self, now: Time, output: &mut Output) {
+        if !self.strong.standing.left_out && self.view().has_void_fold() {
+            self.strong.standing.leave_out();
+            self.state.record_standing(&self.strong.standing, output);
+        }
+        if self.strong.standing.left_out {
+            self.begin_resync(now, Distrust::LeftOut, None, output);
+        }
+    }
+
+    /// What a resyncing node does instead of a round, while it has no source.
+    pub(crate) fn seek_source(&mut self, now: Time, output: &mut Output) {
+        if self.gossip.source().is_some() {
+            return;
+        }
+        let peers: Vec<_> = self.gossip.peers().ids().collect();
+        // Any member may have the base that a left-out one needs.
+        let has_all_links =
+            self.roster.actives().all(|(node, _)| self.gossip.is_linked(&self.state, node));
+        let is_hopeless = peers.iter().all(|peer| self.fills_itself(*peer))
+            && (!self.strong.standing.left_out || has_all_links);
+        if is_hopeless && !peers.is_empty() && self.resync.has_waited_enough(now) {
+            return self.join(now, None, output);
+        }
+        peers.into_iter().for_each(|peer| self.request_handshake(now, peer, output));
+    }
+
+    /// Joins the source's copy with this replica's data. Without one, a resync goes on with what is here.
+    pub(crate) fn join(&mut self, now: Time, peer: Option<Peer<'_>>, output: &mut Output) {
+        let (need, source) = (self.resync.need(), self.gossip.source());
+        let left_out = self.strong.standing.left_out.then_some(&self.strong.standing.ledger);
+        let Some(plan) = self.resync.plan(&mut self.state, &mut self.gossip, left_out, peer) else {
+            return;
+        };
+        let Plan { removed, taken, orphans, kept, vector, horizon, shrinks } = plan;
+        if self.view().has_log() {
+            self.strong.log.stop_following(&self.state, &mut self.strong.standing, output);
+        }
+        self.gossip.close_all(&mut self.state, output);
+        self.gossip.drop_exchanges();
+        self.gossip.give_up_repair();
+        output.append.hold();
+        let several = self.state.store().reader().several();
+        removed.iter().for_each(|(key, dots)| self.state.remove_cells(key, dots, output));
+        for (stamp, dot, cell) in taken {
+            self.writer().merge_cells(Write::new(stamp, dot.seq, [cell]), true, output);
+        }
+        self.state.end_join(
+            vector,
+            horizon,
+            shrinks || need.is_some_and(|it| it.is_resumed),
+            output,
+        );
+        drop(several);
+        if !orphans.is_empty() && self.state.keeps_records() {
+            self.resync.await_sync(self.state.be_told(output));
+            output.append.urgent = true;
+        }
+        self.strong.orphans.keep_all(&mut self.state, orphans, output);
+        if self.strong.standing.rejoin() {
+            self.state.record_standing(&self.strong.standing, output);
+        }
+        output.append.release();
+        self.resync.end();
+        self.state.counters_mut().rebuilds += u64::from(need.is_none());
+        self.roster.forget_past(&self.state, &self.gossip);
+        self.collection.forget_reports(&self.roster);
+        self.gossip.forget_reports();
+        self.folding.restart_pruning(now);
+        // What the old origin has reported may no longer hold, and its counts may be orphans. A resync began a new one.
+        let origin = self.state.config().origin;
+        if need.is_none() || self.state.fold().is_some_and(|it| it.drops(origin)) {
+            self.writer().begin_incarnation(0, output);
+        }
+        if self.roster.active(self.state.config().node) != Some(self.state.config().origin) {
+            self.enroll_self(now, output);
+        }
+        if let Some(claim) = self.expiry.take_over_claim(&self.state, source, need.is_none()) {
+            self.writer().make_claim(now, claim, output);
+        }
+        self.expiry.go_on_claiming(&mut self.state);
+        output
+            .events
+            .push(Event::Rebuilt { kept: usize::try_from(kept.dots()).unwrap_or(usize::MAX) });
+        self.handshake_all(now, output);
+    }
+}

@@ -1,0 +1,208 @@
+//! Which history a replica belongs to, and how it relates to a peer's.
+//!
+//! A history forks in three ways, each with its own stored form: an operator recovers or restores the cluster
+//! (`Generation::replaced`), the only voter loses its records (`InitialConfig::succeeds`), or voters without a majority are
+//! replaced (`Ledger::replaced`). Only [`History`] compares them, and both ends of a link reach matching results.
+
+use std::cmp::Reverse;
+use std::sync::LazyLock;
+
+use crate::protocol::command::operation::Mode;
+use crate::protocol::lifecycle::roster::{Handshake, Rank};
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::version::VersionVector;
+use crate::protocol::strong::context::View;
+use crate::protocol::wire::ledger::{InitialConfig, Ledger, Phase};
+use crate::protocol::wire::lineage::{Generation, Kind, Lineage};
+
+/// One end of a handshake.
+pub(crate) struct History<'a> {
+    node: NodeId,
+    lineage: &'a Lineage,
+    group: Option<&'a InitialConfig>,
+    ledger: Option<&'a Ledger>,
+    held: &'a VersionVector,
+    /// Whether its fold has dropped origins that the other end holds.
+    has_folded_other: bool,
+}
+
+/// A voter group by its id and ledger.
+type Side<'a> = ([u8; 16], &'a Ledger);
+
+/// How a peer's generation relates to this node's.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Relation {
+    Same,
+    /// This node moves to the peer's generation.
+    Join,
+    /// One side is about to move to the other's generation.
+    Pending,
+    Foreign,
+}
+
+/// What a member does about another voter group than its own.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Verdict {
+    Keep,
+    Adopt,
+    /// It adopts the group that its own only voter has begun.
+    Succeeded,
+    /// Both have a history that the other lacks.
+    Part,
+}
+
+impl<'a> History<'a> {
+    /// This replica's history, and that of the peer that sent a handshake.
+    pub(crate) fn pair(view: View<'a>, peer: NodeId, handshake: &'a Handshake) -> (Self, Self) {
+        static ORIGINAL: LazyLock<Lineage> = LazyLock::new(Lineage::default);
+        let (knows, held) = (handshake.knows.as_deref(), &handshake.digest.0);
+        let ours = Self {
+            node: view.state.config().node,
+            lineage: &view.standing.lineage,
+            group: view.standing.initial_config.as_ref(),
+            ledger: view.standing.has_group().then_some(&view.standing.ledger),
+            held: view.state.vector(),
+            has_folded_other: view.state.fold().is_some_and(|it| it.succeeds(held)),
+        };
+        let theirs = Self {
+            node: peer,
+            lineage: knows.map_or(&ORIGINAL, |it| &it.lineage),
+            group: knows.and_then(|it| it.initial_config.as_ref()),
+            ledger: knows.and_then(|it| it.ledger.as_ref()),
+            held,
+            has_folded_other: handshake.rank.members == Rank::SUCCESSOR,
+        };
+        (ours, theirs)
+    }
+
+    /// Compares the generations.
+    pub(crate) fn relate(&self, theirs: &Self) -> Relation {
+        if self.generation().id == theirs.generation().id {
+            let agree =
+                self.lineage.superseded_by.is_some() == theirs.lineage.superseded_by.is_some();
+            if agree || self.shares_writes_with(theirs) {
+                Relation::Same
+            } else {
+                Relation::Foreign
+            }
+        } else if self.moves_to(theirs) {
+            Relation::Join
+        } else if theirs.moves_to(self) || self.is_new_to(theirs) || theirs.is_new_to(self) {
+            Relation::Pending
+        } else {
+            Relation::Foreign
+        }
+    }
+
+    /// Compares the voter groups within one generation; `None` unless there are two. `epoch` is this replica's.
+    pub(crate) fn relate_groups(&self, other: &Self, epoch: Epoch) -> Option<Verdict> {
+        let (ours, theirs, their_ledger) = (self.group?, other.group?, other.ledger?);
+        if ours.succeeds.contains(&theirs.id) {
+            return Some(Verdict::Keep);
+        }
+        let ledger = self.ledger.filter(|_| ours.id != theirs.id)?;
+        // The new group's initiator was the only voter by all that is known here, so nobody has gone on without it.
+        let initiator = theirs.voters.values().next();
+        let was_alone = ledger.voter_set.values().all(|node| Some(node) == initiator);
+        Some(match theirs.succeeds.contains(&ours.id) && was_alone && their_ledger.epoch > epoch {
+            true => Verdict::Succeeded,
+            false => judge((ours.id, ledger), (theirs.id, their_ledger)),
+        })
+    }
+
+    fn generation(&self) -> &Generation {
+        &self.lineage.generation
+    }
+
+    fn last_strong_epoch(&self) -> Option<Epoch> {
+        Some(self.ledger?.opened.as_ref()?.epoch)
+    }
+
+    /// Whether this node holds writes from before `fork`.
+    fn predates(&self, fork: &Generation) -> bool {
+        fork.origins.iter().any(|origin| self.held.origin(*origin).is_some())
+    }
+
+    fn is_new_to(&self, other: &Self) -> bool {
+        *self.lineage == Lineage::default()
+            && self.last_strong_epoch().is_none()
+            && !self.predates(other.generation())
+            && self.held.marker().is_none()
+            && other.lineage.superseded_by.is_none()
+    }
+
+    /// Whether this node moves to the other's generation. It does if it is
+    /// - a survivor that a running recovery names,
+    /// - a new node,
+    /// - seeded from the other's cluster, which has been in eventual mode ever since the backup, or
+    /// - restored from the same cluster as the other, and neither has voters yet.
+    fn moves_to(&self, other: &Self) -> bool {
+        let (ours, theirs) = (self.generation(), other.generation());
+        if let Some(merging) = &other.lineage.merging {
+            return merging.survivors.contains(&self.node) && theirs.replaced.contains(&ours.id);
+        }
+        if self.is_new_to(other) {
+            return true;
+        }
+        let is_superseded = self.lineage.superseded_by.or(other.lineage.superseded_by).is_some();
+        if is_superseded || self.ledger.is_some() {
+            return false;
+        }
+        if ours.kind == Kind::Seeded && ours.parent == theirs.id {
+            let is_eventual =
+                |it: &Ledger| it.mode() == Mode::Eventual && it.phase == Phase::Settled;
+            return (other.predates(ours) || other.has_folded_other)
+                && other.ledger.is_none_or(is_eventual)
+                && other.last_strong_epoch() < Some(ours.epoch);
+        }
+        matches!(theirs.kind, Kind::Restored | Kind::Seeded)
+            && ours.parent == theirs.parent
+            && other.ledger.is_none()
+            && (theirs.kind, theirs.id) < (ours.kind, ours.id)
+    }
+
+    fn shares_writes_with(&self, other: &Self) -> bool {
+        self.held.iter().any(|(origin, _)| other.held.origin(origin).is_some())
+    }
+
+    /// The number of the generation that replaced this node's, if the other knows of one.
+    pub(crate) fn superseded_by(&self, other: &Self) -> Option<u32> {
+        let (ours, theirs) = (self.generation(), other.generation());
+        if ours.id == theirs.id {
+            return other.lineage.superseded_by.filter(|_| self.shares_writes_with(other));
+        }
+        // Unrelated clusters are all generation 0.
+        let is_related = ours.kind != Kind::Original || self.predates(theirs);
+        (is_related && theirs.replaced.contains(&ours.id)).then_some(theirs.number)
+    }
+}
+
+/// Compares two groups. Both sides come to matching verdicts.
+fn judge(ours: Side<'_>, theirs: Side<'_>) -> Verdict {
+    let fork = forked_in(ours, theirs);
+    let was_used = |(_, ledger): Side<'_>| {
+        ledger.opened.as_ref().is_some_and(|opened| Some(opened.epoch) > fork)
+    };
+    let rank = |side @ (id, ledger): Side<'_>| {
+        (was_used(side), fork.map(|_| (ledger.epoch, ledger.replaced.len())), Reverse(id))
+    };
+    let (verdict, winner, loser) = match rank(ours) > rank(theirs) {
+        true => (Verdict::Keep, ours, theirs),
+        false => (Verdict::Adopt, theirs, ours),
+    };
+    // Epochs never go back.
+    let is_ahead = fork.is_some() && loser.1.epoch > winner.1.epoch;
+    if was_used(loser) || is_ahead { Verdict::Part } else { verdict }
+}
+
+/// The epoch in which two related groups parted.
+fn forked_in(ours: Side<'_>, theirs: Side<'_>) -> Option<Epoch> {
+    let replaced_in = |(_, ledger): Side<'_>, id| {
+        ledger.replaced.iter().find(|(group, _)| *group == id).map(|(_, epoch)| *epoch)
+    };
+    let mut ancestors = ours.1.replaced.iter().rev();
+    replaced_in(theirs, ours.0)
+        .or(replaced_in(ours, theirs.0))
+        .or_else(|| ancestors.find_map(|(id, epoch)| Some(replaced_in(theirs, *id)?.min(*epoch))))
+}
