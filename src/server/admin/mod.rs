@@ -18,6 +18,7 @@ pub(super) mod status;
 pub(super) mod unpartitioned;
 
 use self::backup::RestoreError;
+use crate::protocol::cluster::readiness::Readiness;
 use crate::protocol::restore::{BackedUp, Restored};
 use std::fmt;
 use std::pin::Pin;
@@ -60,6 +61,9 @@ pub(crate) trait Procedures: Send + Sync {
 
     /// How many shards are held, moving or short of replicas.
     fn shard_counts(&self) -> ShardCounts;
+
+    /// Picks the layout's part of `ready`. If that is undecided, the replicas decide.
+    fn startup<'a>(&'a self, admin: &'a Admin) -> Running<'a, Readiness>;
 
     /// Waits until the live replicas of every shard hold the same, or until `deadline`.
     fn agreement(&self, deadline: Instant) -> Running<'_, Agreement>;

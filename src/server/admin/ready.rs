@@ -37,11 +37,7 @@ pub(crate) async fn unready(admin: &Admin) -> Option<String> {
     if let Some(why) = blocked(&admin.replicas.home) {
         return Some(why);
     }
-    let startup = match admin.procedures.partitioned() {
-        Some(node) => node.startup().await,
-        None => startup(admin),
-    };
-    match startup {
+    match admin.procedures.startup(admin).await {
         Readiness::Ready => return None,
         Readiness::Unready(why) => return Some(why),
         Readiness::Undecided => {}
@@ -56,7 +52,7 @@ pub(crate) async fn unready(admin: &Admin) -> Option<String> {
 }
 
 /// Judges a node without `--shards`. One that only waits for more nodes to start is ready.
-fn startup(admin: &Admin) -> Readiness {
+pub(super) fn startup(admin: &Admin) -> Readiness {
     let home = &admin.replicas.home;
     let starting = || Some(home.enter().shard().view().unready(home.host.now())?.to_string());
     match status::of(admin).unready().or_else(starting) {
@@ -94,7 +90,7 @@ impl Status {
 
 impl Partitioned {
     /// Judges the node apart from its replicas.
-    async fn startup(&self) -> Readiness {
+    pub(super) async fn readiness(&self) -> Readiness {
         let overview = self.partition.overview();
         if let Some(why) = self.replicas.home.refuses_writes() {
             return Readiness::Unready(format!("refuses writes: {why}"));

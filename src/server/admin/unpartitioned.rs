@@ -2,6 +2,7 @@
 
 use super::backup::RestoreError;
 use super::backup::write::write;
+use crate::protocol::cluster::readiness::Readiness;
 use crate::protocol::restore::{BackedUp, Restored};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -37,6 +38,10 @@ impl Procedures for SingleShard {
 
     fn shard_counts(&self) -> ShardCounts {
         ShardCounts { total: 1, held: 1, ..ShardCounts::default() }
+    }
+
+    fn startup<'a>(&'a self, admin: &'a Admin) -> Running<'a, Readiness> {
+        Box::pin(std::future::ready(super::ready::startup(admin)))
     }
 
     fn agreement(&self, deadline: Instant) -> Running<'_, Agreement> {

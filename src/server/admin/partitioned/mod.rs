@@ -18,6 +18,7 @@ mod switch;
 
 use super::backup::RestoreError;
 use super::backup::distribute::distribute;
+use crate::protocol::cluster::readiness::Readiness;
 use crate::protocol::restore::{BackedUp, Restored};
 use crate::task;
 use std::sync::Arc;
@@ -78,6 +79,10 @@ impl Procedures for Partitioned {
 
     fn shard_counts(&self) -> ShardCounts {
         ShardCounts::of(&self.partition)
+    }
+
+    fn startup<'a>(&'a self, _: &'a Admin) -> Running<'a, Readiness> {
+        Box::pin(self.readiness())
     }
 
     fn agreement(&self, deadline: Instant) -> Running<'_, Agreement> {
