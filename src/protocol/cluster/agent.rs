@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use super::layout::Layout;
 use super::planner;
-use super::table::{Placement, Proposal, Role, Stored, Table};
+use super::table::{NodeEntry, Placement, Proposal, Role, Stored, Table};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::time::Time;
+use crate::protocol::model::level::LEVEL_0_4;
+use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::shard::Shard;
 use crate::protocol::strong::mode::LEAVE_OUT_AFTER;
 use crate::protocol::wire::member::State;
@@ -32,6 +33,9 @@ const SETTLE_TIME: Duration = Duration::from_millis(500);
 
 /// How long a node that stopped in order keeps its replicas: long enough for a reboot.
 const RELIEVE_AFTER: Duration = Duration::from_secs(60);
+
+/// How long a node that joins a formed cluster counts as a newcomer: longer than a visit.
+const NEWCOMER_TIME: Duration = Duration::from_secs(24 * 3600);
 
 /// How long a committed proposal proves that the table is current.
 const CURRENT_TIME: Duration = Duration::from_secs(1);
@@ -72,6 +76,7 @@ pub(crate) struct NodeAgent {
     flag: Option<Mode>,
     is_volatile: bool,
     level: u8,
+    wall: WallTime,
     /// Where this node's Redis listener is bound.
     pub(crate) redis: Option<SocketAddr>,
     stored: Arc<Stored>,
@@ -112,6 +117,7 @@ impl NodeAgent {
             flag,
             is_volatile: false,
             level: 0,
+            wall: WallTime(0),
             redis: None,
             stored: Arc::default(),
             up: BTreeSet::new(),
@@ -146,7 +152,7 @@ impl NodeAgent {
     /// Reads the table and the members from the control shard. Returns whether the table has changed.
     pub(crate) fn observe(&mut self, now: Time, control: &Shard) -> bool {
         self.is_volatile = !control.state.keeps_records();
-        self.level = control.view().wire_level();
+        (self.level, self.wall) = (control.view().wire_level(), control.state.wall());
         self.up = control.peers().chain([self.me]).collect();
         let gone = control.members().filter(|(_, member)| member.state != State::Active);
         self.gone = gone.map(|(node, _)| node).collect();
@@ -256,7 +262,12 @@ impl NodeAgent {
 
     /// Registers this node, and corrects what the table says of replicas that it does not hold.
     fn report(&self, table: &mut Table, held: &BTreeSet<ShardId>) {
-        let entry = table.nodes.entry(self.me).or_default();
+        let is_late = !table.shards.is_empty() && self.level >= LEVEL_0_4;
+        let new_until =
+            is_late.then(|| WallTime(self.wall.0.saturating_add(NEWCOMER_TIME.as_millis() as u64)));
+        let entry =
+            table.nodes.entry(self.me).or_insert(NodeEntry { new_until, ..NodeEntry::default() });
+        entry.new_until.take_if(|until| *until <= self.wall);
         (entry.redis, entry.flag, entry.is_volatile) = (self.redis, self.flag, self.is_volatile);
         for (shard, placement) in (0..).map(ShardId).zip(&mut table.shards) {
             match placement.role(self.me).filter(|_| !held.contains(&shard)) {

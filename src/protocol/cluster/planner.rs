@@ -134,6 +134,7 @@ struct Planner<'a> {
     replicas: usize,
     up: &'a BTreeSet<NodeId>,
     draining: BTreeSet<NodeId>,
+    visitors: BTreeSet<NodeId>,
     /// The nodes that may take replicas.
     loads: BTreeMap<NodeId, Load>,
 }
@@ -150,7 +151,8 @@ impl<'a> Planner<'a> {
         let (draining, staying): (BTreeSet<_>, BTreeSet<_>) =
             table.nodes.keys().copied().partition(|node| !table.takes_replicas(*node));
         let loads = staying.intersection(up).map(|node| (*node, Load::default())).collect();
-        let mut planner = Self { replicas: layout.replicas(), up, draining, loads };
+        let mut planner =
+            Self { replicas: layout.replicas(), up, draining, visitors: table.visitors(), loads };
         for placement in &table.shards {
             placement.serving().for_each(|node| planner.count(Some(node), None));
             for (node, replaces) in placement.joining() {
@@ -179,18 +181,33 @@ impl<'a> Planner<'a> {
         self.count_join(node, replaces);
     }
 
-    /// The emptiest node without a replica of the shard. Ties are scattered, so that the replicas of a lost
+    /// Whether a shard would depend on visitors if `node` got a replica, in place of the one that it `replaces`.
+    fn is_risky(&self, placement: &Placement, node: NodeId, replaces: Option<NodeId>) -> bool {
+        let others =
+            placement.nodes().filter(|it| Some(*it) != replaces && self.visitors.contains(it));
+        // With fewer than three replicas, a shard depends on every one.
+        self.visitors.contains(&node) && others.count() >= ((self.replicas - 1) / 2).max(1)
+    }
+
+    /// The emptiest node without a replica of the shard, a risky one last. Ties are scattered, so that the replicas of a lost
     /// node are copied from many others.
-    fn emptiest(&self, shard: usize, placement: &Placement) -> Option<(NodeId, Load)> {
+    fn emptiest(
+        &self,
+        shard: usize,
+        placement: &Placement,
+        replaces: Option<NodeId>,
+    ) -> Option<(NodeId, Load)> {
         let scatter = |node: NodeId| XxHash3_64::oneshot_with_seed(shard as u64, &node.to_bytes());
         let others = self.loads.iter().filter(|(node, _)| placement.role(**node).is_none());
-        others.map(|(node, load)| (*node, *load)).min_by_key(|(node, load)| (*load, scatter(*node)))
+        others.map(|(node, load)| (*node, *load)).min_by_key(|(node, load)| {
+            (self.is_risky(placement, *node, replaces), *load, scatter(*node))
+        })
     }
 
     /// Chooses the replicas of a new shard.
     fn assign(&mut self, shard: usize, placement: &mut Placement) {
         while placement.members.len() < self.replicas
-            && let Some((node, _)) = self.emptiest(shard, placement)
+            && let Some((node, _)) = self.emptiest(shard, placement, None)
         {
             placement.set_role(node, Role::Serving);
             self.count(Some(node), None);
@@ -218,7 +235,7 @@ impl<'a> Planner<'a> {
             Some(node) if self.are_up(placement) => Some(node),
             _ => return true,
         };
-        match self.emptiest(shard, placement) {
+        match self.emptiest(shard, placement, replaces) {
             Some((_, load)) if load.joins >= JOINS_PER_NODE_MAX => return false,
             Some((node, _)) => self.join(placement, node, replaces),
             None => {}
@@ -228,18 +245,28 @@ impl<'a> Planner<'a> {
 
     /// Begins one balancing move. Returns whether there was one.
     fn balance(&mut self, shards: &mut [Placement]) -> bool {
-        let counts = || self.loads.values().map(|load| load.replicas);
-        let (Some(least), Some(most)) = (counts().min(), counts().max()) else { return false };
-        if most < least + 2 {
-            return false;
-        }
+        let Some(most) = self.loads.values().map(|load| load.replicas).max() else { return false };
         let is_fullest = |node: &NodeId| self.loads.get(node).is_some_and(|it| it.replicas == most);
-        let found = shards.iter_mut().enumerate().find_map(|(at, placement)| {
-            let can_move = placement.is_at_rest() && self.are_up(placement);
-            let from = placement.serving().filter(is_fullest).last().filter(|_| can_move)?;
-            let (to, load) = self.emptiest(at, placement)?;
-            (load.replicas == least && load.joins < JOINS_PER_NODE_MAX)
-                .then_some((placement, to, from))
+        let source = |placement: &Placement, to: NodeId| {
+            let fullest = placement.serving().filter(is_fullest);
+            fullest.filter(|from| !self.is_risky(placement, to, Some(*from))).last()
+        };
+        let can_take = |node: NodeId| {
+            !self.visitors.contains(&node)
+                || shards.iter().any(|it| it.role(node).is_none() && source(it, node).is_some())
+        };
+        let counts =
+            self.loads.iter().filter(|(node, _)| can_take(**node)).map(|(_, it)| it.replicas);
+        let Some(least) = counts.min().filter(|least| most >= least + 2) else { return false };
+        let mut movable =
+            shards.iter_mut().enumerate().filter(|(_, it)| it.is_at_rest() && self.are_up(it));
+        let found = movable.find_map(|(at, placement)| {
+            let (to, from) = placement.serving().filter(is_fullest).find_map(|from| {
+                let (to, load) = self.emptiest(at, placement, Some(from))?;
+                let is_due = load.replicas == least && load.joins < JOINS_PER_NODE_MAX;
+                Some((to, source(placement, to).filter(|_| is_due)?))
+            })?;
+            Some((placement, to, from))
         });
         found.map(|(placement, to, from)| self.join(placement, to, Some(from))).is_some()
     }

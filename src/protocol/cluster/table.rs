@@ -45,6 +45,9 @@ pub(crate) struct NodeEntry {
     pub(crate) is_draining: bool,
     /// Whether it has no data directory.
     pub(crate) is_volatile: bool,
+    /// Until when it is a newcomer, by its own clock. It removes this itself. Level 23.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) new_until: Option<WallTime>,
 }
 
 /// The replicas of one shard.
@@ -90,6 +93,15 @@ impl Table {
         self.nodes
             .get(&node)
             .is_some_and(|it| !(it.is_draining || self.is_durable && it.is_volatile))
+    }
+
+    /// The nodes that may only be visiting, and so get no shard's majority. If half of the nodes are new, the cluster has
+    /// been scaled out, and there are none.
+    pub(crate) fn visitors(&self) -> BTreeSet<NodeId> {
+        let takers = self.nodes.keys().filter(|node| self.takes_replicas(**node));
+        let (new, old): (BTreeSet<NodeId>, _) =
+            takers.partition(|node| self.nodes[*node].new_until.is_some());
+        if new.len() < old.len() { new } else { BTreeSet::new() }
     }
 
     /// The nodes that could take another replica of a shard.
@@ -217,6 +229,11 @@ impl Stored {
     /// Whether the control shard still has this table.
     pub(crate) fn is_in(&self, control: &Shard) -> bool {
         control.store().reader().version(KEY, WallTime(0)) == self.cells
+    }
+
+    /// Whether this is the table that was proposed.
+    pub(crate) fn is_result_of(&self, proposal: &Proposal) -> bool {
+        rmp_serde::to_vec_named(&self.table).is_ok_and(|bytes| bytes == proposal.bytes)
     }
 
     /// Proposes `draft` as the next version.

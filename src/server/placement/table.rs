@@ -69,23 +69,22 @@ impl Partition {
         mut edit: impl FnMut(&mut Table) -> T,
     ) -> Result<(T, u64), TableError> {
         let (control, deadline) = (&self.replicas.home, Instant::now() + EDIT_TIME);
-        // The result of an attempt whose voter failed before it answered. A compare-and-set is safe to repeat.
+        // An attempt whose voter failed before it answered. A compare-and-set is safe to repeat.
         let mut in_doubt = None;
         while Instant::now() < deadline {
             let stored = Stored::read(control.enter().shard());
             if let Some(stored) = stored {
+                if let Some((result, _)) = in_doubt.take_if(|(_, it)| stored.is_result_of(it)) {
+                    return Ok((result, stored.table.version));
+                }
                 let mut draft = stored.table.clone();
                 let result = edit(&mut draft);
-                let was_applied = draft == stored.table;
                 let proposal = stored.replace(draft);
                 let outcome = control.execute(proposal.operation()).await;
                 match outcome.answer {
-                    _ if Proposal::is_committed(&outcome) => {
-                        let result = in_doubt.filter(|_| was_applied).unwrap_or(result);
-                        return Ok((result, proposal.version));
-                    }
+                    _ if Proposal::is_committed(&outcome) => return Ok((result, proposal.version)),
                     Ok(_) | Err(Failure::Refused(Refusal::Busy)) => {}
-                    Err(Failure::Refused(Refusal::Unknown)) => in_doubt = in_doubt.or(Some(result)),
+                    Err(Failure::Refused(Refusal::Unknown)) => in_doubt = Some((result, proposal)),
                     Err(_) => break,
                 }
             }
@@ -170,7 +169,7 @@ impl Partition {
         for node in nodes.into_iter().filter(|_| table.mode == Mode::Strong) {
             log::warn!(
                 "strong mode begins without {}. It rejoins by itself, and the writes that only it \
-                 holds are applied then",
+                 holds are applied then, unless they conflict",
                 called(&self.replicas.home.inside().shard, node)
             );
         }

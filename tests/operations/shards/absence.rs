@@ -57,3 +57,19 @@ fn the_cluster_comes_to_rest_without_a_member_that_was_left_out_by_flag() {
     let said = run(&fleet.nodes[0], &["shards", "--wait=30s"]);
     assert!(said.contains("n3 is down with 0 replicas:"), "{said}");
 }
+
+#[test]
+fn visitors_that_vanish_take_no_shard_with_them() {
+    let mut fleet = Fleet::start(3, &["--shards=12", "--consistency=strong"]);
+    fleet.await_ready();
+    load(&fleet.nodes[0], 0..100);
+    (0..2).for_each(|_| fleet.add());
+    fleet.await_rest();
+    fleet.await_ready();
+    fleet.nodes.truncate(3);
+    eventually("writes to all shards", || {
+        let replies = write_everywhere(&fleet.nodes[0]);
+        replies.iter().all(|it| matches!(it, Reply::Simple(_))).then_some(())
+    });
+    assert_loaded(&fleet.nodes[0], 0..100);
+}

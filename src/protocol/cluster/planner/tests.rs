@@ -68,6 +68,24 @@ proptest! {
     }
 
     #[test]
+    fn visitors_get_no_majority_until_they_have_stayed(shards in 1..40usize, replicas in 3..6usize, spare in 0..4usize) {
+        let (layout, nodes) = (Layout::new(shards, replicas).unwrap(), replicas + spare);
+        let mut table = formed(layout, nodes);
+        for visitor in nodes..2 * nodes - 1 {
+            let entry = NodeEntry { new_until: Some(Default::default()), ..NodeEntry::default() };
+            table.nodes.insert(NodeId(visitor as u128), entry);
+            settle(&mut table, layout);
+            for placement in &table.shards {
+                prop_assert!(2 * placement.nodes().filter(|it| it.0 < nodes as u128).count() > replicas);
+            }
+        }
+        prop_assert!(shards < 2 * nodes || loads(&table)[nodes] > 0);
+        table.nodes.values_mut().for_each(|entry| entry.new_until = None);
+        settle(&mut table, layout);
+        assert_even(&table, layout);
+    }
+
+    #[test]
     fn a_draining_or_retired_node_ends_up_empty(
         shards in 1..40usize, replicas in 2..5usize, spare in 1..6usize, is_retired: bool,
     ) {

@@ -37,6 +37,8 @@ pub(in crate::sim::partitioned) fn check(
         let load = table.shards.iter().filter(|placement| is_placed(placement)).count();
         match table.nodes[&id_of(at)].is_draining {
             true => require(load == 0, || format!("n{name} is not drained"))?,
+            // Visitors share a minority of each shard.
+            false if table.visitors().len() > 1 && table.visitors().contains(&id_of(at)) => {}
             false => _ = loads.insert(load),
         }
     }
