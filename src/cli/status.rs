@@ -167,8 +167,12 @@ fn status_text(status: &Value) -> String {
             }
             _ => String::new(),
         };
+        let mut relayed = status["relayed"].as_array().into_iter().flatten();
+        let relay =
+            relayed.find(|it| it["node"] == peer["node"]).and_then(|it| it["through"].as_str());
+        let way = relay.map(|name| format!(" through {}", printable(name))).unwrap_or_default();
         lines.push(format!(
-            "  {:<12} {:<22} round trip {round_trip:.2} ms{behind}{filling}",
+            "  {:<12} {:<22} round trip {round_trip:.2} ms{way}{behind}{filling}",
             text("name"),
             text("address")
         ));

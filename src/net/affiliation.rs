@@ -12,6 +12,7 @@
 //! mistakes, not against a holder of the secret.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
 
@@ -137,6 +138,15 @@ impl Net {
         ours.roster = roster;
         ours.is_empty &= !has_data;
         Membership { home: Some(ours.home), has_data, members: ours.members().collect() }
+    }
+
+    /// Ends the time in which the node links with any cluster, if it `has_data`. Cheap after that.
+    #[inline]
+    pub(crate) fn note_data(&self, has_data: impl FnOnce() -> bool) {
+        if !self.inner.had_data.load(Ordering::Relaxed) && has_data() {
+            self.inner.affiliation.lock().is_empty = false;
+            self.inner.had_data.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Whether this node would still link with any cluster that has its secret and name.

@@ -146,7 +146,8 @@ impl Net {
     /// Reports silence where a node is expected: at a seed that never linked, or one announced lately.
     fn unanswered(&self, address: SocketAddr, known: Option<NodeId>) {
         let announced = self.inner.candidates.lock().announced(address, self.now());
-        if announced.is_some() || (known.is_none() && self.is_seed(address)) {
+        let is_expected = announced.is_some() || (known.is_none() && self.is_seed(address));
+        if is_expected && self.linked_at(address).is_none() {
             self.report_silence(address, announced);
         }
     }
@@ -169,7 +170,7 @@ impl Net {
     }
 
     /// Makes one attempt; `None` if `healed` completes during the handshake, as a new one is faster.
-    async fn connect(
+    pub(super) async fn connect(
         &self,
         address: SocketAddr,
         members_only: bool,

@@ -392,7 +392,8 @@ impl Ending {
         } else if code == TransportErrorCode::APPLICATION_ERROR {
             return Some(Self::Lost("the handshake was abandoned"));
         } else if code == TransportErrorCode::CONNECTION_REFUSED {
-            (RefusedReason::Busy, "too many connections", "the peer is not accepting connections")
+            // A node that shuts down says this too.
+            return Some(Self::Lost("the peer is not accepting connections"));
         } else {
             return None;
         };
@@ -485,7 +486,7 @@ pub(crate) struct Home {
     #[serde(with = "serde_bytes")]
     pub(super) tag: [u8; 8],
     /// There was no secret, so unrelated clusters have the same tag.
-    pub(super) is_public: bool,
+    pub(crate) is_public: bool,
 }
 
 /// Ages that differ by less are taken for equal: far more than the packets of two links differ.

@@ -33,9 +33,11 @@ use super::hello::{Ending, Farewell, FarewellCode, PeerHello, Seniority};
 use super::outage::Outage;
 use super::round_trip::RoundTrip;
 use super::tuning::EXCHANGES_MAX;
+use super::tunnels::Route;
 use super::{Handler, Lane, Net, NetEvent, PeerInfo, Sent, URGENT_EXCHANGE};
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
+use crate::protocol::model::level::LEVEL_0_4;
 
 /// Exchanges of a link that may be written, or wait for a stream, at once: a few times what a peer
 /// that keeps up ever has, so that one that takes nothing costs no more tasks than this.
@@ -61,6 +63,11 @@ const TALK_PRIORITY: i32 = -1;
 /// Names the exchange that [`Lane::Talk`] is. Others are named at random: none ever has this name.
 const TALK: u64 = u64::MAX;
 
+/// Names the exchange of `relay`, from wire level 23.
+const RELAY: u64 = URGENT_EXCHANGE - 3;
+/// What may wait in it: 80 ms at 50 Mbit/s. Relayed connections take a dropped packet as congestion.
+const RELAY_BYTES_MAX: usize = 512 << 10;
+
 /// One connection to one peer.
 pub(super) struct Link {
     pub(super) peer: NodeId,
@@ -74,6 +81,8 @@ pub(super) struct Link {
     age: Duration,
     pub(super) connection: Connection,
     pub(super) address: SocketAddr,
+    /// `None` for a direct link.
+    pub(super) route: Option<Route>,
     handler: Handler,
     gate: Mutex<Gate>,
     push: Queue,
@@ -198,7 +207,8 @@ impl Link {
             level: peer_hello.level,
             since: net.now(),
             age,
-            address: super::emulation::canonical(connection.remote_address()),
+            address: net.real_address(connection.remote_address()),
+            route: net.inner.tunnels.route(connection.remote_address()),
             outage: Mutex::new(Outage::new(&connection)),
             round_trip: RoundTrip::new(recent_round_trip(&connection)),
             connection,
@@ -214,6 +224,11 @@ impl Link {
             frames_received: AtomicU64::new(0),
             heard_nanos: AtomicU64::new(0),
         })
+    }
+
+    /// The direct links that it runs over.
+    pub(super) fn hops(&self) -> u8 {
+        self.route.as_ref().map_or(1, |route| route.to.hops)
     }
 
     /// The current round trip, without the delay of queues.
@@ -242,7 +257,8 @@ impl Link {
                 return;
             }
             *gate = Gate::Open;
-            log::info!("link up: {} at {}, {:?}", self.name, self.address, self.peer);
+            let way = if self.route.is_some() { ", through another member" } else { "" };
+            log::info!("link up: {} at {}, {:?}{way}", self.name, self.address, self.peer);
             let event = NetEvent::Up {
                 peer: self.peer,
                 name: self.name.clone(),
@@ -319,12 +335,22 @@ impl Link {
             }
             Lane::Exchange { id, last } => {
                 bytes.len() <= limits.exchange_frame_bytes_max
-                    && self.put_exchange(net, id, Frame { bytes, last }, usize::MAX)
+                    && self.put_exchange(
+                        limits.exchange_queue_bytes_max,
+                        id,
+                        Frame { bytes, last },
+                        usize::MAX,
+                    )
             }
             Lane::Talk => {
                 let frame = Frame { bytes, last: false };
                 frame.bytes.len() <= limits.push_frame_bytes_max
-                    && self.put_exchange(net, TALK, frame, limits.talk_queue_bytes_max)
+                    && self.put_exchange(
+                        limits.exchange_queue_bytes_max,
+                        TALK,
+                        frame,
+                        limits.talk_queue_bytes_max,
+                    )
             }
             Lane::Datagram => self.send_datagram(bytes),
         };
@@ -335,6 +361,11 @@ impl Link {
         Sent::Queued
     }
 
+    /// Queues a frame of `relay`, and returns whether there was room.
+    pub(super) fn send_relayed(self: &Arc<Self>, bytes: Bytes) -> bool {
+        self.put_exchange(usize::MAX, RELAY, Frame { bytes, last: false }, RELAY_BYTES_MAX)
+    }
+
     /// Hands a datagram to QUIC, unless the path cannot carry it or others wait already.
     fn send_datagram(&self, bytes: Bytes) -> bool {
         let longest = self.connection.max_datagram_size().unwrap_or(0);
@@ -343,11 +374,17 @@ impl Link {
             && self.connection.send_datagram(bytes).is_ok()
     }
 
-    fn put_exchange(self: &Arc<Self>, net: &Net, id: u64, frame: Frame, bytes_max: usize) -> bool {
+    fn put_exchange(
+        self: &Arc<Self>,
+        all_bytes_max: usize,
+        id: u64,
+        frame: Frame,
+        bytes_max: usize,
+    ) -> bool {
         let length = frame.bytes.len();
         // Counted before it is queued: its writer may have taken it off again a moment later.
         let waiting = self.exchange_bytes.fetch_add(length, Ordering::Relaxed);
-        let fits = waiting == 0 || waiting + length <= net.limits().exchange_queue_bytes_max;
+        let fits = waiting == 0 || waiting + length <= all_bytes_max;
         let queued = fits && self.queue_exchange(id, frame, bytes_max);
         if !queued {
             self.exchange_bytes.fetch_sub(length, Ordering::Relaxed);
@@ -368,7 +405,7 @@ impl Link {
         }
         let writers = self.writers.load(Ordering::Relaxed);
         let is_crowded = exchanges.len() >= EXCHANGES_MAX || writers >= WRITERS_MAX;
-        if is_crowded && id != URGENT_EXCHANGE {
+        if is_crowded && ![URGENT_EXCHANGE, RELAY].contains(&id) {
             return false;
         }
         self.writers.fetch_add(1, Ordering::Relaxed);
@@ -575,6 +612,10 @@ impl Link {
             let Some(frame) = frame else { return Ok(true) };
             let lane = match exchange {
                 None => Lane::Push,
+                Some(RELAY) if self.level >= LEVEL_0_4 => {
+                    net.receive_relayed(self.peer, &frame.bytes);
+                    continue;
+                }
                 Some(id) => Lane::Exchange { id, last: frame.last },
             };
             let gate = self.gate.lock();

@@ -47,7 +47,7 @@ impl Net {
         if let Some(old) = links.get(&link.peer) {
             let alive = old.connection.close_reason().is_none() && old.run == link.run;
             let on_its_way = old.since.elapsed() < hellos_max(old.round_trip());
-            if alive && (linked || on_its_way) {
+            if alive && (linked || on_its_way) && old.hops() <= link.hops() {
                 return Ok(false);
             }
         }
@@ -133,6 +133,7 @@ impl Net {
             self.inner.unlinked.record(link.address, Some(link.peer), &obstacle, self.now());
         }
         link.shut(self, ending);
+        self.close_carried_by(link);
         self.heed(ending);
         self.inner.links_changed.notify(usize::MAX);
     }

@@ -26,6 +26,7 @@ use super::hello::{
 use super::identity::node_id_of_certificate;
 use super::link::Link;
 use super::obstacle::Obstacle;
+use super::tunnels::alias_of;
 use super::wait::unless;
 use super::{Net, NetEvent};
 use crate::protocol::id::NodeId;
@@ -190,7 +191,9 @@ impl Net {
     ) -> Result<Met, NoHello> {
         let peer = peer_of(connection)?;
         self.check_quarantine(peer)?;
-        let faults = self.inner.faults.as_ref();
+        // A fault is one of the direct path.
+        let faults =
+            self.inner.faults.as_ref().filter(|_| alias_of(connection.remote_address()).is_none());
         if faults.is_some_and(|faults| faults.learn(connection.remote_address(), peer).cut) {
             let reason = "the link is cut";
             connection.close(FarewellCode::Unanswered.number(), reason.as_bytes());
@@ -302,8 +305,8 @@ impl Net {
         reason: RefusedReason,
         why: &str,
     ) {
-        let obstacle = Obstacle::refusal(reason, why);
-        // A node that shuts down turns connections away like a busy one, before it shows its id.
+        let (address, obstacle) = (self.real_address(address), Obstacle::refusal(reason, why));
+        // A queue of handshakes passes.
         let is_lasting = reason != RefusedReason::Busy || peer.is_some();
         // A copy has the id of a node that may well be linked.
         let peer = peer.filter(|_| reason != RefusedReason::Clone);

@@ -4,7 +4,7 @@
 //! or accepted, under mutual TLS from one cluster secret. The layers above say which addresses to
 //! try ([`Net::dial`]) and which frames to send to whom ([`Net::send`]); they hear of peers that come
 //! and go and of frames that arrive through one handler. What is inside a frame is none of this
-//! room's business.
+//! module's business.
 //!
 //! The handler is called by the task that has just read from the connection: no channel, no other
 //! thread. So it must be short and must not wait. In return a frame is a few microseconds from the
@@ -29,6 +29,7 @@
 //! - `candidates`: which addresses are worth dialling; `dial`: keeping them dialled; `discovery`:
 //!   finding them on the LAN; `outage` and `congestion`: a cut is survived, and that it has healed is
 //!   noticed at once.
+//! - `relay`, `tunnels`: links through a third node.
 //! - `resolve`: peers given by host name.
 //! - `boundary`: the values that cross to the layers above; `links`: which peers are linked.
 //! - `frame`: frames on a stream; `link`: one connection with its queues and tasks.
@@ -37,7 +38,7 @@
 //! What must stay true: nothing that a peer or a stranger sends can panic, block or fill a node;
 //! ids come from certificates; secrets never leave `identity`.
 //!
-//! Left out: relays, hole punching, several sockets. This is for a LAN.
+//! Left out: hole punching, several sockets. This is for a LAN.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -75,11 +76,13 @@ mod links;
 mod listener;
 mod obstacle;
 mod outage;
+mod relay;
 mod resolve;
 mod round_trip;
 mod socket;
 mod trial;
 mod tuning;
+mod tunnels;
 mod twins;
 mod unlinked;
 pub(crate) mod wait;
@@ -96,6 +99,7 @@ pub use hello::RefusedReason;
 pub(crate) use hello::check_name;
 pub use identity::{IdentityError, NodeIdentity, Secret, read_private};
 pub(crate) use obstacle::Obstacle;
+pub(crate) use relay::RelayedPeer;
 pub use socket::DatagramCount;
 pub(crate) use trial::Trial;
 pub(crate) use unlinked::UnlinkedPeer;
@@ -158,6 +162,8 @@ struct Inner {
     refusals: Mutex<Refusals>,
     affiliation: Mutex<Affiliation>,
     unlinked: Unlinked,
+    relays: relay::Relays,
+    tunnels: Arc<tunnels::Tunnels>,
     traffic: Arc<Traffic>,
     emulation: Option<Emulation>,
     /// `None` if the node does not allow faults.
@@ -166,6 +172,7 @@ struct Inner {
     frames_dropped: AtomicU64,
     links_up: AtomicU64,
     closing: AtomicBool,
+    had_data: AtomicBool,
 }
 
 /// Refusals so far.
@@ -239,7 +246,7 @@ impl Net {
         let faults = allow_faults.then(Arc::<Faults>::default);
         let socket = Socket::new(socket, emulation.clone(), faults.clone(), Arc::clone(&traffic))
             .map_err(listen_error)?;
-        let socket_left = Arc::downgrade(&socket);
+        let (socket_left, tunnels) = (Arc::downgrade(&socket), Arc::clone(&socket.tunnels));
         // For what strangers may cost; how one is accepted depends on where it comes from.
         let server = quinn::ServerConfig::clone(&quic.ends.with(address, 0).server);
         let endpoint = quinn::Endpoint::new_with_abstract_socket(
@@ -283,6 +290,8 @@ impl Net {
             refusals: Mutex::default(),
             affiliation: Mutex::new(affiliation),
             unlinked: Unlinked::new(),
+            relays: relay::Relays::default(),
+            tunnels,
             traffic,
             emulation,
             faults,
@@ -290,6 +299,7 @@ impl Net {
             frames_dropped: AtomicU64::new(0),
             links_up: AtomicU64::new(0),
             closing: AtomicBool::new(false),
+            had_data: AtomicBool::new(false),
         });
         let guard = Arc::new(Guard(Arc::downgrade(&inner)));
         let net = Self { inner, _guard: Some(guard) };
@@ -381,7 +391,11 @@ impl Net {
 
     /// Like [`Self::addresses`], with the scope ids that dialling a link-local address needs.
     pub(crate) fn dialable_addresses(&self) -> Vec<(NodeId, SocketAddr)> {
-        self.links().iter().map(|it| (it.peer, dialable(it.connection.remote_address()))).collect()
+        let address = |link: &Link| match link.route {
+            Some(_) => link.address,
+            None => dialable(link.connection.remote_address()),
+        };
+        self.links().iter().map(|link| (link.peer, address(link))).collect()
     }
 
     /// The round trip of each link, without the delay of queues.
@@ -444,16 +458,17 @@ impl Net {
     pub async fn close(&self) {
         self.say_goodbye();
         let links = self.links();
-        for link in &links {
-            link.finish();
+        // Each peer reads to the end of what we pushed and then closes the link. A relayed link needs its carrier for that.
+        for hops in (1..=links.iter().map(|link| link.hops()).max().unwrap_or(0)).rev() {
+            let these = || links.iter().filter(|link| link.hops() == hops);
+            these().for_each(|link| link.finish());
+            let drained = async {
+                for link in these() {
+                    link.connection.closed().await;
+                }
+            };
+            future::or(drained, pause(CLOSE_MAX)).await;
         }
-        // Each peer reads to the end of what we pushed and then closes the link.
-        let drained = async {
-            for link in &links {
-                link.connection.closed().await;
-            }
-        };
-        future::or(drained, pause(CLOSE_MAX)).await;
         let round_trip = links.iter().map(|link| link.connection.rtt()).max().unwrap_or_default();
         drop(links);
         let endpoint = self.inner.endpoint.lock().clone();
@@ -477,7 +492,7 @@ impl Net {
     }
 }
 
-/// What the other files of this room need of a node.
+/// What the other files of this module need of a node.
 impl Net {
     fn unguarded(&self) -> Self {
         Self { inner: Arc::clone(&self.inner), _guard: None }
@@ -554,11 +569,16 @@ impl Net {
         self.inner.links.read().contains_key(&peer)
     }
 
-    /// Whether there is a link to that address, or to the peer that was found there before.
+    /// Whether there is a direct link to that address, or to the peer that was found there before.
     fn is_linked_at(&self, address: SocketAddr, known: Option<NodeId>) -> bool {
-        let links = self.inner.links.read();
-        known.is_some_and(|peer| links.contains_key(&peer))
-            || links.values().any(|link| link.address == address)
+        let (links, is_direct) = (self.inner.links.read(), |link: &Arc<Link>| link.route.is_none());
+        known.and_then(|peer| links.get(&peer)).is_some_and(is_direct)
+            || links.values().any(|link| link.address == address && is_direct(link))
+    }
+
+    /// The address of the node behind a connection's address, which may be a tunnel's alias.
+    fn real_address(&self, address: SocketAddr) -> SocketAddr {
+        self.inner.tunnels.route(address).map_or(emulation::canonical(address), |it| it.to.address)
     }
 
     /// The peer that is linked at that address.

@@ -32,6 +32,7 @@ use super::driver::{self, Alarm, Readiness};
 use super::emulation::Emulation;
 use super::faults::Faults;
 use super::tuning::LOOPBACK_PACKET_BYTES;
+use super::tunnels::{Tunnels, alias_of};
 use crate::task;
 
 /// What the kernel is asked to buffer in each direction, in bytes; it may grant less. A burst to
@@ -104,6 +105,8 @@ pub(super) struct Socket {
     emulation: Option<Emulation>,
     faults: Option<Arc<Faults>>,
     traffic: Arc<Traffic>,
+    pub(super) tunnels: Arc<Tunnels>,
+    is_ipv6: bool,
     /// The kernel refused the last packet: wait a moment before the next one.
     full: AtomicBool,
 }
@@ -133,6 +136,8 @@ impl Socket {
         let mut io = mio::net::UdpSocket::from_std(socket);
         let socket = Arc::new(Self {
             readiness: Readiness::of(&mut io)?,
+            tunnels: Arc::default(),
+            is_ipv6: io.local_addr()?.is_ipv6(),
             io,
             datagrams,
             emulation,
@@ -198,6 +203,10 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        if alias_of(transmit.destination).is_some() {
+            self.tunnels.send(transmit);
+            return Ok(());
+        }
         let result = match &self.faults {
             Some(faults) if faults.intercept_outgoing(transmit) => Ok(()),
             _ => self.send_emulated(transmit),
@@ -215,6 +224,9 @@ impl AsyncUdpSocket for Socket {
         bufs: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
+        if let count @ 1.. = self.tunnels.receive(cx, self.is_ipv6, bufs, metas) {
+            return Poll::Ready(Ok(count));
+        }
         if let Some(faults) = &self.faults
             && let count @ 1.. = faults.release_incoming(cx, bufs, metas)
         {

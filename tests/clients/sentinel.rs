@@ -107,7 +107,8 @@ fn ioredis_fails_over() {
 /// A non-voter that is cut off from the only voter still has a link to a node that is not.
 #[test]
 fn a_node_without_a_quorum_names_a_ready_peer() {
-    let flags = ["--consistency", "strong", "--voters", "1", "--allow-faults"];
+    // With a profile, nothing is relayed.
+    let flags = ["--consistency=strong", "--voters=1", "--allow-faults", "--profile=loopback"];
     let voter = NodeProcess::start_with("voter", &[], &flags);
     super::await_strong(&voter);
     let [ready, cut] =

@@ -3,7 +3,7 @@
 use hyper::{Response, StatusCode};
 
 use super::response::{Body, json};
-use crate::net::UnlinkedPeer;
+use crate::net::{RelayedPeer, UnlinkedPeer};
 use crate::server::admin::absence::{self, BacklogStatus, SetAside};
 use crate::server::{Layout, Node, Status, WireStatus};
 
@@ -14,6 +14,7 @@ struct FullStatus {
     status: Status,
     wire: WireStatus,
     unlinked: Vec<UnlinkedPeer>,
+    relayed: Vec<RelayedPeer>,
     backlog: BacklogStatus,
     set_aside: Vec<SetAside>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -24,6 +25,9 @@ pub(super) fn answer(node: &Node) -> Response<Body> {
     let (status, wire, layout) = (node.status(), node.wire_status(), node.layout());
     let (backlog, set_aside) =
         (absence::backlog(node.replicas()), absence::set_aside(node.replicas()));
-    let unlinked = node.net().unlinked();
-    json(StatusCode::OK, &FullStatus { status, wire, unlinked, backlog, set_aside, layout })
+    let (unlinked, relayed) = (node.net().unlinked(), node.net().relayed());
+    json(
+        StatusCode::OK,
+        &FullStatus { status, wire, unlinked, relayed, backlog, set_aside, layout },
+    )
 }

@@ -52,6 +52,10 @@ impl Parts {
         if let Some(secret) = config.secret.as_ref().filter(|_| config.discovery) {
             net.discover(secret);
         }
+        // A profile describes the links that an experiment is to have.
+        if config.emulation.is_none() {
+            net.relay();
+        }
         // Set once, here.
         let _ = host.net.set(net);
         let weak = Arc::downgrade(self);

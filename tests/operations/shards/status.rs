@@ -76,7 +76,9 @@ fn status_covers_the_replicas_of_one_node() {
 /// Replicas that a cut link keeps apart are not converged, also as seen from a node without them.
 #[test]
 fn convergence_covers_the_shards_of_other_nodes() {
-    let fleet = Fleet::start(3, &["--shards=3", "--replicas=2", "--allow-faults"]);
+    // With a profile, nothing is relayed.
+    let fleet =
+        Fleet::start(3, &["--shards=3", "--replicas=2", "--allow-faults", "--profile=loopback"]);
     fleet.await_rest();
     fleet.await_ready();
     let converges = |time| command(&fleet.nodes[0], &["status", time]).status.code();

@@ -1,0 +1,215 @@
+//! Links members that reach each other only through others, as on Wi-Fi with client isolation.
+//!
+//! After its links have changed, a node asks its peers, one by one, whom they are linked with. It dials each node that
+//! it lacks directly, and then through that peer (`tunnels`). The layers above therefore see a full mesh on any connected
+//! network. A link with fewer hops replaces a relayed one, whose direct address stays dialled.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_lite::future;
+use serde::{Deserialize, Serialize};
+
+use super::hello::{Farewell, FarewellCode};
+use super::link::Link;
+use super::listener::Met;
+use super::tuning::LOOPBACK_PACKET_BYTES;
+use super::tunnels::{Carrier, Remote, Route, Tunnels};
+use super::{Net, driver};
+use crate::lock::Mutex;
+use crate::msgpack;
+use crate::protocol::id::NodeId;
+use crate::protocol::model::level::LEVEL_0_4;
+
+/// The time between two questions.
+const ASK_INTERVAL: Duration = Duration::from_millis(500);
+/// The wait before an attempt, for each relay on its way, so that shorter ways come first.
+const HOP_PAUSE: Duration = Duration::from_secs(1);
+/// The pause after an attempt that failed, and after one that was refused.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+const REFUSED_PAUSE: Duration = Duration::from_secs(30);
+/// Each relay adds a layer of QUIC.
+const HOPS_MAX: u8 = 8;
+/// Attempts at once: a classroom's.
+const ATTEMPTS_MAX: usize = 64;
+
+/// What travels in a link's relay exchange, from wire level 23.
+#[derive(Serialize, Deserialize)]
+enum Frame<'a> {
+    /// The sum of the ids of the sender and its peers. A receiver with another sum answers with its peers.
+    Ask(u128),
+    Peers(Vec<Remote>),
+    /// A packet on its way to the relay, and from there. QUIC repeats it if it is lost.
+    To(NodeId, #[serde(with = "serde_bytes")] &'a [u8]),
+    From(Remote, #[serde(with = "serde_bytes")] &'a [u8]),
+}
+
+/// A node's search for relayed links.
+#[derive(Default)]
+pub(super) struct Relays {
+    is_on: AtomicBool,
+    to_ask: Mutex<VecDeque<NodeId>>,
+    /// The nodes that are being dialled, each with the hops of the way.
+    attempts: Mutex<BTreeSet<(NodeId, u8)>>,
+}
+
+/// A peer that is linked through another.
+#[derive(Debug, Serialize)]
+pub(crate) struct RelayedPeer {
+    node: String,
+    /// The name of the first relay.
+    through: String,
+}
+
+impl Relays {
+    fn ask_later(&self, peer: NodeId) {
+        let mut to_ask = self.to_ask.lock();
+        if !to_ask.contains(&peer) {
+            to_ask.push_back(peer);
+        }
+    }
+}
+
+impl Carrier for Link {
+    fn carry(self: Arc<Self>, to: NodeId, packet: &[u8]) {
+        send(&self, &Frame::To(to, packet));
+    }
+}
+
+impl Net {
+    /// Starts to link through peers, and to relay for them.
+    pub(crate) fn relay(&self) {
+        self.inner.relays.is_on.store(true, Ordering::Relaxed);
+        driver::spawn(self.unguarded().keep_asking());
+    }
+
+    pub(crate) fn relayed(&self) -> Vec<RelayedPeer> {
+        let describe = |link: &Arc<Link>| {
+            let through = self.relay_link(link.route.as_ref()?.relay)?.name.clone();
+            Some(RelayedPeer { node: link.peer.to_string(), through })
+        };
+        self.links().iter().filter_map(describe).collect()
+    }
+
+    /// Handles a frame of the relay exchange.
+    pub(super) fn receive_relayed(&self, from: NodeId, bytes: &[u8]) {
+        let is_on = self.inner.relays.is_on.load(Ordering::Relaxed);
+        let Some(link) = self.relay_link(from).filter(|_| is_on) else { return };
+        match msgpack::decode(bytes) {
+            Ok(Frame::Ask(sum)) if sum == self.sum_of_ids() => {}
+            Ok(Frame::Ask(_)) => {
+                send(&link, &Frame::Peers(self.relay_links().map(|it| remote(&it)).collect()));
+            }
+            Ok(Frame::Peers(peers)) => peers.into_iter().for_each(|it| self.seek(route(&link, it))),
+            Ok(Frame::To(_, packet) | Frame::From(_, packet))
+                if packet.len() > LOOPBACK_PACKET_BYTES.into() => {}
+            Ok(Frame::To(node, packet)) => {
+                if let Some(next) = self.relay_link(node) {
+                    send(&next, &Frame::From(remote(&link), packet));
+                }
+            }
+            Ok(Frame::From(sender, packet)) => {
+                self.inner.tunnels.deliver(route(&link, sender), packet)
+            }
+            Err(error) => link.close(&Farewell::new(FarewellCode::Malformed, error.to_string())),
+        }
+    }
+
+    /// Closes the links that ran through one that has ended.
+    pub(super) fn close_carried_by(&self, ended: &Arc<Link>) {
+        let is_carried = |it: &Route| std::ptr::addr_eq(it.carrier.as_ptr(), Arc::as_ptr(ended));
+        for link in self.links().iter().filter(|link| link.route.as_ref().is_some_and(is_carried)) {
+            link.close(&Farewell::new(FarewellCode::Unanswered, "the link to its relay has ended"));
+        }
+    }
+
+    async fn keep_asking(self) {
+        let (relays, mut seen) = (&self.inner.relays, (0, 0));
+        while !self.is_closing() {
+            let now = (self.sum_of_ids(), self.inner.links_up.load(Ordering::Relaxed));
+            let has_changed = std::mem::replace(&mut seen, now) != now;
+            for link in self.relay_links() {
+                if has_changed {
+                    relays.ask_later(link.peer);
+                }
+                if link.route.is_some() {
+                    self.hint(link.address);
+                }
+            }
+            let mut waiting = std::iter::from_fn(|| relays.to_ask.lock().pop_front());
+            if let Some(link) = waiting.find_map(|peer| self.relay_link(peer))
+                && !send(&link, &Frame::Ask(now.0))
+            {
+                relays.ask_later(link.peer);
+            }
+            self.pause(ASK_INTERVAL).await;
+        }
+    }
+
+    /// Begins an attempt unless the node is linked. Its relay is asked again until then.
+    fn seek(&self, route: Route) {
+        let Remote { node, hops, .. } = route.to;
+        if node == self.node_id() || self.is_linked(node) || hops > HOPS_MAX {
+            return;
+        }
+        let mut attempts = self.inner.relays.attempts.lock();
+        if attempts.len() >= ATTEMPTS_MAX || !attempts.insert((node, hops)) {
+            return self.inner.relays.ask_later(route.relay);
+        }
+        let net = self.unguarded();
+        driver::spawn(async move {
+            net.pause(HOP_PAUSE * u32::from(hops - 1)).await;
+            net.pause(net.attempt(&route).await).await;
+            net.inner.relays.attempts.lock().remove(&(node, hops));
+            net.inner.relays.ask_later(route.relay);
+        });
+    }
+
+    /// Dials a node directly, and then through its relay. Returns the pause before the next attempt.
+    async fn attempt(&self, route: &Route) -> Duration {
+        let alias = self.inner.tunnels.open(route.clone()).map(|ip| (ip, Tunnels::PORT).into());
+        for address in [route.to.address].into_iter().chain(alias) {
+            if self.is_linked(route.to.node) {
+                break;
+            }
+            match self.connect(address, false, Duration::ZERO, future::pending()).await {
+                // On this side of the relay, the direct address may be another node's.
+                Some(Met::Refused) if Some(address) == alias => return REFUSED_PAUSE,
+                Some(Met::Known(node)) if node == route.to.node => break,
+                _ => {}
+            }
+        }
+        if self.is_linked(route.to.node) { Duration::ZERO } else { RETRY_PAUSE }
+    }
+
+    fn relay_links(&self) -> impl Iterator<Item = Arc<Link>> {
+        self.links().into_iter().filter(|link| link.level >= LEVEL_0_4)
+    }
+
+    fn relay_link(&self, peer: NodeId) -> Option<Arc<Link>> {
+        self.inner.links.read().get(&peer).filter(|link| link.level >= LEVEL_0_4).cloned()
+    }
+
+    fn sum_of_ids(&self) -> u128 {
+        self.relay_links().fold(self.node_id().0, |sum, link| sum.wrapping_add(link.peer.0))
+    }
+}
+
+fn send(link: &Arc<Link>, frame: &Frame<'_>) -> bool {
+    link.send_relayed(msgpack::encode(frame).into())
+}
+
+fn remote(link: &Link) -> Remote {
+    Remote { node: link.peer, address: link.address, hops: link.hops() }
+}
+
+/// The way through `relay` to a node that it has described.
+fn route(relay: &Arc<Link>, mut to: Remote) -> Route {
+    to.hops = to.hops.saturating_add(relay.hops());
+    if to.address.ip().is_loopback() && !relay.address.ip().is_loopback() {
+        to.address.set_ip(relay.address.ip());
+    }
+    Route { relay: relay.peer, to, carrier: Arc::<Link>::downgrade(relay) }
+}

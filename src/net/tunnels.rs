@@ -1,0 +1,146 @@
+//! Carries the packets of a QUIC connection inside the link to a third node; `relay` decides when.
+//!
+//! Each tunnel has an *alias* in 0.0.0.0/8, which no peer has. quinn sends to the alias and receives from it as with any
+//! address, so a relayed link has the same handshake, encryption and streams as a direct one.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::IoSliceMut;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Weak};
+use std::task::Context;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::task::AtomicWaker;
+use quinn::udp::{RecvMeta, Transmit};
+use serde::{Deserialize, Serialize};
+
+use super::emulation::canonical;
+use crate::lock::Mutex;
+use crate::protocol::id::NodeId;
+
+/// A few for each peer that a node can have.
+const TUNNELS_MAX: usize = 1024;
+/// Packets that wait for quinn; further ones are dropped, as by a socket.
+const INBOX_MAX: usize = 2048;
+/// How long a tunnel outlasts its last packet: longer than any idle timeout.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+
+/// A node as a relay sees it.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Remote {
+    pub(super) node: NodeId,
+    pub(super) address: SocketAddr,
+    /// The direct links on the way to it.
+    pub(super) hops: u8,
+}
+
+/// The link to a relay.
+pub(super) trait Carrier: Send + Sync {
+    /// Asks the relay to pass a packet on. It may be dropped.
+    fn carry(self: Arc<Self>, to: NodeId, packet: &[u8]);
+}
+
+/// The way to a node through a relay.
+#[derive(Clone, Debug)]
+pub(super) struct Route {
+    pub(super) relay: NodeId,
+    pub(super) to: Remote,
+    pub(super) carrier: Weak<dyn Carrier>,
+}
+
+/// The tunnels of one socket.
+#[derive(Default)]
+pub(super) struct Tunnels {
+    table: Mutex<Table>,
+    inbox: Mutex<VecDeque<(Ipv4Addr, Bytes)>>,
+    receiver: AtomicWaker,
+}
+
+#[derive(Default)]
+struct Table {
+    /// By alias, each with its last use.
+    routes: BTreeMap<Ipv4Addr, (Route, Instant)>,
+    last_alias: u32,
+}
+
+/// The alias that `address` is, if any.
+pub(super) fn alias_of(address: SocketAddr) -> Option<Ipv4Addr> {
+    match canonical(address).ip() {
+        IpAddr::V4(ip) if ip.octets()[0] == 0 => Some(ip),
+        _ => None,
+    }
+}
+
+impl Tunnels {
+    /// The port of every alias.
+    pub(super) const PORT: u16 = 1;
+
+    /// The alias for a route; `None` if there are too many.
+    pub(super) fn open(&self, route: Route) -> Option<Ipv4Addr> {
+        let (Table { routes, last_alias }, now) = (&mut *self.table.lock(), Instant::now());
+        let is_same = |it: &Route| it.to.node == route.to.node && it.carrier.ptr_eq(&route.carrier);
+        if let Some((alias, known)) = routes.iter_mut().find(|(_, (it, _))| is_same(it)) {
+            *known = (route, now);
+            return Some(*alias);
+        }
+        routes.retain(|_, (_, used)| now.duration_since(*used) < IDLE_MAX);
+        *last_alias = *last_alias % 0x00ff_ffff + 1;
+        let alias = Some(Ipv4Addr::from(*last_alias)).filter(|_| routes.len() < TUNNELS_MAX)?;
+        routes.insert(alias, (route, now));
+        Some(alias)
+    }
+
+    pub(super) fn route(&self, address: SocketAddr) -> Option<Route> {
+        let alias = alias_of(address)?;
+        self.table.lock().routes.get(&alias).map(|(route, _)| route.clone())
+    }
+
+    /// Sends packets that are addressed to an alias.
+    pub(super) fn send(&self, transmit: &Transmit<'_>) {
+        let Some(route) = self.route(transmit.destination) else { return };
+        let Some(carrier) = route.carrier.upgrade() else { return };
+        for packet in transmit.contents.chunks(transmit.segment_size.unwrap_or(usize::MAX).max(1)) {
+            Arc::clone(&carrier).carry(route.to.node, packet);
+        }
+    }
+
+    /// Queues a packet that has come by `route`.
+    pub(super) fn deliver(&self, route: Route, packet: &[u8]) {
+        let Some(alias) = self.open(route) else { return };
+        let mut inbox = self.inbox.lock();
+        if inbox.len() < INBOX_MAX {
+            inbox.push_back((alias, Bytes::copy_from_slice(packet)));
+        }
+        drop(inbox);
+        self.receiver.wake();
+    }
+
+    /// Fills the buffers with queued packets and returns how many. Wakes `cx` for the next.
+    pub(super) fn receive(
+        &self,
+        cx: &Context<'_>,
+        is_ipv6: bool,
+        buffers: &mut [IoSliceMut<'_>],
+        metas: &mut [RecvMeta],
+    ) -> usize {
+        self.receiver.register(cx.waker());
+        let mut inbox = self.inbox.lock();
+        let count = inbox.len().min(buffers.len()).min(metas.len());
+        for ((alias, packet), (buffer, meta)) in
+            inbox.drain(..count).zip(buffers.iter_mut().zip(metas))
+        {
+            let ip = if is_ipv6 { IpAddr::from(alias.to_ipv6_mapped()) } else { alias.into() };
+            let len = packet.len().min(buffer.len());
+            buffer[..len].copy_from_slice(&packet[..len]);
+            *meta = RecvMeta {
+                addr: (ip, Self::PORT).into(),
+                len,
+                stride: len,
+                ecn: None,
+                dst_ip: None,
+            };
+        }
+        count
+    }
+}
