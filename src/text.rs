@@ -138,3 +138,19 @@ pub(crate) fn address(host: &str, port: u16) -> String {
 fn port(text: &str) -> Result<u16, String> {
     text.parse().map_err(|_| format!("{text:?} is not a port: expected 0 to 65535"))
 }
+
+/// A name with the start of an id.
+pub(crate) fn with_id(name: &str, id: impl fmt::Display) -> String {
+    format!("{name}-{:.4}", id.to_string())
+}
+
+/// Appends the start of its id to each name that several peers have.
+pub(crate) fn distinguish<'a, I: fmt::Display>(peers: impl Iterator<Item = (I, &'a mut String)>) {
+    let peers: Vec<_> = peers.collect();
+    let names: Vec<_> = peers.iter().map(|(_, name)| String::clone(name)).collect();
+    for (id, name) in peers {
+        if names.iter().filter(|other| *other == name).count() > 1 {
+            *name = with_id(name, id);
+        }
+    }
+}

@@ -17,19 +17,21 @@ jobs:
     strategy:
       matrix:
         include:
-          # The oldest system on offer, since the archives need its glibc or a later one.
-          - os: ubuntu-22.04
+          # Debian 12 sets the oldest glibc that the archives run on, and has a mingw that links Rust's library.
+          - os: ubuntu-24.04
+            container: rust:1.95-bookworm
             targets: x86_64-unknown-linux-gnu aarch64-unknown-linux-gnu x86_64-pc-windows-gnu
           - os: macos-15
             targets: aarch64-apple-darwin x86_64-apple-darwin
     runs-on: ${{ matrix.os }}
+    container: ${{ matrix.container }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - name: Test what differs between platforms
         run: "cargo test --locked --lib -- system:: script::tests::portable"
       - run: examples/deploy/release.sh ${{ matrix.targets }}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.os }}
           path: target/dist/quorumor-*
@@ -37,11 +39,11 @@ jobs:
   publish:
     if: github.ref_type == 'tag'
     needs: build
-    runs-on: ubuntu-22.04
+    runs-on: ubuntu-24.04
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           merge-multiple: true
       - run: sha256sum quorumor-* >SHA256SUMS

@@ -4,6 +4,7 @@ use std::fmt;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
+use super::usage::without_passwords;
 use crate::text::printable;
 
 /// Parse errors quote the offending line, which can be as long as the file.
@@ -40,7 +41,7 @@ impl Exit {
     }
 
     fn explain(self, why: &dyn fmt::Display) -> Self {
-        let lines: Vec<_> = why.to_string().lines().map(shortened).collect();
+        let lines: Vec<_> = without_passwords(why.to_string()).lines().map(shortened).collect();
         eprintln!("quorumor: {}", lines.join("\n"));
         self
     }

@@ -19,13 +19,17 @@ use super::exit::print;
 use super::join::Terms;
 use super::node::{first_address, own_address};
 use super::settings::{Interval, Settings};
+use super::stored::Stored;
 use crate::api::http::HttpListener;
 use crate::net::Secret;
 use crate::net::invitation::{Code, GUESSES_MAX, Invitation};
 use crate::server::Node;
 use crate::text::{counted, printable};
 
-/// The longest life of a code: a lesson.
+/// How long the code of `--create` is valid.
+const FIRST_LIFETIME: Duration = Duration::from_secs(600);
+
+/// The longest lifetime of a code: a lesson.
 const LIFETIME_MAX: Duration = Duration::from_secs(2 * 3600);
 
 /// Arguments of `quorumor invite`.
@@ -50,6 +54,9 @@ struct Member {
     listen: SocketAddr,
     /// The address to name with `--peer`.
     peer: String,
+    /// Whether that is the machine's address at the node's start, which may have changed.
+    #[serde(default)]
+    is_detected: bool,
     discovery: bool,
     secret_file: PathBuf,
     /// The discovery tag, which shows whether the file still has the secret in use.
@@ -58,35 +65,47 @@ struct Member {
     settings: String,
 }
 
+impl Member {
+    /// `None` for a node without a secret.
+    fn of(node: &Node, settings: &Settings) -> Option<Self> {
+        let (config, file) = (node.config(), settings.secret_file.clone()?);
+        let merged =
+            settings.data_directory().filter(|data| file == Stored::MERGING.secret_file(data));
+        let file = merged.map_or(file, |data| Stored::JOINED.secret_file(data));
+        Some(Self {
+            cluster: config.cluster.clone(),
+            listen: node.address(),
+            peer: settings
+                .advertise
+                .as_ref()
+                .map_or_else(|| reachable(node.address()), ToString::to_string),
+            is_detected: settings.advertise.is_none(),
+            discovery: config.discovery,
+            secret_file: std::path::absolute(file).ok()?,
+            tag: config.secret.as_ref()?.discovery_tag(&config.cluster),
+            settings: settings.shared_toml(node.layout()),
+        })
+    }
+}
+
 /// Lets `quorumor invite` work for a node that has a secret.
 pub(super) fn offer(http: &HttpListener, node: &Node, settings: &Settings) {
-    let config = node.config();
-    let file = settings.secret_file.as_ref().and_then(|path| std::path::absolute(path).ok());
-    let Some((secret, secret_file)) = config.secret.as_ref().zip(file) else { return };
-    let mut shared = settings.shared();
-    if let Some(layout) = node.layout() {
-        shared.extend([
-            ("shards", layout.shards().to_string()),
-            ("replicas", layout.replicas().to_string()),
-        ]);
+    match Member::of(node, settings).map(serde_json::to_value) {
+        Some(Ok(member)) => http.offer_invitation(member),
+        Some(Err(error)) => log::warn!("`quorumor invite` will not work for this node: {error}"),
+        None => {}
     }
-    // A JSON string is a TOML string too.
-    let line = |(name, value)| format!("{name} = {}\n", serde_json::Value::String(value));
-    let member = Member {
-        cluster: config.cluster.clone(),
-        listen: node.address(),
-        peer: settings
-            .advertise
-            .as_ref()
-            .map_or_else(|| reachable(node.address()), ToString::to_string),
-        discovery: config.discovery,
-        secret_file,
-        tag: secret.discovery_tag(&config.cluster),
-        settings: shared.into_iter().map(line).collect(),
-    };
-    match serde_json::to_value(member) {
-        Ok(member) => http.offer_invitation(member),
-        Err(error) => log::warn!("`quorumor invite` will not work for this node: {error}"),
+}
+
+/// The invitation of `node --create`, for any number of machines. The node runs on however it ends.
+pub(super) async fn first(node: &Node, settings: &Settings) {
+    if let Some(member) = Member::of(node, settings)
+        && let Ok((admitted, Some((_, why)))) = serve(&member, None, FIRST_LIFETIME).await
+    {
+        log::info!(
+            "{why}; {} joined. `quorumor invite` prints another code",
+            counted(admitted, "machine")
+        );
     }
 }
 
@@ -105,39 +124,55 @@ async fn invite(args: &InviteArgs) -> Result<Exit, Exit> {
     let member =
         answer.and_then(|it| serde_json::from_value::<Member>(it).map_err(FetchError::Json));
     let member = member.map_err(|error| error.report(endpoint))?;
-    let terms = terms(&member)?;
-    let code = Code::generate().map_err(|error| Exit::Failed.because(error))?;
-    let invitation = Invitation::open(member.listen, code).await.map_err(|error| {
-        Exit::Failed.because(format!(
-            "cannot listen on TCP {}: {error}; run this on the member's machine, one invitation at a time. \
-             If another program has that port, restart the member with another --listen",
-            member.listen
-        ))
-    })?;
-    let printed = print(&instructions(&member, code, machines, lifetime));
-    if printed != Exit::Ok {
-        return Err(printed);
-    }
-    let mut admitted = 0;
-    let served = invitation.serve(&terms, machines, |(name, address)| match name {
-        Some(name) => {
-            admitted += 1;
-            print(&format!(
-                "admitted {} at {} ({admitted} of {machines})\n",
-                printable(&name),
-                address.ip()
-            ));
-        }
-        None => eprintln!("a wrong code from {}", address.ip()),
-    });
-    let (exit, why) = match timeout(lifetime, served).await {
-        Ok(true) => return Ok(Exit::Ok),
-        Ok(false) => (Exit::Refused, format!("the code is void after {GUESSES_MAX} wrong guesses")),
-        Err(_) => (Exit::Failed, "the code has expired".to_owned()),
+    let (admitted, Some((exit, why))) = serve(&member, Some(machines), lifetime).await? else {
+        return Ok(Exit::Ok);
     };
     Err(exit.because(format!(
         "{why}; {admitted} of {machines} joined. Run `quorumor invite` again for the rest"
     )))
+}
+
+/// Prints a code and admits machines. Returns how many, and why the code ended unless it was used up.
+async fn serve(
+    member: &Member,
+    machines: Option<usize>,
+    lifetime: Duration,
+) -> Result<(usize, Option<(Exit, String)>), Exit> {
+    let terms = terms(member)?;
+    let code = Code::generate().map_err(|error| Exit::Failed.because(error))?;
+    let invitation = Invitation::open(member.listen, code).await.map_err(|error| {
+        Exit::Failed.because(format!(
+            "cannot listen on TCP {}: {error}; run this on the member's machine, one invitation at a time. \
+             The code that `node --create` has printed is one, for 10 minutes. \
+             If another program has that port, restart the member with another --listen",
+            member.listen
+        ))
+    })?;
+    let printed = print(&instructions(member, code, machines, lifetime));
+    if printed != Exit::Ok {
+        return Err(printed);
+    }
+    let (mut admitted, of) = (0, machines.map(|it| format!(" of {it}")).unwrap_or_default());
+    let served =
+        invitation.serve(&terms, machines.unwrap_or(usize::MAX), |(name, address)| match name {
+            Some(name) => {
+                admitted += 1;
+                print(&format!(
+                    "admitted {} at {} ({admitted}{of})\n",
+                    printable(&name),
+                    address.ip()
+                ));
+            }
+            None => eprintln!("a wrong code from {}", address.ip()),
+        });
+    let end = match timeout(lifetime, served).await {
+        Ok(true) => None,
+        Ok(false) => {
+            Some((Exit::Refused, format!("the code is void after {GUESSES_MAX} wrong guesses")))
+        }
+        Err(_) => Some((Exit::Failed, "the code has expired".to_owned())),
+    };
+    Ok((admitted, end))
 }
 
 fn terms(member: &Member) -> Result<Vec<u8>, Exit> {
@@ -154,8 +189,14 @@ fn terms(member: &Member) -> Result<Vec<u8>, Exit> {
     Ok(rmp_serde::to_vec_named(&terms).expect("two strings can be encoded"))
 }
 
-fn instructions(member: &Member, code: Code, machines: usize, lifetime: Duration) -> String {
-    let (cluster, peer) = (printable(&member.cluster), printable(&member.peer));
+fn instructions(
+    member: &Member,
+    code: Code,
+    machines: Option<usize>,
+    lifetime: Duration,
+) -> String {
+    let peer = if member.is_detected { reachable(member.listen) } else { printable(&member.peer) };
+    let cluster = printable(&member.cluster);
     let command = match member.discovery {
         true => {
             format!("  quorumor node --join {code}\n\nIf it finds no invitation, add --peer {peer}")
@@ -168,7 +209,7 @@ fn instructions(member: &Member, code: Code, machines: usize, lifetime: Duration
     };
     format!(
         "On each new machine, run:\n\n{command}{reach}\nThe code admits {} to cluster {cluster}, for {} or until Ctrl-C.\n",
-        counted(machines as u64, "machine"),
+        machines.map_or("any machine".to_owned(), |it| counted(it, "machine")),
         humantime::format_duration(lifetime)
     )
 }

@@ -1,6 +1,4 @@
 //! `--join CODE`: obtains a cluster's secret from `quorumor invite`, and keeps it in the data directory.
-//!
-//! The secret is written last, so a directory that has it has the cluster's settings too.
 
 use std::fs;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -11,11 +9,12 @@ use serde::{Deserialize, Serialize};
 use super::Exit;
 use super::defaults::machine_name;
 use super::settings::{LookOnLan, Settings};
+use super::stored::{self, Stored};
 use crate::net::Secret;
 use crate::net::invitation::{self, Code, Refused};
 use crate::server::admin::cluster_file::ClusterRecord;
 use crate::server::host::addresses::is_link_local;
-use crate::storage::{Directory, JOINED_SECRET_FILE, JOINED_SETTINGS_FILE};
+use crate::storage::Directory;
 use crate::text::counted;
 
 /// How often the LAN is asked before giving up. Each takes 2 s.
@@ -46,69 +45,46 @@ pub(super) async fn settle(
     code: Option<Code>,
     guest: Guest,
 ) -> Result<Settings, Exit> {
-    if let Some(code) = code {
-        join(&settings, code, guest).await?;
-    }
-    joined(settings)
+    let stored = match code {
+        Some(code) => join(&settings, code, guest).await?,
+        None => Stored::JOINED,
+    };
+    stored.complete(settings)
 }
 
 /// Whether FaceTwit has joined in this directory; with `code`, if one is given.
 pub(super) fn is_facetwits(data: &Path, code: Option<Code>) -> bool {
-    stored_text(data).contains(code.map_or(BY_FACETWIT.to_owned(), heading).trim_end())
+    stored_text(Stored::JOINED, data)
+        .contains(code.map_or(BY_FACETWIT.to_owned(), heading).trim_end())
 }
 
 fn heading(code: Code) -> String {
     format!("# The settings of the cluster that was joined with {code}.\n")
 }
 
-fn stored_text(data: &Path) -> String {
-    fs::read_to_string(data.join(JOINED_SETTINGS_FILE)).unwrap_or_default()
+fn stored_text(stored: Stored, data: &Path) -> String {
+    fs::read_to_string(stored.settings_file(data)).unwrap_or_default()
 }
 
-/// Adds the secret and settings that an earlier `--join` has stored, where `settings` name none.
-pub(super) fn joined(settings: Settings) -> Result<Settings, Exit> {
-    let Some(data) = settings.data_directory().filter(|it| it.join(JOINED_SECRET_FILE).exists())
-    else {
-        return Ok(settings);
-    };
-    let Settings { cluster, shards, replicas, conditional_writes, clock, voters, mut peer, .. } =
-        Settings::read(&data.join(JOINED_SETTINGS_FILE))?;
-    // Until its first link, the node knows no member but the inviter, and would begin a cluster of its own.
-    if ClusterRecord::read(data).is_some_and(|record| !record.membership.members.is_empty()) {
-        peer.clear();
-    }
-    let secret_file = Some(data.join(JOINED_SECRET_FILE));
-    let rest = Settings::default();
-    Ok(settings.or(Settings {
-        secret_file,
-        cluster,
-        shards,
-        replicas,
-        conditional_writes,
-        clock,
-        voters,
-        peer,
-        ..rest
-    }))
-}
-
-async fn join(settings: &Settings, code: Code, guest: Guest) -> Result<(), Exit> {
+async fn join(settings: &Settings, code: Code, guest: Guest) -> Result<Stored, Exit> {
     if settings.secret_file.is_some() {
         return Err(
             Exit::Usage.because("--join obtains the secret: remove --join or --secret-file")
         );
     }
-    let data = settings.data_directory().ok_or_else(|| {
-        Exit::Usage
-            .because("--join keeps the secret in the data directory: remove --durability none")
-    })?;
+    let data = stored::directory_for("--join", settings)?;
     // The same command starts the node again, long after the code has expired.
     let heading = heading(code);
-    if stored_text(data).contains(heading.trim_end()) && data.join(JOINED_SECRET_FILE).exists() {
-        return Ok(());
+    let replaces = settings.merge && Stored::JOINED.secret_file(data).exists();
+    let target = if replaces { Stored::MERGING } else { Stored::JOINED };
+    let has_code = |it: &Stored| {
+        stored_text(*it, data).contains(heading.trim_end()) && it.secret_file(data).exists()
+    };
+    if let Some(stored) = [Stored::JOINED, target].into_iter().find(has_code) {
+        return Ok(stored);
     }
-    // Before the code is used up: this fails if the directory is in use or cannot be written.
-    let directory = Directory::open(data).map_err(|error| Exit::Failed.because(error))?;
+    // Before the code is used up.
+    let directory = stored::open(data)?;
     check_unused(data, &directory, settings)?;
     let (inviter, terms) = find(settings, code).await?;
     let mut own = heading + if guest == Guest::FaceTwit { BY_FACETWIT } else { "" };
@@ -125,17 +101,17 @@ async fn join(settings: &Settings, code: Code, guest: Guest) -> Result<(), Exit>
                 "cannot read the invitation; run the same version of Quorumor as the inviter",
             )
         })?;
-    // It may be absent.
-    let _ = fs::remove_file(data.join(JOINED_SECRET_FILE));
-    directory
-        .write_text(JOINED_SETTINGS_FILE, &text)
-        .and_then(|()| directory.write_text(JOINED_SECRET_FILE, &secret.to_file_text()))
-        .map_err(|error| Exit::Failed.because(error))?;
-    eprintln!(
-        "joined through {inviter}; the secret is in {}, and later starts need no --join",
-        data.display()
-    );
-    Ok(())
+    target.write(&directory, &secret, &text)?;
+    match replaces {
+        true => {
+            eprintln!("merging through {inviter}; the former secret stays until that has worked")
+        }
+        false => eprintln!(
+            "joined through {inviter}; the secret is in {}, and later starts need no --join",
+            data.display()
+        ),
+    }
+    Ok(target)
 }
 
 /// Refuses a directory that holds another cluster's data, as that cluster's members would later.
@@ -186,7 +162,7 @@ async fn find(settings: &Settings, code: Code) -> Result<(SocketAddr, Vec<u8>), 
             "no node was found. Add --peer with the address that `quorumor invite` shows".to_owned()
         }
         Some(first) => format!(
-            "tried {}. The code may be used up or expired: check that `quorumor invite` is still running, and that \
+            "tried {}. The code may be used up or expired: run `quorumor invite` on a member, and check that \
              its firewall admits TCP port {}",
             counted(addresses.len() as u64, "node"),
             first.port()

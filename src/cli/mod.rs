@@ -31,6 +31,8 @@ mod shards;
 pub mod shutdown;
 pub mod simulate;
 pub mod status;
+mod stored;
+mod usage;
 
 use std::process::ExitCode;
 
@@ -66,13 +68,9 @@ Try it on this machine:
   PROGRAM dev                three peers and a dashboard
   PROGRAM compare --quick    how long writes take to reach every peer
 
-Join a cluster, with a code from one of its members:
-  PROGRAM node --join CODE
-
-Start a cluster:
-  PROGRAM keygen
-  PROGRAM node --secret-file quorumor.secret
-  PROGRAM invite             in another terminal: prints a code
+Start peers on a LAN:
+  PROGRAM node --create       on the first machine; prints a code
+  PROGRAM node --join CODE    on each other machine
 
 All commands:
   PROGRAM --help";
@@ -148,7 +146,11 @@ enum Command {
 
 /// Parses the command line, or exits. A command that names two nodes is refused, since it might stop the wrong one.
 fn parse_command() -> Command {
-    let matches = Cli::command().get_matches();
+    let arguments = usage::arguments();
+    let is_short = arguments.iter().any(|word| word == "-h");
+    let program = if is_short { usage::shorten(Cli::command()) } else { Cli::command() };
+    let matches =
+        program.try_get_matches_from(arguments).unwrap_or_else(|error| usage::exit(&error));
     let names_two = matches.subcommand().is_some_and(|(name, given)| {
         let is_typed = |id: &str| {
             given.ids().any(|it| it == id)
@@ -161,7 +163,7 @@ fn parse_command() -> Command {
             .error(clap::error::ErrorKind::ArgumentConflict, "give either ADDR or --http, not both")
             .exit();
     }
-    Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command
+    Cli::from_arg_matches(&matches).unwrap_or_else(|error| usage::exit(&error)).command
 }
 
 /// What a start without arguments prints.
@@ -188,6 +190,7 @@ pub fn main() -> ExitCode {
         return show_how_to_begin().into();
     }
     system::use_fine_timers();
+    system::raise_open_files_max();
     let command = parse_command();
     let assumed = match command {
         // Only what the user did and what needs attention: every peer would report every link.

@@ -18,6 +18,7 @@ use super::exit::{print, with_sources};
 use super::invite::reachable;
 use super::settings::{HttpAuth, Settings, YesNo, parse, tls};
 use super::shutdown::Shutdown;
+use super::stored;
 use super::{Exit, invite, join};
 use crate::api::http::{HttpAccess, HttpListener, HttpSettings};
 use crate::api::resp::listener::RespListener;
@@ -32,7 +33,7 @@ use crate::protocol::config::{Durability, FANOUT_DEFAULT, INTERVAL_DEFAULT, VOTE
 use crate::protocol::profile::Profile;
 use crate::server::host::addresses::is_link_local;
 use crate::server::{Layout, Node, NodeConfig, StartError, StartOptions, StorageConfig};
-use crate::storage::{JOINED_SECRET_FILE, StorageError};
+use crate::storage::StorageError;
 use crate::system::Signals;
 use crate::system::advice::quoted;
 
@@ -50,9 +51,20 @@ pub struct NodeArgs {
     #[arg(value_parser = parse::path())]
     config: Option<PathBuf>,
 
-    /// Joins the cluster whose member printed this code with `quorumor invite`. The secret is kept in the data
+    /// Creates a cluster: stores a new secret in the data directory, and prints a code for the other machines.
+    /// Later starts need no flag.
+    #[arg(long, conflicts_with = "join", display_order = 0)]
+    create: bool,
+
+    /// Joins the cluster whose member has printed this code. The secret is kept in the data
     /// directory, so later starts need no flag.
-    #[arg(long, value_name = "CODE", env = "QUORUMOR_JOIN", hide_env_values = true)]
+    #[arg(
+        long,
+        value_name = "CODE",
+        env = "QUORUMOR_JOIN",
+        hide_env_values = true,
+        display_order = 0
+    )]
     join: Option<Code>,
 }
 
@@ -96,12 +108,8 @@ struct Opened {
 
 /// Runs a node until it is told to end.
 pub async fn run(args: NodeArgs) -> Exit {
-    let file = match args.config.as_deref().map(Settings::read).transpose() {
-        Ok(file) => file.unwrap_or_default(),
-        Err(exit) => return exit,
-    };
-    let settings = match join::settle(args.settings.or(file), args.join, join::Guest::Node).await {
-        Ok(settings) => settings,
+    let (settings, invites) = match Box::pin(settle(args)).await {
+        Ok(settled) => settled,
         Err(exit) => return exit,
     };
     let (shutdown, reloads) = match Shutdown::listen_with_reloads() {
@@ -113,13 +121,24 @@ pub async fn run(args: NodeArgs) -> Exit {
         Err(exit) => return exit,
     };
     // A node does not end because nobody reads its banner.
-    print(&banner(&opened, &settings));
+    let next = if invites { String::new() } else { next_peer(&opened.node, &settings) };
+    print(&format!("{}{next}\n", banner(&opened, &settings)));
     if let Some(path) = &settings.ready_file
         && let Err(error) = write_ready(path, &opened)
     {
         return Exit::Failed.because(format!("cannot write {}: {error}", path.display()));
     }
-    let stop = future::or(shutdown.requested(), reload_tls(reloads, &opened, &settings));
+    let joins = Box::pin(async {
+        match invites {
+            true => invite::first(&opened.node, &settings).await,
+            false => stored::finish_merge(&opened.node, &settings).await,
+        }
+        future::pending().await
+    });
+    let stop = future::or(
+        shutdown.requested(),
+        future::or(joins, reload_tls(reloads, &opened, &settings)),
+    );
     let exit = wait_for_end(&opened.node, stop).await;
     if let Some(path) = &settings.ready_file {
         // Not ready any more; a file that somebody else removed is as good.
@@ -132,6 +151,26 @@ pub async fn run(args: NodeArgs) -> Exit {
     }
     opened.node.close().await;
     exit
+}
+
+/// Gathers the settings from the flags, the file and the data directory. Also returns whether to invite.
+async fn settle(args: NodeArgs) -> Result<(Settings, bool), Exit> {
+    let file = args.config.as_deref().map(Settings::read).transpose()?;
+    let settings = args.settings.or(file.unwrap_or_default());
+    // A name that is stored must not stop later starts.
+    if let Some(invalid) =
+        name_problem("--cluster", settings.cluster.as_deref()).filter(|_| args.create)
+    {
+        return Err(invalid.into());
+    }
+    let invites = args.create && stored::create(&settings)?;
+    let settings = join::settle(settings, args.join, join::Guest::Node).await?;
+    match (stored::missing_secret(&settings), settings.listen) {
+        (Some(why), None | Some(parse::Listen::Port(_))) => {
+            Err(Exit::Refused.because(format!("{why}. To run it alone, pass --listen 127.0.0.1")))
+        }
+        _ => Ok((settings, invites)),
+    }
 }
 
 /// Reads the TLS files again on each signal. Never completes.
@@ -195,6 +234,12 @@ async fn open(settings: &Settings) -> Result<Opened, Exit> {
         clients_max: settings.max_clients.map_or(CLIENTS_MAX, NonZeroUsize::get),
         ..RespSettings::default()
     };
+    let room = crate::system::client_files();
+    if room < guard.clients_max {
+        log::warn!(
+            "the limit on open files allows only {room} Redis clients; `ulimit -n` raises it"
+        );
+    }
     let address = settings.resp.unwrap_or_else(|| local(RESP_PORT));
     let resp = RespListener::open_with_tls(node.clone(), address, guard, tls.clone())
         .map_err(|error| taken("--resp", &with_sources(&error)))?;
@@ -465,7 +510,7 @@ fn banner(opened: &Opened, settings: &Settings) -> String {
     format!(
         "quorumor {} · {} ({}) in cluster {} · {}\n  data   {}\n{shards}  \
          peers  {}  (QUIC; {security}; {discovery})\n  redis  {}  ({redis_cli} -p {}; {guard})\n  \
-         http   http://{http}/status  ({seen})\n  watch  http://{http}/  (the dashboard{faults})\n{}\n",
+         http   http://{http}/status  ({seen})\n  watch  http://{http}/  (the dashboard{faults})\n",
         env!("CARGO_PKG_VERSION"),
         config.name,
         &id[..8],
@@ -475,7 +520,6 @@ fn banner(opened: &Opened, settings: &Settings) -> String {
         node.address(),
         resp.address(),
         resp.address().port(),
-        next_peer(node, settings),
         http = http.address(),
     )
 }
@@ -510,6 +554,9 @@ fn data(node: &Node) -> String {
 
 /// The command that starts one more peer.
 fn next_peer(node: &Node, settings: &Settings) -> String {
+    if let Some(why) = stored::missing_secret(settings) {
+        return format!("\n{why}");
+    }
     let layout = node.layout().map(|layout| format!(" {layout}")).unwrap_or_default();
     let command = format!("quorumor node{}{layout}", shared_flags(settings));
     let address = node.address();
@@ -517,7 +564,7 @@ fn next_peer(node: &Node, settings: &Settings) -> String {
         let elsewhere = match settings.secret_file {
             Some(_) => "on other machines: listen on an address that they can reach",
             None => {
-                "on other machines: run `quorumor keygen`, restart with --secret-file, then `quorumor invite`"
+                "on other machines: restart this node with --create, which prints a code for them"
             }
         };
         return format!(
@@ -533,7 +580,7 @@ fn next_peer(node: &Node, settings: &Settings) -> String {
         ),
         false => format!("{command} --peer {peer}"),
     };
-    match settings.secret_file.as_ref().is_some_and(|path| path.ends_with(JOINED_SECRET_FILE)) {
+    match settings.secret_file.as_deref().and_then(Path::parent) == settings.data_directory() {
         true => "\nto add a machine, run `quorumor invite` here".to_owned(),
         false => format!(
             "\nto add a machine, run `quorumor invite` here, or copy the secret to it and run:\n  {command}"

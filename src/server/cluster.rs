@@ -100,6 +100,7 @@ impl Cluster {
             Some(Peer { id: member.node.parse().ok()?, name: member.name, presence })
         });
         let mut peers: Vec<_> = members.collect();
+        crate::text::distinguish(peers.iter_mut().map(|peer| (peer.id, &mut peer.name)));
         peers.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
         peers
     }
@@ -110,8 +111,10 @@ impl Cluster {
     /// When there is none, or more than one.
     pub fn find(&self, wanted: &str) -> Result<Peer, PeerError> {
         let (mut found, prefix) = (self.peers(), wanted.to_ascii_lowercase());
-        match found.iter().any(|peer| peer.name == wanted) {
-            true => found.retain(|peer| peer.name == wanted),
+        let is_named =
+            |peer: &Peer| peer.name == wanted || peer.name == crate::text::with_id(wanted, peer.id);
+        match found.iter().any(is_named) {
+            true => found.retain(is_named),
             false => {
                 found.retain(|it| !prefix.is_empty() && it.id.to_string().starts_with(&prefix))
             }

@@ -83,6 +83,11 @@ impl Node {
         if config.secret.is_none() && !config.listen.ip().is_loopback() {
             return Err(StartError::NeedsSecret { listen: config.listen });
         }
+        if config.secret.is_none() && stored.had_secret() {
+            log::warn!(
+                "the data directory was used with a secret; without it, this node reaches none of those members"
+            );
+        }
         let levels = setup::supported_levels(&options)?;
         let wanted = options.layout;
         let (config, layout, mut shard, others, durable) = match config.storage.clone() {
@@ -108,7 +113,7 @@ impl Node {
         let (durable, directory) = durable.unzip();
         let membership = Membership {
             home: stored.membership.home,
-            has_data: cluster_file::has_data(&shard) || !others.is_empty(),
+            has_data: super::replica::has_data(&shard) || !others.is_empty(),
             members: cluster_file::other_members(&shard),
         };
         shard.use_clock(options.clock);

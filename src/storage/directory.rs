@@ -33,9 +33,8 @@ pub const FORMAT_VERSION: u32 = 1;
 /// The longest blob: identities and rosters are kilobytes; data belongs in the journal.
 pub const BLOB_BYTES_MAX: usize = 1 << 20;
 
-/// The secret that `--join` has obtained, and the cluster's settings that came with it.
-pub(crate) const JOINED_SECRET_FILE: &str = "joined.secret";
-pub(crate) const JOINED_SETTINGS_FILE: &str = "joined.toml";
+/// Begins the names of the files in which the command line keeps a secret and its settings.
+const JOINED_PREFIX: &str = "joined.";
 
 pub(super) const FORMAT_FILE: &str = "format";
 const LOCK_FILE: &str = "lock";
@@ -261,8 +260,9 @@ pub(super) fn check_contents(path: &Path) -> Result<bool, StorageError> {
 fn is_ours(name: &str) -> bool {
     let name = name.strip_suffix(NEW_SUFFIX).unwrap_or(name);
     name.ends_with(BLOB_SUFFIX)
-        || [JOINED_SECRET_FILE, JOINED_SETTINGS_FILE].contains(&name)
-        || ["segment-", "snapshot-", DAMAGED_PREFIX].iter().any(|prefix| name.starts_with(prefix))
+        || ["segment-", "snapshot-", DAMAGED_PREFIX, JOINED_PREFIX]
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
 }
 
 /// Whether a name may be in a directory of ours.

@@ -21,6 +21,7 @@ use super::error::StorageError;
 use super::frame::{
     self, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, FileHeader, FileKind, Found, Kind, Salt,
 };
+use crate::system;
 
 /// Zeros are written this many at a time.
 const ZEROS: usize = 256 << 10;
@@ -57,6 +58,8 @@ pub(super) fn number_in(name: &str, prefix: &str) -> Option<u64> {
 #[derive(Debug)]
 pub(super) struct Segment {
     file: File,
+    /// Its absolute path, as a program may change its working directory, and its id there.
+    place: (PathBuf, u64),
     pub(super) path: PathBuf,
     pub(super) number: u64,
     salt: Salt,
@@ -95,7 +98,10 @@ impl Segment {
             return Err(error);
         }
         let used = FILE_HEADER_BYTES;
-        Ok(Self { file, path, number, salt: header.salt(), bytes, used, synced: used })
+        let place =
+            std::path::absolute(&path).and_then(|at| Ok((at, system::file_id(&file.metadata()?))));
+        let place = place.map_err(|source| StorageError::io("open", &path, source))?;
+        Ok(Self { file, place, path, number, salt: header.salt(), bytes, used, synced: used })
     }
 
     #[cfg(test)]
@@ -138,6 +144,12 @@ impl Segment {
     pub(super) fn sync(&mut self) -> io::Result<()> {
         if self.synced < self.used {
             self.file.sync_data()?;
+            // A file that the next start will not find syncs without an error.
+            if !fs::metadata(&self.place.0).is_ok_and(|it| system::file_id(&it) == self.place.1) {
+                return Err(io::Error::other(
+                    "it was deleted or moved; `quorumor backup` can still save the data",
+                ));
+            }
             self.synced = self.used;
         }
         Ok(())

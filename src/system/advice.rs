@@ -74,6 +74,13 @@ pub(crate) fn make_private(path: &Path) -> String {
     )
 }
 
+/// What to check if packets cannot be sent on the LAN.
+pub(crate) const ALLOW_LAN: &str = pick(
+    "check the firewall's rules for outgoing UDP",
+    "allow the terminal under System Settings, Privacy & Security, Local Network",
+    "check the firewall's rules for outgoing UDP",
+);
+
 /// How to give a directory to this account.
 pub(crate) fn take_over(path: &Path) -> String {
     format!(
@@ -105,9 +112,9 @@ pub(crate) fn program_firewall(program: &Path) -> Option<ProgramFirewall> {
         );
         return Some(ProgramFirewall { query: ("netsh", query), admitted, fix });
     }
-    let fix = format!("`sudo {MACOS} --add {program} --unblockapp {program}`");
+    let fix = format!("`sudo {MACOS} --setblockall off --add {program} --unblockapp {program}`");
     cfg!(target_os = "macos").then_some(ProgramFirewall {
-        query: (MACOS, &["--listapps"]),
+        query: (MACOS, &["--getglobalstate", "--listapps"]),
         admitted,
         fix,
     })

@@ -30,6 +30,21 @@ pub(crate) fn platform() -> String {
     format!("{} {}", std::env::consts::OS, std::env::consts::ARCH)
 }
 
+/// How many files are not for Redis clients: half of the limit, and at most 1,024. HTTP may use a part of them, and the
+/// rest is for storage and the links.
+pub(crate) fn reserved_files() -> usize {
+    (files() / 2).min(1024)
+}
+
+/// How many Redis clients the limit on open files has room for.
+pub(crate) fn client_files() -> usize {
+    files() - reserved_files()
+}
+
+fn files() -> usize {
+    open_files_max().and_then(|it| usize::try_from(it).ok()).unwrap_or(usize::MAX)
+}
+
 /// What this process has used.
 #[derive(Debug)]
 pub(crate) struct Usage {

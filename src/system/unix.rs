@@ -2,14 +2,14 @@
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
-use std::net::SocketAddr;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::time::Duration;
 
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::{TimeVal, TimeValLike};
-use rustix::process::{Resource, getrlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::Socket;
 
 pub(crate) use async_signal::{Signal, Signals};
@@ -68,7 +68,13 @@ pub(crate) fn bind_to_group(socket: &Socket, group: SocketAddr, interface: u32) 
     {
         log::debug!("cannot bind the mDNS socket to interface {interface}: {error}");
     }
-    socket.bind(&group.into())
+    // macOS cannot send from a socket that is bound to a group.
+    let address = match group {
+        _ if cfg!(target_os = "linux") => group,
+        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, group.port()).into(),
+        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, group.port()).into(),
+    };
+    socket.bind(&address.into())
 }
 
 pub(crate) fn usage() -> Option<Usage> {
@@ -95,4 +101,22 @@ pub(crate) fn use_fine_timers() {}
 /// Whether the terminal window closes when this process ends, as after a double click on Windows.
 pub(crate) fn owns_console() -> bool {
     false
+}
+
+/// Raises the soft limit on open files as far as the system allows.
+pub(crate) fn raise_open_files_max() {
+    let Rlimit { current: Some(current), maximum } = getrlimit(Resource::Nofile) else { return };
+    // macOS reports no hard limit, but may refuse more than 10,240.
+    for wanted in [1 << 20, 10_240].map(|most| maximum.unwrap_or(most).min(most)) {
+        if wanted <= current
+            || setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum }).is_ok()
+        {
+            return;
+        }
+    }
+}
+
+/// Tells a file from another that has taken its path.
+pub(crate) fn file_id(file: &std::fs::Metadata) -> u64 {
+    file.ino()
 }

@@ -192,6 +192,13 @@ pub(crate) fn open_files_max() -> Option<u64> {
     None
 }
 
+pub(crate) fn raise_open_files_max() {}
+
+/// The standard library has no stable file id here, so a file counts as the same while its path exists.
+pub(crate) fn file_id(_file: &std::fs::Metadata) -> u64 {
+    0
+}
+
 #[cfg(test)]
 mod tests {
     use futures_lite::{StreamExt, future};

@@ -176,6 +176,9 @@ fn a_node_is_loading_only_while_its_peer_is_reachable() {
     for command in ["GET", "DEL", "INCR"] {
         assert!(is_error(&client.ask(&[command, "key:019999"]), "LOADING "), "{command}");
     }
+    client.send(b"GET key:019999\r\nSET plain 1\r\n");
+    assert!(is_error(&client.reply().unwrap(), "ERR LOADING "));
+    assert_eq!(client.reply().unwrap().text(), "OK");
     assert_eq!(client.ask(&["MULTI"]), Reply::Simple("OK".into()));
     assert!(is_error(&client.ask(&["INCR", "count"]), "LOADING "));
     full.kill();

@@ -15,6 +15,8 @@ mod discovery;
 mod failures;
 mod flush;
 mod import;
+mod links;
+mod machine;
 mod memory;
 mod scan;
 mod scripts;

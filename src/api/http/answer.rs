@@ -30,8 +30,7 @@ const LEAVE_TIME_MAX: Duration = Duration::from_secs(10);
 const MODE_QUERY: &str =
     "/mode?to=eventual, or /mode?to=strong with &without=ID and &voters=N; both with &dry-run";
 
-const NO_INVITATION: &str = "this node has no secret file to share: run `quorumor keygen`, then start \
-    `quorumor node --secret-file quorumor.secret`\n";
+const NO_INVITATION: &str = "this node has no secret to share: restart it with --create, or with its cluster's --secret-file\n";
 
 const INDEX: &str = "quorumor\n\n/health      ok while the node runs\n\
     /ready       ok if clients should ask this node, 503 and the reason otherwise\n/status      status as JSON\n\

@@ -59,13 +59,14 @@ pub(super) async fn accept(node: Node, listener: TcpListener, shared: Arc<Shared
                 continue;
             }
         };
-        let place = Place::take(&shared.open, CONNECTIONS_MAX)
+        let most = CONNECTIONS_MAX.min(crate::system::reserved_files() / 4);
+        let place = Place::take(&shared.open, most)
             .or_else(|| shared.make_room().then(|| Place::take_over(&shared.open)));
         let Some(place) = place else {
-            if let Some(place) = Place::take(&shared.refusals, REFUSALS_MAX) {
+            if let Some(place) = Place::take(&shared.refusals, REFUSALS_MAX.min(most / 4)) {
                 task::spawn(async move {
                     // Whoever does not listen is not told.
-                    let _ = timeout(REFUSAL_TIME_MAX, refuse(stream)).await;
+                    let _ = timeout(REFUSAL_TIME_MAX, refuse(stream, most)).await;
                     drop(place);
                 });
             }
@@ -86,9 +87,8 @@ pub(super) async fn accept(node: Node, listener: TcpListener, shared: Arc<Shared
 }
 
 /// Says that there are too many connections.
-async fn refuse(mut stream: TcpStream) {
-    let why =
-        format!("there are {CONNECTIONS_MAX} connections already: close some, or try again\n");
+async fn refuse(mut stream: TcpStream, most: usize) {
+    let why = format!("there are {most} connections already: close some, or try again\n");
     let answer = format!(
         "HTTP/1.1 503 Service Unavailable\r\nContent-Type: text/plain; charset=utf-8\r\n\
          Content-Length: {}\r\nRetry-After: 1\r\nConnection: close\r\n\r\n{why}",

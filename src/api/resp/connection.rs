@@ -252,7 +252,7 @@ impl Connection {
     /// The shard has answered a request.
     pub(super) fn answer(&mut self, shared: &Shared, token: Token, outcome: Outcome) {
         self.session.writes.note(&outcome);
-        let bytes = self.outgoing.answer(token, outcome);
+        let bytes = self.outgoing.answer(token, shared.node().redis().for_cluster_clients(outcome));
         self.session.ahead.note(bytes.len());
         self.session.recorder.answered(shared, &self.card, token, bytes);
     }
@@ -268,10 +268,14 @@ impl Connection {
         awaited: impl FnMut(Token),
     ) {
         let place = self.outgoing.place();
-        let uses = batch.uses();
+        let (uses, is_first) = (batch.uses(), self.outgoing.is_empty());
         let replies = self.outgoing.replies(outputs);
         let pause = self.session.run(shared, batch, &mut self.requests, replies);
         self.outgoing.wrote(awaited);
+        if is_first {
+            self.outgoing
+                .begin_pipeline(self.session.wrote_after_first || self.requests.outstanding() > 0);
+        }
         published.append(&mut self.session.published);
         self.began = (batch.uses() != uses).then_some(place);
         let has_more = pause == Pause::Full && self.session.blocking.is_none();

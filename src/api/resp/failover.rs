@@ -56,6 +56,7 @@ pub(super) async fn watch(shared: Arc<Shared>) {
         task::sleep(CHECK_INTERVAL).await;
         let node = shared.node();
         node.redis().learn_listeners().await;
+        node.redis().check_shards().await;
         let audiences = audiences(&shared);
         watches.retain(|local, _| audiences.contains_key(local));
         for (local, subscribers) in audiences {

@@ -22,6 +22,9 @@ const MOVED_BYTES_MAX: usize = 16 * 1024;
 /// A buffer up to this size is kept for the next connection with something to say.
 const BUFFER_BYTES_MAX: usize = 128 * 1024;
 
+/// The codes on which go-redis sends a whole pipeline again, if its first reply has one.
+const RETRIED: [&[u8]; 3] = [b"-CLUSTERDOWN ", b"-TRYAGAIN ", b"-LOADING "];
+
 /// Where a reply waits.
 #[derive(Debug)]
 struct Mark {
@@ -50,6 +53,8 @@ pub(super) struct Outgoing {
     held: Replies,
     moved: usize,
     marks: VecDeque<Mark>,
+    /// Whether writes may follow the next reply in its pipeline.
+    precedes_writes: bool,
 }
 
 impl Outgoing {
@@ -70,6 +75,11 @@ impl Outgoing {
             awaited(later.token);
             self.marks.push_back(Mark { at: later.at, waits: Waits::Answer(later) });
         }
+    }
+
+    /// Says whether the requests behind the next reply may write. That reply must then not invite a retry of them all.
+    pub(super) fn begin_pipeline(&mut self, has_writes: bool) {
+        self.precedes_writes = has_writes;
     }
 
     /// Holds back what was written since `place` until the journal is durable so far.
@@ -119,6 +129,12 @@ impl Outgoing {
                 self.held.clear();
                 self.moved = 0;
             }
+        }
+        if !self.bytes.is_empty()
+            && std::mem::take(&mut self.precedes_writes)
+            && RETRIED.iter().any(|code| self.bytes.starts_with(code))
+        {
+            self.bytes.splice(1..1, *b"ERR ");
         }
     }
 

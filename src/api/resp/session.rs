@@ -141,6 +141,8 @@ pub struct Session {
     script_lookup: ScriptLookup,
     /// The class of the commands executed in this turn, if any.
     pub(super) executed: Option<CommandClass>,
+    /// Whether a command of this turn, other than the first, may have had an effect.
+    pub(super) wrote_after_first: bool,
 }
 
 impl Session {
@@ -166,6 +168,7 @@ impl Session {
             loading: LoadingGate::default(),
             script_lookup: ScriptLookup::default(),
             executed: None,
+            wrote_after_first: false,
         }
     }
 
@@ -219,7 +222,9 @@ impl Session {
             };
             executed += 1;
             batch.count(1);
-            match self.request(shared, batch, arguments, replies, &mut last) {
+            let next = self.request(shared, batch, arguments, replies, &mut last);
+            self.wrote_after_first &= executed > 1;
+            match next {
                 Next::Go => {}
                 Next::Block => break Pause::Full,
                 Next::Wait(wait) => break Pause::Wait(wait),
@@ -334,6 +339,7 @@ impl Session {
                 let next = self.execute(shared, batch, command, arguments, replies);
                 if !matches!(next, Next::NotYet) {
                     self.executed = self.executed.max(Some(timing::class_of(command)));
+                    self.wrote_after_first |= !command.flags.has(Flags::READONLY);
                 }
                 next
             }

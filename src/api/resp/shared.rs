@@ -93,9 +93,9 @@ impl Shared {
         self.address
     }
 
-    /// How many clients may be connected at a time.
+    /// How many clients may be connected at a time, also by the limit on open files.
     pub fn clients_max(&self) -> usize {
-        self.clients_max.load(Ordering::Relaxed)
+        self.clients_max.load(Ordering::Relaxed).min(crate::system::client_files())
     }
 
     /// Lets so many clients be connected; who is connected stays.

@@ -23,7 +23,7 @@ pub(super) fn secret(path: Option<&Path>, listen: SocketAddr) -> Finding {
             false => Finding::fail(
                 "secret",
                 format!("none, but other machines can reach {listen}: a node would not start"),
-                "--join CODE from `quorumor invite`, or `quorumor keygen FILE` and --secret-file FILE",
+                "--create on the first machine, --join CODE on the others, or `quorumor keygen FILE` and --secret-file FILE",
             ),
         };
     };

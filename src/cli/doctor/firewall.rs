@@ -1,7 +1,7 @@
 //! What can be said of the firewall, from what `nft` and `iptables` print, or the tool of Windows or macOS.
 //!
 //! A firewall can be read by root only. Its rules are followed in their order, through the chains that they
-//! jump to, until one decides about a UDP port: one that names it, or one that asks for nothing. What else a
+//! jump to, until one decides about a port: one that names it, or one that asks for nothing. What else a
 //! rule asks for (who sends, through which card) is not weighed: the findings are hints, and say so.
 
 use std::net::SocketAddr;
@@ -30,50 +30,63 @@ pub(super) fn firewall(listen: SocketAddr) -> Vec<Finding> {
             "no rules seen; without root, or in another network namespace, they may not be visible",
         )];
     }
-    let mut chains = iptables_chains(&iptables);
-    let managed = !chains.is_empty();
-    // What `iptables` has made is told by both, and repaired by its own words.
-    let own = |chain: &Chain| !(managed && chain.table == "ip filter" && chain.name == "INPUT");
-    chains.extend(nft_chains(&nft).into_iter().filter(own));
     let manager = if nft.contains("ufw-") || iptables.contains("ufw-") {
-        Some("ufw allow PORT/udp")
+        Some("ufw allow PORT/KIND")
     } else if Path::new("/run/firewalld").exists() {
-        Some("firewall-cmd --permanent --add-port=PORT/udp; firewall-cmd --reload")
+        Some("firewall-cmd --permanent --add-port=PORT/KIND; firewall-cmd --reload")
     } else {
         None
     };
-    [listen.port(), MDNS_PORT].map(|port| finding(&chains, port, manager)).into()
+    let judge = |(protocol, port)| {
+        let mut chains = iptables_chains(&iptables, protocol);
+        let managed = !chains.is_empty();
+        // What `iptables` has made is told by both, and repaired by its own words.
+        let own = |chain: &Chain| !(managed && chain.table == "ip filter" && chain.name == "INPUT");
+        chains.extend(nft_chains(&nft, protocol).into_iter().filter(own));
+        finding(&chains, protocol, port, manager)
+    };
+    [("udp", listen.port()), ("udp", MDNS_PORT), ("tcp", listen.port())].map(judge).into()
 }
 
 fn by_program(ProgramFirewall { query, admitted, fix }: ProgramFirewall) -> Finding {
     let rules = ask(query.0, query.1).unwrap_or_default();
-    match rules.to_lowercase().contains(&admitted.to_lowercase()) {
+    match admits(&rules, &admitted) {
         true => Finding::ok("firewall", "it has a rule for this program"),
         false => Finding::warn(
             "firewall",
-            "no rule for this program was seen",
+            "no rule that admits this program was seen",
             format!("if peers cannot connect: {fix}"),
         ),
     }
 }
 
-fn finding(chains: &[Chain], port: u16, manager: Option<&str>) -> Finding {
+/// Whether a list of programs has this one. On macOS the next line may say that it is blocked, and state 2 blocks all.
+fn admits(rules: &str, program: &str) -> bool {
+    let rules = rules.to_lowercase();
+    let Some((_, after)) = rules.split_once(&program.to_lowercase()) else { return false };
+    !rules.contains("state = 2")
+        && !after.lines().take(2).any(|line| line.contains("block incoming"))
+}
+
+fn finding(chains: &[Chain], protocol: &str, port: u16, manager: Option<&str>) -> Finding {
+    let kind = protocol.to_uppercase();
     let Some((chain, why)) = closed(chains, port) else {
-        return Finding::ok("firewall", format!("no visible rule blocks UDP port {port}"));
+        return Finding::ok("firewall", format!("no visible rule blocks {kind} port {port}"));
     };
     let what = match why {
-        Closed::Named(rule) => format!("UDP port {port} is closed by `{rule}` ({chain})"),
+        Closed::Named(rule) => format!("{kind} port {port} is closed by `{rule}` ({chain})"),
         Closed::Unnamed => {
             format!(
-                "packets from outside are dropped, and nothing lets UDP port {port} in ({chain})"
+                "packets from outside are dropped, and nothing lets {kind} port {port} in ({chain})"
             )
         }
     };
     let own = match chain.table.as_str() {
-        IPTABLES => format!("iptables -I {} -p udp --dport PORT -j ACCEPT", chain.name),
-        table => format!("nft insert rule {table} {} udp dport PORT accept", chain.name),
+        IPTABLES => format!("iptables -I {} -p KIND --dport PORT -j ACCEPT", chain.name),
+        table => format!("nft insert rule {table} {} KIND dport PORT accept", chain.name),
     };
-    let command = manager.unwrap_or(&own).replace("PORT", &port.to_string());
+    let command =
+        manager.unwrap_or(&own).replace("PORT", &port.to_string()).replace("KIND", protocol);
     Finding::warn("firewall", what, format!("if peers cannot connect: `{command}`"))
 }
 
@@ -102,7 +115,7 @@ impl std::fmt::Display for Chain {
 #[derive(Debug, PartialEq, Eq)]
 struct Rule {
     text: String,
-    /// The UDP ports that it asks for, if it does.
+    /// The ports that it asks for, if it does.
     ports: Option<Vec<(u16, u16)>>,
     /// It asks for something else.
     asks: bool,
@@ -170,7 +183,7 @@ fn follow(
 const IDLE_WORDS: &[&str] = &["counter", "log", "limit", "reject"];
 
 /// The chains that `nft list ruleset` prints.
-fn nft_chains(text: &str) -> Vec<Chain> {
+fn nft_chains(text: &str, protocol: &str) -> Vec<Chain> {
     let (mut chains, mut table) = (Vec::<Chain>::new(), None);
     let mut in_chain = false;
     for line in text.lines().map(str::trim) {
@@ -198,7 +211,7 @@ fn nft_chains(text: &str) -> Vec<Chain> {
             }
             words => {
                 if let Some(chain) = chains.last_mut().filter(|_| !words.is_empty()) {
-                    chain.rules.push(nft_rule(line, words));
+                    chain.rules.push(nft_rule(line, words, protocol));
                 }
             }
         }
@@ -206,7 +219,7 @@ fn nft_chains(text: &str) -> Vec<Chain> {
     chains
 }
 
-fn nft_rule(text: &str, words: &[&str]) -> Rule {
+fn nft_rule(text: &str, words: &[&str], protocol: &str) -> Rule {
     let after = |word: &str| {
         let at = words.iter().position(|it| *it == word)?;
         words.get(at + 1).map(|next| (*next).to_owned())
@@ -218,7 +231,9 @@ fn nft_rule(text: &str, words: &[&str]) -> Rule {
         None if words.contains(&"drop") || words.contains(&"reject") => Verdict::Drop,
         None => Verdict::None,
     };
-    let speaks_of = words.windows(2).position(|pair| matches!(pair, ["udp" | "th", "dport"]));
+    let speaks_of = words
+        .windows(2)
+        .position(|pair| matches!(pair, [kind, "dport"] if [protocol, "th"].contains(kind)));
     let ports = speaks_of.and_then(|at| {
         let rest = words.get(at + 2..)?;
         let end =
@@ -228,8 +243,8 @@ fn nft_rule(text: &str, words: &[&str]) -> Rule {
     let first = words.first().copied().unwrap_or_default();
     let asks = !(IDLE_WORDS.contains(&first)
         || matches!(first, "accept" | "drop" | "jump" | "goto")
-        || words.starts_with(&["meta", "l4proto", "udp"])
-        || words.starts_with(&["ip", "protocol", "udp"]));
+        || words.starts_with(&["meta", "l4proto", protocol])
+        || words.starts_with(&["ip", "protocol", protocol]));
     // A port that is no number here, like that of a named set, is asked for all the same.
     Rule { text: text.to_owned(), ports, asks, verdict }
 }
@@ -252,7 +267,7 @@ fn ranges(words: &[&str]) -> Option<Vec<(u16, u16)>> {
 }
 
 /// The chains that `iptables -S` prints.
-fn iptables_chains(text: &str) -> Vec<Chain> {
+fn iptables_chains(text: &str, protocol: &str) -> Vec<Chain> {
     let mut chains: Vec<Chain> = Vec::new();
     for line in text.lines() {
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -266,7 +281,7 @@ fn iptables_chains(text: &str) -> Vec<Chain> {
             }),
             ["-A", name, words @ ..] => {
                 if let Some(chain) = chains.iter_mut().find(|chain| chain.name == *name) {
-                    chain.rules.push(iptables_rule(line, words));
+                    chain.rules.push(iptables_rule(line, words, protocol));
                 }
             }
             _ => {}
@@ -275,7 +290,7 @@ fn iptables_chains(text: &str) -> Vec<Chain> {
     chains
 }
 
-fn iptables_rule(text: &str, words: &[&str]) -> Rule {
+fn iptables_rule(text: &str, words: &[&str], protocol: &str) -> Rule {
     let after = |wanted: &[&str]| {
         let at = words.iter().position(|word| wanted.contains(word))?;
         words.get(at + 1).copied()
@@ -286,10 +301,10 @@ fn iptables_rule(text: &str, words: &[&str]) -> Rule {
         Some(chain) => Verdict::Jump(chain.to_owned()),
         None => Verdict::None,
     };
-    let is_udp = after(&["-p"]) == Some("udp");
-    let ports = after(&["--dport", "--dports"]).filter(|_| is_udp);
+    let is_meant = after(&["-p"]) == Some(protocol);
+    let ports = after(&["--dport", "--dports"]).filter(|_| is_meant);
     let ports = ports.and_then(|ports| ranges(&[ports]));
-    let rest = if is_udp { words.get(2..).unwrap_or_default() } else { words };
+    let rest = if is_meant { words.get(2..).unwrap_or_default() } else { words };
     let asks = !matches!(rest.first(), Some(&"-j" | &"-g"));
     Rule { text: text.to_owned(), ports, asks, verdict }
 }
@@ -307,7 +322,11 @@ mod tests {
     }
 
     fn is_open(text: &str, port: u16) -> bool {
-        let chains = if text.starts_with('-') { iptables_chains(text) } else { nft_chains(text) };
+        let chains = if text.starts_with('-') {
+            iptables_chains(text, "udp")
+        } else {
+            nft_chains(text, "udp")
+        };
         closed(&chains, port).is_none()
     }
 
@@ -366,19 +385,36 @@ mod tests {
         }
     }
 
+    #[test]
+    fn the_join_port_is_judged_by_the_rules_for_tcp() {
+        let fix = |rule| finding(&nft_chains(&nft(rule, "drop"), "tcp"), "tcp", 7400, None).fix;
+        assert!(fix("udp dport 7400 accept\n").unwrap().contains("tcp dport 7400 accept"));
+        assert_eq!(fix("tcp dport 7400 accept\n"), None);
+    }
+
+    #[test]
+    fn a_listed_program_may_be_blocked() {
+        let list = "1 : /a/quorumor \n ( Block incoming connections )\n2 : /b/quorumor \n (Allow incoming connections)";
+        assert_eq!(
+            ["/a/quorumor", "/b/quorumor", "/c"].map(|it| admits(list, it)),
+            [false, true, false]
+        );
+        assert!(!admits(&format!("Firewall is blocking all. (State = 2)\n{list}"), "/b/quorumor"));
+    }
+
     /// The fix is written for the table and chain that are there, or for the program that made them.
     #[test]
     fn the_fix_fits_the_rules() {
-        let dropped = nft_chains(&nft("\t\tudp dport 7400 drop\n", "accept"));
-        let found = finding(&dropped, 7400, None);
+        let dropped = nft_chains(&nft("\t\tudp dport 7400 drop\n", "accept"), "udp");
+        let found = finding(&dropped, "udp", 7400, None);
         assert!(found.what.contains("`udp dport 7400 drop`"), "{found:?}");
         let fix = found.fix.unwrap();
         assert!(fix.contains("nft insert rule inet guard entry udp dport 7400 accept"), "{fix}");
-        let dropped = iptables_chains("-P INPUT DROP\n");
-        let fix = finding(&dropped, 7400, None).fix.unwrap();
+        let dropped = iptables_chains("-P INPUT DROP\n", "udp");
+        let fix = finding(&dropped, "udp", 7400, None).fix.unwrap();
         assert!(fix.contains("iptables -I INPUT -p udp --dport 7400 -j ACCEPT"), "{fix}");
-        let fix = finding(&dropped, 7400, Some("ufw allow PORT/udp")).fix.unwrap();
+        let fix = finding(&dropped, "udp", 7400, Some("ufw allow PORT/udp")).fix.unwrap();
         assert!(fix.contains("ufw allow 7400/udp"), "{fix}");
-        assert_eq!(finding(&[], 7400, None).fix, None);
+        assert_eq!(finding(&[], "udp", 7400, None).fix, None);
     }
 }

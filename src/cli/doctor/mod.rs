@@ -9,7 +9,7 @@
 //! - `machine`: clock, limits, buffers.
 //! - `files`: the secret and the data directory.
 //! - `peers`: a handshake with each named or discovered peer.
-//! - `running`: the consistency mode of a running node.
+//! - `running`: the settings and the consistency mode of a running node.
 //!
 //! What is left out: whether the machines' clocks agree, and whether peers can dial this machine.
 
@@ -30,11 +30,13 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde::Serialize;
 
+use self::running::Running;
 use super::Exit;
 use super::defaults::{HTTP_PORT, RESP_PORT};
 use super::exit::{json_text, print};
 use super::node::problems;
 use super::settings::{Settings, parse};
+use super::stored::{self, Stored};
 use crate::text::printable;
 
 /// How long a program that is asked something may take.
@@ -61,6 +63,10 @@ pub struct DoctorArgs {
     /// Accepted so that a node's flags can be repeated; the code is not used.
     #[arg(long = "join", value_name = "CODE")]
     _join: Option<String>,
+
+    /// Accepted likewise; nothing is created.
+    #[arg(long = "create")]
+    _create: bool,
 
     /// Prints JSON.
     #[arg(long)]
@@ -117,17 +123,23 @@ pub fn run(args: &DoctorArgs) -> Exit {
         Ok(file) => file.unwrap_or_default(),
         Err(exit) => return exit,
     };
-    let settings = match super::join::joined(args.settings.clone().or(file)) {
+    let settings = match Stored::JOINED.complete(args.settings.clone().or(file)) {
         Ok(settings) => settings,
         Err(exit) => return exit,
     };
     let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let running = Running::ask(settings.http.unwrap_or_else(|| local(HTTP_PORT)));
+    let settings = running.iter().fold(settings, |settings, node| node.complete(settings));
     let listen = settings.listen();
     let listeners = [
         ("redis port", "--resp", settings.resp.unwrap_or_else(|| local(RESP_PORT))),
         ("http port", "--http", settings.http.unwrap_or_else(|| local(HTTP_PORT))),
     ];
-    let mut findings = vec![files::secret(settings.secret_file.as_deref(), listen)];
+    let mut findings = vec![match stored::missing_secret(&settings) {
+        Some(fix) => Finding::fail("secret", "none, but the data directory was used with one", fix),
+        None => files::secret(settings.secret_file.as_deref(), listen),
+    }];
+    findings.extend(running.as_ref().and_then(|node| node.reach(&settings)));
     findings.extend(
         problems(&settings).map(|(check, problem)| {
             Finding::fail(check, problem, "correct or remove this setting")
@@ -144,13 +156,18 @@ pub fn run(args: &DoctorArgs) -> Exit {
     findings.extend(
         listeners.map(|(check, flag, address)| network::tcp_port(check, flag, address, has_node)),
     );
+    if settings.secret_file.is_some() {
+        // Only invitations need it.
+        let port = network::tcp_port("join port", "--listen", listen, false);
+        findings.push(Finding { health: port.health.min(Health::Warn), ..port });
+    }
     findings.extend(network::cards(listen));
     findings.extend(firewall::firewall(listen));
     findings.extend(peers::handshakes(&settings, data));
     findings.extend(machine::clock());
     findings.push(machine::open_files());
     findings.push(machine::buffers());
-    findings.extend(running::consistency(settings.http.unwrap_or_else(|| local(HTTP_PORT))));
+    findings.extend(running.as_ref().and_then(Running::consistency));
     let verdict = findings.iter().map(|finding| finding.health).max().unwrap_or(Health::Ok);
     let report = Report { verdict, findings };
     let text = if args.json { json_text(&report) } else { as_text(&report) };

@@ -163,7 +163,8 @@ fn multicast(card: &Interface) -> Vec<Finding> {
             "multicast",
             format!("{name} ({ip}): {error}"),
             fix(&format!(
-                "turn on multicast for {name}, and look for 224.0.0.0/4 in {}",
+                "{}, turn on multicast for {name}, and look for 224.0.0.0/4 in {}",
+                advice::ALLOW_LAN,
                 advice::ROUTES
             )),
         ),

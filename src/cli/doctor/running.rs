@@ -1,4 +1,4 @@
-//! What the node that runs on this machine, if any, reports about its consistency mode.
+//! How the node on this machine, if any, really runs.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -7,25 +7,72 @@ use futures_lite::future;
 use hyper::Method;
 use serde_json::Value;
 
-use super::super::client::{Credentials, Endpoint, fetch};
 use super::Finding;
+use crate::cli::client::{Credentials, Endpoint, fetch};
+use crate::cli::settings::Settings;
+use crate::cli::settings::parse::Listen;
+use crate::text::counted;
 
-/// Reports a pending switch or a warning of the node at `http`; nothing if no node answers there.
-pub(super) fn consistency(mut http: SocketAddr) -> Option<Finding> {
-    if http.ip().is_unspecified() {
-        http.set_ip(Ipv4Addr::LOCALHOST.into());
+/// The answers of a running node.
+pub(super) struct Running {
+    status: Value,
+    /// Null if it has no secret file, or wants a password.
+    invitation: Value,
+}
+
+impl Running {
+    /// `None` if no node answers at `http`.
+    pub(super) fn ask(mut http: SocketAddr) -> Option<Self> {
+        if http.ip().is_unspecified() {
+            http.set_ip(Ipv4Addr::LOCALHOST.into());
+        }
+        let endpoint = Endpoint {
+            address: http.to_string().parse().ok()?,
+            credentials: Credentials::default(),
+        };
+        let get = |path| future::block_on(fetch(&endpoint, Method::GET, path, Duration::ZERO)).ok();
+        Some(Self { status: get("/status")?, invitation: get("/invitation").unwrap_or_default() })
     }
-    let endpoint =
-        Endpoint { address: http.to_string().parse().ok()?, credentials: Credentials::default() };
-    let status = future::block_on(fetch(&endpoint, Method::GET, "/status", Duration::ZERO)).ok()?;
-    let text = |name: &str| status.get("strong")?.get(name).and_then(Value::as_str);
-    let waits = text("waits").map(|what| format!("the running node waits for {what}"));
-    Some(match waits.as_deref().or(text("warning")) {
-        Some(what) => {
-            Finding::warn("consistency", what, "`quorumor status` shows the members and voters")
-        }
-        None => {
-            Finding::ok("consistency", format!("the running node is in {} mode", text("mode")?))
-        }
-    })
+
+    /// Takes the node's secret, address and shared settings, if `settings` name no secret.
+    pub(super) fn complete(&self, settings: Settings) -> Settings {
+        let text =
+            |name: &str| self.invitation[name].as_str().filter(|_| settings.secret_file.is_none());
+        let theirs = Settings {
+            secret_file: text("secret_file").map(Into::into),
+            listen: text("listen").and_then(|it| it.parse().ok()).map(Listen::Address),
+            ..text("settings").and_then(|it| toml::from_str(it).ok()).unwrap_or_default()
+        };
+        settings.or(theirs)
+    }
+
+    /// Whether other machines can reach the node, if `settings` mean them to.
+    pub(super) fn reach(&self, settings: &Settings) -> Option<Finding> {
+        let listen: SocketAddr = self.status["listen"].as_str()?.parse().ok()?;
+        let secret = if self.status["security"] == "secret" { "with" } else { "without" };
+        let peers = counted(self.status["peers"].as_array()?.len(), "peer");
+        let what = format!("listens on {listen}, {secret} a secret, and is linked with {peers}");
+        Some(match listen.ip().is_loopback() && !settings.listen().ip().is_loopback() {
+            true => Finding::fail(
+                "running node",
+                what,
+                "no other machine can reach it: restart it with these settings",
+            ),
+            false => Finding::ok("running node", what),
+        })
+    }
+
+    /// Reports a pending switch or a warning.
+    pub(super) fn consistency(&self) -> Option<Finding> {
+        let text = |name: &str| self.status["strong"][name].as_str();
+        let waits = text("waits").map(|what| format!("the running node waits for {what}"));
+        Some(match waits.as_deref().or(text("warning")) {
+            Some(what) => {
+                Finding::warn("consistency", what, "`quorumor status` shows the members and voters")
+            }
+            None => {
+                Finding::ok("consistency", format!("the running node is in {} mode", text("mode")?))
+            }
+        })
+    }
 }

@@ -80,6 +80,9 @@ fn fitting(wanted: usize) -> usize {
 /// A terminal gets black on white, whatever its own colours are.
 fn qr_code(url: &str) -> String {
     let code = QrCode::new(url).map(|code| code.render::<Dense1x2>().build()).unwrap_or_default();
-    let (on, off) = if io::stdout().is_terminal() { ("\x1b[30;107m", "\x1b[0m") } else { ("", "") };
+    // A Windows console shows escape codes as text until it is told otherwise.
+    let has_colours =
+        io::stdout().is_terminal() && anstyle_query::windows::enable_ansi_colors() != Some(false);
+    let (on, off) = if has_colours { ("\x1b[30;107m", "\x1b[0m") } else { ("", "") };
     code.lines().map(|line| format!("  {on}{line}{off}\n")).collect()
 }

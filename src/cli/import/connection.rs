@@ -160,8 +160,8 @@ impl Endpoint {
     }
 
     /// The same server, as the default user.
-    pub(super) fn with_password(&self, password: Option<Vec<u8>>) -> Self {
-        Self { user: None, password, ..self.clone() }
+    pub(super) fn with_password(&self, password: Option<Vec<u8>>, keeps_user: bool) -> Self {
+        Self { user: self.user.clone().filter(|_| keeps_user), password, ..self.clone() }
     }
 
     pub(super) fn address(&self) -> String {

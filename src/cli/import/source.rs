@@ -166,13 +166,21 @@ fn follow_sentinel(
     options: &SentinelOptions,
 ) -> Result<(Endpoint, Connection), Error> {
     let opened = match &options.password {
-        Some(password) => named.with_password(Some(password.clone())).open(),
+        // The URL's user may exist only at the master.
+        Some(password) => {
+            let open = |keeps_user| named.with_password(Some(password.clone()), keeps_user).open();
+            open(true).or_else(|error| match error {
+                Error::Denied { .. } => open(false),
+                _ => Err(error),
+            })
+        }
         None => named.open(),
     };
     let mut connection = match opened {
         // A Sentinel often has no password although its master has one.
         Err(denied @ Error::Denied { .. }) => {
-            let mut anonymous = named.with_password(None).open().map_err(|_| denied.clone())?;
+            let mut anonymous =
+                named.with_password(None, false).open().map_err(|_| denied.clone())?;
             if !anonymous.info().is_ok_and(|info| is_sentinel(&info)) {
                 return Err(denied);
             }

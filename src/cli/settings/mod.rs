@@ -25,6 +25,7 @@ use crate::protocol::config::{Durability, Strategy};
 use crate::protocol::lifecycle::eviction::EvictionPolicy;
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::VOTERS_MAX;
+use crate::server::Layout;
 use crate::server::requests::policy::ConditionalWrites;
 use crate::text::{self, SMALL_FILE_BYTES_MAX};
 
@@ -68,7 +69,7 @@ pub struct Settings {
     #[serde(deserialize_with = "file::peers")]
     pub(super) peer: Vec<Option<PeerAddress>>,
 
-    /// The cluster's secret, from `quorumor keygen` [default: the one that --join has stored].
+    /// The cluster's secret, from `quorumor keygen` [default: the one that --create or --join has stored].
     #[arg(long, value_name = "FILE", env = "QUORUMOR_SECRET_FILE", value_parser = parse::path())]
     #[serde(deserialize_with = "file::path")]
     pub(super) secret_file: Option<PathBuf>,
@@ -445,6 +446,18 @@ impl Settings {
             ("voters", self.voters.map(|voters| voters.0.to_string())),
         ];
         all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+    }
+
+    /// The same with a layout, as TOML.
+    pub(super) fn shared_toml(&self, layout: Option<Layout>) -> String {
+        let layout = layout
+            .into_iter()
+            .flat_map(|it| [("shards", it.shards()), ("replicas", it.replicas())]);
+        let all =
+            self.shared().into_iter().chain(layout.map(|(name, count)| (name, count.to_string())));
+        // A JSON string is a TOML string too.
+        all.map(|(name, value)| format!("{name} = {}\n", serde_json::Value::String(value)))
+            .collect()
     }
 
     /// The settings in a file.

@@ -49,6 +49,7 @@ impl<'a, R: Relay> Session<'a, R> {
         let mut session = Self { relay, id, peers, absent, lost, now };
         let members = session.ready().await?.into_values().flat_map(|it| it.members);
         session.peers = members.map(|(id, name)| (id, printable(&name))).collect();
+        crate::text::distinguish(session.peers.iter_mut().map(|(id, name)| (*id, name)));
         session.peers.sort_by_key(|(id, name)| (*id != coordinator, name.clone()));
         session.ask_all(|_| Command::Describe).await?;
         let absent = std::mem::take(&mut *session.lost.lock());

@@ -44,6 +44,7 @@ use super::socket::pause;
 use super::unlinked::OTHER_CLUSTERS_MAX;
 use super::{Net, NodeId};
 use crate::lock::Mutex;
+use crate::system::advice::ALLOW_LAN;
 use crate::task;
 pub(super) use browse::browse;
 use message::{ADDRESSES_MAX, Announcement, Heard, PACKET_BYTES_MAX, Tag};
@@ -139,6 +140,8 @@ struct Channel {
     socket: Async<UdpSocket>,
     /// When something was last said here.
     said: Mutex<Option<Instant>>,
+    /// How many sends in a row have failed.
+    failures: Mutex<u32>,
 }
 
 /// When to ask.
@@ -306,7 +309,14 @@ impl Net {
                 Ok(socket) => {
                     log::debug!("looking for peers on {name} ({via:?})");
                     let said = Mutex::new(None);
-                    let channel = Arc::new(Channel { index, name, via, socket, said });
+                    let channel = Arc::new(Channel {
+                        index,
+                        name,
+                        via,
+                        socket,
+                        said,
+                        failures: Mutex::new(0),
+                    });
                     let ear = self.unguarded().listen_on(Arc::clone(&channel));
                     ears.push((channel, task::spawn(ear)));
                 }
@@ -487,10 +497,18 @@ impl Net {
 impl Channel {
     /// Sends without waiting; what cannot be sent now is said again later.
     fn say(&self, packet: &[u8]) {
-        if let Err(error) =
-            self.socket.get_ref().send_to(packet, sockets::group(self.index, self.via))
-        {
-            log::debug!("{} ({:?}): {error}", self.name, self.via);
+        /// An address that has just been assigned may be unusable for a moment.
+        const WARN_AT: u32 = 6;
+        let sent = self.socket.get_ref().send_to(packet, sockets::group(self.index, self.via));
+        let mut failures = self.failures.lock();
+        *failures = if sent.is_ok() { 0 } else { failures.saturating_add(1) };
+        if let Err(error) = sent {
+            let level = if *failures == WARN_AT { log::Level::Warn } else { log::Level::Debug };
+            log::log!(
+                level,
+                "cannot send mDNS on {}: {error}. To fix: {ALLOW_LAN}, or pass --peer",
+                self.name
+            );
         }
     }
 

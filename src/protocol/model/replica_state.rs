@@ -13,7 +13,7 @@ pub(crate) enum ReplicaState {
     Serving,
     /// It waits, for a bounded time, for the handshake that tells it the cluster's mode.
     Starting,
-    /// A full copy or a long delta is on its way, or it has only part of its first copy.
+    /// It expects the copy for a resync, or is far behind a peer. A join outside a resync leaves it serving.
     CatchingUp,
     /// It must resync, but no peer can give it a copy. Its store is whole, and may be stale.
     Stranded,
@@ -43,7 +43,7 @@ pub(crate) enum Duty {
     Consensus,
     /// Being read as a whole: for a snapshot, a backup or the placement table.
     Export,
-    /// Claiming to hold all that its vector names: in a delta, a move, a fold, or the start of a new log.
+    /// Claiming to hold all that its vector names: in a delta, a move, a fold, or a replacement of lost voters.
     Vouch,
 }
 
@@ -52,7 +52,8 @@ pub(crate) enum Duty {
 pub(crate) struct Facts {
     pub(crate) integrity: Integrity,
     pub(crate) is_halted: bool,
-    /// It resyncs, and has part of its first copy, is fetching one, or has a peer that is likely to give one soon.
+    /// It resyncs, and has part of its first copy, is fetching one, or has waited less than 10 s for a peer that could
+    /// give one. `lifecycle::rebuild` does the fetching.
     pub(crate) expects_copy: bool,
     /// It has just started or regained its first link, and lacks many writes of a peer (`gossip::lag`).
     pub(crate) is_far_behind: bool,

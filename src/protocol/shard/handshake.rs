@@ -1,11 +1,13 @@
-//! What happens when two replicas meet, as when a laptop returns. [`Shard::receive_handshake`] decides, in this order:
+//! What happens when two replicas meet, as when a laptop returns. It begins in [`Shard::receive_handshake`]:
 //!
 //! | The handshake shows that | This replica |
 //! |---|---|
 //! | the peer has another history (`strong::history`) | exchanges no data with it |
-//! | strong mode began without some of its writes | resyncs: it gives nothing until it has joined a peer's copy |
+//! | strong mode began without some of its writes ([`Shard::resync_if_left_out`]) | resyncs: it gives nothing until it has joined a peer's copy |
+//! | it is damaged, lacks writes of its own, or has only ever run alone | resyncs likewise |
+//! | the peer's Lamport counter has run away | quarantines the peer |
 //! | it missed a fold | applies the fold if it can, and otherwise joins the peer's copy |
-//! | it was retired | takes a new origin, keeps its data, and repeats the handshake |
+//! | it was retired, or its directory is an old copy | takes a new origin, keeps its data, and repeats the handshake |
 //! | it lacks deletes that the peer has forgotten, past the backlog | joins the peer's copy, and serves meanwhile |
 //! | none of these holds | opens the link, and ordinary rounds merge both sides' writes |
 //!

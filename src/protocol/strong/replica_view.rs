@@ -46,6 +46,15 @@ impl<'a> ReplicaView<'a> {
         }
     }
 
+    /// The mode to tell people: a changed flag already holds requests, but has not switched the cluster yet.
+    pub(crate) fn reported_mode(self) -> Mode {
+        if super::mode::is_flag_pending(self.view) {
+            self.strong.ledger().mode()
+        } else {
+            self.mode()
+        }
+    }
+
     /// Whether this member answers nobody until strong mode begins.
     pub(crate) fn awaits_strong(self) -> bool {
         self.strong.control.switch.awaits_strong(self.view)

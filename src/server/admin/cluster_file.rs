@@ -18,6 +18,7 @@ use crate::protocol::id::NodeId;
 use crate::protocol::roster::State;
 use crate::protocol::shard::Shard;
 use crate::server::replica::Replica;
+use crate::server::replica::has_data;
 use crate::storage::{self, Directory};
 use crate::task;
 
@@ -25,8 +26,6 @@ const BLOB: &str = "cluster";
 
 /// The time between updates.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The same while the node is empty: until it notices its first write, it links with any cluster.
-const EMPTY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The contents of the file, as MessagePack with field names.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -35,12 +34,19 @@ pub(crate) struct ClusterRecord {
     pub(crate) membership: Membership,
     /// The last addresses of the active members. They are text because serde drops IPv6 scope ids.
     addresses: BTreeMap<NodeId, Vec<String>>,
+    /// Whether any start since 0.4.0 had a secret.
+    had_secret: bool,
 }
 
 impl ClusterRecord {
     /// Reads the file of a data directory; `None` if it is missing or damaged.
     pub(crate) fn read(directory: &Path) -> Option<Self> {
         rmp_serde::from_slice(&storage::read_blob(directory, BLOB).ok()??).ok()
+    }
+
+    /// Whether the directory was ever used with a secret.
+    pub(crate) fn had_secret(&self) -> bool {
+        self.had_secret || self.membership.home.is_some_and(|home| !home.is_public)
     }
 
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (NodeId, SocketAddr)> {
@@ -108,7 +114,8 @@ impl ClusterFile {
             true => Some((id, latest.addresses.get(&id)?.clone())),
             false => Some((id, now.iter().map(ToString::to_string).collect())),
         });
-        let record = ClusterRecord { membership, addresses: addresses.collect() };
+        let had_secret = latest.had_secret() || self.home.host.config.secret.is_some();
+        let record = ClusterRecord { membership, addresses: addresses.collect(), had_secret };
         if record == *latest && !*is_behind {
             return;
         }
@@ -126,17 +133,11 @@ pub(crate) fn other_members(home: &Shard) -> BTreeSet<NodeId> {
     home.members().map(|(id, _)| id).filter(|id| *id != home.config().node).collect()
 }
 
-/// Whether the home replica holds keys or deletions. A control shard does once its cluster has formed.
-pub(crate) fn has_data(home: &Shard) -> bool {
-    home.store().keys_live() > 0 || home.store().tombstones() > 0
-}
-
 /// Updates the links and the file until the node closes.
 pub(crate) async fn keep_recorded(file: Weak<ClusterFile>) {
     let running = || file.upgrade().filter(|file| !file.home.host.is_closed());
     while let Some(recorded) = running().map(|file| file.record()) {
         recorded.await;
-        let is_empty = running().is_some_and(|file| file.home.host.net().is_empty());
-        task::sleep(if is_empty { EMPTY_INTERVAL } else { INTERVAL }).await;
+        task::sleep(INTERVAL).await;
     }
 }

@@ -89,7 +89,7 @@ impl StrongStatus {
             behind: voter.applied.map(|applied| status.committed.saturating_sub(applied)),
         });
         Self {
-            mode: status.mode.to_string(),
+            mode: shard.view().reported_mode().to_string(),
             epoch: status.epoch,
             posture: match status.posture {
                 Posture::Direct => "direct",
@@ -297,7 +297,7 @@ impl SwitchReport {
                 "unreachable",
                 format!(
                     "cannot reach {who}; nothing was changed. Start them, or leave them out \
-                     with --without NODE: writes that only they hold are applied when they return"
+                     with --without NODE: writes that only they hold are applied when they return, unless they conflict"
                 ),
             ),
             Switched::CannotLeaveOut { .. } => (

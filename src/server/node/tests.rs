@@ -137,3 +137,27 @@ fn loading_and_resyncing_are_read_without_the_lock() {
     assert!(answered.recv_timeout(Duration::from_secs(10)).is_ok(), "they wait for the shard");
     drop(entered);
 }
+
+#[test]
+fn a_node_stops_being_empty_with_its_first_write() {
+    let (first, second) = pair();
+    assert!(first.net().is_empty());
+    first.enter().set(b"k", b"v");
+    assert!(!first.net().is_empty());
+    async_std::task::block_on(futures_lite::future::zip(first.close(), second.close()));
+}
+
+#[test]
+fn peers_with_one_name_are_told_apart() {
+    let (first, second) = pair();
+    let (cluster, deadline) =
+        (crate::server::Cluster::of(first.clone()), Instant::now() + Duration::from_secs(30));
+    while cluster.peers().len() < 2 {
+        assert!(Instant::now() < deadline, "no link");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    let name = format!("test-{:.4}", second.id().to_string());
+    assert_eq!(cluster.find(&name).unwrap().id, second.id());
+    assert!(cluster.find("test").unwrap_err().to_string().contains("several"));
+    async_std::task::block_on(futures_lite::future::zip(first.close(), second.close()));
+}

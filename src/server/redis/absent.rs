@@ -6,17 +6,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use async_std::io;
 use async_std::net::TcpStream;
+use futures_util::future::join_all;
 
 use super::Redis;
 use super::topology::PeerAddresses;
 use crate::lock::Mutex;
+use crate::net::wait::unless;
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::Mode;
 use crate::protocol::roster::State;
+use crate::protocol::wire::outcome::{Failure, Outcome};
 use crate::server::rpc::redis::{Request, Response};
 use crate::task;
 
@@ -29,16 +34,22 @@ const TRIES_MAX: u8 = 8;
 /// How long after its link a peer still counts as recent.
 const RECENT_TIME: Duration = Duration::from_secs(2);
 
-/// How long a connection to an absent peer may take, and how long the result is used.
+/// How long a client waits for the connections to absent peers, and how often those are tried.
 const PROBE_TIME: Duration = Duration::from_millis(200);
-const PROBE_LIFETIME: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long such a connection goes on in the background, and how long its refusal counts. Windows reports one after 2 s.
+const REFUSAL_TIME: Duration = Duration::from_secs(3);
 
 /// The last known listeners of the members.
 #[derive(Default)]
 pub(super) struct KnownListeners {
     peers: Mutex<BTreeMap<NodeId, Known>>,
-    /// When absent peers were last probed, and which ones refused.
-    refused: async_lock::Mutex<Option<(Instant, BTreeSet<NodeId>)>>,
+    /// When absent peers were last probed.
+    probed_at: async_lock::Mutex<Option<Instant>>,
+    /// When each has last refused.
+    refused: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
+    sends_clients_away: AtomicBool,
 }
 
 #[derive(Default)]
@@ -78,6 +89,32 @@ impl Redis {
         let known = &self.known;
         let alive = &absent - &known.refusing(&absent).await;
         alive.iter().any(|node| known.listener(*node) != Listener::Private) && is_majority(&alive)
+    }
+
+    /// Notes whether cluster clients should leave: this node is cut off, and cannot serve every shard.
+    pub(crate) async fn check_shards(&self) {
+        let (stored, layout) = (self.admin.requests.router.table(), self.host.shards());
+        let up = self.host.net().addresses().into_keys().chain([self.host.id]).collect();
+        let serves_all =
+            stored.table.shards.iter().all(|it| it.is_served_by(&up, stored.table.mode, layout));
+        let is_stranded = !serves_all && self.is_cut_off().await;
+        self.known.sends_clients_away.store(is_stranded, Ordering::Relaxed);
+    }
+
+    /// The result of the last [`Self::check_shards`].
+    pub(super) fn sends_clients_away(&self) -> bool {
+        self.known.sends_clients_away.load(Ordering::Relaxed)
+    }
+
+    /// Gives a lack of quorum at such a node the only code on which all cluster clients reload their map.
+    #[inline]
+    pub(crate) fn for_cluster_clients(&self, outcome: Outcome) -> Outcome {
+        match &outcome.answer {
+            Err(why) if self.sends_clients_away() && why.to_string().starts_with("NOQUORUM ") => {
+                Outcome::failed(Failure::Reported(format!("CLUSTERDOWN {why}")))
+            }
+            _ => outcome,
+        }
     }
 
     /// Asks some newly linked peers where they listen. Call it about twice a second.
@@ -149,22 +186,26 @@ impl KnownListeners {
 
     /// Those of `nodes` whose Redis port is closed.
     async fn refusing(&self, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-        let mut last = self.refused.lock().await;
-        if let Some((_, refused)) = last.as_ref().filter(|(at, _)| at.elapsed() < PROBE_LIFETIME) {
-            return refused.clone();
+        let mut probed_at = self.probed_at.lock().await;
+        if probed_at.is_none_or(|at| at.elapsed() >= PROBE_INTERVAL) {
+            let probe = |&node: &NodeId| {
+                let Listener::At(address) = self.listener(node) else { return None };
+                let refused = Arc::clone(&self.refused);
+                Some(task::spawn(async move {
+                    match io::timeout(REFUSAL_TIME, TcpStream::connect(address)).await {
+                        Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
+                            _ = refused.lock().insert(node, Instant::now())
+                        }
+                        _ => _ = refused.lock().remove(&node),
+                    }
+                }))
+            };
+            let probes: Vec<_> = nodes.iter().filter_map(probe).collect();
+            unless(task::sleep(PROBE_TIME), join_all(probes)).await;
+            *probed_at = Some(Instant::now());
         }
-        let probe = |node: &NodeId| match self.listener(*node) {
-            Listener::At(address) => {
-                Some((*node, task::spawn(io::timeout(PROBE_TIME, TcpStream::connect(address)))))
-            }
-            _ => None,
-        };
-        let mut refused = BTreeSet::new();
-        for (node, probe) in nodes.iter().filter_map(probe).collect::<Vec<_>>() {
-            if probe.await.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
-                refused.insert(node);
-            }
-        }
-        last.insert((Instant::now(), refused)).1.clone()
+        let mut refused = self.refused.lock();
+        refused.retain(|_, at| at.elapsed() < REFUSAL_TIME);
+        refused.keys().copied().collect()
     }
 }

@@ -22,6 +22,8 @@ pub(crate) struct Topology {
     pub(crate) nodes: BTreeMap<NodeId, Endpoint>,
     /// By shard id.
     pub(crate) shards: Vec<ShardView>,
+    /// Whether clients should take their map from another node.
+    pub(crate) is_cut_off: bool,
 }
 
 /// A node's Redis listener.
@@ -81,7 +83,13 @@ impl Redis {
             ShardView { slots: layout.slots(shard), replicas }
         };
         let shards = layout.ids().map(view).collect();
-        Some(Topology { version: stored.table.version, this, nodes, shards })
+        Some(Topology {
+            version: stored.table.version,
+            this,
+            nodes,
+            shards,
+            is_cut_off: self.sends_clients_away(),
+        })
     }
 }
 

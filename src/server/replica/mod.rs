@@ -311,6 +311,10 @@ impl Replica {
         shard.strong.requests.set_unwritable(self.durable.as_ref().is_some_and(|it| !it.is_open()));
         if placed.is_none() {
             self.host.require_level(shard.view().wire_level());
+            // Before a client or peer hears of the first write.
+            if let Some(net) = self.host.net.get() {
+                net.note_data(|| has_data(shard));
+            }
         }
         if self.recorder.is_on() {
             // A stopped `dev` peer still runs, and its packets are dropped.
@@ -348,4 +352,9 @@ impl fmt::Debug for Replica {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Replica").field("id", &self.id).finish_non_exhaustive()
     }
+}
+
+/// Whether the home replica holds keys or deletions. A control shard does once its cluster has formed.
+pub(crate) fn has_data(home: &Shard) -> bool {
+    home.store().keys_live() > 0 || home.store().tombstones() > 0
 }

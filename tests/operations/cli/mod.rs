@@ -298,3 +298,37 @@ fn backup_and_keygen_sync_the_directory() {
         assert!(trace.contains(&format!("<{}>", folder.display())), "{trace}");
     }
 }
+
+#[test]
+fn short_help_fits_a_screen_and_long_help_has_everything() {
+    let help = |words: &[&str]| finish(quorumor().args(words).env("COLUMNS", "100")).stdout;
+    let (short, long) = (help(&["-h"]), help(&["--help"]));
+    assert!(short.lines().count() <= 24, "{short}");
+    let rows = long.split_once("Commands:\n").unwrap().1.lines().take_while(|it| !it.is_empty());
+    for name in
+        rows.filter_map(|row| row[2..].split(' ').next()).filter(|it| !["", "help"].contains(it))
+    {
+        assert!(short.split([' ', ',', '\n']).any(|it| it == name), "{name}");
+        let own = help(&[name, "-h"]);
+        assert!((1..=32).contains(&own.lines().count()), "{own}");
+    }
+    assert!(help(&["node", "--help"]).contains("--backlog-size"));
+}
+
+#[test]
+fn no_usage_error_repeats_a_password() {
+    let url = "redis://user:hunter2@localhost:1";
+    for words in [
+        &[url][..],
+        &["import", "a", "b", url],
+        &["status", url],
+        &["import", "a", "--existing", url],
+    ] {
+        let done = run(words);
+        assert!(
+            done.status.code() == Some(2) && !done.stderr.contains("hunter2"),
+            "{}",
+            done.stderr
+        );
+    }
+}

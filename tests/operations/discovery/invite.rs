@@ -12,7 +12,7 @@ use crate::common::{PROGRAM, eventually, finish, quorumor, succeed};
 
 /// Runs a command in a machine's folder, and checks its exit code and a part of its error.
 #[track_caller]
-fn refuses(world: &World, machine: &str, arguments: &str, code: i32, part: &str) {
+pub(super) fn refuses(world: &World, machine: &str, arguments: &str, code: i32, part: &str) {
     let folder = world.folder.path().join(machine);
     fs::create_dir_all(&folder).expect("a folder");
     let done = finish(world.quorumor(machine).args(arguments.split(' ')).current_dir(folder));
@@ -150,7 +150,7 @@ fn what_cannot_work_is_refused_with_the_remedy() {
         refuses(&world, "ada", arguments, code, part);
     }
     world.launch("ada", &[PROGRAM], &[]);
-    refuses(&world, "ada", "invite", 7, "quorumor keygen");
+    refuses(&world, "ada", "invite", 7, "--create");
     world.stop("ada");
     world.start("ada", "secret", &[]);
     fs::rename(world.secret("other"), world.secret("secret")).unwrap();
@@ -161,7 +161,7 @@ fn what_cannot_work_is_refused_with_the_remedy() {
 fn a_start_without_arguments_shows_how_to_begin() {
     let done = finish(&mut quorumor());
     assert_eq!(done.status.code(), Some(2));
-    for command in [" dev ", " node --join CODE", " invite ", " --help"] {
+    for command in [" dev ", " node --join CODE", " node --create", " --help"] {
         assert!(done.stderr.contains(command), "{}", done.stderr);
     }
 }

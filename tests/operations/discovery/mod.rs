@@ -8,9 +8,12 @@
 mod attach;
 mod clients;
 mod directories;
+mod first;
+mod graphs;
 mod invite;
 mod operation;
 mod platforms;
+mod readme;
 mod unlinked;
 
 use std::fs;
@@ -171,8 +174,13 @@ impl World {
     fn invite(&mut self, machine: &str, program: &[&str], flags: &[&str]) -> String {
         let mut command = self.on(machine, Path::new(program[0]));
         self.spawn("invite", command.args(&program[1..]).arg("invite").args(flags));
+        self.code("invite")
+    }
+
+    /// The code that the process of that name prints.
+    fn code(&self, name: &str) -> String {
         eventually("a code", || {
-            Some(self.said("invite").split_once("--join ")?.1.get(..14)?.to_owned())
+            Some(self.said(name).split_once("--join ")?.1.get(..14)?.to_owned())
         })
     }
 
@@ -339,11 +347,8 @@ fn a_machine_with_two_cards_is_found_on_both() {
     for name in ["ada", "mid", "bob"] {
         world.start(name, "secret", &[]);
     }
-    for (name, peers) in [("ada", &["mid"][..]), ("bob", &["mid"]), ("mid", &["ada", "bob"])] {
-        eventually(&format!("{name} to be linked with {peers:?}"), || {
-            (world.peers(name) == peers).then_some(())
-        });
-    }
+    world.meet(&["ada", "mid", "bob"]);
+    assert_eq!(world.status("ada")["relayed"][0]["through"], "mid");
     world.set("ada", "greeting");
     eventually("a write to reach the other LAN", || {
         (world.status("bob")["keys"] == 1).then_some(())

@@ -230,6 +230,7 @@ fn a_pending_switch_is_reported() {
         }
     };
     says("1 more member to restart with a changed `--consistency strong`");
+    assert_eq!(node.status()["consistency"], "eventual");
     run(node, &["mode", "eventual"]);
     says("runs with `--consistency strong`, but the cluster is in eventual mode");
 }

@@ -7,6 +7,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
 
 use super::commands::{balanced, slots};
+use crate::common::fleet::{Fleet, command};
 use crate::common::needs::{node_js, python, tool};
 use crate::common::{NodeProcess, Reply, eventually, succeed};
 
@@ -91,4 +92,37 @@ fn cluster_clients_go_direct_and_fail_over() {
     let dead = fleet.nodes[0].resp.port();
     eventually("the failover", || (!masters(&fleet.nodes[1]).contains(&dead)).then_some(()));
     run_tools(&fleet.nodes[1], 2);
+}
+
+#[test]
+fn a_cluster_client_leaves_a_node_that_has_lost_its_peers() {
+    let fleet = Fleet::start(3, &["--shards=6", "--consistency=strong", "--allow-faults"]);
+    fleet.await_rest();
+    fleet.await_ready();
+    let (lone, source) = (&fleet.nodes[0], include_str!("redis_py_cut_off.py"));
+    let mut script = Script::start("redis-py", python().args(["-c", source]), lone);
+    for peer in ["n1", "n2"] {
+        assert!(command(lone, &["link", "cut", "n0", peer]).status.success());
+    }
+    eventually("the links to end", || lone.status()["peers"].as_array()?.is_empty().then_some(()));
+    script.1.stdin.take().unwrap().write_all(b"cut\n").unwrap();
+    assert!(eventually("redis-py", || script.1.try_wait().unwrap()).success());
+}
+
+/// go-redis sends a whole pipeline again if its first reply has a code that means "nothing was executed".
+#[test]
+fn a_pipeline_that_wrote_is_not_invited_to_repeat() {
+    let mut fleet = balanced(1, "eventual");
+    fleet.await_ready();
+    fleet.nodes[2].end();
+    let node = &fleet.nodes[0];
+    let is_down = |key: &String| node.ask(&["GET", key]).text().starts_with("CLUSTERDOWN");
+    let keys = || (0..100).map(|number| format!("key:{number}"));
+    let (down, up) = (keys().find(is_down).unwrap(), keys().find(|it| !is_down(it)).unwrap());
+    let mut client = node.client();
+    for (second, code) in [("INCR", "ERR CLUSTERDOWN "), ("GET", "CLUSTERDOWN ")] {
+        client.send(format!("INCR {down}\r\n{second} {up}\r\n").as_bytes());
+        let replies = [(); 2].map(|()| client.reply().unwrap().text());
+        assert!(replies[0].starts_with(code) && replies[1] == "1", "{replies:?}");
+    }
 }

@@ -15,8 +15,8 @@ use crate::api::resp::tls::Tls;
 /// How long accepting rests after an error that will not pass at once, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// How many connections one turn accepts.
-const ACCEPTED_MAX: usize = 64;
+/// How many connections one turn accepts. Each takes a reserved file until it is admitted or refused.
+const ACCEPTED_MAX: usize = 16;
 
 /// What a client from another machine is told while there is no password. Redis' words where they
 /// fit; it reads them as one line.

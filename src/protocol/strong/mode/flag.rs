@@ -48,6 +48,13 @@ impl Switch {
             Obstacle::Contact => {
                 ("contact with a majority of the members".to_owned(), "start the others".to_owned())
             }
+            // One flag begins the first strong epoch.
+            Obstacle::Restarts(_)
+                if self.awaits_first_strong(view)
+                    && view.members_without(&[]).iter().all(|it| view.is_open_to(*it)) =>
+            {
+                return None;
+            }
             Obstacle::Restarts(count) => (
                 format!(
                     "{count} more member{} to restart with a changed `--consistency {to}`",

@@ -114,6 +114,7 @@ fn a_sentinel_leads_to_its_master() {
     let [jobs, cache] = [(); 2].map(|()| RedisServer::start(&["--requirepass", "master"]));
     send(&mut connect(jobs.address, 0), &["AUTH master", "SET job 1", "SELECT 2", "SET job 2"]);
     send(&mut connect(cache.address, 0), &["AUTH master", "SET page 1"]);
+    send(&mut connect(jobs.address, 0), &["AUTH master", "ACL SETUSER ops on >master +@all ~*"]);
     let [jobs, cache] = [("jobs", &jobs), ("cache", &cache)].map(|(name, master)| {
         let port = master.address.port();
         format!("sentinel monitor {name} 127.0.0.1 {port} 1\nsentinel auth-pass {name} master\n")
@@ -137,6 +138,13 @@ fn a_sentinel_leads_to_its_master() {
     let flags = [&passwords[..], &["--sentinel-master", "cache"]].concat();
     assert_eq!(import(&url, &node, &flags, 0).0["copied"], 1);
     assert_eq!(ask::<u64>(&mut connect(node.resp, 0), "EXISTS job page"), 2);
+
+    let users = "user default off\nuser ops on >sentinel +@all allchannels";
+    let (_with_user, url) = sentinel(&folder, &format!("{jobs}{users}"));
+    assert_eq!(
+        import(&url.replace("//", "//ops@"), &single_node(&[]), &passwords, 0).0["copied"],
+        2
+    );
 
     let (_idle, url) = sentinel(&folder, "");
     assert!(import(&url, &node, &[], 2).1.contains("without a master"));

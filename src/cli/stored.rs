@@ -1,0 +1,163 @@
+//! The secret and the shared settings that `--create` and `--join` keep in the data directory.
+//!
+//! The secret is written last, so a directory that has it has the settings too.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::Exit;
+use super::settings::{Settings, parse};
+use crate::net::Secret;
+use crate::server::Node;
+use crate::server::admin::cluster_file::ClusterRecord;
+use crate::storage::Directory;
+use crate::{system, task};
+
+/// How often a merging node looks whether it has met its new cluster.
+const MERGE_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A pair of files in the data directory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Stored(&'static str);
+
+impl Stored {
+    /// What a start without flags uses.
+    pub(super) const JOINED: Self = Self("joined");
+    /// What `--join --merge` has obtained, until the merge has worked.
+    pub(super) const MERGING: Self = Self("joined.merging");
+
+    pub(super) fn secret_file(self, data: &Path) -> PathBuf {
+        data.join(format!("{}.secret", self.0))
+    }
+
+    pub(super) fn settings_file(self, data: &Path) -> PathBuf {
+        data.join(format!("{}.toml", self.0))
+    }
+
+    pub(super) fn write(
+        self,
+        directory: &Directory,
+        secret: &Secret,
+        settings: &str,
+    ) -> Result<(), Exit> {
+        // It may be absent.
+        let _ = fs::remove_file(self.secret_file(directory.path()));
+        directory
+            .write_text(&format!("{}.toml", self.0), settings)
+            .and_then(|()| {
+                directory.write_text(&format!("{}.secret", self.0), &secret.to_file_text())
+            })
+            .map_err(|error| Exit::Failed.because(error))
+    }
+
+    /// Adds the stored secret and settings where `settings` name none.
+    pub(super) fn complete(self, settings: Settings) -> Result<Settings, Exit> {
+        let Some(data) = settings.data_directory().filter(|it| self.secret_file(it).exists())
+        else {
+            return Ok(settings);
+        };
+        let Settings {
+            cluster, shards, replicas, conditional_writes, clock, voters, mut peer, ..
+        } = Settings::read(&self.settings_file(data))?;
+        // Until its first link, the node knows no member but the inviter, and would begin a cluster of its own.
+        if self == Self::JOINED && knows_members(data) {
+            peer.clear();
+        }
+        let (secret_file, rest) = (Some(self.secret_file(data)), Settings::default());
+        Ok(settings.or(Settings {
+            secret_file,
+            cluster,
+            shards,
+            replicas,
+            conditional_writes,
+            clock,
+            voters,
+            peer,
+            ..rest
+        }))
+    }
+}
+
+/// The data directory, for a `flag` that cannot do without one.
+pub(super) fn directory_for<'a>(flag: &str, settings: &'a Settings) -> Result<&'a Path, Exit> {
+    settings.data_directory().ok_or_else(|| {
+        Exit::Usage.because(format!(
+            "{flag} keeps the secret in the data directory: remove --durability none"
+        ))
+    })
+}
+
+/// Opens a directory, if it is free and can hide a secret from other accounts.
+pub(super) fn open(data: &Path) -> Result<Directory, Exit> {
+    let directory = Directory::open(data).map_err(|error| Exit::Failed.because(error))?;
+    let (probe, name) = (data.join("joined.probe.new"), data.display());
+    let exposed = system::create_secret(&probe).and_then(|file| system::exposed_mode(&file));
+    // Otherwise the next start removes it.
+    let _ = fs::remove_file(&probe);
+    match exposed {
+        Ok(None) => Ok(directory),
+        Ok(Some(_)) => Err(Exit::Refused.because(format!(
+            "{name} is on a drive that cannot hide the secret from other accounts, such as a shared folder or WSL's \
+             /mnt/c. Repeat the command in your home folder, or with --data there"
+        ))),
+        Err(error) => Err(Exit::Failed.because(format!("cannot write in {name}: {error}"))),
+    }
+}
+
+/// `--create`: stores a new secret, or that of `--secret-file`, unless one is stored. Returns whether the cluster
+/// needs an invitation, as the directory knows no other member.
+pub(super) fn create(settings: &Settings) -> Result<bool, Exit> {
+    let data = directory_for("--create", settings)?;
+    if !Stored::JOINED.secret_file(data).exists() {
+        if let Some(why) = missing_secret(settings) {
+            return Err(Exit::Refused.because(why));
+        }
+        let layout = parse::layout(settings.shards, settings.replicas)
+            .map_err(|why| Exit::Usage.because(why))?;
+        let secret = settings.secret_file.as_deref().map_or_else(Secret::generate, Secret::read);
+        let secret = secret.map_err(|error| Exit::Refused.because(error))?;
+        let directory = open(data)?;
+        // A directory that has run keeps its own layout.
+        let layout = layout.filter(|_| !directory.has_journal().unwrap_or(true));
+        Stored::JOINED.write(&directory, &secret, &settings.shared_toml(layout))?;
+    }
+    Ok(!knows_members(data))
+}
+
+/// What to say if the data directory was used with a secret, and `settings` name none.
+pub(super) fn missing_secret(settings: &Settings) -> Option<String> {
+    let data = settings.data_directory().filter(|_| settings.secret_file.is_none())?;
+    ClusterRecord::read(data)?.had_secret().then(|| {
+        format!(
+            "{} belongs to a cluster with a secret, and without that this node runs alone. Start it with its former \
+             flags and --secret-file FILE; add --create once to store them, so that `quorumor node` is enough",
+            data.display()
+        )
+    })
+}
+
+/// Replaces the stored secret by that of `--join --merge`, once the node replicates with a peer that has it.
+pub(super) async fn finish_merge(node: &Node, settings: &Settings) {
+    let is_merging = |data: &&Path| settings.secret_file == Some(Stored::MERGING.secret_file(data));
+    let Some(data) = settings.data_directory().filter(is_merging) else { return };
+    let has_met = || {
+        let entered = node.home().enter();
+        let view = entered.shard().view();
+        view.peers().any(|peer| view.is_open_to(peer))
+    };
+    while !has_met() {
+        task::sleep(MERGE_INTERVAL).await;
+    }
+    let renamed = [Stored::secret_file, Stored::settings_file].into_iter().try_for_each(|file| {
+        system::rename(&file(Stored::MERGING, data), &file(Stored::JOINED, data))
+    });
+    match renamed.and_then(|()| system::sync_directory(data)) {
+        Ok(()) => log::info!("merged; later starts need neither --join nor --merge"),
+        Err(error) => log::error!("cannot store the new secret in {}: {error}", data.display()),
+    }
+}
+
+fn knows_members(data: &Path) -> bool {
+    ClusterRecord::read(data).is_some_and(|record| !record.membership.members.is_empty())
+}
