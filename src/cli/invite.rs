@@ -208,7 +208,7 @@ fn instructions(
         false => "",
     };
     format!(
-        "On each new machine, run:\n\n{command}{reach}\nThe code admits {} to cluster {cluster}, for {} or until Ctrl-C.\n",
+        "On each new machine, run:\n\n{command}{reach}\nThe code admits {} to cluster {cluster}, for {} or until this command ends.\n",
         machines.map_or("any machine".to_owned(), |it| counted(it, "machine")),
         humantime::format_duration(lifetime)
     )

@@ -52,12 +52,12 @@ pub struct NodeArgs {
     config: Option<PathBuf>,
 
     /// Creates a cluster: stores a new secret in the data directory, and prints a code for the other machines.
-    /// Later starts need no flag.
+    /// Later starts need only this machine's own flags.
     #[arg(long, conflicts_with = "join", display_order = 0)]
     create: bool,
 
     /// Joins the cluster whose member has printed this code. The secret is kept in the data
-    /// directory, so later starts need no flag.
+    /// directory, so later starts need only this machine's own flags.
     #[arg(
         long,
         value_name = "CODE",

@@ -109,7 +109,9 @@ pub(super) fn open(data: &Path) -> Result<Directory, Exit> {
 /// needs an invitation, as the directory knows no other member.
 pub(super) fn create(settings: &Settings) -> Result<bool, Exit> {
     let data = directory_for("--create", settings)?;
-    if !Stored::JOINED.secret_file(data).exists() {
+    if Stored::JOINED.secret_file(data).exists() {
+        refuse_differences(settings, data)?;
+    } else {
         if let Some(why) = missing_secret(settings) {
             return Err(Exit::Refused.because(why));
         }
@@ -125,13 +127,36 @@ pub(super) fn create(settings: &Settings) -> Result<bool, Exit> {
     Ok(!knows_members(data))
 }
 
+/// Refuses a `--create` that would run with other values than the next plain start.
+fn refuse_differences(settings: &Settings, data: &Path) -> Result<(), Exit> {
+    let (secret, shared) = (Stored::JOINED.secret_file(data), Stored::JOINED.settings_file(data));
+    let refuse = |flag: &str, file: &Path| {
+        Err(Exit::Refused.because(format!(
+            "this directory has a cluster already, stored without that --{flag}. Leave the flag out, change {}, \
+             or create a new cluster with --data NEW_DIRECTORY",
+            file.display()
+        )))
+    };
+    let read = |file: &Path| {
+        Secret::read(file).map(|it| it.to_file_text()).map_err(|why| Exit::Refused.because(why))
+    };
+    if let Some(given) = &settings.secret_file
+        && read(given)? != read(&secret)?
+    {
+        return refuse("secret-file", &secret);
+    }
+    let stored = Settings::read(&shared)?.shared();
+    let differing = settings.shared().into_iter().find(|given| !stored.contains(given));
+    differing.map_or(Ok(()), |(flag, _)| refuse(flag, &shared))
+}
+
 /// What to say if the data directory was used with a secret, and `settings` name none.
 pub(super) fn missing_secret(settings: &Settings) -> Option<String> {
     let data = settings.data_directory().filter(|_| settings.secret_file.is_none())?;
     ClusterRecord::read(data)?.had_secret().then(|| {
         format!(
             "{} belongs to a cluster with a secret, and without that this node runs alone. Start it with its former \
-             flags and --secret-file FILE; add --create once to store them, so that `quorumor node` is enough",
+             flags and --secret-file FILE; add --create once to store the secret in the directory",
             data.display()
         )
     })
@@ -150,7 +175,7 @@ pub(super) async fn finish_merge(node: &Node, settings: &Settings) {
         task::sleep(MERGE_INTERVAL).await;
     }
     let renamed = [Stored::secret_file, Stored::settings_file].into_iter().try_for_each(|file| {
-        system::rename(&file(Stored::MERGING, data), &file(Stored::JOINED, data))
+        system::rename(file(Stored::MERGING, data), file(Stored::JOINED, data))
     });
     match renamed.and_then(|()| system::sync_directory(data)) {
         Ok(()) => log::info!("merged; later starts need neither --join nor --merge"),

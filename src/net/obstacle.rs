@@ -67,7 +67,7 @@ impl Obstacle {
         Self::new(
             Self::OTHER_CLUSTER,
             "it is announced on the LAN with another secret or cluster name",
-            "if it should be in this cluster, give both nodes the same --secret-file and --cluster",
+            "if it should be in this cluster, start it with --join CODE, or give both nodes the same --secret-file and --cluster",
         )
     }
 

@@ -151,7 +151,10 @@ impl Net {
             let is_cut = net.inner.faults.as_ref().is_some_and(|it| it.at(address).drops_all());
             let is_emulated = net.inner.emulation.is_some() && obstacle.kind == Obstacle::NO_ANSWER;
             let is_stale = net.is_closing()
-                || net.is_linked_at(address, node)
+                || net
+                    .addresses()
+                    .into_iter()
+                    .any(|(peer, at)| at == address || Some(peer) == node)
                 || (net.inner.unlinked.entries.lock().get(&address.to_string()))
                     .is_some_and(|entry| entry.seen > began);
             if !is_cut && !is_emulated && !is_stale {

@@ -71,7 +71,9 @@ pub(super) fn answer(
         ("keyslot", 3) => replies.integer(slot_of(arguments.at(2)).into()),
         ("myid", 2) => replies.bulk(redis_id(topology.this.node)),
         ("nodes", 2) => replies.verbatim(&nodes(topology)),
-("shards" | "slots", 2) if topology.is_cut_off => replies.error("CLUSTERDOWN this node is cut off from most members: ask another"),
+        ("shards" | "slots", 2) if topology.is_cut_off => {
+            replies.error("CLUSTERDOWN this node is cut off from most members: ask another");
+        }
         ("shards", 2) => reply_shards(topology, replies),
         ("slots", 2) => reply_slots(topology, replies),
         (known @ ("help" | "info" | "keyslot" | "myid" | "nodes" | "shards" | "slots"), _) => {

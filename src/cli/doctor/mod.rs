@@ -163,7 +163,7 @@ pub fn run(args: &DoctorArgs) -> Exit {
     }
     findings.extend(network::cards(listen));
     findings.extend(firewall::firewall(listen));
-    findings.extend(peers::handshakes(&settings, data));
+    findings.extend(peers::handshakes(&settings, data, running.as_ref()));
     findings.extend(machine::clock());
     findings.push(machine::open_files());
     findings.push(machine::buffers());

@@ -1,5 +1,6 @@
 //! Tries a handshake with each peer that `--peer` names or mDNS finds, without joining.
 
+use super::running::Running;
 use crate::server::host::identity::examine_id;
 use crate::task;
 use std::collections::BTreeSet;
@@ -16,12 +17,16 @@ use crate::protocol::wire::level::Levels;
 use crate::server::NodeConfig;
 use crate::server::admin::cluster_file::ClusterRecord;
 use crate::server::replica::durable::layout::examine_layout;
-use crate::text::counted;
+use crate::text::{counted, printable};
 
 const CHECK: &str = "peer";
 
 /// One finding per peer. `data` is the node's directory, unless it runs in memory.
-pub(super) fn handshakes(settings: &Settings, data: Option<&Path>) -> Vec<Finding> {
+pub(super) fn handshakes(
+    settings: &Settings,
+    data: Option<&Path>,
+    node: Option<&Running>,
+) -> Vec<Finding> {
     // Other checks report the settings that cannot be used.
     let Some(trial) = trial(settings, data).map(Arc::new) else { return Vec::new() };
     let (mut findings, mut addresses, mut strangers) = (Vec::new(), BTreeSet::new(), Vec::new());
@@ -47,6 +52,12 @@ pub(super) fn handshakes(settings: &Settings, data: Option<&Path>) -> Vec<Findin
             }
         }
     }
+    addresses.retain(|address| {
+        let relay = node.and_then(|node| node.relay_to(*address));
+        let what = relay.map(|name| format!("{address}: linked through '{}'", printable(name)));
+        findings.extend(what.map(|what| Finding::ok(CHECK, what)));
+        relay.is_none()
+    });
     let spawn = |address| task::spawn(handshake(Arc::clone(&trial), address));
     let running: Vec<_> = addresses.into_iter().map(spawn).collect();
     findings.extend(running.into_iter().map(future::block_on));

@@ -62,6 +62,14 @@ impl Running {
         })
     }
 
+    /// The name of the member through which the node is linked with the peer at `address`.
+    pub(super) fn relay_to(&self, address: SocketAddr) -> Option<&str> {
+        let address = address.to_string();
+        let peer = self.status["peers"].as_array()?.iter().find(|it| it["address"] == address)?;
+        self.status["relayed"].as_array()?.iter().find(|it| it["node"] == peer["node"])?["through"]
+            .as_str()
+    }
+
     /// Reports a pending switch or a warning.
     pub(super) fn consistency(&self) -> Option<Finding> {
         let text = |name: &str| self.status["strong"][name].as_str();

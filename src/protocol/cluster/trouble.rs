@@ -22,6 +22,8 @@ pub(crate) enum Trouble {
     Unavailable,
     /// It is in strong mode and has no quorum.
     NoQuorum,
+    /// It is in strong mode, half its replicas or more are down, and there is no report from the others.
+    QuorumInDoubt,
     /// This node has a replica and cannot store writes.
     Unwritable(NodeId),
     /// This node has a replica and is down.
@@ -74,6 +76,10 @@ fn of_shard(
         && serving.len() == placement.serving().count()
         && serving.iter().any(|(_, it)| it.mode == Mode::Eventual)
         && serving.iter().all(|(_, it)| !it.has_quorum);
+    let live = placement.serving().filter(|node| up.contains(node)).count();
+    let is_in_doubt = serving.is_empty()
+        && overview.mode() == Some(Mode::Strong)
+        && (1..=copies / 2).contains(&live);
     let general = [
         (Trouble::Lost, is_lost && !is_emptied),
         (Trouble::Emptied, is_emptied),
@@ -82,6 +88,7 @@ fn of_shard(
             placement.is_open && !is_lost && placement.serving().all(|it| !up.contains(&it)),
         ),
         (Trouble::NoQuorum, reports.lacks_quorum(shard, placement)),
+        (Trouble::QuorumInDoubt, is_in_doubt),
         (Trouble::Short, (1..overview.layout.replicas()).contains(&copies)),
         (Trouble::LostVoters, has_lost_voters),
     ];

@@ -1,5 +1,7 @@
 //! The first machine, and the secret in a data directory.
 
+#![allow(clippy::unwrap_used, reason = "a helper of tests fails the test")]
+
 use std::fs;
 
 use super::invite::refuses;
@@ -25,6 +27,13 @@ fn creating_again_keeps_the_cluster() {
     }
     world.meet(&["ada", "bob"]);
     assert!(!world.said("bob").contains("refused"), "{}", world.said("bob"));
+
+    // What `--create` does not store would be gone at the next start.
+    world.stop("ada");
+    finish(world.quorumor("ada").args(["keygen", "other"]));
+    for flag in ["--cluster", "--secret-file"] {
+        refuses(&world, "ada", &format!("node --create {flag} other"), 7, flag);
+    }
 }
 
 #[test]

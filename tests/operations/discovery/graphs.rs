@@ -1,5 +1,7 @@
 //! Random link graphs with one-way cuts, between real nodes.
 
+#![allow(clippy::print_stdout, reason = "a failed test shows its graph")]
+
 use std::path::Path;
 
 use super::unlinked::lan;

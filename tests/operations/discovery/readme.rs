@@ -1,5 +1,7 @@
 //! The README's commands in their order, on three machines that are all restarted.
 
+#![allow(clippy::unwrap_used, reason = "a helper of tests fails the test")]
+
 use std::fs;
 use std::path::Path;
 
@@ -65,6 +67,8 @@ fn follow_all(mut world: World, relayed: usize) {
     eventually("the expected links", || {
         (world.status("ada")["relayed"].as_array()?.len() == relayed).then_some(())
     });
+    let doctor = finish(world.quorumor("ada").args(["doctor", "--peer=10.77.0.3"])).stdout;
+    assert_eq!(doctor.matches("linked through").count(), relayed, "{doctor}");
 
     follow(&mut world, "## Compare convergence times");
     assert!(fs::read_to_string(world.folder.path().join("report.html")).unwrap().contains("bob"));

@@ -129,3 +129,21 @@ fn orphans_of_all_replicas_are_listed_and_dismissed() {
     assert_eq!(run(node, &["orphans"]), "no orphans at this peer\n");
     assert_eq!(fleet.nodes[0].ask(&["GET", "key:1"]).text(), "later");
 }
+
+/// Also on the nodes that have no replica of the shard.
+#[test]
+fn every_status_names_the_remedy_for_a_lost_majority() {
+    let mut fleet = Fleet::start(5, &["--shards=1", "--replicas=3", "--consistency=strong"]);
+    fleet.await_rest();
+    fleet.await_ready();
+    load(&fleet.nodes[0], 0..10);
+    let holders = eventually("three replicas", || {
+        let holders: Vec<_> = (0..5).filter(|at| fleet.nodes[*at].status()["keys"] == 10).collect();
+        (holders.len() == 3).then_some(holders)
+    });
+    holders[1..].iter().rev().for_each(|at| fleet.nodes.remove(*at).kill());
+    for node in &fleet.nodes {
+        let advises = || try_run(node, &["status"]).stdout.contains("quorumor recover");
+        eventually("the advice", || advises().then_some(()));
+    }
+}

@@ -146,6 +146,12 @@ fn explain(
              `quorumor recover` if they are lost"
                 .to_owned(),
         ),
+        Trouble::QuorumInDoubt => (
+            NoticeKind::NoQuorum,
+            "no majority of the replicas is up, so requests for those keys may fail. Start the nodes \
+             that are down, or run `quorumor recover` if they are lost"
+                .to_owned(),
+        ),
         Trouble::Unwritable(node) => {
             let why = reports.condition(node).and_then(|it| it.unwritable.as_deref());
             let text = format!(
