@@ -30,7 +30,7 @@ fn creating_again_keeps_the_cluster() {
 
     // What `--create` does not store would be gone at the next start.
     world.stop("ada");
-    finish(world.quorumor("ada").args(["keygen", "other"]));
+    finish(world.quorumor("ada").args(["keygen", "ada/other"]));
     for flag in ["--cluster", "--secret-file"] {
         refuses(&world, "ada", &format!("node --create {flag} other"), 7, flag);
     }

@@ -79,7 +79,7 @@ fn a_joined_machine_restarts_invites_and_keeps_to_its_cluster() {
 
     let other = world.invite("dan", &[PROGRAM], &[]);
     refuses(&world, "bob", &format!("node --join {other}"), 7, "already belongs to a cluster");
-    world.signal("invite", "-INT");
+    world.signal("invite", "-TERM");
     assert!(!world.said("invite").contains("admitted"));
     world.launch("bob", &[PROGRAM], &["--join", &code]);
     let report = finish(

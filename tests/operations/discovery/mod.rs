@@ -516,8 +516,8 @@ fn the_doctor_names_what_is_wrong() {
     succeed(world.on("ada", Path::new("nft")).arg(rules));
     let (code, report) = examine(&world);
     let findings = of(&report, "firewall");
-    assert_eq!((code, findings.len()), (Some(0), 2), "{report:#}");
-    for ((health, what, fix), port) in findings.iter().zip(["7400", "5353"]) {
+    assert_eq!((code, findings.len()), (Some(0), 3), "{report:#}");
+    for ((health, what, fix), port) in findings.iter().zip(["7400", "5353", "7400"]) {
         assert_eq!(health, "warn", "{report:#}");
         assert!(what.contains(port) && fix.contains(port), "{report:#}");
     }
