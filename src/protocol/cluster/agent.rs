@@ -190,9 +190,10 @@ impl NodeAgent {
 
     fn draft(&self, now: Time) -> Draft {
         let table = self.stored.table.clone();
+        // A later table was the latest even more recently. Otherwise the proofs of two nodes would undo each other.
         let is_current = self
             .committed
-            .is_some_and(|(version, at)| version == table.version && now.since(at) < CURRENT_TIME);
+            .is_some_and(|(version, at)| version <= table.version && now.since(at) < CURRENT_TIME);
         let has_spare = |it| table.spare_nodes(it).any(|node| self.up.contains(&node));
         let short =
             table.placements().filter(|(_, it)| it.lacks_copies(self.layout) && has_spare(it));
