@@ -10,6 +10,7 @@ mod attach;
 pub(super) mod dashboard;
 mod options;
 mod plan;
+mod runs;
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
@@ -19,35 +20,34 @@ use std::time::Duration;
 
 use clap::Args;
 use humantime::format_duration;
-use indicatif::{ProgressBar, ProgressStyle};
 
 use super::Exit;
 use super::exit::{print, with_sources};
 use super::settings::parse;
 use crate::lab::baseline::Baseline;
-use crate::lab::cluster;
 use crate::lab::config::{
     CompareConfig, Consistency, Links, NODES_ASSUMED, NODES_QUICK, Spreading,
 };
+use crate::lab::export::Export;
 use crate::lab::html;
 use crate::lab::report::{Outcome, Report};
 use crate::lab::run::Measurements;
 use crate::lab::saved::Comparison;
-use crate::lab::simulated;
 use crate::lab::threshold::Threshold;
 use crate::lab::workload::Arrivals;
 use crate::net::{NetError, load_profile};
 use crate::sim::experiment;
-use crate::text::counted;
 
 pub(super) use options::Options;
 use plan::Plan;
+use runs::export_failed;
+pub(super) use runs::runs_bar;
 
 /// The most real nodes in one process: each has its own socket, timers and connections to all
 /// others, and 100 nodes are 4,950 connections.
 pub const NODES_REAL_MAX: usize = 100;
 
-/// The most simulated nodes; memory grows with the square.
+/// The most simulated nodes, if their memory fits the machine.
 pub const NODES_SIMULATED_MAX: usize = experiment::NODES_MAX;
 
 /// The most writes of one run: each is remembered at each node in about 50 bytes.
@@ -61,9 +61,6 @@ pub const RUNS_MAX: usize = 1_000;
 
 /// The most writes a second: beyond it nothing here keeps up, and the report would say just that.
 pub const RATE_MAX: f64 = 1_000_000.0;
-
-/// From this expected duration on, it is printed first.
-const LONG: Duration = Duration::from_secs(60);
 
 /// How wide a terminal is taken to be that does not say so.
 const COLUMNS_USUAL: usize = 100;
@@ -133,7 +130,7 @@ pub struct CompareArgs {
     #[arg(long, value_name = "N", default_value_t = 3)]
     pub runs: usize,
 
-    /// Random seed of the workload; run n uses the seed plus n.
+    /// Random seed of the workload; each run derives its own from it.
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub seed: u64,
 
@@ -141,7 +138,7 @@ pub struct CompareArgs {
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse::duration)]
     pub deadline: Duration,
 
-    /// Run in deterministic virtual time, which supports hundreds of nodes.
+    /// Run in deterministic virtual time, which supports thousands of nodes.
     #[arg(long)]
     pub simulate: bool,
 
@@ -375,9 +372,17 @@ pub(super) async fn run_with(options: Options) -> Exit {
         return Exit::Usage.because(error);
     }
     let mut measurements = Measurements::default();
-    let failed = match options.endpoint() {
+    let mut export = match options.more.export.as_deref().map(Export::create).transpose() {
+        Ok(export) => export,
+        Err(error) => return Exit::Usage.because(export_failed(error)),
+    };
+    plan.ambiguous_lists().iter().for_each(|line| eprintln!("{line}"));
+    let mut failed = match options.endpoint() {
         Some(endpoint) => attach::measure(&endpoint, &mut plan, &mut measurements).await.err(),
-        None => measure(&plan, &mut measurements).await.err().map(|error| (Exit::Failed, error)),
+        None => runs::measure(&plan, &mut measurements, export.as_mut())
+            .await
+            .err()
+            .map(|error| (Exit::Failed, error)),
     };
     if let (Some((exit, error)), true) = (&failed, measurements.runs.is_empty()) {
         return exit.because(error);
@@ -387,11 +392,18 @@ pub(super) async fn run_with(options: Options) -> Exit {
             .notes
             .push("The comparison ended early; only completed runs are shown.".into());
     }
+    let exported =
+        measurements.runs.iter_mut().try_for_each(|run| Export::take(export.as_mut(), run));
     let report = Report::of(&plan.config, measurements, &args.fail_if, baseline.as_ref());
     let written = match write_report(&options, &report) {
         Ok(written) => written,
         Err(error) => return Exit::Failed.because(error),
     };
+    if let Err(error) =
+        exported.and(export.map_or(Ok(()), |it| it.finish(&Comparison::of(&report))))
+    {
+        failed.get_or_insert((Exit::Failed, export_failed(error)));
+    }
     if let Some((exit, error)) = failed {
         return exit.because(format!("{error}; the table shows the completed runs"));
     }
@@ -418,50 +430,6 @@ fn check_outputs(options: &Options) -> Result<(), String> {
     writable.and(shared.map_or(Ok(()), |html| {
         Err(format!("--html {} is also used by another flag: choose another file", html.display()))
     }))
-}
-
-/// Shows how many of so many runs are done.
-pub(super) fn runs_bar(total: u64) -> ProgressBar {
-    // Draws nothing where standard error is not a terminal.
-    let progress = ProgressBar::new(total);
-    let style = ProgressStyle::with_template("{bar:24} {pos}/{len} {elapsed} {msg}");
-    progress.set_style(style.expect("a well-formed template"));
-    // A single run of a thousand simulated nodes takes minutes.
-    progress.enable_steady_tick(Duration::from_secs(1));
-    progress
-}
-
-/// Makes all runs, the first of each configuration before the second of any, so that a machine that
-/// gets slower does so for all of them.
-///
-/// # Errors
-/// When a run cannot be made: `results` has those before it.
-async fn measure(plan: &Plan, results: &mut Measurements) -> Result<(), String> {
-    results.command = Some(plan.command_line());
-    let (runs, expected) = (plan.points.len() * plan.config.runs, plan.expected_duration());
-    if expected >= LONG {
-        let minutes = counted((expected.as_secs() + 30) / 60, "minute");
-        eprintln!("{runs} runs will take roughly {minutes}.");
-    }
-    let progress = runs_bar(runs as u64);
-    for run in 0..plan.config.runs {
-        for point in &plan.points {
-            progress.set_message(point.to_string());
-            let store =
-                plan.stores.iter().find(|it| Some(&it.name) == point.conditions.store.as_ref());
-            let measured = match store {
-                Some(store) => store.measure(point, run),
-                None if plan.config.simulate => {
-                    simulated::measure_point(point, run).map_err(|it| it.to_string())
-                }
-                None => cluster::measure_point(point, run).await.map_err(|error| error.to_string()),
-            };
-            results.runs.push(measured.map_err(|why| format!("{point}: {why}"))?);
-            progress.inc(1);
-        }
-    }
-    progress.finish_and_clear();
-    Ok(())
 }
 
 /// Whether a path stands for standard output.

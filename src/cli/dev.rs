@@ -241,6 +241,9 @@ async fn one_left(peers: &[Peer]) -> usize {
 async fn open(args: &DevArgs) -> Result<(Cluster, Vec<Peer>), Exit> {
     let failed = |error: &dyn std::fmt::Display| Exit::Failed.because(error);
     let profile = net::load_profile(&args.profile).map_err(|error| Exit::Usage.because(error))?;
+    if !profile.faults.is_empty() {
+        log::warn!("only `compare` applies the profile's `down`; use `quorumor link` here");
+    }
     let topology = args.topology.unwrap_or(Topology::of(&profile));
     topology.check(args.nodes.into(), &profile).map_err(|error| Exit::Usage.because(error))?;
     let (certificate, key) = (args.tls_cert_file.as_deref(), args.tls_key_file.as_deref());

@@ -327,6 +327,9 @@ fn value_limit(settings: &Settings) -> Result<Option<ByteSize>, Invalid> {
 fn emulation(settings: &Settings) -> Result<Option<Emulation>, Invalid> {
     let Some(name) = &settings.profile else { return Ok(None) };
     let profile = net::load_profile(name).map_err(Invalid::usage)?;
+    if !profile.faults.is_empty() {
+        log::warn!("only `compare` applies the profile's `down`; use `quorumor link` here");
+    }
     let number = number_in(&profile, settings)?;
     Ok(Some(Emulation::new(profile, number, fastrand::u64(..))))
 }

@@ -8,6 +8,7 @@ use super::Exit;
 use super::compare::{is_dash, same_file};
 use super::exit::print;
 use super::settings::parse;
+use crate::lab::ratios::Ratios;
 use crate::lab::saved::Comparison;
 use crate::lab::{brief, html};
 use crate::text::printable;
@@ -68,9 +69,15 @@ pub(super) fn run(args: &ReportArgs) -> Exit {
     }
     announce(&output);
     let text = |it: &Comparison| {
-        format!("{}\n{}{}", it.name, brief::table(&it.rows), brief::conclusion(&it.rows, &it.notes))
+        let (table, conclusion) = (brief::table(&it.rows), brief::conclusion(&it.rows, &it.notes));
+        format!("{}\n{table}{conclusion}Repeat with: {}\n", it.name, printable(&it.command))
     };
-    print(&comparisons.iter().map(text).collect::<Vec<_>>().join("\n"))
+    print(&match &comparisons[..] {
+        [a, b] => {
+            format!("{}\nA: {}\nB: {}", Ratios::new(&a.rows, &b.rows).text(), text(a), text(b))
+        }
+        one => one.iter().map(text).collect(),
+    })
 }
 
 /// Tells the user where the report is.

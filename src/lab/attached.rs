@@ -218,7 +218,7 @@ impl Attached<'_> {
                 epoch = session.ready().await?.values().map(|it| it.epoch).max().unwrap_or(epoch);
             }
             let wanted =
-                Method { spreading: point.configuration.spreading, rumor: point.conditions.rumor };
+                Method { rumor: point.conditions.rumor, ..point.configuration.spreading.into() };
             if !self.axes.methods.is_empty() && spreading.replace(wanted) != Some(wanted) {
                 self.notify(&format!("Switching the cluster to strategy {wanted}."));
             }

@@ -12,6 +12,7 @@ use super::workload::VALUE_BYTES_DISTINCT;
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::config::Strategy;
+use crate::protocol::profile::Fault;
 use crate::protocol::profile::topology::Topology;
 
 /// The greatest K of a rumor. It then misses about one node in 60,000.
@@ -27,7 +28,7 @@ pub(crate) struct Axes {
     pub(crate) rates: Vec<f64>,
     /// In per cent.
     pub(crate) losses: Vec<f64>,
-    pub(crate) downs: Vec<usize>,
+    pub(crate) downs: Vec<Down>,
     pub(crate) topologies: Vec<Topology>,
     pub(crate) missed: Vec<usize>,
     pub(crate) clocks: Vec<Clock>,
@@ -47,6 +48,15 @@ pub(crate) struct Level {
 pub(crate) struct Method {
     pub(crate) spreading: Spreading,
     pub(crate) rumor: Option<u8>,
+    pub(crate) is_classic: bool,
+}
+
+/// A value of `--down`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Down {
+    /// So many random nodes, from the start of the load.
+    Random(usize),
+    Chosen(Fault),
 }
 
 impl Axes {
@@ -54,7 +64,7 @@ impl Axes {
     pub(crate) fn varies_gossip(&self) -> bool {
         self.intervals.len().max(self.fanouts.len()) > 1
             || !self.topologies.is_empty()
-            || self.methods.iter().any(|it| it.rumor.is_some())
+            || self.methods.iter().any(|it| it.rumor.is_some() || it.is_classic)
     }
 
     /// Whether it asks for more than modes and strategies, and so for fewer defaults of those.
@@ -102,6 +112,10 @@ impl Axes {
                     let mut point = Point::new(config, &configuration);
                     point.conditions.guarantee = level.guarantee;
                     point.conditions.rumor = method.rumor.filter(|_| !point.is_strong());
+                    if method.is_classic && !point.is_strong() {
+                        point.conditions.classic = true;
+                        point.config.fanout.get_or_insert(1);
+                    }
                     if self.reads_back() {
                         point.conditions.reads_back = true;
                         point.config.value_bytes = config.value_bytes.max(VALUE_BYTES_DISTINCT);
@@ -115,12 +129,8 @@ impl Axes {
 
     fn vary_all(&self, mut points: Vec<Point>) -> Vec<Point> {
         let (all, gossips) = (|_: &Point| true, |point: &Point| !point.is_strong());
-        let relays = |it: &Point| {
-            gossips(it)
-                && it.configuration.spreading.eager
-                && it.conditions.rumor.is_none()
-                && it.conditions.topology == Topology::Mesh
-        };
+        let fans_out =
+            |it: &Point| gossips(it) && it.conditions.has_fanout(it.configuration.spreading.eager);
         vary(&mut points, &self.topologies, gossips, |it, topology| {
             it.conditions.topology = if it.is_strong() { Topology::Mesh } else { topology };
         });
@@ -133,13 +143,16 @@ impl Axes {
             (it.conditions.joiner, it.config.writes) = (Some(joiner), missed);
         });
         vary(&mut points, &self.intervals, gossips, |it, interval| it.config.interval = interval);
-        vary(&mut points, &self.fanouts, relays, |it, fanout| it.config.fanout = Some(fanout));
+        vary(&mut points, &self.fanouts, fans_out, |it, fanout| it.config.fanout = Some(fanout));
         vary(&mut points, &self.rates, all, |it, rate| it.config.rate = rate);
         vary(&mut points, &self.losses, all, |it, loss| {
             it.conditions.loss_percent = Some(loss);
             it.configuration.profile = Arc::new(it.configuration.profile.with_loss(loss / 100.0));
         });
-        vary(&mut points, &self.downs, all, |it, down| it.conditions.down = down);
+        vary(&mut points, &self.downs, all, |it, down| match down {
+            Down::Random(count) => it.conditions.down = count,
+            Down::Chosen(fault) => it.add_fault(fault),
+        });
         vary(&mut points, &self.clocks, gossips, |it, clock| it.clock = clock);
         let Some(layout) = self.layout else { return points };
         let shaped = |point: Point| {
@@ -224,7 +237,7 @@ impl From<Consistency> for Level {
 
 impl From<Spreading> for Method {
     fn from(spreading: Spreading) -> Self {
-        Self { spreading, rumor: None }
+        Self { spreading, rumor: None, is_classic: false }
     }
 }
 
@@ -247,16 +260,19 @@ impl FromStr for Method {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let name = text.trim().to_ascii_lowercase();
+        if let Some(strategy) = name.strip_prefix("classic-").and_then(|it| it.parse().ok()) {
+            return Ok(Self { is_classic: true, ..Spreading { eager: false, strategy }.into() });
+        }
         let Some(k) = name.strip_prefix("rumor:").or(name.strip_prefix("rumour:")) else {
             return text
                 .parse::<Spreading>()
                 .map(Self::from)
-                .map_err(|error| format!("{error}, or rumor:K"));
+                .map_err(|error| format!("{error}, or with classic- in front, or rumor:K"));
         };
         let rumor = k.parse().ok().filter(|k| (1..=RUMOR_MAX).contains(k));
         let spreading = Spreading { eager: true, strategy: Strategy::PushPull };
         rumor
-            .map(|_| Self { spreading, rumor })
+            .map(|_| Self { rumor, ..spreading.into() })
             .ok_or(format!("the K of rumor:K is from 1 to {RUMOR_MAX}"))
     }
 }
@@ -274,7 +290,17 @@ impl fmt::Display for Method {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.rumor {
             Some(k) => write!(f, "rumor:{k}"),
+            None if self.is_classic => write!(f, "classic-{}", self.spreading),
             None => self.spreading.fmt(f),
+        }
+    }
+}
+
+impl fmt::Display for Down {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Random(count) => count.fmt(f),
+            Self::Chosen(fault) => fault.fmt(f),
         }
     }
 }

@@ -113,29 +113,31 @@ impl Baseline {
 
     /// Like [`Baseline::matches`], for runs whose clock, layout and conditions are those of `detail`.
     pub(super) fn matches_with(&self, runs: &[RunResult], detail: &Detail) -> Vec<Option<Match>> {
-        let missed = |run: &RunResult| detail.conditions.joiner.map(|_| run.writes);
-        let is_alike = |old: &&Run| {
-            old.detail.is_like(detail) && runs.iter().all(|run| missed(run) == missed(&old.result))
+        let pair = |(group, now): (Vec<&RunResult>, _)| {
+            let same: Vec<_> =
+                self.like(group[0], detail).into_iter().map(|old| old.result).collect();
+            Some(Match { now, before: summarised(&same).into_iter().next()? })
         };
-        let earlier = || self.runs.iter().filter(is_alike).map(|old| &old.result);
-        let groups = grouped(runs).into_iter().zip(summarised(runs));
-        groups
-            .map(|(group, now)| {
-                let run = group[0];
-                // An exact name wins: a baseline can hold one file under two spellings.
-                let is_exact = earlier().any(|old| old.profile == run.profile);
-                let same: Vec<RunResult> = earlier()
-                    .filter(|old| {
-                        old.profile == run.profile
-                            || (!is_exact && same_file(&old.profile, &run.profile))
-                    })
-                    .map(|old| RunResult { profile: run.profile.clone(), ..old.clone() })
-                    .filter(|old| old.same_configuration(run))
-                    .collect();
-                let before = summarised(&same).into_iter().next()?;
-                Some(Match { now, before })
-            })
-            .collect()
+        grouped(runs).into_iter().zip(summarised(runs)).map(pair).collect()
+    }
+
+    /// The earlier runs that were asked to do the same.
+    pub(super) fn like(&self, run: &RunResult, detail: &Detail) -> Vec<Run> {
+        let missed = |run: &RunResult| detail.conditions.joiner.map(|_| run.writes);
+        let earlier = || {
+            self.runs
+                .iter()
+                .filter(|old| old.detail.is_like(detail) && missed(run) == missed(&old.result))
+        };
+        // An exact name wins: a baseline can hold one file under two spellings.
+        let is_exact = earlier().any(|old| old.result.profile == run.profile);
+        let is_named =
+            |name: &str| name == run.profile || (!is_exact && same_file(name, &run.profile));
+        let mut same: Vec<_> =
+            earlier().filter(|old| is_named(&old.result.profile)).cloned().collect();
+        same.iter_mut().for_each(|old| old.result.profile.clone_from(&run.profile));
+        same.retain(|old| old.result.same_configuration(run));
+        same
     }
 }
 
@@ -153,7 +155,12 @@ impl Match {
 
     /// How one number changed.
     pub fn change(&self, number: fn(&Summarised) -> Spread) -> Change {
-        let (now, before) = (number(&self.now), number(&self.before));
+        Change::between(number(&self.now), number(&self.before))
+    }
+}
+
+impl Change {
+    pub(super) fn between(now: Spread, before: Spread) -> Self {
         let apart = |low: Spread, high: Spread| match (low.max, high.min) {
             (Some(low), Some(high)) => low < high,
             (Some(_), None) => true,

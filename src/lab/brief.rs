@@ -6,8 +6,7 @@ use super::finding;
 use super::layouts::panel;
 use super::question::{Question, Topic};
 use super::report::{median, write_wrapped};
-use super::result::Verdict;
-use super::row::{Row, split_by};
+use super::row::{Row, all_caveats, split_by};
 use super::table;
 use crate::text::printable;
 
@@ -19,7 +18,7 @@ const LEGEND: &str = "Times in ms. Writer waits: from issue to acknowledgement. 
 pub(crate) fn table(rows: &[Row]) -> String {
     if let Some(tables) = panel::tables(rows) {
         return tables;
-    } else if Question::all(rows).first().is_some_and(|it| it.topic != Topic::Modes) {
+    } else if Question::all(rows).first().is_some_and(Question::is_specific) {
         return by_question(rows);
     }
     let width = rows.iter().map(|row| row.variant().len()).max().unwrap_or(0);
@@ -50,13 +49,10 @@ pub(crate) fn table(rows: &[Row]) -> String {
                 median(row.costs()[0]),
             ];
             text += &line(&row.variant(), cells.each_ref().map(String::as_str), &row.older_won());
-            let _ = match summary.verdict {
-                Verdict::Ok => writeln!(text, "  ok"),
-                verdict => writeln!(text, "\n    ^ {}", verdict.word()),
+            let _ = match row.totals.complete {
+                true => writeln!(text, "  ok"),
+                false => writeln!(text, "\n    ^ {}", row.outcome()),
             };
-            if let Some(saturation) = row.saturation() {
-                let _ = writeln!(text, "    ^ {saturation}");
-            }
         }
     }
     text.push('\n');
@@ -69,16 +65,9 @@ pub(crate) fn table(rows: &[Row]) -> String {
     text
 }
 
-/// A table for each question, and what is wrong with any row.
+/// A table for each question.
 fn by_question(rows: &[Row]) -> String {
     let mut text = answers(rows);
-    for row in rows {
-        let verdict =
-            (row.summary.verdict != Verdict::Ok).then(|| row.summary.verdict.word().to_owned());
-        for warning in verdict.into_iter().chain(row.saturation()) {
-            write_wrapped(&mut text, "^ ", &format!("{}: {warning}", row.name()), "  ");
-        }
-    }
     write_wrapped(&mut text, "", &finding::method(rows).unwrap_or_default(), "");
     text
 }
@@ -86,11 +75,15 @@ fn by_question(rows: &[Row]) -> String {
 /// The tables of the questions that go beyond modes and strategies.
 pub(super) fn answers(rows: &[Row]) -> String {
     let mut text = String::new();
-    for question in Question::all(rows).iter().filter(|it| it.topic != Topic::Modes) {
+    let all = Question::all(rows);
+    for question in all
+        .iter()
+        .filter(|it| it.is_specific() && (it.topic != Topic::Modes || it.topic == all[0].topic))
+    {
         let metrics = question.metrics();
         let names: Vec<_> = [""].into_iter().chain(metrics.iter().map(|it| it.title)).collect();
         let line = |row: &&Row| {
-            [row.variant()].into_iter().chain(metrics.iter().map(|it| it.text(row))).collect()
+            [question.name(row)].into_iter().chain(metrics.iter().map(|it| it.text(row))).collect()
         };
         let lines: Vec<_> = question.rows.iter().map(line).collect();
         let _ = writeln!(text, "{}\n{}", question.title(), table::fitted(&names, &lines, 1, None));
@@ -103,10 +96,10 @@ pub(super) fn answers(rows: &[Row]) -> String {
 /// The notes, then the sentence that states the trade-off.
 pub(crate) fn conclusion(rows: &[Row], notes: &[String]) -> String {
     let mut text = String::new();
-    for note in notes.iter().chain(&finding::clock_error(rows)) {
+    for note in notes.iter().chain(&all_caveats(rows)).chain(&finding::clock_error(rows)) {
         write_wrapped(&mut text, "", &printable(note), "  ");
     }
-    if let Some(question) = Question::all(rows).first().filter(|it| it.topic != Topic::Modes) {
+    if let Some(question) = Question::all(rows).first().filter(|it| it.is_specific()) {
         let _ = writeln!(text, "\nResult: {}", question.title());
         for number in question.numbers() {
             write_wrapped(

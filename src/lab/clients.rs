@@ -6,6 +6,7 @@ use futures_lite::{StreamExt, future};
 use futures_util::stream::FuturesUnordered;
 
 use super::notes::Notes;
+use super::outages::Outages;
 use super::placement::Placement;
 use super::point::{Guarantee, Point};
 use super::record::AVAILABLE_WITHIN;
@@ -42,9 +43,23 @@ pub(super) struct Clients<'a, B> {
 
 impl<B: Testbed> Clients<'_, B> {
     /// Issues the planned writes, and waits for their clients until the deadline.
-    pub(super) async fn load(&self) -> Vec<ReadBack> {
-        let clients = self.notes.plan.iter().map(|write| (write.at, *write)).collect();
-        open_loop(self.bed, clients, |write| self.client(write), self.point.config.deadline).await
+    /// A node that is going to fail has no clients.
+    pub(super) async fn load(&self, outages: &Outages) -> Vec<ReadBack> {
+        let mut steady = self.bed.running();
+        steady.retain(|node| outages.spares(*node));
+        let moved = |write: &PlannedWrite| {
+            let other =
+                self.random(!write.index).choice(&steady).filter(|_| !outages.spares(write.node));
+            (write.at, PlannedWrite { node: *other.unwrap_or(&write.node), ..*write })
+        };
+        let clients = self.notes.plan.iter().map(moved).collect();
+        open_loop(
+            self.bed,
+            clients,
+            |write| self.client(write, outages),
+            self.point.config.deadline,
+        )
+        .await
     }
 
     /// Gives the cluster `--keys` keys that the load does not touch.
@@ -84,11 +99,11 @@ impl<B: Testbed> Clients<'_, B> {
         .await
     }
 
-    async fn client(&self, write: PlannedWrite) -> Option<ReadBack> {
+    async fn client(&self, write: PlannedWrite, outages: &Outages) -> Option<ReadBack> {
         let Self { bed, point, notes, placement } = *self;
         let (key, value) = (key_name(write.key), notes.workload.value(write.index));
         let issued = notes.elapsed(bed.now());
-        notes.recorder.issued(write.index, issued);
+        notes.recorder.amend(write.index, |it| (it.planned, it.issued) = (write, Some(issued)));
         let written = bed.set(write.node, &key, &value).await?;
         let replicas = &placement.shards.get(usize::from(written.shard.0))?.replicas;
         if point.conditions.guarantee == Some(Guarantee::Majority) && replicas.len() > 1 {
@@ -99,8 +114,10 @@ impl<B: Testbed> Clients<'_, B> {
         if !point.conditions.reads_back {
             return None;
         }
-        let others =
-            replicas.iter().copied().filter(|it| *it != write.node && bed.id(*it).is_some());
+        let others = replicas
+            .iter()
+            .copied()
+            .filter(|it| *it != write.node && bed.id(*it).is_some() && outages.spares(*it));
         let reader =
             self.random(write.index).choice(others.collect::<Vec<_>>()).unwrap_or(write.node);
         if point.conditions.guarantee == Some(Guarantee::Session) {
@@ -108,6 +125,7 @@ impl<B: Testbed> Clients<'_, B> {
         }
         let found = bed.get(reader, &key).await?.and_then(|value| write_number(&value));
         let took = notes.elapsed(bed.now()).saturating_sub(acked);
+        notes.recorder.amend(write.index, |it| it.read = Some(took));
         let is_in_time = took.max(acked.saturating_sub(issued)) <= AVAILABLE_WITHIN;
         Some(ReadBack { write: write.index, took, is_in_time, found })
     }

@@ -6,6 +6,7 @@
 //! stack under it, and at large scale also the wait for a turn. The report shows how late the writes
 //! were issued, which tells when the machine was the limit.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
@@ -87,7 +88,8 @@ struct Real<'a> {
     identities: Vec<NodeIdentity>,
     overlay: Overlay,
     nodes: Vec<Mutex<Option<Node>>>,
-    crashed: Mutex<Vec<Node>>,
+    /// Each with what it had sent when it fell silent.
+    silent: Mutex<BTreeMap<usize, (Node, Sent)>>,
     /// The node that is number 0 in the profile.
     first: Mutex<usize>,
     /// Holds the data directories, if a node will be started later.
@@ -107,7 +109,7 @@ impl<'a> Real<'a> {
             overlay: point.overlay(identities.iter().map(NodeIdentity::node_id).collect()),
             nodes: identities.iter().map(|_| Mutex::default()).collect(),
             identities,
-            crashed: Mutex::default(),
+            silent: Mutex::default(),
             first: Mutex::default(),
             folder: point.conditions.joiner.map(|_| tempfile::tempdir()).transpose()?,
         })
@@ -138,7 +140,10 @@ impl<'a> Real<'a> {
         node.fanout = config.fanout.unwrap_or(FANOUT_DEFAULT);
         node.seed = Some(seed);
         node.trace = true;
-        node.emulation = Some(Emulation::new((*configuration.profile).clone(), number, seed));
+        let first = self.node(0).and_then(|it| it.config().emulation.clone());
+        node.emulation = Some(
+            Emulation::new((*configuration.profile).clone(), number, seed).beside(first.as_ref()),
+        );
         node.storage =
             self.folder.as_ref().map(|it| StorageConfig::new(it.path().join(&node.name)));
         let notes = Arc::clone(&self.notes);
@@ -149,7 +154,7 @@ impl<'a> Real<'a> {
             layout,
             skips_sampling: true,
             overlay: self.overlay.clone(),
-            allow_faults: conditions.down > 0,
+            allow_faults: conditions.down > 0 || conditions.faults.is_some(),
             ..StartOptions::default()
         };
         let node = Node::start_with(node, options).await?;
@@ -175,7 +180,8 @@ impl<'a> Real<'a> {
 
     /// Stops all nodes side by side: each gives its peers a moment to hear of it.
     async fn close(&self) {
-        let nodes = [self.all(), std::mem::take(&mut *self.crashed.lock())].concat();
+        let mut nodes = self.all();
+        nodes.extend(self.silent.lock().values().map(|(node, _)| node.clone()));
         let mut closing: Vec<_> = nodes.iter().map(|node| Box::pin(node.close())).collect();
         poll_fn(|context| {
             closing.retain_mut(|close| close.as_mut().poll(context).is_pending());
@@ -277,9 +283,14 @@ impl Testbed for Real<'_> {
         }
     }
 
-    fn crash(&self, node: usize) {
-        let node = self.nodes[node].lock().take();
-        self.crashed.lock().extend(node.inspect(|node| node.net().set_offline(true)));
+    fn silence(&self, number: usize, is_silent: bool) {
+        let (mut running, mut silent) = (self.nodes[number].lock(), self.silent.lock());
+        let Some(node) = running.take().or_else(|| Some(silent.remove(&number)?.0)) else { return };
+        node.net().set_offline(is_silent);
+        match is_silent {
+            true => drop(silent.insert(number, (node.clone(), sent_by(&node)))),
+            false => *running = Some(node),
+        }
     }
 
     async fn stop(&self, node: usize) {
@@ -296,9 +307,17 @@ impl Testbed for Real<'_> {
         Ok(())
     }
 
-    fn sent(&self) -> Vec<(&'static str, u64, u64)> {
-        self.all().iter().flat_map(Node::sent).map(|it| (it.kind, it.messages, it.bytes)).collect()
+    fn sent(&self) -> Sent {
+        let mut sent: Sent = self.all().iter().flat_map(sent_by).collect();
+        sent.extend(self.silent.lock().values().flat_map(|(_, sent)| sent));
+        sent
     }
+}
+
+type Sent = Vec<(&'static str, u64, u64)>;
+
+fn sent_by(node: &Node) -> Sent {
+    node.sent().into_iter().map(|it| (it.kind, it.messages, it.bytes)).collect()
 }
 
 /// Waits until each node is linked with all others.

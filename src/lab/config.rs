@@ -163,7 +163,7 @@ impl CompareConfig {
     /// The seed of run `run` (from 0): the first is the comparison's own, so that a single run of a
     /// long comparison can be repeated by itself.
     pub fn run_seed(&self, run: usize) -> u64 {
-        self.seed.wrapping_add(run as u64)
+        self.seed.wrapping_add(RUN_SEED_STEP.wrapping_mul(run as u64))
     }
 
     /// The command that repeats this comparison, every parameter spelt out.
@@ -215,6 +215,9 @@ impl CompareConfig {
         }
     }
 }
+
+/// Comparisons whose seeds are closer than this share no run.
+const RUN_SEED_STEP: u64 = 1_000_000_007;
 
 /// The cluster sizes that are assumed where neither the user nor the profile names any.
 pub const NODES_ASSUMED: &[usize] = &[3, 5];

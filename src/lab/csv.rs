@@ -25,6 +25,7 @@ pub(super) fn write(
         let objects = [serde_json::json!(detail.conditions), serde_json::json!(detail.measures)];
         let fields = objects.iter().filter_map(Value::as_object).flatten();
         cells.extend(fields.map(|(name, value)| (name.clone(), cell(value))));
+        cells.sort_by_key(|(name, _)| SINCE_FORMAT_4.contains(&name.as_str()));
         cells.into_iter()
     };
     csv.write_record(names().chain(later(details.first().unwrap_or(&none)).map(|(name, _)| name)))?;
@@ -44,6 +45,12 @@ fn cell(value: &Value) -> String {
         other => other.to_string(),
     }
 }
+
+fn count(number: f64) -> String {
+    if number.is_nan() { String::new() } else { number.to_string() }
+}
+
+const SINCE_FORMAT_4: [&str; 4] = ["classic", "faults", "latency_ms", "queued_percent"];
 
 const PERCENTILE_NAMES: [&str; 6] = ["p50", "p90", "p99", "max", "n", "censored"];
 
@@ -72,8 +79,8 @@ const CSV_COLUMNS: &[(&str, Column)] = &[
     ("conflicts", Column::Plain(|run| run.conflicts.to_string())),
     ("ack_ms", Column::Times(|run| run.ack_ms)),
     ("converge_ms", Column::Times(|run| run.converge_ms)),
-    ("messages_per_write", Column::Plain(|run| run.messages_per_write.to_string())),
-    ("bytes_per_write", Column::Plain(|run| run.bytes_per_write.to_string())),
+    ("messages_per_write", Column::Plain(|run| count(run.messages_per_write))),
+    ("bytes_per_write", Column::Plain(|run| count(run.bytes_per_write))),
     ("seconds", Column::Plain(|run| run.seconds.to_string())),
     ("verdict", Column::Plain(|run| run.verdict.word().to_owned())),
     ("run", Column::Plain(|run| run.run.to_string())),

@@ -6,10 +6,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_lite::future;
+
 use super::clients::{Clients, ReadBack};
 use super::error::MeasureError;
 use super::layouts::{Footprint, Traffic};
 use super::notes::Notes;
+use super::outages::Outages;
 use super::placement::{Holders, Placement};
 use super::point::{Joiner, Point};
 use super::record::{Measured, NodeEnd, Observed, Route};
@@ -47,15 +50,17 @@ pub(super) async fn measure(
         }
     }
 
-    bed.begin(placement.shards[0].primary(bed).unwrap_or(0));
-    notes.down.iter().for_each(|node| bed.crash(*node));
+    let first = placement.shards[0].primary(bed).unwrap_or(0);
+    let outages = Outages::new(point, first, &notes.down);
+    bed.begin(first);
+    notes.down.iter().for_each(|node| bed.silence(*node, true));
     let traffic = || Traffic::of(bed.sent(), point.is_strong());
     let (meter, before) = ((!point.config.simulate).then(LoadMeter::start), traffic());
     notes.begin(bed.now());
-    let reads_back = clients.load().await;
+    let (reads_back, ()) = future::zip(clients.load(&outages), outages.apply(bed)).await;
     until(bed, deadline, || agree(bed, &placement).then_some(())).await;
     let (seconds, sent) = (notes.elapsed(bed.now()).as_secs_f64(), traffic().since(before));
-    let busy_percent = meter.and_then(|meter| meter.busy_percent());
+    let load = meter.and_then(|meter| meter.read());
 
     let costs = Costs {
         messages: sent.messages(),
@@ -74,13 +79,14 @@ pub(super) async fn measure(
     counted.count_keys(bed);
     if point.conditions.reads_back {
         observed.reads = reads_back.iter().map(|read| staleness(read, notes)).collect();
-    } else if point.conditions.joiner.is_none() && (point.is_strong() || point.shape.is_some()) {
+    } else if point.conditions.joiner.is_none() && (point.is_strong() || point.layout().is_some()) {
         // Linearizable and forwarded reads cost messages, so they come after the load.
         observed.reads = clients.probe().await;
     }
 
     let mut run = Run::new(point, notes.run, &notes.recorder, observed);
-    run.detail.busy_percent = busy_percent;
+    (run.detail.busy_percent, run.detail.measures.queued_percent) =
+        load.map(|it| (it.busy_percent, it.queued_percent)).unzip();
     run.detail.layout = point.shape.map(|shape| {
         Footprint::of_run(
             shape,
@@ -147,7 +153,7 @@ fn agree(hosts: &impl Hosts, placement: &Placement) -> bool {
     })
 }
 
-/// Judges each shard if layouts are compared. Otherwise leaves the nodes' final states in `observed`.
+/// Judges each shard if layouts are compared. Without shards, leaves the nodes' final states in `observed`.
 fn judge(
     hosts: &impl Hosts,
     point: &Point,
@@ -158,19 +164,21 @@ fn judge(
     let layout = point.layout().unwrap_or(Layout::ONE);
     let owners: Vec<_> =
         (0..notes.workload.keys).map(|key| layout.shard_of(&key_name(key))).collect();
+    let written: BTreeMap<_, _> = notes.plan.iter().map(|it| (it.key, key_name(it.key))).collect();
     let ends = |holders: &Holders| -> Vec<_> {
         let end = |shard: &Shard, _| {
             let (reader, (digest_hash, fingerprint)) = (shard.reader(), shard.summary());
-            let stamp =
-                |key: usize| (owners[key] == holders.id).then(|| reader.stamp(&key_name(key)));
-            let stamps = (0..owners.len()).map(|key| Some(stamp(key)??.0)).collect();
+            let mut stamps = vec![None; owners.len()];
+            for (key, name) in written.iter().filter(|(key, _)| owners[**key] == holders.id) {
+                stamps[*key] = reader.stamp(name).map(|it| it.0);
+            }
             NodeEnd { stamps, digest_hash, fingerprint }
         };
         (0..hosts.size()).map(|node| hosts.look(node, holders.id, end)).collect()
     };
-    if point.shape.is_none() {
+    if point.layout().is_none() {
         observed.ends = ends(&placement.shards[0]);
-        return Vec::new();
+        return point.shape.iter().map(|_| notes.recorder.finish(&observed.ends)).collect();
     }
     let judged =
         |shard: &Holders| notes.recorder.finish_keys(&ends(shard), |key| owners[key] == shard.id);

@@ -1,6 +1,7 @@
 //! States the results in sentences, for the terminal and the HTML report.
 
 use super::format::short;
+use super::metric::{TO_ALL, WRITER};
 use super::result::Verdict;
 use super::row::Row;
 use super::statistics::Spread;
@@ -29,7 +30,7 @@ pub(super) fn trade_off(rows: &[&Row]) -> Option<String> {
         ),
         (Some(row), None) | (None, Some(row)) => format!(
             "with {} a writer waits {}, and the write is on every node {} after its issue (medians){}",
-subject(row),
+            subject(row),
             time(row.summary.ack_ms.p50),
             time(row.summary.converge_from_issue_ms.p50),
             stale(row).map_or(String::new(), |stale| format!("; {stale}")),
@@ -38,7 +39,18 @@ subject(row),
     };
     let is_saturated = [first(false), first(true)].iter().flatten().any(|row| row.totals.saturated);
     let caveat = if is_saturated { ", on a saturated machine" } else { "" };
-    Some(format!("Result ({}{caveat}): {body}.", rows[0].setting()))
+    let mut text = format!("Result ({}{caveat}): {body}.", rows[0].setting());
+    for row in [first(false), first(true)].into_iter().flatten() {
+        let tails = [WRITER, TO_ALL].into_iter().filter_map(|it| it.notable_tail(&[row]));
+        text.extend(tails.map(|it| {
+            format!(" With {}, the {} is {}.", subject(row), it.title.to_lowercase(), it.text(row))
+        }));
+        text.extend(
+            (!row.totals.complete)
+                .then(|| format!(" With {}, not all writes were completed.", subject(row))),
+        );
+    }
+    Some(text)
 }
 
 /// What else distinguishes the rows of one setting: strategies, clocks, availability and failures.
@@ -47,9 +59,12 @@ pub(super) fn details(rows: &[&Row]) -> Vec<String> {
     let reference = rows.iter().find(|row| !row.is_strong());
     for row in rows {
         let (summary, variant) = (&row.summary, subject(row));
-        if let Some(other) = reference
-            .filter(|other| other.totals.clock == row.totals.clock && subject(other) != variant)
-        {
+        if let Some(other) = reference.filter(|other| {
+            other.totals.clock == row.totals.clock
+                && subject(other) != variant
+                && other.totals.complete
+                && row.totals.complete
+        }) {
             let cost = |row: &Row| {
                 let bytes = super::report::median(row.costs()[1]);
                 format!("{} and {bytes} bytes", time(row.summary.converge_from_issue_ms.p50))
@@ -103,9 +118,11 @@ pub(super) fn method(rows: &[Row]) -> Option<String> {
         (false, Some(_)) => "Measured on a running cluster",
         (false, None) => "Measured on real nodes in one process, over QUIC on emulated links",
     };
-    let runs = match row.runs.len() {
-        1 => "One run".to_owned(),
-        runs => format!("Medians of {runs} runs"),
+    let counts = || rows.iter().map(|row| row.runs.len());
+    let runs = match (counts().min()?, counts().max()?) {
+        (_, 1) => "One run".to_owned(),
+        (least, most) if least < most => format!("Medians of {least} to {most} runs"),
+        (_, runs) => format!("Medians of {runs} runs"),
     };
     let (is_outside, is_fixed) =
         (row.totals.conditions.store.is_some(), |axis| !row.swept.contains(&axis));

@@ -38,6 +38,10 @@ pub(super) struct Measures {
     /// Seen from outside, by how much an arrival may be timed late: at the median and at p99.
     pub(super) resolution_p50_ms: Option<f64>,
     pub(super) resolution_p99_ms: Option<f64>,
+    /// See [`super::saturation::Load`].
+    pub(super) queued_percent: Option<f64>,
+    /// The latency of every link, as theory assumes it.
+    pub(super) latency_ms: Option<f64>,
 }
 
 impl Measures {
@@ -50,14 +54,15 @@ impl Measures {
     ) -> Self {
         let (mut measures, graph, nodes) =
             (Self::default(), point.graph(), point.configuration.nodes);
-        let is_ideal =
-            !is_partitioned && point.conditions.down == 0 && point.conditions.joiner.is_none();
+        let is_ideal = !is_partitioned && !point.is_disturbed();
+        let latency = point.configuration.profile.common_latency();
+        measures.latency_ms =
+            latency.filter(|_| is_ideal && point.conditions.store.is_none()).map(milliseconds);
         if let Some(k) = point.conditions.rumor {
             measures.note_rumors(history, observed);
             let theory = rounded(100.0 * theory::rumor_residue(k));
             measures.rumor_theory_percent = (is_ideal && graph.is_none()).then_some(theory);
-        } else if let Some((graph, latency)) =
-            graph.zip(point.configuration.profile.common_latency())
+        } else if let Some((graph, latency)) = graph.zip(latency)
             && is_ideal
             && point.configuration.spreading.eager
             && observed.clock_error.is_none()
@@ -112,6 +117,7 @@ impl Measures {
             catch_up_bytes: median(|it| it.catch_up_bytes),
             resolution_p50_ms: median(|it| it.resolution_p50_ms),
             resolution_p99_ms: median(|it| it.resolution_p99_ms),
+            queued_percent: median(|it| it.queued_percent),
             ..runs.first().copied().unwrap_or_default()
         }
     }

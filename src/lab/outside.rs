@@ -28,7 +28,7 @@ use crate::server::rpc::probe::{key_name, key_prefix};
 use crate::text::printable;
 
 /// Connections to the first server. With more writes in flight, the report shows issue lag.
-const WRITERS: usize = 16;
+pub(super) const WRITERS: usize = 16;
 
 /// The most keys of one poll, and the pause between two polls.
 const POLLED_MAX: usize = 256;
@@ -314,6 +314,7 @@ impl Trial<'_> {
             (Run::new(self.point, run, &self.recorder, observed), Samples::new(gaps, 0).summary());
         (run.detail.measures.resolution_p50_ms, run.detail.measures.resolution_p99_ms) =
             (gaps.p50, gaps.p99);
+        (run.result.messages_per_write, run.result.bytes_per_write) = (f64::NAN, f64::NAN);
         run
     }
 }

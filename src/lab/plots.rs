@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::point::Point;
+use super::point::{Conditions, Point};
 use super::record::{AVAILABLE_WITHIN, History, Measured, Observed, Route};
+use super::result::rounded;
 use super::statistics::{Samples, milliseconds};
 use crate::protocol::overlay::Carrier;
 use crate::protocol::profile::Profile;
@@ -33,6 +34,10 @@ pub(super) struct Plots {
     pub(super) timeline: Option<Timeline>,
     pub(super) median_write: Option<Propagation>,
     pub(super) worst_write: Option<Propagation>,
+    /// With chosen faults: for each time slot, its second and the longest wait in ms of a writer who began then.
+    /// `None` if one got no acknowledgement.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) waits: Vec<(f64, Option<f64>)>,
     /// The edges of the topology, unless it is the mesh or too large to draw.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) edges: Vec<(usize, usize)>,
@@ -42,7 +47,7 @@ pub(super) struct Plots {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Timeline {
     pub(super) seconds: f64,
-    /// Start and end of each partition, in seconds.
+    /// Start and end of each partition and chosen fault, in seconds.
     pub(super) partitions: Vec<(f64, f64)>,
     pub(super) peers: Vec<Lane>,
 }
@@ -82,6 +87,24 @@ impl Plots {
         }
     }
 
+    pub(super) fn with_waits(self, history: &History, point: &Point) -> Self {
+        let width = point.config.issuing().as_secs_f64() / SLOTS as f64;
+        let mut slots = BTreeMap::new();
+        for write in history.writes.iter().filter(|_| point.conditions.faults.is_some()) {
+            let wait = write
+                .acked
+                .zip(write.issued)
+                .map(|((acked, _), issued)| acked.saturating_sub(issued));
+            let longest =
+                slots.entry((write.planned.at.as_secs_f64() / width) as u32).or_insert(wait);
+            *longest = longest.zip(wait).map(|(one, other)| one.max(other));
+        }
+        let waits = slots
+            .into_iter()
+            .map(|(slot, wait)| (rounded((f64::from(slot) + 0.5) * width), wait.map(milliseconds)));
+        Self { waits: waits.collect(), ..self }
+    }
+
     /// Adds the timeline and the median and worst writes.
     pub(super) fn with_peers(self, history: &History, point: &Point, run: &Observed) -> Self {
         let name =
@@ -108,7 +131,8 @@ impl Plots {
             peers.sort_by_cached_key(|lane| (lane.lag_ms.iter().sum::<f64>() * 1e3) as u64);
         }
         let graph = point.graph().filter(|_| point.configuration.nodes <= GRAPH_NODES_MAX);
-        let partitions = partitions(&point.configuration.profile, run.ends.len(), seconds);
+        let mut partitions = partitions(&point.configuration.profile, run.ends.len(), seconds);
+        partitions.extend(outages(&point.conditions, seconds));
         Self {
             timeline: Some(Timeline { seconds, partitions, peers: thinned(peers) }),
             median_write: at_rank(last / 2),
@@ -207,4 +231,12 @@ fn partitions(profile: &Profile, nodes: usize, seconds: f64) -> Vec<(f64, f64)> 
         periods.extend(starts.map(|at| (at, seconds.min(at + length.as_secs_f64()))));
     }
     periods
+}
+
+/// The periods of the chosen faults, in a run of so many seconds.
+pub(super) fn outages(conditions: &Conditions, seconds: f64) -> impl Iterator<Item = (f64, f64)> {
+    conditions
+        .chosen_faults()
+        .into_iter()
+        .map(move |it| (it.start.as_secs_f64(), it.end().map_or(seconds, |end| end.as_secs_f64())))
 }

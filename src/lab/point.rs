@@ -14,6 +14,7 @@ use crate::protocol::cluster::layout::Layout;
 use crate::protocol::config::VOTERS_DEFAULT;
 use crate::protocol::id::NodeId;
 use crate::protocol::overlay::Overlay;
+use crate::protocol::profile::Fault;
 use crate::protocol::profile::topology::{Graph, Topology};
 use crate::text::printable;
 
@@ -47,6 +48,21 @@ pub(crate) struct Conditions {
     pub(crate) joiner: Option<Joiner>,
     /// The name of a store that is measured from outside.
     pub(crate) store: Option<String>,
+    /// Whether all nodes open their rounds together, each with fan-out random partners.
+    pub(crate) classic: bool,
+    /// The chosen faults, as `--down` takes them, with spaces between.
+    pub(crate) faults: Option<String>,
+}
+
+impl Conditions {
+    /// Whether gossip depends on the fan-out.
+    pub(super) fn has_fanout(&self, is_eager: bool) -> bool {
+        self.classic || is_eager && self.rumor.is_none() && self.topology == Topology::Mesh
+    }
+
+    pub(crate) fn chosen_faults(&self) -> Vec<Fault> {
+        self.faults.iter().flat_map(|all| all.split(' ')).filter_map(|it| it.parse().ok()).collect()
+    }
 }
 
 /// What a client of eventual mode waits for.
@@ -73,13 +89,29 @@ impl Point {
             Consistency::Eventual => Topology::of(&configuration.profile),
             Consistency::Strong => Topology::Mesh,
         };
-        Self {
+        let mut point = Self {
             config: config.clone(),
             configuration: configuration.clone(),
             clock: Clock::default(),
             shape: None,
             conditions: Conditions { topology, ..Conditions::default() },
-        }
+        };
+        configuration.profile.faults.iter().for_each(|fault| point.add_fault(*fault));
+        point
+    }
+
+    pub(super) fn add_fault(&mut self, fault: Fault) {
+        let earlier = self.conditions.faults.take();
+        self.conditions.faults =
+            Some(earlier.map_or(fault.to_string(), |it| format!("{it} {fault}")));
+    }
+
+    /// Whether any node fails or any link is cut during the load.
+    pub(super) fn is_disturbed(&self) -> bool {
+        self.configuration.profile.first_cut().is_some_and(|at| at < self.config.issuing())
+            || self.conditions.down > 0
+            || self.conditions.faults.is_some()
+            || self.conditions.joiner.is_some()
     }
 
     pub(crate) fn is_strong(&self) -> bool {
@@ -106,26 +138,60 @@ impl Point {
     /// The overlay for the nodes with these `ids`, by number.
     pub(super) fn overlay(&self, ids: Arc<[NodeId]>) -> Overlay {
         let (graph, rumor) = (self.graph().map(Arc::new), self.conditions.rumor);
-        Overlay { graph, ids, rumor, keeps_arrivals: !self.is_strong() }
+        Overlay {
+            graph,
+            ids,
+            rumor,
+            keeps_arrivals: !self.is_strong(),
+            is_classic: self.conditions.classic,
+        }
     }
 
     /// Whether it is correct to leave writes unacknowledged: they need other nodes, and some are out of reach.
     pub(super) fn may_refuse(&self) -> bool {
-        let is_cut =
-            self.configuration.profile.first_cut().is_some_and(|at| at < self.config.issuing());
-        let Conditions { down, joiner, guarantee, .. } = self.conditions;
-        (self.is_strong() || self.layout().is_some() || guarantee == Some(Guarantee::Majority))
-            && (is_cut || down > 0 || joiner.is_some())
+        (self.is_strong()
+            || self.layout().is_some()
+            || self.conditions.guarantee == Some(Guarantee::Majority))
+            && self.is_disturbed()
+    }
+
+    /// What a simulation has to keep besides the writes: pairs of nodes, and entries in their handshakes.
+    fn meetings(&self) -> (f64, f64) {
+        let (nodes, profile) = (self.configuration.nodes as f64, &self.configuration.profile);
+        let has_roster =
+            self.is_strong() || self.shape.is_some() || self.conditions.joiner.is_some();
+        let has_pairs =
+            has_roster || profile.common_latency().is_none() || profile.first_cut().is_some();
+        (
+            nodes * if has_pairs { nodes } else { self.conditions.down as f64 },
+            if has_roster { nodes.powi(3) } else { 0.0 },
+        )
     }
 
     /// A rough estimate of one run on two cores.
     pub(crate) fn expected_duration(&self) -> Duration {
         let (nodes, writes) = (self.configuration.nodes as f64, self.config.writes as f64);
+        let (pairs, entries) = self.meetings();
         let seconds = match self.config.simulate {
-            true => nodes * (writes * 1e-5 + nodes * 5e-5),
+            true => nodes * writes * 1e-5 + pairs * 1e-5 + entries * 1.3e-6,
             false => self.config.issuing().as_secs_f64() + 0.6 + nodes * (0.04 + nodes * 0.005),
         };
         Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)
+    }
+
+    /// A rough estimate of the memory that one run takes.
+    pub(crate) fn expected_bytes(&self) -> u64 {
+        let (CompareConfig { writes, keys, value_bytes, .. }, (pairs, entries)) =
+            (&self.config, self.meetings());
+        let stored =
+            if self.conditions.joiner.is_some() { writes + keys } else { *writes.min(keys) };
+        let origins = self.configuration.nodes.min(*writes);
+        let per_node = 30e3
+            + 32.0 * *keys as f64
+            + 100.0 * *writes as f64
+            + 600.0 * origins as f64
+            + stored as f64 * (300 + value_bytes) as f64;
+        (self.configuration.nodes as f64 * per_node + pairs * 1e3 + entries * 140.0) as u64
     }
 }
 
@@ -142,6 +208,8 @@ impl fmt::Display for Point {
             (*topology != Topology::Mesh).then(|| topology.to_string()),
             loss_percent.map(|loss| format!("{} % loss", plain(loss))),
             (*down > 0).then(|| format!("{down} down")),
+            self.conditions.classic.then(|| "classic".to_owned()),
+            self.conditions.faults.clone(),
             joiner.map(|it| it.to_string()),
             self.shape.map(|shape| shape.to_string()),
         ];

@@ -1,30 +1,28 @@
 //! The questions that a comparison answers, each with three numbers. Text and HTML reports lead with the first.
 
-use bytesize::ByteSize;
+use std::collections::BTreeSet;
 
 use super::format::short;
-use super::result::Verdict;
+use super::metric::{
+    AVAILABLE, BYTES, CATCH_UP, CATCH_UP_BYTES, LONGEST_WAIT, MESSAGES, MISSED, Metric, READER,
+    REPAIRED, RESOLUTION, ROUNDS, STALE, TAIL, TO_ALL, WORST, WRITER,
+};
 use super::row::{Row, split_by};
-use super::statistics::Spread;
 use super::sweep::Swept;
+use crate::text::printable;
+
+/// From this many sizes on, they are a sweep.
+const SIZES_MIN: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Topic {
     Stores,
+    Fault,
     TradeOff,
     Rumor,
     Topology,
     Sweep(Swept),
     Modes,
-}
-
-/// A number that every row of a question has.
-#[derive(Clone, Copy)]
-pub(super) struct Metric {
-    pub(super) title: &'static str,
-    unit: &'static str,
-    pub(super) of: fn(&Row) -> Spread,
-    pub(super) theory: fn(&Row) -> Option<f64>,
 }
 
 pub(super) struct Question<'a> {
@@ -40,64 +38,12 @@ pub(super) struct Number {
     pub(super) row: String,
 }
 
-const fn metric(title: &'static str, unit: &'static str, of: fn(&Row) -> Spread) -> Metric {
-    Metric { title, unit, of, theory: |_| None }
-}
-
-const WRITER: Metric = metric("Writer's wait", "ms", |row| row.summary.ack_ms.p50);
-const READER: Metric = metric("Reader's wait", "ms", |row| row.spread(|it| it.read_p50_ms));
-pub(super) const TO_ALL: Metric = Metric {
-    theory: |row| row.summary.theory_ms.map(|it| it.p50).or(row.totals.measures.hops_p50_ms),
-    ..metric("Time from issue to all", "ms", |row| row.summary.converge_from_issue_ms.p50)
-};
-pub(super) const TAIL: Metric =
-    metric("p99 from issue to all", "ms", |row| row.summary.converge_from_issue_ms.p99);
-const WORST: Metric = Metric {
-    theory: |row| row.totals.measures.hops_max_ms,
-    ..metric("Worst write", "ms", |row| row.summary.converge_from_issue_ms.max)
-};
-const STALE: Metric = metric("Stale reads", "%", |row| {
-    Spread::of(
-        &row.runs.iter().map(|run| Some(run.detail.stale_reads?.percent())).collect::<Vec<_>>(),
-    )
-});
-pub(super) const AVAILABLE: Metric =
-    metric("Served in 1 s", "%", |row| match row.totals.conditions.reads_back {
-        true => row.spread(|it| it.pairs_available_percent),
-        false => row.summary.available_percent,
-    });
-pub(super) const MESSAGES: Metric = metric("Messages per write", "", |row| row.costs()[0]);
-const MISSED: Metric = Metric {
-    theory: |row| row.totals.measures.rumor_theory_percent,
-    ..metric("Nodes missed", "%", |row| row.spread(|it| it.rumor_missed_percent))
-};
-const REPAIRED: Metric =
-    metric("Time until repaired", "ms", |row| row.spread(|it| it.repair_p50_ms));
-const RESOLUTION: Metric = metric("Resolution", "ms", |row| row.spread(|it| it.resolution_p50_ms));
-pub(super) const CATCH_UP: Metric =
-    metric("Time to agree", "ms", |row| row.spread(|it| it.catch_up_ms));
-pub(super) const CATCH_UP_BYTES: Metric =
-    metric("Traffic", "B", |row| row.spread(|it| it.catch_up_bytes));
-
-impl Metric {
-    /// The row's median with its unit, and what theory expects.
-    pub(super) fn text(&self, row: &Row) -> String {
-        let theory = (self.theory)(row).filter(|it| *it > 0.0);
-        let theory = theory.map_or(String::new(), |it| format!(" (theory {})", short(it)));
-        match (self.of)(row).median {
-            None if self.unit == "ms"
-                && (row.summary.samples == 0 || row.summary.verdict != Verdict::Ok) =>
-            {
-                format!("not reached{theory}")
-            }
-            None => format!("-{theory}"),
-            Some(bytes) if self.unit == "B" => ByteSize(bytes as u64).display().si().to_string(),
-            Some(0.0) => format!("0 {}", self.unit).trim_end().to_owned() + &theory,
-            Some(value) => {
-                format!("{} {}", short(value), self.unit).trim_end().to_owned() + &theory
-            }
-        }
-    }
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extreme {
+    /// The lowest time or cost among the rows that did all the work.
+    Best,
+    Lowest,
+    Highest,
 }
 
 impl<'a> Question<'a> {
@@ -113,16 +59,33 @@ impl<'a> Question<'a> {
             rows.first().into_iter().flat_map(|row| &row.swept).map(|axis| Topic::Sweep(*axis));
         let mut topics: Vec<_> = swept.collect();
         let at = usize::from(topics.first() == Some(&Topic::Sweep(Swept::Missed)));
-        topics.splice(at..at, [Topic::Stores, Topic::TradeOff, Topic::Rumor, Topic::Topology]);
+        topics.splice(
+            at..at,
+            [Topic::Stores, Topic::Fault, Topic::TradeOff, Topic::Rumor, Topic::Topology],
+        );
         let ask =
             |topic: Topic| settings.iter().filter_map(move |(_, rows)| Self::new(topic, rows));
         let specific: Vec<_> = topics.into_iter().flat_map(ask).collect();
-        if specific.is_empty() { ask(Topic::Modes).collect() } else { specific }
+        let profiles = split_by(rows, |row| row.summary.profile.clone());
+        let sizes = profiles
+            .iter()
+            .rev()
+            .filter_map(|(_, rows)| Self::new(Topic::Sweep(Swept::Nodes), rows));
+        sizes
+            .chain(if specific.is_empty() { ask(Topic::Modes).collect() } else { specific })
+            .collect()
     }
 
     fn new(topic: Topic, all: &[&'a Row]) -> Option<Self> {
+        let sizes: BTreeSet<_> = all.iter().map(|row| row.summary.nodes).collect();
         let applies = |row: &&Row| match topic {
             Topic::Stores => row.totals.conditions.store.is_some(),
+            Topic::Fault => all.iter().any(|it| it.totals.conditions.faults.is_some()),
+            Topic::Sweep(Swept::Nodes) => {
+                sizes.len() >= SIZES_MIN
+                    && row.totals.conditions.store.is_none()
+                    && row.totals.conditions.joiner.is_none()
+            }
             Topic::TradeOff => all.iter().any(|it| it.totals.conditions.guarantee.is_some()),
             Topic::Rumor => row.totals.conditions.rumor.is_some(),
             Topic::Topology => row.names_topology,
@@ -139,6 +102,14 @@ impl<'a> Question<'a> {
     pub(super) fn title(&self) -> String {
         let question = match self.topic {
             Topic::Stores => return "How soon does each store have a write everywhere?".to_owned(),
+            Topic::Sweep(axis @ Swept::Nodes) => {
+                return format!(
+                    "{} ({})",
+                    axis.titles().2,
+                    printable(&self.rows[0].summary.profile)
+                );
+            }
+            Topic::Fault => "What happens when a node fails?",
             Topic::TradeOff => "What lies between eventual and strong?",
             Topic::Rumor => "How many nodes does a rumor miss?",
             Topic::Topology => "How does the topology affect convergence?",
@@ -148,61 +119,114 @@ impl<'a> Question<'a> {
         format!("{question} ({})", self.rows[0].setting())
     }
 
-    /// The numbers that are shown for each row.
-    pub(super) fn metrics(&self) -> &'static [Metric] {
+    /// What tells a row from the others here.
+    pub(super) fn name(&self, row: &Row) -> String {
         match self.topic {
+            Topic::Sweep(axis @ Swept::Nodes) => {
+                format!("{}, {}{}", row.variant(), axis.label(row.summary.nodes as f64), row.mark())
+            }
+            _ => row.variant() + row.mark(),
+        }
+    }
+
+    /// Whether it needs a table of its own.
+    pub(super) fn is_specific(&self) -> bool {
+        self.topic != Topic::Modes || self.counts_rounds()
+    }
+
+    pub(super) fn counts_rounds(&self) -> bool {
+        self.rows.iter().any(|row| row.totals.conditions.classic)
+    }
+
+    /// The numbers that are shown for each row.
+    pub(super) fn metrics(&self) -> Vec<Metric> {
+        let usual: &[Metric] = match self.topic {
             Topic::Stores => &[WRITER, TO_ALL, TAIL, RESOLUTION],
+            Topic::Fault => &[WRITER, LONGEST_WAIT, AVAILABLE, WORST],
             Topic::TradeOff => &[WRITER, READER, STALE, AVAILABLE],
-            Topic::Rumor => &[MISSED, REPAIRED, MESSAGES],
-            Topic::Topology => &[TO_ALL, WORST, MESSAGES],
+            Topic::Rumor => &[MISSED, REPAIRED, MESSAGES, BYTES],
+            Topic::Topology => &[TO_ALL, WORST, MESSAGES, BYTES],
             Topic::Sweep(Swept::Missed) => &[CATCH_UP, CATCH_UP_BYTES],
             Topic::Sweep(Swept::Down) => &[TO_ALL, TAIL, AVAILABLE, MESSAGES],
-            Topic::Sweep(_) => &[TO_ALL, TAIL, MESSAGES],
+            _ if self.counts_rounds() => &[ROUNDS, TO_ALL, MESSAGES, BYTES],
+            Topic::Sweep(_) => &[TO_ALL, TAIL, MESSAGES, BYTES],
             Topic::Modes => &[WRITER, TO_ALL, STALE, MESSAGES],
-        }
+        };
+        let mut all: Vec<_> = usual
+            .iter()
+            .flat_map(|it| [Some(*it), it.notable_tail(&self.rows)])
+            .flatten()
+            .collect();
+        all.dedup_by_key(|it| it.title);
+        all
     }
 
     pub(super) fn numbers(&self) -> [Number; 3] {
-        let (low, high) =
-            (|metric| self.extreme(metric, false), |metric| self.extreme(metric, true));
+        let best = |metric| self.extreme(metric, Extreme::Best);
+        let high =
+            |it: Metric| self.extreme(it.notable_tail(&self.rows).unwrap_or(it), Extreme::Highest);
+        let (served, metrics) = (self.extreme(AVAILABLE, Extreme::Lowest), self.metrics());
         match self.topic {
-            _ if self.rows.len() == 1 && self.metrics().len() >= 3 => {
-                [0, 1, 2].map(|at| low(self.metrics()[at]))
+            _ if self.rows.len() == 1 && metrics.len() >= 3 => {
+                [0, 1, 2].map(|at| self.extreme(metrics[at], Extreme::Highest))
             }
-            Topic::Stores => [low(TO_ALL), high(TO_ALL), high(RESOLUTION)],
-            Topic::TradeOff => [high(WRITER), high(STALE), low(AVAILABLE)],
-            Topic::Rumor => [high(MISSED), low(MISSED), high(REPAIRED)],
-            Topic::Topology => [low(WORST), high(WORST), low(MESSAGES)],
-            Topic::Sweep(Swept::Missed) => [low(CATCH_UP), high(CATCH_UP), high(CATCH_UP_BYTES)],
-            Topic::Sweep(Swept::Down) => [low(AVAILABLE), high(TO_ALL), high(TAIL)],
-            Topic::Sweep(_) => [low(TO_ALL), high(TO_ALL), low(MESSAGES)],
-            Topic::Modes => [low(TO_ALL), high(WRITER), high(STALE)],
+            Topic::Stores => [best(TO_ALL), high(TO_ALL), high(RESOLUTION)],
+            Topic::Fault => [high(LONGEST_WAIT), served, high(WORST)],
+            Topic::TradeOff => [high(WRITER), high(STALE), served],
+            Topic::Rumor => [high(MISSED), best(MISSED), high(REPAIRED)],
+            Topic::Topology => [best(WORST), high(WORST), best(MESSAGES)],
+            Topic::Sweep(Swept::Missed) => [best(CATCH_UP), high(CATCH_UP), high(CATCH_UP_BYTES)],
+            Topic::Sweep(Swept::Down) => [served, best(TO_ALL), high(TAIL)],
+            _ if self.counts_rounds() => [best(ROUNDS), high(ROUNDS), best(MESSAGES)],
+            Topic::Sweep(_) => [best(TO_ALL), high(TO_ALL), best(MESSAGES)],
+            Topic::Modes => [best(TO_ALL), high(WRITER), high(STALE)],
         }
     }
 
-    /// The row with the lowest or highest median. One that was not reached is the highest.
-    fn extreme(&self, metric: Metric, is_highest: bool) -> Number {
-        let unknown =
-            if metric.unit == "ms" || !is_highest { f64::INFINITY } else { f64::NEG_INFINITY };
-        let rank = |row: &Row| {
-            (metric.of)(row).median.unwrap_or(unknown) * if is_highest { -1.0 } else { 1.0 }
-        };
-        let row = self
-            .rows
+    /// Only rows of the largest size compete: that a small cluster is faster says nothing.
+    fn extreme(&self, metric: Metric, extreme: Extreme) -> Number {
+        let largest = self.rows.iter().map(|row| row.summary.nodes).max();
+        let mut rivals = self.rows.clone();
+        rivals.retain(|row| self.topic == Topic::Stores || Some(row.summary.nodes) == largest);
+        let competes = |row: &&&Row| extreme != Extreme::Best || row.totals.complete;
+        let ranked: Vec<_> = rivals
             .iter()
-            .min_by(|one, other| rank(one).total_cmp(&rank(other)))
-            .unwrap_or(&self.rows[0]);
-        let value = metric.text(row);
-        let is_tie = self.rows.iter().all(|other| metric.text(other) == value);
-        let rank = if is_highest { ", highest" } else { ", lowest" };
-        Number {
-            meaning: format!("{}{}", metric.title, if is_tie { "" } else { rank }),
-            row: if is_tie && self.rows.len() > 1 {
-                "all of them".to_owned()
+            .filter(competes)
+            .filter_map(|row| Some((metric.value(row)?, *row)))
+            .collect();
+        let sign = if extreme == Extreme::Highest { -1.0 } else { 1.0 };
+        let Some(&(value, row)) =
+            ranked.iter().min_by(|one, other| (sign * one.0).total_cmp(&(sign * other.0)))
+        else {
+            let row = if rivals.iter().any(|row| competes(&row)) {
+                "no measurement"
             } else {
-                row.variant()
+                "no complete row"
+            };
+            return Number {
+                value: "-".to_owned(),
+                meaning: metric.title.to_owned(),
+                row: row.to_owned(),
+            };
+        };
+        let equal = ranked.iter().filter(|it| short(it.0) == short(value)).count();
+        let rank = match extreme {
+            _ if equal == rivals.len() => "",
+            Extreme::Highest => ", highest",
+            _ if rivals.iter().all(|row| competes(&row)) => ", lowest",
+            _ => ", lowest of the complete rows",
+        };
+        let size =
+            largest.filter(|_| rivals.len() < self.rows.len()).map(|it| format!(" at {it} nodes"));
+        let name = row.variant() + row.mark();
+        Number {
+            value: metric.text(row),
+            meaning: format!("{}{}{rank}", metric.title, size.unwrap_or_default()),
+            row: match equal {
+                1 => name,
+                _ if equal == rivals.len() => "all of them".to_owned(),
+                _ => format!("{name} and {} more", equal - 1),
             },
-            value,
         }
     }
 
@@ -214,12 +238,16 @@ impl<'a> Question<'a> {
                  arrival is timed late by at most the resolution: the time from the last poll that \
                  missed it to the reply that had it."
             }
+            Topic::Fault => {
+                "NODE@START+LENGTH falls silent at START, and clients use the other nodes. Eventual \
+                 mode has no primary, so there it is the first node. The longest wait and the worst \
+                 write, from issue to all, are those of all runs; a node that returns counts."
+            }
             Topic::TradeOff if self.rows[0].totals.conditions.reads_back => {
                 "Each client writes, and then reads its key at another peer. With session the \
                  reader first waits for the write, and with majority the writer waits for a \
                  majority of the replicas; a read at one of the rest can still be stale. A client \
-                 is served if its write and its read each take at most 1 s, which differs only in a \
-                 profile with a partition, such as split."
+                 is served if its write and its read each take at most 1 s."
             }
             Topic::TradeOff => {
                 "With majority the writer waits for a majority of the replicas. The reader's wait \
@@ -240,18 +268,28 @@ impl<'a> Question<'a> {
                  nodes meanwhile."
             }
             Topic::Sweep(Swept::Loss) => {
-                "Loss applies to packets. QUIC resends them, so loss costs time and no messages. \
+                "Loss applies to packets. QUIC resends them, and a resent packet is no new message. \
                  The simulator resends them too, after a timeout and without congestion control."
             }
             Topic::Sweep(Swept::Down) => {
-                "Random nodes crash as the load begins, and the others take seconds to notice. \
+                "Random nodes crash as the load begins, and the others notice after about 2 s. \
                  Times count the nodes that stay up."
+            }
+            _ if self.counts_rounds() => {
+                "In a classic round every node calls fan-out random peers at once. Rounds are those of \
+                 the median write. For a fan-out of 1 their theory is log2 n + ln n with push, \
+                 log2 n + log2 ln n with pull and log3 n + log2 ln n with push-pull, each without a \
+                 small constant. The theory of times is a Monte Carlo model."
             }
             Topic::Sweep(Swept::Fanout) => {
                 "A writer pushes to every peer if there are at most fan-out of them, and otherwise \
                  through relays, which batch writes."
             }
-            Topic::Sweep(_) | Topic::Modes => {
+            Topic::Sweep(_) => {
+                "Issue to all is the time until the last node has a write. Messages and bytes are \
+                 those of all nodes, with their idle rounds."
+            }
+            Topic::Modes => {
                 "Issue to all is the time until the last node has a write. A stale read is one at \
                  another peer that misses a write just acknowledged."
             }

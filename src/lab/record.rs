@@ -46,11 +46,15 @@ pub struct Recorder {
 }
 
 /// One write's story, as far as its issuer knows it.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Trace {
     pub(super) planned: PlannedWrite,
     pub(super) issued: Option<Duration>,
     pub(super) acked: Option<(Duration, Stamp)>,
+    /// When the last live replica had it; known once the run is judged.
+    pub(super) everywhere: Option<Duration>,
+    /// How long its client then waited for a read at another peer.
+    pub(super) read: Option<Duration>,
 }
 
 /// Every write of a finished run, and when it became visible where.
@@ -96,6 +100,13 @@ pub struct NodeEnd {
     pub fingerprint: Fingerprint,
 }
 
+impl NodeEnd {
+    fn holds(&self, write: &Trace) -> bool {
+        let held = self.stamps.get(write.planned.key).copied().flatten();
+        write.acked.is_some_and(|(_, stamp)| held >= Some(stamp))
+    }
+}
+
 /// A write that is acknowledged later than this after its issue was not available to its client: longer
 /// than people or other programs like to wait.
 pub const AVAILABLE_WITHIN: Duration = Duration::from_secs(1);
@@ -139,7 +150,13 @@ impl Recorder {
     /// Memory is reserved for each node to see each write once; more only costs time.
     pub fn new(nodes: usize, plan: &[PlannedWrite]) -> Self {
         let trace = |planned: &PlannedWrite| {
-            Mutex::new(Trace { planned: *planned, issued: None, acked: None })
+            Mutex::new(Trace {
+                planned: *planned,
+                issued: None,
+                acked: None,
+                everywhere: None,
+                read: None,
+            })
         };
         Self {
             writes: plan.iter().map(trace).collect(),
@@ -161,6 +178,10 @@ impl Recorder {
     /// Node `node` holds the stamp `stamp` for key number `key` from now on.
     pub fn seen(&self, node: usize, key: usize, stamp: Stamp, at: Duration) {
         self.sightings[node].lock().push(Sighting { key, stamp, at });
+    }
+
+    pub(super) fn amend(&self, write: usize, change: impl FnOnce(&mut Trace)) {
+        change(&mut self.writes[write].lock());
     }
 
     /// The stamp of an acknowledged write.
@@ -189,6 +210,12 @@ impl Recorder {
             for (everywhere, here) in visible_everywhere.iter_mut().zip(visible) {
                 *everywhere = everywhere.zip(here).map(|(one, other)| one.max(other));
             }
+        }
+        let judged = self.writes.iter().filter(|it| is_in_shard(it.lock().planned.key));
+        for (trace, at) in judged.zip(&visible_everywhere) {
+            let mut trace = trace.lock();
+            trace.everywhere = at
+                .filter(|_| !live.is_empty() && ends.iter().flatten().all(|end| end.holds(&trace)));
         }
         let ends: Vec<&NodeEnd> = ends.iter().flatten().collect();
         judge(&traces, &visible_everywhere, &ends)
@@ -266,15 +293,12 @@ fn judge(traces: &[Trace], visible_everywhere: &[Option<Duration>], ends: &[&Nod
         let Some(issued) = trace.issued else { continue };
         measured.writes += 1;
         lags.push(issued.saturating_sub(trace.planned.at));
-        let Some((acked, stamp)) = trace.acked else { continue };
+        let Some((acked, _)) = trace.acked else { continue };
         measured.acked += 1;
         let took = acked.saturating_sub(issued);
         measured.in_time += usize::from(took <= AVAILABLE_WITHIN);
         acks.push(took);
-        let holds = |end: &&&NodeEnd| {
-            end.stamps.get(trace.planned.key).copied().flatten().is_some_and(|held| held >= stamp)
-        };
-        let holders = ends.iter().filter(holds).count();
+        let holders = ends.iter().filter(|end| end.holds(trace)).count();
         match visible {
             _ if holders == 0 => measured.lost += 1,
             Some(visible) if holders == ends.len() => {
@@ -325,7 +349,13 @@ pub(super) mod tests {
     /// An acknowledged write at node 0, with times in ms.
     pub(in crate::lab) fn trace(key: usize, issued: u64, acked: u64, counter: u64) -> Trace {
         let acked = Some((ms(acked), stamp(counter)));
-        Trace { planned: plan(&[key])[0], issued: Some(ms(issued)), acked }
+        Trace {
+            planned: plan(&[key])[0],
+            issued: Some(ms(issued)),
+            acked,
+            everywhere: None,
+            read: None,
+        }
     }
 
     pub(in crate::lab) fn ms(milliseconds: u64) -> Duration {

@@ -13,13 +13,15 @@ use std::io;
 use serde::ser::SerializeStruct;
 use serde::{Deserialize, Serialize};
 
-use super::baseline::{Baseline, Change, Match, RUNS_CLEAR, SAMPLES_MIN};
+use super::baseline::{Baseline, Match, RUNS_CLEAR, SAMPLES_MIN};
 use super::brief;
 use super::config::CompareConfig;
 use super::finding;
 use super::format::{number, plain, short};
 use super::layouts::{self, panel};
+use super::metric::{CATCH_UP, CATCH_UP_BYTES, TO_ALL};
 use super::point::Conditions;
+use super::ratios::{self, change};
 use super::result::{RunResult, Summarised, Verdict};
 use super::row::{Row, Totals};
 use super::run::{Detail, Measurements, Run};
@@ -30,7 +32,7 @@ use super::threshold::{Finding, Threshold};
 use crate::text::printable;
 
 /// The latest version of the JSON and CSV formats. Reports without one have version 1.
-pub(super) const FORMAT_VERSION: u32 = 3;
+pub(super) const FORMAT_VERSION: u32 = 4;
 
 /// The definitions that stand under every table and in every JSON.
 pub const DEFINITIONS: &[(&str, &str)] = &[
@@ -54,7 +56,8 @@ pub const DEFINITIONS: &[(&str, &str)] = &[
     (
         "percentiles",
         "by nearest rank over all writes of a run; an unfinished write counts as slower than \
-         every finished one, and - means that the rank falls on one: not reached",
+         every finished one, and - means that the rank falls on one: not reached. max is the \
+         slowest write of all runs",
     ),
     (
         "messages, bytes",
@@ -93,14 +96,15 @@ pub const DEFINITIONS: &[(&str, &str)] = &[
     (
         "saturated",
         "in some run, writes were issued over 10 ms late (p99), or a thread ran or waited for a \
-         core over 80 % of the time; the times then reflect the measuring machine",
+         core over 80 % of the time; or in most runs it waited half as long as it ran. The \
+         times then reflect the measuring machine",
     ),
 ];
 
 /// What the theory columns are; printed where there are any.
 const DEFINITION_THEORY: &str = "theory: p50 and p99 of the rounds that this schedule needs (own \
      timer phases, partners in random permutations, from a seeded reference), times the interval, \
-     without the time on the links; in brackets where the p50 of nine in ten single runs lies, as \
+     with the latency of the links; in brackets where the p50 of nine in ten single runs lies, as \
      the phases of a run are fixed";
 
 /// A comparison, done.
@@ -124,6 +128,8 @@ pub struct Report {
     pub definitions: Vec<(&'static str, &'static str)>,
     config: CompareConfig,
     baseline: Option<Vec<Option<Match>>>,
+    /// The baseline's row for each of `rows`.
+    earlier: Vec<Option<Row>>,
     unknown: Vec<String>,
     /// Parallel to `runs`.
     details: Vec<Detail>,
@@ -205,7 +211,7 @@ impl Report {
         baseline: Option<&Baseline>,
     ) -> Self {
         let Measurements { runs, mut notes, command } = measurements;
-        notes.extend(missed_partitions(config));
+        notes.extend(missed_partitions(config).chain(absent_nodes(config)));
         let rows = Row::group(&runs);
         let (runs, details): (Vec<_>, _) =
             runs.into_iter().map(|run| (run.result, run.detail)).unzip();
@@ -215,6 +221,9 @@ impl Report {
                 .flat_map(|row| baseline.matches_with(&row.results(), &row.runs[0].detail))
                 .collect()
         });
+        let earlier = |row: &Row| {
+            Row::group(&baseline?.like(&row.runs[0].result, &row.runs[0].detail)).into_iter().next()
+        };
         let (crossed, unknown) = check_all(thresholds, &rows, matches.as_deref());
         let worst = runs.iter().map(|run| run.verdict).max().unwrap_or_default();
         let crossing = if crossed.is_empty() { Verdict::Ok } else { Verdict::Threshold };
@@ -229,6 +238,7 @@ impl Report {
             definitions: definitions(&rows),
             config: config.clone(),
             baseline: matches,
+            earlier: rows.iter().map(earlier).collect(),
             unknown,
             details,
             rows,
@@ -254,12 +264,6 @@ impl Report {
         text += &brief::answers(&self.rows);
         self.write_baseline(&mut text, columns);
         self.write_findings(&mut text);
-        // The layout tables have their own notes on saturation.
-        for row in self.rows.iter().filter(|row| row.shape().is_none()) {
-            if let Some(saturation) = row.saturation() {
-                write_wrapped(&mut text, "", &format!("note: {}: {saturation}", row.name()), "  ");
-            }
-        }
         self.write_notes(&mut text);
         text
     }
@@ -301,10 +305,14 @@ impl Report {
         super::csv::write(&self.runs, &self.details, self.format_version(), to)
     }
 
-    /// A reader of format 2 would take runs that differ only in their conditions for repetitions.
+    /// An earlier reader would take runs that differ only in their conditions for repetitions.
     fn format_version(&self) -> u32 {
-        let is_plain = |detail: &Detail| detail.conditions == Conditions::default();
-        if self.details.iter().all(is_plain) { 2 } else { FORMAT_VERSION }
+        let needs = |detail: &Detail| match &detail.conditions {
+            it if it.classic || it.faults.is_some() || it.store.is_some() => FORMAT_VERSION,
+            it if *it != Conditions::default() => 3,
+            _ => 2,
+        };
+        self.details.iter().map(needs).max().unwrap_or(2)
     }
 
     fn measured(&self, columns: Option<usize>) -> String {
@@ -330,6 +338,8 @@ impl Report {
         names.extend(has_topologies.then_some("topology"));
         names.extend(swept.iter().map(|axis| axis.titles().0));
         names.extend(swept.contains(&Swept::Missed).then_some("joiner"));
+        let has_faults = self.rows.iter().any(|row| row.totals.conditions.faults.is_some());
+        names.extend(has_faults.then_some("faults"));
         let mut rows = Vec::new();
         for more in &self.rows {
             let (found, conditions) = (&more.summary, &more.totals.conditions);
@@ -341,7 +351,7 @@ impl Report {
             ];
             row.extend(modes.then(|| more.level()));
             row.push(found.verdict.word().to_owned());
-            row.extend([to_all.p50, to_all.p90, to_all.p99, to_all.max].map(median));
+            row.extend([to_all.p50, to_all.p90, to_all.p99, to_all.max.worst()].map(median));
             row.extend([found.ack_ms.p50, found.ack_ms.p99].map(median));
             row.extend([found.acked_per_second, found.available_percent, found.gap_ms].map(median));
             row.extend(more.costs().map(median));
@@ -369,6 +379,10 @@ impl Report {
                     swept.iter().map(|axis| more.value(*axis).map_or("-".to_owned(), plain)),
                 );
                 row.extend(conditions.joiner.map(|it| it.to_string().replace(" node", "")));
+                row.extend(
+                    has_faults
+                        .then(|| conditions.faults.as_deref().unwrap_or("-").replace(' ', ",")),
+                );
             }
             rows.push(row);
         }
@@ -377,7 +391,7 @@ impl Report {
 
     fn write_baseline(&self, text: &mut String, columns: Option<usize>) {
         let Some(matches) = &self.baseline else { return };
-        let names = [
+        let mut names = vec![
             "profile",
             "nodes",
             "strategy",
@@ -389,7 +403,15 @@ impl Report {
             "bytes",
         ];
         let mut rows = Vec::new();
-        for (found, now) in matches.iter().zip(&self.rows) {
+        let has_joiners = self.rows.iter().any(|row| row.totals.conditions.joiner.is_some());
+        let later = [
+            ("issue to all p50", TO_ALL),
+            ("catch-up time", CATCH_UP),
+            ("catch-up bytes", CATCH_UP_BYTES),
+        ];
+        let later = &later[..if has_joiners { 3 } else { 1 }];
+        names.extend(later.iter().map(|it| it.0));
+        for ((found, now), before) in matches.iter().zip(&self.rows).zip(&self.earlier) {
             let summary = &now.summary;
             let mut row = vec![
                 printable(&summary.profile),
@@ -398,7 +420,7 @@ impl Report {
                 match now.is_plain() {
                     true => now.level() + &now.clock_suffix() + &now.layout_suffix(),
                     false => now.variant(),
-                },
+                } + now.mark(),
             ];
             match found {
                 Some(found) => row.extend([
@@ -410,6 +432,11 @@ impl Report {
                 ]),
                 None => row.push("not in the baseline".to_owned()),
             }
+            row.extend(
+                later
+                    .iter()
+                    .filter_map(|(_, metric)| Some(ratios::cell(metric, now, before.as_ref()?))),
+            );
             rows.push(row);
         }
         let _ = writeln!(
@@ -470,7 +497,9 @@ impl Report {
             if config.simulate { ", in virtual time" } else { ", real QUIC links" },
             config.deadline.as_secs_f64(),
         );
-        let method = finding::method(&self.rows).filter(|_| !self.rows.iter().all(Row::is_plain));
+        let method = finding::method(&self.rows).filter(|_| {
+            !self.rows.iter().all(|row| row.is_plain() && row.runs.len() == config.runs)
+        });
         write_wrapped(
             text,
             "",
@@ -507,6 +536,17 @@ fn missed_partitions(config: &CompareConfig) -> impl Iterator<Item = String> {
             printable(links.profile.name()),
             cut.as_secs_f64()
         ))
+    })
+}
+
+/// A note for each profile that names a node beyond a cluster's size.
+fn absent_nodes(config: &CompareConfig) -> impl Iterator<Item = String> {
+    config.links.iter().filter_map(|links| {
+        let (node, size) = (links.profile.last_named()?, *links.nodes.iter().min()?);
+        let name = printable(links.profile.name());
+        (node >= size).then(|| {
+            format!("{name} names node {node}, which has no effect in a cluster of {size}.")
+        })
     })
 }
 
@@ -568,11 +608,6 @@ pub(super) fn range(spread: Spread) -> String {
     format!("{}..{}", number(spread.min), number(spread.max))
 }
 
-pub(super) fn change(change: Change) -> String {
-    let sign = if change.clear { "!" } else { "" };
-    change.ratio.map_or("-".to_owned(), |ratio| format!("{ratio:.2}{sign}"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::config::tests::small_config;
@@ -612,7 +647,7 @@ mod tests {
         let lines: Vec<_> = text.lines().collect();
         assert!(lines.iter().all(|line| line.len() <= 100), "{text}");
         assert!(lines[3].contains("lamport") && lines[4].contains("hybrid"), "{text}");
-        assert!(lines[5].contains("machine saturated: busiest thread at 97 %"), "{text}");
+        assert!(text.contains("hybrid: machine saturated: busiest thread at 97 %"), "{text}");
         assert!(text.rsplit("\n\n").next().unwrap().starts_with("Result (lan, 3 nodes)"), "{text}");
     }
 
@@ -631,7 +666,7 @@ mod tests {
         let rows: Vec<Vec<&str>> =
             text.lines().take(2).map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(&rows[0][..4], ["profile", "nodes", "strategy", "verdict"]);
-        let wanted = "lan 3 eager+push-pull ok 200 360 396 400 0.020 0.020 100 75.0 7.00 4.00 300 3 \
+        let wanted = "lan 3 eager+push-pull ok 200 360 396 600 0.020 0.020 100 75.0 7.00 4.00 300 3 \
                       100..300 198..594";
         assert_eq!(rows[1].join(" "), wanted);
         let unbroken = text.replace("\n    ", " ").replace('\n', " ");

@@ -73,9 +73,11 @@ pub struct RunResult {
     pub ack_ms: Summary,
     /// From acknowledgement to visible at the last live node.
     pub converge_ms: Summary,
-    /// Messages sent by all nodes, per write.
+    /// Messages sent by all nodes, per write; NaN, and `null` in JSON, if they cannot be counted.
+    #[serde(deserialize_with = "nan_if_null")]
     pub messages_per_write: f64,
-    /// Bytes sent by all nodes, per write.
+    /// Bytes sent by all nodes, per write; NaN, and `null` in JSON, if they cannot be counted.
+    #[serde(deserialize_with = "nan_if_null")]
     pub bytes_per_write: f64,
     /// From the first issue until the run was over.
     pub seconds: f64,
@@ -244,6 +246,24 @@ impl RunResult {
         measured: &Measured,
         costs: Costs,
     ) -> Self {
+        let result = Self::without_theory(config, configuration, run, fanout, measured, costs);
+        let expected =
+            || super::theory::rounds_expected(result.strategy, result.nodes, config.seed);
+        Self { rounds_expected: result.relies_on_rounds().then(expected), ..result }
+    }
+
+    pub(super) fn relies_on_rounds(&self) -> bool {
+        !self.eager && self.consistency == Consistency::Eventual
+    }
+
+    pub(super) fn without_theory(
+        config: &super::config::CompareConfig,
+        configuration: &Configuration,
+        run: usize,
+        fanout: usize,
+        measured: &Measured,
+        costs: Costs,
+    ) -> Self {
         let Spreading { eager, strategy } = configuration.spreading;
         let cut = configuration.profile.first_cut();
         let may_refuse = configuration.consistency == Consistency::Strong
@@ -279,9 +299,7 @@ impl RunResult {
             value_bytes: config.value_bytes,
             converge_from_issue_ms: measured.converge_from_issue.summary(),
             issue_lag_ms: measured.issue_lag.summary(),
-            rounds_expected: (!eager && configuration.consistency == Consistency::Eventual).then(
-                || super::theory::rounds_expected(strategy, configuration.nodes, config.seed),
-            ),
+            rounds_expected: None,
             available_percent: rounded(
                 100.0 * measured.in_time as f64 / measured.writes.max(1) as f64,
             ),
@@ -383,6 +401,10 @@ pub fn grouped(runs: &[RunResult]) -> Vec<Vec<&RunResult>> {
 /// The summary of each configuration, in the order in which each first occurs.
 pub fn summarised(runs: &[RunResult]) -> Vec<Summarised> {
     grouped(runs).iter().map(|group| Summarised::of(group)).collect()
+}
+
+fn nan_if_null<'de, D: serde::Deserializer<'de>>(source: D) -> Result<f64, D::Error> {
+    Ok(Option::deserialize(source)?.unwrap_or(f64::NAN))
 }
 
 /// To three places after the point: enough for counts per write and seconds.

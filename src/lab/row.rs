@@ -3,16 +3,16 @@
 use serde::Serialize;
 
 use super::axes::{Level, Method};
+use super::caveats;
 use super::config::{Consistency, Spreading};
-use super::format::{number, short};
+use super::format::number;
 use super::inversions::Inversions;
 use super::layouts::{Footprint, Shape};
 use super::measures::Measures;
 use super::point::Conditions;
 use super::record::groups_of;
-use super::result::{RunResult, Summarised};
+use super::result::{RunResult, Summarised, Verdict};
 use super::run::{Detail, Run};
-use super::saturation::{BUSY_PERCENT_MAX, ISSUE_LAG_MS_MAX};
 use super::staleness::StaleReads;
 use super::statistics::Spread;
 use super::sweep::Swept;
@@ -41,6 +41,10 @@ pub(super) struct Totals {
     pub(super) clock_error_ms: Option<f64>,
     pub(super) busy_percent: Option<f64>,
     pub(super) saturated: bool,
+    /// Whether every write was acknowledged and reached all live replicas. Only such a row can be named best.
+    pub(super) complete: bool,
+    /// What a reader must know beside the numbers.
+    pub(super) caveats: Vec<String>,
     pub(super) stale_reads: Option<StaleReads>,
     pub(super) inversions: Option<Inversions>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -57,11 +61,7 @@ pub(super) struct Totals {
 impl Row {
     /// Groups runs, in the order in which each configuration first occurs.
     pub(crate) fn group(runs: &[Run]) -> Vec<Self> {
-        let groups = groups_of(runs.iter().cloned(), |other, run| {
-            other.detail.is_like(&run.detail)
-                && other.result.same_configuration(&run.result)
-                && Swept::Missed.value(other) == Swept::Missed.value(run)
-        });
+        let groups = groups_of(runs.iter().cloned(), Run::repeats);
         let has_clocks = runs.iter().any(|run| run.detail.clock != Clock::default());
         let has_topologies =
             runs.iter().any(|run| run.detail.conditions.topology != Topology::Mesh);
@@ -73,20 +73,26 @@ impl Row {
         let summary = Summarised::of(&runs.iter().map(|run| &run.result).collect::<Vec<_>>());
         let details = || runs.iter().map(|run| &run.detail);
         let busy_percent = details().filter_map(|it| it.busy_percent).reduce(f64::max);
-        let Run { result: first, detail: Detail { conditions, .. } } = &runs[0];
+        let Run { result: first, detail: Detail { conditions, .. }, .. } = &runs[0];
+        let measures = Measures::median(&details().map(|it| it.measures).collect::<Vec<_>>());
+        let saturation = caveats::saturation(&runs[0], &summary, busy_percent, &measures);
+        let shortfall = caveats::shortfall(&runs);
         let totals = Totals {
             interval_ms: first.interval_ms,
             fanout: first.fanout,
             rate: first.rate,
             conditions: conditions.clone(),
-            measures: Measures::median(&details().map(|it| it.measures).collect::<Vec<_>>()),
+            measures,
             clock: runs[0].detail.clock,
             clock_error_ms: details().filter_map(|it| it.clock_error_ms).reduce(f64::max),
             busy_percent,
-            // A node catches up after the load.
-            saturated: conditions.joiner.is_none()
-                && (busy_percent > Some(BUSY_PERCENT_MAX)
-                    || summary.issue_lag_p99_ms > Some(ISSUE_LAG_MS_MAX)),
+            saturated: saturation.is_some(),
+            complete: shortfall.is_none(),
+            caveats: shortfall
+                .into_iter()
+                .chain(saturation)
+                .chain(caveats::of_method(&runs[0], &summary, swept))
+                .collect(),
             stale_reads: details().filter_map(|it| it.stale_reads).reduce(StaleReads::plus),
             inversions: details().filter_map(|it| it.inversions).reduce(Inversions::plus),
             layout: Footprint::over(
@@ -108,7 +114,11 @@ impl Row {
 
     pub(super) fn method(&self) -> Method {
         let spreading = Spreading { eager: self.summary.eager, strategy: self.summary.strategy };
-        Method { spreading, rumor: self.totals.conditions.rumor }
+        Method {
+            spreading,
+            rumor: self.totals.conditions.rumor,
+            is_classic: self.totals.conditions.classic,
+        }
     }
 
     /// The value of `--consistency`, or the name of a store.
@@ -169,6 +179,9 @@ impl Row {
         }];
         parts.extend(self.names_topology.then(|| topology.to_string()));
         parts.extend(joiner.map(|it| it.to_string()));
+        parts.extend(
+            self.totals.conditions.faults.iter().map(|it| format!("{} down", printable(it))),
+        );
         let axes = self.swept.iter().filter(|axis| Some(**axis) != without);
         parts.extend(axes.filter_map(|axis| Some(axis.label(self.value(*axis)?))));
         parts.join(", ")
@@ -204,15 +217,17 @@ impl Row {
         self.totals.inversions.map_or("-".to_owned(), cell)
     }
 
-    /// The evidence that the machine was saturated, if it was.
-    pub(super) fn saturation(&self) -> Option<String> {
-        let lag = self
-            .summary
-            .issue_lag_p99_ms
-            .map(|lag| format!("writes issued {} ms late (p99)", short(lag)));
-        let busy = self.totals.busy_percent.map(|busy| format!("busiest thread at {busy} %"));
-        let signs: Vec<_> = busy.into_iter().chain(lag).collect();
-        self.totals.saturated.then(|| format!("machine saturated: {}", signs.join(", ")))
+    /// The verdict, which is not "ok" for a reader if writes were refused by right.
+    pub(super) fn outcome(&self) -> &'static str {
+        match self.summary.verdict {
+            Verdict::Ok if !self.totals.complete => "incomplete",
+            verdict => verdict.word(),
+        }
+    }
+
+    /// Follows the name of a row that did not do all the work.
+    pub(super) fn mark(&self) -> &'static str {
+        if self.totals.complete { "" } else { " (incomplete)" }
     }
 }
 
@@ -223,4 +238,22 @@ pub(super) fn split_by<T>(
 ) -> Vec<(String, Vec<T>)> {
     let groups = groups_of(items, |first, item| key(first) == key(item));
     groups.into_iter().map(|group| (key(&group[0]), group)).collect()
+}
+
+/// Each caveat once, with the rows that it applies to.
+pub(super) fn all_caveats(rows: &[Row]) -> Vec<String> {
+    let has_settings = rows.iter().any(|row| row.setting() != rows[0].setting());
+    let name = |row: &Row| match has_settings {
+        true => format!("{}, {}", row.variant(), row.setting()),
+        false => row.variant(),
+    };
+    let all = rows.iter().flat_map(|row| row.totals.caveats.iter().map(move |it| (it, row)));
+    let sentence = |(caveat, those): (String, Vec<(&String, &Row)>)| {
+        let names: Vec<_> = those.iter().map(|(_, row)| name(row)).collect();
+        match names.len() == rows.len() {
+            true => format!("Note: {caveat}."),
+            false => format!("Note on {}: {caveat}.", names.join("; ")),
+        }
+    };
+    split_by(all, |(caveat, _)| (*caveat).clone()).into_iter().map(sentence).collect()
 }

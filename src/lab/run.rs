@@ -10,13 +10,15 @@ use super::layouts::{Footprint, Shape};
 use super::measures::Measures;
 use super::plots::Plots;
 use super::point::{Conditions, Point};
-use super::record::{Observed, Recorder};
+use super::record::{Observed, Recorder, Trace};
 use super::result::{RunResult, Verdict};
 use super::staleness::{StaleReads, Staleness};
 use super::statistics::milliseconds;
+use super::theory::Model;
 use crate::protocol::clock::Clock;
 use crate::protocol::config::FANOUT_DEFAULT;
 use crate::protocol::profile::topology::Topology;
+use crate::sim::experiment::NODES_MAX;
 
 /// The runs of a comparison. Deserializes from the JSON report of any version.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -36,6 +38,9 @@ pub(crate) struct Run {
     pub(crate) result: RunResult,
     #[serde(flatten)]
     pub(crate) detail: Detail,
+    /// What became of each write, until that is exported or dropped.
+    #[serde(skip)]
+    pub(super) traces: Vec<Trace>,
 }
 
 /// The fields that later formats add to a run. `None` means not measured.
@@ -84,18 +89,22 @@ impl Run {
         let fanout = config.fanout.unwrap_or(FANOUT_DEFAULT);
         let is_whole = observed.by_shard.is_none();
         let measured = observed.by_shard.take().unwrap_or_else(|| recorder.finish(&observed.ends));
-        let mut result =
-            RunResult::new(config, configuration, run, fanout, &measured, observed.costs);
+        let mut result = RunResult::without_theory(
+            config,
+            configuration,
+            run,
+            fanout,
+            &measured,
+            observed.costs,
+        );
         result.verdict = Verdict::of(&measured, point.may_refuse());
-        // The epidemic model assumes that every node meets every other.
-        let is_partitioned = point.layout().is_some() || !is_whole && point.shape.is_none();
-        if is_partitioned || conditions.topology != Topology::Mesh || conditions.down > 0 {
-            result.rounds_expected = None;
-        }
         let history = recorder.history(&observed.ends);
         let has_reads = point.is_strong() || conditions.reads_back || conditions.store.is_some();
         let staleness = match is_whole && !has_reads {
             true => Staleness::of_replicas(&history),
+            false if point.shape.is_some() && !has_reads => {
+                Staleness::of_reads_at_once(&observed.reads)
+            }
             false => Staleness::of_reads(&observed.reads),
         };
         let margin = observed.clock_error.unwrap_or_default();
@@ -106,7 +115,8 @@ impl Run {
             stale_reads: Some(staleness.total).filter(|total| total.reads > 0),
             inversions: Some(Inversions::count(&history.writes, margin)),
             plots: (run < PLOTTED_RUNS_MAX).then(|| {
-                let plots = Plots::new(&measured, &history, staleness.curve);
+                let plots =
+                    Plots::new(&measured, &history, staleness.curve).with_waits(&history, point);
                 match run {
                     0 if is_whole => plots.with_peers(&history, point, &observed),
                     _ => plots,
@@ -114,14 +124,43 @@ impl Run {
             }),
             layout: None,
             conditions: conditions.clone(),
-            measures: Measures::of_spreading(point, &history, &observed, is_partitioned),
+            measures: Measures::of_spreading(point, &history, &observed, !is_whole),
         };
-        Self { result, detail }
+        let mut run = Self { result, detail, traces: history.writes };
+        run.result.rounds_expected = run.model().map(|model| model.expected(config.seed));
+        run
+    }
+
+    /// The epidemic model, if rounds alone carry the writes and every node meets every other over like links.
+    pub(super) fn model(&self) -> Option<Model> {
+        let Self { result, detail, .. } = self;
+        // Reports of earlier formats have a model without latency.
+        let latency = detail.measures.latency_ms.or(result.rounds_expected.map(|_| 0.0))?;
+        let (hop, classic) =
+            (latency / result.interval_ms, detail.conditions.classic.then_some(result.fanout));
+        let applies = result.relies_on_rounds() && detail.conditions.topology == Topology::Mesh;
+        // Playing it takes time for each round that a message is under way, and for each partner.
+        let is_cheap =
+            (0.0..=10.0).contains(&hop) && classic < Some(100) && result.nodes <= NODES_MAX;
+        (applies && is_cheap).then_some(Model {
+            strategy: result.strategy,
+            nodes: result.nodes,
+            hop,
+            classic,
+        })
+    }
+
+    /// Whether both are runs of one row.
+    pub(super) fn repeats(&self, other: &Self) -> bool {
+        self.detail.is_like(&other.detail)
+            && self.result.same_configuration(&other.result)
+            && (self.detail.conditions.joiner.is_none()
+                || self.result.writes == other.result.writes)
     }
 }
 
 impl From<RunResult> for Run {
     fn from(result: RunResult) -> Self {
-        Self { result, detail: Detail::default() }
+        Self { result, detail: Detail::default(), traces: Vec::new() }
     }
 }

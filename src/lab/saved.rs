@@ -18,7 +18,7 @@ pub(crate) struct Comparison {
     pub(crate) name: String,
     pub(crate) rows: Vec<Row>,
     pub(crate) notes: Vec<String>,
-    pub(super) command: String,
+    pub(crate) command: String,
     pub(super) version: String,
 }
 

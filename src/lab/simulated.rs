@@ -296,8 +296,8 @@ impl Testbed for Simulated<'_> {
         self.wait(Awaited::Node(node), holds).await;
     }
 
-    fn crash(&self, node: usize) {
-        self.act(node, |rig| rig.crash(node));
+    fn silence(&self, node: usize, is_silent: bool) {
+        self.act(node, |rig| rig.silence(node, is_silent));
     }
 
     async fn stop(&self, node: usize) {

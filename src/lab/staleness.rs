@@ -66,6 +66,13 @@ impl Staleness {
         Self { total: at(Duration::ZERO), curve }
     }
 
+    /// Like [`Self::of_reads`], with the total of [`Self::of_replicas`]: only reads at the acknowledgement.
+    pub(super) fn of_reads_at_once(reads: &[Read]) -> Self {
+        let at_once: Vec<_> =
+            reads.iter().copied().filter(|it| it.after < Duration::from_millis(1)).collect();
+        Self { total: Self::of_reads(&at_once).total, ..Self::of_reads(reads) }
+    }
+
     /// Groups reads by their delay, rounded down to 0, 0.1, 1, 10 ms and so on.
     pub(super) fn of_reads(reads: &[Read]) -> Self {
         let mut decades: BTreeMap<Option<u32>, StaleReads> = BTreeMap::new();

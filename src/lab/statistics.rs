@@ -134,7 +134,8 @@ impl Samples {
 impl Spread {
     /// The spread of one number per run; `None` stands for a run that did not reach it.
     pub fn of(observations: &[Option<f64>]) -> Self {
-        let mut reached: Vec<f64> = observations.iter().flatten().copied().collect();
+        let mut reached: Vec<f64> =
+            observations.iter().flatten().copied().filter(|it| !it.is_nan()).collect();
         reached.sort_unstable_by(f64::total_cmp);
         // "Not reached" is above every number.
         let sorted: Vec<_> = (0..observations.len()).map(|at| reached.get(at).copied()).collect();
@@ -147,6 +148,11 @@ impl Spread {
             quartile_high: at(75),
             n: sorted.len(),
         }
+    }
+
+    /// The same range, represented by its worst run.
+    pub(super) fn worst(self) -> Self {
+        Self { median: self.max, ..self }
     }
 
     /// The spread of numbers that every run reached.

@@ -3,7 +3,6 @@
 use super::config::Consistency;
 use super::format::plain;
 use super::run::Run;
-use crate::protocol::profile::topology::Topology;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Swept {
@@ -13,6 +12,8 @@ pub(super) enum Swept {
     Loss,
     Down,
     Rate,
+    /// Part of the setting, and so never among the axes of a row.
+    Nodes,
 }
 
 impl Swept {
@@ -36,17 +37,15 @@ impl Swept {
     pub(super) fn value(self, run: &Run) -> Option<f64> {
         let (result, conditions) = (&run.result, &run.detail.conditions);
         let gossips = result.consistency == Consistency::Eventual;
-        let relays = gossips
-            && result.eager
-            && conditions.rumor.is_none()
-            && conditions.topology == Topology::Mesh;
+        let fans_out = gossips && conditions.has_fanout(result.eager);
         match self {
             Self::Missed => conditions.joiner.map(|_| result.writes as f64),
-            Self::Fanout => relays.then_some(result.fanout as f64),
+            Self::Fanout => fans_out.then_some(result.fanout as f64),
             Self::Interval => gossips.then_some(result.interval_ms),
             Self::Loss => conditions.loss_percent,
             Self::Down => Some(conditions.down as f64),
             Self::Rate => Some(result.rate),
+            Self::Nodes => Some(result.nodes as f64),
         }
     }
 
@@ -60,6 +59,7 @@ impl Swept {
             Self::Loss => format!("{value} % loss"),
             Self::Down => format!("{value} down"),
             Self::Rate => format!("{value} writes/s"),
+            Self::Nodes => format!("{value} nodes"),
         }
     }
 
@@ -80,6 +80,9 @@ impl Swept {
                 ("down", "Nodes that crash as the load begins", "What do crashed nodes cost?")
             }
             Self::Rate => ("rate", "Writes per second (log scale)", "What does more load cost?"),
+            Self::Nodes => {
+                ("nodes", "Nodes (log scale)", "How does convergence grow with the cluster?")
+            }
         }
     }
 }

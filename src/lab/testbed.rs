@@ -75,8 +75,8 @@ pub(super) trait Testbed: Hosts {
     /// `QUORUMOR.WAITFOR` at a replica.
     async fn wait_visible(&self, node: usize, written: Written);
 
-    /// Silences a node without notice.
-    fn crash(&self, node: usize);
+    /// Silences a node without notice, or lets it go on. A silent node does not count as running.
+    fn silence(&self, node: usize, is_silent: bool);
 
     /// Ends a node in order. It keeps its data.
     async fn stop(&self, node: usize);
@@ -84,7 +84,7 @@ pub(super) trait Testbed: Hosts {
     /// Starts a node, and returns as it dials the others.
     async fn start(&self, node: usize) -> Result<(), RunError>;
 
-    /// The kinds of messages that the running nodes have sent, with their number and bytes.
+    /// The kinds of messages that the nodes have sent, with their number and bytes.
     fn sent(&self) -> Vec<(&'static str, u64, u64)>;
 
     async fn sleep(&self, time: Duration) {

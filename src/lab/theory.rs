@@ -30,13 +30,14 @@
 //! The same player, told to act in step and to choose uniformly ([`Schedule::InStep`]), is tested
 //! against the closed forms, and that is why its answers for our schedule can be believed.
 //!
-//! Left out: the time that messages travel (a round trip and a half per hop, to be added by who
-//! compares on slow links), lost messages, and the preference that rounds give to partners of
-//! unknown origin.
+//! An exchange takes the two to four messages of `protocol::gossip::round`, each with the links' latency.
+//!
+//! Left out: lost messages, and the preference that rounds give to partners of unknown origin.
 
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::config::Strategy;
+use crate::protocol::gossip::INLINE_RANGES_MAX;
 
 /// When nodes act and whom they choose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,44 +85,129 @@ const WRITES_SMALL: usize = 250;
 const NODES_SMALL: usize = 32;
 /// How many writes are played in each larger cluster.
 const WRITES_LARGE: usize = 8;
-/// A play that takes more rounds than this is a fault of ours: with 100,000 nodes, push needs
-/// about 30.
-const ROUNDS_MAX: usize = 100_000;
+/// Large clusters vary little, so fewer are played: about this many nodes in all.
+const SAMPLES: usize = 20_000;
 
 /// The rounds expected of this protocol's schedule among `nodes` nodes, from `seed`.
 ///
 /// One node needs no round at all.
 pub fn rounds_expected(strategy: Strategy, nodes: usize, seed: u64) -> RoundsExpected {
-    let mut random = fastrand::Rng::with_seed(seed);
-    let writes = if nodes <= NODES_SMALL { WRITES_SMALL } else { WRITES_LARGE };
-    let mut pooled = Vec::with_capacity(CLUSTERS * writes);
-    let mut medians = Vec::with_capacity(CLUSTERS);
-    for _ in 0..CLUSTERS {
-        let phases: Vec<f64> = (0..nodes).map(|_| random.f64()).collect();
-        let mut of_run: Vec<f64> =
-            (0..writes).map(|_| play_own_phases(strategy, &phases, &mut random)).collect();
-        medians.push(percentile(&mut of_run, 50));
-        pooled.append(&mut of_run);
+    Model { strategy, nodes, hop: 0.0, classic: None }.expected(seed)
+}
+
+/// Rounds among so many nodes. Times are in periods.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct Model {
+    pub(super) strategy: Strategy,
+    pub(super) nodes: usize,
+    /// The latency of a link.
+    pub(super) hop: f64,
+    /// The fan-out, if nodes act in step.
+    pub(super) classic: Option<usize>,
+}
+
+impl Model {
+    pub(super) fn expected(self, seed: u64) -> RoundsExpected {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let writes = if self.nodes <= NODES_SMALL { WRITES_SMALL } else { WRITES_LARGE };
+        let (mut pooled, mut medians) = (Vec::new(), Vec::new());
+        for _ in 0..self.clusters() {
+            let phases = self.phases(&mut random);
+            let mut of_run: Vec<f64> =
+                (0..writes).map(|_| latest(&self.arrivals(&phases, &mut random))).collect();
+            medians.push(percentile(&mut of_run, 50));
+            pooled.append(&mut of_run);
+        }
+        RoundsExpected {
+            p50: percentile(&mut pooled, 50),
+            p99: percentile(&mut pooled, 99),
+            run_p50_low: percentile(&mut medians, 5),
+            run_p50_high: percentile(&mut medians, 95),
+            closed_form: self.closed_form(),
+        }
     }
-    RoundsExpected {
-        p50: percentile(&mut pooled, 50),
-        p99: percentile(&mut pooled, 99),
-        run_p50_low: percentile(&mut medians, 5),
-        run_p50_high: percentile(&mut medians, 95),
-        closed_form: closed_form(strategy, nodes),
+
+    /// Percentiles 1 to 100 of the time until a given other peer has a write, among at least 2 nodes.
+    pub(super) fn to_peer(self, seed: u64) -> Vec<f64> {
+        let (mut random, mut all) = (fastrand::Rng::with_seed(seed), Vec::new());
+        for _ in 0..(SAMPLES / self.nodes).max(self.clusters()) {
+            all.extend(
+                self.arrivals(&self.phases(&mut random), &mut random)
+                    .into_iter()
+                    .filter(|at| *at > 0.0),
+            );
+        }
+        (1..=100).map(|percent| percentile(&mut all, percent)).collect()
+    }
+
+    fn clusters(self) -> usize {
+        (SAMPLES / self.nodes.max(1)).clamp(CLUSTERS / 20, CLUSTERS)
+    }
+
+    fn phases(self, random: &mut fastrand::Rng) -> Vec<f64> {
+        (0..self.nodes).map(|_| random.f64()).collect()
+    }
+
+    fn closed_form(self) -> f64 {
+        if self.nodes < 2 {
+            return 0.0;
+        }
+        let (n, fanout) = (self.nodes as f64, self.classic.unwrap_or(1) as f64);
+        let squaring = n.ln().max(1.0).log(fanout + 1.0);
+        let leading = match self.strategy {
+            Strategy::Push => n.log(fanout + 1.0) + n.ln() / fanout,
+            Strategy::Pull => n.log(fanout + 1.0) + squaring,
+            Strategy::PushPull => n.log(2.0 * fanout + 1.0) + squaring,
+        };
+        leading.max(1.0)
+    }
+
+    /// How long after the opening of a round the opener sends its delta, and how long the partner.
+    fn sends(self) -> (f64, f64) {
+        (2.0 * self.hop, if self.nodes <= INLINE_RANGES_MAX { self.hop } else { 3.0 * self.hop })
+    }
+
+    /// When each node has a write that is issued at a random instant at a random node.
+    fn arrivals(self, phases: &[f64], random: &mut fastrand::Rng) -> Vec<f64> {
+        let (nodes, issued) = (self.nodes, random.f64());
+        if nodes < 2 {
+            return Vec::new();
+        }
+        let wait = |phase: f64| (self.classic.map_or(phase, |_| 0.0) - issued).rem_euclid(1.0);
+        let mut order: Vec<(f64, usize)> = phases.iter().map(|it| wait(*it)).zip(0..).collect();
+        order.sort_unstable_by(|left, right| left.0.total_cmp(&right.0));
+        let mut cycles: Vec<Cycle> = (0..nodes).map(|_| Cycle::midway(nodes, random)).collect();
+        let mut has_at = vec![f64::INFINITY; nodes];
+        has_at[random.usize(..nodes)] = 0.0;
+        let (push, pull) = self.sends();
+        // Rounds that are under way at the issue can carry the write too.
+        let mut round = -push.max(pull).ceil();
+        while round < latest(&has_at) {
+            for &(wait, node) in &order {
+                if self.classic.is_some() {
+                    cycles[node].left = 0;
+                }
+                for _ in 0..self.classic.unwrap_or(1).clamp(1, nodes - 1) {
+                    let partner = cycles[node].next(node, nodes, random);
+                    let ways = [
+                        (self.strategy.gives(), node, partner, push),
+                        (self.strategy.takes(), partner, node, pull),
+                    ];
+                    for (applies, from, to, delay) in ways {
+                        if applies && has_at[from] < round + wait + delay {
+                            has_at[to] = has_at[to].min(round + wait + (delay + self.hop));
+                        }
+                    }
+                }
+            }
+            round += 1.0;
+        }
+        has_at
     }
 }
 
-/// Percentiles 1 to 100 of the rounds until a given other peer has a write, among at least 2 `nodes`.
-pub(super) fn rounds_to_peer(strategy: Strategy, nodes: usize, seed: u64) -> Vec<f64> {
-    const SAMPLES: usize = 20_000;
-    let mut random = fastrand::Rng::with_seed(seed);
-    let mut arrivals = Vec::new();
-    for _ in 0..(SAMPLES / nodes).max(CLUSTERS) {
-        let phases: Vec<f64> = (0..nodes).map(|_| random.f64()).collect();
-        play_observed(strategy, &phases, &mut random, &mut |at| arrivals.push(at));
-    }
-    (1..=100).map(|percent| percentile(&mut arrivals, percent)).collect()
+fn latest(times: &[f64]) -> f64 {
+    times.iter().copied().fold(0.0, f64::max)
 }
 
 /// The rounds that one write takes under `schedule`, with fresh phases.
@@ -131,29 +217,16 @@ pub fn play(
     nodes: usize,
     random: &mut fastrand::Rng,
 ) -> f64 {
-    match schedule {
-        Schedule::InStep => play_in_step(strategy, nodes, random),
-        Schedule::OwnPhases => {
-            let phases: Vec<f64> = (0..nodes).map(|_| random.f64()).collect();
-            play_own_phases(strategy, &phases, random)
-        }
-    }
+    let model =
+        Model { strategy, nodes, hop: 0.0, classic: (schedule == Schedule::InStep).then_some(1) };
+    let time = latest(&model.arrivals(&model.phases(random), random));
+    model.classic.map_or(time, |_| time.ceil())
 }
 
 /// The leading terms of the closed form for `nodes` nodes (see the top of this file); 0 for one
 /// node, and 1 at least for more, as one round there must be.
 pub fn closed_form(strategy: Strategy, nodes: usize) -> f64 {
-    if nodes < 2 {
-        return 0.0;
-    }
-    let n = nodes as f64;
-    let squaring = n.ln().max(1.0).log2();
-    let leading = match strategy {
-        Strategy::Push => n.log2() + n.ln(),
-        Strategy::Pull => n.log2() + squaring,
-        Strategy::PushPull => n.ln() / 3f64.ln() + squaring,
-    };
-    leading.max(1.0)
+    Model { strategy, nodes, hop: 0.0, classic: None }.closed_form()
 }
 
 /// The share of nodes that do not know yet, after one more round in which a share `ignorant` did
@@ -174,83 +247,6 @@ pub fn ignorant_after_round(strategy: Strategy, ignorant: f64) -> f64 {
 /// 1987, section 1.4.
 pub(super) fn rumor_residue(k: u8) -> f64 {
     (0..100).fold(0.0, |share: f64, _| (-(f64::from(k) + 1.0) * (1.0 - share)).exp())
-}
-
-/// Plays one write among nodes whose timers have `phases`, each within one period. The write is
-/// issued at a random instant at a random node; the result is in periods.
-fn play_own_phases(strategy: Strategy, phases: &[f64], random: &mut fastrand::Rng) -> f64 {
-    play_observed(strategy, phases, random, &mut |_| {})
-}
-
-/// Like [`play_own_phases`], and calls `arrived` with the time at which each peer gets the write.
-fn play_observed(
-    strategy: Strategy,
-    phases: &[f64],
-    random: &mut fastrand::Rng,
-    arrived: &mut dyn FnMut(f64),
-) -> f64 {
-    let nodes = phases.len();
-    if nodes < 2 {
-        return 0.0;
-    }
-    let issued = random.f64();
-    let mut order: Vec<(f64, usize)> = phases
-        .iter()
-        .enumerate()
-        .map(|(node, phase)| ((phase - issued).rem_euclid(1.0), node))
-        .collect();
-    order.sort_unstable_by(|left, right| left.0.total_cmp(&right.0));
-    let mut cycles: Vec<Cycle> = (0..nodes).map(|_| Cycle::midway(nodes, random)).collect();
-    let mut knows = vec![false; nodes];
-    knows[random.usize(..nodes)] = true;
-    let mut knowing = 1;
-    for round in 0..ROUNDS_MAX {
-        for (wait, node) in &order {
-            let partner = cycles[*node].next(*node, nodes, random);
-            if exchange(strategy, &mut knows, *node, partner) {
-                knowing += 1;
-                arrived(round as f64 + wait);
-            }
-            if knowing == nodes {
-                return round as f64 + wait;
-            }
-        }
-    }
-    unreachable!("a permutation names everybody, so somebody learns of it within 2n periods")
-}
-
-/// Plays one write among nodes that act at the same instants, on what they knew before.
-fn play_in_step(strategy: Strategy, nodes: usize, random: &mut fastrand::Rng) -> f64 {
-    let mut knows = vec![false; nodes];
-    knows[random.usize(..nodes)] = true;
-    let mut round = 0;
-    while knows.contains(&false) {
-        round += 1;
-        assert!(round < ROUNDS_MAX, "every round gives every ignorant node a chance");
-        let before = knows.clone();
-        for node in 0..nodes {
-            let partner = other_than(node, nodes, random);
-            let pushes = strategy != Strategy::Pull && before[node];
-            let pulls = strategy != Strategy::Push && before[partner];
-            knows[partner] |= pushes;
-            knows[node] |= pulls;
-        }
-    }
-    round as f64
-}
-
-/// Carries the write between `node` and the partner it chose; says whether one of them learnt it.
-fn exchange(strategy: Strategy, knows: &mut [bool], node: usize, partner: usize) -> bool {
-    let learns = match strategy {
-        Strategy::Push => knows[node] && !knows[partner],
-        Strategy::Pull => !knows[node] && knows[partner],
-        Strategy::PushPull => knows[node] != knows[partner],
-    };
-    if learns {
-        knows[node] = true;
-        knows[partner] = true;
-    }
-    learns
 }
 
 /// A node's place in a random permutation of the others, drawn only as far as it is used.
@@ -303,7 +299,12 @@ mod tests {
     /// With two nodes and push, the arrival is uniform over one period.
     #[test]
     fn the_arrival_curve_of_two_nodes_is_linear() {
-        for (rounds, percent) in rounds_to_peer(Strategy::Push, 2, 1).into_iter().zip(1..) {
+        for (rounds, percent) in
+            (Model { strategy: Strategy::Push, nodes: 2, hop: 0.0, classic: None })
+                .to_peer(1)
+                .into_iter()
+                .zip(1..)
+        {
             assert!((rounds - f64::from(percent) / 100.0).abs() < 0.02, "{percent}: {rounds}");
         }
     }
@@ -407,17 +408,13 @@ mod tests {
         let nodes = 20_000;
         let mut random = fastrand::Rng::with_seed(5);
         for strategy in [Strategy::Push, Strategy::Pull, Strategy::PushPull] {
-            let before: Vec<bool> = (0..nodes).map(|node| node % 2 == 0).collect();
-            let mut knows = before.clone();
-            for node in 0..nodes {
-                let partner = other_than(node, nodes, &mut random);
-                let mut pair = vec![before[node], before[partner]];
-                exchange(strategy, &mut pair, 0, 1);
-                knows[node] |= pair[0];
-                knows[partner] |= pair[1];
-            }
-            let ignorant = knows.iter().filter(|knows| !**knows).count() as f64 / nodes as f64;
-            near(ignorant, ignorant_after_round(strategy, 0.5), 0.01);
+            let model = Model { strategy, nodes, hop: 0.0, classic: Some(1) };
+            let arrivals = model.arrivals(&model.phases(&mut random), &mut random);
+            let ignorant = |round: u8| {
+                arrivals.iter().filter(|at| **at > f64::from(round)).count() as f64 / nodes as f64
+            };
+            let round = (0..99).find(|round| ignorant(*round) < 0.7).unwrap();
+            near(ignorant(round + 1), ignorant_after_round(strategy, ignorant(round)), 0.01);
         }
     }
 

@@ -149,6 +149,9 @@ impl Threshold {
     /// What it says about `now`, given what the baseline measured for the same configuration.
     pub fn check(&self, now: &Summarised, baseline: Option<&Summarised>) -> Finding {
         let found = self.metric.of(now);
+        if found.is_none() && !self.metric.is_time() {
+            return Finding::Unknown;
+        }
         let (found, bound) = match self.bound {
             Bound::Absolute(bound) => (found.unwrap_or(f64::INFINITY), bound),
             Bound::TimesBaseline(bound) => {

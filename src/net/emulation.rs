@@ -16,7 +16,7 @@
 //! Timers wake some 50 to 100 µs late. [`LEAD`] hands packets over that much early, so that the
 //! mean is right and links of a millisecond can be emulated; what remains is printed by the bench.
 //!
-//! Left out: emulation by the receiver, and a link shared by several senders.
+//! Left out: emulation by the receiver, and a medium shared by several processes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -72,7 +72,14 @@ struct Shared {
     state: Mutex<State>,
 }
 
+/// The wire that several nodes share, with its own zero of time.
+struct Medium {
+    start: Instant,
+    wire: Mutex<LinkState>,
+}
+
 struct State {
+    medium: Option<Arc<Medium>>,
     /// The zero of the profile's timetable.
     start: Instant,
     /// Which number of the profile this node has.
@@ -98,7 +105,9 @@ impl Emulation {
     /// says need not be [placed](Self::place).
     pub fn new(profile: Profile, me: usize, seed: u64) -> Self {
         let places = profile.addresses().iter().map(|(address, node)| (canonical(*address), *node));
+        let medium = |wire| Arc::new(Medium { start: Instant::now(), wire: Mutex::new(wire) });
         let state = State {
+            medium: profile.medium().map(medium),
             start: Instant::now(),
             me,
             rng: fastrand::Rng::with_seed(seed),
@@ -112,6 +121,14 @@ impl Emulation {
             count: EmulationCount::default(),
         };
         Self(Arc::new(Shared { profile, state: Mutex::new(state) }))
+    }
+
+    /// Sends over the same medium as another node's emulation, if there is one.
+    pub(crate) fn beside(self, other: Option<&Self>) -> Self {
+        if let Some(medium) = other.map(|it| it.0.state.lock().medium.clone()) {
+            self.0.state.lock().medium = medium;
+        }
+        self
     }
 
     /// The profile being emulated.
@@ -260,7 +277,14 @@ impl State {
             &mut self.strangers
         };
         self.count.offered += 1;
-        match link.fate(since, contents.len(), &mut self.rng) {
+        let turn =
+            |it: &Medium| it.wire.lock().fate(it.start.elapsed(), contents.len(), &mut self.rng);
+        match link.fate_behind(
+            self.medium.as_deref().map(turn),
+            since,
+            contents.len(),
+            &mut self.rng,
+        ) {
             Fate::Drop(DropReason::Loss) => self.count.lost += 1,
             Fate::Drop(DropReason::Cut) => self.count.cut += 1,
             Fate::Drop(DropReason::QueueFull) => self.count.queue_full += 1,

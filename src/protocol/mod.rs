@@ -7,7 +7,7 @@
 
 pub(crate) mod cluster;
 pub(crate) mod command;
-mod gossip;
+pub(crate) mod gossip;
 pub(crate) mod lifecycle;
 pub mod membership;
 pub(crate) mod model;

@@ -5,6 +5,7 @@
 //! notice at slightly different times. A node that comes back from the dead replaces the connection
 //! of which its peers may not have noticed the end.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::happening::Happening;
@@ -15,6 +16,16 @@ use super::world::{Node, World};
 const REDIAL_MAX: Duration = Duration::from_millis(500);
 
 impl World {
+    /// Connects all nodes at once, without the rounds in which each pair would find that it has nothing to exchange.
+    pub(super) fn assume_links(&mut self, round_trip: Duration) {
+        let ids = Arc::new((0..self.nodes.len()).map(|node| self.id(node)).collect::<Vec<_>>());
+        self.network.connect_all();
+        for node in 0..self.nodes.len() {
+            self.nodes[node].sees.fill(1);
+            self.with_host(node, |host| host.assume_links(Arc::clone(&ids), round_trip));
+        }
+    }
+
     /// Takes note of whether a node can talk to each of the others.
     pub(super) fn review_links(&mut self, node: usize) {
         (0..self.nodes.len()).for_each(|peer| self.link_changed(node, peer));

@@ -24,9 +24,9 @@ use crate::protocol::profile::Profile;
 use crate::protocol::stamp::Stamp;
 use crate::protocol::time::Time;
 
-/// The most nodes: every node knows every other, so memory and the first rounds grow with the
-/// square; 2,000 nodes take about two gigabytes.
-pub const NODES_MAX: usize = 2_000;
+/// The most nodes. Where all pairs have to meet, as in [`run`], memory grows with the square: 2,000 nodes then take
+/// about two gigabytes.
+pub const NODES_MAX: usize = 10_000;
 
 /// The least time for warming up.
 const WARM_UP_MIN: Duration = Duration::from_millis(500);

@@ -9,6 +9,7 @@ mod partition;
 use crate::protocol::wire::outcome::{Outcome, Token};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::defect::Defect;
@@ -22,7 +23,7 @@ use crate::protocol::cluster::message::Outgoing;
 use crate::protocol::cluster::replica::{ReplicaAgent, Step, configure};
 use crate::protocol::cluster::template::empty_shard;
 use crate::protocol::config::{Config, Durability, HESITATION, VOTERS_DEFAULT};
-use crate::protocol::id::{Origin, ShardId};
+use crate::protocol::id::{NodeId, Origin, ShardId};
 use crate::protocol::lifecycle::startup::Launch;
 use crate::protocol::operation::Moment;
 use crate::protocol::recovery::Recovery;
@@ -230,6 +231,13 @@ impl Running<'_> {
         if self.host.partition.is_some() {
             self.follow_link(peer, round_trip);
         }
+    }
+
+    pub(super) fn assume_links(&mut self, ids: Arc<Vec<NodeId>>, round_trip: Duration) {
+        if let Some(Replica { shard, .. }) = self.host.replicas.last_mut() {
+            shard.gossip.assume_links(&mut shard.state, ids, round_trip);
+        }
+        self.carry_out(self.home());
     }
 
     /// Passes an input to a shard, if this node holds it.

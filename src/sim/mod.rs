@@ -56,6 +56,7 @@ pub(crate) mod rig;
 pub mod scenario;
 mod schedule;
 mod setup;
+mod sparse;
 pub mod story;
 mod streams;
 pub mod tally;

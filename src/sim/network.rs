@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use super::plan::{Delivery, Plan, Wires};
 use super::schedule::{Due, Parcel, Resend, Schedule, StreamKey};
+use super::sparse::Sparse;
 use crate::protocol::boundary::Lane;
 use crate::protocol::message::RoundId;
 use crate::protocol::profile::{DropReason, Fate, Link, LinkState};
@@ -80,9 +81,10 @@ pub(super) struct Network {
     begin: Time,
     /// Which node is number 0 there, and the other way round.
     first: usize,
-    links: Vec<Option<LinkState>>,
-    cut: Vec<bool>,
-    pairs: Vec<Pair>,
+    medium: Option<LinkState>,
+    links: Sparse<Option<LinkState>>,
+    cut: Sparse<bool>,
+    pairs: Sparse<Pair>,
     streams: BTreeMap<StreamKey, Stream>,
     /// The number of streams at which those that are done are swept out.
     sweep_at: usize,
@@ -91,16 +93,19 @@ pub(super) struct Network {
 
 impl Network {
     pub(super) fn new(plan: &Plan, rng: fastrand::Rng) -> Self {
-        let links = plan.nodes * plan.nodes;
         Self {
             nodes: plan.nodes,
             wires: plan.wires.clone(),
             delivery: plan.delivery,
             begin: Time::START + plan.warm_up,
             first: 0,
-            links: vec![None; links],
-            cut: vec![false; links],
-            pairs: vec![Pair::default(); links],
+            medium: match &plan.wires {
+                Wires::Profile(profile) => profile.medium(),
+                Wires::Uniform(_) => None,
+            },
+            links: Sparse::default(),
+            cut: Sparse::default(),
+            pairs: Sparse::default(),
             streams: BTreeMap::new(),
             sweep_at: 64,
             rng,
@@ -127,6 +132,11 @@ impl Network {
 
     pub(super) fn is_connected(&self, one: usize, other: usize) -> bool {
         self.pairs[self.index(one.min(other), one.max(other))].connected
+    }
+
+    /// Gives every pair its connection number 1.
+    pub(super) fn connect_all(&mut self) {
+        self.pairs.fill(Pair { connection: 1, connected: true, stuck_since: None });
     }
 
     /// A new connection.
@@ -268,7 +278,8 @@ impl Network {
         let at = self.described_time(now);
         // The generator is lent out, because the link is part of this network, too.
         let mut rng = std::mem::replace(&mut self.rng, fastrand::Rng::with_seed(0));
-        let fate = self.link(now, from, to).fate(at, bytes, &mut rng);
+        let turn = self.medium.as_mut().map(|it| it.fate(now.since(Time::START), bytes, &mut rng));
+        let fate = self.link(now, from, to).fate_behind(turn, at, bytes, &mut rng);
         self.rng = rng;
         fate
     }
@@ -299,7 +310,7 @@ impl Network {
         let bytes = parcel.cargo.bytes() / packets;
         let (arrival, lost) = self.send_packets(now, from, to, packets, bytes);
         let link = self.link(now, from, to).link();
-        let keeps_order = link.loss == 0.0 && link.reorder == 0.0 && link.bandwidth.is_none();
+        let keeps_order = link.loss == 0.0 && link.reorder == 0.0;
         if lost == 0 && keeps_order && link.cuts.is_empty() && self.streams.is_empty() {
             schedule.push(arrival, Due::Deliver(parcel));
             return Sending::Arrives(arrival, None);

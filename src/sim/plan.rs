@@ -17,7 +17,7 @@ use crate::protocol::operation::Mode;
 use crate::protocol::profile::{Link, Profile};
 use crate::protocol::strong::StrongMessage;
 
-/// How long a connection over a dead link lives before its ends notice: about what real nodes take.
+/// How long a connection over a dead link lives before its ends notice, without a failure detector.
 pub const DETECTION_DEFAULT: Duration = Duration::from_secs(8);
 
 /// A whole run, decided beforehand.
@@ -308,11 +308,11 @@ impl Wires {
     pub fn latency_max(&self, nodes: usize) -> Duration {
         match self {
             Self::Uniform(link) => link.latency,
-            Self::Profile(profile) => {
+            Self::Profile(profile) => profile.common_latency().unwrap_or_else(|| {
                 let pairs = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
                 let latencies = pairs.map(|(from, to)| profile.link(from, to).latency);
                 latencies.max().unwrap_or_default()
-            }
+            }),
         }
     }
 

@@ -27,6 +27,9 @@ use crate::protocol::wire::outcome::Token;
 /// Later than any run ends: [`Rig::begin`] starts the profile's timetable.
 const NEVER: Duration = Duration::from_secs(10 * 365 * 86_400);
 
+/// How long the failure detector of real nodes takes to declare a silent peer down, on links without slack.
+const DETECTION: Duration = Duration::from_millis(1_700);
+
 /// What an [`Experiment`] cannot say.
 pub(crate) struct Extras {
     pub(crate) clock: Clock,
@@ -65,7 +68,10 @@ impl Rig {
             (plan.settings.roster, plan.settings.durability) = (true, Durability::Interval);
         }
         let (overlay, sync_time_max) = (Some(overlay), Duration::ZERO);
-        let plain = Setup::plain(&plan);
+        plan.detection = DETECTION;
+        let latency =
+            experiment.profile.common_latency().filter(|_| !plan.settings.roster && founders > 1);
+        let plain = Setup { linked: latency.map(|it| 2 * it), ..Setup::plain(&plan) };
         let setup =
             Setup { layout, founders, flag, has_startup, clock, overlay, sync_time_max, ..plain };
         Self { world: World::with_setup(plan, setup, false), warm_up }
@@ -82,15 +88,15 @@ impl Rig {
 
     /// The table that a node follows, if it runs.
     pub(crate) fn table(&self, node: usize) -> Option<Arc<Stored>> {
-        Some(self.world.host(node)?.stored())
+        Some(self.world.host(node).filter(|_| self.is_up(node))?.stored())
     }
 
     pub(crate) fn is_up(&self, node: usize) -> bool {
-        self.world.host(node).is_some()
+        self.world.is_responsive(node)
     }
 
     pub(crate) fn shard(&self, node: usize, shard: ShardId) -> Option<&Shard> {
-        self.world.host(node)?.shard(shard)
+        self.world.host(node).filter(|_| self.is_up(node))?.shard(shard)
     }
 
     pub(crate) fn round_trip(&mut self, one: usize, other: usize) -> Duration {
@@ -154,9 +160,10 @@ impl Rig {
         self.world.begin_step();
     }
 
-    /// Kills a node. Its peers notice later.
-    pub(crate) fn crash(&mut self, node: usize) {
-        self.world.perform(Happening::Act(Act::Crash(node)));
+    /// Silences a node, which its peers notice later, or lets it go on.
+    pub(crate) fn silence(&mut self, node: usize, is_silent: bool) {
+        let act = if is_silent { Act::Pause(node) } else { Act::Resume(node) };
+        self.world.perform(Happening::Act(act));
     }
 
     /// Ends a node in order, which tells its peers.

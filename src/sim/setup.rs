@@ -28,6 +28,8 @@ pub(super) struct Setup {
     pub(super) fixed: Option<Arc<Stored>>,
     /// How many nodes start at once; the others wait for a restart.
     pub(super) founders: usize,
+    /// The round trip of all links, if nodes without a roster begin with their links open.
+    pub(super) linked: Option<Duration>,
     /// How many nodes all others are given with `--peer`.
     pub(super) seeds: usize,
     /// `--consistency` of a partitioned cluster.
@@ -67,6 +69,7 @@ impl Setup {
         Self {
             layout: None,
             fixed: None,
+            linked: None,
             founders: plan.nodes,
             seeds: plan.nodes,
             flag: None,

@@ -21,6 +21,7 @@ use super::network::{Network, Sending};
 use super::plan::{Act, Delivery, ID_SHIFT, Plan, id_of};
 use super::schedule::{Cargo, Due, Parcel, Payload, Schedule, small};
 use super::setup::Setup;
+use super::sparse::Sparse;
 use super::tally::{Count, Tally};
 use crate::protocol::boundary::{Input, Lane, Output, Request};
 use crate::protocol::cell::{CellWrite, Content, Write};
@@ -73,7 +74,7 @@ pub(super) struct Node {
     /// The earliest wake that is scheduled.
     wake_scheduled: Option<Time>,
     /// The connection to each peer of which it was told and has not seen the end; 0 for none.
-    pub(super) sees: Vec<u32>,
+    pub(super) sees: Sparse<u32>,
 }
 
 /// A cluster in virtual time. See the module's documentation.
@@ -133,11 +134,8 @@ impl World {
 
     /// With a layout, the plan's times begin only with [`World::begin_load`].
     pub(super) fn with_setup(plan: Plan, setup: Setup, tells: bool) -> Self {
-        let nodes = (0..plan.nodes).map(|node| Node {
-            is_known: node < setup.seeds,
-            sees: vec![0; plan.nodes],
-            ..Node::default()
-        });
+        let nodes =
+            (0..plan.nodes).map(|node| Node { is_known: node < setup.seeds, ..Node::default() });
         let mut world = Self {
             now: Time::START,
             schedule: Schedule::new(),
@@ -160,6 +158,10 @@ impl World {
         }
         world.begin_load(world.plan.warm_up);
         (0..founders).for_each(|node| world.start(node));
+        if let Some(round_trip) = world.setup.linked {
+            world.assume_links(round_trip);
+            return world;
+        }
         for one in 0..founders {
             for other in one + 1..founders {
                 world.schedule.push(Time::START, Due::Connect(small(one), small(other)));

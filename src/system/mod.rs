@@ -54,22 +54,32 @@ pub(crate) struct Usage {
     pub(crate) system_time: Duration,
 }
 
-/// For how many nanoseconds each thread has run or waited for a core, by thread id.
+/// For how many nanoseconds each thread has run, and for how many it has waited for a core, by thread id.
 ///
 /// Only Linux reports that. Elsewhere the one entry is the process's CPU time per core, a lower bound for its
 /// busiest thread.
-pub(crate) fn runnable_nanos() -> BTreeMap<u64, u64> {
+pub(crate) fn runnable_nanos() -> BTreeMap<u64, [u64; 2]> {
     if !cfg!(target_os = "linux") {
         let cores = std::thread::available_parallelism().map_or(1, usize::from) as u128;
-        let per_core = |it: Usage| (0, ((it.user_time + it.system_time).as_nanos() / cores) as u64);
+        let per_core =
+            |it: Usage| (0, [((it.user_time + it.system_time).as_nanos() / cores) as u64, 0]);
         return usage().map(per_core).into_iter().collect();
     }
     let read = |thread: fs::DirEntry| {
         let text = fs::read_to_string(thread.path().join("schedstat")).ok()?;
         let mut fields = text.split_whitespace().map(|field| field.parse::<u64>().ok());
-        Some((thread.file_name().to_str()?.parse().ok()?, fields.next()?? + fields.next()??))
+        Some((thread.file_name().to_str()?.parse().ok()?, [fields.next()??, fields.next()??]))
     };
     fs::read_dir("/proc/self/task").into_iter().flatten().flatten().filter_map(read).collect()
+}
+
+/// The memory of the machine, or of the container if that has less. Only Linux reports it here.
+pub(crate) fn memory_bytes() -> Option<u64> {
+    let number = |path: &str, at: usize| {
+        fs::read_to_string(path).ok()?.split_whitespace().nth(at)?.parse::<u64>().ok()
+    };
+    let machine = number("/proc/meminfo", 1)? * 1024;
+    Some(number("/sys/fs/cgroup/memory.max", 0).map_or(machine, |limit| limit.min(machine)))
 }
 
 /// An interface's MTU. Only Linux reports it here.
@@ -124,7 +134,7 @@ mod tests {
         while usage().unwrap().user_time == used.user_time {
             std::hint::black_box((0..1_000_000_u64).map(std::hint::black_box).max());
         }
-        assert!(runnable_nanos().values().any(|nanos| *nanos > 0));
+        assert!(runnable_nanos().values().any(|[ran, _]| *ran > 0));
     }
 
     #[test]

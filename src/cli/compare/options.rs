@@ -8,7 +8,7 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_pars
 use super::CompareArgs;
 use crate::cli::client::{Credentials, Endpoint, HttpAddress};
 use crate::cli::settings::parse;
-use crate::lab::axes::{Axes, Level, Method};
+use crate::lab::axes::{Axes, Down, Level, Method};
 use crate::protocol::clock::Clock;
 use crate::protocol::profile::topology::Topology;
 
@@ -33,7 +33,8 @@ const CONSISTENCY_HELP: &str = "Consistency: eventual, strong, or eventual mode 
     [default: eventual,strong]";
 
 const STRATEGIES_HELP: &str = "Gossip strategies: push, pull or push-pull, with eager+ in front to also push each \
-    write at once; or rumor:K, which loses interest with probability 1/K [default: eager+push-pull,push-pull]";
+    write at once, or classic- for rounds in step with --fanout random partners (1 by default); or \
+    rumor:K, which loses interest with probability 1/K [default: eager+push-pull,push-pull]";
 
 fn with_lists(arg: Arg) -> Arg {
     match arg.get_id().as_str() {
@@ -92,6 +93,10 @@ pub(super) struct More {
     #[arg(long, value_name = "FILE", value_parser = parse::path())]
     pub(super) html: Option<PathBuf>,
 
+    /// Write a CSV line for each write, and each chart as SVG, into a new directory.
+    #[arg(long, value_name = "DIR", value_parser = parse::path())]
+    pub(super) export: Option<PathBuf>,
+
     /// Show every column and definition, as when the output is not a terminal.
     #[arg(long)]
     pub(super) wide: bool,
@@ -104,9 +109,10 @@ pub(super) struct More {
     #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = loss)]
     pub(super) loss: Vec<f64>,
 
-    /// How many random nodes crash as the load begins, such as 0,1,2.
-    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = parse::count)]
-    pub(super) down: Vec<usize>,
+    /// Who fails: a number of random nodes as the load begins, or NODE@START[+LENGTH]. Each value is a row, as in
+    /// 0,2,primary@1s,3@500ms+2s.
+    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = down)]
+    pub(super) down: Vec<Down>,
 
     /// Who gossips with whom: mesh, line, ring, star, grid, tree, or profile for the profile's edges.
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
@@ -145,6 +151,12 @@ pub(super) struct More {
 
     #[command(flatten)]
     credentials: Credentials,
+}
+
+fn down(text: &str) -> Result<Down, String> {
+    parse::count(text)
+        .map(Down::Random)
+        .or_else(|_| text.parse().map(Down::Chosen).map_err(|why| why + ", or a number of nodes"))
 }
 
 fn loss(text: &str) -> Result<f64, String> {

@@ -1,7 +1,9 @@
 //! Turns the flags of `quorumor compare` into experiments: defaults, bounds and contradictions.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use humantime::format_duration;
 
 use super::{
@@ -15,12 +17,20 @@ use crate::lab::outside::Store;
 use crate::lab::point::{Guarantee, Point};
 use crate::protocol::profile::topology::Topology;
 use crate::server::Layout;
+use crate::system;
 
 /// The most configurations: their runs take hours, and their report is tens of megabytes.
 const POINTS_MAX: usize = 2_000;
 
 /// The default rate with `--missed`, where the load only prepares the measurement.
 const CATCH_UP_RATE: f64 = 5_000.0;
+
+/// A sweep beyond this size has fewer defaults: the handshakes of strong mode grow with its cube.
+const SWEEP_NODES_MAX: usize = 256;
+const SWEEP_WRITES: usize = 100;
+
+/// The memory that a machine is taken to have if it does not say.
+const MEMORY_ASSUMED: u64 = 16 << 30;
 
 pub(super) struct Plan {
     pub(super) config: CompareConfig,
@@ -52,6 +62,10 @@ impl Plan {
         let mut points = axes.points(&config);
         for point in &points {
             check(point).map_err(|error| error.to_string())?;
+            check_faults(point)?;
+            if stores.is_empty() && !is_attached {
+                check_memory(point)?;
+            }
             point
                 .conditions
                 .topology
@@ -62,7 +76,7 @@ impl Plan {
             && points.iter().all(|it| it.config.fanout == config.fanout)
         {
             return Err(
-                "only eager+ strategies in the mesh depend on --fanout: add one, or give one value"
+                "only classic- strategies, and eager+ in the mesh, depend on --fanout: add one, or give one value"
                     .to_owned(),
             );
         }
@@ -87,6 +101,23 @@ impl Plan {
             .map(Point::expected_duration)
             .fold(Duration::ZERO, Duration::saturating_add);
         once.saturating_mul(self.config.runs as u32)
+    }
+
+    /// Spells out each list that could be one number with a thousands separator.
+    pub(super) fn ambiguous_lists(&self) -> Vec<String> {
+        let words = |list: &[usize]| list.iter().map(usize::to_string).collect::<Vec<_>>();
+        let lists = [
+            ("--rate", self.axes.rates.iter().map(f64::to_string).collect()),
+            ("--nodes", words(self.config.links.first().map_or(&[], |it| &it.nodes))),
+            ("--missed", words(&self.axes.missed)),
+            ("--fanout", words(&self.axes.fanouts)),
+        ];
+        let ambiguous = lists
+            .iter()
+            .filter(|(_, all)| all.len() > 1 && all[1..].iter().all(|it| it.len() == 3));
+        ambiguous
+            .map(|(flag, all)| format!("{flag} is a list: comparing {}.", all.join(" and ")))
+            .collect()
     }
 
     /// The command that repeats the comparison.
@@ -114,6 +145,15 @@ fn config(args: &CompareArgs, axes: &Axes) -> Result<CompareConfig, CompareArgsE
         consistency: vec![Consistency::Eventual, Consistency::Strong],
         ..args.clone()
     };
+    let sizes = args.nodes.clone().unwrap_or_default();
+    if sizes.len() > 1
+        && sizes.iter().any(|nodes| *nodes > SWEEP_NODES_MAX)
+        && axes.levels.is_empty()
+    {
+        args.consistency.truncate(1);
+        args.profiles.get_or_insert_with(|| vec!["lan".to_owned()]);
+        args.writes.get_or_insert(SWEEP_WRITES);
+    }
     if !axes.is_focused() {
         return args.config();
     }
@@ -180,7 +220,7 @@ fn check_lists(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), C
     let has_session = axes.levels.iter().any(|level| level.guarantee == Some(Guarantee::Session));
     Err(CompareArgsError::Together(match () {
         () if is_only_strong && axes.varies_gossip() => {
-            "strong mode does not gossip its writes, so topologies, rumors and lists of --interval or --fanout \
+            "strong mode does not gossip its writes, so topologies, rumors, classic rounds and lists of --interval or --fanout \
              change nothing: add eventual to --consistency"
         }
         () if is_attached && axes.layout.is_some() => {
@@ -193,6 +233,9 @@ fn check_lists(axes: &Axes, stores: &[Store], is_attached: bool) -> Result<(), C
         () if is_attached && axes.topologies.contains(&Topology::Profile) => {
             "a running cluster has no profile to take edges from: name another --topology"
         }
+        () if is_attached && axes.methods.iter().any(|it| it.is_classic) => {
+            "classic rounds need one clock for all nodes: leave out classic- or --attach"
+        }
         () => return Ok(()),
     }))
 }
@@ -203,4 +246,37 @@ fn check(point: &Point) -> Result<(), CompareArgsError> {
     bounds("--down", point.conditions.down, 0, nodes - 1, "nodes, since one must stay up")?;
     let least = if point.conditions.joiner.is_some() { 3 } else { 1 };
     bounds("--nodes", nodes, least, NODES_SIMULATED_MAX, "nodes with --missed")
+}
+
+fn check_faults(point: &Point) -> Result<(), String> {
+    let (faults, nodes) = (point.conditions.chosen_faults(), point.configuration.nodes);
+    let failing: BTreeSet<_> = faults.iter().map(|fault| fault.node).collect();
+    for fault in faults {
+        let why = if point.conditions.joiner.is_some() {
+            "cannot be combined with --missed: use another profile".to_owned()
+        } else if fault.node >= nodes {
+            format!("names no node: they are 0 to {}", nodes - 1)
+        } else if fault.start >= point.config.issuing() {
+            "begins after the last write: raise --writes, or lower --rate".to_owned()
+        } else if failing.len() + point.conditions.down >= nodes {
+            "leaves no node for the clients: raise --nodes".to_owned()
+        } else {
+            continue;
+        };
+        return Err(format!("the fault {fault} {why}"));
+    }
+    Ok(())
+}
+
+fn check_memory(point: &Point) -> Result<(), String> {
+    let (needed, limit) =
+        (point.expected_bytes(), system::memory_bytes().unwrap_or(MEMORY_ASSUMED));
+    let [needed_text, limit_text] = [needed, limit].map(|it| ByteSize(it).display().si());
+    if needed <= limit {
+        return Ok(());
+    }
+    Err(format!(
+        "{point} would take about {needed_text} of memory, and the limit is {limit_text}: lower --nodes, --writes or \
+         --values. Thousands of nodes need --consistency eventual, no --shards, and a profile whose links are all alike"
+    ))
 }

@@ -2,10 +2,11 @@
 
 use super::Figure;
 use super::axis::Axis;
-use super::chart::{Chart, HALF, Mark, Pen};
-use super::curves;
+use super::chart::{Chart, HALF, Mark, Pen, THIRD, WIDE};
 use super::graph::Drawing;
-use crate::lab::question::{self, Metric, Number, Question, Topic};
+use crate::lab::metric::{self, Metric};
+use crate::lab::plots::outages;
+use crate::lab::question::{Number, Question, Topic};
 use crate::lab::row::{Row, split_by};
 use crate::lab::sweep::Swept;
 
@@ -13,8 +14,8 @@ pub(super) struct Answer {
     pub(super) title: String,
     pub(super) numbers: [Number; 3],
     pub(super) note: &'static str,
-    /// Either the columns and rows of a bar chart, or curves with their key.
-    pub(super) columns: &'static [Metric],
+    /// The columns and rows of a bar chart, and curves with their key.
+    pub(super) columns: Vec<Metric>,
     pub(super) bars: Vec<BarRow>,
     pub(super) keys: Vec<(String, Pen)>,
     pub(super) figures: Vec<Figure>,
@@ -49,10 +50,10 @@ impl Answer {
                 .for_each(|(_, curve)| curve.sort_by(|one, other| one.0.total_cmp(&other.0)));
             let (labels, curves): (Vec<_>, Vec<_>) = all.into_iter().unzip();
             keys = labels.into_iter().zip((0..).map(Pen)).collect();
-            figures = sweep(axis, &curves);
+            figures = sweep(axis, &curves, question.counts_rounds());
         } else {
             let row = |row: &&Row| BarRow {
-                label: row.variant(),
+                label: question.name(row),
                 pen: pen(row),
                 graph: Drawing::of(row),
                 bars: question
@@ -62,6 +63,11 @@ impl Answer {
                     .collect(),
             };
             bars = question.rows.iter().map(row).collect();
+        }
+        if question.topic == Topic::Fault {
+            let hit = question.rows.iter().filter(|row| row.totals.conditions.faults.is_some());
+            keys = hit.map(|row| (question.name(row), pen(row))).collect();
+            figures.push(waits(&question.rows, pen));
         }
         let (title, numbers) = (format!("{tag}{}", question.title()), question.numbers());
         Self {
@@ -83,13 +89,13 @@ impl Bar {
         let length =
             |value: Option<f64>| (1e3 * value.unwrap_or(0.0) / full).clamp(0.0, 1e3).round() / 10.0;
         let (median, low, high) =
-            (length(spread.median), length(spread.min), length(spread.max.or(spread.min)));
+            (length(metric.value(row)), length(spread.min), length(spread.max.or(spread.min)));
         Self { text: metric.text(row), median, low, high }
     }
 }
 
 /// Time and cost against a swept value.
-fn sweep(axis: Swept, curves: &[Curve<'_>]) -> Vec<Figure> {
+fn sweep(axis: Swept, curves: &[Curve<'_>], counts_rounds: bool) -> Vec<Figure> {
     let values: Vec<_> = curves.iter().flatten().map(|(value, _)| *value).collect();
     let highest = |values: &[f64]| values.iter().copied().fold(0.0, f64::max);
     let x = match axis {
@@ -97,52 +103,86 @@ fn sweep(axis: Swept, curves: &[Curve<'_>]) -> Vec<Figure> {
         _ => Axis::log(axis.titles().1, &values),
     };
     let x = x.ticked_at(values);
-    let figure = |title, caption: &str, chart: Chart, (y, is_log)| {
+    let rows = || curves.iter().flatten().map(|(_, row)| *row);
+    // Two or four figures stand in pairs.
+    let size =
+        if matches!(axis, Swept::Missed | Swept::Down) || counts_rounds { HALF } else { THIRD };
+    let figure = |metric: Metric, y: &'static str, is_log: bool| {
+        let (mut chart, mut caption) =
+            (medians(curves, metric), "Vertical lines span the runs.".to_owned());
+        let has_theory = rows().any(|row| (metric.theory)(row).is_some());
+        let has_tail = metric.title == metric::TO_ALL.title && !has_theory;
+        for (curve, pen) in curves.iter().zip((0..).map(Pen)) {
+            let dashed = |row: &Row| {
+                if has_tail { (metric::TAIL.of)(row).median } else { (metric.theory)(row) }
+            };
+            chart.add(Mark::Dashed(if has_tail { pen } else { Pen::BLACK }), points(curve, dashed));
+            chart.add(
+                Mark::Crosses,
+                points(curve, |row| (metric.of)(row).median.filter(|_| !row.totals.complete)),
+            );
+        }
+        let parts = [
+            (has_theory, " Dashed: theory."),
+            (has_tail, " Dashed: p99."),
+            (rows().any(|row| !row.totals.complete), " × or no point: incomplete."),
+        ];
+        caption.extend(parts.iter().filter(|it| it.0).map(|it| it.1));
         let values = chart.values().1;
         let y = if is_log { Axis::log(y, &values) } else { Axis::linear(y, highest(&values)) };
-        Figure { title, caption: caption.to_owned(), svg: chart.svg(HALF, x.clone(), y) }
+        Figure { title: metric.title, caption, svg: chart.svg(size, x.clone(), y) }
     };
-    let (spans, together) =
-        ("Medians; vertical lines span the runs.", "What all nodes send together.");
+    let (ms, bytes) = ("ms (log scale)", "Bytes (log scale)");
     if axis == Swept::Missed {
         return vec![
-            figure(
-                "Time",
-                spans,
-                medians(curves, question::CATCH_UP),
-                ("Time to agree (ms, log scale)", true),
-            ),
-            figure(
-                "Cost",
-                together,
-                medians(curves, question::CATCH_UP_BYTES),
-                ("Bytes (log scale)", true),
-            ),
+            figure(metric::CATCH_UP, ms, true),
+            figure(metric::CATCH_UP_BYTES, bytes, true),
         ];
     }
-    let (mut times, mut caption) =
-        (medians(curves, question::TO_ALL), format!("{spans} Dashed: p99."));
-    for (curve, pen) in curves.iter().zip((0..).map(Pen)) {
-        times.add(Mark::Dashed(pen), points(curve, |row| (question::TAIL.of)(row).median));
-        times.add(Mark::Dashed(Pen::BLACK), points(curve, question::TO_ALL.theory));
-    }
-    if curves.iter().any(|curve| points(curve, question::TO_ALL.theory).len() > 1) {
-        caption += " Black: the median of theory.";
-    }
-    let mut figures = vec![
-        figure("Convergence", &caption, times, (curves::TO_ALL, true)),
-        figure(
-            "Cost",
-            together,
-            medians(curves, question::MESSAGES),
-            ("Messages per write", false),
-        ),
-    ];
-    if axis == Swept::Down {
-        let y = ("Acknowledged within 1 s (%)", false);
-        figures.insert(0, figure("Availability", spans, medians(curves, question::AVAILABLE), y));
+    let is_size = axis == Swept::Nodes;
+    let mut figures = Vec::new();
+    figures.extend((axis == Swept::Down).then(|| figure(metric::AVAILABLE, "%", false)));
+    figures.extend(counts_rounds.then(|| figure(metric::ROUNDS, "Rounds", false)));
+    figures.push(figure(metric::TO_ALL, ms, true));
+    if rows().any(|row| metric::MESSAGES.value(row).is_some()) {
+        figures.push(figure(
+            metric::MESSAGES,
+            if is_size { "Messages (log scale)" } else { "Messages" },
+            is_size,
+        ));
+        figures.push(figure(metric::BYTES, if is_size { bytes } else { "Bytes" }, is_size));
     }
     figures
+}
+
+/// The writers' waits during the first run, with the faults.
+fn waits(rows: &[&Row], pen: impl Fn(&Row) -> Pen) -> Figure {
+    let slots = |row: &&Row| {
+        row.runs[0].detail.plots.as_ref().map(|it| it.waits.clone()).unwrap_or_default()
+    };
+    let (times, waits): (Vec<_>, Vec<_>) = rows.iter().flat_map(slots).unzip();
+    let x = Axis::linear("Time of issue (s)", times.into_iter().fold(0.0, f64::max));
+    let y = Axis::log("ms (log scale)", &waits.into_iter().flatten().collect::<Vec<_>>());
+    let (mut chart, mut shaded) = (Chart::default(), Vec::new());
+    for period in rows.iter().flat_map(|row| outages(&row.totals.conditions, x.span.end)) {
+        if !shaded.contains(&period) {
+            shaded.push(period);
+            chart.shade(period, &y);
+        }
+    }
+    for row in rows {
+        let slots = slots(row);
+        chart.add(
+            Mark::Markers(pen(row)),
+            slots.iter().filter_map(|(at, wait)| Some((*at, (*wait)?))).collect(),
+        );
+        chart.add(
+            Mark::Crosses,
+            slots.iter().filter(|it| it.1.is_none()).map(|it| (it.0, y.span.end)).collect(),
+        );
+    }
+    let caption = "The longest in each time slot of the first run. Grey: a node is down. ×: not acknowledged.".to_owned();
+    Figure { title: "Writer's wait", caption, svg: chart.svg(WIDE, x, y) }
 }
 
 /// Each curve's medians of a metric, with its range over runs.

@@ -56,7 +56,7 @@ impl Axis {
     /// Puts the ticks at `values`, as far as their labels have room.
     pub(super) fn ticked_at(mut self, mut values: Vec<f64>) -> Self {
         values.sort_by(f64::total_cmp);
-        values.dedup_by(|next, kept| self.map(next, (0, 100)) < self.map(kept, (0, 100)) + 7);
+        values.dedup_by(|next, kept| self.map(next, (0, 100)) < self.map(kept, (0, 100)) + 12);
         self.ticks = values.into_iter().map(tick).collect();
         self
     }

@@ -8,7 +8,8 @@ use plotters::prelude::*;
 
 use super::axis::Axis;
 
-/// Sizes of charts that stand two and three in a row. Text appears equally large in both.
+/// Sizes of charts that stand alone, two and three in a row. Text appears equally large in all.
+pub(super) const WIDE: (u32, u32) = (2_560, 560);
 pub(super) const HALF: (u32, u32) = (1_260, 800);
 pub(super) const THIRD: (u32, u32) = (840, 680);
 
@@ -85,6 +86,12 @@ impl Chart {
         }
     }
 
+    /// Shades a period over the whole height.
+    pub(super) fn shade(&mut self, (from, to): (f64, f64), y: &Axis) {
+        let (low, high) = (y.span.start, y.span.end);
+        self.add(Mark::Shade, vec![(from, low), (to, low), (to, high), (from, high)]);
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -146,7 +153,7 @@ impl Chart {
                 }
                 Mark::Crosses => {
                     for pixel in pixels {
-                        root.draw(&Cross::new(pixel, 9, BLACK.stroke_width(3)))?;
+                        root.draw(&Cross::new(pixel, 15, BLACK.stroke_width(3)))?;
                     }
                 }
             }

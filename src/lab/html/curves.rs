@@ -6,8 +6,6 @@ use super::{Figure, Series};
 use crate::lab::plots::Plots;
 use crate::lab::result::Percentiles;
 use crate::lab::row::split_by;
-use crate::lab::theory;
-use crate::sim::experiment::NODES_MAX;
 
 const SINCE_ISSUE: &str = "Time since issue (ms, log scale)";
 pub(super) const TO_ALL: &str = "Issue to all (ms, log scale)";
@@ -45,21 +43,21 @@ pub(super) fn reached(series: &[&Series<'_>]) -> Option<Figure> {
     for one in series {
         let curve = pooled(one, |plots| &plots.issue_to_peer_ms);
         let run = &one.row.runs[0].result;
-        let model = (run.strategy, run.interval_ms);
-        let has_model = run.rounds_expected.is_some() && (2..=NODES_MAX).contains(&run.nodes);
-        let is_new = has_model && !curve.is_empty() && !models.contains(&model);
+        let model = one.row.runs[0].model().filter(|it| {
+            it.nodes > 1 && !curve.is_empty() && !models.contains(&(*it, run.interval_ms))
+        });
         add_curve(&mut chart, one.pen, curve);
-        if is_new {
-            models.push(model);
-            let rounds = theory::rounds_to_peer(run.strategy, run.nodes, run.seed);
+        if let Some(model) = model {
+            models.push((model, run.interval_ms));
+            let rounds = model.to_peer(run.seed);
             let points =
                 rounds.iter().zip(1..).map(|(it, at)| (it * run.interval_ms, f64::from(at)));
             chart.add(Mark::Dashed(Pen::BLACK), points.collect());
         }
     }
     let theory = match models.is_empty() {
-        true => "The epidemic model applies only to strategies without eager push.",
-        false => "Dashed: the epidemic model of rounds alone, without link delay or partitions.",
+        true => "The epidemic model applies only to rounds alone, in an undisturbed mesh.",
+        false => "Dashed: the epidemic model of rounds alone.",
     };
     Some(Figure {
         title: "How a write spreads",
@@ -125,7 +123,7 @@ pub(super) fn by_size(series: &[&Series<'_>]) -> Option<Figure> {
 /// Convergence against traffic, if there is something to compare.
 pub(super) fn by_cost(series: &[&Series<'_>]) -> Option<Figure> {
     let mut chart = Chart::default();
-    for one in series {
+    for one in series.iter().filter(|one| one.row.totals.complete) {
         let (bytes, time) = (one.row.costs()[1].median, one.row.summary.converge_from_issue_ms);
         let (median, tail) = (bytes.zip(time.p50.median), bytes.zip(time.p99.median));
         chart.add(Mark::Line(one.pen), median.into_iter().chain(tail).collect());
@@ -138,7 +136,7 @@ pub(super) fn by_cost(series: &[&Series<'_>]) -> Option<Figure> {
     );
     (series.len() > 1).then(|| Figure {
         title: "Convergence against traffic",
-        caption: "Lower left is better. Each line runs from the median up to the 99th percentile."
+        caption: "Complete rows; lower left is better. Each line runs from the median up to p99."
             .into(),
         svg: chart.svg(HALF, x, Axis::log(TO_ALL, &times)),
     })

@@ -13,7 +13,10 @@ pub(super) fn figures(series: &Series<'_>) -> Vec<Figure> {
     let figures = [
         plots.timeline.as_ref().map(|it| timeline(it, series.pen)),
         plots.median_write.as_ref().map(|it| space_time("Median write", it, series.pen)),
-        plots.worst_write.as_ref().map(|it| space_time("Worst write", it, series.pen)),
+        plots
+            .worst_write
+            .as_ref()
+            .map(|it| space_time("Slowest write of this run", it, series.pen)),
     ];
     figures.into_iter().flatten().collect()
 }
@@ -22,10 +25,7 @@ fn timeline(timeline: &Timeline, pen: Pen) -> Figure {
     let names: Vec<_> = timeline.peers.iter().map(|lane| lane.name.as_str()).collect();
     let y = Axis::lanes(&names, 1.0);
     let mut chart = Chart::default();
-    for &(from, to) in &timeline.partitions {
-        let (low, high) = (y.span.start, y.span.end);
-        chart.add(Mark::Shade, vec![(from, low), (to, low), (to, high), (from, high)]);
-    }
+    timeline.partitions.iter().for_each(|period| chart.shade(*period, &y));
     let peak = timeline.peers.iter().flat_map(|lane| &lane.lag_ms).copied().fold(1e-9, f64::max);
     for (lane, &(base, _)) in timeline.peers.iter().zip(&y.ticks) {
         let time = |slot: usize| timeline.seconds * slot as f64 / lane.lag_ms.len() as f64;

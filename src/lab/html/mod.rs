@@ -10,25 +10,34 @@ mod curves;
 mod graph;
 mod lanes;
 mod layouts;
+mod standalone;
 
 use askama::Template;
 
 use self::answer::Answer;
 use self::chart::Pen;
-use super::baseline::Match;
 use super::finding;
 use super::layouts::footprint::PLOTTED_RUNS_MAX;
 use super::layouts::panel::Panel;
 use super::plots::Plots;
 use super::question::{Question, Topic};
-use super::report::{change, definitions, median, range};
-use super::result::Verdict;
-use super::row::{Row, split_by};
+use super::ratios::Ratios;
+use super::report::{definitions, median, range};
+use super::row::{Row, all_caveats, split_by};
 use super::saved::Comparison;
 use crate::text::printable;
 
 /// The report of one comparison, or of two side by side.
 pub(crate) fn render(comparisons: &[Comparison]) -> String {
+    with_page(comparisons, |page| page.to_string())
+}
+
+/// Each chart of the report as an SVG file, with its name.
+pub(crate) fn charts(comparison: &Comparison) -> Vec<(String, String)> {
+    with_page(std::slice::from_ref(comparison), |page| standalone::files(page, &comparison.command))
+}
+
+fn with_page<T>(comparisons: &[Comparison], use_page: impl FnOnce(&Page<'_>) -> T) -> T {
     let tags = if comparisons.len() > 1 { ["A: ", "B: "] } else { ["", ""] };
     let sources: Vec<_> =
         comparisons.iter().zip(tags).map(|(it, tag)| Source::new(it, tag)).collect();
@@ -60,18 +69,15 @@ pub(crate) fn render(comparisons: &[Comparison]) -> String {
         sources,
         settings: split_by(&series, |one| one.row.setting()),
         ratios: match comparisons {
-            [before, now] => Some(ratios(before, now)),
+            [before, now] => Some(Ratios::new(&before.rows, &now.rows)),
             _ => None,
         },
         sections: profiles.iter().map(|(name, series)| Section::new(name, series)).collect(),
         definitions,
         plotted_runs: PLOTTED_RUNS_MAX,
     };
-    page.to_string()
+    use_page(&page)
 }
-
-const SATURATED: &str = "A machine that runs the nodes was saturated in the rows marked in the table of all measurements, so their times are \
-    too high. Use a lower rate, fewer nodes or the simulator.";
 
 const NO_PLOTS: &str = "This file has no plot data, so its distributions show only p50, p90, p99 and \
     the maximum. Repeat the command for all charts.";
@@ -90,7 +96,7 @@ struct Page<'a> {
     answers: Vec<Answer>,
     layouts: Vec<layouts::Setting<'a>>,
     settings: Vec<(String, Vec<&'a Series<'a>>)>,
-    ratios: Option<Vec<[String; 5]>>,
+    ratios: Option<Ratios>,
     sections: Vec<Section<'a>>,
     definitions: Vec<(&'static str, &'static str)>,
     plotted_runs: usize,
@@ -139,15 +145,8 @@ impl<'a> Source<'a> {
             rows.retain(|row| Some(row.summary.nodes) == largest);
             findings.extend(finding::trade_off(&rows).map(|it| (it, finding::details(&rows))));
         }
-        let mut notes = comparison.notes.clone();
-        let failed = rows.iter().filter(|row| row.summary.verdict != Verdict::Ok);
-        notes.extend(failed.map(|row| {
-            format!("The verdict is \"{}\": {}.", row.summary.verdict.word(), row.name())
-        }));
+        let mut notes = [comparison.notes.clone(), all_caveats(rows)].concat();
         notes.extend(finding::clock_error(rows));
-        if rows.iter().any(|row| row.totals.saturated) {
-            notes.push(SATURATED.to_owned());
-        }
         if rows.iter().all(|row| row.runs[0].detail.plots.is_none()) {
             notes.push(NO_PLOTS.to_owned());
         }
@@ -179,7 +178,7 @@ impl Series<'_> {
             self.row.older_won(),
             median(self.row.costs()[0]),
             median(self.row.costs()[1]),
-            summary.verdict.word().to_owned(),
+            self.row.outcome().to_owned(),
         ]
     }
 }
@@ -205,24 +204,4 @@ impl<'a> Section<'a> {
             per_peer: per_peer.filter(|(_, figures)| nodes > 1 && !figures.is_empty()).collect(),
         }
     }
-}
-
-/// The ratios of `now` to `before`, for rows with the same setting and variant.
-fn ratios(before: &Comparison, now: &Comparison) -> Vec<[String; 5]> {
-    let key = |row: &Row| {
-        let swept = row.swept.iter().map(|axis| row.value(*axis)).collect::<Vec<_>>();
-        (row.summary.name(), row.totals.clock, row.shape(), row.totals.conditions.clone(), swept)
-    };
-    let cells = |row: &Row| {
-        let earlier = before.rows.iter().find(|earlier| key(earlier) == key(row))?;
-        let pair = Match { now: row.summary.clone(), before: earlier.summary.clone() };
-        Some([
-            format!("{}: {}", row.setting(), row.variant()),
-            change(pair.change(|it| it.ack_ms.p50)),
-            change(pair.change(|it| it.converge_from_issue_ms.p50)),
-            change(pair.change(|it| it.converge_from_issue_ms.p99)),
-            change(pair.change(|it| it.bytes_per_write)),
-        ])
-    };
-    now.rows.iter().filter_map(cells).collect()
 }

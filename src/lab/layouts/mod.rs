@@ -25,8 +25,8 @@ pub(super) const DEFINITIONS: &[(&str, &str)] = &[
         "layout",
         "replicated: every node holds every key; partitioned: one copy of each shard; both: several \
          copies of each shard. Writes go to a random node, which forwards them if it lacks the \
-         shard. Times to all and the verdict cover the replicas of each key's shard. Stale reads \
-         are real reads of extra writes in both modes",
+         shard. Times to all and the verdict cover the replicas of each key's shard. With shards, stale \
+         reads are real reads of extra writes in both modes",
     ),
     (
         "memory",

@@ -105,7 +105,7 @@ impl<'a> Panel<'a> {
                 median(row.summary.available_percent)
             }),
             self.line("Stale reads (%)", |row, _| row.stale()),
-            self.line("Verdict", |row, _| row.summary.verdict.word().to_owned()),
+            self.line("Verdict", |row, _| row.outcome().to_owned()),
             self.line("Keys available, mean / worst (%)", |_, _| String::new()),
         ];
         for failures in (1..self.columns[0].0.summary.nodes).take(FAILURES_SHOWN_MAX) {
@@ -132,11 +132,10 @@ impl<'a> Panel<'a> {
         self.columns.iter().map(sentence).collect()
     }
 
-    /// The layouts that saturated the machine, and the shards whose verdict is not ok.
+    /// The shards whose verdict is not ok.
     pub(in crate::lab) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (row, Footprint { shape, .. }) in &self.columns {
-            warnings.extend(row.saturation().map(|why| format!("{shape}: {why}")));
             let runs = row.runs.iter().filter_map(|run| run.detail.layout.as_ref());
             let shards = runs.flat_map(|run| &run.placement).filter(|it| it.verdict != Verdict::Ok);
             let failed: BTreeSet<_> = shards.map(|it| (it.verdict, it.shard)).collect();

@@ -1,8 +1,9 @@
 //! The state of each link: which directions a handshake has opened, and what was told over it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::Gossip;
+use super::{Gossip, Peers};
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::replica_state::Duty;
@@ -121,6 +122,18 @@ impl Gossip {
         self.peers.update_slack(now);
         self.pushes.reroute();
         Some(is_new)
+    }
+
+    /// Begins with open links to all of the sorted `ids`, which must be as empty as this replica and keep no roster.
+    pub(crate) fn assume_links(
+        &mut self,
+        state: &mut Replicated,
+        ids: Arc<Vec<NodeId>>,
+        round_trip: Duration,
+    ) {
+        self.peers = Peers::assume(ids, state.config().node, round_trip);
+        self.peers.update_slack(state.now());
+        self.start_rounds(state, state.now());
     }
 
     /// A link is gone, and with it any quarantine.

@@ -19,7 +19,7 @@ mod repair;
 mod round;
 
 pub(crate) use peers::Peers;
-pub(crate) use round::load_of;
+pub(crate) use round::{INLINE_RANGES_MAX, load_of};
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -84,7 +84,8 @@ impl Gossip {
 
     /// Schedules the round after the one that was due.
     pub(crate) fn end_round(&mut self, state: &Replicated, now: Time) {
-        self.next_round = Some(now + state.config().interval);
+        let interval = state.config().interval;
+        self.next_round = Some(self.overlay.next_step(now, interval).unwrap_or(now + interval));
     }
 
     /// Puts pushes that were held back where those that follow can join them.
@@ -182,7 +183,9 @@ impl Gossip {
     /// Schedules the first round. A random phase keeps nodes that started together apart.
     pub(crate) fn start_rounds(&mut self, state: &mut Replicated, now: Time) {
         if self.next_round.is_none() {
-            self.next_round = Some(now + state.config().interval.mul_f64(state.rng().f64()));
+            let interval = state.config().interval;
+            let own = now + interval.mul_f64(state.rng().f64());
+            self.next_round = Some(self.overlay.next_step(now, interval).unwrap_or(own));
         }
     }
 }

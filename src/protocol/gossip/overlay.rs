@@ -1,4 +1,4 @@
-//! Other ways for writes to travel, for experiments: along the edges of a graph, or as rumors.
+//! Other ways for writes to travel, for experiments: along the edges of a graph, as rumors, or in classic rounds.
 //!
 //! **Graph.** A node pushes to its neighbours, passes on what is new to it, and opens its timed rounds with them.
 //! A node that is down or lacks the shard is bridged: its neighbours take its place. Handshakes, the reports
@@ -8,9 +8,12 @@
 //! with probability 1/K at each peer that already knew, it loses interest. Here the interest travels with the
 //! push, which saves the feedback message: a peer to which the write is news sends two copies on, its own and the
 //! sender's, and one that knew it sends the sender's on with probability 1 − 1/K.
+//!
+//! **Classic.** All nodes open their rounds at the same instants, each with fan-out partners drawn afresh.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +22,7 @@ use super::peers::{Leg, Peers};
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Stamp;
+use crate::protocol::model::time::Time;
 use crate::protocol::profile::topology::{Graph, Topology};
 use crate::protocol::state::{Merge, Replicated};
 use crate::protocol::wire::boundary::Output;
@@ -35,6 +39,9 @@ pub(crate) struct Overlay {
     /// K, if writes spread as rumors.
     pub(crate) rumor: Option<u8>,
     pub(crate) keeps_arrivals: bool,
+    /// Whether rounds are classic. That needs a common clock, so it is never sent to another process.
+    #[serde(skip)]
+    pub(crate) is_classic: bool,
 }
 
 /// How a write first came to a replica.
@@ -75,15 +82,19 @@ impl Overlay {
         self.ids.iter().position(|id| *id == node)
     }
 
+    /// The next multiple of `interval`, if rounds are classic.
+    pub(super) fn next_step(&self, now: Time, interval: Duration) -> Option<Time> {
+        let step = (interval.as_nanos() as u64).max(1);
+        self.is_classic.then(|| Time::from_nanos((now.as_nanos() / step + 1) * step))
+    }
+
     fn is_plain(&self) -> bool {
         self.graph.is_none() && self.rumor.is_none()
     }
 
     /// The one leg to all neighbours of `me`; `None` if the usual legs apply.
     pub(super) fn legs(&self, me: NodeId, peers: &Peers) -> Option<Vec<Leg>> {
-        let Some((graph, me)) = self.graph.as_ref().zip(self.number(me)) else {
-            return self.rumor.map(|_| Leg::direct(peers.receivers().collect(), false));
-        };
+        let (graph, me) = (self.graph.as_ref()?, self.number(me)?);
         let (mut seen, mut open, mut found) = (BTreeSet::from([me]), vec![me], Vec::new());
         while let Some(node) = open.pop() {
             for next in graph.neighbours(node).iter().filter(|next| seen.insert(**next)) {
@@ -109,14 +120,31 @@ impl Gossip {
         &self.arrivals
     }
 
-    /// The partner of a timed round for which `drawn` was drawn from all peers.
-    pub(crate) fn round_partner(&mut self, state: &mut Replicated, drawn: NodeId) -> NodeId {
-        if self.overlay.graph.is_none() {
-            return drawn;
-        }
+    /// Opens the timed rounds for which `drawn` was drawn from all peers.
+    pub(crate) fn open_timed_rounds(
+        &mut self,
+        state: &mut Replicated,
+        now: Time,
+        drawn: NodeId,
+        output: &mut Output,
+    ) {
+        let count = match (self.overlay.is_classic, &self.overlay.graph) {
+            (false, None) => return self.open_round(state, now, drawn, output),
+            (false, Some(_)) => 1,
+            (true, _) => state.config().fanout,
+        };
         self.peers.met(drawn);
-        let neighbours = self.neighbours(state);
-        state.rng().choice(neighbours.iter().copied()).unwrap_or(drawn)
+        let partners = self.random_neighbours(state, count);
+        for partner in partners.iter().chain(partners.is_empty().then_some(&drawn)) {
+            self.open_round(state, now, *partner, output);
+        }
+    }
+
+    fn random_neighbours(&mut self, state: &mut Replicated, count: usize) -> Vec<NodeId> {
+        match self.neighbours(state) {
+            Some(all) => state.rng().choose_multiple(all.iter().copied(), count),
+            None => self.peers.sample(count, state.rng()),
+        }
     }
 
     /// Keeps what [`Self::follow`] needs. A graph passes on a short delta too: it may have overtaken a push.
@@ -153,8 +181,13 @@ impl Gossip {
         if to_pass_on.is_empty() {
             return;
         }
-        let others: Arc<[_]> =
-            self.neighbours(state).iter().copied().filter(|it| *it != from).collect();
+        let others: Arc<[_]> = self
+            .neighbours(state)
+            .unwrap_or_default()
+            .iter()
+            .copied()
+            .filter(|it| *it != from)
+            .collect();
         // As in a relay, only what stands here: a write that lost to a tombstone must not outlive it elsewhere.
         for (write, merge) in to_pass_on.into_iter().zip(merged) {
             match (self.overlay.rumor, merge) {
@@ -181,15 +214,16 @@ impl Gossip {
         write: &Write,
         output: &mut Output,
     ) {
-        let neighbours = self.neighbours(state);
-        if let Some(peer) = state.rng().choice(neighbours.iter().copied()) {
+        for peer in self.random_neighbours(state, 1) {
             self.push_to(state, &[peer].into(), write, output);
         }
     }
 
-    fn neighbours(&mut self, state: &Replicated) -> Arc<[NodeId]> {
+    /// `None` in the mesh.
+    fn neighbours(&mut self, state: &Replicated) -> Option<Arc<[NodeId]>> {
+        self.overlay.graph.as_ref()?;
         let (legs, _) = self.route(state.config());
-        legs.first().map(|leg| Arc::clone(&leg.to)).unwrap_or_default()
+        Some(legs.first().map(|leg| Arc::clone(&leg.to)).unwrap_or_default())
     }
 }
 

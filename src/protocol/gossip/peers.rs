@@ -15,7 +15,7 @@
 //! sends it as one message. With the default window, about the time of a hop, that costs half a hop
 //! on average and at most one, and turns n messages per write into about 2√n.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,8 +34,11 @@ const RELAY_WINDOW_MIN: Duration = Duration::from_millis(1);
 /// The longest default relay window: nobody should wait longer for fewer messages unasked.
 const RELAY_WINDOW_MAX: Duration = Duration::from_millis(100);
 
+/// The most partners that are dealt at once. More peers are met in several deals.
+const DEAL_MAX: usize = 256;
+
 /// A live peer.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Peer {
     /// Whether a round with it has happened.
     met: bool,
@@ -72,9 +75,17 @@ pub(crate) struct Peer {
 /// The live peers and the order in which they are met.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
-    live: BTreeMap<NodeId, Peer>,
-    /// What is left of the current permutation.
+    /// Sorted, and a superset of the live peers. The nodes of a simulated mesh share one list.
+    ids: Arc<Vec<NodeId>>,
+    /// `None` for a listed node that is down.
+    links: BTreeMap<NodeId, Option<Peer>>,
+    /// Stands for every listed node without an entry in `links`; see [`Self::assume`].
+    assumed: Option<Peer>,
+    /// How many live peers have each round trip.
+    round_trips: BTreeMap<Duration, usize>,
+    /// What is left of the current deal, and its number.
     permutation: Vec<NodeId>,
+    deal: Option<usize>,
     pub(crate) slack: Slack,
 }
 
@@ -87,11 +98,9 @@ pub(crate) struct Leg {
     pub(crate) gathers: bool,
 }
 
-impl Peers {
-    /// Adds a peer, or takes note of its latest round trip; says whether it is new.
-    pub(crate) fn up(&mut self, peer: NodeId, round_trip: Duration, cleared: bool) -> bool {
-        let new = !self.live.contains_key(&peer);
-        let fresh = Peer {
+impl Peer {
+    fn new(round_trip: Duration, cleared: bool) -> Self {
+        Self {
             met: false,
             round_trip,
             takes: cleared,
@@ -108,79 +117,160 @@ impl Peers {
             is_stale: false,
             reported: None,
             lacked: None,
-        };
-        self.live.entry(peer).or_insert(fresh).round_trip = round_trip;
-        new
+        }
+    }
+}
+
+impl Peers {
+    /// Open links to all of the sorted `ids` but `me`. A link takes memory only once it is used.
+    pub(super) fn assume(ids: Arc<Vec<NodeId>>, me: NodeId, round_trip: Duration) -> Self {
+        Self {
+            round_trips: (ids.len() > 1).then(|| (round_trip, ids.len() - 1)).into_iter().collect(),
+            ids,
+            links: [(me, None)].into(),
+            assumed: Some(Peer { met: true, ..Peer::new(round_trip, true) }),
+            ..Self::default()
+        }
+    }
+
+    /// Adds a peer, or takes note of its latest round trip; says whether it is new.
+    pub(crate) fn up(&mut self, peer: NodeId, round_trip: Duration, cleared: bool) -> bool {
+        *self.round_trips.entry(round_trip).or_default() += 1;
+        if let Some(link) = self.live_mut(peer) {
+            let former = std::mem::replace(&mut link.round_trip, round_trip);
+            self.uncount(former);
+            return false;
+        }
+        if let Err(at) = self.ids.binary_search(&peer) {
+            Arc::make_mut(&mut self.ids).insert(at, peer);
+        }
+        self.links.insert(peer, Some(Peer::new(round_trip, cleared)));
+        true
+    }
+
+    fn uncount(&mut self, round_trip: Duration) {
+        if let Some(count @ 2..) = self.round_trips.remove(&round_trip) {
+            self.round_trips.insert(round_trip, count - 1);
+        }
     }
 
     /// Brings the slack up to date with the live peers' round trips.
     pub(crate) fn update_slack(&mut self, now: Time) {
-        let slowest = self.live.values().map(|peer| peer.round_trip).max();
+        let slowest = self.round_trips.keys().next_back().copied();
         self.slack.update(now, slowest.unwrap_or_default());
     }
 
     /// A live peer.
     pub(crate) fn live(&self, peer: NodeId) -> Option<&Peer> {
-        self.live.get(&peer)
+        match self.links.get(&peer) {
+            Some(link) => link.as_ref(),
+            None => self.assumed.as_ref().filter(|_| self.ids.binary_search(&peer).is_ok()),
+        }
     }
 
     /// A live peer, to be changed.
     pub(crate) fn live_mut(&mut self, peer: NodeId) -> Option<&mut Peer> {
-        self.live.get_mut(&peer)
+        self.ids.binary_search(&peer).ok()?;
+        self.links.entry(peer).or_insert_with(|| self.assumed.clone()).as_mut()
     }
 
     /// All live peers, to be changed.
     pub(crate) fn all_mut(&mut self) -> impl Iterator<Item = &mut Peer> {
-        self.live.values_mut()
+        self.links.values_mut().flatten().chain(&mut self.assumed)
+    }
+
+    fn all(&self) -> impl Iterator<Item = (NodeId, &Peer)> {
+        let mut links = self.links.iter().peekable();
+        self.ids.iter().filter_map(move |id| {
+            let link = links.next_if(|it| it.0 == id).map_or(&self.assumed, |it| it.1);
+            Some((*id, link.as_ref()?))
+        })
     }
 
     /// The live peers to which writes are given.
     pub(crate) fn receivers(&self) -> impl Iterator<Item = NodeId> {
-        self.live.iter().filter(|(_, peer)| peer.gives).map(|(id, _)| *id)
+        self.all().filter(|(_, peer)| peer.gives).map(|(id, _)| id)
+    }
+
+    fn is_receiver(&self, peer: NodeId) -> bool {
+        self.live(peer).is_some_and(|it| it.gives)
+    }
+
+    /// So many different receivers, or all; each is equally likely.
+    pub(super) fn sample(&self, count: usize, rng: &mut fastrand::Rng) -> Vec<NodeId> {
+        let mut drawn = BTreeSet::new();
+        for _ in 0..count.saturating_mul(4).min(self.ids.len()) {
+            drawn.extend(rng.choice(self.ids.iter()).filter(|it| self.is_receiver(**it)).copied());
+            if drawn.len() == count {
+                return drawn.into_iter().collect();
+            }
+        }
+        rng.choose_multiple(self.receivers(), count)
     }
 
     /// Removes a peer; says whether it was there.
     pub(crate) fn down(&mut self, peer: NodeId) -> bool {
-        self.live.remove(&peer).is_some()
+        let Some(round_trip) = self.live(peer).map(|it| it.round_trip) else { return false };
+        self.uncount(round_trip);
+        if self.assumed.is_some() {
+            self.links.insert(peer, None);
+        } else {
+            self.links.remove(&peer);
+            Arc::make_mut(&mut self.ids).retain(|id| *id != peer);
+        }
+        true
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.live.is_empty()
+        self.round_trips.is_empty()
     }
 
     pub(crate) fn ids(&self) -> impl Iterator<Item = NodeId> {
-        self.live.keys().copied()
+        self.all().map(|(id, _)| id)
     }
 
     /// Takes note that a round with `peer` has begun.
     pub(crate) fn met(&mut self, peer: NodeId) {
-        if let Some(peer) = self.live.get_mut(&peer) {
+        if let Some(Some(peer)) = self.links.get_mut(&peer) {
             peer.met = true;
         }
     }
 
     /// The partner for the next round.
     pub(crate) fn next_partner(&mut self, rng: &mut fastrand::Rng) -> Option<NodeId> {
-        let strangers: Vec<_> =
-            self.live.iter().filter(|(_, peer)| !peer.met).map(|(id, _)| *id).collect();
+        let strangers: Vec<_> = self
+            .links
+            .iter()
+            .filter_map(|(id, link)| (!link.as_ref()?.met).then_some(*id))
+            .collect();
         if let Some(stranger) = rng.choice(strangers) {
             return Some(stranger);
         }
-        loop {
+        while !self.is_empty() {
             if self.permutation.is_empty() {
-                self.permutation = self.live.keys().copied().collect();
-                rng.shuffle(&mut self.permutation);
+                self.deal(rng);
             }
-            let partner = self.permutation.pop()?;
-            if self.live.contains_key(&partner) {
+            if let Some(partner) = self.permutation.pop().filter(|it| self.live(*it).is_some()) {
                 return Some(partner);
             }
         }
+        None
+    }
+
+    fn deal(&mut self, rng: &mut fastrand::Rng) {
+        let deals = self.ids.len().div_ceil(DEAL_MAX);
+        let deal = match self.deal {
+            None if deals > 1 => rng.usize(..deals),
+            last => last.map_or(0, |it| (it + 1) % deals),
+        };
+        self.deal = Some(deal);
+        self.permutation = self.ids.iter().skip(deal).step_by(deals).copied().collect();
+        rng.shuffle(&mut self.permutation);
     }
 
     /// How long a relay gathers by default: the shortest hop. Load only ever inflates a measured round trip.
     pub(crate) fn relay_window(&self) -> Duration {
-        let hop = self.live.values().map(|peer| peer.round_trip / 2).min();
+        let hop = self.round_trips.keys().next().map(|shortest| *shortest / 2);
         hop.filter(|hop| *hop >= RELAY_WINDOW_MIN).unwrap_or_default().min(RELAY_WINDOW_MAX)
     }
 
@@ -197,13 +287,20 @@ impl Peers {
 
     /// The messages by which `me` passes a push on to `span`.
     pub(crate) fn relay_legs(&self, me: NodeId, span: Span, fanout: usize) -> Vec<Leg> {
-        let rest: Vec<_> = self.receivers().filter(|id| *id != me && span.contains(*id)).collect();
+        let from = self.ids[self.ids.partition_point(|id| *id < span.first)..].iter().copied();
+        let within = from.take_while(|id| span.contains(*id));
+        let rest: Vec<_> = within.filter(|id| *id != me && self.is_receiver(*id)).collect();
         if rest.len() <= fanout { Leg::direct(rest, true) } else { Self::spans(me, &rest, fanout) }
+    }
+
+    /// To how many hubs a write goes among more nodes than its fan-out reaches.
+    pub(crate) fn hubs(nodes: usize, fanout: usize) -> usize {
+        nodes.isqrt().max(2).min(fanout.max(1))
     }
 
     /// Cuts sorted ids into spans; a span whose hub is `me` is passed on by the same rule at once.
     fn spans(me: NodeId, nodes: &[NodeId], fanout: usize) -> Vec<Leg> {
-        let spans = nodes.len().isqrt().max(2).min(fanout.max(1));
+        let spans = Self::hubs(nodes.len(), fanout);
         let mut legs = Vec::new();
         for span in nodes.chunks(nodes.len().div_ceil(spans)) {
             let (hub, rest) = (span[0], &span[1..]);
@@ -304,5 +401,47 @@ mod tests {
         peers.down(NodeId(5));
         peers.up(NodeId(20), Duration::ZERO, true);
         assert_eq!(peers.next_partner(&mut rng), Some(NodeId(20)), "strangers first");
+    }
+
+    #[test]
+    fn assumed_links_behave_like_links_that_came_up() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        for count in [1, 2, 9, 600] {
+            let (me, trip) = (NodeId(1), Duration::from_millis(8));
+            let mut model: BTreeMap<_, _> = (2..=count).map(|id| (NodeId(id), trip)).collect();
+            let mut both = [
+                Peers::default(),
+                Peers::assume(Arc::new((1..=count).map(NodeId).collect()), me, trip),
+            ];
+            model.keys().for_each(|id| assert!(both[0].up(*id, trip, true)));
+            for _ in 0..100 {
+                let peer = NodeId(rng.u128(2..count + 4));
+                let trip = rng.bool().then(|| Duration::from_millis(rng.u64(2..12)));
+                let was_up = model.remove(&peer).is_some();
+                model.extend(trip.map(|it| (peer, it)));
+                for peers in &mut both {
+                    match trip {
+                        Some(trip) => assert_eq!(peers.up(peer, trip, true), !was_up),
+                        None => assert_eq!(peers.down(peer), was_up),
+                    }
+                    assert!(peers.ids().eq(model.keys().copied()));
+                    assert_eq!(
+                        peers.relay_window(),
+                        model.values().min().map_or(Duration::ZERO, |it| *it / 2)
+                    );
+                    let drawn: BTreeSet<_> = peers.sample(3, &mut rng).into_iter().collect();
+                    assert!(
+                        drawn.len() == model.len().min(3)
+                            && drawn.iter().all(|it| model.contains_key(it))
+                    );
+                }
+            }
+            for peers in &mut both {
+                model.keys().for_each(|id| peers.met(*id));
+                let cycle: BTreeSet<_> =
+                    model.iter().filter_map(|_| peers.next_partner(&mut rng)).collect();
+                assert!(cycle.iter().eq(model.keys()));
+            }
+        }
     }
 }

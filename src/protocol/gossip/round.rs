@@ -34,7 +34,7 @@ use crate::protocol::wire::outcome::Token;
 
 /// The longest vector, in ranges, that opens a round along with its hash: at about 12 bytes each
 /// it costs less than one message more.
-const INLINE_RANGES_MAX: usize = 16;
+pub(crate) const INLINE_RANGES_MAX: usize = 16;
 
 /// What a cell counts for in the store: its name and its value.
 fn name_and_value_bytes(cell: &CellWrite) -> u64 {

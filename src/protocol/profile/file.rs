@@ -32,7 +32,7 @@ const TIMETABLE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 const BANDWIDTH_MIN: u64 = 125;
 /// 1 Tbit/s, in bytes per second; write "unlimited" for more.
 const BANDWIDTH_MAX: u64 = 125_000_000_000;
-/// The largest cluster that a profile may name: ten times what the simulator is asked to run.
+/// The largest cluster that a profile may name.
 const NODES_MAX: usize = 10_000;
 /// Links are looked up by walking the tables, so a profile cannot have any number of them.
 const TABLES_MAX: usize = 1_000;
@@ -42,6 +42,9 @@ const TABLES_MAX: usize = 1_000;
 struct FileText {
     description: String,
     nodes: Option<usize>,
+    medium: Option<Rate>,
+    #[serde(default)]
+    down: Vec<String>,
     #[serde(default)]
     edges: Vec<Vec<NodesText>>,
     #[serde(default)]
@@ -115,6 +118,7 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
         ("link", file.link.len()),
         ("partition", file.partition.len()),
         ("edges", file.edges.len()),
+        ("down", file.down.len()),
     ];
     for (key, count) in counts {
         if count > TABLES_MAX {
@@ -139,7 +143,10 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Profile, ProfileError> {
     let edges =
         file.edges.iter().map(|pair| check.edge(pair, &groups)).collect::<Result<_, _>>()?;
     check.jitter_of_overrides(&default, &overrides)?;
+    let faults = file.down.iter().map(|it| it.parse()).collect::<Result<_, String>>();
     Ok(Profile {
+        medium: file.medium.and_then(|Rate(rate)| rate),
+        faults: faults.map_err(|why| check.refuse("down", why))?,
         name: name.to_owned(),
         description: file.description,
         nodes: file.nodes,

@@ -19,8 +19,7 @@
 //!   A dense flow sees somewhat more, since order is kept.
 //! - A packet already on its way when a cut begins still arrives.
 //!
-//! Left out: loss in bursts, a link shared by several senders (each direction of each pair has its
-//! own wire), and corrupted bits (QUIC would turn them into loss).
+//! Left out: loss in bursts, and corrupted bits (QUIC would turn them into loss).
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -162,6 +161,27 @@ impl LinkState {
     /// The description that this direction follows.
     pub fn link(&self) -> &Link {
         &self.link
+    }
+
+    /// [`Self::fate`] for a packet that first has to wait for its turn on a shared `medium`.
+    pub(crate) fn fate_behind(
+        &mut self,
+        medium: Option<Fate>,
+        now: Duration,
+        bytes: usize,
+        rng: &mut fastrand::Rng,
+    ) -> Fate {
+        let wait = match medium {
+            Some(dropped @ Fate::Drop(_)) => return dropped,
+            Some(Fate::Deliver { after, .. }) => after,
+            None => Duration::ZERO,
+        };
+        match self.fate(now + wait, bytes, rng) {
+            Fate::Deliver { after, again } => {
+                Fate::Deliver { after: wait + after, again: again.map(|it| wait + it) }
+            }
+            dropped => dropped,
+        }
     }
 
     /// Decides about a packet of `bytes` handed to the link at `now`, counted from the start of the

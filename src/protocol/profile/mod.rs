@@ -4,6 +4,8 @@
 //! description = "Two rooms with a thin cable between them."
 //! nodes = 6                         # cluster size, if the user names none
 //! edges = [[0, "1-2"], [2, "3-5"]]  # who gossips with whom; without it, everybody
+//! medium = "50 Mbit/s"              # shared by all links
+//! down = ["primary@1s+2s"]          # who fails in a comparison, when and for how long
 //!
 //! [addresses]                       # where they live, if each is a process of its own
 //! 0 = "10.0.0.1:7400"
@@ -48,10 +50,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+mod fault;
 mod file;
 mod link;
 pub(crate) mod topology;
 
+pub(crate) use fault::Fault;
 pub use link::{Cut, DropReason, Fate, Link, LinkState, QUEUE_WAIT_DEFAULT};
 
 /// The profiles compiled into the program, so that `--profile lan` works anywhere.
@@ -77,6 +81,9 @@ pub struct Profile {
     overrides: Vec<Override>,
     partitions: Vec<Partition>,
     edges: Vec<Ends>,
+    /// The bytes per second that all links share.
+    medium: Option<std::num::NonZeroU64>,
+    pub(crate) faults: Vec<Fault>,
 }
 
 /// Says why there is no such profile.
@@ -214,7 +221,10 @@ impl Profile {
 
     /// Whether it changes nothing on any link, so that emulation can be left out altogether.
     pub fn is_transparent(&self) -> bool {
-        self.default.is_transparent() && self.overrides.is_empty() && self.partitions.is_empty()
+        self.default.is_transparent()
+            && self.overrides.is_empty()
+            && self.partitions.is_empty()
+            && self.medium.is_none()
     }
 
     /// What links do unless overridden, and what a link to an unknown node does.
@@ -243,6 +253,23 @@ impl Profile {
         profile
     }
 
+    /// The idle wire that every packet crosses before its own link, if the links share one.
+    pub(crate) fn medium(&self) -> Option<LinkState> {
+        let wire =
+            Link { bandwidth: Some(self.medium?), queue: self.default.queue, ..Link::default() };
+        Some(LinkState::new(Arc::new(wire)))
+    }
+
+    /// The highest node that an edge, link or partition names.
+    pub(crate) fn last_named(&self) -> Option<usize> {
+        let cut = self.partitions.iter().map(|it| match &it.between {
+            Between::Groups(groups) => groups.iter().filter_map(Nodes::last_named).max(),
+            Between::Ends(ends) => ends.last_named(),
+        });
+        let ends = self.overrides.iter().map(|it| &it.ends).chain(&self.edges);
+        ends.map(Ends::last_named).chain(cut).max()?
+    }
+
     /// The latency that all links have, if they have the same.
     pub(crate) fn common_latency(&self) -> Option<Duration> {
         self.overrides.iter().all(|it| it.change.latency.is_none()).then_some(self.default.latency)
@@ -259,6 +286,15 @@ impl Profile {
 }
 
 impl Nodes {
+    fn last_named(&self) -> Option<usize> {
+        let named = self.0.iter().filter_map(|range| match *range {
+            NodeRange::Span { first, last: usize::MAX } => Some(first),
+            NodeRange::Span { last, .. } => Some(last),
+            NodeRange::Even | NodeRange::Odd => None,
+        });
+        named.max()
+    }
+
     fn contains(&self, node: usize) -> bool {
         self.0.iter().any(|range| match *range {
             NodeRange::Span { first, last } => (first..=last).contains(&node),
@@ -269,6 +305,10 @@ impl Nodes {
 }
 
 impl Ends {
+    fn last_named(&self) -> Option<usize> {
+        self.from.last_named().max(self.to.last_named())
+    }
+
     fn include(&self, from: usize, to: usize) -> bool {
         let forth = self.from.contains(from) && self.to.contains(to);
         let back = self.from.contains(to) && self.to.contains(from);

@@ -68,8 +68,18 @@ impl Topology {
             .then(|| Graph { topology: self, neighbours: (0..nodes).map(neighbours).collect() })
     }
 
-    /// Refuses a graph in which some node would never get a write.
+    /// Refuses a graph in which some node would never get a write, or with an edge to nowhere.
     pub(crate) fn check(self, nodes: usize, profile: &Profile) -> Result<(), String> {
+        let size = nodes.max(profile.nodes.unwrap_or(0));
+        let last = profile.edges.iter().filter_map(|it| it.last_named()).max();
+        if let Some(node) = last.filter(|it| self == Self::Profile && *it >= size) {
+            return Err(format!(
+                "the profile {:?} has an edge to node {node}, but the nodes are 0 to {}: correct its `edges`, or \
+                 set its `nodes`",
+                profile.name(),
+                size - 1
+            ));
+        }
         let hops = self.graph(nodes, profile).map(|graph| graph.hops(0)).unwrap_or_default();
         hops.iter().position(Option::is_none).map_or(Ok(()), |node| {
             Err(format!(

@@ -442,8 +442,7 @@ impl Shard {
             } else if let Some(partner) = self.gossip.next_partner(&mut self.state) {
                 let link = self.gossip.peers().live(partner).map(|link| (link.takes, link.gives));
                 if link != Some((false, false)) {
-                    let neighbour = self.gossip.round_partner(&mut self.state, partner);
-                    self.gossip.open_round(&mut self.state, now, neighbour, output);
+                    self.gossip.open_timed_rounds(&mut self.state, now, partner, output);
                     let expiry_waits = self.expiry.awaits_reports(&self.state);
                     self.collection.exchange_reports(
                         &mut self.state,

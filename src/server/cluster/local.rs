@@ -153,7 +153,8 @@ fn node_config(
     config.interval = options.interval;
     config.peers = earlier.iter().map(Node::address).collect();
     config.emulation = options.profile.clone().map(|profile| {
-        let emulation = Emulation::new(profile, earlier.len(), fastrand::u64(..));
+        let first = earlier.first().and_then(|node| node.config().emulation.as_ref());
+        let emulation = Emulation::new(profile, earlier.len(), fastrand::u64(..)).beside(first);
         config.peers.iter().enumerate().for_each(|(at, peer)| emulation.place(*peer, at));
         emulation
     });

@@ -1,6 +1,9 @@
 //! What the program says when it is used wrongly, or when the world is not as it should be: a clear
 //! error that says what to do next, and the exit code that scripts rely on.
 
+mod experiments;
+mod first_screen;
+mod honesty;
 mod import;
 mod questions;
 mod report;

@@ -6,10 +6,10 @@ use super::{file, refuses, run};
 use crate::common::servers::RedisServer;
 use crate::common::{Client, Reply, cluster, eventually};
 
-const KINDS: [&str; 2] = ["--simulate", ""];
+pub(super) const KINDS: [&str; 2] = ["--simulate", ""];
 
 /// The report of a comparison that succeeds, with one run unless `flags` ask for more.
-fn compare(flags: &str) -> Value {
+pub(super) fn compare(flags: &str) -> Value {
     let runs = if flags.contains("--runs") { "" } else { "--runs 1" };
     let words = format!("compare --json - {runs} {flags}");
     let folder = tempfile::tempdir().expect("a folder");
@@ -25,13 +25,13 @@ fn compare(flags: &str) -> Value {
 }
 
 /// One number of each run, by its JSON pointer.
-fn column(report: &Value, pointer: &str) -> Vec<f64> {
+pub(super) fn column(report: &Value, pointer: &str) -> Vec<f64> {
     let number = |run: &Value| run.pointer(pointer).and_then(Value::as_f64);
     let runs = report["runs"].as_array().expect("runs").iter();
     runs.map(|run| number(run).unwrap_or_else(|| panic!("no {pointer} in {run}"))).collect()
 }
 
-const P50: &str = "/converge_from_issue_ms/p50";
+pub(super) const P50: &str = "/converge_from_issue_ms/p50";
 
 #[test]
 fn each_swept_value_has_its_effect() {
@@ -246,6 +246,14 @@ fn other_stores_are_measured_from_outside_and_keep_their_keys() {
     let report =
         compare(&format!("--against quorumor={quorumor} --against <b>={redis} --writes 40"));
     assert_eq!(column(&report, "/converged"), [40.0, 40.0]);
+    assert!(
+        report["runs"][0]["bytes_per_write"].is_null()
+            && report["configurations"][0]["messages_per_write"]["median"].is_null()
+    );
+    let folder = tempfile::tempdir().expect("a folder");
+    assert!(
+        run(&["report", &file(&folder, "a.json", &report.to_string(), 0o600)]).status.success()
+    );
     assert!(report["runs"][1]["store"] == "<b>" && column(&report, "/resolution_p50_ms")[0] > 0.0);
     assert_eq!(
         [primary.address, ours[0].resp].map(|it| ask(it, &["DBSIZE"])),
@@ -280,10 +288,20 @@ fn other_stores_are_measured_from_outside_and_keep_their_keys() {
 fn what_cannot_be_compared_is_refused_and_leaves_no_file() {
     let folder = tempfile::tempdir().expect("a folder");
     let apart = file(&folder, "apart.toml", "description = ''\nedges = [[0, 1]]", 0o600);
+    let beyond =
+        file(&folder, "beyond.toml", "description = ''\nedges = [[0, '1-'], [1, 9]]", 0o600);
     for (flags, advice) in [
         ("--loss 5", "such as 5%"),
         ("--loss 5%,5%", "twice"),
         ("--down 5", "one must stay up"),
+        ("--down primary", "primary@1s"),
+        ("--down 5@1s", "0 to 4"),
+        ("--down primary@9s", "raise --writes"),
+        ("--down primary@1s --nodes 1", "raise --nodes"),
+        ("--simulate --nodes 9000 --consistency strong", "memory"),
+        ("--attach 127.0.0.1:1 --strategies classic-push", "one clock"),
+        (&format!("--profiles {beyond}"), "edge to node 9"),
+        (&format!("--export {}", folder.path().display()), "not empty"),
         ("--fanout 2,0", "--fanout 0"),
         ("--rate 1,0", "--rate 0"),
         ("--topology torus", "ring"),
@@ -312,7 +330,10 @@ fn the_answer_names_an_outage_and_no_loser_of_a_tie() {
         run(&words.split(' ').collect::<Vec<_>>()).stdout
     };
     let down = answer("--down 0,3");
-    assert!(down.contains("Served in 1 s, lowest: 0 %, with strong, 3 down."), "{down}");
+    assert!(
+        down.contains("Served in 1 s, lowest: 0 %, with strong, 3 down (incomplete)."),
+        "{down}"
+    );
     let tie = answer("--consistency eventual,majority");
     assert!(tie.contains("Served in 1 s: 100 %, with all of them."), "{tie}");
 }

@@ -1,0 +1,86 @@
+//! Makes the runs of a comparison in this process, until they are done or the user interrupts.
+
+use std::io;
+use std::time::Duration;
+
+use futures_lite::{StreamExt, future};
+use indicatif::{ProgressBar, ProgressStyle};
+
+use super::plan::Plan;
+use crate::lab::export::Export;
+use crate::lab::point::Point;
+use crate::lab::run::{Measurements, Run};
+use crate::lab::{cluster, simulated};
+use crate::system::{Signal, Signals};
+use crate::task;
+use crate::text::counted;
+
+/// From this expected duration on, it is printed first.
+const LONG: Duration = Duration::from_secs(60);
+
+/// Shows how many of so many runs are done.
+pub(in crate::cli) fn runs_bar(total: u64) -> ProgressBar {
+    // Draws nothing where standard error is not a terminal.
+    let progress = ProgressBar::new(total);
+    let style = ProgressStyle::with_template("{bar:24} {pos}/{len} {elapsed} {msg}");
+    progress.set_style(style.expect("a well-formed template"));
+    // A single run can take minutes.
+    progress.enable_steady_tick(Duration::from_secs(1));
+    progress
+}
+
+pub(super) fn export_failed(error: io::Error) -> String {
+    format!("cannot write the directory of --export: {error}")
+}
+
+/// Makes the first run of each configuration before the second of any, so that a machine that gets slower does so for
+/// all of them. After an error, `results` has the finished runs.
+pub(super) async fn measure(
+    plan: &Plan,
+    results: &mut Measurements,
+    mut export: Option<&mut Export>,
+) -> Result<(), String> {
+    results.command = Some(plan.command_line());
+    let (runs, expected) = (plan.points.len() * plan.config.runs, plan.expected_duration());
+    if expected >= LONG {
+        let minutes = counted(expected.as_secs().saturating_add(30) / 60, "minute");
+        eprintln!("{runs} runs will take roughly {minutes}. Ctrl-C keeps the finished ones.");
+    }
+    // Not SIGHUP, which `nohup` is to ignore.
+    let mut signals = Signals::new([Signal::Int, Signal::Term]).map_err(|it| it.to_string())?;
+    let interrupted = async {
+        signals.next().await;
+        Err("interrupted".to_owned())
+    };
+    let progress = runs_bar(runs as u64);
+    let all = async {
+        for number in 0..plan.config.runs {
+            for point in &plan.points {
+                progress.set_message(point.to_string());
+                let mut run = one(plan, point.clone(), number)
+                    .await
+                    .map_err(|why| format!("{point}: {why}"))?;
+                let exported = Export::take(export.as_deref_mut(), &mut run);
+                results.runs.push(run);
+                exported.map_err(export_failed)?;
+                progress.inc(1);
+            }
+        }
+        Ok(())
+    };
+    let result = future::or(Box::pin(all), interrupted).await;
+    progress.finish_and_clear();
+    result
+}
+
+async fn one(plan: &Plan, point: Point, run: usize) -> Result<Run, String> {
+    match plan.stores.iter().find(|it| Some(&it.name) == point.conditions.store.as_ref()).cloned() {
+        Some(store) => task::spawn_blocking(move || store.measure(&point, run)).await,
+        None if plan.config.simulate => {
+            task::spawn_blocking(move || simulated::measure_point(&point, run))
+                .await
+                .map_err(|it| it.to_string())
+        }
+        None => cluster::measure_point(&point, run).await.map_err(|it| it.to_string()),
+    }
+}

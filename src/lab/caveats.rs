@@ -1,0 +1,130 @@
+//! What a reader must know beside a row's numbers: work left undone, and results that the method has decided.
+//!
+//! The table, the page and the JSON all show these sentences.
+
+use super::baseline::SAMPLES_MIN;
+use super::format::short;
+use super::measures::Measures;
+use super::outside::WRITERS;
+use super::point::Guarantee;
+use super::result::{RunResult, Summarised, Verdict};
+use super::run::Run;
+use super::saturation::{BUSY_PERCENT_MAX, ISSUE_LAG_MS_MAX, QUEUED_PERCENT_MAX};
+use super::statistics::milliseconds;
+use super::sweep::Swept;
+use crate::protocol::config::FANOUT_DEFAULT;
+use crate::protocol::gossip::Peers;
+use crate::server::replica::ask::{PATIENCE_FIRST, PATIENCE_MAX};
+
+/// The work that the runs of a row left undone, if any.
+pub(super) fn shortfall(runs: &[Run]) -> Option<String> {
+    let sum = |count: fn(&RunResult) -> usize| {
+        runs.iter().map(|it| count(&it.result)).fold(0, usize::saturating_add)
+    };
+    let counts = [
+        (
+            sum(|it| it.writes.saturating_sub(it.acked)),
+            "were not acknowledged, and the times to all leave them out",
+        ),
+        (sum(|it| it.unfinished), "had not reached every replica at the deadline"),
+        (sum(|it| it.lost), "are on no live replica"),
+    ];
+    let writes = sum(|it| it.writes);
+    let parts = counts
+        .iter()
+        .filter(|it| it.0 > 0)
+        .map(|(count, what)| format!("{count} of {writes} writes {what}"));
+    let verdict = runs.iter().map(|it| it.result.verdict).max().filter(|it| *it != Verdict::Ok);
+    parts
+        .chain(verdict.map(|it| format!("the verdict is \"{}\"", it.word())))
+        .reduce(|all, next| format!("{all}; {next}"))
+}
+
+/// The evidence that the measuring machine was the limit, if it was.
+pub(super) fn saturation(
+    run: &Run,
+    summary: &Summarised,
+    busy_percent: Option<f64>,
+    measures: &Measures,
+) -> Option<String> {
+    let signs = [
+        busy_percent
+            .filter(|it| *it > BUSY_PERCENT_MAX)
+            .map(|it| format!("busiest thread at {it} %")),
+        measures
+            .queued_percent
+            .filter(|it| *it > QUEUED_PERCENT_MAX)
+            .map(|_| "other processes kept the nodes waiting for a core".to_owned()),
+        lag(summary).filter(|_| !lacks_connections(run, summary)),
+    ];
+    let signs = signs.into_iter().flatten().reduce(|all, next| format!("{all}, {next}"))?;
+    // A node catches up after the load.
+    run.detail
+        .conditions
+        .joiner
+        .is_none()
+        .then(|| format!("machine saturated: {signs}; the times are too high"))
+}
+
+pub(super) fn of_method(
+    run: &Run,
+    summary: &Summarised,
+    swept: &[Swept],
+) -> impl Iterator<Item = String> {
+    let has_few = summary.writes < SAMPLES_MIN && run.detail.conditions.joiner.is_none();
+    let all = [
+        has_few.then(|| {
+            format!("with fewer than {SAMPLES_MIN} writes in a run, p99 is only its slowest write")
+        }),
+        lag(summary).filter(|_| lacks_connections(run, summary)).map(|lag| {
+            format!("{lag}, because all {WRITERS} connections waited for replies; lower --rate")
+        }),
+        capped_fanout(run, swept),
+        polling(run, summary),
+    ];
+    all.into_iter().flatten()
+}
+
+fn lag(summary: &Summarised) -> Option<String> {
+    let lag = summary.issue_lag_p99_ms.filter(|it| *it > ISSUE_LAG_MS_MAX)?;
+    Some(format!("writes were issued {} ms late (p99)", short(lag)))
+}
+
+/// Whether a store replies so slowly that a burst of writes finds no free connection.
+fn lacks_connections(run: &Run, summary: &Summarised) -> bool {
+    let in_flight = summary.ack_ms.p99.max.map(|ms| run.result.rate * ms / 1e3);
+    run.detail.conditions.store.is_some() && in_flight > Some(WRITERS as f64 / 3.0)
+}
+
+fn capped_fanout(run: &Run, swept: &[Swept]) -> Option<String> {
+    let fanout = run.result.fanout;
+    Swept::Fanout
+        .value(run)
+        .filter(|_| fanout != FANOUT_DEFAULT || swept.contains(&Swept::Fanout))?;
+    let (peers, hubs) = (replicas(run).saturating_sub(1), Peers::hubs(replicas(run), fanout));
+    if fanout > peers {
+        return Some(format!("the fan-out acts as {peers}, the number of peers"));
+    }
+    (hubs < fanout && fanout < peers && !run.detail.conditions.classic).then(|| format!(
+        "the fan-out acts as {hubs}, because a writer that cannot push to all {peers} peers uses as many relays \
+         as the square root of the size at most"
+    ))
+}
+
+/// `WAIT` asks right behind a direct push. In all other cases it has to ask again.
+fn polling(run: &Run, summary: &Summarised) -> Option<String> {
+    let conditions = &run.detail.conditions;
+    let is_direct = run.result.eager
+        && conditions.has_fanout(true)
+        && replicas(run).saturating_sub(1) <= run.result.fanout;
+    let is_late = summary.ack_ms.p99.median.is_none_or(|ms| ms >= milliseconds(PATIENCE_FIRST));
+    let is_disturbed = summary.available_percent.min < Some(100.0);
+    (conditions.guarantee == Some(Guarantee::Majority) && is_late && (!is_direct || is_disturbed)).then(|| format!(
+        "the writer's wait includes polling, because WAIT asks a peer that lacks the write again after {} ms, \
+         doubling up to {} ms", PATIENCE_FIRST.as_millis(), PATIENCE_MAX.as_millis()
+    ))
+}
+
+fn replicas(run: &Run) -> usize {
+    run.detail.shape().map_or(run.result.nodes, |shape| shape.replicas)
+}

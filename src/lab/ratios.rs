@@ -1,0 +1,66 @@
+//! How the rows of one comparison differ from those of another.
+
+use super::baseline::Change;
+use super::metric::{BYTES, CATCH_UP, CATCH_UP_BYTES, Metric, TAIL, TO_ALL, WRITER};
+use super::row::Row;
+use super::table;
+
+/// The ratios of B to A, for rows with the same setting and variant.
+pub(crate) struct Ratios {
+    pub(super) columns: &'static [Metric],
+    /// A row's name, and a cell for each column.
+    pub(super) lines: Vec<Vec<String>>,
+}
+
+impl Ratios {
+    pub(crate) fn new(a: &[Row], b: &[Row]) -> Self {
+        let columns: &[Metric] = match b.iter().any(|row| row.totals.conditions.joiner.is_some()) {
+            true => &[CATCH_UP, CATCH_UP_BYTES],
+            false => &[WRITER, TO_ALL, TAIL, BYTES],
+        };
+        let axes: Vec<_> =
+            a.first().into_iter().chain(b.first()).flat_map(|row| &row.swept).collect();
+        let is_like = |one: &Row, other: &Row| {
+            one.summary.name() == other.summary.name()
+                && one.runs[0].detail.is_like(&other.runs[0].detail)
+                && axes.iter().all(|axis| one.value(**axis) == other.value(**axis))
+        };
+        let line = |row: &Row| {
+            let earlier = a.iter().find(|it| is_like(it, row))?;
+            let name =
+                format!("{}: {}{}", row.setting(), row.variant(), row.mark().max(earlier.mark()));
+            Some(
+                [name].into_iter().chain(columns.iter().map(|it| cell(it, row, earlier))).collect(),
+            )
+        };
+        Self { columns, lines: b.iter().filter_map(line).collect() }
+    }
+
+    pub(super) fn note(&self) -> &'static str {
+        match self.lines.is_empty() {
+            true => "The two files have no configuration in common.",
+            false => {
+                "Below 1, B is faster or cheaper. A ! marks ranges of at least 3 runs that do not overlap."
+            }
+        }
+    }
+
+    pub(crate) fn text(&self) -> String {
+        let names: Vec<_> =
+            [""].into_iter().chain(self.columns.iter().map(|it| it.title)).collect();
+        format!(
+            "How does B differ from A?\n{}\n{}\n",
+            table::fitted(&names, &self.lines, 1, None),
+            self.note()
+        )
+    }
+}
+
+pub(super) fn cell(metric: &Metric, now: &Row, before: &Row) -> String {
+    change(Change::between((metric.of)(now), (metric.of)(before)))
+}
+
+pub(super) fn change(change: Change) -> String {
+    let sign = if change.clear { "!" } else { "" };
+    change.ratio.map_or("-".to_owned(), |ratio| format!("{ratio:.2}{sign}"))
+}

@@ -1,0 +1,63 @@
+//! A node that fails at a chosen time in a comparison: it falls silent, and keeps its memory if it returns.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use humantime::{format_duration, parse_duration};
+
+const TIME_MAX: Duration = Duration::from_secs(3_600);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Fault {
+    /// A number of the profile, in which the primary is 0.
+    pub(crate) node: usize,
+    /// From the start of the load.
+    pub(crate) start: Duration,
+    /// `None` if the node never returns.
+    pub(crate) length: Option<Duration>,
+}
+
+impl Fault {
+    pub(crate) fn end(self) -> Option<Duration> {
+        Some(self.start + self.length?)
+    }
+
+    pub(crate) fn covers(self, at: Duration) -> bool {
+        self.start <= at && self.end().is_none_or(|end| at < end)
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let time = |text: &str| parse_duration(text.trim()).ok().filter(|it| *it <= TIME_MAX);
+        let (who, when) = text.split_once('@')?;
+        let node =
+            if who.trim().eq_ignore_ascii_case("primary") { 0 } else { who.trim().parse().ok()? };
+        let (start, length) = match when.split_once('+') {
+            Some((start, length)) => (start, Some(time(length).filter(|it| !it.is_zero())?)),
+            None => (when, None),
+        };
+        Some(Self { node, start: time(start)?, length })
+    }
+}
+
+impl FromStr for Fault {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        Self::parse(text).ok_or(format!(
+            "{text:?} is not a fault: expected NODE@START or NODE@START+LENGTH with times up to 1h, such as \
+             primary@1s or 2@500ms+3s"
+        ))
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let time = |it| format_duration(it).to_string().replace(' ', "");
+        match self.node {
+            0 => write!(f, "primary@{}", time(self.start))?,
+            node => write!(f, "{node}@{}", time(self.start))?,
+        }
+        self.length.map_or(Ok(()), |length| write!(f, "+{}", time(length)))
+    }
+}

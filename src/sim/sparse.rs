@@ -1,0 +1,34 @@
+//! A table whose entries take memory only once they are changed: most pairs of a large cluster never talk.
+
+use std::ops::{Index, IndexMut};
+
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
+
+#[derive(Debug, Default)]
+pub(super) struct Sparse<T> {
+    changed: HashMap<usize, T, FixedState>,
+    usual: T,
+}
+
+impl<T> Sparse<T> {
+    /// Sets all entries.
+    pub(super) fn fill(&mut self, value: T) {
+        self.changed.clear();
+        self.usual = value;
+    }
+}
+
+impl<T> Index<usize> for Sparse<T> {
+    type Output = T;
+
+    fn index(&self, at: usize) -> &T {
+        self.changed.get(&at).unwrap_or(&self.usual)
+    }
+}
+
+impl<T: Clone> IndexMut<usize> for Sparse<T> {
+    fn index_mut(&mut self, at: usize) -> &mut T {
+        self.changed.entry(at).or_insert_with(|| self.usual.clone())
+    }
+}

@@ -1,0 +1,100 @@
+//! Sizes, classic rounds, chosen faults, a shared medium and exported charts.
+
+use std::fs;
+
+use super::file;
+use super::questions::{KINDS, P50, column, compare};
+
+#[test]
+fn classic_push_takes_the_rounds_of_the_textbook() {
+    let report = compare(
+        "--simulate --strategies classic-push --nodes 16,200 --fanout 1,3 --writes 20 --rate 10",
+    );
+    assert_eq!(report["format_version"], 4);
+    let cases = [(16.0, 1.0), (16.0, 3.0), (200.0, 1.0), (200f64, 3.0)];
+    for (ms, (n, fanout)) in column(&report, P50).into_iter().zip(cases) {
+        let formula = n.log(fanout + 1.0) + n.ln() / fanout;
+        assert!((ms / 100.0 - formula).abs() < 1.5, "{n} nodes, fan-out {fanout}: {ms} ms");
+    }
+    for kind in KINDS {
+        // With all peers as partners, the first round is enough. The simulator's rounds are exactly on time.
+        let report = compare(&format!(
+            "--strategies classic-push,classic-pull --fanout 4 --interval 500ms --writes 20 --rate 20 {kind}"
+        ));
+        let (time, bound) = (
+            column(&report, "/converge_from_issue_ms/p90"),
+            if kind.is_empty() { 900.0 } else { 502.0 },
+        );
+        assert!(time.iter().all(|ms| (100.0..bound).contains(ms)), "{time:?}");
+    }
+}
+
+#[test]
+fn a_chosen_node_fails_and_returns_on_time() {
+    for kind in KINDS {
+        let report = compare(&format!(
+            "--down primary@300ms,2@300ms+3s --writes 100 --rate 100 --deadline 50s {kind}"
+        ));
+        assert_eq!(column(&report, "/converged"), column(&report, "/acked"));
+        let worst = column(&report, "/converge_from_issue_ms/max");
+        assert!(worst[0] < 2_000.0 && worst[1] > 2_500.0 && worst[3] > 2_500.0, "{worst:?}");
+        assert_eq!(
+            report["runs"][1]["plots"]["timeline"]["partitions"][0],
+            serde_json::json!([0.3, 3.3])
+        );
+        // Only the loss of the primary makes writers wait.
+        let waits = column(&report, "/ack_ms/max");
+        assert!(kind.is_empty() || waits[2] > 3.0 * waits[3], "{waits:?}");
+    }
+    let folder = tempfile::tempdir().expect("a folder");
+    let profile = file(
+        &folder,
+        "p.toml",
+        "description = ''\ndown = ['1@100ms+1s', '1@500ms+1s']\ndefault.latency = '1ms'",
+        0o600,
+    );
+    let report =
+        compare(&format!("--simulate --profiles {profile} --shards 6 --writes 60 --rate 100"));
+    let worst = column(&report, "/converge_from_issue_ms/max");
+    assert!(worst.len() == 6 && worst.iter().all(|ms| *ms > 1_100.0), "{worst:?}");
+}
+
+/// A relay's span gets no pushes until its death is noticed, which takes real nodes under 2 s.
+#[test]
+fn simulated_nodes_notice_a_crash_in_time() {
+    let report = compare(
+        "--simulate --consistency eventual --nodes 25 --down 12 --interval 1s --writes 100 --rate 10 --even --keys 100000 --deadline 1m",
+    );
+    let [early, late] =
+        [75, 95].map(|percent| column(&report, &format!("/plots/issue_to_all_ms/{percent}"))[0]);
+    assert!(early < 5.0 && late > 100.0, "{early} {late}");
+}
+
+#[test]
+fn all_links_share_the_medium() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let profile = file(&folder, "p.toml", "description = ''\nmedium = '8 Mbit/s'", 0o600);
+    for kind in KINDS {
+        let report = compare(&format!(
+            "--profiles {profile} --down 0 --consistency eventual --writes 40 --values 10kb --keys 100000 --deadline 1m {kind}"
+        ));
+        // Four copies of each value, at a megabyte per second.
+        assert!(column(&report, "/seconds")[0] >= 1.6, "{kind}");
+    }
+}
+
+#[test]
+fn a_size_sweep_is_exported_with_its_keys_and_its_command() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let report = compare(&format!(
+        "--simulate --nodes 4,16,300 --writes 5 --export {}",
+        folder.path().display()
+    ));
+    assert_eq!(column(&report, "/nodes"), [4.0, 4.0, 16.0, 16.0, 300.0, 300.0]);
+    let chart =
+        fs::read_to_string(folder.path().join("01-time-from-issue-to-all.svg")).expect("a chart");
+    for part in ["Nodes (log scale)", "theory", "eventual push-pull", "--nodes 4,16,300"] {
+        assert!(chart.contains(part), "{part}");
+    }
+    assert!(folder.path().join("03-bytes-per-write.svg").exists());
+}

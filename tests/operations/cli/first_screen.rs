@@ -1,0 +1,233 @@
+//! Recomputes the first screen of random experiments from their per-write records.
+//!
+//! Traffic and stale reads belong to no single write, so they come from each run's counts.
+
+#![allow(clippy::unwrap_used, reason = "a helper of tests fails the test")]
+
+use std::fs;
+use std::path::Path;
+
+use serde_json::Value;
+
+use crate::common::quorumor;
+
+const NEVER: f64 = f64::INFINITY;
+
+struct Write {
+    ack: f64,
+    to_all: f64,
+    read: f64,
+}
+
+struct Row {
+    name: String,
+    nodes: u64,
+    runs: Vec<(Value, Vec<Write>)>,
+}
+
+fn sorted(values: impl Iterator<Item = f64>) -> Vec<f64> {
+    let mut values: Vec<_> = values.collect();
+    values.sort_by(f64::total_cmp);
+    values
+}
+
+impl Row {
+    fn read_all(folder: &Path) -> Vec<Self> {
+        let records = |name| -> Vec<_> {
+            csv::Reader::from_path(folder.join(name))
+                .unwrap()
+                .records()
+                .map(Result::unwrap)
+                .collect()
+        };
+        let report: Value =
+            serde_json::from_slice(&fs::read(folder.join("a.json")).unwrap()).unwrap();
+        let (names, writes) = (records("out/rows.csv"), records("out/writes.csv"));
+        let mut rows: Vec<_> = names
+            .iter()
+            .map(|it| Self { name: it[2].to_owned(), nodes: 0, runs: Vec::new() })
+            .collect();
+        for (at, run) in report["runs"].as_array().unwrap().iter().enumerate() {
+            let own = writes.iter().filter(|it| {
+                it[0].parse() == Ok(at % names.len()) && it[1].parse() == Ok(at / names.len())
+            });
+            let times = own.map(|it| [6, 7, 8].map(|column| it[column].parse().unwrap_or(NEVER)));
+            let row = &mut rows[at % names.len()];
+            row.nodes = run["nodes"].as_u64().unwrap();
+            row.runs.push((
+                run.clone(),
+                times.map(|[ack, to_all, read]| Write { ack, to_all, read }).collect(),
+            ));
+        }
+        rows
+    }
+
+    fn is_complete(&self) -> bool {
+        self.runs.iter().flat_map(|it| &it.1).all(|it| it.ack.max(it.to_all) < NEVER)
+    }
+
+    fn label(&self) -> String {
+        self.name.clone() + if self.is_complete() { "" } else { " (incomplete)" }
+    }
+
+    /// NaN if it was not measured.
+    fn value(&self, title: &str) -> f64 {
+        let runs = sorted(self.runs.iter().map(|(run, writes)| of_run(title, run, writes)));
+        let sum = |name| {
+            self.runs.iter().filter_map(|it| it.0["stale_reads"][name].as_f64()).sum::<f64>()
+        };
+        let median = f64::midpoint(runs[(runs.len() - 1) / 2], runs[runs.len() / 2]);
+        match title {
+            "Stale reads" => 100.0 * sum("stale") / sum("reads"),
+            "Worst write" | "Longest wait" => runs[runs.len() - 1],
+            "Rounds" if median == NEVER => f64::NAN,
+            "Messages per write" | "Bytes per write"
+                if self.runs.iter().all(|it| it.0["acked"] == 0) =>
+            {
+                f64::NAN
+            }
+            _ => median,
+        }
+    }
+}
+
+fn of_run(title: &str, run: &Value, writes: &[Write]) -> f64 {
+    let rank = |all: &[f64], percent: usize| {
+        *all.get((all.len() * percent).div_ceil(100).max(1) - 1).unwrap_or(&NEVER)
+    };
+    let acked = || writes.iter().filter(|it| it.ack < NEVER);
+    let (acks, to_all, reads) = (
+        sorted(writes.iter().map(|it| it.ack)),
+        sorted(acked().map(|it| it.to_all)),
+        sorted(acked().map(|it| it.read)),
+    );
+    let served =
+        acked().filter(|it| it.ack <= 1e3 && (run["reads_back"] == false || it.read <= 1e3));
+    match title {
+        "Writer's wait" => rank(&acks, 50),
+        "Writer's p99" => rank(&acks, 99),
+        "Longest wait" => rank(&acks, 100),
+        "Reader's wait" => rank(&reads, 50),
+        "Reader's p99" => rank(&reads, 99),
+        "Time from issue to all" => rank(&to_all, 50),
+        "p99 from issue to all" => rank(&to_all, 99),
+        "Worst write" => rank(&to_all, 100),
+        "Rounds" => (rank(&to_all, 50) / run["interval_ms"].as_f64().unwrap()).ceil(),
+        "Served in 1 s" => 100.0 * served.count() as f64 / writes.len() as f64,
+        "Messages per write" => run["messages_per_write"].as_f64().unwrap(),
+        "Bytes per write" => run["bytes_per_write"].as_f64().unwrap(),
+        "Stale reads" => 0.0,
+        _ => panic!("no model for {title:?}"),
+    }
+}
+
+/// Whether a text is a value, rounded as reports do.
+fn shows(text: &str, value: f64) -> bool {
+    let words: Vec<_> = text.split(' ').collect();
+    let (scale, slack) = match words.get(1) {
+        Some(&"kB") => (1e3, 51.0),
+        Some(&"B") => (1.0, 1.0),
+        _ => (1.0, 1e-3),
+    };
+    match words[0] {
+        "-" => value.is_nan(),
+        "not" => value == NEVER,
+        number => {
+            let shown = scale * number.parse::<f64>().unwrap();
+            (shown - value).abs() <= slack + 0.005 * shown
+        }
+    }
+}
+
+/// Each text between an `open` and the next `close`.
+fn between<'a>(text: &'a str, open: &str, close: &str) -> Vec<&'a str> {
+    text.split(open).skip(1).map(|it| it.split(close).next().unwrap()).collect()
+}
+
+fn check_superlative(html: &str, rows: &[Row], flags: &str) {
+    let (meaning, text, whose) = (
+        html.split('<').next().unwrap(),
+        between(html, "<b>", "<")[0],
+        between(html, "small\">", "<")[0],
+    );
+    let title = meaning.split(',').next().unwrap().split(" at ").next().unwrap();
+    let is_praise =
+        whose == "no complete row" || meaning.contains("lowest") && title != "Served in 1 s";
+    let largest = rows.iter().map(|it| it.nodes).max().unwrap();
+    let rivals: Vec<_> =
+        rows.iter().filter(|it| it.nodes == largest && (!is_praise || it.is_complete())).collect();
+    let pick = if meaning.contains("highest") { f64::max } else { f64::min };
+    let extreme = rivals.iter().map(|it| it.value(title)).fold(f64::NAN, pick);
+    assert!(shows(text, extreme), "{flags}: {html} is not {extreme}");
+    let name = whose.split(" and ").next().unwrap();
+    let named: Vec<_> =
+        rivals.iter().filter(|it| whose == "all of them" || it.label() == name).collect();
+    assert!(
+        named.is_empty() == extreme.is_nan() && named.iter().all(|it| shows(text, it.value(title))),
+        "{flags}: {html}"
+    );
+}
+
+#[test]
+fn every_number_and_superlative_follows_from_the_writes() {
+    let questions = [
+        "--nodes 4",
+        "--nodes 2,3,7",
+        "--consistency eventual,session,majority,strong",
+        "--topology line,star,mesh",
+        "--strategies push,eager+pull --interval 30ms,2s",
+        "--strategies classic-push,classic-pull",
+        "--down 0,1,3",
+        "--down 0,primary@200ms,1@100ms+2s",
+        "--shards 3 --nodes 4 --down 1",
+        "--loss 0%,30%",
+    ];
+    let (mut cells, mut incomplete) = (0, 0);
+    for seed in 0..40 {
+        let mut random = fastrand::Rng::with_seed(seed as u64);
+        let flags = format!(
+            "compare --simulate {} --seed {seed} --profiles {} --deadline {} --writes {} --runs {} --keys 20 --rate 25",
+            questions[seed % questions.len()],
+            random.choice(["lan", "wifi", "split", "wan"]).unwrap(),
+            random.choice(["50ms", "5s", "5s"]).unwrap(),
+            random.usize(10..50),
+            random.usize(1..4),
+        );
+        let folder = tempfile::tempdir().unwrap();
+        let done = quorumor()
+            .args(flags.split(' '))
+            .args(["--export=out", "--json=a.json", "--html=-"])
+            .current_dir(&folder)
+            .output()
+            .unwrap();
+        assert!(
+            matches!(done.status.code(), Some(0 | 5)),
+            "{flags}: {}",
+            String::from_utf8_lossy(&done.stderr)
+        );
+        let (page, rows) = (
+            String::from_utf8(done.stdout).unwrap().replace("&#39;", "'"),
+            Row::read_all(folder.path()),
+        );
+        let screen = between(&page, "<body>", "<details")[0];
+        let numbers = between(screen, "<p>", "</p>");
+        assert_eq!(numbers.len(), 3, "{flags}");
+        numbers.iter().for_each(|it| check_superlative(it, &rows, &flags));
+        for (html, row) in between(screen, "<th scope=\"row\">", "</tr>").into_iter().zip(&rows) {
+            assert!(html.contains(&format!("{}</th>", row.label())), "{flags}: {html}");
+            for (text, title) in
+                between(html, "<td>", "<").into_iter().zip(between(screen, "<th>", "<"))
+            {
+                assert!(
+                    shows(text, row.value(title)),
+                    "{flags}: {}: {title} is {}, not {text}",
+                    row.name,
+                    row.value(title)
+                );
+                cells += 1;
+            }
+        }
+        incomplete += rows.iter().filter(|it| !it.is_complete()).count();
+    }
+    assert!(cells > 300 && incomplete > 10, "{cells} cells, {incomplete} incomplete rows");
+}

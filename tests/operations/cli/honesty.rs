@@ -1,0 +1,131 @@
+//! `compare` says what its numbers leave out, and throws nothing away.
+
+use std::fs;
+use std::process::{Command, Stdio};
+
+use super::questions::{P50, column, compare};
+use super::{file, run};
+use crate::common::{eventually, quorumor, succeed};
+
+/// All output of a simulated comparison, on one line.
+fn text(flags: &str) -> String {
+    let done = run(&format!("compare --simulate {flags}").split(' ').collect::<Vec<_>>());
+    (done.stdout + &done.stderr).split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+fn assert_says(flags: &str, words: &str) {
+    let text = text(flags);
+    assert!(text.contains(words), "{flags}: no {words:?} in {text}");
+}
+
+#[test]
+fn refused_writes_are_named() {
+    assert_says("--shards 6 --down 1 --writes 60 --runs 1", "of 60 writes were not acknowledged");
+}
+
+#[test]
+fn a_row_that_missed_the_deadline_is_not_the_cheapest() {
+    let text = text("--strategies push --interval 20ms,1h --writes 20 --deadline 1s");
+    let cheapest = text.rsplit("Messages per write, lowest").next().expect("a result");
+    assert!(cheapest.contains("rounds every 20 ms"), "{cheapest}");
+}
+
+#[test]
+fn the_tail_is_shown_if_it_is_the_finding() {
+    assert_says(
+        "--profiles split --consistency session,strong --rate 40 --writes 200 --runs 1",
+        "Writer's p99, highest",
+    );
+}
+
+#[test]
+fn a_method_that_decides_the_result_is_named() {
+    assert_says("--writes 3 --runs 1", "p99 is only its slowest write");
+    assert_says("--nodes 50 --fanout 8,16 --writes 5 --runs 1", "the fan-out acts as 7");
+    assert_says("--nodes 30 --consistency majority --writes 5 --runs 1", "includes polling");
+    assert_says("--rate 1,500 --writes 5 --runs 1", "comparing 1 and 500");
+    let plain = text("--consistency eventual,majority --writes 100 --runs 1");
+    assert!(!plain.contains("Note"), "{plain}");
+}
+
+#[test]
+fn neighbouring_seeds_share_no_run() {
+    let seeds = |seed| {
+        column(&compare(&format!("--simulate --down 0 --writes 1 --runs 3 --seed {seed}")), "/seed")
+    };
+    let (one, two) = (seeds(1), seeds(2));
+    assert!(one.iter().all(|seed| !two.contains(seed)), "{one:?} {two:?}");
+}
+
+#[test]
+fn theory_includes_the_latency_of_the_links() {
+    let report = compare(
+        "--simulate --consistency eventual --strategies push,pull,push-pull --profiles glomers --nodes 12,40 --writes 200 --rate 50",
+    );
+    for (measured, rounds) in
+        column(&report, P50).into_iter().zip(column(&report, "/rounds_expected/p50"))
+    {
+        assert!((measured / (100.0 * rounds) - 1.0).abs() < 0.2, "{measured} ms, {rounds} rounds");
+    }
+}
+
+#[test]
+fn the_replicated_layout_is_as_stale_beside_the_others() {
+    let stale = |flags| {
+        compare(&format!("--simulate --consistency eventual --nodes 6 --writes 30 {flags}"))["runs"]
+            [0]["stale_reads"]
+            .clone()
+    };
+    assert_eq!(stale("--shards 2"), stale("--down 0"));
+}
+
+#[test]
+fn simulated_shards_form_with_any_seed() {
+    for seed in 1..=12 {
+        let report = compare(&format!(
+            "--simulate --shards 4 --consistency strong --writes 5 --seed {seed}"
+        ));
+        assert_eq!(column(&report, "/converged"), [5.0; 3]);
+    }
+}
+
+#[test]
+fn ratios_come_first_and_include_catching_up() {
+    let (folder, flags) =
+        (tempfile::tempdir().expect("a folder"), "--missed 100 --keys 5 --runs 1");
+    let json = file(&folder, "a.json", &compare(&format!("--simulate {flags}")).to_string(), 0o600);
+    assert_says(&format!("{flags} --baseline {json}"), "catch-up time");
+    let page = run(&["report", &json, &json, "--html=-"]).stdout;
+    let first = page.split("<details").next().expect("a first screen");
+    for part in ["<h1>How does B differ", "Time to agree", "<td>1.00</td>", "--missed"] {
+        assert!(first.contains(part), "{part}: {first}");
+    }
+}
+
+#[test]
+fn an_interrupted_comparison_reports_its_finished_runs() {
+    for kind in ["--simulate", "--even"] {
+        let folder = tempfile::tempdir().expect("a folder");
+        let flags = "compare --runs=1000 --writes=50 --export=out --json=-".split(' ');
+        let child = quorumor()
+            .args(flags)
+            .arg(kind)
+            .current_dir(&folder)
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("a start");
+        let lines = || {
+            fs::read_to_string(folder.path().join("out/writes.csv"))
+                .map_or(0, |it| it.lines().count())
+        };
+        eventually("a finished run", || (lines() > 50).then_some(()));
+        succeed(Command::new("kill").args(["-INT", &child.id().to_string()]));
+        let done = child.wait_with_output().expect("an end");
+        let report = serde_json::from_slice(&done.stdout).expect("JSON");
+        assert_eq!(
+            (done.status.code(), 1 + 50 * column(&report, "/writes").len()),
+            (Some(1), lines())
+        );
+        assert!(report["notes"].to_string().contains("ended early"));
+    }
+}
