@@ -54,21 +54,25 @@ fn pushes_in_a_pipeline_are_answered_one_by_one() {
         requests.extend(ends.map(str::to_owned));
         let in_lines: String = requests.iter().map(|line| format!("{line}\r\n")).collect();
         let in_bulks = requests.iter().flat_map(|it| beside_redis_tests::request(it)).collect();
-        let mut heard =
+        let heard =
             listeners.iter().zip([in_lines.into_bytes(), in_bulks]).map(|(listener, sent)| {
                 let mut client = Client::to(listener);
                 client.send(sent);
                 let mut lines = vec![client.line()];
                 while lines.last().is_some_and(|line| line != "+PONG") {
-                    let line = client.line();
-                    // Of a stamp all but who wrote it.
-                    let stamp =
-                        line.split_once('@').and_then(|(at, dot)| Some((at, dot.split_once('#')?)));
-                    lines.push(stamp.map_or(line.clone(), |(at, (_, seq))| format!("{at}#{seq}")));
+                    lines.push(client.line());
                 }
-                lines
+                let stamp = lines.drain(lines.len() - 4..).nth(1).unwrap();
+                let numbers = [stamp.split(['.', '@']).nth(1), stamp.rsplit('#').next()];
+                (lines, numbers.map(|it| it.unwrap().parse::<u64>().unwrap()))
             });
-        assert_eq!(heard.next(), heard.next(), "round {round}");
+        let [(one, ours), (other, theirs)] = &heard.collect::<Vec<_>>()[..] else { unreachable!() };
+        assert_eq!(one, other, "round {round}");
+        // A node also makes a write of its own, when a timer says so.
+        assert!(
+            ours.iter().zip(theirs).all(|(a, b)| a.abs_diff(*b) <= 1),
+            "round {round}: {ours:?} {theirs:?}"
+        );
     }
 }
 
