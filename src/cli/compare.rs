@@ -134,7 +134,7 @@ pub struct CompareArgs {
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub seed: u64,
 
-    /// Time to wait for convergence after the last write.
+    /// Time to wait for convergence after the last write, or the last return of a failed node.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse::duration)]
     pub deadline: Duration,
 

@@ -16,6 +16,9 @@ use crate::protocol::config::FANOUT_DEFAULT;
 use crate::protocol::gossip::Peers;
 use crate::server::replica::ask::{PATIENCE_FIRST, PATIENCE_MAX};
 
+/// With headers, acknowledgements and bursts, this load fills the queue of a shared medium.
+const MEDIUM_PERCENT_MAX: f64 = 60.0;
+
 /// The work that the runs of a row left undone, if any.
 pub(super) fn shortfall(runs: &[Run]) -> Option<String> {
     let sum = |count: fn(&RunResult) -> usize| {
@@ -80,6 +83,7 @@ pub(super) fn of_method(
             format!("{lag}, because all {WRITERS} connections waited for replies; lower --rate")
         }),
         capped_fanout(run, swept),
+        full_medium(run),
         polling(run, summary),
     ];
     all.into_iter().flatten()
@@ -96,11 +100,20 @@ fn lacks_connections(run: &Run, summary: &Summarised) -> bool {
     run.detail.conditions.store.is_some() && in_flight > Some(WRITERS as f64 / 3.0)
 }
 
+fn full_medium(run: &Run) -> Option<String> {
+    let share = run.detail.measures.medium_percent.filter(|it| *it > MEDIUM_PERCENT_MAX)?;
+    let model =
+        if run.result.simulated { ", and the simulator has no congestion control" } else { "" };
+    Some(format!(
+        "the messages need {share} % of the shared medium{model}; lower --rate or --values"
+    ))
+}
+
 fn capped_fanout(run: &Run, swept: &[Swept]) -> Option<String> {
     let fanout = run.result.fanout;
-    Swept::Fanout
-        .value(run)
-        .filter(|_| fanout != FANOUT_DEFAULT || swept.contains(&Swept::Fanout))?;
+    Swept::Fanout.value(run).filter(|_| {
+        fanout != FANOUT_DEFAULT || run.detail.conditions.classic || swept.contains(&Swept::Fanout)
+    })?;
     let (peers, hubs) = (replicas(run).saturating_sub(1), Peers::hubs(replicas(run), fanout));
     if fanout > peers {
         return Some(format!("the fan-out acts as {peers}, the number of peers"));

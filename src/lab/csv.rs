@@ -50,7 +50,8 @@ fn count(number: f64) -> String {
     if number.is_nan() { String::new() } else { number.to_string() }
 }
 
-const SINCE_FORMAT_4: [&str; 4] = ["classic", "faults", "latency_ms", "queued_percent"];
+const SINCE_FORMAT_4: [&str; 5] =
+    ["classic", "faults", "latency_ms", "medium_percent", "queued_percent"];
 
 const PERCENTILE_NAMES: [&str; 6] = ["p50", "p90", "p99", "max", "n", "censored"];
 

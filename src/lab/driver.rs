@@ -50,7 +50,7 @@ pub(super) async fn measure(
         }
     }
 
-    let first = placement.shards[0].primary(bed).unwrap_or(0);
+    let first = placement.shards[0].primary(bed).unwrap_or(placement.shards[0].replicas[0]);
     let outages = Outages::new(point, first, &notes.down);
     bed.begin(first);
     notes.down.iter().for_each(|node| bed.silence(*node, true));

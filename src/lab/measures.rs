@@ -42,6 +42,8 @@ pub(super) struct Measures {
     pub(super) queued_percent: Option<f64>,
     /// The latency of every link, as theory assumes it.
     pub(super) latency_ms: Option<f64>,
+    /// The bytes of all messages, as a share of what a shared medium carries during the load, or in a second.
+    pub(super) medium_percent: Option<f64>,
 }
 
 impl Measures {
@@ -58,6 +60,13 @@ impl Measures {
         let latency = point.configuration.profile.common_latency();
         measures.latency_ms =
             latency.filter(|_| is_ideal && point.conditions.store.is_none()).map(milliseconds);
+        let budget = point
+            .configuration
+            .profile
+            .medium
+            .map(|it| it.get() as f64 * point.config.issuing().as_secs_f64().max(1.0));
+        measures.medium_percent =
+            budget.map(|it| (100.0 * observed.costs.bytes as f64 / it).round());
         if let Some(k) = point.conditions.rumor {
             measures.note_rumors(history, observed);
             let theory = rounded(100.0 * theory::rumor_residue(k));
@@ -118,6 +127,7 @@ impl Measures {
             resolution_p50_ms: median(|it| it.resolution_p50_ms),
             resolution_p99_ms: median(|it| it.resolution_p99_ms),
             queued_percent: median(|it| it.queued_percent),
+            medium_percent: median(|it| it.medium_percent),
             ..runs.first().copied().unwrap_or_default()
         }
     }

@@ -37,8 +37,9 @@ pub(super) const READER: Metric = Metric {
 /// A write waits less than one interval for its first round, so this counts the rounds that it takes part in.
 pub(super) const ROUNDS: Metric = Metric {
     theory: |row| {
-        Some(row.runs[0].result.rounds_expected?.closed_form)
-            .filter(|_| row.totals.conditions.classic)
+        // The formulas assume that an exchange, of up to four messages, ends within its round.
+        let model = row.runs[0].model().filter(|it| it.classic.is_some() && 4.0 * it.hop < 1.0);
+        model.and(row.runs[0].result.rounds_expected).map(|it| it.closed_form)
     },
     ..metric("Rounds", "", |row| {
         let runs = row.runs.iter().map(|run| &run.result).filter(|it| it.relies_on_rounds());

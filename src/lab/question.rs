@@ -167,27 +167,35 @@ impl<'a> Question<'a> {
             |it: Metric| self.extreme(it.notable_tail(&self.rows).unwrap_or(it), Extreme::Highest);
         let (served, metrics) = (self.extreme(AVAILABLE, Extreme::Lowest), self.metrics());
         match self.topic {
-            _ if self.rows.len() == 1 && metrics.len() >= 3 => {
+            Topic::Fault => [high(LONGEST_WAIT), served, high(WORST)],
+            _ if self.rivals().len() == 1 && metrics.len() >= 3 => {
                 [0, 1, 2].map(|at| self.extreme(metrics[at], Extreme::Highest))
             }
             Topic::Stores => [best(TO_ALL), high(TO_ALL), high(RESOLUTION)],
-            Topic::Fault => [high(LONGEST_WAIT), served, high(WORST)],
             Topic::TradeOff => [high(WRITER), high(STALE), served],
             Topic::Rumor => [high(MISSED), best(MISSED), high(REPAIRED)],
             Topic::Topology => [best(WORST), high(WORST), best(MESSAGES)],
             Topic::Sweep(Swept::Missed) => [best(CATCH_UP), high(CATCH_UP), high(CATCH_UP_BYTES)],
             Topic::Sweep(Swept::Down) => [served, best(TO_ALL), high(TAIL)],
-            _ if self.counts_rounds() => [best(ROUNDS), high(ROUNDS), best(MESSAGES)],
+            _ if self.rows.iter().all(|row| row.totals.conditions.classic) => {
+                [best(ROUNDS), high(ROUNDS), best(MESSAGES)]
+            }
+            Topic::Modes if self.counts_rounds() => [best(TO_ALL), high(TO_ALL), best(MESSAGES)],
             Topic::Sweep(_) => [best(TO_ALL), high(TO_ALL), best(MESSAGES)],
             Topic::Modes => [best(TO_ALL), high(WRITER), high(STALE)],
         }
     }
 
     /// Only rows of the largest size compete: that a small cluster is faster says nothing.
-    fn extreme(&self, metric: Metric, extreme: Extreme) -> Number {
+    fn rivals(&self) -> Vec<&'a Row> {
         let largest = self.rows.iter().map(|row| row.summary.nodes).max();
         let mut rivals = self.rows.clone();
         rivals.retain(|row| self.topic == Topic::Stores || Some(row.summary.nodes) == largest);
+        rivals
+    }
+
+    fn extreme(&self, metric: Metric, extreme: Extreme) -> Number {
+        let rivals = self.rivals();
         let competes = |row: &&&Row| extreme != Extreme::Best || row.totals.complete;
         let ranked: Vec<_> = rivals
             .iter()
@@ -217,7 +225,7 @@ impl<'a> Question<'a> {
             _ => ", lowest of the complete rows",
         };
         let size =
-            largest.filter(|_| rivals.len() < self.rows.len()).map(|it| format!(" at {it} nodes"));
+            (rivals.len() < self.rows.len()).then(|| format!(" at {} nodes", row.summary.nodes));
         let name = row.variant() + row.mark();
         Number {
             value: metric.text(row),
@@ -240,8 +248,8 @@ impl<'a> Question<'a> {
             }
             Topic::Fault => {
                 "NODE@START+LENGTH falls silent at START, and clients use the other nodes. Eventual \
-                 mode has no primary, so there it is the first node. The longest wait and the worst \
-                 write, from issue to all, are those of all runs; a node that returns counts."
+                 mode has no primary, so there it is the first replica. The longest wait and the worst \
+                 write, from issue to all, are those of all runs; a run waits for a node that returns."
             }
             Topic::TradeOff if self.rows[0].totals.conditions.reads_back => {
                 "Each client writes, and then reads its key at another peer. With session the \
@@ -273,7 +281,7 @@ impl<'a> Question<'a> {
             }
             Topic::Sweep(Swept::Down) => {
                 "Random nodes crash as the load begins, and the others notice after about 2 s. \
-                 Times count the nodes that stay up."
+                 Times count the nodes that are up at the end."
             }
             _ if self.counts_rounds() => {
                 "In a classic round every node calls fan-out random peers at once. Rounds are those of \

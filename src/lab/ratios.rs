@@ -50,14 +50,22 @@ impl Ratios {
             [""].into_iter().chain(self.columns.iter().map(|it| it.title)).collect();
         format!(
             "How does B differ from A?\n{}\n{}\n",
-            table::fitted(&names, &self.lines, 1, None),
+            if self.lines.is_empty() {
+                String::new()
+            } else {
+                table::fitted(&names, &self.lines, 1, None)
+            },
             self.note()
         )
     }
 }
 
+/// A row that left work undone would look faster and cheaper, so it has no ratio.
 pub(super) fn cell(metric: &Metric, now: &Row, before: &Row) -> String {
-    change(Change::between((metric.of)(now), (metric.of)(before)))
+    match now.totals.complete && before.totals.complete {
+        true => change(Change::between((metric.of)(now), (metric.of)(before))),
+        false => "-".to_owned(),
+    }
 }
 
 pub(super) fn change(change: Change) -> String {

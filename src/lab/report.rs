@@ -420,9 +420,12 @@ impl Report {
                 match now.is_plain() {
                     true => now.level() + &now.clock_suffix() + &now.layout_suffix(),
                     false => now.variant(),
-                } + now.mark(),
+                },
             ];
             match found {
+                Some(_) if before.iter().chain([now]).any(|it| !it.totals.complete) => {
+                    row.push("incomplete".to_owned())
+                }
                 Some(found) => row.extend([
                     change(found.change(|summary| summary.converge_ms.p50)),
                     change(found.change(|summary| summary.converge_ms.p99)),

@@ -20,9 +20,15 @@ impl Swept {
     /// The axes that tell some of `runs` apart, or that are not at their default.
     pub(super) fn among(runs: &[Run]) -> Vec<Self> {
         let is_named = |axis: &Self| {
-            let mut values = runs.iter().filter_map(|run| axis.value(run));
-            let first = values.next();
-            values.any(|value| Some(value) != first)
+            let first = runs.iter().find_map(|run| axis.value(run));
+            // Classic rounds have a default fan-out of their own.
+            let varies = |is_classic| {
+                let alike = runs.iter().filter(|run| run.detail.conditions.classic == is_classic);
+                let mut values = alike.filter_map(|run| axis.value(run));
+                values.next().is_some_and(|first| values.any(|it| it != first))
+            };
+            varies(true)
+                || varies(false)
                 || match axis {
                     Self::Missed | Self::Loss => first.is_some(),
                     Self::Down => first > Some(0.0),
@@ -59,7 +65,7 @@ impl Swept {
             Self::Loss => format!("{value} % loss"),
             Self::Down => format!("{value} down"),
             Self::Rate => format!("{value} writes/s"),
-            Self::Nodes => format!("{value} nodes"),
+            Self::Nodes => format!("{value} node{}", if value == "1" { "" } else { "s" }),
         }
     }
 

@@ -82,7 +82,7 @@ pub struct Profile {
     partitions: Vec<Partition>,
     edges: Vec<Ends>,
     /// The bytes per second that all links share.
-    medium: Option<std::num::NonZeroU64>,
+    pub(crate) medium: Option<std::num::NonZeroU64>,
     pub(crate) faults: Vec<Fault>,
 }
 

@@ -44,6 +44,10 @@ fn a_method_that_decides_the_result_is_named() {
     assert_says("--nodes 50 --fanout 8,16 --writes 5 --runs 1", "the fan-out acts as 7");
     assert_says("--nodes 30 --consistency majority --writes 5 --runs 1", "includes polling");
     assert_says("--rate 1,500 --writes 5 --runs 1", "comparing 1 and 500");
+    assert_says(
+        "--profiles wifi --nodes 10 --values 20kb --writes 30 --runs 1 --consistency eventual",
+        "of the shared medium",
+    );
     let plain = text("--consistency eventual,majority --writes 100 --runs 1");
     assert!(!plain.contains("Note"), "{plain}");
 }
@@ -128,4 +132,31 @@ fn an_interrupted_comparison_reports_its_finished_runs() {
         );
         assert!(report["notes"].to_string().contains("ended early"));
     }
+}
+
+#[test]
+fn an_incomplete_row_has_no_ratio() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let report = compare("--simulate --consistency strong --down 3 --writes 5").to_string();
+    let json = file(&folder, "a.json", &report.replace("\"acked\":0", "\"acked\":1"), 0o600);
+    assert!(!run(&["report", &json, &json, "--html=-"]).stdout.contains("<td>1.00</td></tr>"));
+}
+
+#[test]
+fn classic_rounds_stand_beside_ours_with_a_formula_only_where_it_holds() {
+    assert_says(
+        "--writes 5 --strategies classic-push,eager+push,push",
+        "Time from issue to all, lowest",
+    );
+    let slow = text("--writes 5 --strategies classic-push --profiles wan --interval 20ms");
+    let rounds = slow.rsplit("Rounds: ").next().and_then(|it| it.split(',').next());
+    assert!(rounds.is_some_and(|it| it.parse::<f64>().is_ok()), "{slow}");
+}
+
+#[test]
+fn the_failing_primary_holds_a_shard() {
+    assert_says(
+        "--shards 4 --down primary@100ms --consistency eventual --writes 80 --runs 1",
+        "partitioned (incomplete)",
+    );
 }
