@@ -112,3 +112,37 @@ proptest! {
         prop_assert!(stayed.all(|seq| walked.contains(&seq)));
     }
 }
+
+#[test]
+fn the_slices_of_a_scan_follow_changes() {
+    let (mut writer, mut live, mut random) =
+        (Writer::new(), BTreeSet::new(), fastrand::Rng::with_seed(1));
+    for round in 0..20 {
+        // After many changes, unread slices are dropped and made again.
+        for _ in 0..if round % 5 == 0 { 8_000 } else { 50 } {
+            let (number, is_live) = (random.u32(..600), random.bool());
+            writer.put(1, field(number), is_live.then_some(b"v"));
+            if is_live {
+                live.insert(number)
+            } else {
+                live.remove(&number)
+            };
+        }
+        let cursor = if round == 0 { u64::MAX } else { random.u64(..1 << 53) };
+        let entry = writer.store.map.get(b"k").unwrap();
+        let mut scanned = Vec::new();
+        for by in Order::of_scan(live.len(), 1, cursor) {
+            let slice = Shown::of(Some(&entry), crate::protocol::model::time::WallTime(0))
+                .ordered(Kind::Hash, by)
+                .unwrap();
+            assert!(slice.len() < live.len() / 8);
+            scanned.extend(
+                slice
+                    .part(slice.before_hash(Kind::Hash, cursor)..slice.len())
+                    .map(|it| hash(role::name(it.0))),
+            );
+        }
+        let all: BTreeSet<_> = live.iter().map(|it| hash(&it.to_be_bytes())).collect();
+        assert!(scanned.iter().eq(all.range(cursor..)), "round {round}");
+    }
+}

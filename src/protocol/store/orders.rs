@@ -34,11 +34,38 @@ pub(in crate::protocol) enum Order {
     Score,
     /// Fields of a hash and members of sets, by the hashes of their names.
     Hash,
+    /// One of [`SLICES`] consecutive parts of that. A scan of a large key sorts each when it gets there.
+    Slice(u8),
     /// Everything but the elements of a list, by name. It also has the cells that mark the ends of a key.
     Name,
 }
 
 const ALL: [Order; 4] = [Order::Place, Order::Score, Order::Hash, Order::Name];
+
+const SLICES: u8 = 64;
+
+/// From so many cells on, sorting them all would hold up other clients for over 20 ms.
+const SLICED_MIN: usize = if cfg!(test) { 100 } else { 65_536 };
+
+const HASH_BITS: u32 = 53;
+
+impl Order {
+    /// The orders that a scan of `count` among `cells` goes through, from `cursor` on.
+    pub(in crate::protocol) fn of_scan(
+        cells: usize,
+        count: usize,
+        cursor: u64,
+    ) -> impl Iterator<Item = Self> {
+        // Each slice costs a pass over all cells, so a long page is better off with the whole.
+        let is_sliced = cells >= SLICED_MIN && count < cells / 8;
+        let slices = (slice_of(cursor)..SLICES).take_while(move |_| is_sliced).map(Self::Slice);
+        (!is_sliced).then_some(Self::Hash).into_iter().chain(slices)
+    }
+}
+
+fn slice_of(hash: u64) -> u8 {
+    (hash >> (HASH_BITS - SLICES.ilog2())).min(SLICES.into()) as u8
+}
 
 /// How many cells may change without anybody reading by an order, beside as many as are in it, until it goes.
 const UNREAD_MAX: usize = 4_096;
@@ -53,7 +80,10 @@ struct Made {
 
 /// The orders of a key with many cells. A copy of it begins without any.
 #[derive(Default)]
-pub(super) struct Orders([OnceLock<Made>; ALL.len()]);
+pub(super) struct Orders {
+    whole: [OnceLock<Made>; ALL.len()],
+    slices: OnceLock<Box<[OnceLock<Made>]>>,
+}
 
 impl Clone for Orders {
     fn clone(&self) -> Self {
@@ -73,18 +103,29 @@ impl Orders {
             let names = make(by, cells.inspect(|_| walked += 1));
             Made { names, unread: AtomicUsize::new(0), walked }
         };
-        let made = self.0[by as usize].get_or_init(make);
+        let order = match by {
+            Order::Slice(at) => &self
+                .slices
+                .get_or_init(|| (0..SLICES).map(|_| OnceLock::new()).collect())[usize::from(at)],
+            _ => &self.whole[ALL.iter().take_while(|it| **it != by).count()],
+        };
+        let made = order.get_or_init(make);
         made.unread.store(0, Relaxed);
         &made.names
     }
 
-    /// Those that are made, without what nobody reads by any more: keeping it up would cost more than making it
+    /// Those that are made and may have this field, without what nobody reads by any more: keeping it up would cost more than making it
     /// again.
-    fn made(&mut self) -> impl Iterator<Item = (Order, &mut Names)> {
-        ALL.into_iter().zip(&mut self.0).filter_map(|(by, order)| {
+    fn made(&mut self, field: &[u8]) -> impl Iterator<Item = (Order, &mut Names)> {
+        let slice = self.slices.get_mut().and_then(|all| {
+            let at = slice_of(hash_of_field(field)?);
+            Some((Order::Slice(at), &mut all[usize::from(at)]))
+        });
+        ALL.into_iter().zip(&mut self.whole).chain(slice).filter_map(|(by, order)| {
             let made = order.get_mut()?;
             let unread = made.unread.get_mut();
-            *unread += 1;
+            // A slice sees only its share of the changes.
+            *unread += if matches!(by, Order::Slice(_)) { SLICES.into() } else { 1 };
             if *unread > made.names.len().max(made.walked) + UNREAD_MAX {
                 order.take();
             }
@@ -94,11 +135,15 @@ impl Orders {
 
     /// Drops a part of one order, on the way to dropping everything. False if nothing was left.
     pub(super) fn shed(&mut self) -> bool {
-        self.0.iter_mut().filter_map(OnceLock::get_mut).any(|made| made.names.shed())
+        self.whole
+            .iter_mut()
+            .chain(self.slices.get_mut().into_iter().flatten())
+            .filter_map(OnceLock::get_mut)
+            .any(|made| made.names.shed())
     }
 
     pub(super) fn insert(&mut self, field: &[u8], cell: &Cell, place: u32) {
-        for (by, order) in self.made() {
+        for (by, order) in self.made(field) {
             if let Some(rank) = rank(by, field, cell) {
                 order.insert(rank, place);
             }
@@ -106,7 +151,7 @@ impl Orders {
     }
 
     pub(super) fn remove(&mut self, field: &[u8], cell: &Cell) {
-        for (by, order) in self.made() {
+        for (by, order) in self.made(field) {
             if let Some(rank) = rank(by, field, cell) {
                 order.remove(rank.as_bytes());
             }
@@ -115,7 +160,7 @@ impl Orders {
 
     /// A cell has taken the place of another of the same name.
     pub(super) fn replace(&mut self, field: &[u8], old: &Cell, new: &Cell, place: u32) {
-        for (by, order) in self.made() {
+        for (by, order) in self.made(field) {
             // By hash and by place it stays where it is, whatever its value.
             let stays = old.shows() == new.shows();
             if stays && (by != Order::Score || old.content == new.content) {
@@ -154,18 +199,29 @@ fn rank(by: Order, field: &[u8], cell: &Cell) -> Option<Field> {
         (Order::Score, Role::Sorted) => {
             Some(Field::new(&Edge::At(role::name(name)).rank(role::score(value))))
         }
-        (Order::Hash, Role::Hash | Role::Set | Role::Sorted) => {
-            let member = role::member(name).filter(|_| of_role == Role::Set);
-            let hash = hash(member.map_or_else(|| role::name(name), |(member, _)| member));
+        (Order::Hash | Order::Slice(_), _) => {
+            let hash = hash_of_field(field)
+                .filter(|it| by == Order::Hash || by == Order::Slice(slice_of(*it)))?;
             Some(Field::new(&[&hash_rank(of_role, hash)[..], role::name(name)].concat()))
         }
         _ => None,
     }
 }
 
+/// `None` for a cell that no scan returns.
+fn hash_of_field(field: &[u8]) -> Option<u64> {
+    match Role::of(field) {
+        Role::Set => {
+            Some(hash(role::member(field).map_or_else(|| role::name(field), |(member, _)| member)))
+        }
+        Role::Hash | Role::Sorted => Some(hash(role::name(field))),
+        _ => None,
+    }
+}
+
 /// By which a scan goes. It is a cursor, which some clients keep as a number with 53 bits before the point.
 pub(in crate::protocol) fn hash(name: &[u8]) -> u64 {
-    XxHash3_64::oneshot(name) >> 11
+    XxHash3_64::oneshot(name) >> (64 - HASH_BITS)
 }
 
 /// What the ranks of a role's cells with this hash begin with.
@@ -220,7 +276,7 @@ impl<'a> Ordered<'a> {
             None => Cow::Owned(make(by, cells.placed())),
         };
         let span = match by {
-            Order::Hash => {
+            Order::Hash | Order::Slice(_) => {
                 let (from, to) = of_role.range();
                 names.before(&from)..names.before(&to)
             }

@@ -42,23 +42,26 @@ impl Part<'_> {
         let count = usize::try_from(self.count).unwrap_or(usize::MAX).max(1);
         let (mut told, mut next, mut looked_at, mut last) = (Vec::new(), 0, 0, None);
         let mut bytes = 0;
-        let members = shown.ordered(kind, Order::Hash);
-        let from = members.as_ref().map_or(0, |it| it.before_hash(kind, self.cursor));
-        for (field, content) in members.iter().flat_map(|it| it.part(from..it.len())) {
-            let member = name(field);
-            if last == Some(member) {
-                continue;
-            }
-            let is_full = looked_at >= count || bytes >= PART_BYTES;
-            if is_full && last.map(hash) != Some(hash(member)) {
-                next = hash(member);
-                break;
-            }
-            (looked_at, last) = (looked_at + 1, Some(member));
-            if self.pattern.is_none_or(|pattern| glob::matches(&pattern, member)) {
-                bytes += member.len() + content.len();
-                told.push(Answer::bulk(member));
-                told.extend(Some(value(content)).filter(|value| *value != Answer::Nil));
+        let orders = Order::of_scan(shown.count_of(kind), count, self.cursor);
+        'page: for members in orders.filter_map(|by| shown.ordered(kind, by)) {
+            for (field, content) in
+                members.part(members.before_hash(kind, self.cursor)..members.len())
+            {
+                let member = name(field);
+                if last == Some(member) {
+                    continue;
+                }
+                let is_full = looked_at >= count || bytes >= PART_BYTES;
+                if is_full && last.map(hash) != Some(hash(member)) {
+                    next = hash(member);
+                    break 'page;
+                }
+                (looked_at, last) = (looked_at + 1, Some(member));
+                if self.pattern.is_none_or(|pattern| glob::matches(&pattern, member)) {
+                    bytes += member.len() + content.len();
+                    told.push(Answer::bulk(member));
+                    told.extend(Some(value(content)).filter(|value| *value != Answer::Nil));
+                }
             }
         }
         Answer::Array(vec![Answer::bulk(next.to_string()), Answer::Array(told)])
