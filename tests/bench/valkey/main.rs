@@ -10,6 +10,7 @@
 //! | `memory` | `rounds` (1), `strings` (1000000), `hashes` (100000), `members` (1000000) |
 //! | `pauses` | `runs` (3), `flushed` (500000 keys), `members` (1000000), `fields` (200000) |
 //! | `visibility` | `rounds` (1), `sizes` (5,20), `samples` (300; a third of that for Serf), `range` (100000) |
+//! | `cpu` | `rounds` (3), `sizes` (5,20), `writes` (600) |
 //! | `large` | `keys` (1000000,10000000) |
 
 #![allow(clippy::print_stdout, reason = "a bench prints what it measures")]
@@ -18,6 +19,7 @@
 mod cluster;
 #[path = "../../common/mod.rs"]
 mod common;
+mod cpu;
 #[path = "../figures.rs"]
 mod figures;
 mod large;
@@ -109,6 +111,7 @@ fn part(name: &str) -> fn(&Settings) {
         "pauses" => pauses::run,
         "visibility" => visibility::run,
         "large" => large::run,
+        "cpu" => cpu::run,
         other => panic!("there is no part {other:?}"),
     }
 }
