@@ -125,7 +125,7 @@ fn writes_reach_the_peer() {
     }
     writer.says("WAIT 2 30", ":1\r\n");
     // The longest values travel, too; without optimization they take longer than anybody waits.
-    let bytes = if cfg!(debug_assertions) { VALUE_BYTES_MAX / 16 } else { VALUE_BYTES_MAX };
+    let bytes = if cfg!(debug_assertions) { VALUE_BYTES_MAX / 256 } else { VALUE_BYTES_MAX };
     let value = "v".repeat(bytes);
     writer.send(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}\r\n", value.len()));
     writer.hears("+OK\r\n", "a long value").says("WAIT 1 20000", ":1\r\n");
