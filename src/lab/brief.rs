@@ -67,13 +67,13 @@ pub(crate) fn table(rows: &[Row]) -> String {
 
 /// A table for each question.
 fn by_question(rows: &[Row]) -> String {
-    let mut text = answers(rows);
+    let mut text = answers(rows, None);
     write_wrapped(&mut text, "", &finding::method(rows).unwrap_or_default(), "");
     text
 }
 
 /// The tables of the questions that go beyond modes and strategies.
-pub(super) fn answers(rows: &[Row]) -> String {
+pub(super) fn answers(rows: &[Row], columns: Option<usize>) -> String {
     let mut text = String::new();
     let all = Question::all(rows);
     for question in all
@@ -86,7 +86,8 @@ pub(super) fn answers(rows: &[Row]) -> String {
             [question.name(row)].into_iter().chain(metrics.iter().map(|it| it.text(row))).collect()
         };
         let lines: Vec<_> = question.rows.iter().map(line).collect();
-        let _ = writeln!(text, "{}\n{}", question.title(), table::fitted(&names, &lines, 1, None));
+        let _ =
+            writeln!(text, "{}\n{}", question.title(), table::fitted(&names, &lines, 1, columns));
         write_wrapped(&mut text, "", question.note(), "");
         text.push('\n');
     }

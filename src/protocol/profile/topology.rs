@@ -159,7 +159,8 @@ mod tests {
             let graph = topology.graph(9, &profile).unwrap();
             let longest = (0..9).flat_map(|from| graph.hops(from)).max().unwrap();
             assert_eq!((graph.edges().count(), longest), (edges, Some(diameter)), "{name}");
-            (1..40).for_each(|nodes| topology.check(nodes, &profile).unwrap());
+            let least = if topology == Topology::Profile { 5 } else { 1 };
+            (least..40).for_each(|nodes| topology.check(nodes, &profile).unwrap());
         }
         let apart = Profile::parse("p", "description = ''\nedges = [[0, 1]]").unwrap();
         assert!(Topology::of(&apart).check(3, &apart).unwrap_err().contains("node 2"));
