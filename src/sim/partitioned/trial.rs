@@ -241,8 +241,9 @@ impl Trial<'_, Partitioned<'_>> {
     fn check_outcome(&mut self, last: usize) -> Result<(), Violation> {
         let (world, Partitioned { script, clients, latest, .. }) = (&self.world, &mut self.judge);
         let shards = world.hosts().flat_map(|(_, host)| host.data_shards());
-        let orphans = Orphans::of(shards.map(|(_, shard)| shard));
-        outcome::check(&clients.records.all, last, &orphans)?;
+        let shards: Vec<_> = shards.map(|(_, shard)| shard).collect();
+        let orphans = Orphans::of(shards.iter().copied());
+        outcome::check(&clients.records.all, last, &orphans, &shards)?;
         replies::check(script, &clients.records)?;
         let id = script.layout.shard_of(streams::KEY.as_bytes());
         let serving = latest.table.placement(id).into_iter().flat_map(|it| it.serving());
