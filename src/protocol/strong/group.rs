@@ -299,6 +299,11 @@ impl Group {
         }
     }
 
+    /// How long a live voter may take to answer a request.
+    pub(crate) fn patience(&self) -> Duration {
+        timing::RETRANSMIT + self.lag
+    }
+
     /// Adapts the timers to the links as they are now.
     pub(crate) fn retime(&mut self, current: Timing) {
         self.lag = current.lag();

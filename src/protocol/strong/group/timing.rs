@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 /// How long a request waits for its answer before it is resent, on a LAN: longer than a slow disk's sync.
-const RETRANSMIT: Duration = Duration::from_millis(250);
+pub(super) const RETRANSMIT: Duration = Duration::from_millis(250);
 
 /// The least time that a backup waits for the primary, on a LAN: a disk stall must not start a takeover.
 const HEDGE_MIN: Duration = Duration::from_millis(25);

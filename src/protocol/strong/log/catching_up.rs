@@ -159,17 +159,21 @@ impl Log {
             .filter(|node| gossip.peers().live(*node).is_some_and(|it| it.takes && !it.filling))
             .collect();
         let Some(donor) = state.rng().choice(others) else { return false };
-        let waits = gossip.is_receiving_from(donor);
-        let asked = self.catch_up.asked_state.is_some_and(|at| now.since(at) < LOOK_INTERVAL);
-        if asked {
+        let round_trip = gossip.peers().live(donor).map(|it| it.round_trip).unwrap_or_default();
+        let pause = LOOK_INTERVAL.max(4 * round_trip);
+        if self.catch_up.asked_state.is_some_and(|at| now.since(at) < pause) {
             return false;
         }
         self.catch_up.asked_state = Some(now);
-        if !waits {
+        if !gossip.is_receiving_from(donor) {
             gossip.open_round(state, now, donor, output);
         }
-        let held = Digest(state.vector().to_send());
-        self.say(state, donor, StrongMessage::Catch { held }, output);
+        // The answer would repeat what rounds are bringing.
+        let is_fetching = gossip.progress().is_some() || now.since(since) < patience / 2;
+        if !is_fetching || gossip.missing_dots(state) == 0 {
+            let held = Digest(state.vector().to_send());
+            self.say(state, donor, StrongMessage::Catch { held }, output);
+        }
         false
     }
 

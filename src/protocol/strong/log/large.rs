@@ -51,7 +51,11 @@ impl Log {
 
     /// When the clock matters next to the log.
     pub(super) fn consensus_deadline(&self) -> Option<Time> {
-        let deadline = self.group()?.deadline()?;
-        Some(self.still.map_or(deadline, |still| deadline.max(still.until)))
+        Some(self.after_large(self.group()?.deadline()?))
+    }
+
+    /// A deadline, postponed while a large message is on its way.
+    pub(super) fn after_large(&self, deadline: Time) -> Time {
+        self.still.map_or(deadline, |still| deadline.max(still.until))
     }
 }

@@ -82,6 +82,8 @@ pub(crate) struct Log {
     log_time: LogTime,
     batching: Batching,
     takeover: Option<Takeover>,
+    /// The primary, and since when it has sent nothing after a request of this voter.
+    unanswered: Option<(Voter, Time)>,
     /// With fewer voters, a write would have fewer copies than a data shard promises. 0 for any other shard.
     voters_min: usize,
     /// While a large message of the log is on its way.

@@ -1,4 +1,4 @@
-//! Replacing a primary that is down, whatever the write rate.
+//! Replacing a primary that is down or silent, whatever the write rate.
 //!
 //! The library demotes a primary after 8 slots without it, with effect 64 slots later. Until then every write
 //! waits for it in vain, and so does a change of the voters, in either mode. One backup therefore fills those slots with
@@ -33,7 +33,18 @@ pub(super) struct Takeover {
 }
 
 impl Log {
-    /// Proposes the next empty entry, if the primary is down and this is the first voter that is up.
+    /// Whether the primary has left this voter's request unanswered for too long. A dead node's links last for seconds.
+    fn is_primary_silent(&mut self, now: Time) -> bool {
+        self.unanswered.take_if(|(voter, _)| Some(*voter) != self.progress.primary);
+        let Some(((_, since), group)) = self.unanswered.zip(self.group()) else { return false };
+        let is_silent = self.after_large(since + group.patience()) <= now;
+        if !is_silent {
+            self.poll_later(now);
+        }
+        is_silent
+    }
+
+    /// Proposes the next empty entry, if the primary is silent, or is down and this is the first voter that is up.
     pub(crate) fn take_over(
         &mut self,
         state: &Replicated,
@@ -41,6 +52,7 @@ impl Log {
         standing: &Standing,
         now: Time,
     ) {
+        let is_silent = self.is_primary_silent(now);
         let (own, ledger) = (state.config().node, &standing.ledger);
         let is_up = |node: &NodeId| *node == own || peers.live(*node).is_some();
         let mut orders = self.group().into_iter().flat_map(|group| group.orders(ledger.slot));
@@ -50,8 +62,10 @@ impl Log {
         let first_up =
             ledger.voter_set.iter().find(|(voter, node)| voting.contains(voter) && is_up(node));
         let is_due = (standing.has_log() || is_changing)
-            && self.primary_node(standing).is_some_and(|primary| !is_up(&primary))
-            && first_up.is_some_and(|(_, node)| *node == own)
+            && self.primary_node(standing).is_some_and(|primary| match is_up(&primary) {
+                true => is_silent,
+                false => first_up.is_some_and(|(_, node)| *node == own),
+            })
             && self.follows(standing)
             && self.hears_what_it_puts(standing)
             && self.has_quorum(state, peers, standing);

@@ -111,3 +111,53 @@ fn failover_is_quick_again_for_a_log_that_began_on_slow_links() {
     cluster.stop(lost);
     write_within(&mut cluster, (lost + 1) % 3, "failover", Duration::from_secs(2));
 }
+
+/// The links to a killed process stay up for seconds.
+#[test]
+fn a_silent_primary_is_replaced_after_one_slow_write() {
+    for (nodes, latency) in [(3, LAN), (3, 100 * LAN), (5, 100 * LAN)] {
+        for writer in 1..nodes {
+            let mut cluster = Cluster::new(nodes, move |config| config.voters = nodes);
+            set_latency(&mut cluster, latency);
+            cluster.switch(0, Mode::Strong, &[]);
+            (0..10).for_each(|at| cluster.write(at % nodes, "key", "slow"));
+            set_latency(&mut cluster, LAN);
+            cluster.pass(4 * LATENCY);
+            let lost = (0..nodes).find(|at| cluster.shard(*at).view().is_primary()).unwrap();
+            cluster.shards[lost] = None;
+            write_within(&mut cluster, (lost + writer) % nodes, "at once", 300 * LAN);
+            cluster.pass(1_200 * LAN);
+            for at in 1..nodes {
+                write_within(&mut cluster, (lost + at) % nodes, "later", 10 * LAN);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_voter_that_catches_up_fetches_the_data_once() {
+    const BYTES: usize = 2_000_000;
+    for (latency, nanos_per_byte) in [(LAN, 0), (LAN, 160), (20 * LAN, 40), (100 * LAN, 0)] {
+        let mut cluster = Cluster::new(3, strong);
+        cluster.write(0, "key", "before");
+        cluster.stop(2);
+        (0..100).for_each(|key| cluster.write(0, &key.to_string(), &"x".repeat(BYTES / 100)));
+        // So that the log has dropped them.
+        (0..17).for_each(|_| cluster.write(0, "key", &"x".repeat(1 << 20)));
+        cluster.write(0, "key", "after");
+        let fetched = std::rc::Rc::new(std::cell::Cell::new(0));
+        let count = fetched.clone();
+        cluster.network = Box::new(move |_, to, envelope| {
+            let is_log = matches!(&envelope.message, Message::Strong(it) if matches!(**it, StrongMessage::Core { .. }));
+            count.set(count.get() + if to == 2 && !is_log { envelope.message.bytes() } else { 0 });
+            Passing::Arrives
+        });
+        (cluster.hop, cluster.time_per_byte) = (latency, Duration::from_nanos(nanos_per_byte));
+        cluster.start(2);
+        set_latency(&mut cluster, latency);
+        assert_eq!(cluster.value(2, "key").as_deref(), Some("after"));
+        cluster.until("the voter follows", |it| it.has_caught_up(2));
+        cluster.pass(LATENCY);
+        assert!((BYTES..BYTES * 3 / 2).contains(&fetched.get()), "{fetched:?} at {latency:?}");
+    }
+}
