@@ -10,6 +10,7 @@ use mlua::{Error, Lua, LuaString};
 
 use super::lazy::LazyLists;
 use super::meter::{Meter, Pass};
+use super::tables::Inheritors;
 use crate::protocol::command::operation::{Answer, score};
 
 /// The work that a script may do: about half a second.
@@ -119,6 +120,9 @@ pub(super) fn bounded<T>(
 #[derive(Default)]
 pub(super) struct Budget {
     pass: Pass,
+    /// From wire level 23.
+    pub(super) watches_tables: bool,
+    pub(super) inheritors: RefCell<Inheritors>,
     meter: RefCell<Meter>,
     pub(super) lazy: LazyLists,
     /// The longest list of a reply.
@@ -135,8 +139,13 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    pub(super) fn new(pass: Pass) -> Self {
-        Self { pass, ..Self::default() }
+    pub(super) fn new(pass: Pass, watches_tables: bool) -> Self {
+        Self { pass, watches_tables, ..Self::default() }
+    }
+
+    /// The instructions that count as one tick. Watching tables takes up to a quarter more, which the script does not pay.
+    pub(super) fn tick_length(&self) -> u32 {
+        TICK_INSTRUCTIONS + u32::from(self.watches_tables) * TICK_INSTRUCTIONS / 4
     }
 
     pub(super) fn is_metered(&self) -> bool {
@@ -154,6 +163,7 @@ impl Budget {
             .into_iter()
             .for_each(|count| count.set(0));
         self.meter.replace(Meter::new(self.pass));
+        self.inheritors.take();
         self.longest_list.set(0);
         self.collect_at.set(COLLECT_BYTES);
         self.aborted.set(None);
@@ -283,6 +293,9 @@ impl Budget {
         };
         let mut surcharge =
             grown / BYTES_PER_UNIT + self.largest.get() / weight_bytes * TICK_INSTRUCTIONS as usize;
+        if self.instructions.get() > TRIAL_INSTRUCTIONS_MAX {
+            surcharge += self.inheritors.borrow_mut().tick() * self.tick_length() as usize;
+        }
         let is_crowded = self.meter.borrow().wants_collection((used / BYTES_PER_UNIT) as u64);
         if used >= self.collect_at.get() || is_crowded {
             self.meter(|meter| meter.forgetting_work())?;

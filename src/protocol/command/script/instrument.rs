@@ -6,6 +6,7 @@
 //! | `a .. b` | `made(text(a) .. text(b))` | Both |
 //! | `a % b`, `a ^ b` | `(mod(a, b))`, `(pow(a, b))` | Both |
 //! | `...` | `many(...)` | Both |
+//! | `t.a[key(k)]` | `t.a[key(k, t, 'a')]` | Both, from wire level 23 |
 //! | `a + b`, `a < b` | `operand(a) + operand(b)`, `operand(a) < b` | Exact |
 //! | `t[k]` | `t[index(k)]` | Exact |
 //! | `#t` | `#sized(t)` | Exact |
@@ -16,10 +17,13 @@ use std::ops::Range;
 
 use super::chains::{Numbers, Strings};
 use super::meter::operand_work;
-use super::source::next_token;
+use super::source::{GUARD, next_token};
 
 /// Lua refuses sources that nest more than 200 levels deep.
 const DEPTH_MAX: usize = 220;
+
+/// A variable and two keys, as in `tables.lua`.
+const PATH_MAX: usize = 3;
 
 /// A rewritten source.
 pub(super) struct Instrumented {
@@ -42,6 +46,9 @@ struct Rewriter<'a> {
     at: usize,
     depth: usize,
     is_exact: bool,
+    watches_tables: bool,
+    /// Further arguments, each with the position of its closing bracket.
+    arguments: Vec<(usize, String)>,
     /// The tokens to wrap and the text that opens the brackets around them, inner ones first.
     wraps: Vec<(Range<usize>, String)>,
     /// The positions of the operators that become commas.
@@ -50,7 +57,7 @@ struct Rewriter<'a> {
     cost: Cost,
 }
 
-pub(super) fn instrument(source: &[u8], is_exact: bool) -> Instrumented {
+pub(super) fn instrument(source: &[u8], is_exact: bool, watches_tables: bool) -> Instrumented {
     let (tokens, wraps, cost) = (tokens(source), Vec::new(), Cost::default());
     let mut rewriter = Rewriter {
         source,
@@ -58,6 +65,8 @@ pub(super) fn instrument(source: &[u8], is_exact: bool) -> Instrumented {
         at: 0,
         depth: 0,
         is_exact,
+        watches_tables,
+        arguments: Vec::new(),
         wraps,
         commas: Vec::new(),
         breaks: 0,
@@ -325,10 +334,16 @@ impl<'a> Rewriter<'a> {
         true
     }
 
+    /// Reads what follows a name or a closing bracket.
     fn suffixes(&mut self) {
+        let text = |token: &[u8]| String::from_utf8_lossy(token).into_owned();
+        // The variable and the keys that lead to the value so far, while it is harmless to evaluate them again.
+        let mut path =
+            Some(self.token(self.at - 1)).filter(|it| is_name(it)).map(|it| vec![text(it)]);
         loop {
-            let token = self.peek();
-            self.at += 1;
+            let (token, start) = (self.peek(), self.at + 1);
+            self.at = start;
+            let first = self.peek();
             match token {
                 b"." | b":" => self.at += 1,
                 b"[" => self.index(),
@@ -336,6 +351,20 @@ impl<'a> Rewriter<'a> {
                 _ if is_string(token) => {}
                 _ => return self.at -= 1,
             }
+            if let Some(path) = path.as_ref().filter(|_| self.watches_tables && first == GUARD) {
+                self.arguments.push((self.at - 2, format!(",{}", path.join(","))));
+            }
+            let step = match token {
+                b"." => Some(format!("'{}'", text(first))),
+                b"[" if self.at == start + 2 && (is_name(first) || is_number(first)) => {
+                    Some(text(first))
+                }
+                _ => None,
+            };
+            path = path
+                .filter(|it| it.len() < PATH_MAX)
+                .zip(step)
+                .map(|(path, step)| [path, vec![step]].concat());
         }
     }
 
@@ -350,6 +379,10 @@ impl<'a> Rewriter<'a> {
             // After a literal, a bracket starts a new statement. After the guard it would be a call.
             edits.extend((self.token(tokens.end) == b"(").then(|| (end, 1, ";".to_owned())));
         }
+        let arguments = self.arguments.iter();
+        edits.extend(
+            arguments.filter_map(|(at, text)| Some((self.tokens.get(*at)?.start, 2, text.clone()))),
+        );
         edits.sort_by_key(|(at, order, _)| (*at, *order));
         edits.dedup_by(|one, other| one.1 == 1 && one == other);
         let (mut output, mut copied) = (Vec::with_capacity(self.source.len()), 0);

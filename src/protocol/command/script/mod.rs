@@ -10,7 +10,7 @@
 //! | Addresses in `tostring` | Numbered in order of appearance |
 //! | Time, random numbers | From the moment |
 //! | Limits | Counted in instructions and bytes; only a fresh interpreter may decide that one is exceeded (`runtime`) |
-//! | Work inside one instruction, such as hash collisions | Predicted from the script's values (`meter`) |
+//! | Work inside one instruction, such as hash collisions | Predicted from the script's values (`meter`), or sampled (`tables`) |
 //! | The processor and the C library | Our own functions (`portable`), checked by [`fingerprint`] |
 //! | Error texts of dependencies | Replaced with our own (`runtime`, `document`) |
 //! | State left by earlier scripts | Globals and libraries are read-only (`prelude.lua`) |
@@ -37,6 +37,7 @@ mod runtime;
 mod shared;
 mod source;
 mod strings;
+mod tables;
 #[cfg(test)]
 mod tests;
 
@@ -112,14 +113,14 @@ impl Script {
             return Err(Misread::Text("ERR a script is limited to 1 MiB; pass data as arguments"));
         }
         let (flags, lua) = source::split_shebang(body)?;
-        if instrument::instrument(lua, false).cost.compiling > COMPILING_WORK_MAX {
+        if instrument::instrument(lua, false, true).cost.compiling > COMPILING_WORK_MAX {
             return Err(Misread::Text(
                 "ERR the script has too many similar constants or chained conditions to compile quickly; pass data as arguments",
             ));
         }
         runtime::check_syntax(lua)?;
         let prepared = source::prepare(lua)?;
-        runtime::check_syntax(&instrument::instrument(&prepared, false).source)?;
+        runtime::check_syntax(&instrument::instrument(&prepared, false, true).source)?;
         Ok(Self {
             sha: sha1_hex(body),
             code: miniz_oxide::deflate::compress_to_vec(&prepared, 6),

@@ -16,16 +16,17 @@ use mlua::{
 };
 
 use super::budget::{
-    self, Abort, Budget, Fault, MEMORY_BYTES_MAX, REUSED_BYTES_MAX, TICK_INSTRUCTIONS,
-    TRIAL_BYTES_MAX, WORK_MAX,
+    self, Abort, Budget, Fault, MEMORY_BYTES_MAX, REUSED_BYTES_MAX, TRIAL_BYTES_MAX, WORK_MAX,
 };
 use super::host::{self, Host, Random};
 use super::instrument::{Cost, Instrumented, instrument};
 use super::meter::{self, Pass};
-use super::{Invocation, SOURCE_BYTES_MAX, bit, convert, json, lazy, msgpack, portable, strings};
+use super::{
+    Invocation, SOURCE_BYTES_MAX, bit, convert, json, lazy, msgpack, portable, strings, tables,
+};
 use crate::protocol::command::operation::{Answer, Argument, Execution, Mode};
 use crate::protocol::command::parse::Misread;
-use crate::protocol::model::level::LEVEL_0_3;
+use crate::protocol::model::level::{LEVEL_0_3, LEVEL_0_4};
 
 /// A transaction starts no further script after this much work.
 const TRANSACTION_WORK_MAX: u64 = WORK_MAX;
@@ -38,8 +39,8 @@ const GARBAGE_BYTES_MIN: usize = 128 << 10;
 const PREPARED_BYTES_MAX: usize = 8 * SOURCE_BYTES_MAX;
 
 thread_local! {
-    /// Unmetered and metered.
-    static REUSED: RefCell<[Option<Runtime>; 2]> = const { RefCell::new([None, None]) };
+    /// One for each wire level.
+    static REUSED: RefCell<[Option<Runtime>; 3]> = const { RefCell::new([None, None, None]) };
 }
 
 struct Runtime {
@@ -75,11 +76,13 @@ pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer
     }
     let (savepoint, context) = (cx.savepoint(), cx.context);
     // In eventual mode no other replica runs the script.
-    let is_metered = context.level >= Some(LEVEL_0_3) || cx.mode() == Mode::Eventual;
+    let [is_metered, watches_tables] = [LEVEL_0_3, LEVEL_0_4]
+        .map(|level| context.level >= Some(level) || cx.mode() == Mode::Eventual);
     let pass = if is_metered { Pass::Estimated } else { Pass::Unmetered };
     let mut ended = REUSED.with_borrow_mut(|reused| {
-        let reused = &mut reused[usize::from(is_metered)];
-        let mut runtime = reused.take().map_or_else(|| Runtime::new(pass), Ok).ok()?;
+        let reused = &mut reused[usize::from(is_metered) + usize::from(watches_tables)];
+        let mut runtime =
+            reused.take().map_or_else(|| Runtime::new(pass, watches_tables), Ok).ok()?;
         let ended = runtime.run(cx, invocation, true, 0);
         *reused = runtime.tidy();
         Some(ended).filter(|ended| !matches!(ended, Ended::Aborted(_)))
@@ -88,7 +91,7 @@ pub(super) fn run(cx: &mut Execution<'_>, invocation: &Invocation<'_>) -> Answer
     let mut run_fresh = |pass| {
         cx.roll_back(&savepoint);
         cx.context = context;
-        let mut fresh = Runtime::new(pass).ok()?;
+        let mut fresh = Runtime::new(pass, watches_tables).ok()?;
         let ended = fresh.run(cx, invocation, false, spent);
         spent = fresh.budget.work();
         Some(ended)
@@ -120,7 +123,8 @@ pub(super) fn measure(
     cx: &mut Execution<'_>,
     invocation: &Invocation<'_>,
 ) -> Option<(Answer, usize, u64)> {
-    let mut runtime = Runtime::new(Pass::Estimated).ok()?;
+    // As at wire level 22, so that the fingerprints of two releases compare.
+    let mut runtime = Runtime::new(Pass::Estimated, false).ok()?;
     let Ended::Answered(answer) = runtime.run(cx, invocation, false, 0) else { return None };
     Some((answer, runtime.lua.used_memory(), runtime.budget.work()))
 }
@@ -205,12 +209,15 @@ fn is_out_of_memory(error: &Value) -> bool {
 }
 
 impl Runtime {
-    fn new(pass: Pass) -> mlua::Result<Self> {
+    fn new(pass: Pass, watches_tables: bool) -> mlua::Result<Self> {
         let lua =
             Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
         lua.gc_stop();
-        let (budget, random, error_line) =
-            (Rc::new(Budget::new(pass)), Rc::<Random>::default(), Rc::<Cell<_>>::default());
+        let (budget, random, error_line) = (
+            Rc::new(Budget::new(pass, watches_tables)),
+            Rc::<Random>::default(),
+            Rc::<Cell<_>>::default(),
+        );
         let (native, redis) = (lua.create_table()?, host::library(&lua, &budget)?);
         native.set("redis", &redis)?;
         native.set("bit", bit::library(&lua)?)?;
@@ -224,6 +231,10 @@ impl Runtime {
             meter::register(&lua, &native, &budget)?;
             portable::register(&lua, &native, &budget)?;
             sandbox += concat!(include_str!("meter.lua"), include_str!("portable.lua"));
+        }
+        if watches_tables {
+            tables::register(&lua, &native, &budget)?;
+            sandbox += include_str!("tables.lua");
         }
         if budget.is_exact() {
             lazy::register(&lua, &native, &budget)?;
@@ -313,7 +324,7 @@ impl Runtime {
         let source = decompress_to_vec_with_limit(&invocation.code, PREPARED_BYTES_MAX)
             .map_err(|_| Error::runtime("the script cannot be unpacked"))?;
         let Instrumented { source, cost } = match self.budget.is_metered() {
-            true => instrument(&source, self.budget.is_exact()),
+            true => instrument(&source, self.budget.is_exact(), self.budget.watches_tables),
             false => Instrumented { source, cost: Cost::default() },
         };
         charge(cost)?;
@@ -424,7 +435,7 @@ impl Runtime {
                     scope.create_function(|_, version| host.borrow_mut().set_protocol(version))?,
                 )?;
                 let budget = Rc::clone(&self.budget);
-                let every_tick = HookTriggers::new().every_nth_instruction(TICK_INSTRUCTIONS);
+                let every_tick = HookTriggers::new().every_nth_instruction(budget.tick_length());
                 lua.set_hook(every_tick, move |lua, _| budget.tick(lua).map(|()| VmState::Continue))
             })?;
             match self.launch.call((function, keys, arguments))? {

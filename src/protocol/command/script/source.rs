@@ -9,7 +9,7 @@ use memchr::memmem;
 use crate::protocol::command::parse::Misread;
 
 /// The global that checks a key. `prelude.lua` defines it.
-const GUARD: &[u8] = b"__quorumor_key";
+pub(super) const GUARD: &[u8] = b"__quorumor_key";
 
 const FLAGS: [&str; 5] =
     ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];

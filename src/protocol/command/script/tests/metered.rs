@@ -1,6 +1,7 @@
 //! What wire level 22 adds: hidden work is charged, an exact pass changes no result, and error texts are fixed.
 
 use super::*;
+use crate::protocol::model::level::LEVEL_0_3;
 
 /// Makes a string that is too costly to estimate.
 const FORCE_EXACT: &str = "local _ = ('\\0'):rep(2e5) ";
@@ -148,7 +149,7 @@ fn the_error_texts_that_scripts_see_are_fixed() {
 proptest! {
     #[test]
     fn any_text_can_be_instrumented(source in r#"([a1 .#<+,\[\](){}'"-]|function|end|if|and){0,40}"#) {
-        let rewritten = instrument::instrument(source.as_bytes(), true).source;
+        let rewritten = instrument::instrument(source.as_bytes(), true, false).source;
         if runtime::check_syntax(format!("return {source}").as_bytes()).is_ok() {
             prop_assert!(runtime::check_syntax(&[b"return ", &rewritten[..]].concat()).is_ok());
         }
@@ -166,4 +167,43 @@ fn an_intersection_is_charged_by_its_smallest_set() {
             format!("local n = 0 for i = 1, 500 do n = n + #redis.call({command}) end return n");
         assert_eq!(replica.eval(&script), Answer::Integer(500), "{command}");
     }
+}
+
+#[test]
+fn rebuilding_a_table_is_charged() {
+    let churn = |size: usize, body: &str| {
+        format!(
+            "local t, none = {{}} local o = {{t, inner = {{items = t}}}} for i = 1, {size} do t[-i] = i end \
+             for i = 1, 40000 do local old, new = -i, -i - {size} {body} end return 1"
+        )
+    };
+    for (body, mode) in [
+        ("t[old] = nil t[new] = i", Mode::Eventual),
+        ("t[new], t[old] = i, none", Mode::Strong),
+        ("o.inner.items[old] = nil o[1][new] = i o[i - i] = i", Mode::Strong),
+        ("rawset(t, old, nil) rawset(t, new, i)", Mode::Strong),
+    ] {
+        Replica::new(mode).fails(&churn(4_096, body), "steps");
+        assert_eq!(Replica::new(mode).eval(&churn(3_000, body)), Answer::Integer(1), "{body}");
+    }
+}
+
+#[test]
+fn a_chain_of_metatables_is_charged() {
+    let lookups = |depth: usize, link: &str| {
+        format!(
+            "local all = {{}} for i = 0, {depth} do all[i] = {{}} end for i = 1, {depth} do {link} end \
+             local first, last = all[0], all[{depth}] for _ = 1, 5e5 do local _ = first.x, last.x end return 1"
+        )
+    };
+    for link in [
+        "setmetatable(all[i], {__index = all[i - 1]})",
+        "local meta = {} setmetatable(all[i - 1], meta) meta.__index = all[i]",
+    ] {
+        Replica::new(Mode::Strong).fails(&lookups(90, link), "steps");
+        assert_eq!(Replica::new(Mode::Strong).eval(&lookups(5, link)), Answer::Integer(1));
+        assert_eq!(Replica::at_level(LEVEL_0_3).eval(&lookups(90, link)), Answer::Integer(1));
+    }
+    let objects = "local base = {x = 1} for _ = 1, 5e4 do local _ = setmetatable({}, {__index = base}).x end return 1";
+    assert_eq!(Replica::new(Mode::Strong).eval(objects), Answer::Integer(1));
 }
