@@ -9,7 +9,7 @@ use super::entry::Entry;
 use super::flushed::{Newer, is_mark};
 use super::index::Slot;
 use super::version::Cell;
-use super::{Books, CELL_BYTES_EXTRA, Fingerprint, Store, bytes_of, hash_cell};
+use super::{Books, Fingerprint, Store, footprint, hash_cell};
 use crate::protocol::model::cell::{Content, Field, Key};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::NodeId;
@@ -246,16 +246,12 @@ impl Store {
     /// How many cells the key in a slot has, and about how much memory they take.
     pub(in crate::protocol) fn weigh(&self, slot: Slot) -> (usize, usize) {
         let Some(entry) = self.entry_in(slot.0 as usize) else { return (0, 0) };
-        entry.cells().fold((0, 0), |(cells, bytes), (field, cell)| {
-            let own =
-                if cell.shows() { CELL_BYTES_EXTRA + bytes_of(&entry.key, field, cell) } else { 0 };
-            (cells + 1, bytes + own)
-        })
+        (entry.cells().count(), footprint::key(&entry))
     }
 
     /// The least memory that the keys take that have expired by `now`: each has a value and a deadline.
     pub(in crate::protocol) fn expired_bytes_min(&self, now: WallTime) -> usize {
-        2 * CELL_BYTES_EXTRA * self.books.deadlines.expired(now)
+        footprint::EXPIRING_KEY_MIN * self.books.deadlines.expired(now)
     }
 
     /// What members claim about deadlines: the numbers of the cell, and what is in it.

@@ -78,6 +78,12 @@ impl Fields {
         self.live[role.index()] as usize
     }
 
+    /// How many cells show.
+    #[inline]
+    pub(super) fn shown(&self) -> usize {
+        self.live.iter().sum::<u32>() as usize - self.live(Role::End)
+    }
+
     /// How many members a set has.
     pub(super) fn members(&self) -> usize {
         self.live(Role::Set) - self.adds_again as usize

@@ -7,7 +7,7 @@ use super::claim::{CLAIMS_KEY, is_claim};
 use super::entry::Entry;
 use super::index::Slot;
 use super::version::Cell;
-use super::{CELL_BYTES_EXTRA, Provenances, Store};
+use super::{Provenances, Store, footprint};
 use crate::protocol::model::cell::{CellWrite, Content, Field, Key, RESERVED_PREFIX, Stamped};
 use crate::protocol::model::fold::{FOLD_KEY, Fold};
 use crate::protocol::model::id::Origin;
@@ -176,7 +176,7 @@ impl Store {
             let counts = fields.live(Role::Count).saturating_sub(writers);
             Some(counts + fields.live(Role::Set).saturating_sub(fields.members() * writers))
         });
-        Some((slot, CELL_BYTES_EXTRA * cells.unwrap_or(0)))
+        Some((slot, footprint::SHARE * cells.unwrap_or(0)))
     }
 }
 

@@ -15,6 +15,7 @@ use dashmap::mapref::one::{MappedRefMut, Ref, RefMut};
 use foldhash::fast::FixedState;
 
 use super::entry::Entry;
+use super::footprint;
 use super::index::Slot;
 use super::last_use::LastUse;
 use super::partition::{Handle, Partition, Stored};
@@ -67,9 +68,15 @@ pub(super) struct Slots {
     locations: Places<Location>,
     /// Where records are written.
     scratch: Packer,
+    structure_bytes: usize,
 }
 
 impl Slots {
+    /// The sum of [`footprint::structure`].
+    pub(super) fn structure_bytes(&self) -> usize {
+        self.structure_bytes
+    }
+
     /// How many slots there are, free ones too.
     pub(super) fn len(&self) -> usize {
         self.locations.len()
@@ -141,7 +148,7 @@ impl Map {
             Some(Stored::Packed(record, head)) => Some(record.unpack(head.slot)),
             Some(Stored::Unpacked(..)) => None,
         };
-        GuardMut {
+        let guard = GuardMut {
             partition,
             hash: (hash, &self.hasher),
             slots,
@@ -149,7 +156,9 @@ impl Map {
             unpacked,
             first_use: LastUse::default(),
             stays_unpacked: false,
-        }
+        };
+        guard.slots.structure_bytes -= footprint::structure(&guard);
+        guard
     }
 
     /// Stores a string without unpacking, as a new key or in the place of another plain one. `admit` sees that one, and
@@ -157,7 +166,7 @@ impl Map {
     #[inline]
     pub(super) fn put_plain(
         &self,
-        Slots { locations, scratch }: &mut Slots,
+        Slots { locations, scratch, structure_bytes }: &mut Slots,
         key: &[u8],
         new: Plain<'_>,
         admit: impl FnOnce(Option<Plain<'_>>, &Head) -> bool,
@@ -171,6 +180,7 @@ impl Map {
             let head = Head { slot: Slot(locations.next()), last_use: LastUse::default() };
             let handle = admit(None, &head)
                 .then(|| partition.insert_record((hash, &self.hasher), head, &scratch.0));
+            *structure_bytes += handle.map_or(0, |_| footprint::plain(key));
             return handle
                 .map(|handle| locations.put(Location { partition: number, handle }))
                 .is_some();
@@ -241,7 +251,7 @@ impl Drop for GuardMut<'_> {
         let Self {
             partition,
             hash,
-            slots: Slots { locations, scratch },
+            slots: Slots { locations, scratch, structure_bytes },
             handle,
             unpacked,
             first_use,
@@ -250,6 +260,7 @@ impl Drop for GuardMut<'_> {
         let Some(entry) = unpacked.as_mut().or_else(|| partition.unpacked_mut((*handle)?)) else {
             return;
         };
+        *structure_bytes += footprint::structure(entry);
         let is_empty = entry.whole.is_none() && entry.fields.is_none();
         let packs = !is_empty && !*stays_unpacked && record::pack(entry, scratch);
         let record = packs.then_some(&scratch.0[..]);

@@ -29,6 +29,7 @@ mod entry;
 mod few;
 pub(in crate::protocol) mod flushed;
 mod folding;
+mod footprint;
 pub(crate) mod index;
 pub(crate) mod last_use;
 mod loan;
@@ -94,13 +95,6 @@ const GARBAGE_SLICE: usize = 64;
 
 /// How many displaced dots there is room for between writes.
 const DISPLACED_ROOM: usize = 4_096;
-
-/// How much memory a cell is counted with beside its key and value. That is about right for a key with one field, such
-/// as a counter, and too much for a string or a member of a large key.
-const CELL_BYTES_EXTRA: usize = 216;
-
-/// About how much memory the list of deadlines takes for a key.
-const DEADLINE_BYTES_EXTRA: usize = 48;
 
 /// A place among all cells that are kept: in the order of the slots.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -182,6 +176,8 @@ struct Books {
     /// By database.
     keys_live: [usize; DATABASES],
     tombstone_bytes: usize,
+    /// The sum of [`footprint::content`].
+    content_bytes: usize,
     cells: usize,
     bytes: usize,
     /// Dots whose cells were replaced or covered lately.
@@ -273,7 +269,7 @@ impl Store {
 
     /// About how much memory the cells and their indexes take, but for the orders in which large keys are read.
     pub fn memory_bytes(&self) -> usize {
-        self.books.cells_bytes() + DEADLINE_BYTES_EXTRA * self.books.deadlines.len()
+        self.slots.structure_bytes() + self.books.content_bytes + self.books.tombstone_bytes
     }
 
     /// As [`Reader::prepare`].
@@ -596,10 +592,11 @@ impl Books {
         }
         if new.content == Content::Tombstone {
             self.tombstones.insert(new.dot());
-            self.tombstone_bytes += CELL_BYTES_EXTRA + bytes_of(key, field, new);
+            self.tombstone_bytes += footprint::tombstone(key, field);
         }
         self.index.insert(new.dot(), home);
         self.cells += 1;
+        self.content_bytes += footprint::content(field, new);
         self.bytes += bytes_of(key, field, new);
         // Writes free faster than they allocate, so garbage cannot pile up.
         self.free_garbage(1);
@@ -614,10 +611,6 @@ impl Books {
                 self.garbage.pop();
             }
         }
-    }
-
-    fn cells_bytes(&self) -> usize {
-        self.bytes + CELL_BYTES_EXTRA * self.cells
     }
 
     /// Strikes out a cell whose place another takes.
@@ -654,9 +647,10 @@ impl Books {
     fn uncount(&mut self, key: &Key, field: &[u8], old: &Cell) {
         if !old.shows() {
             self.tombstones.remove(&old.dot());
-            self.tombstone_bytes -= CELL_BYTES_EXTRA + bytes_of(key, field, old);
+            self.tombstone_bytes -= footprint::tombstone(key, field);
         }
         self.cells -= 1;
+        self.content_bytes -= footprint::content(field, old);
         self.bytes -= bytes_of(key, field, old);
     }
 

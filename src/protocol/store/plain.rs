@@ -32,12 +32,14 @@ impl Store {
                     books.index.remove(old.dot());
                     books.displaced.push(old.dot());
                     books.bytes -= old.value.len();
+                    books.content_bytes -= old.value.len();
                 }
                 Some(_) => return false,
             }
             books.fingerprint.add(hash(new));
             books.index.insert(new.dot(), head.slot.home(0));
             books.bytes += new.value.len();
+            books.content_bytes += new.value.len();
             books.newest = books.newest.max(Some(new.stamp));
             books.free_garbage(1);
             reader.usage.advance(|| &head.last_use);

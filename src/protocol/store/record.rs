@@ -17,7 +17,7 @@ use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 pub(super) const BYTES_MAX: usize = 512;
 
 /// The most fields in a record. Each access but a read of a plain string unpacks all of them.
-const FIELDS_MAX: usize = 16;
+pub(super) const FIELDS_MAX: usize = 16;
 
 /// The flags of a key, above the count of its fields.
 const WHOLE: u8 = 1 << 5;

@@ -7,9 +7,9 @@
 use std::borrow::Cow;
 use std::ops::Bound;
 
-use super::CELL_BYTES_EXTRA;
 use super::cells::Range;
 use super::entry::Entry;
+use super::footprint;
 use super::orders::{Order, Ordered};
 use super::version::Cell;
 use crate::protocol::model::cell::Field;
@@ -209,8 +209,14 @@ impl<'a> Shown<'a> {
         }
     }
 
-    /// About how many bytes the cells that show take.
-    pub(in crate::protocol) fn bytes(&self) -> usize {
+    /// About how many bytes the key takes at this replica.
+    pub(in crate::protocol) fn footprint(&self) -> usize {
+        self.entry.map_or(0, footprint::key)
+    }
+
+    /// An upper bound for the cells that show, which the voters of all releases agree on.
+    pub(in crate::protocol) fn bytes_max(&self) -> usize {
+        const CELL_BYTES_EXTRA: usize = 216;
         let cells = self.entry.into_iter().flat_map(Entry::cells).filter(|(_, cell)| cell.shows());
         let bytes = cells.map(|(field, cell)| {
             CELL_BYTES_EXTRA + field.len() + cell.content.value().map_or(0, <[u8]>::len)

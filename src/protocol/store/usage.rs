@@ -12,11 +12,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use parking_lot::Mutex;
 
+use super::footprint;
 use super::index::Slot;
 use super::last_use::{LEASE_MILLISECONDS, LastUse};
 use super::map::Guard;
 use super::partition::Stored;
-use super::{Reader, Shown, Store};
+use super::{Reader, Store};
 use crate::protocol::model::cell::Key;
 use crate::protocol::model::time::{Time, WallTime};
 
@@ -134,7 +135,7 @@ impl Store {
 
     /// About how much memory deleting a key frees, once its tombstone is collected.
     pub(in crate::protocol) fn bytes_at(&self, key: &[u8], now: WallTime) -> usize {
-        self.map.get(key).map_or(0, |entry| key.len() + Shown::of(Some(&entry), now).bytes())
+        self.map.get(key).filter(|it| it.kind(now).is_some()).map_or(0, |it| footprint::key(&it))
     }
 
     /// About how much memory the keys take that exist at `now`.

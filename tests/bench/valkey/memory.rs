@@ -18,13 +18,21 @@ pub(crate) fn run(settings: &Settings) {
     let table = Table::measure(names, settings.number("rounds", 1), |at, column| {
         for (count, shape, fill) in shapes {
             let cluster = systems[at].start(3);
+            let empty = megabytes(resident(cluster.fullest()));
             cluster.lag_after(|server| fill(server, count));
             let fullest = cluster.fullest();
             let (resident, used) = (megabytes(resident(fullest)), megabytes(used_memory(fullest)));
             column.compare(&format!("{count} {shape}, resident MB"), 0, resident);
             column.note(&format!("{count} {shape}, resident / `used_memory`"), 2, resident / used);
+            column.note(
+                &format!("{count} {shape}, growth / `used_memory`"),
+                2,
+                (resident - empty) / used,
+            );
         }
     });
-    println!("The fullest of three nodes in memory, as soon as all hold the data.\n");
+    println!(
+        "The fullest of three nodes in memory, as soon as all hold the data. Growth is resident memory less that of an empty node.\n"
+    );
     table.print();
 }

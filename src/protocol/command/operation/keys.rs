@@ -19,6 +19,7 @@ use crate::protocol::model::time::WallTime;
 use crate::protocol::model::{glob, role};
 use crate::protocol::store::Kind;
 
+use super::Mode;
 use super::execution::SCANNED_MAX;
 
 /// How many slots are tried when a random key is wanted, before the next that has one will do.
@@ -243,7 +244,11 @@ impl<'a> Keys<'a> {
             }),
             Self::Memory(key) => cx.look(key, |shown| match shown.kind() {
                 None => Answer::Nil,
-                Some(_) => Answer::count(key.len() + shown.bytes()),
+                // A script may store the answer.
+                Some(_) if cx.mode() == Mode::Strong && cx.is_staged() => {
+                    Answer::count(key.len() + shown.bytes_max())
+                }
+                Some(_) => Answer::count(shown.footprint()),
             }),
             Self::Inside { key, wanted } => match (cx.kind(key), wanted) {
                 (None, _) => Answer::Nil,
