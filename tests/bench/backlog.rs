@@ -117,6 +117,7 @@ impl Side {
 
 fn main() {
     let runs = figures::arguments().get("runs").map_or(5, |runs| runs.parse::<usize>().unwrap());
+    figures::head(&["", "Full / empty", "Tombstones", "Full, ms", "Empty, ms"]);
     for load in &LOADS {
         let (mut empty, mut full) =
             (Side::start(&["--backlog-size=0"], load), Side::start(&[], load));
@@ -130,7 +131,7 @@ fn main() {
         let status = full.node().status();
         assert_eq!(status["backlog"]["members"][0]["past"], false, "the backlog overflowed");
         println!(
-            "{}: {} times as long with {} tombstones; {} against {} ms",
+            "| {} | {} | {} | {} | {} |",
             load.name,
             spread(times.iter().map(|(full, empty)| full / empty), 2),
             status["collection"]["tombstones"],

@@ -42,6 +42,15 @@ struct Samples {
 fn main() {
     let given = figures::arguments();
     let think = Duration::from_millis(given.get("think_ms").map_or(1000, |it| it.parse().unwrap()));
+    figures::head(&[
+        "Rooms",
+        "Failed steps",
+        "Lab, s",
+        "Page update, p99 ms",
+        "Timeline, p99 ms",
+        "Cores",
+        "MB",
+    ]);
     for rooms in given.get("rooms").map_or("1,15,40", String::as_str).split(',') {
         let server = Server::start(
             &std::env::temp_dir(),
@@ -57,8 +66,7 @@ fn main() {
         let failed: Vec<_> = steps.iter().filter(|step| step.2.is_some()).collect();
         let (cpu, peak) = usage(server.child.id()).unwrap_or((f64::NAN, f64::NAN));
         println!(
-            "{rooms} rooms: {} of {} steps failed; lab {:.0} s; page update p99 {:.0} ms; timeline p99 {:.1} ms; \
-             {:.2} cores; {peak:.0} MB",
+            "| {rooms} | {} of {} | {:.0} | {:.0} | {:.0} | {:.2} | {peak:.0} |",
             failed.len(),
             steps.len(),
             percentile(samples.labs, 100) / 1e3,
@@ -67,7 +75,7 @@ fn main() {
             cpu / started.elapsed().as_secs_f64(),
         );
         for (title, took, failure) in if rooms == "1" { steps.iter().collect() } else { failed } {
-            println!(
+            eprintln!(
                 "  {title}: {:.1} s without prompts {}",
                 took.as_secs_f64(),
                 failure.as_deref().unwrap_or("")

@@ -41,8 +41,9 @@ fn main() {
         println!("run {}: Quorumor {:.0}, Redis {:.0} jobs/s", run + 1, rate[0], rate[1]);
         rates.push(rate);
     }
+    figures::head(&["Quorumor / Redis", "Quorumor, jobs per s", "Redis, jobs per s"]);
     println!(
-        "BullMQ beside Redis: {} times; {} against {} jobs/s",
+        "| {} | {} | {} |",
         spread(rates.iter().map(|[ours, theirs]| ours / theirs), 2),
         spread(rates.iter().map(|rate| rate[0]), 0),
         spread(rates.iter().map(|rate| rate[1]), 0),

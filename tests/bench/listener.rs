@@ -19,8 +19,9 @@
 
 #[path = "../common/mod.rs"]
 mod common;
+mod figures;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
@@ -40,13 +41,7 @@ const PACED: Duration = Duration::from_secs(3);
 const VALUE_BYTES: usize = 100;
 
 fn main() {
-    // `cargo bench` passes `--bench`.
-    let given: HashMap<String, String> = std::env::args()
-        .skip(1)
-        .filter_map(|it| {
-            it.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))
-        })
-        .collect();
+    let given = figures::arguments();
     let get = |name: &str, usual: &str| given.get(name).cloned().unwrap_or(usual.to_owned());
     let list = |name: &str, usual: &str| {
         get(name, usual).split(',').map(str::to_owned).collect::<Vec<_>>()
@@ -56,6 +51,14 @@ fn main() {
     let binary = PathBuf::from(get("binary", built));
     let folder = std::env::temp_dir().join(format!("quorumor-bench-{}", std::process::id()));
     let with_redis = get("redis", "yes") == "yes";
+    figures::head(&[
+        "",
+        "Quorumor / Redis",
+        "Quorumor, per s",
+        "Redis, per s",
+        "Quorumor, p99 ms",
+        "Redis, p99 ms",
+    ]);
     for durability in list("durability", "none,interval,always") {
         for pipeline in list("pipelines", "1,16") {
             let usual = if pipeline == "1" { "100000" } else { "800000" };
@@ -97,10 +100,10 @@ fn main() {
                 }
             }
             for (test, ours) in &ours {
-                let name = format!("{durability:<8} P={pipeline:<2} {test:<6}");
+                let name = format!("{test}, `{durability}`, pipeline of {pipeline}");
                 let rates: Vec<f64> = ours.iter().map(|it| it.0).collect();
                 let Some(theirs) = theirs.get(test) else {
-                    println!("{name} {}", spread(&rates, 0));
+                    println!("| {name} | | {} | | | |", spread(&rates, 0));
                     continue;
                 };
                 let ratios: Vec<f64> = ours.iter().zip(theirs).map(|(a, b)| a.0 / b.0).collect();
@@ -108,7 +111,7 @@ fn main() {
                 let (p99, redis_p99): (Vec<f64>, Vec<f64>) =
                     ours.iter().zip(theirs).map(|(a, b)| (a.1, b.1)).unzip();
                 println!(
-                    "{name} ratio {}   ours {} Redis {} per s   p99 {} Redis {} ms",
+                    "| {name} | {} | {} | {} | {} | {} |",
                     spread(&ratios, 2),
                     spread(&rates, 0),
                     spread(&redis, 0),
@@ -118,24 +121,17 @@ fn main() {
             }
             for (test, (ours, theirs)) in &paced {
                 let (ours, theirs) = (spread(ours, 2), spread(theirs, 2));
-                println!(
-                    "{durability:<8} P={pipeline:<2} {test:<6} paced p99 {ours} Redis {theirs} ms"
-                );
+                println!("| {test}, `{durability}`, paced | | | | {ours} | {theirs} |");
             }
         }
     }
 }
 
-/// Median, least and most.
 fn spread(figures: &[f64], digits: usize) -> String {
-    let mut sorted = figures.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    match (sorted.first(), sorted.last()) {
-        (Some(least), Some(most)) => {
-            let median = sorted[sorted.len() / 2];
-            format!("{median:.digits$} ({least:.digits$}..{most:.digits$})")
-        }
-        _ => "-".to_owned(),
+    if figures.is_empty() {
+        String::new()
+    } else {
+        figures::spread(figures.iter().copied(), digits)
     }
 }
 

@@ -59,7 +59,8 @@ def measure(command: str, layout: str) -> str | None:
     if layout:
         return table(done.stdout, layout)
     text = "\n".join(line.rstrip() for line in done.stdout.splitlines() if not CHATTER.match(line)).strip("\n")
-    return text if "\n|---" in text else f"```text\n{text}\n```"
+    # Groups the digits of counts, except in quoted commands.
+    return re.sub(r"`[^`]*`|(?<![\d.])(\d{4,})", lambda it: f"{int(it[1]):,}" if it[1] else it[0], text)
 
 
 def heading(block: re.Match[str]) -> str:

@@ -13,8 +13,8 @@
 
 #[path = "../common/mod.rs"]
 mod common;
+mod figures;
 
-use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -28,11 +28,7 @@ const VALUE_BYTES: usize = 100;
 const PIPELINE: usize = 1_000;
 
 fn main() {
-    let given: HashMap<String, String> = std::env::args()
-        .filter_map(|it| {
-            it.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))
-        })
-        .collect();
+    let given = figures::arguments();
     let number = |name: &str, usual: usize| {
         given.get(name).map_or(usual, |given| given.parse().expect("a number"))
     };
@@ -40,49 +36,48 @@ fn main() {
     let only = given.get("only").cloned().unwrap_or_default();
     let is_wanted = |name: &str| name.contains(&only);
     let few = keys / 10;
+    figures::head(&["", "Result"]);
     if is_wanted("start") {
-        print("start to ready, empty directory, ms", (0..4 * runs).map(|_| start()).collect());
+        print("Start with an empty directory, ms", (0..4 * runs).map(|_| start()).collect());
     }
     if is_wanted("recovery") {
         for orderly in [true, false] {
             let (reading, ready, ratio) =
                 transposed((0..runs).map(|_| recovery(keys, orderly)).collect());
-            let end = if orderly { "an orderly end" } else { "a kill" };
-            print(&format!("recovery of {keys} keys after {end}, reading, s"), reading);
-            print(&format!("recovery of {keys} keys after {end}, start to ready, s"), ready);
-            print("bytes on disk per live byte once it is compact", ratio);
+            let end = if orderly { "a shutdown" } else { "a kill" };
+            print(&format!("Restart with {keys} keys after {end}: reading the files, s"), reading);
+            print("… until ready, s", ready);
+            print("… disk space / data size, after compaction", ratio);
         }
     }
     if is_wanted("fill") {
         for (keys, donors) in [(few, 1), (few, 4), (keys, 1)] {
             let (times, beyond): (Vec<_>, Vec<_>) = (0..runs).map(|_| fill(keys, donors)).unzip();
-            let name = format!("empty node to {keys} keys of {donors} loaded ones");
-            print(&format!("{name}, ready to equal, s"), times);
-            print(&format!("{name}, UDP bytes per key beyond its own"), beyond);
+            let name = format!("Full sync of {keys} keys from a cluster of {donors}");
+            print(&format!("{name}, s"), times);
+            print("… network overhead per key, bytes", beyond);
         }
     }
     if is_wanted("rejoin") {
         for orderly in [true, false] {
             let (times, bytes, beyond) =
                 transposed((0..runs).map(|_| rejoin(few, 100, orderly)).collect());
-            let end = if orderly { "an orderly end" } else { "a kill" };
-            print(&format!("100 of {few} missed after {end}, ready to equal, ms"), times);
-            print(&format!("100 of {few} missed after {end}, UDP bytes both ways"), bytes);
-            print("the same beyond the keys and values themselves", beyond);
+            let end = if orderly { "a shutdown" } else { "a kill" };
+            print(&format!("Catching up on 100 of {few} keys after {end}, ms"), times);
+            print("… traffic, bytes", bytes);
+            print("… of which overhead, bytes", beyond);
         }
     }
     if is_wanted("large") {
         let (alone, beside, took) = transposed((0..runs).map(|_| large()).collect());
-        print("small writes until the peer shows them, p99, ms", alone);
-        print("the same beside values of 60 MiB, p99, ms", beside);
-        print("a value of 60 MiB until the peer shows it, s", took);
+        print("Replicating small writes, p99, ms", alone);
+        print("… beside values of 60 MiB, p99, ms", beside);
+        print("Replicating a value of 60 MiB, s", took);
     }
 }
 
-fn print(name: &str, mut figures: Vec<f64>) {
-    figures.sort_by(f64::total_cmp);
-    let (least, most) = (figures[0], figures[figures.len() - 1]);
-    println!("{name:64} {:9.2} ({least:.2} to {most:.2})", figures[figures.len() / 2]);
+fn print(name: &str, figures: Vec<f64>) {
+    println!("| {name} | {} |", figures::spread(figures, 2));
 }
 
 fn transposed(runs: Vec<(f64, f64, f64)>) -> (Vec<f64>, Vec<f64>, Vec<f64>) {

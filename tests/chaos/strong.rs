@@ -428,6 +428,7 @@ fn failover() {
             ("frozen", &|node| Fault::Stop(vec![node])),
             ("cut off", &|node| cut(size, move |from, to| from != node && to != node)),
         ];
+        println!("| Primary | Failovers | Longest gap, p50 ms | Max ms |\n|---|---|---|---|");
         for (sort, fault) in sorts {
             let load = Load { counters: 0, guarded: 0, ..load(24) };
             let doors: Vec<SocketAddr> = nodes_of(&site);
@@ -442,9 +443,9 @@ fn failover() {
             let mut gaps: Vec<Duration> = spans.into_iter().map(of).collect();
             gaps.sort_unstable();
             println!(
-                "primary {sort}, {FAILOVERS} times: longest gap p50 {:?}, max {:?}",
-                gaps[gaps.len() / 2],
-                gaps[gaps.len() - 1],
+                "| {sort} | {FAILOVERS} | {} | {} |",
+                gaps[gaps.len() / 2].as_millis(),
+                gaps[gaps.len() - 1].as_millis(),
             );
             told.must_be_linearizable(&test_name());
         }

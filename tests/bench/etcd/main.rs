@@ -23,9 +23,10 @@
 mod cluster;
 #[path = "../../common/mod.rs"]
 mod common;
+#[path = "../figures.rs"]
+mod figures;
 mod load;
 
-use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use cluster::Cluster;
@@ -49,17 +50,13 @@ struct Case {
 }
 
 fn main() {
-    let given: HashMap<String, String> = std::env::args()
-        .filter_map(|it| {
-            it.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()))
-        })
-        .collect();
+    let given = figures::arguments();
     let text = |name: &str, usual: &'static str| given.get(name).map_or(usual, String::as_str);
     let runs: usize = text("runs", "3").parse().expect("a number");
     let keys: usize = text("keys", "100000").parse().expect("a number");
     let length = Duration::from_secs_f64(text("seconds", "3").parse().expect("a number"));
     let cases = cases(text("kinds", "put,get"), text("clients", "1,64,256"));
-    let mut stores = vec!["etcd", "ours"];
+    let mut stores = vec!["etcd", "Quorumor"];
     stores.extend(text("beside", "").split_terminator(','));
     let mut found = vec![vec![Vec::new(); stores.len()]; cases.len()];
     for run in 0..runs {
@@ -68,7 +65,7 @@ fn main() {
         for store in (0..stores.len()).cycle().skip(run).take(stores.len()) {
             let cluster = match stores[store] {
                 "etcd" => Cluster::etcd(),
-                "ours" => Cluster::ours(None),
+                "Quorumor" => Cluster::ours(None),
                 program => Cluster::ours(Some(program)),
             };
             let warm_up = (0..WARM_UP_WRITES).map(|number| number % keys);
@@ -78,8 +75,9 @@ fn main() {
             }
         }
     }
+    figures::head(&[&[""][..], &COLUMNS.map(|(name, _)| name)].concat());
     for (case, found) in cases.iter().zip(&found) {
-        println!("{}", case.name);
+        println!("| **{}** |{}", case.name, " |".repeat(COLUMNS.len()));
         for (store, runs) in stores.iter().zip(found) {
             print_row(store, runs, 0);
         }
@@ -130,13 +128,7 @@ fn measure(cluster: &Cluster, case: &Case, keys: usize, length: Duration) -> Fig
 }
 
 fn print_row(name: &str, runs: &[Figures], digits_min: usize) {
-    let mut row = format!("  {name:12}");
-    for (at, (column, digits)) in COLUMNS.into_iter().enumerate() {
-        let mut values: Vec<f64> = runs.iter().map(|figures| figures[at]).collect();
-        values.sort_by(f64::total_cmp);
-        let [median, least, most] = [values.len() / 2, 0, values.len() - 1]
-            .map(|at| format!("{:.*}", digits.max(digits_min), values[at]));
-        row += &format!(" {column} {:24}", format!("{median} ({least} to {most})"));
-    }
-    println!("{}", row.trim_end());
+    let cell =
+        |at: usize| figures::spread(runs.iter().map(|it| it[at]), COLUMNS[at].1.max(digits_min));
+    println!("| {name} | {} |", (0..COLUMNS.len()).map(cell).collect::<Vec<_>>().join(" | "));
 }

@@ -22,6 +22,7 @@ fn main() {
     let given = figures::arguments();
     let get = |name: &str, usual: &'static str| given.get(name).map_or(usual, String::as_str);
     let (runs, keys) = (get("runs", "5").parse().unwrap(), get("keys", "100000").parse().unwrap());
+    figures::head(&["", "Result"]);
     for part in get("parts", "balance,messages,simulated,moves,valkey,before").split(',') {
         match part {
             "balance" => placement::balance(keys),

@@ -30,11 +30,11 @@ pub(crate) fn balance(keys: usize) {
     let growth = received(&cluster).into_iter().zip(before.into_iter().chain([0.0]));
     let moved: f64 = growth.map(|(after, before)| (after - before).max(0.0)).sum();
     println!(
-        "data moved by a join from 5 to 6 nodes: {:.3} times the minimum",
+        "| Data moved by a join from 5 to 6 nodes / the minimum | {:.2} |",
         moved / (keys as f64 * 3.0 / 6.0)
     );
     let fullest = cluster.each(|status| status["keys"].as_f64()).into_iter().fold(0.0, f64::max);
-    println!("keys on the fullest of 6 nodes: {:.1} %", 100.0 * fullest / keys as f64);
+    println!("| Keys on the fullest of 6 nodes, % | {:.0} |", 100.0 * fullest / keys as f64);
 }
 
 /// Writes are sent one at a time and 2 ms apart, so that batching hides nothing.
@@ -52,7 +52,7 @@ pub(crate) fn messages(sizes: impl Iterator<Item = usize>) {
         }
         let after = sent();
         let [pushes, forwards] = [0, 1].map(|at| (after[at] - before[at]) / WRITES as f64);
-        println!("{size} nodes: {pushes:.2} push and {forwards:.2} forwarding messages per write");
+        println!("| Pushes + forwards per write, {size} nodes | {pushes:.1} + {forwards:.1} |");
     }
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn simulated_messages() {
         let traffic = traffic(size, Layout::new(256, 3).unwrap(), 1).unwrap();
         let (pushes, forwards) = (traffic.pushes_per_write(), traffic.routed_per_write());
         println!(
-            "{size} simulated nodes: {pushes:.2} push and {forwards:.2} forwarding messages per write"
+            "| Pushes + forwards per write, {size} simulated nodes | {pushes:.1} + {forwards:.1} |"
         );
     }
 }
@@ -87,7 +87,7 @@ pub(crate) fn pauses(keys: usize, runs: usize) {
         let moving = spread((0..runs).map(join_and_leave), 0);
         let took = began.elapsed().as_secs_f64() / runs as f64;
         println!(
-            "longest client pause, {mode}: {moving} ms in a join and leave of {took:.1} s; {quiet:.0} ms without"
+            "| Longest wait in a join and leave of {took:.1} s, {mode} mode, ms | {moving} |\n| … without one, ms | {quiet:.0} |"
         );
     }
 }

@@ -49,7 +49,7 @@ fn compare(
     for (pipeline, [ours, theirs]) in [1, 16].into_iter().zip(rates) {
         let ratios = spread(ours.iter().zip(&theirs).map(|(ours, theirs)| ours / theirs), 2);
         println!(
-            "SET {name}, -P {pipeline}: {ratios} times; {} against {} per s",
+            "| SET {name}, pipeline of {pipeline}, ratio | {ratios} |\n| … per s | {} against {} |",
             spread(ours, 0),
             spread(theirs, 0)
         );

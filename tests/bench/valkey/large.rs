@@ -57,7 +57,8 @@ fn measure(binary: &str, keys: usize, label: &str) {
     await_keys(&cluster.servers[1], &size);
     let join = start.elapsed();
     println!(
-        "| {keys}{label} | {rate:.0} | {:.1} | {:.0} | {} | {:.2} | {:.0} | {:.2} | {:.0} |",
+        "| {keys}{label} | {} | {:.0} | {:.0} | {} | {:.1} | {:.0} | {:.1} | {:.0} |",
+        crate::figures::rounded(rate, 0),
         milliseconds(wait),
         megabytes(loaded),
         loaded / keys as u64,

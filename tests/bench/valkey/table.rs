@@ -1,6 +1,6 @@
 //! Figures of several runs, printed as a Markdown table with a column for each system.
 
-use crate::figures::spread;
+use crate::figures::{self, spread};
 
 pub(crate) struct Table {
     columns: Vec<&'static str>,
@@ -45,7 +45,7 @@ impl Table {
         let rivals: Vec<_> = (0..self.columns.len()).filter(is_rival).collect();
         let mut head: Vec<_> = self.columns.iter().map(|name| (*name).to_owned()).collect();
         head.extend(rivals.iter().map(|at| format!("{} / {}", self.columns[0], self.columns[*at])));
-        println!("| | {} |\n|---|{}", head.join(" | "), "---|".repeat(head.len()));
+        figures::head(&[""].into_iter().chain(head.iter().map(String::as_str)).collect::<Vec<_>>());
         for row in &self.rows {
             let mut cells: Vec<_> =
                 row.figures.iter().map(|it| cell(it.clone(), row.digits)).collect();
