@@ -8,6 +8,8 @@
 //!
 //! What is left out: whether a comment is true, and whether an essay is worth reading.
 
+#[path = "tidy/jargon.rs"]
+mod jargon;
 #[path = "tidy/parts.rs"]
 mod parts;
 #[path = "tidy/source.rs"]

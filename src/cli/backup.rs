@@ -13,9 +13,11 @@ use serde::Serialize;
 use super::Exit;
 use super::client::{FetchError, HttpAddress, HttpArgs, begin};
 use super::exit::{json_text, print};
+use super::key_count::KeyCount;
 use super::settings::parse;
 use crate::storage::{BackupError, BackupPart, BackupReader, BackupSummary};
 use crate::system;
+use crate::text::counted;
 
 /// Writes a backup of a running node to a file.
 ///
@@ -107,15 +109,16 @@ pub async fn run(mut args: BackupArgs) -> Exit {
         return Exit::Refused
             .because(format!("{shown} already exists: name another file, or use --overwrite"));
     }
-    let summary = match fetch(&args).await {
-        Ok(summary) => summary,
+    let (summary, count) = match fetch(&args).await {
+        Ok(fetched) => fetched,
         Err(Failed::Fetch(error)) => return error.report(&args.peer.http),
         Err(error) => return Exit::Failed.because(error),
     };
     let BackupSummary { cells, bytes, .. } = summary;
+    let keys = count.map_or("all keys".to_owned(), |count| counted(count.keys, "key"));
     let text = match args.json {
         true => json_text(&Summary { file: shown.to_string(), cells, bytes }),
-        false => format!("backed up {cells} cells, {bytes} bytes, into {shown}\n"),
+        false => format!("backed up {keys}, {bytes} bytes, into {shown}\n"),
     };
     if path == Path::new("-") {
         eprint!("{text}");
@@ -124,20 +127,23 @@ pub async fn run(mut args: BackupArgs) -> Exit {
     print(&text)
 }
 
-async fn fetch(args: &BackupArgs) -> Result<BackupSummary, Failed> {
+/// The keys of a newer node may not be countable, but its backup is good.
+async fn fetch(args: &BackupArgs) -> Result<(BackupSummary, Option<KeyCount>), Failed> {
     let route = if args.local { "/backup?local" } else { "/backup" };
     let (_connection, mut body) = begin(&args.peer.http, Method::GET, route).await?;
     let mut target = Target::open(&args.file)?;
     let bar = bytes_bar(None);
     let mut reader = BackupReader::new();
-    let mut summary = None;
+    let (mut summary, mut count) = (None, Some(KeyCount::default()));
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|_| Failed::BrokenOff(reader.bytes()))?;
         let Some(bytes) = frame.data_ref() else { continue };
         reader.push(bytes);
         while let Some(part) = reader.next_part()? {
-            if let BackupPart::End(end) = part {
-                summary = Some(end);
+            match part {
+                BackupPart::About(_) => {}
+                BackupPart::Records(records) => count = count.and_then(|it| it.with(&records)),
+                BackupPart::End(end) => summary = Some(end),
             }
         }
         target.write(bytes)?;
@@ -146,7 +152,7 @@ async fn fetch(args: &BackupArgs) -> Result<BackupSummary, Failed> {
     reader.finish()?;
     target.finish()?;
     bar.finish_and_clear();
-    summary.ok_or(Failed::Backup(BackupError::Truncated { bytes: reader.bytes() }))
+    Ok((summary.ok_or(BackupError::Truncated { bytes: reader.bytes() })?, count))
 }
 
 impl Target {

@@ -16,6 +16,7 @@ mod generate;
 mod import;
 mod invite;
 mod join;
+mod key_count;
 pub mod keygen;
 mod link;
 mod logging;

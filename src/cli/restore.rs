@@ -20,9 +20,11 @@ use super::Exit;
 use super::backup::bytes_bar;
 use super::client::{Body, Connection, FetchError, HttpAddress, HttpArgs, whole};
 use super::exit::{json_text, print};
+use super::key_count::{Counting, KeyCount};
 use super::settings::parse;
 use crate::server::{self, MakeError, Restored};
 use crate::task;
+use crate::text::counted;
 
 /// How many bytes are read at a time.
 const PORTION_BYTES: usize = 256 * 1024;
@@ -105,15 +107,15 @@ fn make(args: &RestoreArgs, data: &Path) -> Exit {
         Err(error) => return unreadable(&args.file, &error),
     };
     let bar = bytes_bar(length);
+    let (source, count) = Counting::new(source);
     let made = server::make_directory(data, source, |bytes| bar.set_position(bytes));
     bar.finish_and_clear();
     match made {
         Ok(made) if args.json => print(&json_text(&made)),
         Ok(made) => print(&format!(
-            "restored {} cells and {} deletions of {} into {}: start a peer on it with\n  quorumor \
+            "restored {} of {} into {}: start a peer on it with\n  quorumor \
              node --data {}\n",
-            made.live,
-            made.deleted,
+            counted(count.lock().keys, "key"),
             made.about.cluster,
             data.display(),
             data.display()
@@ -152,25 +154,40 @@ async fn send(args: RestoreArgs) -> Exit {
             Err(error) => return unreadable(file, &error),
         };
     }
-    let answer = match post(&args, from, length).await {
+    let (from, count) = Counting::new(from);
+    let answer = match post(&args, Box::new(from), length).await {
         Ok(answer) => answer,
         Err(error) => return error.report(&args.peer.http),
     };
-    let Restored { restored, known, older, deleted } = answer.counts;
-    let counts = format!(
-        "restored {restored} cells; {known} were already known, {older} were superseded, {deleted} deletions were not applied"
-    );
+    let counts = describe(answer.counts, *count.lock());
     let printed = match args.json {
         true => print(&json_text(&answer)),
         false if answer.error.is_none() => print(&format!("{counts}\n")),
         false => Exit::Ok,
     };
     match answer.error {
-        Some(error) if restored + known + older + deleted == 0 => {
+        Some(error) if answer.counts.cells() == 0 => {
             Exit::Failed.because(format!("{error}; nothing was restored"))
         }
         Some(error) => Exit::Failed.because(format!("{error}; before the error: {counts}")),
         None => printed,
+    }
+}
+
+/// Counts keys. A collection can be restored in part, so values are counted where keys would not be exact.
+fn describe(Restored { restored, known, older, .. }: Restored, sent: KeyCount) -> String {
+    let (keys, values) = (counted(sent.keys, "key"), sent.values);
+    let rest = format!("{known} already known, {older} superseded");
+    let text = if restored == values {
+        format!("restored {keys}")
+    } else if values == sent.keys {
+        format!("restored {restored} of {keys}; {rest}")
+    } else {
+        format!("restored {restored} of the {values} values in {keys}; {rest}")
+    };
+    match sent.deleted {
+        0 => text,
+        deleted => format!("{text}; {} not applied", counted(deleted, "deletion")),
     }
 }
 

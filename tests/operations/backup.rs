@@ -94,6 +94,27 @@ fn an_empty_cluster_gets_everything_back_once() {
 }
 
 #[test]
+fn backup_and_restore_count_keys_of_every_type() {
+    let [old, new] = ["old", "new"].map(|name| NodeProcess::start(name, &[]));
+    let commands = "SET text v EX 9999,INCR number,HSET hash a 1 b 2,SADD set a b,RPUSH list a b,\
+                    ZADD sorted 1 a 2 b,SET gone v,DEL gone,SADD emptied a,EXPIRE emptied 9999,\
+                    SREM emptied a,SET expired v PX 1";
+    for command in commands.split(',') {
+        old.ask(&command.split(' ').collect::<Vec<_>>());
+    }
+    eventually("the expiry", || (get(&old, "expired") == Reply::Nothing).then_some(()));
+    for (command, expected) in [
+        (format!("backup file {}", old.http), "backed up 6 keys,"),
+        ("restore file --data made".to_owned(), "restored 6 keys of"),
+        (format!("restore file {}", new.http), "restored 6 keys"),
+        (format!("restore file {}", old.http), " values in 6 keys;"),
+    ] {
+        let said = succeed(quorumor().args(command.split(' ')).current_dir(old.folder()));
+        assert!(said.contains(expected), "{command}: {said}");
+    }
+}
+
+#[test]
 fn where_it_came_from_a_backup_changes_nothing() {
     let nodes = cluster(2);
     for number in 0..200 {
@@ -221,7 +242,7 @@ fn what_is_wrong_with_a_backup_is_said_before_it_is_used() {
     piped.stdin(Stdio::from(fs::File::open(&cut).expect("a file of ours")));
     let finished = finish(&mut piped);
     assert_eq!(finished.status.code(), Some(1));
-    for word in ["truncated", "before the error", "restored 50 cells"] {
+    for word in ["truncated", "before the error", "restored 50 keys"] {
         assert!(finished.stderr.contains(word), "no {word:?} in {}", finished.stderr);
     }
     assert_eq!(new.ask(&["DBSIZE"]), Reply::Integer(50));
@@ -245,7 +266,7 @@ fn a_new_directory_is_made_of_a_backup() {
     let data = folder.join("restored").display().to_string();
     let finished = run(&["restore", "--data", &data, &file]);
     assert!(finished.status.success(), "{}", finished.stderr);
-    assert!(finished.stdout.contains("1 cells and 1 deletions"), "{}", finished.stdout);
+    assert!(finished.stdout.contains("restored 1 key of"), "{}", finished.stdout);
     let new = NodeProcess::start_with("new", &[], &["--data", &data]);
     assert_eq!((get(&new, "k"), get(&new, "gone")), (bulk("v"), Reply::Nothing));
     let who = |node: &NodeProcess| node.status()["node"].clone();

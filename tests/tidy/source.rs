@@ -41,6 +41,12 @@ impl Path {
 
 /// The text with comments and the insides of strings and characters blanked, line for line.
 pub(crate) fn code(text: &str) -> String {
+    split(text).0
+}
+
+/// The same, and each blanked piece with the number of characters before it.
+pub(crate) fn split(text: &str) -> (String, Vec<(usize, String)>) {
+    let mut pieces = Vec::new();
     let bytes: Vec<char> = text.chars().collect();
     let mut out = String::with_capacity(text.len());
     let mut at = 0;
@@ -58,10 +64,11 @@ pub(crate) fn code(text: &str) -> String {
             at += 1;
         } else {
             out.extend(bytes[at..end].iter().map(|c| if *c == '\n' { '\n' } else { ' ' }));
+            pieces.push((at, bytes[at..end].iter().collect()));
             at = end;
         }
     }
-    out
+    (out, pieces)
 }
 
 fn follows_name(text: &[char], at: usize) -> bool {

@@ -216,7 +216,7 @@ impl Checked {
                     return Ok(Some((records, cells)));
                 }
                 BackupPart::End(summary) if summary.cells != self.cells => {
-                    let what = "its cell count does not match its trailer";
+                    let what = "its contents do not match its trailer";
                     return Err(BackupError::Damaged { offset: self.reader.bytes(), what }.into());
                 }
                 BackupPart::End(_) => {}

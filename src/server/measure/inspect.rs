@@ -38,7 +38,7 @@ fn version(shard: &Shard, stamp: Stamp) -> Version {
     let writer = match shard.view().writer_of(stamp.origin).node {
         Some((_, name)) => name,
         None if stamp.epoch.is_strong() => "the log".to_owned(),
-        None => format!("origin {}", stamp.origin),
+        None => format!("past writer {}", stamp.origin),
     };
     Version { stamp, writer }
 }

@@ -1,0 +1,75 @@
+//! Counts the keys of a backup while its bytes pass. Its trailer and a node's reply count cells.
+
+use std::io::{self, Read};
+use std::sync::Arc;
+
+use crate::lock::Mutex;
+use crate::protocol::model::role::{self, Role};
+use crate::protocol::restore::{self, BackedUp};
+use crate::server::host::moment;
+use crate::storage::{BackupPart, BackupReader};
+
+/// What clients had stored.
+#[derive(Clone, Copy, Default)]
+pub(super) struct KeyCount {
+    /// The keys that have a value and have not expired.
+    pub(super) keys: u64,
+    /// The keys without a value.
+    pub(super) deleted: u64,
+    /// Strings, elements of collections and TTLs.
+    pub(super) values: u64,
+}
+
+impl KeyCount {
+    /// Adds one piece; no key spans two. Returns `None` if this version cannot read it.
+    pub(super) fn with(mut self, records: &[u8]) -> Option<Self> {
+        let (mut cells, now) = (restore::cells(records).ok()?, moment().wall);
+        cells.retain(|it| !it.0.cell.key.is_reserved());
+        for key in cells.chunk_by(|a, b| a.0.cell.key == b.0.cell.key) {
+            let (mut has_value, mut has_expired) = (false, false);
+            for BackedUp(kept) in key {
+                let Some(value) = kept.cell.content.value() else { continue };
+                self.values += 1;
+                match Role::of(&kept.cell.field) {
+                    Role::Deadline => has_expired = role::deadline(value) <= now.0,
+                    _ => has_value = true,
+                }
+            }
+            self.keys += u64::from(has_value && !has_expired);
+            self.deleted += u64::from(!has_value);
+        }
+        Some(self)
+    }
+}
+
+/// A source that counts up to the first damage, which its consumer reports.
+pub(super) struct Counting<R> {
+    source: R,
+    reader: Option<BackupReader>,
+    count: Arc<Mutex<KeyCount>>,
+}
+
+impl<R> Counting<R> {
+    /// Also returns the count so far.
+    pub(super) fn new(source: R) -> (Self, Arc<Mutex<KeyCount>>) {
+        let count = Arc::default();
+        (Self { source, reader: Some(BackupReader::new()), count: Arc::clone(&count) }, count)
+    }
+}
+
+impl<R: Read> Read for Counting<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.source.read(buffer)?;
+        self.reader = self.reader.take().and_then(|mut reader| {
+            reader.push(buffer.get(..length)?);
+            while let Some(part) = reader.next_part().ok()? {
+                if let BackupPart::Records(records) = part {
+                    let mut count = self.count.lock();
+                    *count = count.with(&records)?;
+                }
+            }
+            Some(reader)
+        });
+        Ok(length)
+    }
+}
