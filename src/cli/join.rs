@@ -88,6 +88,7 @@ async fn join(settings: &Settings, code: Code, guest: Guest) -> Result<Stored, E
     check_unused(data, &directory, settings)?;
     let (inviter, terms) = find(settings, code).await?;
     let mut own = heading + if guest == Guest::FaceTwit { BY_FACETWIT } else { "" };
+    own += &stored::name_toml(settings, data);
     if inviter.is_ipv4() || !is_link_local(inviter.ip()) {
         own += &format!("peer = [\"{}\"]\n", SocketAddr::new(inviter.ip(), inviter.port()));
     }

@@ -69,7 +69,7 @@ pub struct NodeArgs {
 }
 
 /// A setting that prevents a start. Converting it to [`Exit`] prints the message.
-struct Invalid {
+pub(super) struct Invalid {
     exit: Exit,
     message: String,
 }
@@ -352,7 +352,7 @@ pub(super) fn problems(settings: &Settings) -> impl Iterator<Item = (&'static st
     checks.into_iter().filter_map(|(check, invalid)| Some((check, invalid?.message)))
 }
 
-fn name_problem(flag: &str, name: Option<&str>) -> Option<Invalid> {
+pub(super) fn name_problem(flag: &str, name: Option<&str>) -> Option<Invalid> {
     let problem = match name? {
         "" => "it is empty",
         name => net::check_name(name).err()?,

@@ -1,4 +1,4 @@
-//! The secret and the shared settings that `--create` and `--join` keep in the data directory.
+//! The secret, the node's name and the shared settings that `--create` and `--join` keep in the data directory.
 //!
 //! The secret is written last, so a directory that has it has the settings too.
 
@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::Exit;
+use super::node::name_problem;
 use super::settings::{Settings, parse};
 use crate::net::Secret;
 use crate::server::Node;
@@ -58,7 +59,15 @@ impl Stored {
             return Ok(settings);
         };
         let Settings {
-            cluster, shards, replicas, conditional_writes, clock, voters, mut peer, ..
+            name,
+            cluster,
+            shards,
+            replicas,
+            conditional_writes,
+            clock,
+            voters,
+            mut peer,
+            ..
         } = Settings::read(&self.settings_file(data))?;
         // Until its first link, the node knows no member but the inviter, and would begin a cluster of its own.
         if self == Self::JOINED && knows_members(data) {
@@ -67,6 +76,7 @@ impl Stored {
         let (secret_file, rest) = (Some(self.secret_file(data)), Settings::default());
         Ok(settings.or(Settings {
             secret_file,
+            name,
             cluster,
             shards,
             replicas,
@@ -77,6 +87,18 @@ impl Stored {
             ..rest
         }))
     }
+}
+
+/// The line that keeps `--name`, or the name that is stored already. An invalid name would stop every later start.
+pub(super) fn name_toml(settings: &Settings, data: &Path) -> String {
+    let stored = || {
+        let text = fs::read_to_string(Stored::JOINED.settings_file(data)).ok()?;
+        toml::from_str::<Settings>(&text).ok()?.name
+    };
+    let name = settings.name.clone().filter(|it| name_problem("--name", Some(it)).is_none());
+    // A JSON string is a TOML string too.
+    let line = |name| format!("name = {}\n", serde_json::Value::String(name));
+    name.or_else(stored).map(line).unwrap_or_default()
 }
 
 /// The data directory, for a `flag` that cannot do without one.
@@ -122,7 +144,8 @@ pub(super) fn create(settings: &Settings) -> Result<bool, Exit> {
         let directory = open(data)?;
         // A directory that has run keeps its own layout.
         let layout = layout.filter(|_| !directory.has_journal().unwrap_or(true));
-        Stored::JOINED.write(&directory, &secret, &settings.shared_toml(layout))?;
+        let text = name_toml(settings, data) + &settings.shared_toml(layout);
+        Stored::JOINED.write(&directory, &secret, &text)?;
     }
     Ok(!knows_members(data))
 }
