@@ -296,3 +296,17 @@ fn agreement_text(agreement: &Value) -> String {
     }
     text
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_manual_quotes_the_backlog() {
+        let status = serde_json::json!({ "backlog": {
+            "bytes": 13_000_000,
+            "size_bytes": 64 << 20,
+            "members": [{ "name": "eve", "past": false }, { "name": "fay", "past": true }],
+        }});
+        let text = super::backlog_text(&status).join("\n");
+        assert!(include_str!("../../docs/operations.md").contains(&text), "{text}");
+    }
+}

@@ -35,6 +35,14 @@ pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_quorumor");
 /// How long to pause between two looks at the same condition.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
+/// The first `text` block of a page of the manual that follows the words `after`.
+pub(crate) fn quoted(page: &str, after: &str) -> String {
+    let text =
+        fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(page)).expect("a page");
+    let block = || text.split_once(after)?.1.split_once("```text\n")?.1.split("```").next();
+    block().unwrap_or_else(|| panic!("{page} quotes nothing after {after:?}")).to_owned()
+}
+
 /// Asks until there is an answer; panics with what was awaited when [`PATIENCE`] is over.
 pub(crate) fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + PATIENCE;

@@ -6,6 +6,7 @@ mod first_screen;
 mod honesty;
 mod import;
 mod questions;
+mod quoted;
 mod report;
 
 use std::fs;

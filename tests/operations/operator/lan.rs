@@ -131,7 +131,8 @@ fn two_of_six_peers_are_switched_off_and_return() {
     await_cluster(present, "eventual");
 
     let notes = compare(present);
-    assert!(notes.contains("leaves out eve, fay"), "{notes}");
+    let quoted = crate::common::quoted("docs/attach.md", "## Members that are switched off");
+    assert!(quoted.lines().all(|line| notes.contains(line)), "{notes}");
     for mode in ["strong", "eventual"] {
         for node in &mut *present {
             node.end();

@@ -194,10 +194,16 @@ fn keys_that_cannot_be_copied_are_named_and_the_others_are_copied() {
     let (summary, said) = import(&format!("redis://{}", redis.address), &node, &[], 1);
     assert_eq!((&summary["copied"], &summary["failed"]), (&json!(1), &json!(8)), "{said}");
     assert_eq!(summary["failures"].as_array().unwrap().len(), 7);
-    let stream = r#""stream\x1b" in database 0: streams need strong mode"#;
-    for part in
-        [stream, "\"huge\"", "\"long\"", "\"small\"", "\"large\"", "kkk...", "keys in database 17"]
-    {
+    let stream = crate::common::quoted("docs/migrating.md", "").replace("events", r"stream\x1b");
+    for part in [
+        stream.trim(),
+        "\"huge\"",
+        "\"long\"",
+        "\"small\"",
+        "\"large\"",
+        "kkk...",
+        "keys in database 17",
+    ] {
         assert!(said.contains(part), "{part} is not in {said}");
     }
     assert_eq!(ask::<Vec<String>>(&mut target, "KEYS *"), ["good"]);
