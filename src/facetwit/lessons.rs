@@ -66,6 +66,11 @@ async fn compare(script: &Script, split: &Cluster, copied: &Cluster) -> Result<(
         }
     }
     script.say(Action(format!("Comment on {count} profiles, in both clusters.")));
+    let headings = ["Profile", "Split", "Copied"].map(str::to_owned);
+    let places = profiles
+        .iter()
+        .map(|(name, holder)| vec![name.clone(), format!("on {holder}"), "on A, B, C".to_owned()]);
+    script.say(Table([headings.to_vec()].into_iter().chain(places).collect()));
     let question = format!("C fails in both. How many of the {count} profiles can you still read?");
     let choices = ["All, in both", "All if copied, fewer if split", "Fewer, in both"];
     let prediction = script.predict(&question, &choices).await?;
@@ -78,7 +83,6 @@ async fn compare(script: &Script, split: &Cluster, copied: &Cluster) -> Result<(
         profiles.iter().zip(&in_split).zip(&in_copied).map(|(((name, holder), split), copied)| {
             vec![name.clone(), format!("on {holder}: {}", word(split)), word(copied)]
         });
-    let headings = ["Profile", "Split", "Copied"].map(str::to_owned);
     script.say(Table([headings.to_vec()].into_iter().chain(rows).collect()));
     let [split, copied] = [in_split, in_copied].map(|all| all.iter().filter(|it| **it).count());
     if split == count || copied < count {
@@ -143,7 +147,12 @@ pub(super) async fn determinism(script: &Script) -> Result<(), Error> {
         return Err(unexpected("By chance, all three drew the same tickets."));
     }
 
-    script.next("Run the same draw on the real cluster, as SPOP.".to_owned()).await?;
+    script
+        .next(
+            "On the real cluster, clear the tickets (DEL), add ten (SADD) and draw (SPOP)."
+                .to_owned(),
+        )
+        .await?;
     let (client, key) = (Client::at(cluster, peers[0].id)?, DRAW_KEY.into());
     client.delete(DRAW_KEY).await?;
     client.execute(&Operation::Sets(Sets::Add(key, ENTRANTS.map(Into::into).into()))).await?;

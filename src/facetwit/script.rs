@@ -22,6 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A running step.
 pub(super) struct Script {
     app: Arc<App>,
+    step: Step,
     pub(super) profile: String,
     /// Counts the runs of all steps.
     pub(super) id: u32,
@@ -52,7 +53,7 @@ pub(super) fn start(
 ) -> Result<(), Error> {
     text::check_name("profile name", &profile).map_err(Error::Invalid)?;
     let (id, permit) = (app.guide.begin(step), Mutex::new(Some(permit)));
-    let script = Script { app: Arc::clone(app), profile, id, is_paced, permit };
+    let script = Script { app: Arc::clone(app), step, profile, id, is_paced, permit };
     task::spawn(async move {
         let result = Box::pin(steps::run(&script, step)).await;
         // First, so that a viewer who sees the end can start the next step.
@@ -181,22 +182,17 @@ impl Script {
         Ok(node.status().strong)
     }
 
-    /// Writes a comment without reporting it.
-    pub(super) async fn write(&self, at: &Peer, text: &str) -> Result<Written, Error> {
+    /// Writes a comment and reports it, with its sequence number in the steps that explain that.
+    pub(super) async fn comment(&self, at: &Peer, text: &str) -> Result<Written, Error> {
         let started = Instant::now();
         let stamp = store::comment(self.cluster(), at.id, &self.profile, "Visitor", text).await?;
-        Ok(Written { text: text.to_owned(), stamp, took: started.elapsed() })
-    }
-
-    /// Writes a comment and reports its sequence number.
-    pub(super) async fn comment(&self, at: &Peer, text: &str) -> Result<Written, Error> {
-        let written = self.write(at, text).await?;
-        let (seq, took) = (written.stamp.lamport.0, duration(written.took));
-        self.say(Line::Observation(format!(
-            "{} accepts “{text}” as seq\u{a0}{seq} in {took}.",
-            at.name
-        )));
-        Ok(written)
+        let took = started.elapsed();
+        let detail = match self.step {
+            Step::Concurrent | Step::Heal => format!("as seq\u{a0}{}", stamp.lamport.0),
+            _ => format!("in {}", duration(took)),
+        };
+        self.say(Line::Observation(format!("{} accepts “{text}” {detail}.", at.name)));
+        Ok(Written { text: text.to_owned(), stamp, took })
     }
 
     pub(super) async fn read(&self, at: &Peer) -> Result<Option<store::Comment>, Error> {
@@ -205,11 +201,10 @@ impl Script {
 
     /// Reports the first answer that a replica gives, and returns whether it is `written`.
     pub(super) async fn shows(&self, at: &Peer, written: &Written) -> Result<bool, Error> {
-        let started = Instant::now();
         let what = format!("an answer from {}", at.name);
         let read = self.until(&what, || async { self.read(at).await.ok() }).await?;
-        let (shown, took) = (quote(read.as_ref()), since(started));
-        self.say(Line::Observation(format!("A read at {} returns {shown} in {took}.", at.name)));
+        let shown = quote(read.as_ref());
+        self.say(Line::Observation(format!("A read at {} returns {shown}.", at.name)));
         Ok(read.is_some_and(|comment| comment.text == written.text))
     }
 

@@ -1,4 +1,4 @@
-//! The guided steps. A step states its conclusion only if its observations support it.
+//! The guided steps. A step reports every write, and states its conclusion only if its observations support it.
 
 use std::time::{Duration, Instant};
 
@@ -48,7 +48,7 @@ const SLOW_DELAY: Duration = Duration::from_secs(1);
 const STRONG_DELAY: Duration = Duration::from_millis(100);
 
 /// How many comments a stopped replica misses.
-const MISSED: usize = 20;
+const MISSED: usize = 3;
 
 pub(super) async fn run(script: &Script, step: Step) -> Result<(), Error> {
     if let Some(instructions) = by_hand(script, step) {
@@ -156,8 +156,7 @@ async fn concurrent(script: &Script) -> Result<(), Error> {
     script.must_show(&a, &majority).await?;
     script.must_show(&c, &minority).await?;
     let conclusion = format!(
-        "Both sides stayed available, and now they differ: seq {} against seq {}. The version \
-         vectors show which writes each side lacks.",
+        "Both sides stayed available, and now they differ: seq {} against seq {}.",
         majority.stamp.lamport.0, minority.stamp.lamport.0
     );
     script.conclude(prediction, Some(0), &conclusion);
@@ -238,11 +237,8 @@ async fn strong(script: &Script) -> Result<(), Error> {
     control::cut(cluster, c.id, true).await?;
     let noticed = || async { (!script.status(&c).ok()?.reaches_voters).then_some(()) };
     script.until("the failure detector", noticed).await?;
-    if cluster.is_local() {
-        script.comment(&a, "The majority goes on").await?;
-    }
     let started = Instant::now();
-    let refusal = match script.write(&c, "Anybody there?").await {
+    let refusal = match script.comment(&c, "Anybody there?").await {
         Err(
             error @ Error::Store(
                 quorumor::Error::Unavailable(_) | quorumor::Error::OutcomeUnknown(_),
@@ -252,12 +248,28 @@ async fn strong(script: &Script) -> Result<(), Error> {
         Ok(_) => return Err(unexpected("The replica behind the cut accepted a comment.")),
     };
     script.say(Observation(format!("{} refuses after {}: {refusal}", c.name, since(started))));
-    script.conclude(prediction, Some(1), &format!(
-        "A comment took {} in strong mode and {} in eventual mode. The read was not stale, and the \
-         minority refuses rather than diverge.",
-        duration(strong.took),
-        duration(eventual.took)
-    ));
+    let missed = match cluster.is_local() {
+        true => Some(script.comment(&a, "The majority goes on").await?),
+        false => None,
+    };
+    script.next(format!("Reconnect {}, and read there.", c.name)).await?;
+    control::cut(cluster, c.id, false).await?;
+    match missed {
+        Some(missed) => script.must_show(&c, &missed).await?,
+        // Another laptop may have commented meanwhile.
+        None => drop(script.shows(&c, &strong).await?),
+    }
+    script.conclude(
+        prediction,
+        Some(1),
+        &format!(
+            "No read was stale: {} refused until it had the newest comment. The price is time: a \
+         comment took {} in strong mode and {} in eventual mode.",
+            c.name,
+            duration(strong.took),
+            duration(eventual.took)
+        ),
+    );
     Ok(())
 }
 
@@ -279,9 +291,8 @@ async fn log(script: &Script) -> Result<(), Error> {
     let everywhere = || async { applied().all(|it| it >= slot).then_some(()) };
     script.until("the backups", everywhere).await?;
     let conclusion = format!(
-        "Round trips until the reply: {round_trips}. The primary records the comment in the next \
-         slot and proposes it. Votes from a majority commit it, and the decision lets the backups \
-         apply it. Press Pause, and step through the messages."
+        "Round trips until the reply: {round_trips}. The primary proposes the comment for a slot, a \
+         majority's votes commit it, and the decision lets the backups apply it. Replay it with ◀."
     );
     script.conclude(prediction, Some((round_trips as usize).min(2)), &conclusion);
     Ok(())
@@ -295,7 +306,6 @@ async fn primary(script: &Script) -> Result<(), Error> {
     let prediction =
         script.predict("The primary fails. What happens to that comment?", &choices).await?;
     stop(script, &old, "the primary").await?;
-    let first_slot = script.status(&b)?.committed;
     script.must_show(&b, &before).await?;
     script
         .next(format!("Comment at {}, and wait until the log names a new primary.", b.name))
@@ -305,18 +315,14 @@ async fn primary(script: &Script) -> Result<(), Error> {
     // Backups stand in at once. The log reassigns the role only after some dozens of slots.
     let successor = || async {
         let id = script.status(&b).ok()?.primary?;
-        if let Some(peer) = [&b, &c].into_iter().find(|peer| peer.id.to_string() == id) {
-            return Some(peer);
-        }
-        script.write(&b, &after.text).await.ok().and(None)
+        [&b, &c].into_iter().find(|peer| peer.id.to_string() == id)
     };
     let new = script.until("a new primary", successor).await?;
     script.conclude(prediction, Some(1), &format!(
-        "The majority kept serving and lost no acknowledged comment. {} took over from {} after {} \
-         more log slots.",
+        "The majority kept serving and lost no acknowledged comment. {} took over from {}. The empty \
+         slots in the log are that handover.",
         new.name,
-        old.name,
-        script.status(&b)?.committed.saturating_sub(first_slot)
+        old.name
     ));
     Ok(())
 }
@@ -331,7 +337,7 @@ async fn catch_up(script: &Script) -> Result<(), Error> {
     stop(script, &backup, "a backup").await?;
     script.next(format!("Write {MISSED} comments at {}.", primary.name)).await?;
     for number in 1..MISSED {
-        script.write(&primary, &format!("Comment {number} of {MISSED}")).await?;
+        script.comment(&primary, &format!("Comment {number} of {MISSED}")).await?;
     }
     let last = script.comment(&primary, &format!("Comment {MISSED} of {MISSED}")).await?;
     let (from, to) = (applied(&backup)?, applied(&primary)?);
@@ -405,9 +411,11 @@ async fn reset(script: &Script) -> Result<(), Error> {
 async fn prepare_strong(script: &Script) -> Result<[Peer; 3], Error> {
     script.prepare(Mode::Strong).await?;
     let mut peers = script.cast()?;
-    // After a write, the replica that took it knows who orders the log.
-    script.write(&peers[0], "Who is the primary?").await?;
-    let known = || async { script.status(&peers[0]).ok()?.primary };
+    // A read brings the replica up to date, so that it knows who orders the log.
+    let known = || async {
+        script.read(&peers[0]).await.ok()?;
+        script.status(&peers[0]).ok()?.primary
+    };
     let primary = script.until("a primary", known).await?;
     peers.sort_by_key(|peer| peer.id.to_string() != primary);
     Ok(peers)

@@ -6,8 +6,30 @@ import { join } from "node:path";
 import { expect, test } from "./harness.js";
 import { finish, press, replica, verdict } from "./lab.js";
 
-const DESKTOP = { width: 1280, height: 800 };
-const PHONE = { width: 390, height: 750 };
+const DESKTOP = { width: 1366, height: 657 };
+const PHONE = { width: 360, height: 640 };
+
+/** What each step talks about. `frame` marks a part of the embedded dashboard. */
+const [CARDS, RING, VECTORS, LOG] = [".replica", "frame .peer", "frame #logs tr", "frame #log-heads th, #log-rows tr:last-child"];
+const SUBJECTS = [
+  [CARDS, RING], [CARDS, VECTORS, "#seq-key"], [CARDS, VECTORS, "#seq-key"], [CARDS, RING], [RING, LOG, "frame #transport"],
+  [CARDS, LOG], [CARDS, LOG], [CARDS, LOG], ["#report table:visible"], [LOG],
+];
+
+/** Runs in a page: which of these elements are outside its viewport, covered or cut off. */
+function unseen(elements) {
+  const isSeen = (element) => {
+    const { left, right, top, bottom, height } = element.getBoundingClientRect();
+    const [x, y] = [(left + right) / 2, (top + bottom) / 2];
+    const isOnTop = (point) => {
+      const hit = document.elementsFromPoint(...point).find((it) => !it.closest(".message"));
+      return element.contains(hit) || (hit?.contains(element) && hit.closest("#logs"));
+    };
+    const texts = [...element.querySelectorAll("th, .entry, .text, .standing")];
+    return height > 0 && [[x, top + 2], [x, bottom - 2], [left + 2, y], [right - 2, y]].every(isOnTop) && texts.every((it) => it.scrollWidth <= it.clientWidth);
+  };
+  return elements.length ? elements.filter((it) => !isSeen(it)).map((it) => it.textContent) : ["nothing matches"];
+}
 
 async function startClass(quorumor, flags = []) {
   const program = await quorumor.start(["facetwit", "--class", "--page", "0", ...flags], /teacher#\w+\n/);
@@ -35,21 +57,21 @@ async function photograph(page, name) {
 async function wholeLab(page, device) {
   const frame = page.frameLocator("#timeline");
   let count = 0;
-  const look = async () => {
-    await page.evaluate(() => scrollTo(0, 0));
-    for (const part of [page.locator("#prompt"), page.locator("#run-title"), ...["A", "B", "C"].map((it) => replica(page, it))]) {
-      await expect(part).toBeInViewport({ ratio: 0.99 });
+  const look = async (title) => {
+    const results = "#report li:last-child, #report li:not(.action, :has(~ .action))";
+    for (const part of [`#run-title, #prompt-text:not(:empty), #choices button, ${results}`, ...SUBJECTS[parseInt(title) - 1]]) {
+      const found = part.startsWith("frame ") ? frame.locator(part.slice(6)) : page.locator(part);
+      await expect.poll(() => found.evaluateAll(unseen), `${device}, ${title}: ${part}`).toEqual([]);
     }
-    const [cards, guide] = await Promise.all(["#replicas", "#guide"].map((it) => page.locator(it).boundingBox()));
-    expect(cards.y + cards.height <= guide.y || cards.x + cards.width <= guide.x, "the step covers the replicas").toBe(true);
-    expect(await page.evaluate(() => document.documentElement.scrollWidth - innerWidth)).toBe(0);
+    const overflow = ({ scrollWidth, scrollHeight }) => [scrollWidth - innerWidth, scrollHeight - innerHeight];
+    expect(await page.locator("html").evaluate(overflow)).toEqual([0, 0]);
     await photograph(page, `${device}-${String(++count).padStart(2, "0")}`);
   };
   const next = async (title, atPrompt = async () => {}) => {
     await press(page, `Start ${title}`);
-    const report = await finish(page, title, async (text) => (await atPrompt(text), await look()));
+    const report = await finish(page, title, async (text) => (await atPrompt(text), await look(title)));
     expect(report).toMatch(/You predict: [^]*s you predicted/);
-    await look();
+    await look(title);
     return report;
   };
 
@@ -59,20 +81,26 @@ async function wholeLab(page, device) {
   await expect(frame.locator("#logs .gap")).not.toHaveCount(0);
   expect(await next("3. Healing")).toContain(`Seq ${high} replaced seq ${low}`);
   await expect(frame.locator("#logs .gap")).toHaveCount(0);
-  expect(await next("4. Strong mode")).toMatch(/C refuses after .*NOQUORUM/);
-  await expect(replica(page, "C").locator(".refusal")).toContainText("NOQUORUM");
+  const refusing = async (text) => {
+    if (text.startsWith("Reconnect")) await expect(replica(page, "C").locator(".refusal")).toContainText("NOQUORUM");
+  };
+  expect(await next("4. Strong mode", refusing)).toMatch(/C refuses after .*NOQUORUM/);
+  await expect(page.locator(".text:visible")).toHaveText(Array(3).fill("The majority goes on"));
+  await expect(page.locator(".standing")).toHaveText(Array(3).fill("newest"));
   expect(await next("5. The log")).toMatch(/Round trips until the reply: [1-9]/);
-  await expect(frame.locator("#logs td.applied", { hasText: "Log entry no." })).toHaveCount(3);
-  await press(frame, "Pause");
+  await expect(frame.locator("#logs tr", { hasText: "Log entry no." }).locator(".applied")).toHaveCount(3);
+  await frame.locator("#logs .entry", { hasText: "Log entry no." }).first().click();
+  await expect(frame.locator("#narration")).toContainText(/^(proposal|forward)/);
+  await look("5, replayed");
   const [, old] = (await next("6. Lose the primary")).match(/took over from (\w)/);
   await expect(replica(page, old)).toContainText("Stopped");
   const behind = async (text) => {
-    if (text.startsWith("Start")) await expect.poll(() => frame.locator("#logs td.missing").count()).toBeGreaterThanOrEqual(20);
+    if (text.startsWith("Start")) await expect.poll(() => frame.locator("#logs td.missing").count()).toBeGreaterThanOrEqual(3);
   };
-  expect(await next("7. Catch up", behind)).toMatch(/caught up on the [2-9]\d log slots/);
+  expect(await next("7. Catch up", behind)).toMatch(/caught up on the \d+ log slots/);
   await expect(frame.locator("#logs td.missing")).toHaveCount(0);
   expect(await next("8. Flip-flop failures")).toMatch(/at A returns “Flip”[^]*at B returns “Flop”/);
-  expect(await next("9. Split or copy?")).toMatch(/on C: ✕ down\s+✓ read[^]*4 of 6 profiles outlive C/);
+  expect(await next("9. Split or copy?")).toMatch(/on C: ✕ down✓ read[^]*4 of 6 profiles outlive C/);
   expect(await next("10. A random draw")).toMatch(/Model, not the cluster: A keeps[^]*its replicas agree/);
 }
 

@@ -118,8 +118,8 @@ test("a cut makes peers differ, and healing makes them agree on the conflict's w
   await dashboard.write("dev1", "colour", "red");
   await expect(dashboard.spread).toContainText("From dev1 to 2 of 3 peers");
   await dashboard.write("dev3", "colour", "green");
-  await expect(dashboard.peer("dev1")).toHaveAccessibleName("dev1: version 1, 1 behind");
-  await expect(dashboard.peer("dev3")).toHaveAccessibleName("dev3: version 2, 2 behind");
+  await expect(dashboard.peer("dev1")).toHaveAccessibleName("dev1: group 1, behind by 1 write");
+  await expect(dashboard.peer("dev3")).toHaveAccessibleName("dev3: group 2, behind by 2 writes");
   await expect(dashboard.verdict).toHaveText("2 versions of the data");
   await expect.poll(() => dashboard.colours()).toBe(2);
   await expect(await dashboard.inspect("colour")).toHaveText([/^dev1, dev2red/, /^dev3green/]);
@@ -148,12 +148,12 @@ test("the timeline shows a strong write's messages at their latency, and can ste
     window.seen = new Set();
     const look = () => {
       for (const it of document.querySelectorAll('.message[data-flight="flying"]')) window.seen.add(it.dataset.message);
-      if (document.querySelector("#logs td.recorded")?.textContent.includes("<img")) window.seen.add("recorded");
+      if (document.querySelector("#logs tr:has(td.recorded)")?.textContent.includes("<img")) window.seen.add("recorded");
     };
     new MutationObserver(look).observe(document.querySelector("#stage"), { subtree: true, childList: true, attributes: true });
   });
   await dashboard.write("dev2", "slow", MARKUP);
-  const applied = page.locator("#logs td.applied", { hasText: MARKUP });
+  const applied = page.locator("#logs tr", { hasText: MARKUP }).locator(".applied");
   await expect(applied).toHaveCount(3);
   expect(await page.evaluate(() => [...window.seen])).toEqual(expect.arrayContaining(["proposal", "vote", "decision", "recorded"]));
 
@@ -169,9 +169,65 @@ test("the timeline shows a strong write's messages at their latency, and can ste
   await dashboard.button("Live").click();
   await expect(page.locator("#instant")).toHaveText("now");
   await dashboard.write("dev1", "last", "1");
+  await page.locator("#logs .entry", { hasText: MARKUP }).click();
+  await expect(page.locator("#follow option:checked")).toContainText(MARKUP);
+  for (let presses = 0; presses < 12; presses++) await dashboard.button("Next message").click();
+  await expect(narration).toContainText(MARKUP);
+  await page.getByLabel("Write to follow").selectOption({ label: "All writes" });
   await page.locator(".message").first().dispatchEvent("pointerdown");
   await expect(dashboard.button("Play")).toBeVisible();
   await expect(narration).toContainText(/dev\d/);
+});
+
+test("the replay skips idle rounds, and follows one write to its arrival", async ({ page, quorumor }) => {
+  const dashboard = await Dashboard.ofDev(page, quorumor);
+  await dashboard.panel("Faults").getByLabel("Latency").fill("500");
+  await dashboard.button("Apply").click();
+  await expect(page.getByText("Every link: 500 ms")).toBeVisible();
+  for (const peer of ["dev1", "dev2"]) {
+    await dashboard.write(peer, "by", peer);
+    await expect(dashboard.spread).toContainText(`From ${peer} to all 3 peers`);
+  }
+  const narration = page.locator("#narration");
+  const step = async (presses) => {
+    while (presses--) await dashboard.button("Next message").click();
+  };
+  const follow = (label) => page.getByLabel("Write to follow").selectOption({ label });
+  await follow("SET by dev1");
+  await expect(narration).toHaveText(/^push dev1.*SET by dev1$/);
+  await expect(page.locator("#logs .gap")).not.toHaveCount(0);
+  await step(6);
+  await expect(narration).toHaveText(/SET by dev1$/);
+  await follow("SET by dev2");
+  await expect(narration).toHaveText(/^push dev2/);
+  await expect(async () => {
+    await step(1);
+    await expect(page.locator("#logs .gap")).toHaveCount(0, { timeout: 500 });
+  }).toPass();
+  await dashboard.button("Live").click();
+  const digests = page.locator('.message[data-message="digest"]');
+  await expect(digests).toHaveCount(0);
+  await page.getByLabel("idle rounds").check();
+  await expect(digests).not.toHaveCount(0);
+});
+
+test("the replay keeps a repair and the digest that led to it", async ({ page, quorumor }) => {
+  const dev = await quorumor.start(["dev"]);
+  const dashboard = await Dashboard.open(page, dev.url, "All 3 agree");
+  await dashboard.act(dashboard.peer("dev3"), "Cut off");
+  await expect.poll(async () => (await page.request.get(`${dev.url}/members`)).text()).toContain('"down"');
+  await dashboard.write("dev1", "missed", "1");
+  await expect(page.locator("#logs .gap")).not.toHaveCount(0);
+  await dashboard.button("Heal all links").click();
+  await expect(dashboard.spread).toContainText("to all 3 peers");
+  await expect(page.locator("#logs .gap")).toHaveCount(0);
+  for (const text of [/^delta .*dev3 lacks.*SET missed 1/, /^digest /]) {
+    await expect(async () => {
+      await dashboard.button("Previous message").click();
+      await page.evaluate(() => new Promise((drawn) => setTimeout(drawn, 150)));
+      expect(await page.locator("#narration").textContent()).toMatch(text);
+    }).toPass({ intervals: [0], timeout: 45_000 });
+  }
 });
 
 test("latency slows a write down, and traffic and loss are drawn", async ({ page, quorumor }) => {

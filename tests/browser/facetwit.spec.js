@@ -40,6 +40,7 @@ test("posts and comments differ across a cut and agree after healing", async ({ 
   await press(replica(page, "C"), "Cut off");
   await expect(replica(page, "C")).toContainText("cut off");
   await write(page, "post", "A", "At the sea");
+  await expect(page.locator(".standing")).toHaveText(["newest", "newest", "behind by 1 write"]);
   await page.getByRole("radio", { name: "City" }).check();
   await write(page, "post", "C", "In the city");
   await write(page, "comment", "C", "first");
@@ -47,7 +48,8 @@ test("posts and comments differ across a cut and agree after healing", async ({ 
   await expect(replica(page, "C").locator(".stamp")).toHaveText(seq);
   await expect(page.locator(".note")).toHaveText(["At the sea", "At the sea", "In the city"]);
   await expect(page.locator(".text")).toHaveText(["No comment yet.", "No comment yet.", "second"]);
-  await expect(verdict(page)).toHaveText(/differ: 2 versions/);
+  await expect(verdict(page)).toHaveText(/replicas differ/);
+  await expect(page.locator(".standing")).toHaveText(Array(3).fill("in conflict"));
 
   await press(replica(page, "C"), "Reconnect");
   await expect(page.locator(".stamp")).toHaveText([seq, seq, seq]);
@@ -86,6 +88,19 @@ test("a refused switch offers to leave out a stopped replica, which rejoins", as
   await expect(page.locator(".text")).toHaveText(["without C", "without C", "without C"]);
 });
 
+test("in strong mode a replica never shows a comment that has been replaced", async ({ page, quorumor }) => {
+  await openLocal(page, quorumor);
+  await press(page, "Strong");
+  await expect(page.locator(".badges", { hasText: "primary" })).toHaveCount(1);
+  await write(page, "comment", "A", "old");
+  await expect(page.locator(".text:visible")).toHaveText(["old", "old", "old"]);
+  await press(replica(page, "C"), "Cut off");
+  await expect(replica(page, "C")).toContainText("cut off");
+  await write(page, "comment", "A", "new");
+  await expect(replica(page, "A").locator(".comment")).toContainText(/seq \d+\s*new/);
+  expect(await page.locator(".text:visible").allTextContents()).not.toContain("old");
+});
+
 test("guided steps also run out of order", async ({ page, quorumor }) => {
   await openLocal(page, quorumor);
   expect(await step(page, "8. Flip-flop failures")).toMatch(/at A returns “Flip”[^]*at B returns “Flop”/);
@@ -108,6 +123,7 @@ test("markup stays text, and page and server count characters alike", async ({ p
     await expect(page.locator(part)).toHaveText(Array(3).fill(markup));
   }
   expect(await step(page, "1. A stale read")).toContain(markup);
+  await page.getByLabel("All panels").check();
   await expect(page.locator("img[src=x]")).toHaveCount(0);
 
   guard.allowFailedRequest(/400/);

@@ -26,7 +26,7 @@ export async function finish(page, title, atPrompt = async () => {}) {
     await page.locator("#choices button").first().click();
     await expect(asked).not.toHaveText(text);
   }
-  const report = await page.locator("#report").innerText();
+  const report = (await page.locator("#report li").allTextContents()).join("\n");
   expect(await page.locator("#report .failure").count(), report).toBe(0);
   return report;
 }

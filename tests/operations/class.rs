@@ -1,5 +1,6 @@
 //! FaceTwit for a class and for changing groups, and the dashboard's timeline, as processes.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
@@ -135,6 +136,32 @@ fn a_step_waits_for_each_answer_once_and_another_may_replace_it() {
     assert!(ended["lines"].to_string().contains("That read was stale"), "{ended}");
 }
 
+#[test]
+fn a_step_reports_every_comment_that_it_writes() {
+    let server = Server::start(&std::env::temp_dir(), "facetwit --page 0 --http 0");
+    for step in ["primary", "catch-up", "flip-flop"] {
+        // By their random ids, since every voter notes them.
+        let mut written = BTreeSet::new();
+        let mut listen = || {
+            let noted =
+                call(server.address, "GET /cluster/dashboard/timeline", "", "").1.to_string();
+            let start = format!("SET facetwit:comment:{step} ");
+            written.extend(
+                noted.split(&start).skip(1).map(|it| it.split(',').next().map(str::to_owned)),
+            );
+        };
+        listen();
+        command(server.address, "", json!({ "do": "step", "step": step, "profile": step }));
+        let report = eventually("the step's end", || {
+            let run = overview(server.address, "")["run"].clone();
+            listen();
+            (run["running"] == false).then(|| run["lines"].to_string())
+        });
+        assert!(report.contains("conclusion"), "{report}");
+        assert_eq!(written.len(), report.matches(" accepts “").count(), "{report}");
+    }
+}
+
 /// Starts one laptop's FaceTwit in its folder, always with the same flags.
 fn laptop(folder: &Path, name: &str, peer: Option<&Server>) -> Server {
     let peer = peer.map(|it| format!(" --peer {}", it.word_after("UDP "))).unwrap_or_default();
@@ -211,7 +238,7 @@ fn a_new_secret_starts_a_clean_lesson_and_the_old_one_finds_its_data() {
 }
 
 #[test]
-fn a_new_code_does_not_bring_older_data_into_the_group() {
+fn a_peer_that_joins_keeps_its_name_and_brings_no_older_data() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     for secret in ["class.secret", "other.secret"] {
@@ -232,13 +259,24 @@ fn a_new_code_does_not_bring_older_data_into_the_group() {
     let code = lines
         .find_map(|line| Some(line.split_once("--join ")?.1.split(' ').next()?.to_owned()))
         .unwrap();
-    for more in [format!(" --join {code} --peer {}", inviter.word_after("UDP ")), String::new()] {
-        assert_eq!(
-            Server::start(folder, &format!("{flags}{more}")).word_after("data in "),
-            "quorumor-data-2"
-        );
+    for more in
+        [format!(" --join {code} --name B\"é --peer {}", inviter.word_after("UDP ")), String::new()]
+    {
+        let joined = Server::start(folder, &format!("{flags}{more}"));
+        assert_eq!(joined.word_after("data in "), "quorumor-data-2");
+        assert_eq!(joined.word_after("· peer "), "B\"é");
     }
     invite.wait().unwrap();
+}
+
+#[test]
+fn a_node_keeps_the_name_that_it_was_created_with_unless_a_flag_overrides_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = format!("node --resp 0 --http 0 --discovery off --listen 127.0.0.1:{}", free_port());
+    for (flags, name) in [(" --create --name ada", "ada"), ("", "ada"), (" --name bo", "bo")] {
+        let node = Server::start(folder.path(), &format!("{node}{flags}"));
+        assert_eq!(call(node.address, "GET /status", "", "").1["name"], name);
+    }
 }
 
 /// The notes of all peers, from the start of their recordings.

@@ -1,6 +1,7 @@
 /** @file The guided steps: their buttons, the report of the latest one, and its prompt. */
 
 import { find, setText } from "./dom.js";
+import { showScene } from "./scene.js";
 
 /** @import { Overview, Run } from "./api.js" */
 /** @typedef {(command: object) => void} Send */
@@ -10,6 +11,7 @@ const report = find("#report", HTMLElement);
 const prompt = find("#prompt", HTMLElement);
 let shownRun = "";
 let shownPrompt = "";
+new ResizeObserver(() => (report.scrollTop = report.scrollHeight)).observe(report);
 
 /**
  * @param {Overview} overview
@@ -17,7 +19,7 @@ let shownPrompt = "";
  */
 export function renderGuide({ steps, run, peers }, send) {
   const start = (/** @type {string} */ step) => send({ do: "step", step, paced: true });
-  if (!list.children.length) list.append(...steps.map(({ id, title }) => button(title, () => start(id))));
+  if (!list.children.length) list.append(...steps.map(({ id, title }) => stepButton(title, () => start(id))));
   const isBusy = Boolean(run?.running && !run.prompt);
   list.querySelectorAll("button").forEach((element, index) => {
     // `disabled` would take the keyboard focus away.
@@ -30,10 +32,9 @@ export function renderGuide({ steps, run, peers }, send) {
   setText(find("#run-title", HTMLElement), run ? `${steps[index].title}${isBusy ? " (running…)" : ""}` : "Choose a step");
   // A room that was reset has new peers, and counts its runs from 1 again.
   const id = `${peers.find((peer) => peer.local)?.id} ${run?.id}`;
+  showScene(run, shownRun !== id);
   if (shownRun !== id) {
     report.replaceChildren();
-    // A picture that was paused in the last step would hide this one.
-    find("#timeline", HTMLIFrameElement).contentDocument?.getElementById("live")?.click();
     const current = list.children[index];
     if (current instanceof HTMLElement) list.scrollLeft = current.offsetLeft - list.offsetLeft;
   }
@@ -82,6 +83,18 @@ function line({ kind, text }) {
     table.insertRow().append(...cells.map((textContent) => Object.assign(document.createElement(row ? "td" : "th"), { textContent })));
   });
   return item;
+}
+
+/**
+ * A scene hides all but the step's number.
+ * @param {string} title
+ * @param {() => void} onclick
+ */
+function stepButton(title, onclick) {
+  const [number] = title.split(".");
+  const element = Object.assign(button(number, onclick), { title, ariaLabel: title });
+  element.append(Object.assign(document.createElement("span"), { textContent: title.slice(number.length) }));
+  return element;
 }
 
 /**

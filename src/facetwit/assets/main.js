@@ -5,8 +5,10 @@ import { offerPeers, setUpForms } from "./compose.js";
 import { find, setText } from "./dom.js";
 import { renderGuide } from "./guide.js";
 import { Replica } from "./replica.js";
+import { describe, standing } from "./wording.js";
 
 /** @import { Absent, Overview, Read, Sequences } from "./api.js" */
+/** @import { Progress } from "./wording.js" */
 
 const RENDER_INTERVAL_MS = 250;
 /** The server ends each stream after a while; only a longer silence counts as a lost connection. */
@@ -15,6 +17,7 @@ const RETRY_MS = 1000;
 
 const profileInput = find("#profile", HTMLInputElement);
 const delay = find("#delay", HTMLSelectElement);
+const frame = find("#timeline", HTMLIFrameElement);
 const offer = find("#without", HTMLElement);
 const modes = find("#modes", HTMLElement).querySelectorAll("button");
 
@@ -22,6 +25,10 @@ const modes = find("#modes", HTMLElement).querySelectorAll("button");
 const replicas = new Map();
 /** @type {Sequences} */
 let sequences = {};
+/** The comment that appeared last at any replica. */
+let newest = { id: -1, seenAt: -Infinity };
+/** @type {Progress[]} */
+let progress = [];
 /** @type {EventSource | undefined} */
 let events;
 let profile = "";
@@ -47,7 +54,11 @@ function subscribe() {
   events.onerror = () => events?.readyState === EventSource.CLOSED && setTimeout(recover, RETRY_MS);
   listen("overview", showOverview);
   listen("read", (/** @type {Read} */ read) => replicas.get(read.peer)?.receive(read));
-  listen("sequences", (/** @type {Sequences} */ latest) => (sequences = latest));
+  listen("sequences", (/** @type {Sequences} */ latest) => {
+    const id = Object.keys(latest).find((it) => !(it in sequences));
+    if (id) newest = { id: Number(id), seenAt: performance.now() };
+    sequences = latest;
+  });
   listen("invalid", (/** @type {string} */ reason) => {
     open("demo");
     showProblem(reason);
@@ -109,13 +120,19 @@ function showOverview(overview) {
 
 function render() {
   const all = [...replicas.values()];
+  if (strong) for (const replica of all) replica.forgetOvertaken(newest);
   const serving = all.filter((replica) => replica.state === "serving");
   const versions = [...new Set(serving.map((replica) => replica.content))];
-  for (const replica of all) {
-    const differs = !strong && versions.length > 1 && serving.includes(replica);
-    const version = differs ? `version ${versions.indexOf(replica.content) + 1}` : "";
-    replica.render({ profile, lan, sequences, version });
-  }
+  const standings = all.map(({ peer }) => standing(progress.find(({ id }) => id === peer.id)));
+  // Reads and progress are polled apart, so either may be the first to show a write.
+  const isEarly = versions.length > 1 && standings.every((it) => it === "newest");
+  const isSettled = versions.length === 1 && (strong || serving.length === all.length);
+  all.forEach((replica, index) => {
+    // In strong mode a replica serves the newest or nothing, and the log shows what it has missed.
+    const isUnknown = strong || isEarly || ["unreachable", "waiting"].includes(replica.state);
+    const standing = isSettled && serving.includes(replica) ? "newest" : isUnknown ? "" : standings[index];
+    replica.render({ profile, lan, strong, sequences, standing });
+  });
 
   const offline = performance.now() - heardAt > OFFLINE_MS;
   const others = all.filter((replica) => !serving.includes(replica));
@@ -125,7 +142,7 @@ function render() {
     : !all.length ? ["", "Connecting…"]
     // Linearizable reads still differ if a write falls between them.
     : versions.length > 1 && strong ? ["", `A write fell between these reads${rest}`]
-    : versions.length > 1 ? ["warn", `≠ The replicas differ: ${versions.length} versions${rest}`]
+    : versions.length > 1 ? ["warn", `≠ The replicas differ${rest}`]
     : !serving.length ? ["warn", others.every((it) => it.state === "waiting") ? "Waiting for the replicas…" : `No replica answers${rest}`]
     : others.length ? ["warn", `${serving.length} of ${all.length} replicas ${serving.length > 1 ? "agree" : "answers"}${rest}`]
     : ["good", all.length > 1 ? `✓ All ${all.length} replicas agree` : "One replica so far"];
@@ -164,6 +181,11 @@ find("#open", HTMLFormElement).onsubmit = (event) => {
 };
 for (const button of modes) button.onclick = () => control({ do: "mode", mode: button.value });
 delay.onchange = () => control({ do: "delay", ms: Number(delay.value) });
+frame.addEventListener("view", (event) => (progress = /** @type {CustomEvent} */ (event).detail.peers));
+frame.addEventListener("wording", (event) => {
+  const { detail } = /** @type {CustomEvent<{text: string}>} */ (event);
+  detail.text = describe(detail.text);
+});
 document.addEventListener("visibilitychange", subscribe);
 setUpForms(() => profile, () => pictureBytesMax);
 open(new URLSearchParams(location.search).get("profile") || "demo");

@@ -38,6 +38,15 @@ export class Replica {
     this.#readAt = performance.now();
   }
 
+  /**
+   * Forgets an answer that a new comment has overtaken. In strong mode it would look like a stale read.
+   * @param {{id: number, seenAt: number}} newest
+   */
+  forgetOvertaken({ id, seenAt }) {
+    const { read } = this;
+    if (read && !read.refusal && read.comment?.id !== id && this.#readAt - read.ms < seenAt) this.read = null;
+  }
+
   get state() {
     if (this.peer.presence !== "up") return this.peer.presence;
     if (this.read?.refusal) return "refusing";
@@ -51,26 +60,28 @@ export class Replica {
   }
 
   /**
-   * @param {{profile: string, lan: boolean, sequences: Sequences, version: string}} view
+   * @param {{profile: string, lan: boolean, strong: boolean, sequences: Sequences, standing: string}} view
    */
-  render({ profile, lan, sequences, version }) {
+  render({ profile, lan, strong, sequences, standing }) {
     const { peer, read, state } = this;
-    const serves = state === "serving" || state === "waiting";
+    const serves = state === "serving" || (state === "waiting" && !strong);
     this.element.ariaLabel = `Replica ${peer.name}`;
     this.element.classList.toggle("cut", peer.cut);
     this.element.classList.toggle("waiting", state === "waiting");
     this.#text("h3", peer.name);
     this.#text(".badges", peer.cut ? "cut off" : peer.primary ? "primary" : lan && peer.local ? "here" : "");
     this.#text(".time", state === "waiting" ? "waiting…" : read && peer.presence === "up" ? `read ${duration(read.ms)}` : "");
-    this.#text(".version", version);
+    this.#text(".standing", standing);
+    this.#part(".standing").classList.toggle("newest", standing === "newest");
     this.#text(".link", peer.cut ? "Reconnect" : "Cut off");
     this.#text(".power", state === "stopped" ? "Start" : "Stop");
     this.#part(".link").hidden = !peer.local && lan;
     this.#part(".power").hidden = lan;
     this.#part(".served").hidden = !serves;
     this.#part(".refusal").hidden = serves;
-    if (!serves) {
+    if (state !== "serving" && !serves) {
       const [title, detail] = {
+        waiting: ["Reading…", "It asks a majority first."],
         stopped: ["■ Stopped", "It keeps its data."],
         unreachable: ["? Unreachable", "This machine cannot ask it."],
         refusing: ["✕ Refused", read?.refusal ?? ""],

@@ -73,6 +73,8 @@ struct PeerView {
     keys: usize,
     /// Cell writes that some member holds and this one lacks.
     lag: Option<u64>,
+    /// Whether it lacks writes, and no member holds all of its own and more.
+    concurrent: bool,
     voter: bool,
     mode: Mode,
 }
@@ -191,7 +193,7 @@ impl View {
         self.mode = shards.mode.map_or("mixed".to_owned(), |mode| mode.to_string());
         self.switching = shards.mode.is_none();
         for (view, Observed { peer, last, .. }) in self.peers.iter_mut().zip(all) {
-            view.digest = None;
+            (view.digest, view.concurrent) = (None, false);
             view.lag = last.as_ref().map(|_| shards.lag(peer.id));
         }
         self.alerts.splice(..0, shard_alerts::of(&shards, all, is_local));
@@ -231,6 +233,13 @@ fn peers(all: &[Observed], best: &Snapshot, diverged: &BTreeSet<NodeId>) -> Vec<
             None => summary.0.to_string(),
         }
     };
+    let is_concurrent = |Snapshot { vector, .. }: &Snapshot| {
+        let dots = vector.dots();
+        let is_ahead = |other: &Snapshot| {
+            other.vector.dots() > dots && vector.without(&other.vector).dots() == 0
+        };
+        dots < everything.dots() && !all.iter().filter_map(|it| it.last.as_deref()).any(is_ahead)
+    };
     let view = |Observed { peer, last, age, .. }: &Observed| PeerView {
         id: peer.id.to_string(),
         name: peer.name.clone(),
@@ -239,6 +248,7 @@ fn peers(all: &[Observed], best: &Snapshot, diverged: &BTreeSet<NodeId>) -> Vec<
         seen_ms_ago: age.map(millis),
         keys: last.as_ref().map_or(0, |it| it.keys),
         lag: last.as_ref().map(|it| everything.without(&it.vector).dots()),
+        concurrent: last.as_deref().is_some_and(is_concurrent),
         voter: best.voters.contains(&peer.id),
         mode: last.as_deref().unwrap_or(best).mode,
     };
@@ -309,10 +319,11 @@ pub(super) mod tests {
             vector.insert_all(Origin(2), 1, second);
             Snapshot { vector, ..Snapshot::default() }
         };
-        let all = [observed(1, holding(10, 1)), observed(2, holding(7, 6))];
+        let all =
+            [observed(1, holding(10, 1)), observed(2, holding(7, 6)), observed(3, holding(9, 1))];
         let views = peers(&all, &Snapshot::default(), &BTreeSet::new());
-        let lags: Vec<_> = views.iter().map(|it| it.lag).collect();
-        assert_eq!(lags, [Some(5), Some(3)]);
+        let lags: Vec<_> = views.iter().map(|it| (it.lag, it.concurrent)).collect();
+        assert_eq!(lags, [(Some(5), true), (Some(3), true), (Some(6), false)]);
     }
 
     #[test]

@@ -9,6 +9,7 @@
  * @property {number | null} seen_ms_ago
  * @property {number} keys
  * @property {number | null} lag Writes that other peers hold and this one lacks.
+ * @property {boolean} concurrent Whether it lacks writes, and no peer holds all of its own and more.
  * @property {boolean} voter
  *
  * @typedef {object} Link

@@ -12,12 +12,20 @@
 /** Up to this many peers, labels are horizontal and have a second line. */
 const STACKED_PEERS_MAX = 14;
 const NARROW_WIDTH = 560;
+/** A lower ring has no room for labels, and uses its width instead. */
+const FLAT_HEIGHT = 280;
 const OUTLINE_STEPS = 720;
 
 /** @param {number} count @param {number} width @param {number} height @returns {Layout} */
 export function layOut(count, width, height) {
   const narrow = width < NARROW_WIDTH;
   const side = Math.min(width, height);
+  if (narrow && height < FLAT_HEIGHT && count <= 3) {
+    const radius = Math.min(22, height / 5);
+    const places = onEllipse(count, height, height, radius, radius + 6);
+    const stretched = places.map((place) => ({ ...place, x: width / 2 + Math.cos(place.angle) * width * 0.42 }));
+    return { places: stretched, radius, labels: "none", labelWidth: 0 };
+  }
   if (count <= (narrow ? 6 : STACKED_PEERS_MAX)) {
     const radius = side * Math.min(narrow ? 0.11 : 0.13, 0.6 / (count + 0.5) + count / 800);
     const labelWidth = narrow ? Math.min(120, width / 3) : count > 6 ? 130 : 210;

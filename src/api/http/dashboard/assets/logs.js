@@ -1,15 +1,15 @@
 // The replicas side by side: their logs in strong mode, their version vectors in eventual mode.
 
 import { byId, fill, html, isolated } from "./dom.js";
-import { SLOTS_MAX } from "./recording.js";
+import { worded } from "./embedding.js";
+import { EMPTY, SLOTS_MAX } from "./recording.js";
 
 /** @import { Peer } from "./feed.js" */
-/** @import { Holding, Slot, State } from "./recording.js" */
+/** @import { Holding, State } from "./recording.js" */
 /** @typedef {{peer: Peer, state: State}} Column */
 
 /** How many of a writer's latest writes are drawn as boxes. */
 const BOXES_MAX = 8;
-const EMPTY = "no command";
 const MARKS = { applied: "✓", committed: "●", recorded: "○", missing: "" };
 
 export class LogTable {
@@ -17,37 +17,42 @@ export class LogTable {
   /** @type {unknown[]} */
   #drawn = [];
 
+  /** @param {(slot: number) => void} onChoose */
+  constructor(onChoose) {
+    this.#frame.onclick = ({ target }) => {
+      const slot = target instanceof Element && target.closest("tr")?.dataset.slot;
+      if (slot) onChoose(Number(slot));
+    };
+    new ResizeObserver(() => this.#scroll(true)).observe(this.#frame);
+  }
+
   /** @param {Column[]} columns @param {number | null} chosenSlot */
   show(columns, chosenSlot) {
     const inputs = [chosenSlot, ...columns.flatMap(({ peer, state }) => [peer.name, peer.state, state])];
     if (inputs.length === this.#drawn.length && inputs.every((it, at) => it === this.#drawn[at])) return;
     this.#drawn = inputs;
     const frame = this.#frame;
-    const isAtEnd = frame.scrollHeight - frame.scrollTop - frame.clientHeight < 30;
+    const isAtEnd = frame.querySelector(".chosen") !== null || frame.scrollHeight - frame.scrollTop - frame.clientHeight < 30;
     const isStrong = columns.some(({ state }) => state.position.log);
     byId("timeline").dataset.shows = isStrong ? "logs" : "vectors";
     const heads = columns.map((column) => heading(column, isStrong));
-    fill(byId("log-heads"), html("th", "", isStrong ? "Slot" : "Writes of"), ...heads);
+    fill(byId("log-heads"), ...(isStrong ? ["Slot", "Entry"] : ["Writer"]).map((it) => html("th", "", it)), ...heads);
     fill(byId("log-rows"), ...(isStrong ? slotRows(columns, chosenSlot) : vectorRows(columns)));
-    const chosen = frame.querySelector(".chosen");
-    if (chosen instanceof HTMLElement) frame.scrollTop = chosen.offsetTop - frame.clientHeight / 2;
-    else if (isStrong && isAtEnd) frame.scrollTop = frame.scrollHeight;
+    this.#scroll(isAtEnd);
   }
-}
 
-/** A command whose arguments shrink at their start, because the end tends to differ. @param {string} text */
-function command(text) {
-  const [name, ...rest] = text.split(" ");
-  const element = html("code", "command", html("b", "", name), html("span", "", isolated(rest.join(" "))));
-  element.title = text;
-  return element;
+  /** Brings the chosen slot into view, or else the last. @param {boolean} toEnd */
+  #scroll(toEnd) {
+    const [frame, chosen] = [this.#frame, this.#frame.querySelector(".chosen")];
+    if (chosen instanceof HTMLElement) frame.scrollTop = chosen.offsetTop + chosen.offsetHeight + 2 - frame.clientHeight;
+    else if (toEnd && byId("timeline").dataset.shows === "logs") frame.scrollTop = frame.scrollHeight;
+  }
 }
 
 /** @param {Column} column @param {boolean} isStrong */
 function heading({ peer, state: { position: { log } } }, isStrong) {
   const role = peer.state !== "up" ? peer.state : !isStrong ? "" : log?.is_primary ? "primary" : log ? "backup" : "no vote";
-  const progress = log ? [html("small", "", `applied ${log.applied}`)] : [];
-  const head = html("th", "", html("span", "", isolated(peer.name), role ? ` · ${role}` : ""), ...progress);
+  const head = html("th", "", isolated(peer.name), html("small", "", role));
   head.scope = "col";
   return head;
 }
@@ -59,10 +64,7 @@ function slotRows(columns, chosenSlot) {
   /** @type {{first: number, last: number, isEmpty: boolean, cells: HTMLElement[]}[]} */
   const rows = [];
   for (let number = last - count + 1; number <= last; number++) {
-    // A voter that caught up from another's data has no record of its own.
-    const holder = columns.find(({ state }) => (state.position.log?.committed ?? 0) >= number && state.slots.has(number));
-    const committed = holder?.state.slots.get(number);
-    const cells = columns.map(({ state }) => slotCell(state, number, committed));
+    const cells = [entryCell(columns, number), ...columns.map(({ state }) => statusCell(state, number))];
     // A change of the primary takes dozens of empty slots, which would push the commands out of view.
     const isEmpty = number !== chosenSlot && columns.every(({ state }) => (state.slots.get(number)?.summary ?? EMPTY) === EMPTY);
     const above = rows.at(-1);
@@ -71,22 +73,28 @@ function slotRows(columns, chosenSlot) {
   }
   return rows.map((row) => {
     const numbers = row.first === row.last ? String(row.first) : `${row.first}–${row.last}`;
-    return html("tr", row.first === chosenSlot ? "chosen" : "", html("th", "", numbers), ...row.cells);
+    const element = html("tr", row.first === chosenSlot ? "chosen" : "", html("th", "", numbers), ...row.cells);
+    element.dataset.slot = String(row.first);
+    return element;
   });
 }
 
-/** @param {State} state @param {number} number @param {Slot | undefined} committed */
-function slotCell({ position: { log }, slots }, number, committed) {
+/** What a slot holds; until it is committed, every proposal for it. @param {Column[]} columns @param {number} number */
+function entryCell(columns, number) {
+  const holder = columns.find(({ state }) => (state.position.log?.committed ?? 0) >= number && state.slots.has(number));
+  const slots = (holder ? [holder] : columns).flatMap(({ state }) => state.slots.get(number) ?? []);
+  const texts = new Set(slots.map((slot) => slot.commands.map(worded).join("; ") || slot.summary));
+  return html("td", slots.some((slot) => slot.commands.length) ? "entry" : "entry summary", isolated([...texts].join(" or ")));
+}
+
+/** @param {State} state @param {number} number */
+function statusCell({ position: { log }, slots }, number) {
   if (!log) return html("td");
-  const own = slots.get(number);
-  const status = number <= log.applied ? "applied" : number <= log.committed ? "committed" : own ? "recorded" : "missing";
-  const slot = status === "missing" ? null : (own ?? committed);
-  const content = slot?.commands.length === 1 ? command(slot.commands[0]) : html("i", "", slot?.summary ?? "");
-  if (slot) content.title = slot.commands.join("\n") || slot.summary;
+  const status = number <= log.applied ? "applied" : number <= log.committed ? "committed" : slots.has(number) ? "recorded" : "missing";
   const mark = html("span", "mark", MARKS[status]);
   mark.role = "img";
   mark.ariaLabel = status;
-  return html("td", status, html("div", "", mark, content));
+  return html("td", status, mark);
 }
 
 /** @param {Column[]} columns */

@@ -4,6 +4,7 @@ import { Agreement } from "./agreement.js";
 import { ComparePanel } from "./compare.js";
 import { ConflictsPanel } from "./conflicts.js";
 import { byId } from "./dom.js";
+import { shareView } from "./embedding.js";
 import { FaultsPanel } from "./faults.js";
 import { follow } from "./feed.js";
 import { showHeadline, showStale } from "./headline.js";
@@ -66,6 +67,7 @@ new ResizeObserver(drawRing).observe(ring);
 follow(
   (view) => {
     const now = performance.now();
+    shareView(view);
     versions.update(view, now);
     agreement.update(view, now);
     document.body.classList.toggle("partitioned", view.shards !== null);

@@ -44,7 +44,7 @@ export class PeerDiscs {
       const slot = slots.get(peer.id);
       const mark = slot === undefined ? null : markOf(view, slot);
       const role = roleOf(view, peer);
-      const notes = peer.state === "up" ? [role, peer.lag ? `${peer.lag.toLocaleString("en")} behind` : ""] : [peer.state];
+      const notes = peer.state === "up" ? [role, peer.lag ? `behind by ${plural(peer.lag, "write")}` : ""] : [peer.state];
       const note = notes.filter(Boolean).join(" · ") || plural(peer.keys, "key");
       const summary = `${peer.name}: ${[...(mark ? [mark.text] : []), note].join(", ")}`;
       setAttributes(row.element, {
@@ -72,7 +72,7 @@ export class PeerDiscs {
 
 /** @param {View} view @param {number} slot */
 function markOf(view, slot) {
-  return view.shards ? MARKS[slot] : { symbol: version(slot), text: `version ${slot + 1}` };
+  return view.shards ? MARKS[slot] : { symbol: version(slot), text: `group ${slot + 1}` };
 }
 
 /** Roles exist in strong mode only. With shards, the map shows them. @param {View} view @param {Peer} peer */

@@ -13,7 +13,9 @@ import { request } from "./api.js";
  * @property {number | null} slot
  * @property {number} sent
  * @property {number | null} arrived
+ * @property {boolean} isIdle A repair that brought nothing new, a digest that led to none, or one more lost forward.
  *
+ * @typedef {{at: number, changes: boolean, proposes: number | null}} Arrival With what it made its receiver do.
  * @typedef {{recorded: number, committed: number, applied: number, is_primary: boolean}} LogPosition
  * @typedef {{origin: string, writer: string, ranges: [number, number][]}} Holding
  * @typedef {{mode: string, log: LogPosition | null, vector: Holding[]}} Position
@@ -26,8 +28,14 @@ const RETRY_INTERVAL_MS = 2000;
 const MESSAGES_MAX = 20_000;
 const STATES_MAX = 2000;
 export const SLOTS_MAX = 200;
+/** The summary of a slot that only fills the log. */
+export const EMPTY = "no command";
+/** A position lists this many writers, so a change of further ones does not show. */
+const WRITERS_MAX = 16;
 /** How long one end's note of a message waits for the other's. */
 const PAIRING_MS = 15_000;
+/** How long a replica may take to act on a message. */
+const HANDLING_MS = 20;
 
 export class Recording {
   /** By the time they were sent. @type {Message[]} */
@@ -44,8 +52,10 @@ export class Recording {
   #cursors = new Map();
   /** @type {Map<string, Message[]>} */
   #unarrived = new Map();
-  /** @type {Map<string, number[]>} */
+  /** @type {Map<string, Arrival[]>} */
   #unsent = new Map();
+  /** What each replica may still be acting on. @type {Map<string, Arrival[]>} */
+  #handled = new Map();
   #count = 0;
   #isOpen = true;
 
@@ -63,6 +73,11 @@ export class Recording {
   stateOf(peer, at) {
     const states = this.states.get(peer);
     return states?.findLast((state) => state.at <= at) ?? states?.[0];
+  }
+
+  /** The slot that a message is about, as its sender last knew it. @param {Message} message */
+  slotOf({ from, slot }) {
+    return slot === null ? undefined : this.states.get(from)?.at(-1)?.slots.get(slot);
   }
 
   /** @param {number} at */
@@ -93,41 +108,69 @@ export class Recording {
   #add({ at_ms, shows_commands, peers }) {
     this.showsCommands = shows_commands;
     this.hasGaps = peers.some((peer) => peer.has_gaps);
-    for (const { id, cursor, notes } of peers) {
+    for (const { id, cursor, has_gaps, notes } of peers) {
       this.#cursors.set(id, String(cursor));
       for (const note of notes) {
         if (note.position) this.#addState(id, note);
-        else if (note.from) append(this.#unsent, `${note.from} ${id} ${note.identity}`, note.at);
+        // A replica notes what it receives, then its position if that has changed, then what it sends.
+        const handled = this.#handled.get(id) ?? [];
+        if (note.from) {
+          const isUnknown = has_gaps || this.states.get(id)?.at(-1)?.position.vector.length === WRITERS_MAX;
+          const arrival = { at: note.at, changes: isUnknown, proposes: null };
+          this.#handled.set(id, [...handled.filter((it) => note.at - it.at < HANDLING_MS), arrival]);
+          append(this.#unsent, `${note.from} ${id} ${note.identity}`, arrival);
+        }
+        for (const arrival of handled) {
+          arrival.changes ||= "position" in note;
+          if (note.kind === "proposal") arrival.proposes = note.slot;
+        }
+        if (note.to) this.#handled.delete(id);
         for (const to of note.to ?? []) {
           const { kind, text, commands, slot } = note;
-          const message = { id: ++this.#count, from: id, to, kind, text, commands, slot, sent: note.at, arrived: null };
+          // While a primary is replaced, dozens of forwards go to the one that is down.
+          const before = kind === "forward" && this.messages.findLast((it) => it.kind === kind && it.from === id && it.to === to);
+          const isIdle = before ? before.arrived === null && note.at - before.sent < PAIRING_MS : kind === "digest";
+          const message = { id: ++this.#count, from: id, to, kind, text, commands, slot, sent: note.at, arrived: null, isIdle };
           this.messages.push(message);
           append(this.#unarrived, `${id} ${to} ${note.identity}`, message);
         }
       }
     }
     this.messages.sort((a, b) => a.sent - b.sent);
-    this.#pair(at_ms - PAIRING_MS);
+    this.#pair(at_ms);
   }
 
-  /** Pairs each arrival with the last equal message before it. @param {number} oldest */
-  #pair(oldest) {
+  /** Pairs each arrival with the last equal message before it. @param {number} now */
+  #pair(now) {
+    const oldest = now - PAIRING_MS;
+    /** @type {Map<Message, boolean>} */
+    const repairs = new Map();
     for (const [key, arrivals] of this.#unsent) {
       const sent = this.#unarrived.get(key) ?? [];
       // Two clocks may be off by more than a fast link takes.
-      const rest = arrivals.filter((at) => {
-        if (!sent.length) return at >= oldest;
+      const rest = arrivals.filter(({ at, changes, proposes }) => {
+        if (!sent.length || now - at < HANDLING_MS) return at >= oldest;
         const [message] = sent.splice(Math.max(0, sent.findLastIndex((it) => it.sent <= at)), 1);
         message.arrived = Math.max(at, message.sent + 0.001);
+        if (["delta", "decision"].includes(message.kind) && message.slot === null) repairs.set(message, changes);
+        if (message.kind === "forward") Object.assign(message, { slot: proposes, isIdle: false });
         return false;
       });
       if (rest.length) this.#unsent.set(key, rest);
       else this.#unsent.delete(key);
     }
+    repairs.forEach((changes, repair) => this.#judgeRepair(repair, changes));
     for (const [key, sent] of this.#unarrived) {
       while (sent.length && sent[0].sent < oldest) sent.shift();
       if (!sent.length) this.#unarrived.delete(key);
     }
+  }
+
+  /** A repair that changes its receiver also makes its digest worth seeing. @param {Message} repair @param {boolean} changes */
+  #judgeRepair(repair, changes) {
+    repair.isIdle = !changes;
+    const digest = changes && this.messages.findLast((it) => it.kind === "digest" && it.from === repair.to && it.to === repair.from && (it.arrived ?? Infinity) <= repair.sent + 1);
+    if (digest) digest.isIdle = false;
   }
 
   /** @param {string} peer @param {{at: number, position: Position, slots: Slot[]}} note */

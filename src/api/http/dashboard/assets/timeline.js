@@ -2,7 +2,9 @@
 
 import { hasPassword, request } from "./api.js";
 import { byId, fill, html, isolated } from "./dom.js";
+import { worded } from "./embedding.js";
 import { nameOf } from "./feed.js";
+import { Filter, writesOf } from "./filter.js";
 import { duration } from "./format.js";
 import { LogTable } from "./logs.js";
 import { MessageMarks, dueAt } from "./messages.js";
@@ -10,6 +12,7 @@ import { Player } from "./player.js";
 import { Recording } from "./recording.js";
 
 /** @import { View } from "./feed.js" */
+/** @import { Write } from "./filter.js" */
 /** @import { Layout } from "./layout.js" */
 /** @import { Message } from "./recording.js" */
 
@@ -27,8 +30,9 @@ export class Timeline {
   #switch = byId("timeline-on", HTMLInputElement);
   #shard = byId("timeline-shard", HTMLSelectElement);
   #player = new Player();
-  #table = new LogTable();
-  #marks = new MessageMarks((id) => this.#choose(this.#recording?.messages.find((it) => it.id === id), false));
+  #filter = new Filter((write) => this.#follow(write));
+  #table = new LogTable((slot) => this.#follow(slot));
+  #marks = new MessageMarks((id) => this.#select(id));
   /** @type {Recording | null} */
   #recording = null;
   /** @type {Scene[]} */
@@ -69,6 +73,7 @@ export class Timeline {
     this.#heardAt = performance.now();
     if (isNewNode || this.#hadPassword !== hasPassword()) this.#restart();
     this.#recording?.forgetBefore(this.#player.start);
+    if (this.#recording) this.#filter.offer(this.#recording);
     if (this.#player.state === "live") this.#draw((this.#shown = scene));
   }
 
@@ -93,7 +98,7 @@ export class Timeline {
     const [player, latest] = [this.#player, this.#scenes[this.#scenes.length - 1]];
     player.tick(latest.view.at_ms + (now - this.#heardAt) - LAG_MS - recording.delayMs, now);
     const { at, speed, state } = player;
-    if (state === "live") this.#chosen = null;
+    if (state === "live") this.#chosen = this.#filter.write = null;
     const scene = state === "live" ? latest : (this.#scenes.findLast((it) => it.view.at_ms <= at) ?? this.#scenes[0]);
     if (scene !== this.#shown) this.#draw((this.#shown = scene));
     const { view } = scene;
@@ -108,25 +113,42 @@ export class Timeline {
     return isFlying && state !== "paused";
   }
 
-  /** The messages of the kinds that are ticked. */
   #visible() {
-    const kinds = new Set([...byId("kinds").querySelectorAll("input")].filter((it) => it.checked).map((it) => it.value));
-    return this.#recording?.messages.filter((message) => kinds.has(message.kind)) ?? [];
+    return this.#recording ? this.#filter.apply(this.#recording) : [];
   }
 
-  /** Goes to the middle of the next or previous message's way. @param {1 | -1} direction */
+  /** Goes to a write's first message, unless that is forgotten. @param {Write | null} write */
+  #follow(write) {
+    this.#filter.write = write;
+    const [first] = this.#visible();
+    if (!first) this.#filter.write = null;
+    else if (write !== null) this.#choose(first, this.#middle(first));
+  }
+
+  /** Pauses at a mark, and follows the write that it carries. @param {number} id */
+  #select(id) {
+    const message = this.#recording?.messages.find((it) => it.id === id);
+    if (!message) return;
+    this.#filter.write ??= writesOf(message)[0] ?? null;
+    this.#choose(message, this.#player.at);
+  }
+
+  /** Goes to the middle of the next or previous message's way; after the last one, to its effect. @param {1 | -1} direction */
   #step(direction) {
     const { at, end } = this.#player;
     const id = this.#chosen && this.#middle(this.#chosen) === at ? this.#chosen.id : 0;
     const distance = (/** @type {Message} */ it) => direction * (this.#middle(it) - at || (it.id - id) * 1e-9);
     const beyond = this.#visible().filter((it) => it.sent <= end && distance(it) > 0);
-    this.#choose(beyond.sort((a, b) => distance(a) - distance(b))[0], true);
+    const [next] = beyond.sort((a, b) => distance(a) - distance(b));
+    const arrived = direction > 0 && this.#chosen?.arrived;
+    if (next) this.#choose(next, this.#middle(next));
+    else this.#player.pauseAt(arrived ? Math.max(at, Math.min(end, arrived + LAG_MS)) : at);
   }
 
-  /** @param {Message | undefined} message @param {boolean} seeks */
-  #choose(message, seeks) {
-    this.#player.pauseAt(message && seeks ? this.#middle(message) : this.#player.at);
-    this.#chosen = message ?? this.#chosen;
+  /** @param {Message} message @param {number} at */
+  #choose(message, at) {
+    this.#player.pauseAt(at);
+    this.#chosen = message;
   }
 
   /** @param {Message} message */
@@ -140,7 +162,7 @@ export class Timeline {
 function hint({ problem, hasGaps }) {
   if (problem) return problem;
   const gaps = hasGaps ? " The cluster is busy, so some messages are left out." : "";
-  return `Select a message, or step through them with ◀ and ▶. Pause stops the picture, not the cluster.${gaps}`;
+  return `◀ and ▶ step through the messages. The cluster keeps running.${gaps}`;
 }
 
 /** @param {Message} message @param {View} view @param {Recording} recording */
@@ -149,6 +171,6 @@ function narrate({ kind, text, from, to, sent, arrived, slot, commands }, view, 
   const label = html("b", "", kind);
   label.dataset.message = kind;
   const recorded = slot === null ? undefined : recording.stateOf(from, sent)?.slots.get(slot);
-  const shown = (recorded?.commands ?? commands).map((it) => html("code", "", isolated(it)));
+  const shown = (recorded?.commands ?? commands).map((it) => html("code", "", isolated(worded(it))));
   return [label, " ", ...words, arrived === null ? " It has not arrived." : ` It took ${duration(arrived - sent)}.`, ...shown];
 }

@@ -1,4 +1,4 @@
-// Groups the peers by digest and gives each group a slot, which selects its colour and number.
+// Groups the peers by digest and gives each group a slot, which selects its colour and mark.
 //
 // A digest changes with every write, so a colour derived from it would strobe. Instead, a group
 // inherits the slot that its members had, and full agreement is always slot 0.
@@ -6,8 +6,8 @@
 /** @import { View } from "./feed.js" */
 /** @typedef {Map<string, number>} Slots The slot of each peer that is up and has a digest. */
 
-/** The number of colour-blind-safe colours in style.css. Later slots have only their number. */
-const COLOURS = 8;
+/** One for each colour-blind-safe colour in style.css. Numbers would suggest an order. */
+const MARKS = "●▲◆★▼✚✿◐";
 /** Under steady writes, a disagreement stays on screen for this long. */
 const HOLD_MS = 2000;
 /** Writes are steady if all but one of this many views brought a new digest. */
@@ -15,12 +15,12 @@ const RECENT_VIEWS = 5;
 
 /** @param {number} slot */
 export function version(slot) {
-  return `v${slot + 1}`;
+  return MARKS[slot] ?? "≠";
 }
 
 /** The value of `data-slot` that colours an element. @param {number} slot */
 export function colour(slot) {
-  return slot < COLOURS ? String(slot) : "more";
+  return slot < MARKS.length ? String(slot) : "more";
 }
 
 export class Versions {
@@ -69,7 +69,7 @@ function assign(groups, previous) {
   /** @type {Map<string[], number>} */
   const chosen = new Map();
   const isFree = (/** @type {number} */ slot) => ![...chosen.values()].includes(slot);
-  // Slots stay below the number of groups, so two versions are always 1 and 2.
+  // Slots stay below the number of groups, so two versions always get the first two.
   for (const group of groups) {
     const held = group.flatMap((id) => previous.get(id) ?? []);
     const count = (/** @type {number} */ slot) => held.filter((it) => it === slot).length;
