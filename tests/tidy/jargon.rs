@@ -6,13 +6,8 @@ use super::{files, judge, none};
 const TERMS: &[&str] = &["cell", "roster", "origin", "fold", "folded", "folding"];
 
 /// Traces and protocol events, the descriptions of metrics, and the syntax of a stamp.
-const EXEMPT: &[&str] = &[
-    "src/protocol/",
-    "src/sim/",
-    "src/server/replica/tell.rs",
-    "src/api/http/metrics.rs",
-    "src/api/resp/mark.rs",
-];
+const EXEMPT: &[&str] =
+    &["src/protocol/", "src/sim/", "src/api/http/metrics.rs", "src/api/resp/mark.rs"];
 
 fn speaks_plainly(file: &str, text: &str) -> Vec<String> {
     let (code, pieces) = split(text);

@@ -105,7 +105,9 @@ impl Replica {
             Event::Expired { count } => {
                 say!(self, Debug, "{count} keys had expired and were forgotten")
             }
-            Event::Renewed { origin } => say!(self, Info, "continuing as origin {origin}"),
+            Event::Renewed { origin } => {
+                say!(self, Info, "continuing with the new writer id {origin}")
+            }
             Event::Rebuilding { why } => {
                 let level = if *why == Distrust::Behind { Level::Info } else { Level::Warn };
                 self.log(level, format_args!("starting a resync: {why}"));
