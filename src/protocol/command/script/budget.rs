@@ -8,13 +8,16 @@ use std::cell::{Cell, RefCell};
 
 use mlua::{Error, Lua, LuaString};
 
+use super::inheritance::Inheritance;
 use super::lazy::LazyLists;
 use super::meter::{Meter, Pass};
-use super::tables::Inheritors;
 use crate::protocol::command::operation::{Answer, score};
 
 /// The work that a script may do: about half a second.
 pub(super) const WORK_MAX: u64 = 100_000_000;
+
+/// The instructions that `tables.lua` may spend on samples beside that: two for each key of a rebuilt table.
+const SAMPLING_MAX: u64 = 30_000_000;
 
 /// The memory that a script may use.
 pub(super) const MEMORY_BYTES_MAX: usize = 64 << 20;
@@ -122,7 +125,10 @@ pub(super) struct Budget {
     pass: Pass,
     /// From wire level 23.
     pub(super) watches_tables: bool,
-    pub(super) inheritors: RefCell<Inheritors>,
+    pub(super) is_sampling: Cell<bool>,
+    sampling: Cell<u64>,
+    /// Only a fresh interpreter samples it.
+    pub(super) inheritance: RefCell<Option<Inheritance>>,
     meter: RefCell<Meter>,
     pub(super) lazy: LazyLists,
     /// The longest list of a reply.
@@ -159,11 +165,11 @@ impl Budget {
     /// Starts a run.
     pub(super) fn start(&self, is_trial: bool) {
         self.is_trial.set(is_trial);
-        [&self.instructions, &self.charges, &self.surcharges]
+        self.is_sampling.set(false);
+        [&self.instructions, &self.sampling, &self.charges, &self.surcharges]
             .into_iter()
             .for_each(|count| count.set(0));
         self.meter.replace(Meter::new(self.pass));
-        self.inheritors.take();
         self.longest_list.set(0);
         self.collect_at.set(COLLECT_BYTES);
         self.aborted.set(None);
@@ -273,6 +279,11 @@ impl Budget {
 
     /// Accounts for the instructions since the last call.
     pub(super) fn tick(&self, lua: &Lua) -> mlua::Result<()> {
+        if self.is_sampling.get() {
+            self.sampling.set(self.sampling.get() + u64::from(self.tick_length()));
+            let most = if self.is_trial.get() { TRIAL_INSTRUCTIONS_MAX } else { SAMPLING_MAX };
+            return if self.sampling.get() > most { Err(self.abort(Abort::Work)) } else { Ok(()) };
+        }
         self.instructions.set(self.instructions.get() + u64::from(TICK_INSTRUCTIONS));
         self.meter(|meter| {
             meter.tick();
@@ -293,8 +304,10 @@ impl Budget {
         };
         let mut surcharge =
             grown / BYTES_PER_UNIT + self.largest.get() / weight_bytes * TICK_INSTRUCTIONS as usize;
-        if self.instructions.get() > TRIAL_INSTRUCTIONS_MAX {
-            surcharge += self.inheritors.borrow_mut().tick() * self.tick_length() as usize;
+        if self.instructions.get() > TRIAL_INSTRUCTIONS_MAX
+            && let Some(inheritance) = &mut *self.inheritance.borrow_mut()
+        {
+            surcharge += inheritance.tick() * self.tick_length() as usize;
         }
         let is_crowded = self.meter.borrow().wants_collection((used / BYTES_PER_UNIT) as u64);
         if used >= self.collect_at.get() || is_crowded {

@@ -10,7 +10,7 @@
 //! | Addresses in `tostring` | Numbered in order of appearance |
 //! | Time, random numbers | From the moment |
 //! | Limits | Counted in instructions and bytes; only a fresh interpreter may decide that one is exceeded (`runtime`) |
-//! | Work inside one instruction, such as hash collisions | Predicted from the script's values (`meter`), or sampled (`tables`) |
+//! | Work inside one instruction, such as hash collisions | Predicted from the script's values (`meter`), or sampled (`tables.lua`, `inheritance`) |
 //! | The processor and the C library | Our own functions (`portable`), checked by [`fingerprint`] |
 //! | Error texts of dependencies | Replaced with our own (`runtime`, `document`) |
 //! | State left by earlier scripts | Globals and libraries are read-only (`prelude.lua`) |
@@ -26,6 +26,7 @@ mod convert;
 mod document;
 mod format;
 mod host;
+mod inheritance;
 mod instrument;
 mod json;
 mod lazy;
@@ -37,7 +38,6 @@ mod runtime;
 mod shared;
 mod source;
 mod strings;
-mod tables;
 #[cfg(test)]
 mod tests;
 

@@ -19,11 +19,10 @@ use super::budget::{
     self, Abort, Budget, Fault, MEMORY_BYTES_MAX, REUSED_BYTES_MAX, TRIAL_BYTES_MAX, WORK_MAX,
 };
 use super::host::{self, Host, Random};
+use super::inheritance::Inheritance;
 use super::instrument::{Cost, Instrumented, instrument};
 use super::meter::{self, Pass};
-use super::{
-    Invocation, SOURCE_BYTES_MAX, bit, convert, json, lazy, msgpack, portable, strings, tables,
-};
+use super::{Invocation, SOURCE_BYTES_MAX, bit, convert, json, lazy, msgpack, portable, strings};
 use crate::protocol::command::operation::{Answer, Argument, Execution, Mode};
 use crate::protocol::command::parse::Misread;
 use crate::protocol::model::level::{LEVEL_0_3, LEVEL_0_4};
@@ -233,7 +232,12 @@ impl Runtime {
             sandbox += concat!(include_str!("meter.lua"), include_str!("portable.lua"));
         }
         if watches_tables {
-            tables::register(&lua, &native, &budget)?;
+            let own = Rc::clone(&budget);
+            let set_sampling = move |_: &Lua, is_on| Ok(own.is_sampling.replace(is_on));
+            native.set("set_sampling", lua.create_function(set_sampling)?)?;
+            let sampled = lua.create_table()?;
+            native.set("sampled", &sampled)?;
+            budget.inheritance.replace(Some(Inheritance::new(sampled)));
             sandbox += include_str!("tables.lua");
         }
         if budget.is_exact() {

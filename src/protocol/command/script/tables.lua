@@ -1,13 +1,16 @@
 
--- Continues `portable.lua` from wire level 23: shows tables to `tables.rs`.
-local rebuilt, note_inheritor, reset_meter = native.rebuilt, native.note_inheritor, native.reset
+-- Continues `portable.lua` from wire level 23: samples the work that tables hide inside one instruction.
+-- `sampled` keeps nothing alive. It has the table of a store, and for `inheritance.rs` the last that got a metatable.
+local sampled, reset_meter = setmetatable(native.sampled, { __mode = "v" }), native.reset
+local set_sampling = native.set_sampling
 
--- Reset before each run: the stores between two samples, its jitter, those left, and the last sample's table and key.
-local gap, jitter, left, watched, watched_key
+-- Reset before each run: the samples since a rebuild, a random number, the stores until the next sample, the key of the
+-- last one, and the last place in `sampled`.
+local quiet, jitter, left, watched_key, place
 
 function native.reset()
   reset_meter()
-  gap, jitter, left, watched, watched_key = 64, 1, 64, nil, nil
+  quiet, jitter, left, watched_key, place, sampled.store = 64, 1, 64, nil, 0, nil
 end
 
 local function inner(list, name)
@@ -17,14 +20,24 @@ local function inner(list, name)
   return rawget(list, name)
 end
 
--- `next` accepts a removed key until its table is rebuilt. With the jitter, the samples match no loop.
+-- Lua rebuilds a table that has no unused slot, also when removals keep its size the same. Until then `next` accepts a
+-- removed key. After a rebuild every store is sampled for a while; otherwise few, at gaps that match no loop.
 local function sample(index, list)
-  gap, jitter = gap < 300 and gap + 1 or gap, jitter * 75 % 65537
-  if watched and rawget(watched, watched_key) == nil and not pcall(next, watched, watched_key) then
-    rebuilt(watched)
-    gap = 2
+  local watched = sampled.store
+  local is_removed = watched and rawget(watched, watched_key) == nil
+  if is_removed and not pcall(next, watched, watched_key) then
+    -- This loop is the charge.
+    local keys = 0
+    for _ in next, watched, #watched > 0 and #watched or nil do
+      keys = keys + 1
+    end
+    quiet, is_removed = keys > 64 and 0 or quiet, false
   end
-  left, watched, watched_key = gap + jitter % 8, type(list) == "table" and rawget(list, index) ~= nil and list, index
+  quiet, jitter = quiet < 300 and quiet + 1 or quiet, jitter * 75 % 65537
+  left = quiet < 16 and 1 or quiet - 15 + jitter % 8
+  if not is_removed or quiet >= 16 then
+    sampled.store, watched_key = type(list) == "table" and rawget(list, index) ~= nil and list, index
+  end
 end
 
 -- As in `meter.lua`. The table of the store is `root[first][second]`.
@@ -32,7 +45,9 @@ function key(value, root, first, second)
   local kind, stores = type(value), left - 1
   left = stores
   if stores == 0 then
+    set_sampling(true)
     sample(value, inner(inner(root, first), second))
+    set_sampling(false)
   end
   if kind == "number" then
     if value ~= last_index + 1 and value ~= last_index and (value > 64 or value < 0 or value % 1 ~= 0) then
@@ -54,10 +69,12 @@ function globals.rawset(target, index, value)
   return rawset(target, key(index, target), value)
 end
 
-function globals.setmetatable(list, ...)
-  if type(list) ~= "table" then
-    refuse_non_table("setmetatable", list)
+function globals.setmetatable(...)
+  local ok, list = pcall(setmetatable, ...)
+  if not ok then
+    error((native.gsub(list, "'%?'", "'setmetatable'")), list == "not enough memory" and 0 or 2)
   end
-  note_inheritor(list)
-  return setmetatable(list, ...)
+  place = place % 100 + 1
+  sampled[place] = list
+  return list
 end

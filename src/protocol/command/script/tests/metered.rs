@@ -193,7 +193,7 @@ fn a_chain_of_metatables_is_charged() {
     let lookups = |depth: usize, link: &str| {
         format!(
             "local all = {{}} for i = 0, {depth} do all[i] = {{}} end for i = 1, {depth} do {link} end \
-             local first, last = all[0], all[{depth}] for _ = 1, 5e5 do local _ = first.x, last.x end return 1"
+             local first, last = all[0], all[{depth}] for _ = 1, 7e5 do local _ = first.x, last.x end return 1"
         )
     };
     for link in [
@@ -206,4 +206,25 @@ fn a_chain_of_metatables_is_charged() {
     }
     let objects = "local base = {x = 1} for _ = 1, 5e4 do local _ = setmetatable({}, {__index = base}).x end return 1";
     assert_eq!(Replica::new(Mode::Strong).eval(objects), Answer::Integer(1));
+}
+
+#[test]
+fn sampling_tables_changes_no_result() {
+    for script in [
+        "redis.call('setrange', 'big', 7e5, 'x') for i = 1, 100 do setmetatable({redis.call('get', 'big') .. i}, {}) end",
+        "local q = {} for i = 1, 1e4 do q[i] = i end for i = 1, 1e4 do local k = 'k' .. i q[k] = 1 q[k] = nil end",
+        "local q = {} for i = 1, 1e5 do q['k' .. i] = 1 q['k' .. (i - 1000)] = nil end",
+        "local t, s = {}, 0 for i = 1, 50 do t = setmetatable({}, {__index = t}) end for i = 1, 1e6 do s = s + i end",
+        "setmetatable({}, 1)",
+        "setmetatable()",
+        "setmetatable(setmetatable({}, {__metatable = 1}), {})",
+        "local t = {} t.a[t] = 1",
+        "local t, k = {}, 1 t.a[k] = 1",
+    ] {
+        assert_eq!(
+            Replica::new(Mode::Strong).eval(script),
+            Replica::at_level(LEVEL_0_3).eval(script),
+            "{script}"
+        );
+    }
 }
