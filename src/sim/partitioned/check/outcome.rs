@@ -1,8 +1,6 @@
 //! Checks what the cluster holds in the end against what was acknowledged.
 
 use super::Violation;
-use crate::protocol::cell::Field;
-use crate::protocol::id::Origin;
 use crate::protocol::shard::Shard;
 use crate::sim::linearizable::{Action, Answer};
 use crate::sim::partitioned::clients::{COUNTER, DOOMED};
@@ -88,15 +86,15 @@ fn register(
 
 /// Whether a write that missed a switch was applied as an orphan after `delete`. That step cannot see deletes.
 fn is_applied_after(write: &Record, delete: &Record, shards: &[&Shard]) -> bool {
-    let Some(((written, dot), (deleted, _))) = write.written.zip(delete.written) else {
+    let Some(((written, _), (deleted, _))) = write.written.zip(delete.written) else {
         return false;
     };
     let key = write.key().as_bytes();
     let is_rewritten = |shard: &&Shard| {
         shard.store().reader().stamp(key).is_some_and(|(stamp, _)| stamp > deleted)
-            && shard.store().seen(key, &Field::whole_key(), Origin(0)).contains(dot)
     };
     delete.stores() == Some(None)
+        && !written.epoch.is_strong()
         && written.epoch < deleted.epoch
         && shards.iter().any(is_rewritten)
 }
