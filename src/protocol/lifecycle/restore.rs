@@ -499,7 +499,7 @@ mod tests {
         let too_large = RestoreRefused::TooLarge { key };
         assert_eq!(refused(|config| config.value_bytes_max = 50), (too_large, 1));
         assert_eq!(
-            refused(|config| config.memory_bytes_max = Some(100)).0,
+            refused(|config| config.memory_bytes_max = Some(50)).0,
             RestoreRefused::OutOfMemory
         );
         let mut far = shard(3);

@@ -506,7 +506,7 @@ fn memory_comes_back() {
     for mode in [Mode::Eventual, Mode::Strong] {
         let mut cluster = Cluster::with(3, Careless::No, |config| {
             config.voters = 3;
-            config.memory_bytes_max = Some(200_000);
+            config.memory_bytes_max = Some(60_000);
         });
         if mode == Mode::Strong {
             cluster.switch(Mode::Strong);
