@@ -170,7 +170,15 @@ async fn send(args: RestoreArgs) -> Exit {
             Exit::Failed.because(format!("{error}; nothing was restored"))
         }
         Some(error) => Exit::Failed.because(format!("{error}; before the error: {counts}")),
-        None => printed,
+        None => {
+            if answer.counts.known + answer.counts.older > 0 {
+                eprintln!(
+                    "Keys that were deleted or overwritten since the backup stay so. To go back to the backup, start \
+                     a new cluster from it with `quorumor restore FILE --data NEW_DIRECTORY`."
+                );
+            }
+            printed
+        }
     }
 }
 
@@ -187,7 +195,7 @@ fn describe(Restored { restored, known, older, .. }: Restored, sent: KeyCount) -
     };
     match sent.deleted {
         0 => text,
-        deleted => format!("{text}; {} not applied", counted(deleted, "deletion")),
+        deleted => format!("{text}; skipped the backup's {}", counted(deleted, "deletion")),
     }
 }
 

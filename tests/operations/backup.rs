@@ -112,6 +112,15 @@ fn backup_and_restore_count_keys_of_every_type() {
         let said = succeed(quorumor().args(command.split(' ')).current_dir(old.folder()));
         assert!(said.contains(expected), "{command}: {said}");
     }
+    old.ask(&["FLUSHALL"]);
+    let again = finish(
+        quorumor().args(["restore", "file", &old.http.to_string()]).current_dir(old.folder()),
+    );
+    assert!(
+        again.stderr.contains("deleted or overwritten since the backup stay so"),
+        "{}",
+        again.stderr
+    );
 }
 
 #[test]
