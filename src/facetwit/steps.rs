@@ -283,7 +283,7 @@ async fn log(script: &Script) -> Result<(), Error> {
     script
         .next(format!("Comment at {}. Follow proposal, vote and decision.", primary.name))
         .await?;
-    let written = script.comment(&primary, &format!("Log entry no. {}", script.id)).await?;
+    let written = script.comment(&primary, &format!("Log entry of run {}", script.id)).await?;
     let round_trips = (written.took.as_secs_f64() / (2.0 * SLOW_DELAY.as_secs_f64())).round();
     let nodes = script.cluster().nodes();
     let applied = || nodes.iter().filter_map(|node| node.status().strong.applied);

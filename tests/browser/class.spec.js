@@ -88,8 +88,8 @@ async function wholeLab(page, device) {
   await expect(page.locator(".text:visible")).toHaveText(Array(3).fill("The majority goes on"));
   await expect(page.locator(".standing")).toHaveText(Array(3).fill("newest"));
   expect(await next("5. The log")).toMatch(/Round trips until the reply: [1-9]/);
-  await expect(frame.locator("#logs tr", { hasText: "Log entry no." }).locator(".applied")).toHaveCount(3);
-  await frame.locator("#logs .entry", { hasText: "Log entry no." }).first().click();
+  await expect(frame.locator("#logs tr", { hasText: "Log entry of run" }).locator(".applied")).toHaveCount(3);
+  await frame.locator("#logs .entry", { hasText: "Log entry of run" }).first().click();
   await expect(frame.locator("#narration")).toContainText(/^(proposal|forward)/);
   await look("5, replayed");
   const [, old] = (await next("6. Lose the primary")).match(/took over from (\w)/);

@@ -44,7 +44,8 @@ export class PeerDiscs {
       const slot = slots.get(peer.id);
       const mark = slot === undefined ? null : markOf(view, slot);
       const role = roleOf(view, peer);
-      const notes = peer.state === "up" ? [role, peer.lag ? `behind by ${plural(peer.lag, "write")}` : ""] : [peer.state];
+      const lag = peer.lag ? `${peer.concurrent ? "lacks" : "behind by"} ${plural(peer.lag, "write")}` : "";
+      const notes = peer.state === "up" ? [role, lag] : [peer.state];
       const note = notes.filter(Boolean).join(" · ") || plural(peer.keys, "key");
       const summary = `${peer.name}: ${[...(mark ? [mark.text] : []), note].join(", ")}`;
       setAttributes(row.element, {

@@ -27,7 +27,7 @@ const POLL_INTERVAL_MS = 200;
 const RETRY_INTERVAL_MS = 2000;
 const MESSAGES_MAX = 20_000;
 const STATES_MAX = 2000;
-export const SLOTS_MAX = 200;
+export const SLOTS_MAX = 500;
 /** The summary of a slot that only fills the log. */
 export const EMPTY = "no command";
 /** A position lists this many writers, so a change of further ones does not show. */
