@@ -169,7 +169,9 @@ export class Recording {
   /** A repair that changes its receiver also makes its digest worth seeing. @param {Message} repair @param {boolean} changes */
   #judgeRepair(repair, changes) {
     repair.isIdle = !changes;
-    const digest = changes && this.messages.findLast((it) => it.kind === "digest" && it.from === repair.to && it.to === repair.from && (it.arrived ?? Infinity) <= repair.sent + 1);
+    // A delta can answer the digest that rides on another, so the round's last digest may go either way.
+    const ends = [repair.from, repair.to];
+    const digest = changes && this.messages.findLast((it) => it.kind === "digest" && ends.includes(it.from) && ends.includes(it.to) && it.sent < repair.sent);
     if (digest) digest.isIdle = false;
   }
 
