@@ -154,6 +154,10 @@ impl<'a> Trial<'a> {
         for (from, to) in [("bob", "spare"), ("guest", "bob"), ("spare", "guest")] {
             fs::rename(folder.join(from), folder.join(to)).expect("a rename");
         }
+        // Wine maps the secret's access list to mode 770, for which a Linux node asks for this.
+        succeed(
+            Command::new("chmod").arg("600").arg(folder.join("bob/quorumor-data/joined.secret")),
+        );
         ["bob", "guest"].into_iter().for_each(|machine| self.start(machine, &[]));
         self.await_ready("strong");
         self.write("guest");
