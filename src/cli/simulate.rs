@@ -13,6 +13,7 @@ use serde::Serialize;
 use super::Exit;
 use super::compare::runs_bar;
 use crate::lab::parallel;
+use crate::sim::absence::{self, Coverage};
 use crate::sim::partitioned;
 use crate::sim::scenario::{self, NODES_MAX, Scenario};
 use crate::sim::story::Story;
@@ -53,18 +54,27 @@ pub struct SimulateArgs {
     list: bool,
 }
 
-/// A scenario of either simulated world.
+/// A scenario of any kind.
 #[derive(Clone, Copy)]
 enum Chosen {
     Replicated(Scenario),
     Partitioned(partitioned::Scenario),
+    Absence,
 }
 
 /// What was run, for programs.
 #[derive(Serialize)]
 struct Report {
     ok: bool,
-    runs: Vec<VerdictJson>,
+    runs: Vec<Run>,
+}
+
+#[derive(Serialize)]
+struct Run {
+    #[serde(flatten)]
+    verdict: VerdictJson,
+    #[serde(flatten)]
+    coverage: Option<Coverage>,
 }
 
 /// Runs what is asked for and prints what came of it.
@@ -78,19 +88,23 @@ pub fn run(args: &SimulateArgs) -> Exit {
 }
 
 fn print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<Exit> {
+    let more = partitioned::SCENARIOS
+        .iter()
+        .map(|it| (it.name, it.about))
+        .chain([(absence::NAME, absence::ABOUT)]);
     if args.list {
-        let partitioned = partitioned::SCENARIOS.iter().map(|it| (it.name, it.about));
-        for (name, about) in scenario::all().map(|it| (it.name, it.about)).chain(partitioned) {
+        for (name, about) in scenario::all().map(|it| (it.name, it.about)).chain(more) {
             writeln!(out, "{name:<19} {about}")?;
         }
         return Ok(Exit::Ok);
     }
     let name = args.scenario.trim().to_ascii_lowercase();
     let scenario = match (partitioned::Scenario::named(&name), Scenario::named(&name)) {
+        _ if name == absence::NAME => Chosen::Absence,
         (Some(scenario), _) => Chosen::Partitioned(scenario),
         (None, Ok(scenario)) => Chosen::Replicated(scenario),
         (None, Err(error)) => {
-            let more: Vec<_> = partitioned::SCENARIOS.iter().map(|it| it.name).collect();
+            let more: Vec<_> = more.map(|(name, _)| name).collect();
             return Ok(Exit::Usage.because(format!("{error}, {}", more.join(", "))));
         }
     };
@@ -98,20 +112,24 @@ fn print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<Exit> {
     let one = |more| {
         let mut story = Story::default();
         let (seed, trace) = (args.seed.wrapping_add(more), args.trace.then_some(&mut story));
-        let verdict = match scenario {
-            Chosen::Replicated(scenario) => trial::run(scenario.plan(seed, nodes), trace),
-            Chosen::Partitioned(scenario) => scenario.run(seed, nodes, trace),
+        let (verdict, coverage) = match scenario {
+            Chosen::Replicated(scenario) => (trial::run(scenario.plan(seed, nodes), trace), None),
+            Chosen::Partitioned(scenario) => (scenario.run(seed, nodes, trace), None),
+            Chosen::Absence => {
+                let (verdict, coverage) = absence::run(seed, nodes, trace);
+                (verdict, Some(coverage))
+            }
         };
-        (story, verdict)
+        (story, verdict, coverage)
     };
     let progress = runs_bar(args.seeds);
     let (mut sum, mut verdicts, mut written) = (Sum::default(), Vec::new(), Ok(()));
-    parallel::in_order(args.seeds, one, |(story, verdict)| {
-        sum.add(&verdict);
+    parallel::in_order(args.seeds, one, |(story, verdict, coverage)| {
+        sum.add(&verdict, coverage);
         if args.json {
-            verdicts.push(verdict.to_json());
+            verdicts.push(Run { verdict: verdict.to_json(), coverage });
         } else if args.trace || args.seeds == 1 || verdict.fault.is_some() {
-            let text = format!("{}{}", story.text(), describe(&verdict));
+            let text = format!("{}{}", story.text(), describe(&verdict, coverage));
             written = progress.suspend(|| out.write_all(text.as_bytes()));
         }
         progress.inc(1);
@@ -129,7 +147,7 @@ fn print(args: &SimulateArgs, out: &mut impl Write) -> io::Result<Exit> {
 }
 
 /// A run in a few lines.
-fn describe(verdict: &Verdict) -> String {
+fn describe(verdict: &Verdict, coverage: Option<Coverage>) -> String {
     let total = verdict.tally.total();
     let mut text = format!(
         "scenario {}, seed {}, {} nodes: {} writes, {} lost updates reported, {} messages of {} bytes\n",
@@ -150,6 +168,9 @@ fn describe(verdict: &Verdict) -> String {
     if let Some(after) = verdict.converged_after {
         text += &format!("converged {after:.0?} after the last fault\n");
     }
+    if let Some(coverage) = coverage {
+        text += &format!("{coverage}\n");
+    }
     text += &match &verdict.fault {
         None => "ok: all invariants held\n".to_owned(),
         Some(fault) => format!("BROKEN: {fault}\nreplay: {}\n", verdict.replay()),
@@ -166,26 +187,31 @@ struct Sum {
     conflicts: u64,
     switches: usize,
     steps: u64,
+    coverage: Option<Coverage>,
 }
 
 impl Sum {
-    fn add(&mut self, verdict: &Verdict) {
+    fn add(&mut self, verdict: &Verdict, coverage: Option<Coverage>) {
         self.runs += 1;
         self.failed += u64::from(verdict.fault.is_some());
         self.writes += verdict.writes;
         self.conflicts += verdict.conflicts;
         self.switches += verdict.switches;
         self.steps += verdict.steps;
+        if let Some(coverage) = coverage {
+            *self.coverage.get_or_insert_default() += coverage;
+        }
     }
 }
 
 impl fmt::Display for Sum {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { runs, failed, writes, conflicts, switches, steps } = self;
+        let Self { runs, failed, writes, conflicts, switches, steps, coverage } = self;
         write!(
             f,
             "{runs} runs, {failed} broken; {writes} writes, {conflicts} lost updates reported, \
              {switches} switches of the mode, {steps} steps"
-        )
+        )?;
+        coverage.iter().try_for_each(|coverage| write!(f, "\n{coverage}"))
     }
 }

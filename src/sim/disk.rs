@@ -108,7 +108,6 @@ impl Disk {
     }
 
     /// The records from position `from` on.
-    #[cfg(test)]
     pub(super) fn records(&self, from: usize) -> impl Iterator<Item = &[u8]> {
         self.frames.iter().skip(from).filter_map(|(_, records)| records.as_deref())
     }

@@ -16,7 +16,8 @@
 //!    stream (`streams`). The result is a verdict with the command that replays the run; `story` is its trace.
 //!
 //! An `experiment` runs a world without checkers, to measure how fast writes spread among up to 2,000 nodes.
-//! `absence` compares clusters whose members leave and return with a store that never forgets. `detection` runs failure detectors alone, which the hosts of a world do not have.
+//! `absence` compares clusters whose members leave and return with a model of the merge rules. `detection` runs
+//! failure detectors alone, which the hosts of a world do not have.
 //!
 //! # What must stay true
 //! The same plan gives the same run on every machine: no clock, no randomness but the seed's, no order of a hash
@@ -30,8 +31,7 @@
 
 #![deny(clippy::disallowed_macros, clippy::disallowed_methods, clippy::disallowed_types)]
 
-#[cfg(test)]
-mod absence;
+pub(crate) mod absence;
 #[cfg(test)]
 mod broken;
 #[cfg(test)]

@@ -41,13 +41,18 @@ static SET_ABSENT: LazyLock<Script> = LazyLock::new(|| {
 
 /// A Redis command, its name first.
 #[derive(Debug)]
-pub(super) struct Command(Vec<Vec<u8>>);
+pub(super) struct Command {
+    words: Vec<Vec<u8>>,
+    /// The commands that follow it in a transaction.
+    rest: Vec<Self>,
+}
 
 /// A command in the form in which it is sent.
 pub(super) struct Prepared {
     pub(super) shape: Shape,
     calls: Vec<Kept>,
     script: Option<&'static Script>,
+    context: Context,
 }
 
 /// How the reply to a command is read.
@@ -73,7 +78,16 @@ pub(super) enum Told {
 
 impl Command {
     pub(super) fn new<W: AsRef<[u8]>>(words: impl IntoIterator<Item = W>) -> Self {
-        Self(words.into_iter().map(|word| word.as_ref().to_vec()).collect())
+        Self {
+            words: words.into_iter().map(|word| word.as_ref().to_vec()).collect(),
+            rest: Vec::new(),
+        }
+    }
+
+    /// Makes a transaction, whose reply lists those of its commands.
+    pub(super) fn followed_by(mut self, next: Self) -> Self {
+        self.rest.push(next);
+        self
     }
 
     /// The command for a request about keys; empty for any other.
@@ -95,23 +109,31 @@ impl Command {
                 command("PEXPIRE", &[key, after.as_millis().to_string().as_bytes()])
             }
             ClientRequest::Expire(key, None) => command("PERSIST", &[key]),
-            ClientRequest::Ask(_) | ClientRequest::Switch { .. } => Self(Vec::new()),
+            ClientRequest::Ask(_) | ClientRequest::Switch { .. } => Self::new::<&str>([]),
         }
     }
 
     /// The command as it is.
     pub(super) fn plain(&self) -> Prepared {
         let is_plain_write =
-            matches!((self.name(), self.0.len()), (b"SET", 3) | (b"MSET" | b"DEL", _));
+            matches!((self.name(), self.words.len()), (b"SET", 3) | (b"MSET" | b"DEL", _));
         let shape = Shape { is_transaction: false, is_plain_write };
-        Prepared { shape, calls: vec![self.0.iter().map(Vec::as_slice).collect()], script: None }
+        let calls = [self]
+            .into_iter()
+            .chain(&self.rest)
+            .map(|it| it.words.iter().map(Vec::as_slice).collect());
+        Prepared { shape, calls: calls.collect(), script: None, context: Context::default() }
     }
 
     /// Draws the command's form. `None` if it lacks arguments.
     pub(super) fn prepare(&self, setup: &Setup, rng: &mut fastrand::Rng) -> Option<Prepared> {
-        let plain = self.plain();
+        let mut plain = self.plain();
+        plain.context.decides_locally = setup.decides_locally;
+        if self.name() == b"FLUSHALL" || !self.rest.is_empty() {
+            return Some(plain);
+        }
         let keys: Vec<_> = Call::new(plain.calls[0].arguments()).ok()?.keys()?.collect();
-        let words: Vec<&[u8]> = self.0.iter().map(Vec::as_slice).collect();
+        let words: Vec<&[u8]> = self.words.iter().map(Vec::as_slice).collect();
         // Several keys may be in several shards.
         let may_wrap = setup.varies_forms && (setup.layout.is_none() || keys.len() == 1);
         let stray = [b"{", *keys.first()?, b"}"].concat();
@@ -130,7 +152,7 @@ impl Command {
                 let count = keys.len().to_string();
                 let head = [eval, script.sha().as_bytes(), count.as_bytes()].into_iter();
                 let call = head.chain(keys).chain(misdirected(Defect::MisdirectsScripts)).collect();
-                Prepared { shape: plain.shape, calls: vec![call], script: Some(script) }
+                Prepared { calls: vec![call], script: Some(script), ..plain }
             }
             Some(1) => {
                 let mut calls = vec![Kept::from_iter([&b"EXISTS"[..], keys[0]])];
@@ -143,18 +165,14 @@ impl Command {
                 } else {
                     calls.push(Kept::from_iter(misdirected(Defect::MisdirectsTransactions)));
                 }
-                Prepared {
-                    shape: Shape { is_transaction: true, ..plain.shape },
-                    calls,
-                    script: None,
-                }
+                Prepared { shape: Shape { is_transaction: true, ..plain.shape }, calls, ..plain }
             }
             _ => plain,
         })
     }
 
     fn name(&self) -> &[u8] {
-        self.0.first().map_or(&[], Vec::as_slice)
+        self.words.first().map_or(&[], Vec::as_slice)
     }
 }
 
@@ -166,11 +184,11 @@ impl Prepared {
             .iter()
             .map(|call| Call::new(call.arguments()).ok()?.step(wall, self.script)?.ok());
         let mut steps: Vec<_> = steps.collect::<Option<_>>()?;
-        let step = match self.shape.is_transaction {
+        let step = match steps.len() > 1 {
             true => Step::Batch { watched: Vec::new(), steps },
             false => steps.pop()?,
         };
-        Some(Task::new(Context::default(), step))
+        Some(Task::new(self.context, step))
     }
 }
 

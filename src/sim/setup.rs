@@ -42,6 +42,8 @@ pub(super) struct Setup {
     pub(super) folds: Option<Duration>,
     /// `--backlog-size`.
     pub(super) backlog_size: Option<usize>,
+    /// `--conditional-writes local`.
+    pub(super) decides_locally: bool,
     /// Whether some commands are sent as scripts and transactions.
     pub(super) varies_forms: bool,
     /// Whether every request runs in strong mode.
@@ -77,6 +79,7 @@ impl Setup {
             has_startup: false,
             folds: None,
             backlog_size: None,
+            decides_locally: false,
             varies_forms: false,
             is_always_strong: plan.settings.strong.is_some_and(|strong| strong.is_judged),
             clock: Clock::default(),

@@ -140,20 +140,7 @@ pub fn run(plan: Plan, story: Option<&mut Story>) -> Verdict {
 
 /// The same for a world that has not begun.
 pub(super) fn conduct<J: Judge>(judge: J, world: World, story: Option<&mut Story>) -> Verdict {
-    let verdict = Verdict {
-        scenario: world.plan().name.clone(),
-        seed: world.plan().seed,
-        nodes: world.setup.founders,
-        fault: None,
-        steps: 0,
-        lasted: Duration::ZERO,
-        converged_after: None,
-        writes: 0,
-        died: 0,
-        conflicts: 0,
-        switches: 0,
-        tally: Tally::default(),
-    };
+    let verdict = Verdict::new(&world);
     let mut trial = Trial { world, judge, streams: Streams::default(), story, verdict };
     trial.story.iter_mut().for_each(|story| story.begin(&trial.world));
     let fault = J::run(&mut trial).err();
@@ -285,6 +272,24 @@ impl Judge for Checks {
 }
 
 impl Verdict {
+    /// The verdict on a world in which nothing has happened.
+    pub(super) fn new(world: &World) -> Self {
+        Self {
+            scenario: world.plan().name.clone(),
+            seed: world.plan().seed,
+            nodes: world.setup.founders,
+            fault: None,
+            steps: 0,
+            lasted: Duration::ZERO,
+            converged_after: None,
+            writes: 0,
+            died: 0,
+            conflicts: 0,
+            switches: 0,
+            tally: Tally::default(),
+        }
+    }
+
     /// The command that repeats the run and tells its story.
     pub fn replay(&self) -> String {
         format!(

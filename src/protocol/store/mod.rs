@@ -464,7 +464,7 @@ impl Store {
     }
 
     /// The stamp of the cell that `dot` names, if it is kept.
-    pub(super) fn stamp(&self, dot: Dot) -> Option<Stamp> {
+    pub(crate) fn stamp(&self, dot: Dot) -> Option<Stamp> {
         self.find(dot, |_, _, cell| cell.stamp())
     }
 

@@ -1,10 +1,29 @@
-//! Members that leave and return, judged by a store that never forgets.
+//! Members that leave and return, checked against a model of the manual's merge rules.
 //!
-//! A LAN has servers in an office, and laptops that move between it and other places. Every acknowledged write
-//! also goes into the reference. When all have met, each replica must show what the reference shows, apart from the
-//! differences that `docs/consistency.md` states. `stories_tests` has scripted histories, and `random_tests` draws them.
+//! A `lan` has servers in an office, and laptops that move between it and other places. The `oracle` observes which
+//! writes a replica had seen when it ran a command. From that and the `command` alone, the `model` predicts the reply
+//! and the data. A key's `history` compares them with the cluster's, and checks the order of strong mode.
+//!
+//! The comparison is exact, with or without mode switches. Only a key of which a replica has forgotten something
+//! past the backlog is held to the weaker `bounds`. `random` draws the histories of `quorumor simulate`.
+//!
+//! Left out: streams, scripts, two open requests on one key, and commands within seconds of their key's expiry.
 
-mod lan_tests;
+mod bounds;
+mod command;
+mod history;
+#[cfg(test)]
+mod history_tests;
+mod lan;
+mod model;
+mod oracle;
+mod random;
+#[cfg(test)]
 mod random_tests;
-mod reference_tests;
+#[cfg(test)]
 mod stories_tests;
+#[cfg(test)]
+mod switch_tests;
+
+pub(crate) use oracle::Coverage;
+pub(crate) use random::{ABOUT, NAME, run};

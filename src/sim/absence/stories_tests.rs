@@ -1,25 +1,26 @@
-//! Scripted histories. [`Lan::meet`] compares every replica with the reference; each story also names its result.
+//! Scripted histories. [`Lan::meet`] compares every replica with the model; each story also names its result.
 
 use std::time::Duration;
 
-use super::lan_tests::{Conditions, DAYS, Lan, OFFICE, SECOND, WEEKS};
+use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND, WEEKS};
+use super::oracle::{contents, serving};
 use crate::protocol::clock::Clock;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::operation::Mode;
+use crate::protocol::shard::Shard;
 use crate::sim::plan::Act;
 
-const LAPTOP: usize = 3;
-const OTHER: usize = 4;
-const HOME: u8 = 1;
+pub(super) const LAPTOP: usize = 3;
+pub(super) const OTHER: usize = 4;
+
+fn hurried() -> Conditions {
+    Conditions { is_hurried: true, chunk_bytes: 300, ..Conditions::default() }
+}
 
 /// The default backlog and none, with both clocks.
 fn unpartitioned() -> impl Iterator<Item = Conditions> {
     [None, Some(0)].into_iter().flat_map(|backlog| {
-        [Clock::Lamport, Clock::Hybrid].map(|clock| Conditions {
-            backlog,
-            clock,
-            ..Conditions::default()
-        })
+        [Clock::Lamport, Clock::Hybrid].map(|clock| Conditions { backlog, clock, ..hurried() })
     })
 }
 
@@ -30,17 +31,48 @@ fn all_conditions() -> impl Iterator<Item = Conditions> {
 }
 
 impl Lan {
-    /// Runs commands that must succeed.
+    /// Panics at a fault of the oracle, or with the history of `key` if the story's own condition fails.
     #[track_caller]
-    fn all(&mut self, node: usize, lines: &[&str]) {
-        for line in lines {
-            if self.run(node, line).to_lowercase().contains("refused") {
-                self.fail("the command was refused");
-            }
+    fn ensure(&mut self, holds: bool, key: Option<&str>, what: &str) {
+        if !holds {
+            self.oracle.fail(&self.world, key, what);
+        }
+        if let Some(fault) = &self.oracle.fault {
+            panic!("{fault}");
         }
     }
 
-    fn leave(&mut self, laptops: &[usize]) {
+    /// Runs a request that must succeed.
+    #[track_caller]
+    pub(super) fn run(&mut self, node: usize, line: &str) -> String {
+        let reply = self.request(node, line, DAYS).unwrap_or_else(|| "unknown".to_owned());
+        let has_failed = ["refused", "unknown", "WRONGTYPE"].iter().any(|it| reply.starts_with(it));
+        self.ensure(!has_failed, line.split(' ').nth(1), &reply);
+        reply
+    }
+
+    #[track_caller]
+    pub(super) fn all(&mut self, node: usize, lines: &[&str]) {
+        for line in lines {
+            self.run(node, line);
+        }
+    }
+
+    /// What the first replica of a key shows.
+    #[track_caller]
+    pub(super) fn shown(&mut self, key: &str) -> String {
+        let shown = serving(&self.world, key).next().map(|(_, it)| contents(it, key, self.wall()));
+        self.ensure(shown.is_some(), Some(key), "no replica");
+        let shown = shown.unwrap();
+        shown.value + &shown.expiry.map(|at| format!(" until {at}")).unwrap_or_default()
+    }
+
+    /// The sum of one number of every replica.
+    pub(super) fn count(&self, of: impl Fn(&Shard) -> u64) -> u64 {
+        self.all_replicas().map(|(.., shard)| of(shard)).sum()
+    }
+
+    pub(super) fn leave(&mut self, laptops: &[usize]) {
         self.meet();
         self.carry(laptops, HOME);
         self.pass(3 * SECOND);
@@ -54,23 +86,18 @@ impl Lan {
     }
 
     #[track_caller]
-    fn expect(&self, values: &[(&str, &str)], orphans: usize) {
-        let shown: Vec<_> = values.iter().map(|(key, _)| (*key, self.shown(key))).collect();
-        if shown.iter().zip(values).any(|(shown, value)| shown.1 != value.1)
-            || self.orphans() != orphans
-        {
-            self.fail(&format!(
-                "{shown:?} with {} orphans, not {values:?} with {orphans}",
-                self.orphans()
-            ));
+    pub(super) fn expect(&mut self, values: &[(&str, &str)]) {
+        for (key, value) in values {
+            let shown = self.shown(key);
+            self.ensure(shown == *value, Some(key), &format!("shows {shown:?}, not {value:?}"));
         }
+        self.ensure(self.orphans() == 0, None, "there are orphans");
     }
 
     #[track_caller]
-    fn toggle(&mut self, to: Mode) {
-        if !self.switch(to) {
-            self.fail("no switch");
-        }
+    pub(super) fn toggle(&mut self, to: Mode) {
+        let has_switched = self.switch(to);
+        self.ensure(has_switched, None, "no switch");
     }
 }
 
@@ -90,7 +117,7 @@ fn an_interrupted_return_leaves_the_store_whole() {
             assert_eq!(lan.run(LAPTOP, "INCRBY k39 1"), count.to_string());
         }
         lan.meet();
-        lan.expect(&[("k0", "nil"), ("k39", "21")], 0);
+        lan.expect(&[("k0", "nil"), ("k39", "21")]);
     }
 }
 
@@ -107,7 +134,7 @@ fn a_second_laptop_brings_back_nothing_that_the_first_one_brought() {
         (0..12).for_each(|key| assert_eq!(lan.run(0, &format!("DEL k{key}")), "1"));
         lan.work();
         lan.meet();
-        (0..12).for_each(|key| lan.expect(&[(&format!("k{key}"), "nil")], 0));
+        (0..12).for_each(|key| lan.expect(&[(&format!("k{key}"), "nil")]));
     }
 }
 
@@ -125,7 +152,7 @@ fn an_offline_write_keeps_its_stamp() {
         lan.meet();
         // A write survives a forgotten delete that it had not seen.
         let deleted = if conditions.backlog.is_none() { "nil" } else { "day1" };
-        lan.expect(&[("deleted", deleted), ("edited", "day2")], 0);
+        lan.expect(&[("deleted", deleted), ("edited", "day2")]);
         assert!(lan.count(|it| it.counters().conflicts) > 0);
         assert_eq!(lan.count(|it| it.counters().damage), 0);
     }
@@ -138,7 +165,7 @@ fn offline_writes_to_counters_and_ttls_keep_their_meaning() {
         lan.all(1, &["INCRBY n 60", "HSET hash a 1", "SET kept 1"]);
         lan.all(2, &["INCRBY n 40"]);
         lan.meet();
-        lan.all(0, &["PEXPIRE hash 20000", "PEXPIRE kept 20000"]);
+        lan.all(0, &["PEXPIREAT hash 30000", "PEXPIREAT kept 30000"]);
         lan.leave(&[LAPTOP]);
         lan.all(LAPTOP, &["DEL n", "INCRBY n 5", "HSET hash b 2", "PERSIST kept"]);
         lan.restart(2);
@@ -147,7 +174,7 @@ fn offline_writes_to_counters_and_ttls_keep_their_meaning() {
         lan.meet();
         // A forgotten expiry counts as a delete.
         let (hash, kept) = if conditions.backlog.is_none() { ("nil", "1") } else { ("b=2", "nil") };
-        lan.expect(&[("n", "5"), ("hash", hash), ("kept", kept)], 0);
+        lan.expect(&[("n", "5"), ("hash", hash), ("kept", kept)]);
     }
 }
 
@@ -184,13 +211,13 @@ fn strong_mode_removes_a_member_that_a_laptop_added() {
         lan.toggle(Mode::Strong);
         assert_eq!([(); 2].map(|()| lan.run(0, "SREM set a")), ["1", "0"]);
         lan.meet();
-        lan.expect(&[("set", "b")], 0);
+        lan.expect(&[("set", "b")]);
     }
 }
 
 #[test]
 fn twelve_laptops_count_at_home() {
-    let mut lan = Lan::new(Conditions { laptops: 12, ..Conditions::default() });
+    let mut lan = Lan::new(Conditions { laptops: 12, ..hurried() });
     (0..15).for_each(|node| lan.all(node, &["INCRBY n 1"]));
     lan.meet();
     for laptop in LAPTOP..15 {
@@ -201,7 +228,7 @@ fn twelve_laptops_count_at_home() {
     }
     lan.work();
     lan.meet();
-    lan.expect(&[("n", "1215")], 0);
+    lan.expect(&[("n", "1215")]);
 }
 
 #[test]
@@ -218,7 +245,7 @@ fn deletes_last_when_both_sides_retire_each_other() {
         lan.all(LAPTOP - deleter, &["SET other 1", "DEL other"]);
         lan.work();
         lan.meet();
-        (0..20).for_each(|key| lan.expect(&[(&format!("k{key}"), "nil")], 0));
+        (0..20).for_each(|key| lan.expect(&[(&format!("k{key}"), "nil")]));
         assert_eq!(lan.count(|it| it.counters().damage), 0);
     }
 }
@@ -265,13 +292,13 @@ fn writes_that_missed_a_switch_return_by_themselves() {
         let counters = [("n", "1106"), ("plain", "112"), ("fresh", "102")];
         let others =
             [("old", "nil"), ("new", "1"), ("hash", "a=1 b=2 c=3"), ("set", "m"), ("list", "x")];
-        lan.expect(&[&counters[..], &others, &[("both", "office")]].concat(), 1);
+        lan.expect(&[&counters[..], &others, &[("both", "office")]].concat());
         // Exactly once.
         lan.all(0, &["DEL new", "SET n 0"]);
         lan.restart(LAPTOP);
         lan.work();
         lan.meet();
-        lan.expect(&[("n", "0"), ("new", "nil")], 1);
+        lan.expect(&[("n", "0"), ("new", "nil")]);
     }
 }
 
@@ -288,13 +315,13 @@ fn deletes_that_missed_a_switch_remove_keys_of_every_type() {
         keys.iter().for_each(|key| lan.all(LAPTOP, &[&format!("DEL {key}")]));
         lan.toggle(Mode::Strong);
         lan.meet();
-        lan.expect(&keys.map(|key| (key, "nil")), 0);
+        lan.expect(&keys.map(|key| (key, "nil")));
     }
 }
 
 #[test]
 fn a_backup_seeds_a_member_after_a_fold() {
-    let mut lan = Lan::new(Conditions::default());
+    let mut lan = Lan::new(hurried());
     lan.all(1, &["INCRBY n 1", "SET gone 1"]);
     lan.meet();
     let backup = lan.back_up(0);
@@ -309,7 +336,7 @@ fn a_backup_seeds_a_member_after_a_fold() {
 
 #[test]
 fn a_member_that_returns_often_does_not_wait() {
-    let mut lan = Lan::new(Conditions { backlog: Some(0), ..Conditions::default() });
+    let mut lan = Lan::new(Conditions { backlog: Some(0), ..hurried() });
     for day in 0..12 {
         lan.carry(&[LAPTOP], HOME);
         lan.all(0, &["SET gone 1", "DEL gone", &format!("SET day {day}")]);

@@ -1,0 +1,124 @@
+//! What still holds for a key of which something was forgotten past the backlog.
+//!
+//! By rule 2 of `docs/consistency.md`, a write may then survive a delete that it had not seen, or be set aside. But
+//! nothing shows that was removed by a writer who had seen it, nothing counts twice, and nothing is missing that no
+//! command could have removed.
+
+use super::command::{Action, Contents, NOT_INTEGER, Type, WRONG_TYPE, pair};
+use super::history::{History, Write};
+use crate::protocol::time::WallTime;
+
+/// One command of a write.
+struct Step<'a> {
+    /// The position of the write in the history, and of the command in the write.
+    at: (usize, usize),
+    write: &'a Write,
+    action: &'a Action,
+    reply: Option<&'a str>,
+}
+
+pub(super) fn check(history: &History, shown: &Contents, wall: WallTime) -> Result<(), String> {
+    let steps = steps(history);
+    let is_removed = |step: &Step<'_>| {
+        steps.iter().any(|it| it.reply.is_some() && it.follows(step) && it.removes(step))
+    };
+    let is_certain = |step: &Step<'_>| {
+        let endangers = |other: &Step<'_>| match other.action {
+            Action::Expire(at) => *at <= wall,
+            _ if other.of().is_some_and(|of| Some(of) != step.of()) && shown.of != step.of() => {
+                true
+            }
+            _ => other.at != step.at && !step.follows(other) && other.removes(step),
+        };
+        step.reply.is_some() && !history.has_orphan && !steps.iter().any(endangers)
+    };
+    let possible: Vec<_> = steps.iter().filter(|it| it.of().is_some() && !is_removed(it)).collect();
+    let certain: Vec<_> = possible.iter().copied().filter(|it| is_certain(it)).collect();
+    let items: Vec<_> = shown.value.split(' ').collect();
+    let is_within = match (shown.of, shown.value.parse::<i64>()) {
+        (None, _) => certain.is_empty(),
+        (Some(Type::String), Ok(number)) => {
+            let strings = possible.iter().filter(|it| matches!(it.action, Action::Set(_)));
+            let may_lack_base = !certain.iter().any(|it| matches!(it.action, Action::Set(_)));
+            let mut bases =
+                strings.map(|it| it.item().parse().unwrap_or(0)).chain(may_lack_base.then_some(0));
+            bases.any(|base: i64| (sum(&certain)..=sum(&possible)).contains(&(number - base)))
+        }
+        (of, _) => {
+            let is_written =
+                |item: &str| possible.iter().any(|it| it.of() == of && it.item() == item);
+            items
+                .iter()
+                .enumerate()
+                .all(|(at, item)| is_written(item) && !items[..at].contains(item))
+                && certain.iter().all(|it| it.of() != of || items.contains(&&*it.item()))
+        }
+    };
+    let [certain, possible] =
+        [certain, possible].map(|all| Vec::from_iter(all.iter().map(|it| it.at.0)));
+    match is_within {
+        true => Ok(()),
+        false => Err(format!(
+            "shows {shown:?}; past the backlog, writes {certain:?} must show and only {possible:?} may"
+        )),
+    }
+}
+
+/// The commands that did not fail.
+fn steps(history: &History) -> Vec<Step<'_>> {
+    let mut steps = Vec::new();
+    for (number, write) in history.writes.iter().enumerate() {
+        for (index, action) in write.call.actions.iter().enumerate() {
+            let reply = write.replies.as_ref().map(|all| &*all[index]);
+            steps.push(Step { at: (number, index), write, action, reply });
+        }
+    }
+    steps.retain(|it| {
+        !matches!(
+            (it.action, it.reply),
+            (_, Some(WRONG_TYPE | NOT_INTEGER)) | (Action::Delete | Action::Remove(..), Some("0"))
+        )
+    });
+    steps
+}
+
+/// The sum of the increments, which are positive.
+fn sum(steps: &[&Step<'_>]) -> i64 {
+    steps.iter().map(|it| if let Action::Increment(by) = it.action { *by } else { 0 }).sum()
+}
+
+impl Step<'_> {
+    /// The type of what it adds, if anything.
+    fn of(&self) -> Option<Type> {
+        match self.action {
+            Action::Set(_) => Some(Type::String),
+            Action::Increment(_) | Action::Put(..) | Action::Push(..) => self.action.needs(),
+            _ => None,
+        }
+    }
+
+    fn item(&self) -> String {
+        match self.action {
+            Action::Set(value) | Action::Push(_, value) => value.clone(),
+            Action::Put(_, name, value) => pair(name, value),
+            _ => String::new(),
+        }
+    }
+
+    fn follows(&self, other: &Self) -> bool {
+        self.write.view.seen.contains(&other.at.0) || self.at.0 == other.at.0 && self.at > other.at
+    }
+
+    fn removes(&self, other: &Self) -> bool {
+        match (self.action, other.action) {
+            (Action::Set(_) | Action::Delete, _) => true,
+            (Action::Put(Type::Set, ..), _) => false,
+            (
+                Action::Put(of, name, _) | Action::Remove(of, name),
+                Action::Put(other_of, other_name, _),
+            ) => (of, name) == (other_of, other_name),
+            (Action::Pop(_), Action::Push(_, element)) => self.reply.is_none_or(|it| it == element),
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! The commands that the model knows, and replies as text.
+
+use crate::protocol::operation::{Answer, Refused};
+use crate::protocol::time::WallTime;
+
+pub(super) const WRONG_TYPE: &str = "WRONGTYPE";
+pub(super) const NOT_INTEGER: &str = "NOTINTEGER";
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Type {
+    String,
+    Hash,
+    Set,
+    List,
+    Sorted,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Side {
+    Left,
+    Right,
+}
+
+/// A command without its key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Action {
+    Set(String),
+    Delete,
+    Increment(i64),
+    /// `HSET`, `ZADD` or `SADD`, with a name and its value or score. A set member's value is empty.
+    Put(Type, String, String),
+    /// `HDEL`, `ZREM` or `SREM`.
+    Remove(Type, String),
+    /// The elements of one key are unique.
+    Push(Side, String),
+    Pop(Side),
+    Expire(WallTime),
+    Persist,
+    /// Reads the whole value.
+    Read(Type),
+    ReadType,
+    ReadExpiry,
+}
+
+impl Type {
+    pub(super) const ALL: [Self; 5] =
+        [Self::String, Self::Hash, Self::Set, Self::List, Self::Sorted];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::String => "string",
+            Self::Hash => "hash",
+            Self::Set => "set",
+            Self::List => "list",
+            Self::Sorted => "zset",
+        }
+    }
+
+    /// The command that reads a whole key of this type.
+    pub(super) fn read(self, key: &str) -> String {
+        match self {
+            Self::String => format!("GET {key}"),
+            Self::Hash => format!("HGETALL {key}"),
+            Self::Set => format!("SMEMBERS {key}"),
+            Self::List => format!("LRANGE {key} 0 -1"),
+            Self::Sorted => format!("ZRANGE {key} 0 -1 WITHSCORES"),
+        }
+    }
+}
+
+impl Action {
+    /// Returns the key and the action. Panics on a command that the model does not know.
+    pub(super) fn parse(line: &str) -> (&str, Self) {
+        let words: Vec<_> = line.split(' ').collect();
+        let action = match (words[0], &words[2..]) {
+            ("SET", &[value]) => Self::Set(value.into()),
+            ("DEL", []) => Self::Delete,
+            ("INCRBY", [by]) => Self::Increment(by.parse().expect("an increment is a number")),
+            ("HSET", &[name, value]) => Self::Put(Type::Hash, name.into(), value.into()),
+            ("ZADD", &[score, name]) => Self::Put(Type::Sorted, name.into(), score.into()),
+            ("SADD", &[name]) => Self::Put(Type::Set, name.into(), String::new()),
+            ("HDEL", &[name]) => Self::Remove(Type::Hash, name.into()),
+            ("ZREM", &[name]) => Self::Remove(Type::Sorted, name.into()),
+            ("SREM", &[name]) => Self::Remove(Type::Set, name.into()),
+            ("LPUSH", &[element]) => Self::Push(Side::Left, element.into()),
+            ("RPUSH", &[element]) => Self::Push(Side::Right, element.into()),
+            ("LPOP", []) => Self::Pop(Side::Left),
+            ("RPOP", []) => Self::Pop(Side::Right),
+            ("PEXPIREAT", [at]) => Self::Expire(WallTime(at.parse().expect("a time is a number"))),
+            ("PERSIST", []) => Self::Persist,
+            ("TYPE", []) => Self::ReadType,
+            ("PEXPIRETIME", []) => Self::ReadExpiry,
+            _ => {
+                let read = Type::ALL.into_iter().find(|it| it.read(words[1]) == line);
+                Self::Read(read.expect("histories use only commands of the model"))
+            }
+        };
+        (words[1], action)
+    }
+
+    /// The type that an existing key must have.
+    pub(super) fn needs(&self) -> Option<Type> {
+        match self {
+            Self::Increment(_) => Some(Type::String),
+            Self::Put(of, ..) | Self::Remove(of, _) | Self::Read(of) => Some(*of),
+            Self::Push(..) | Self::Pop(_) => Some(Type::List),
+            _ => None,
+        }
+    }
+}
+
+/// All that a client can read of a key.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) struct Contents {
+    pub(super) of: Option<Type>,
+    /// The reply to [`Type::read`].
+    pub(super) value: String,
+    pub(super) expiry: Option<u64>,
+}
+
+impl Contents {
+    /// `ask` answers a command.
+    pub(super) fn read(key: &str, ask: impl Fn(&str) -> String) -> Self {
+        let name = ask(&format!("TYPE {key}"));
+        let of = Type::ALL.into_iter().find(|it| it.name() == name);
+        let value = ask(&of.unwrap_or(Type::String).read(key));
+        Self { of, value, expiry: ask(&format!("PEXPIRETIME {key}")).parse().ok() }
+    }
+}
+
+/// A name with its value or score, as [`text`] shows it.
+pub(super) fn pair(name: &str, value: &str) -> String {
+    if value.is_empty() { name.to_owned() } else { format!("{name}={value}") }
+}
+
+/// A reply in the form that the model predicts.
+pub(super) fn text(answer: &Answer) -> String {
+    match answer {
+        Answer::Ok => "OK".to_owned(),
+        Answer::Nil => "nil".to_owned(),
+        Answer::Integer(number) => number.to_string(),
+        Answer::Double(number) => number.to_string(),
+        Answer::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        Answer::Status(status) => status.clone(),
+        Answer::Array(all) | Answer::Set(all) => Vec::from_iter(all.iter().map(text)).join(" "),
+        Answer::Map(all) | Answer::Pairs(all) => {
+            Vec::from_iter(all.chunks_exact(2).map(|it| pair(&text(&it[0]), &text(&it[1]))))
+                .join(" ")
+        }
+        Answer::Refused(Refused::WrongKind) => WRONG_TYPE.to_owned(),
+        Answer::Refused(Refused::NotInteger) => NOT_INTEGER.to_owned(),
+        other => format!("{other:?}"),
+    }
+}

@@ -1,0 +1,224 @@
+//! The writes to one key, and the checks of its replies and contents.
+//!
+//! Requests on a key do not overlap. Strong mode is therefore linearizable if each reply follows from a set of writes
+//! that includes all that earlier strong requests saw or made. A late write joins that set at any time, as another
+//! client's write would, but before its own node's next request.
+
+use std::collections::BTreeSet;
+
+use super::bounds;
+use super::command::{Action, Contents};
+use super::model::{Effect, Ranks, Request};
+use crate::protocol::id::Origin;
+use crate::protocol::stamp::{Dot, Epoch, Lamport, Stamp};
+use crate::protocol::time::WallTime;
+
+/// The stamp with which the model runs a request that wrote nothing.
+const LAST: Stamp = Stamp { epoch: Epoch(u32::MAX), lamport: Lamport(0), origin: Origin(0) };
+
+#[derive(Default)]
+pub(super) struct History {
+    pub(super) writes: Vec<Write>,
+    pub(super) ranks: Ranks,
+    /// The writes that every later request in strong mode must see.
+    committed: BTreeSet<usize>,
+    /// Whether a replica has forgotten something that a write which it lacked would have merged with.
+    pub(super) has_forgotten: bool,
+    /// Whether a replica has had a justified orphan of this key.
+    pub(super) has_orphan: bool,
+}
+
+/// What a replica had seen of a key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct View {
+    pub(super) node: usize,
+    pub(super) is_strong: bool,
+    /// Positions in [`History::writes`].
+    pub(super) seen: BTreeSet<usize>,
+}
+
+/// The part of a client's request that names one key.
+#[derive(Clone)]
+pub(super) struct Call {
+    pub(super) client: usize,
+    pub(super) actions: Vec<Action>,
+    pub(super) wall: WallTime,
+}
+
+pub(super) struct Write {
+    pub(super) call: Call,
+    pub(super) view: View,
+    pub(super) stamp: Stamp,
+    pub(super) dots: Vec<Dot>,
+    /// `None` unless it was acknowledged.
+    pub(super) replies: Option<Vec<String>>,
+    /// Whether a replica lacked it after giving up the backlog of its writer.
+    pub(super) is_past_backlog: bool,
+    predicted: Vec<String>,
+    effects: Vec<Effect>,
+}
+
+impl History {
+    pub(super) fn is_exact(&self) -> bool {
+        !self.has_forgotten && !self.has_orphan
+    }
+
+    /// The writes of which a replica `holds` any dot. The others may have been superseded on their way.
+    pub(super) fn seen(&self, holds: impl Fn(Dot) -> bool) -> BTreeSet<usize> {
+        self.select(|write| write.dots.iter().any(|dot| holds(*dot)))
+    }
+
+    /// Adds a write that a replica has just made.
+    pub(super) fn add(
+        &mut self,
+        call: Call,
+        view: View,
+        stamp: Stamp,
+        dots: Vec<Dot>,
+    ) -> Result<(), String> {
+        let (predicted, effects) = self.request(&view.seen, stamp, call.wall).run(&call.actions);
+        let higher = view.seen.iter().copied().find(|at| self.writes[*at].stamp >= stamp);
+        let is_needless = effects.is_empty();
+        let (replies, is_past_backlog) = (None, false);
+        self.writes.push(Write {
+            call,
+            view,
+            stamp,
+            dots,
+            replies,
+            is_past_backlog,
+            predicted,
+            effects,
+        });
+        match higher {
+            _ if !self.is_exact() => Ok(()),
+            Some(at) => {
+                Err(format!("the stamp is not above that of write {at}, which it had seen"))
+            }
+            None if is_needless => {
+                Err("the command wrote, but changes nothing in the model".to_owned())
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Checks the replies to the latest write. `is_in_every_base`: whether no switch leaves its writer out.
+    pub(super) fn acknowledge(
+        &mut self,
+        replies: Vec<String>,
+        is_in_every_base: bool,
+    ) -> Result<(), String> {
+        let at = self.writes.len() - 1;
+        let Write { call, view, predicted, .. } = &self.writes[at];
+        if self.is_exact() {
+            self.check_order(call, view)?;
+            if replies != *predicted {
+                return Err(format!("the reply is {replies:?}; the model has {predicted:?}"));
+            }
+        }
+        if view.is_strong {
+            self.committed.extend(&view.seen);
+        }
+        self.committed.extend((view.is_strong || is_in_every_base).then_some(at));
+        self.writes[at].replies = Some(replies);
+        Ok(())
+    }
+
+    /// Checks the replies to a call that wrote nothing, and ran on one of `views`.
+    pub(super) fn check_read(
+        &mut self,
+        call: &Call,
+        views: &[View],
+        replies: &[String],
+    ) -> Result<(), String> {
+        if !self.is_exact() {
+            return Ok(());
+        }
+        let check = |view: &View| {
+            let (predicted, effects) = self.request(&view.seen, LAST, call.wall).run(&call.actions);
+            match (predicted == replies, effects.is_empty()) {
+                (true, true) => self.check_order(call, view),
+                (true, false) => Err("the model has a write".to_owned()),
+                (false, _) => Err(format!("the model has {predicted:?} after {:?}", view.seen)),
+            }
+        };
+        let fitting: Vec<_> = views.iter().filter(|view| check(view).is_ok()).collect();
+        let Some(first) = fitting.first() else {
+            let reasons: BTreeSet<_> = views.iter().filter_map(|view| check(view).err()).collect();
+            let reasons = Vec::from_iter(reasons).join(", or ");
+            return Err(format!("the reply is {replies:?} without a write; {reasons}"));
+        };
+        let is_certain =
+            |at: &&usize| fitting.iter().all(|it| it.is_strong && it.seen.contains(at));
+        self.committed.extend(first.seen.iter().filter(is_certain));
+        Ok(())
+    }
+
+    /// Checks a replica at rest. It must show every acknowledged write, and those of the others that it has `seen`.
+    pub(super) fn check_contents(
+        &self,
+        shown: &Contents,
+        mut seen: BTreeSet<usize>,
+        wall: WallTime,
+    ) -> Result<(), String> {
+        if !self.is_exact() {
+            return bounds::check(self, shown, wall);
+        }
+        seen.extend(self.select(|it| it.replies.is_some()));
+        let request = self.request(&seen, LAST, wall);
+        let expected =
+            Contents::read("key", |line| request.run(&[Action::parse(line).1]).0.concat());
+        match *shown == expected {
+            true => Ok(()),
+            false => Err(format!("shows {shown:?}; the model has {expected:?}")),
+        }
+    }
+
+    /// Whether a join may be unable to decide about a count of this key.
+    pub(super) fn justifies_orphan(&self) -> bool {
+        self.writes.iter().any(Write::increments)
+            && (self.has_forgotten || self.writes.iter().any(|it| it.is_past_backlog))
+    }
+
+    fn check_order(&self, call: &Call, view: &View) -> Result<(), String> {
+        if !view.is_strong {
+            return Ok(());
+        }
+        let own = self.select(|it| {
+            it.replies.is_some() && it.call.client == call.client && it.view.node == call.client
+        });
+        match self.committed.union(&own).find(|at| !view.seen.contains(at)) {
+            Some(at) if own.contains(at) => {
+                Err(format!("strong mode ran it before its node's write {at}"))
+            }
+            Some(at) => Err(format!("not linearizable: strong mode ran it without write {at}")),
+            None => Ok(()),
+        }
+    }
+
+    fn select(&self, test: impl Fn(&Write) -> bool) -> BTreeSet<usize> {
+        (0..self.writes.len()).filter(|at| test(&self.writes[*at])).collect()
+    }
+
+    fn request(&self, seen: &BTreeSet<usize>, stamp: Stamp, wall: WallTime) -> Request<'_> {
+        let seen = seen.iter().flat_map(|at| &self.writes[*at].effects).collect();
+        Request { seen, ranks: &self.ranks, stamp, wall }
+    }
+}
+
+impl Write {
+    pub(super) fn deletes(&self) -> bool {
+        self.effects.iter().any(Effect::is_delete)
+    }
+
+    pub(super) fn increments(&self) -> bool {
+        self.call.actions.iter().any(|it| matches!(it, Action::Increment(_)))
+    }
+
+    pub(super) fn expiries(&self) -> impl Iterator<Item = WallTime> {
+        self.call
+            .actions
+            .iter()
+            .filter_map(|it| if let Action::Expire(at) = it { Some(*at) } else { None })
+    }
+}

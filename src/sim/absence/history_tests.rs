@@ -1,0 +1,90 @@
+//! Each check of a history rejects a wrong result.
+
+use super::command::{Action, Contents, Type};
+use super::history::{Call, History, View};
+use crate::protocol::id::Origin;
+use crate::protocol::stamp::{Epoch, Lamport, Stamp};
+use crate::protocol::time::WallTime;
+
+fn call(client: usize, line: &str) -> Call {
+    Call { client, actions: vec![Action::parse(line).1], wall: WallTime(1) }
+}
+
+impl History {
+    fn write(
+        &mut self,
+        node: usize,
+        line: &str,
+        seen: &[usize],
+        reply: &str,
+    ) -> Result<(), String> {
+        let lamport = Lamport(self.writes.len() as u64);
+        let stamp = Stamp { epoch: Epoch(0), lamport, origin: Origin(node as u64) };
+        let view = View { node, is_strong: false, seen: seen.iter().copied().collect() };
+        self.add(call(node, line), view, stamp, Vec::new())?;
+        self.acknowledge(vec![reply.to_owned()], false)
+    }
+
+    fn may_answer(&mut self, client: usize, line: &str, seen: &[usize], reply: &str) -> bool {
+        let view = View { node: 0, is_strong: true, seen: seen.iter().copied().collect() };
+        self.check_read(&call(client, line), &[view], &[reply.to_owned()]).is_ok()
+    }
+
+    fn may_show(&self, of: Type, value: &str) -> bool {
+        let shown = Contents { of: Some(of), value: value.to_owned(), expiry: None };
+        self.check_contents(&shown, [].into(), WallTime(1)).is_ok()
+    }
+}
+
+#[test]
+fn a_lost_or_doubled_increment_is_rejected_even_past_the_backlog() {
+    for has_forgotten in [false, true] {
+        let mut history = History::default();
+        history.write(0, "INCRBY n 1", &[], "1").unwrap();
+        history.write(3, "INCRBY n 5", &[], "5").unwrap();
+        history.has_forgotten = has_forgotten;
+        assert_eq!(
+            ["1", "6", "11"].map(|it| history.may_show(Type::String, it)),
+            [false, true, false]
+        );
+        assert_eq!(history.justifies_orphan(), has_forgotten);
+    }
+}
+
+#[test]
+fn a_wrong_reply_and_a_missing_write_are_rejected() {
+    let mut history = History::default();
+    history.write(0, "SADD s x", &[], "1").unwrap();
+    assert!(!history.may_answer(0, "SADD s x", &[0], "0"));
+    assert!(history.write(0, "SADD s x", &[0], "1").is_err());
+}
+
+#[test]
+fn a_push_to_the_wrong_end_is_rejected() {
+    let mut history = History::default();
+    history.ranks.extend([("a".to_owned(), vec![2]), ("b".to_owned(), vec![1])]);
+    history.write(0, "RPUSH l a", &[], "1").unwrap();
+    assert!(history.write(0, "RPUSH l b", &[0], "2").is_err());
+}
+
+#[test]
+fn a_late_write_precedes_its_own_clients_and_never_disappears() {
+    let mut history = History::default();
+    history.write(3, "SET k late", &[], "OK").unwrap();
+    assert!(history.may_answer(0, "GET k", &[], "nil"));
+    assert!(!history.may_answer(3, "GET k", &[], "nil"));
+    assert!(history.may_answer(1, "GET k", &[0], "late"));
+    assert!(!history.may_answer(0, "GET k", &[], "nil"));
+}
+
+#[test]
+fn only_an_unseen_write_survives_a_forgotten_delete() {
+    let mut history = History::default();
+    history.write(0, "HSET h seen 1", &[], "1").unwrap();
+    history.write(3, "HSET h unseen 1", &[0], "1").unwrap();
+    history.write(0, "DEL h", &[0], "1").unwrap();
+    assert!(!history.may_show(Type::Hash, "unseen=1"));
+    history.has_forgotten = true;
+    assert!(history.may_show(Type::Hash, "unseen=1"));
+    assert!(!history.may_show(Type::Hash, "seen=1 unseen=1"));
+}

@@ -1,0 +1,441 @@
+//! A simulated cluster that is driven one command at a time.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::oracle::Oracle;
+use super::random::NAME;
+use crate::protocol::boundary::Request;
+use crate::protocol::clock::Clock;
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::cluster::switching;
+use crate::protocol::config::{
+    DELTA_BYTES_MAX_DEFAULT, Durability, RETIRE_AFTER_DEFAULT, VOTERS_DEFAULT,
+};
+use crate::protocol::event::Event;
+use crate::protocol::id::ShardId;
+use crate::protocol::lifecycle::folding::FOLD_INTERVAL;
+use crate::protocol::lifecycle::restore;
+use crate::protocol::operation::Mode;
+use crate::protocol::profile::Link;
+use crate::protocol::record::Append;
+use crate::protocol::shard::Shard;
+use crate::protocol::stamp::Epoch;
+use crate::protocol::store::Cursor;
+use crate::protocol::strong::{Posture, SwitchOrder};
+use crate::protocol::time::{Time, WallTime};
+use crate::protocol::wire::outcome::Token;
+use crate::sim::happening::Happening;
+use crate::sim::plan::{Act, Plan, Settings, StrongSettings, Wires, id_of, wall_at};
+use crate::sim::requests::{Command, Told};
+use crate::sim::setup::Setup;
+use crate::sim::trial::Verdict;
+use crate::sim::world::World;
+
+pub(super) const SECOND: Duration = Duration::from_secs(1);
+
+/// Long enough for the office to retire a laptop, collect and fold.
+pub(super) const DAYS: Duration = Duration::from_secs(25);
+
+/// Long enough to purge expired keys as well.
+pub(super) const WEEKS: Duration = Duration::from_secs(100);
+
+/// Nodes 0 to 2 are servers, which stay in the office. The others are laptops.
+pub(super) const SERVERS: usize = 3;
+pub(super) const OFFICE: u8 = 0;
+pub(super) const HOME: u8 = 1;
+
+/// A key that no history changes.
+const FIXED: &str = "fixed";
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Conditions {
+    pub(super) seed: u64,
+    pub(super) laptops: usize,
+    pub(super) clock: Clock,
+    /// `--backlog-size`; `None` is the default, which no history fills.
+    pub(super) backlog: Option<usize>,
+    pub(super) layout: Option<Layout>,
+    pub(super) chunk_bytes: usize,
+    /// `--conditional-writes local`.
+    pub(super) decides_locally: bool,
+    /// Whether members retire and fold within seconds, and only 3 vote.
+    pub(super) is_hurried: bool,
+}
+
+impl Default for Conditions {
+    fn default() -> Self {
+        let clock = Clock::Lamport;
+        Self {
+            seed: 1,
+            laptops: 2,
+            clock,
+            backlog: None,
+            layout: None,
+            chunk_bytes: DELTA_BYTES_MAX_DEFAULT,
+            decides_locally: false,
+            is_hurried: false,
+        }
+    }
+}
+
+/// Time stops at the first fault, which the oracle keeps.
+pub(super) struct Lan {
+    pub(super) world: World,
+    conditions: Conditions,
+    pub(super) places: Vec<u8>,
+    pub(super) oracle: Oracle,
+    pub(super) mode: Mode,
+    /// The reply to each request, by its token.
+    replies: Vec<Option<String>>,
+    verdict: Verdict,
+    /// The nodes that have held [`FIXED`] since the start.
+    whole: usize,
+}
+
+impl Lan {
+    pub(super) fn new(conditions: Conditions) -> Self {
+        let Conditions {
+            seed,
+            laptops,
+            clock,
+            backlog,
+            layout,
+            chunk_bytes,
+            decides_locally,
+            is_hurried,
+        } = conditions;
+        let (retire_after, folds, voters) = match is_hurried {
+            true => (8 * SECOND, 2 * SECOND, 3),
+            false => (RETIRE_AFTER_DEFAULT, FOLD_INTERVAL, VOTERS_DEFAULT),
+        };
+        let settings = Settings {
+            roster: true,
+            retire_after,
+            durability: Durability::Always,
+            delta_bytes_max: chunk_bytes,
+            strong: Some(StrongSettings { starts: false, voters, is_judged: false }),
+            ..Settings::default()
+        };
+        let link = Link { latency: Duration::from_millis(2), ..Link::default() };
+        let founders = SERVERS + laptops;
+        // The last machine is a spare, which a backup may seed.
+        let plan = Plan::idle(NAME, seed, founders + 1, settings, Wires::Uniform(Arc::new(link)));
+        let plan = Plan { detection: SECOND, ..plan };
+        let setup = Setup {
+            layout,
+            founders,
+            clock,
+            has_startup: true,
+            folds: Some(folds),
+            decides_locally,
+            backlog_size: backlog,
+            ..Setup::plain(&plan)
+        };
+        let world = World::with_setup(plan, setup, false);
+        let mut lan = Self {
+            places: vec![OFFICE; founders + 1],
+            verdict: Verdict::new(&world),
+            world,
+            conditions,
+            oracle: Oracle::default(),
+            mode: Mode::Eventual,
+            replies: Vec::new(),
+            whole: 0,
+        };
+        lan.oracle.may_forget = backlog.is_some();
+        lan.note(&format!("{conditions:?}"));
+        lan.pass(4 * SECOND);
+        lan.meet();
+        lan.unmodelled(0, &[&format!("SET {FIXED} 1")]);
+        lan.meet();
+        lan.whole = if layout.is_none() { founders } else { 0 };
+        lan
+    }
+
+    pub(super) fn wall(&self) -> WallTime {
+        wall_at(self.world.now())
+    }
+
+    pub(super) fn verdict(&self) -> Verdict {
+        let (fault, lasted) = (self.oracle.fault.clone(), self.world.now().since(Time::START));
+        Verdict { fault, lasted, tally: *self.world.tally(), ..self.verdict.clone() }
+    }
+
+    fn fail(&mut self, what: &str) {
+        self.oracle.fail(&self.world, None, what);
+    }
+
+    fn note(&mut self, what: &str) {
+        self.oracle.note(&self.world, None, what.to_owned());
+    }
+
+    /// Lets time pass, at most until `is_done`.
+    fn pass_until(&mut self, time: Duration, is_done: impl Fn(&Self) -> bool) {
+        let end = self.world.now() + time;
+        while self.oracle.fault.is_none()
+            && !is_done(self)
+            && let Some(incident) = self.world.next_incident(end)
+        {
+            match incident.node() {
+                Some(node) => self.step(node, |world| world.perform_incident(incident)),
+                None => self.world.perform_incident(incident),
+            }
+        }
+    }
+
+    /// Performs a step at a node, and shows it to the oracle.
+    fn step(&mut self, node: usize, perform: impl FnOnce(&mut World)) {
+        let Self { world, oracle, places, verdict, .. } = self;
+        let position = world.frames(node);
+        world.begin_step();
+        perform(world);
+        verdict.steps += 1;
+        if world.frames(node) > position {
+            oracle.observe_writes(world, node, position);
+        }
+        oracle.observe_views(world, node, |client| places[client] == places[node]);
+        for event in &world.output().events {
+            match event {
+                Event::Conflict(_) => verdict.conflicts += 1,
+                Event::Rebuilding { why } => {
+                    oracle.note(world, None, format!("node {node} begins a join: {why:?}"));
+                    oracle.observe_keys(world);
+                }
+                Event::Rebuilt { .. } => oracle.observe_keys(world),
+                Event::Collected { .. } | Event::Expired { .. } if oracle.may_forget => {
+                    oracle.observe_keys(world)
+                }
+                _ => {}
+            }
+        }
+        for (token, told) in &world.effects.told {
+            verdict.writes += usize::from(matches!(told, Told::Answer(_, Some(_))));
+            self.replies[token.0 as usize] = Some(oracle.answer(world, *token, told));
+        }
+        let shard = world.shard(node).filter(|_| node < self.whole);
+        if shard.is_some_and(|it| !it.store().reader().remains(FIXED.as_bytes())) {
+            self.fail(&format!("node {node} has a partial store"));
+        }
+    }
+
+    /// Waits until a laptop has a link to a server.
+    pub(super) fn await_link(&mut self, laptop: usize) {
+        self.pass_until(5 * SECOND, |lan| {
+            (0..SERVERS).any(|it| lan.world.network.is_connected(laptop, it))
+        });
+    }
+
+    pub(super) fn pass(&mut self, time: Duration) {
+        self.pass_until(time, |_| false);
+    }
+
+    pub(super) fn act(&mut self, act: Act) {
+        self.note(&format!("{act:?}"));
+        match act {
+            Act::Restart(node) | Act::End(node) | Act::Retire { node, .. } => {
+                self.step(node, |world| world.perform(Happening::Act(act)))
+            }
+            _ => self.world.perform(Happening::Act(act)),
+        }
+    }
+
+    pub(super) fn restart(&mut self, node: usize) {
+        self.act(Act::Crash(node));
+        self.act(Act::Restart(node));
+    }
+
+    /// Takes nodes to a place. Only nodes in one place reach each other.
+    pub(super) fn carry(&mut self, nodes: &[usize], place: u8) {
+        self.note(&format!("{nodes:?} go to place {place}"));
+        self.oracle.observe_keys(&self.world);
+        nodes.iter().for_each(|node| self.places[*node] = place);
+        for one in 0..self.places.len() {
+            for other in 0..one {
+                let is_cut = self.places[one] != self.places[other];
+                self.world.network.set_cut(one, other, is_cut);
+                self.world.network.set_cut(other, one, is_cut);
+            }
+        }
+        self.world.links_changed();
+    }
+
+    /// Has a node retire all that are elsewhere.
+    pub(super) fn retire_others(&mut self, node: usize) {
+        for member in 0..self.places.len() {
+            if self.places[member] != self.places[node] {
+                self.act(Act::Retire { node, member });
+            }
+        }
+    }
+
+    /// Asks for a switch without the laptops that are away, and waits for it.
+    pub(super) fn switch(&mut self, to: Mode) -> bool {
+        let away = (0..self.places.len()).filter(|node| self.places[*node] != OFFICE);
+        let without: Vec<_> = away.filter(|_| to == Mode::Strong).map(id_of).collect();
+        self.note(&format!("switch to {to}"));
+        let (order, layout) =
+            (SwitchOrder { without, ..SwitchOrder::to(to) }, self.conditions.layout);
+        for _ in 0..10 {
+            self.step(0, |world| {
+                world.with_host(0, |host| match layout {
+                    None => host.order(Request::Switch(&order)),
+                    Some(_) => {
+                        for node in &order.without {
+                            host.order(Request::Retire { node: *node });
+                        }
+                        let level = host.setup.level;
+                        host.edit(|table| _ = switching::begin(table, &order, level));
+                    }
+                })
+            });
+            self.pass(2 * SECOND);
+            let Some(host) = self.world.host(0) else { break };
+            self.mode = match layout {
+                None => host.home().map_or(self.mode, Shard::mode),
+                Some(_) => host.stored().table.mode,
+            };
+            if self.mode == to
+                && (layout.is_none() || host.stored().table.settled_mode() == Some(to))
+            {
+                self.verdict.switches += 1;
+                return true;
+            }
+        }
+        self.note("the switch has not finished");
+        false
+    }
+
+    /// The records of a directory that `quorumor restore --data` makes of a node's backup.
+    pub(super) fn back_up(&mut self, node: usize) -> Append {
+        self.note(&format!("backup of {node}"));
+        let (shard, mut append) =
+            (self.world.shard(node).expect("the node runs"), Append::default());
+        shard.export_head(&mut append);
+        restore::record(shard.back_up(&Cursor::default(), usize::MAX).0, &mut append);
+        shard.view().backup_source().fork(7, Epoch(0), shard.vector(), &mut append);
+        append
+    }
+
+    /// Starts the spare machine from a backup.
+    pub(super) fn seed(&mut self, backup: &Append) {
+        let spare = self.places.len() - 1;
+        self.world.nodes[spare].disk.append(ShardId(0), backup);
+        self.act(Act::Restart(spare));
+    }
+
+    pub(super) fn all_replicas(&self) -> impl Iterator<Item = (usize, ShardId, &Shard)> {
+        let hosts = self.world.hosts();
+        hosts.flat_map(|(node, host)| host.data_shards().map(move |(id, shard)| (node, id, shard)))
+    }
+
+    pub(super) fn orphans(&self) -> usize {
+        self.all_replicas().map(|(.., shard)| shard.orphans().count()).sum()
+    }
+
+    /// Sends a command, or a transaction of commands separated by `; `. Returns the reply if it comes in time.
+    pub(super) fn request(
+        &mut self,
+        node: usize,
+        line: &str,
+        patience: Duration,
+    ) -> Option<String> {
+        let lines: Vec<_> = line.split("; ").collect();
+        self.oracle.ask(&self.world, Token(self.replies.len() as u64), node, &lines);
+        for (other, place) in self.places.iter().enumerate() {
+            self.oracle.observe_views(&self.world, other, |client| self.places[client] == *place);
+        }
+        let commands = lines.iter().map(|it| Command::new(it.split(' ')));
+        self.submit(node, Vec::from_iter(commands.reduce(Command::followed_by)), patience)
+    }
+
+    /// Runs a pipeline that the oracle does not see. It may delete [`FIXED`], but no key of the oracle.
+    pub(super) fn unmodelled(&mut self, node: usize, lines: &[&str]) {
+        self.whole = 0;
+        self.submit(node, lines.iter().map(|it| Command::new(it.split(' '))).collect(), DAYS);
+    }
+
+    /// Returns the last reply.
+    fn submit(
+        &mut self,
+        node: usize,
+        pipeline: Vec<Command>,
+        patience: Duration,
+    ) -> Option<String> {
+        let pipeline: Vec<_> = (self.replies.len() as u64..).map(Token).zip(pipeline).collect();
+        self.replies.extend(pipeline.iter().map(|_| None));
+        self.step(node, |world| world.with_host(node, |host| host.submit(pipeline)));
+        self.pass_until(patience, |lan| lan.replies.last().is_some_and(Option::is_some));
+        self.replies.last()?.clone()
+    }
+
+    /// Says what keeps the running nodes from being at rest.
+    fn unrest(&self) -> Option<String> {
+        if self.world.owes_reply() {
+            return Some("a client waits".to_owned());
+        }
+        let mut summaries = BTreeMap::new();
+        let running = self.world.hosts().count();
+        for (node, id, shard) in self.all_replicas() {
+            let table = self.world.host(node)?.stored();
+            if self.conditions.layout.is_some() {
+                if !table.table.is_at_rest() || table.table.nodes.len() != running {
+                    return Some(format!("node {node} has the table {:?}", table.table));
+                }
+                if table.table.placement(id)?.role(id_of(node)).is_none() {
+                    continue;
+                }
+            }
+            let is_waiting = shard.view().is_resync_pending() || shard.posture() == Posture::Held;
+            if is_waiting || *summaries.entry(id).or_insert(shard.summary()) != shard.summary() {
+                let all =
+                    self.all_replicas().filter(|(_, of, _)| *of == id).map(|(node, _, it)| {
+                        let open: Vec<_> = it
+                            .peers()
+                            .filter(|peer| it.view().is_open_to(*peer))
+                            .map(|it| self.world.node(it))
+                            .collect();
+                        let state = (
+                            it.state.epoch(),
+                            it.posture(),
+                            it.view().is_resync_pending(),
+                            it.summary().1,
+                        );
+                        format!("\n  {node}: {state:?} open to {open:?} {:?}", it.vector())
+                    });
+                return Some(format!(
+                    "shard {id} differs at node {node}:{}",
+                    all.collect::<String>()
+                ));
+            }
+        }
+        let shards = self.conditions.layout.map_or(1, Layout::shards);
+        (summaries.len() < shards).then(|| "a shard has no replica".to_owned())
+    }
+
+    /// Brings everybody to the office, and compares every replica with the model.
+    pub(super) fn meet(&mut self) {
+        self.carry(&(0..self.places.len()).collect::<Vec<_>>(), OFFICE);
+        let mut calm = 0;
+        for _ in 0..300 {
+            self.pass(SECOND / 2);
+            if self.oracle.fault.is_some() {
+                return;
+            }
+            calm = if self.unrest().is_none() { calm + 1 } else { 0 };
+            if calm == 4 {
+                return self.compare();
+            }
+        }
+        self.fail(&format!("no rest: {}", self.unrest().unwrap_or_default()));
+    }
+
+    fn compare(&mut self) {
+        self.oracle.compare(&self.world);
+        let suspicious = self.all_replicas().find(|(.., it)| it.counters().quarantined > 0);
+        if let Some((node, ..)) = suspicious {
+            self.fail(&format!("node {node} has quarantined a peer"));
+        }
+    }
+}

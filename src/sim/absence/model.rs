@@ -1,0 +1,298 @@
+//! The merge rules of `docs/redis.md` and `docs/expiry.md`, for one key.
+//!
+//! A command acts as in Redis on the value that its replica shows, and leaves [`Effect`]s. That value is a function
+//! of the effects that the replica has seen. Nothing is ever collected, and no code is shared with the store.
+//!
+//! The manual leaves the order of concurrent pushes open. The model takes it from the cluster, as [`Ranks`], and
+//! checks that each push lands beyond the elements that its replica showed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::command::{Action, NOT_INTEGER, Side, Type, WRONG_TYPE, pair};
+use crate::protocol::id::Origin;
+use crate::protocol::stamp::Stamp;
+use crate::protocol::time::WallTime;
+
+/// An opaque sort key for each list element.
+pub(super) type Ranks = BTreeMap<String, Vec<u8>>;
+
+/// Orders effects: by stamp, and within a transaction by position.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Order(Stamp, usize);
+
+#[derive(Clone, Debug)]
+pub(super) struct Effect {
+    order: Order,
+    /// When its writer last knew the key to be expired, or 0.
+    expired_at: WallTime,
+    change: Change,
+}
+
+#[derive(Clone, Debug)]
+enum Change {
+    /// Writes or clears a part. The higher stamp wins.
+    Assign(Part, Option<String>),
+    /// A writer's increments from `since` on. A concurrent `SET` or `DEL` above the first defeats them all.
+    Count { since: Order, sum: i64 },
+    /// Removes a part up to the version that the writer had seen.
+    Retract(Part, Order),
+    /// The first write after this expiry.
+    Recreate(WallTime),
+}
+
+/// What merges independently within a key.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Part {
+    /// The string. Assigning it replaces all parts with a lower stamp.
+    Whole,
+    Expiry,
+    Count(Origin),
+    /// A hash field, or a member of a sorted set.
+    Field(Type, String),
+    Member(String, Origin),
+    Element(String),
+}
+
+/// One request on one key.
+pub(super) struct Request<'a> {
+    pub(super) seen: Vec<&'a Effect>,
+    pub(super) ranks: &'a Ranks,
+    /// Higher than all that it has seen.
+    pub(super) stamp: Stamp,
+    pub(super) wall: WallTime,
+}
+
+/// The parts that have a value.
+#[derive(Default)]
+struct Value<'a>(BTreeMap<Part, &'a Effect>);
+
+impl Request<'_> {
+    /// Returns the replies and the effects.
+    pub(super) fn run(&self, actions: &[Action]) -> (Vec<String>, Vec<Effect>) {
+        let (mut replies, mut effects) = (Vec::new(), Vec::<Effect>::new());
+        let mut expired_at = self.seen.iter().map(|it| it.expired_at).max().unwrap_or_default();
+        for action in actions {
+            let mut value = Value::merge(self.seen.iter().copied().chain(&effects).collect());
+            let mut changes = Vec::new();
+            let creates =
+                matches!(action, Action::Increment(_) | Action::Put(..) | Action::Push(..));
+            match value.expiry() {
+                Some(at) if at <= self.wall => {
+                    (value, expired_at) = (Value::default(), self.wall);
+                    changes.extend(creates.then_some(Change::Recreate(at)));
+                }
+                // A new key does not inherit the TTL of one that concurrent removals have drained.
+                Some(_) if value.visible_type().is_none() => {
+                    value = Value::default();
+                    changes.extend(creates.then_some(Change::Assign(Part::Expiry, None)));
+                }
+                _ => {}
+            }
+            let order = Order(self.stamp, replies.len());
+            replies.push(self.perform(action, &value, order, &mut changes));
+            effects.extend(changes.into_iter().map(|change| Effect { order, expired_at, change }));
+        }
+        (replies, effects)
+    }
+
+    fn perform(
+        &self,
+        action: &Action,
+        value: &Value<'_>,
+        order: Order,
+        changes: &mut Vec<Change>,
+    ) -> String {
+        let (visible, writer) = (value.visible_type(), self.stamp.origin);
+        if visible.zip(action.needs()).is_some_and(|(is, needed)| is != needed) {
+            return WRONG_TYPE.to_owned();
+        }
+        let flag = |is: bool| u8::from(is).to_string();
+        let mut assign_if = |applies: bool, part, new| {
+            changes.extend(applies.then_some(Change::Assign(part, new)));
+            flag(applies)
+        };
+        match action {
+            Action::Set(new) => {
+                changes.push(Change::Assign(Part::Whole, Some(new.clone())));
+                "OK".to_owned()
+            }
+            Action::Delete => assign_if(visible.is_some(), Part::Whole, None),
+            Action::Expire(at) if *at <= self.wall => {
+                assign_if(visible.is_some(), Part::Whole, None)
+            }
+            Action::Expire(at) => {
+                assign_if(visible.is_some(), Part::Expiry, Some(at.0.to_string()))
+            }
+            Action::Persist => assign_if(value.expiry().is_some(), Part::Expiry, None),
+            Action::Increment(by) => {
+                let Ok(before) = value.string().map_or(Ok(0), |it| it.parse::<i64>()) else {
+                    return NOT_INTEGER.to_owned();
+                };
+                let own = value.0.get(&Part::Count(writer)).and_then(|it| it.count());
+                let (since, sum) = own.unwrap_or((order, 0));
+                changes.push(Change::Count { since, sum: sum + by });
+                (before + by).to_string()
+            }
+            Action::Put(of, name, new) => {
+                let part = match of {
+                    Type::Set => Part::Member(name.clone(), writer),
+                    _ => Part::Field(*of, name.clone()),
+                };
+                changes.push(Change::Assign(part, Some(new.clone())));
+                flag(value.parts(*of).all(|(part, _)| part.name() != name))
+            }
+            Action::Remove(of, name) => flag(self.remove(value, *of, name, changes)),
+            Action::Push(side, element) => {
+                changes.push(Change::Assign(Part::Element(element.clone()), Some(String::new())));
+                let (list, rank) = (value.items(Type::List, self.ranks), self.ranks.get(element));
+                let is_outermost = match side {
+                    Side::Left => list.first().is_none_or(|it| rank < self.ranks.get(it)),
+                    Side::Right => list.last().is_none_or(|it| rank > self.ranks.get(it)),
+                };
+                let remark = if is_outermost { "" } else { ", with the element at that end" };
+                format!("{}{remark}", list.len() + 1)
+            }
+            Action::Pop(side) => {
+                let mut list = value.items(Type::List, self.ranks).into_iter();
+                let element = if *side == Side::Left { list.next() } else { list.next_back() };
+                let Some(element) = element else { return "nil".to_owned() };
+                self.remove(value, Type::List, &element, changes);
+                element
+            }
+            Action::Read(Type::String) => value.string().unwrap_or_else(|| "nil".to_owned()),
+            Action::Read(of) => value.items(*of, self.ranks).join(" "),
+            Action::ReadType => visible.map_or("none", Type::name).to_owned(),
+            Action::ReadExpiry if visible.is_none() => "-2".to_owned(),
+            Action::ReadExpiry => value.expiry().map_or("-1".to_owned(), |at| at.0.to_string()),
+        }
+    }
+
+    /// Removes a field, member or element. Returns whether it existed.
+    fn remove(&self, value: &Value<'_>, of: Type, name: &str, changes: &mut Vec<Change>) -> bool {
+        let (found, rest): (Vec<_>, Vec<_>) =
+            value.parts(of).partition(|(it, _)| it.name() == name);
+        if found.is_empty() {
+            return false;
+        }
+        let removal = |(part, effect): (&Part, &Effect)| match part {
+            Part::Field(..) => Change::Assign(part.clone(), None),
+            _ => Change::Retract(part.clone(), effect.order),
+        };
+        changes.extend(found.into_iter().map(removal));
+        if rest.is_empty() && value.expiry().is_some() {
+            changes.push(Change::Assign(Part::Expiry, None));
+        }
+        // Strong mode behaves as Redis, where a removal never uncovers a value of another type.
+        if self.stamp.epoch.is_strong() {
+            let others = Type::ALL.into_iter().filter(|it| *it != of);
+            changes.extend(others.flat_map(|it| value.parts(it)).map(removal));
+        }
+        true
+    }
+}
+
+impl<'a> Value<'a> {
+    fn merge(mut effects: Vec<&'a Effect>) -> Self {
+        effects.sort_by_key(|it| it.order);
+        let mut parts = BTreeMap::<Part, &Effect>::new();
+        let mut recreations = Vec::new();
+        let mut replaced = None;
+        for effect in effects {
+            match &effect.change {
+                Change::Assign(part, _) => {
+                    replaced = replaced.max((*part == Part::Whole).then_some(effect.order));
+                    parts.insert(part.clone(), effect);
+                }
+                Change::Count { .. } => {
+                    _ = parts.insert(Part::Count(effect.order.0.origin), effect)
+                }
+                Change::Retract(part, seen) => {
+                    if parts.get(part).is_some_and(|it| it.order <= *seen) {
+                        parts.remove(part);
+                    }
+                }
+                Change::Recreate(expiry) => recreations.push((effect.order, *expiry)),
+            }
+        }
+        parts.retain(|_, effect| {
+            let since = effect.count().map_or(effect.order, |(since, _)| since);
+            !matches!(effect.change, Change::Assign(_, None))
+                && Some(since) >= replaced
+                && recreations
+                    .iter()
+                    .all(|(order, expiry)| since >= *order || effect.expired_at >= *expiry)
+        });
+        Self(parts)
+    }
+
+    fn parts(&self, of: Type) -> impl Iterator<Item = (&Part, &Effect)> {
+        self.0.iter().filter(move |(part, _)| part.of() == Some(of)).map(|(part, it)| (part, *it))
+    }
+
+    /// The type with the highest stamp.
+    fn visible_type(&self) -> Option<Type> {
+        let types = self.0.iter().filter_map(|(part, it)| Some((it.order, part.of()?)));
+        types.max().map(|(_, of)| of)
+    }
+
+    fn expiry(&self) -> Option<WallTime> {
+        self.0.get(&Part::Expiry)?.value().parse().ok().map(WallTime)
+    }
+
+    fn string(&self) -> Option<String> {
+        let base = self.0.get(&Part::Whole).map(|it| it.value());
+        let sums = self.0.values().filter_map(|it| Some(it.count()?.1));
+        match sums.reduce(|one, other| one + other) {
+            Some(sum) => Some((sum + base.and_then(|it| it.parse().ok()).unwrap_or(0)).to_string()),
+            None => base.map(str::to_owned),
+        }
+    }
+
+    /// A collection in the order in which it is read.
+    fn items(&self, of: Type, ranks: &Ranks) -> Vec<String> {
+        let items: BTreeSet<_> =
+            self.parts(of).map(|(part, it)| (part.name(), it.value())).collect();
+        let mut items = Vec::from_iter(items);
+        match of {
+            Type::Set => items.sort_by_key(|(name, _)| name.len()),
+            Type::List => items.sort_by_cached_key(|(name, _)| ranks.get(*name)),
+            Type::Sorted => items.sort_by_key(|(_, score)| score.parse::<i64>().ok()),
+            Type::String | Type::Hash => {}
+        }
+        items.into_iter().map(|(name, value)| pair(name, value)).collect()
+    }
+}
+
+impl Effect {
+    fn value(&self) -> &str {
+        if let Change::Assign(_, Some(value)) = &self.change { value } else { "" }
+    }
+
+    fn count(&self) -> Option<(Order, i64)> {
+        if let Change::Count { since, sum } = self.change { Some((since, sum)) } else { None }
+    }
+
+    /// Whether it removes something and leaves no value, so that a replica can forget it.
+    pub(super) fn is_delete(&self) -> bool {
+        matches!(self.change, Change::Assign(_, None) | Change::Retract(..) | Change::Recreate(_))
+    }
+}
+
+impl Part {
+    fn of(&self) -> Option<Type> {
+        match self {
+            Self::Expiry => None,
+            Self::Whole | Self::Count(_) => Some(Type::String),
+            Self::Field(of, _) => Some(*of),
+            Self::Member(..) => Some(Type::Set),
+            Self::Element(_) => Some(Type::List),
+        }
+    }
+
+    fn name(&self) -> &str {
+        match self {
+            Self::Field(_, name) | Self::Member(name, _) | Self::Element(name) => name,
+            Self::Whole | Self::Expiry | Self::Count(_) => "",
+        }
+    }
+}

@@ -1,0 +1,388 @@
+//! Observes a world for the [`History`] of each key.
+//!
+//! A write's stamp and dots come from the first journal that has them, so a write is known even if its client gets no
+//! reply. What a replica has seen comes from its version vector and fold record.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::AddAssign;
+
+use serde::Serialize;
+
+use super::command::{Action, Contents, text};
+use super::history::{Call, History, View, Write};
+use super::lan::SERVERS;
+use crate::protocol::id::ShardId;
+use crate::protocol::model::role::Role;
+use crate::protocol::operation::{Answer, Moment};
+use crate::protocol::record::{self, Record};
+use crate::protocol::shard::Shard;
+use crate::protocol::stamp::{Dot, Stamp};
+use crate::protocol::time::{Time, WallTime};
+use crate::protocol::wire::outcome::Token;
+use crate::sim::check::Fault;
+use crate::sim::plan::{id_of, wall_at};
+use crate::sim::records;
+use crate::sim::requests::{Command, Told};
+use crate::sim::world::World;
+
+/// How long before and after an expiry it is open on which side a request runs: it may be held for 5 s, and the
+/// log's clock may lag.
+const EXPIRY_MARGINS_MS: (u64, u64) = (7_000, 1_000);
+
+/// How much of a run was compared with the model.
+#[derive(Clone, Copy, Default, Debug, Serialize)]
+pub(crate) struct Coverage {
+    /// The keys that were written.
+    pub(crate) keys: usize,
+    pub(crate) keys_exact: usize,
+    pub(crate) replies_exact: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Oracle {
+    keys: BTreeMap<String, History>,
+    /// The call on each key that may still run.
+    open: BTreeMap<String, Open>,
+    /// Whether a member can be past the backlog. Otherwise, forgetting what it needs is a fault.
+    pub(super) may_forget: bool,
+    replies_exact: usize,
+    /// What happened, with the key that it concerns, if only one.
+    pub(super) trace: Vec<(Time, Option<String>, String)>,
+    pub(super) fault: Option<Fault>,
+}
+
+struct Open {
+    token: Token,
+    call: Call,
+    /// The positions of its commands in a transaction.
+    positions: Option<Vec<usize>>,
+    /// What the replicas that could have run it have seen since it was sent.
+    views: Vec<View>,
+    has_written: bool,
+}
+
+impl Oracle {
+    pub(super) fn note(&mut self, world: &World, key: Option<&str>, what: String) {
+        if self.fault.is_none() {
+            self.trace.push((world.now(), key.map(str::to_owned), what));
+        }
+    }
+
+    /// Keeps the first fault, with the history of its key.
+    pub(super) fn fail(&mut self, world: &World, key: Option<&str>, what: &str) {
+        let lines = self.trace.iter().filter(|(_, of, _)| of.is_none() || of.as_deref() == key);
+        let lines: String = lines.map(|(at, _, line)| format!("\n  {at} {line}")).collect();
+        let what = format!("{}: {what}{lines}", key.unwrap_or("the cluster"));
+        self.fault.get_or_insert(Fault { at: world.now(), node: None, checker: "model", what });
+    }
+
+    /// Whether the manual determines the result of a request on this key now. It does not beside another request,
+    /// close to an expiry, or while a partly overwritten write arrives in pieces.
+    pub(super) fn can_predict(&self, world: &World, key: &str) -> bool {
+        let (now, (before, after)) = (wall_at(world.now()).0, EXPIRY_MARGINS_MS);
+        let is_unsettled = |write: &Write| {
+            let is_partial = |(_, shard): (_, &Shard)| {
+                write.dots.windows(2).any(|it| holds(shard, it[0]) != holds(shard, it[1]))
+            };
+            write.expiries().any(|at| at.0 < now + before && now < at.0 + after)
+                || replicas(world, key).any(is_partial)
+        };
+        !self.open.contains_key(key)
+            && !self.keys.get(key).is_some_and(|it| it.writes.iter().any(is_unsettled))
+    }
+
+    /// Notes a request before it is sent. Several `lines` are a transaction.
+    pub(super) fn ask(&mut self, world: &World, token: Token, client: usize, lines: &[&str]) {
+        let mut parts = BTreeMap::<_, Vec<_>>::new();
+        for (position, (key, action)) in lines.iter().map(|it| Action::parse(it)).enumerate() {
+            parts.entry(key).or_default().push((position, action));
+        }
+        for (key, part) in parts {
+            self.note(world, Some(key), format!("node {client}: {}", lines.join("; ")));
+            let (positions, actions) = part.into_iter().unzip();
+            let call = Call { client, actions, wall: wall_at(world.now()) };
+            let positions = (lines.len() > 1).then_some(positions);
+            self.keys.entry(key.to_owned()).or_default();
+            self.open.insert(
+                key.to_owned(),
+                Open { token, call, positions, views: Vec::new(), has_written: false },
+            );
+        }
+    }
+
+    /// Notes what a node has seen of the keys with open calls whose clients it `reaches`.
+    pub(super) fn observe_views(
+        &mut self,
+        world: &World,
+        node: usize,
+        reaches: impl Fn(usize) -> bool,
+    ) {
+        for (key, open) in
+            self.open.iter_mut().filter(|(_, it)| !it.has_written && reaches(it.call.client))
+        {
+            let Some(shard) = replica(world, node, key) else { continue };
+            let view = view(node, shard, &self.keys[key]);
+            let may_serve =
+                view.is_strong || node == open.call.client || world.setup.layout.is_some();
+            if may_serve && !open.views.contains(&view) {
+                open.views.push(view);
+            }
+        }
+    }
+
+    /// Finds the new writes in a node's journal from position `from` on.
+    pub(super) fn observe_writes(&mut self, world: &World, node: usize, from: usize) {
+        let mut new = BTreeMap::<_, Vec<_>>::new();
+        for piece in world.nodes[node].disk.records(from) {
+            for record in record::read(piece, &mut None) {
+                let Ok(Record::Cell(it) | Record::Lost(it)) = record else { continue };
+                let (key, dot) =
+                    (records::text(&it.cell.key), Dot { origin: it.stamp.origin, seq: it.seq });
+                let Some(history) = self.keys.get_mut(&key) else { continue };
+                if history.writes.iter().any(|write| write.dots.contains(&dot)) {
+                    continue;
+                }
+                if let (Role::List, Some(element)) =
+                    (Role::of(&it.cell.field), it.cell.content.value())
+                {
+                    history.ranks.insert(records::text(element), it.cell.field.to_vec());
+                }
+                new.entry((it.stamp, key)).or_default().push(dot);
+            }
+        }
+        for ((stamp, key), dots) in new {
+            if let Err(what) = self.add_write(world, node, &key, stamp, dots) {
+                self.fail(world, Some(&key), &what);
+            }
+        }
+    }
+
+    fn add_write(
+        &mut self,
+        world: &World,
+        node: usize,
+        key: &str,
+        stamp: Stamp,
+        dots: Vec<Dot>,
+    ) -> Result<(), String> {
+        self.observe_key(world, key);
+        let (Some(history), Some(shard)) = (self.keys.get_mut(key), replica(world, node, key))
+        else {
+            return Ok(());
+        };
+        let Some(open) = self.open.get_mut(key).filter(|it| !it.has_written) else {
+            // A join repeats a `SET` or `DEL` whose stamp is below a merged sum.
+            return match !history.is_exact() && history.justifies_orphan() {
+                true => Ok(()),
+                false => Err(format!("node {node} wrote {stamp} without a command")),
+            };
+        };
+        open.has_written = true;
+        let view = View { is_strong: stamp.epoch.is_strong(), ..view(node, shard, history) };
+        let mut call = open.call.clone();
+        if view.is_strong {
+            call.wall = call.wall.max(shard.strong.ledger().wall);
+        }
+        let line = format!(
+            "  write {} at node {node}, stamp {stamp}, after {:?}",
+            history.writes.len(),
+            view.seen
+        );
+        let added = history.add(call, view, stamp, dots);
+        self.note(world, Some(key), line);
+        self.observe_key(world, key);
+        added
+    }
+
+    /// Checks a reply, and returns it as text.
+    pub(super) fn answer(&mut self, world: &World, token: Token, told: &Told) -> String {
+        let reply = match told {
+            Told::Answer(answer, _) => text(answer),
+            Told::Refused(_) | Told::NeedsStrong => format!("refused: {told}"),
+            Told::Unknown | Told::Nonsense(_) => format!("unknown: {told}"),
+        };
+        let calls: Vec<_> = self.open.extract_if(.., |_, it| it.token == token).collect();
+        for (key, open) in calls {
+            self.note(world, Some(&key), format!("  -> {reply}"));
+            self.observe_key(world, &key);
+            let checked = match told {
+                Told::Answer(answer, _) => self.check_reply(&key, &open, answer),
+                Told::Nonsense(what) => Err(format!("the reply is {what}")),
+                Told::Unknown => {
+                    self.open.extend((!open.has_written).then(|| (key.clone(), open)));
+                    Ok(())
+                }
+                _ if open.has_written => Err("a refused command wrote".to_owned()),
+                _ => Ok(()),
+            };
+            checked.unwrap_or_else(|what| self.fail(world, Some(&key), &what));
+        }
+        reply
+    }
+
+    fn check_reply(&mut self, key: &str, open: &Open, answer: &Answer) -> Result<(), String> {
+        let replies = match (&open.positions, answer) {
+            (None, answer) => vec![text(answer)],
+            (Some(positions), Answer::Array(all)) => {
+                positions.iter().map(|at| all.get(*at).map(text).unwrap_or_default()).collect()
+            }
+            (Some(_), other) => return Err(format!("the transaction's reply is {other:?}")),
+        };
+        let history = self.keys.get_mut(key).expect("a key with an open call has a history");
+        self.replies_exact += usize::from(history.is_exact());
+        match history.writes.last().filter(|_| open.has_written).map(|it| it.view.node) {
+            Some(writer) => history.acknowledge(replies, writer < SERVERS),
+            None => history.check_read(&open.call, &open.views, &replies),
+        }
+    }
+
+    /// Looks for what replicas have forgotten or set aside.
+    pub(super) fn observe_keys(&mut self, world: &World) {
+        for key in Vec::from_iter(self.keys.keys().cloned()) {
+            self.observe_key(world, &key);
+        }
+    }
+
+    fn observe_key(&mut self, world: &World, key: &str) {
+        for (node, shard) in replicas(world, key) {
+            let Some(history) = self.keys.get_mut(key) else { return };
+            let was_exact = history.is_exact();
+            if self.may_forget {
+                observe_forgetting(history, shard, wall_at(world.now()));
+            }
+            if let Some(orphan) = shard.orphans().find(|it| *it.cell.key == *key.as_bytes()) {
+                if !history.justifies_orphan() {
+                    let what =
+                        format!("node {node} has set {} aside without a reason", orphan.stamp);
+                    return self.fail(world, Some(key), &what);
+                }
+                history.has_orphan = true;
+            }
+            if was_exact && !history.is_exact() {
+                self.note(world, Some(key), format!("node {node} has forgotten a part of {key}"));
+            }
+        }
+    }
+
+    /// Compares every key of a cluster at rest with the model.
+    pub(super) fn compare(&mut self, world: &World) {
+        self.open.clear();
+        self.observe_keys(world);
+        let wall = wall_at(world.now());
+        let check = |key: &str, history: &History| {
+            let mut first = None;
+            for (node, shard) in serving(world, key) {
+                let shown = contents(shard, key, wall);
+                match &first {
+                    Some(first) if *first == shown => {}
+                    Some(first) => {
+                        return Err(format!("node {node} shows {shown:?}, and another {first:?}"));
+                    }
+                    None => history.check_contents(
+                        first.insert(shown),
+                        view(node, shard, history).seen,
+                        wall,
+                    )?,
+                }
+            }
+            Ok(())
+        };
+        if let Some((key, what)) =
+            self.keys.iter().find_map(|(key, it)| Some((key.clone(), check(key, it).err()?)))
+        {
+            self.fail(world, Some(&key), &what);
+        }
+    }
+
+    pub(super) fn coverage(&self) -> Coverage {
+        let written = || self.keys.values().filter(|it| !it.writes.is_empty());
+        let keys_exact = written().filter(|it| it.is_exact()).count();
+        Coverage { keys: written().count(), keys_exact, replies_exact: self.replies_exact }
+    }
+}
+
+impl AddAssign for Coverage {
+    fn add_assign(&mut self, other: Self) {
+        self.keys += other.keys;
+        self.keys_exact += other.keys_exact;
+        self.replies_exact += other.replies_exact;
+    }
+}
+
+impl fmt::Display for Coverage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { keys, keys_exact, replies_exact } = *self;
+        let percent = (1_000 * keys_exact / keys.max(1)) as f64 / 10.0;
+        write!(
+            f,
+            "compared exactly: {keys_exact} of {keys} keys ({percent}%), and {replies_exact} replies"
+        )
+    }
+}
+
+/// The replicas of a key that are not kept for their orphans alone.
+pub(super) fn serving<'a>(
+    world: &'a World,
+    key: &'a str,
+) -> impl Iterator<Item = (usize, &'a Shard)> {
+    replicas(world, key).filter(|(node, shard)| {
+        let stored = world.host(*node).map(|it| it.stored()).unwrap_or_default();
+        stored
+            .table
+            .placement(shard.config().shard)
+            .is_none_or(|it| it.role(id_of(*node)).is_some())
+    })
+}
+
+/// Reads a key as a `READONLY` client does.
+pub(super) fn contents(shard: &Shard, key: &str, wall: WallTime) -> Contents {
+    Contents::read(key, |line| {
+        let prepared = Command::new(line.split(' ')).plain();
+        let task = prepared.task(wall).expect("the reads are valid");
+        text(&task.look(shard.store(), Moment { wall, dice: 0 }).answer)
+    })
+}
+
+/// Notes whether a replica lacks a write that needs a delete, an expiry or a count that the replica has forgotten.
+fn observe_forgetting(history: &mut History, shard: &Shard, wall: WallTime) {
+    let seen = history.seen(|dot| holds(shard, dot));
+    for late in (0..history.writes.len()).filter(|at| !seen.contains(at)) {
+        let writer = id_of(history.writes[late].view.node);
+        history.writes[late].is_past_backlog |= !shard.horizon().is_empty()
+            && shard.view().roster.awaited().all(|(it, _)| it != writer);
+        let late = &history.writes[late];
+        history.has_forgotten |= seen.iter().any(|at| {
+            let (write, is_concurrent) = (&history.writes[*at], !late.view.seen.contains(at));
+            let is_folded = write.dots.iter().any(|dot| shard.state.fold_holds(*dot));
+            let is_gone = |dot: &Dot| {
+                (is_folded || shard.horizon().contains(*dot)) && shard.store().stamp(*dot).is_none()
+            };
+            let is_collected = write.dots.iter().any(is_gone);
+            let is_purged = is_collected && write.expiries().any(|at| at <= wall);
+            is_concurrent && is_collected && write.deletes()
+                || (is_concurrent || late.is_past_backlog)
+                    && (is_purged || is_folded && write.increments())
+        });
+    }
+}
+
+fn replica<'a>(world: &'a World, node: usize, key: &str) -> Option<&'a Shard> {
+    world.host(node)?.shard(world.setup.layout.map_or(ShardId(0), |it| it.shard_of(key.as_bytes())))
+}
+
+fn replicas<'a>(world: &'a World, key: &'a str) -> impl Iterator<Item = (usize, &'a Shard)> {
+    (0..world.nodes.len()).filter_map(|node| Some((node, replica(world, node, key)?)))
+}
+
+fn holds(shard: &Shard, dot: Dot) -> bool {
+    shard.state.context().contains(dot)
+}
+
+fn view(node: usize, shard: &Shard, history: &History) -> View {
+    View {
+        node,
+        is_strong: shard.state.epoch().is_strong(),
+        seen: history.seen(|dot| holds(shard, dot)),
+    }
+}

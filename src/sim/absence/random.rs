@@ -1,0 +1,261 @@
+//! Random histories: the scenario `absence` of `quorumor simulate`.
+//!
+//! Odd seeds have default settings and switch the mode while laptops are away. Even seeds vary the clock, the backlog
+//! and the size of deltas, retire absent members within seconds, and bring back old directories.
+
+use std::time::Duration;
+
+use super::command::{Action, Type};
+use super::lan::{Conditions, DAYS, HOME, Lan, OFFICE, SECOND, SERVERS, WEEKS};
+use super::oracle::Coverage;
+use crate::protocol::clock::Clock;
+use crate::protocol::cluster::layout::Layout;
+use crate::protocol::operation::Mode;
+use crate::protocol::record::Append;
+use crate::sim::plan::Act;
+use crate::sim::story::Story;
+use crate::sim::trial::Verdict;
+
+pub(crate) const NAME: &str = "absence";
+pub(crate) const ABOUT: &str =
+    "laptops write offline and return across mode switches; a model checks replies and data";
+
+const STEPS: usize = 50;
+
+/// Runs one history. `nodes` includes the 3 servers, and is raised to 4.
+pub(crate) fn run(
+    seed: u64,
+    nodes: Option<usize>,
+    story: Option<&mut Story>,
+) -> (Verdict, Coverage) {
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let laptops = nodes.map_or(2, |it| it.saturating_sub(SERVERS).max(1));
+    let replicas = if rng.bool() && laptops > 1 { 5 } else { 3 };
+    let layout = Layout::new(2, replicas).ok().filter(|_| rng.u8(..4) == 0);
+    let mut conditions = Conditions { seed, laptops, layout, ..Conditions::default() };
+    let is_default = seed % 2 == 1;
+    if !is_default {
+        conditions = Conditions {
+            clock: [Clock::Lamport, Clock::Hybrid][rng.usize(..2)],
+            backlog: [None, None, Some(0), Some(0), Some(1_000), Some(4_000)][rng.usize(..6)],
+            chunk_bytes: [200, conditions.chunk_bytes][rng.usize(..2)],
+            decides_locally: rng.bool(),
+            is_hurried: true,
+            ..conditions
+        };
+    }
+    let switches = is_default || rng.u8(..3) == 0;
+    let mut driver = Driver {
+        lan: Lan::new(conditions),
+        nodes: SERVERS + laptops,
+        switches,
+        splits: !is_default && layout.is_none() && rng.u8(..4) == 0,
+        restores: !is_default && layout.is_none(),
+        backup: None,
+        copied: None,
+        values: 0,
+        rng,
+    };
+    driver.run();
+    if let Some(story) = story {
+        driver.lan.oracle.trace.iter().for_each(|(at, _, line)| story.line(*at, line));
+    }
+    (driver.lan.verdict(), driver.lan.oracle.coverage())
+}
+
+struct Driver {
+    lan: Lan,
+    rng: fastrand::Rng,
+    nodes: usize,
+    switches: bool,
+    /// Whether laptops retire the servers.
+    splits: bool,
+    /// Whether backups and copies of directories come back.
+    restores: bool,
+    backup: Option<Append>,
+    copied: Option<usize>,
+    /// Makes each value unique.
+    values: usize,
+}
+
+impl Driver {
+    fn run(&mut self) {
+        self.work(0, 15);
+        let first_switch = self.rng.usize(..STEPS / 2);
+        for step in 0..STEPS {
+            if self.switches && step == first_switch {
+                self.leave_together();
+                self.toggle();
+            }
+            self.step();
+        }
+        self.come_back(&Vec::from_iter(SERVERS..self.nodes));
+        self.lan.meet();
+        // What has merged must last through collection and a restart.
+        self.lan.pass(DAYS / 2);
+        (0..self.nodes).for_each(|node| self.lan.restart(node));
+        self.lan.meet();
+    }
+
+    fn step(&mut self) {
+        let (node, laptop) = (self.rng.usize(..self.nodes), self.rng.usize(SERVERS..self.nodes));
+        let place = self.lan.places[laptop];
+        match self.rng.u8(..40) {
+            0..10 => self.work(node, 6),
+            10..17 => self.work(laptop, 6),
+            17..20 => self.lan.carry(&[laptop], self.rng.u8(HOME..HOME + 2)),
+            20 => self.leave_together(),
+            21..25 if place != OFFICE => {
+                let together = (SERVERS..self.nodes).filter(|it| self.lan.places[*it] == place);
+                let laptops = if self.rng.bool() { together.collect() } else { vec![laptop] };
+                self.come_back(&laptops);
+                match self.rng.u8(..6) {
+                    0 | 1 => self.lan.carry(&[laptop], place),
+                    2 => self.lan.restart(laptop),
+                    3 => self.lan.restart(node),
+                    _ => {}
+                }
+            }
+            25 | 26 => self.lan.restart(node),
+            27..31 => self.lan.pass(SECOND * self.rng.u32(..4)),
+            31..34 => self.lan.pass(if self.rng.u8(..8) == 0 { WEEKS } else { DAYS }),
+            34..37 if self.switches => self.toggle(),
+            37 if self.splits && place != OFFICE => {
+                self.lan.pass(2 * SECOND);
+                self.lan.retire_others(laptop);
+            }
+            38 if self.restores && !self.switches && self.lan.world.host(self.nodes).is_none() => {
+                match self.backup.take() {
+                    None => self.backup = Some(self.lan.back_up(node)),
+                    Some(backup) => self.lan.seed(&backup),
+                }
+            }
+            39 if self.restores => self.copy_or_roll_back(laptop),
+            _ => {}
+        }
+    }
+
+    fn toggle(&mut self) {
+        for node in 0..self.nodes {
+            self.send(node, Duration::ZERO);
+        }
+        self.lan.switch(if self.lan.mode == Mode::Strong { Mode::Eventual } else { Mode::Strong });
+    }
+
+    /// The laptops share their offline writes.
+    fn leave_together(&mut self) {
+        self.lan.carry(&Vec::from_iter(SERVERS..self.nodes), HOME);
+        self.lan.pass(2 * SECOND);
+        (SERVERS..self.nodes).for_each(|laptop| self.work(laptop, 8));
+    }
+
+    /// Clients work on both sides while laptops return. It ends at a random point of the return.
+    fn come_back(&mut self, laptops: &[usize]) {
+        self.lan.carry(laptops, OFFICE);
+        self.lan.await_link(laptops[0]);
+        let pause_max_ms = [4, 30, 200][self.rng.usize(..3)];
+        for _ in 0..self.rng.usize(..20) {
+            let node = if self.rng.bool() { laptops[0] } else { self.rng.usize(..self.nodes) };
+            self.send(node, Duration::ZERO);
+            self.lan.pass(Duration::from_millis(self.rng.u64(..pause_max_ms)));
+        }
+    }
+
+    /// Copies a directory, or brings the copy back once the others have all that it lacks.
+    fn copy_or_roll_back(&mut self, laptop: usize) {
+        if self.copied.is_some() {
+            self.lan.meet();
+        }
+        match self.copied.take() {
+            _ if self.lan.orphans() > 0 => {}
+            None => {
+                self.lan.act(Act::Copy(laptop));
+                self.copied = Some(laptop);
+            }
+            Some(laptop) => {
+                // No backlog is kept for a copy.
+                self.lan.oracle.may_forget = true;
+                [Act::End, Act::BringBack, Act::Restart]
+                    .into_iter()
+                    .for_each(|act| self.lan.act(act(laptop)));
+            }
+        }
+    }
+
+    fn work(&mut self, node: usize, requests: usize) {
+        (0..requests).for_each(|_| self.send(node, SECOND / 20));
+    }
+
+    /// Sends a command or a transaction, and waits up to `patience` for the reply.
+    fn send(&mut self, node: usize, patience: Duration) {
+        let (tag, count) = (self.rng.u8(..2), [1, 1, 1, 1, 2, 3][self.rng.usize(..6)]);
+        let (mut lines, mut family) = (Vec::<String>::new(), self.rng.usize(..FAMILIES.len()));
+        for _ in 0..count {
+            let line = self.command(&FAMILIES[family], tag, count == 1);
+            // An element that its own transaction removes has no rank.
+            let has_pushed = lines.iter().any(|it| matches!(Action::parse(it).1, Action::Push(..)));
+            let (key, action) = Action::parse(&line);
+            let removes_pushed = has_pushed && matches!(action, Action::Set(_) | Action::Delete);
+            if !removes_pushed && self.lan.oracle.can_predict(&self.lan.world, key) {
+                lines.push(line);
+            }
+            if self.rng.bool() {
+                family = self.rng.usize(..FAMILIES.len());
+            }
+        }
+        if !lines.is_empty() {
+            self.lan.request(node, &lines.join("; "), patience);
+        }
+    }
+
+    fn command(&mut self, family: &Family, tag: u8, may_pop: bool) -> String {
+        self.values += 1;
+        let Self { rng, values: value, lan, .. } = self;
+        let (key, name) = (format!("{}{{{tag}}}", family.name), rng.u8(..3));
+        let (of, side) =
+            (family.types[rng.usize(..family.types.len())], ["L", "R"][rng.usize(..2)]);
+        match (rng.u8(..20), of) {
+            (0..3, _) => of.read(&key),
+            (3, _) if family.expires => format!("PEXPIRETIME {key}"),
+            (4..8, _) if family.expires => {
+                format!("PEXPIREAT {key} {}", lan.wall().0 + rng.u64(8_000..40_000))
+            }
+            (8, _) if family.expires => format!("PERSIST {key}"),
+            (9, _) if family.is_replaced => format!("DEL {key}"),
+            (10..13, Type::String) if family.is_replaced => format!("SET {key} {value}000"),
+            (13, Type::String) if family.is_replaced => format!("SET {key} v{value}"),
+            (10..15, Type::Hash) => format!("HDEL {key} f{name}"),
+            (10..15, Type::Set) => format!("SREM {key} m{name}"),
+            (10..15, Type::Sorted) => format!("ZREM {key} m{name}"),
+            (10..17, Type::List) if may_pop => format!("{side}POP {key}"),
+            (_, Type::String) => format!("INCRBY {key} {}", rng.u8(1..10)),
+            (_, Type::Hash) => format!("HSET {key} f{name} v{value}"),
+            (_, Type::Set) => format!("SADD {key} m{name}"),
+            (_, Type::Sorted) => format!("ZADD {key} {} m{name}", rng.u8(..3)),
+            (_, Type::List) => format!("{side}PUSH {key} v{value}"),
+        }
+    }
+}
+
+/// Keys that get the same commands.
+struct Family {
+    name: &'static str,
+    types: &'static [Type],
+    /// Whether they get `SET` and `DEL`.
+    is_replaced: bool,
+    expires: bool,
+}
+
+const FAMILIES: [Family; 11] = [
+    Family { name: "string", types: &[Type::String], is_replaced: true, expires: false },
+    Family { name: "counter", types: &[Type::String], is_replaced: false, expires: false },
+    Family { name: "hash", types: &[Type::Hash], is_replaced: true, expires: false },
+    Family { name: "set", types: &[Type::Set], is_replaced: true, expires: false },
+    Family { name: "list", types: &[Type::List], is_replaced: true, expires: false },
+    Family { name: "sorted", types: &[Type::Sorted], is_replaced: true, expires: false },
+    Family { name: "mixed", types: &Type::ALL, is_replaced: true, expires: false },
+    Family { name: "limit", types: &[Type::String], is_replaced: true, expires: true },
+    Family { name: "session", types: &[Type::Hash], is_replaced: true, expires: true },
+    Family { name: "queue", types: &[Type::List], is_replaced: false, expires: true },
+    Family { name: "any", types: &Type::ALL, is_replaced: true, expires: true },
+];
