@@ -1,4 +1,4 @@
-//! Random histories: the scenario `absence` of `quorumor simulate`.
+//! Random histories: the scenario `laptops` of `quorumor simulate`.
 //!
 //! Odd seeds have default settings and switch the mode while laptops are away. Even seeds vary the clock, the backlog
 //! and the size of deltas, retire absent members within seconds, and bring back old directories.
@@ -16,7 +16,7 @@ use crate::sim::plan::Act;
 use crate::sim::story::Story;
 use crate::sim::trial::Verdict;
 
-pub(crate) const NAME: &str = "absence";
+pub(crate) const NAME: &str = "laptops";
 pub(crate) const ABOUT: &str =
     "laptops write offline and return across mode switches; a model checks replies and data";
 
