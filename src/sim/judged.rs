@@ -2,9 +2,10 @@
 //!
 //! What must be true of such a run is not what eventual mode promises, so other rules are checked than
 //! in `check`:
-//! - `linearizable`: all that clients were told, in a cluster that stays in strong mode;
+//! - `linearizable`: all that clients were told, in a cluster that stays in strong mode, and otherwise in each of its
+//!   strong `periods`;
 //! - `kept`: in one that switches, what was acknowledged is there in the end, or what the same node's clients have
-//!   written over it, unless the member that had acknowledged it was left out by name, and has set it aside;
+//!   written over it, unless it is a justified orphan;
 //! - `sees`: in one that switches, a client is shown what was acknowledged before it asked, while strong mode holds,
 //!   and what the node claims to hold otherwise;
 //! - `forgets`: where keys have deadlines, nothing is left of those that have ended;
@@ -20,6 +21,7 @@ use super::check::Fault;
 use super::happening::Happening;
 use super::kept::{done_at, may_show};
 use super::linearizable::{self, Action, Budget};
+use super::periods;
 use super::plan::ClientRequest;
 use super::records::{Orphans, Record, Records, text};
 use super::requests::Told;
@@ -28,10 +30,12 @@ use super::trial::{Judge, Trial, Verdict};
 use super::world::World;
 use crate::protocol::event::Event;
 use crate::protocol::expiry::GRACE;
+use crate::protocol::model::level::LEVEL_0_4;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Stamp;
 use crate::protocol::store::Fingerprint;
 use crate::protocol::strong::{Posture, StrongEvent};
+use crate::protocol::wire::member::State;
 use crate::protocol::wire::outcome::Token;
 
 /// How often a world is asked whether it has come to rest, and whether a last request is answered.
@@ -54,8 +58,8 @@ pub(super) struct Judged {
     records: Records,
     /// What voters held at each point of the log, and who said so first.
     points: BTreeMap<(u32, u64), (usize, Fingerprint)>,
-    /// Whether members are left out: what they acknowledge then does not count, and is kept as orphans.
-    leaves_out: bool,
+    /// The members that a switch may leave out: those that were named or retired.
+    excluded: BTreeSet<usize>,
     /// The epochs that have begun.
     epochs: BTreeSet<u32>,
 }
@@ -65,7 +69,7 @@ impl Judged {
         // A cluster that starts strong has not switched.
         let starts = world.plan().settings.strong.is_some_and(|strong| strong.starts);
         let epochs = if starts { BTreeSet::new() } else { BTreeSet::from([0]) };
-        Self { leaves_out: world.plan().leaves_out(), epochs, ..Self::default() }
+        Self { epochs, ..Self::default() }
     }
 
     fn writes_to(&self, key: &str) -> Vec<&Record> {
@@ -103,6 +107,10 @@ impl Judge for Judged {
                 }
                 ClientRequest::Increment(_) => Action::Increment(1),
                 ClientRequest::Delete(keys) if !keys.is_empty() => Action::Delete,
+                ClientRequest::Switch { without, .. } => {
+                    self.excluded.extend(without);
+                    continue;
+                }
                 _ => continue,
             };
             let key: Vec<_> = request.keys().take(1).map(text).collect();
@@ -117,9 +125,12 @@ impl Judge for Judged {
                 && let StrongEvent::Entered { epoch, .. } = **event
             {
                 trial.judge.epochs.insert(epoch.0);
+            } else if let Event::Enrolled { node, state: State::Retired, .. } = event {
+                trial.judge.excluded.insert(trial.world.node(*node));
             }
         }
         told.iter().try_for_each(|(token, told)| trial.take_reply(*token, told))?;
+        trial.judge.records.assign_periods(&trial.world);
         for (node, shard) in trial.world.shards() {
             let Some((epoch, slot, holds)) = shard.log_point() else { continue };
             let (first, before) =
@@ -207,11 +218,12 @@ impl Trial<'_, Judged> {
     }
 
     /// A client was shown a key of a cluster that switches. In strong mode it sees all that was acknowledged before
-    /// it asked, in whatever mode that was; in eventual mode all that its node claims to hold.
+    /// it asked, in whatever mode that was; in eventual mode all that its node claims to hold. Other nodes may
+    /// still lack an eventual write of a member that was left out.
     fn may_see(&self, read: &Record, shown: Option<&str>, writes: &[&Record]) -> bool {
         let (judge, asked) = (&self.judge, read.operation.asked);
         let Some(shard) = self.world.shard(read.operation.client) else { return true };
-        if writes.is_empty() || shard.is_filling() || judge.leaves_out {
+        if writes.is_empty() || shard.is_filling() {
             return true;
         }
         // Held requests are answered in one go with what changes the answers of others.
@@ -220,14 +232,29 @@ impl Trial<'_, Judged> {
         let is_newest = judge.epochs.last().is_none_or(|newest| *newest == status.epoch);
         // Nobody writes in an epoch before all is there that the log of an earlier one has written.
         let is_of_log = |stamp: Stamp| stamp.epoch.0 % 2 == 1 && stamp.epoch.0 < status.epoch;
+        let orphans = self.orphans();
+        let may_be_late = |it: &Record| {
+            let writer = it.operation.client;
+            judge.excluded.contains(&writer)
+                && it.written.is_some_and(|(stamp, _)| !stamp.epoch.is_strong())
+                && (writer != read.operation.client || shard.state.level().get() <= LEVEL_0_4)
+        };
+        let is_due =
+            |it: &Record| done_at(it) < Some(asked) && !may_be_late(it) && !orphans.has(it);
         let holds = |it: &Record| {
-            it.written.is_some_and(|(stamp, dot)| shard.holds(dot) || is_of_log(stamp))
+            !orphans.has(it)
+                && it.written.is_some_and(|(stamp, dot)| shard.holds(dot) || is_of_log(stamp))
         };
         match (status.posture, status.epoch % 2) {
             (Posture::Direct, _) => !at_once || may_show(writes, shown, holds),
-            (_, 1) if is_newest => may_show(writes, shown, |it| done_at(it) < Some(asked)),
+            (_, 1) if is_newest => may_show(writes, shown, is_due),
             _ => true,
         }
+    }
+
+    fn orphans(&self) -> Orphans {
+        let shards = self.world.shards().filter(|_| !self.judge.excluded.is_empty());
+        Orphans::of(&self.world.setup, shards.map(|(_, shard)| shard))
     }
 
     /// Asks every node for a write, and then for every key.
@@ -243,8 +270,7 @@ impl Trial<'_, Judged> {
             self.judge.records.all.iter().map(|it| it.key().to_owned()).collect();
         // In eventual mode those writes have no order.
         keys.retain(|key| is_always_strong || key != LAST_KEY);
-        let shards = self.world.shards().map(|(_, shard)| shard);
-        let orphans = Orphans::of(shards.filter(|_| self.judge.leaves_out));
+        let orphans = self.orphans();
         for (node, key) in (0..nodes).flat_map(|node| keys.iter().map(move |key| (node, key))) {
             let read = self.insist(node, |_| ClientRequest::Get(key.clone().into_bytes()))?;
             let (read, writes) = (&self.judge.records.all[read], self.judge.writes_to(key));
@@ -284,7 +310,8 @@ impl Trial<'_, Judged> {
 
     fn check_history(&self) -> Result<(), Fault> {
         if !self.world.setup.is_always_strong {
-            return Ok(());
+            return periods::check(&self.judge.records.all)
+                .map_err(|what| self.fault(None, "linearizable", what));
         }
         let verdict = self.judge.records.history().check(Budget { steps: 100_000 });
         // Of values that are only set and read every history can be decided, however long.

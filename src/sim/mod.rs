@@ -12,8 +12,8 @@
 //! 3. A running node is a `host`: a list of replicas that share one `disk`. Without a layout the list has one entry.
 //!    `requests` parses clients' commands into tasks, some of them as scripts and transactions.
 //! 4. A `trial` drives the world and shows each step to a judge: `check` for eventual mode, `judged` for a cluster
-//!    with a log, or `partitioned`. The last two judge clients' `records`, with `linearizable` and `kept`, and a
-//!    stream (`streams`). The result is a verdict with the command that replays the run; `story` is its trace.
+//!    with a log, or `partitioned`. The last two judge clients' `records`, with `linearizable`, `periods` and `kept`,
+//!    and a stream (`streams`). The result is a verdict with the command that replays the run; `story` is its trace.
 //!
 //! An `experiment` runs a world without checkers, to measure how fast writes spread among up to 2,000 nodes.
 //! `absence` compares clusters whose members leave and return with a model of the merge rules. `detection` runs
@@ -49,6 +49,7 @@ mod kept;
 pub mod linearizable;
 mod network;
 pub mod partitioned;
+mod periods;
 pub mod plan;
 mod records;
 mod requests;

@@ -5,12 +5,17 @@ use std::fmt;
 use std::ops::Range;
 
 use super::linearizable::{Action, Answer, History, Operation, Outcome};
+use super::periods::Periods;
 use super::requests::Told;
+use super::setup::Setup;
+use super::world::World;
 use crate::protocol::cell::Key;
 use crate::protocol::id::Origin;
+use crate::protocol::model::level::LEVEL_0_4;
+use crate::protocol::model::role;
 use crate::protocol::operation;
 use crate::protocol::shard::Shard;
-use crate::protocol::stamp::{Dot, Stamp};
+use crate::protocol::stamp::{Dot, Epoch, Stamp};
 use crate::protocol::time::Time;
 use crate::protocol::wire::outcome::Token;
 
@@ -25,12 +30,15 @@ pub(super) struct Record {
     pub(super) error: Option<String>,
     /// Whether the write was lost in a way that its durability allows.
     pub(super) has_died: bool,
+    /// The strong period that served it; see `periods`.
+    pub(super) period: Option<Epoch>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Records {
     pub(super) all: Vec<Record>,
     open: BTreeMap<Token, Range<usize>>,
+    periods: Periods,
 }
 
 /// The last orphan of each key and origin. It stands for the earlier ones, and for what it replaced before that
@@ -39,9 +47,17 @@ pub(super) struct Records {
 pub(super) struct Orphans(BTreeMap<(Key, Origin), u64>);
 
 impl Orphans {
-    pub(super) fn of<'a>(shards: impl Iterator<Item = &'a Shard>) -> Self {
+    /// Only a justified orphan excuses a write: one of a cluster below wire level 24, of a lost log, or a count past
+    /// the backlog.
+    pub(super) fn of<'a>(setup: &Setup, shards: impl Iterator<Item = &'a Shard>) -> Self {
         let mut orphans = Self::default();
         for (shard, orphan) in shards.flat_map(|it| it.orphans().map(move |orphan| (it, orphan))) {
+            let is_justified = shard.state.level().get() <= LEVEL_0_4
+                || orphan.stamp.epoch.is_strong()
+                || setup.backlog_size.is_some() && role::is_count(&orphan.cell);
+            if !is_justified {
+                continue;
+            }
             let is_lost =
                 |dot: &Dot| !shard.vector().contains(*dot) && !shard.state.fold_holds(*dot);
             for dot in orphan.cell.seen.iter().filter(is_lost).chain([orphan.dot]) {
@@ -96,6 +112,13 @@ impl Records {
         Ok(Some(records.start))
     }
 
+    /// Call it after each step.
+    pub(super) fn assign_periods(&mut self, world: &World) {
+        if !world.setup.is_always_strong {
+            self.periods.observe(world, &mut self.all);
+        }
+    }
+
     pub(super) fn history(&self) -> History {
         let mut history = History::default();
         self.all.iter().for_each(|record| history.push(record.operation.clone()));
@@ -116,7 +139,7 @@ pub(super) fn by_key(records: &[Record]) -> BTreeMap<&str, Vec<&Record>> {
 
 impl Record {
     pub(super) fn new(pipeline: usize, operation: Operation) -> Self {
-        Self { pipeline, operation, written: None, error: None, has_died: false }
+        Self { pipeline, operation, written: None, error: None, has_died: false, period: None }
     }
 
     pub(super) fn key(&self) -> &str {

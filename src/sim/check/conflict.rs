@@ -14,18 +14,18 @@ use crate::sim::world::World;
 /// Compares the conflicts that a step told with those foreseen.
 ///
 /// Once anybody has collected a deletion, not everybody knows any more who knew of it. A join takes a peer's winners
-/// without their losers, so the same holds from then on.
+/// without their losers, so the same holds for those losers.
 pub(super) fn check(
     world: &World,
     node: usize,
     oracle: &Oracle,
     foreseen: &[Conflict],
 ) -> Result<(), Fault> {
-    if oracle.has_joined() {
-        return Ok(());
-    }
-    let excused =
-        |conflict: &Conflict| oracle.was_collected(&conflict.key) || is_ending(&conflict.key);
+    let excused = |conflict: &Conflict| {
+        oracle.was_collected(&conflict.key)
+            || is_ending(&conflict.key)
+            || oracle.has_lost_in_join(conflict)
+    };
     let told = world.output().events.iter().filter_map(|event| match event {
         Event::Conflict(conflict) => Some(conflict).filter(|it| !excused(it)),
         _ => None,

@@ -70,6 +70,8 @@ pub(super) struct Oracle {
     checkpoints: Vec<Vec<(usize, Model)>>,
     /// Whether any node has joined a copy. From then on a write may survive a delete that had not seen it.
     has_joined: bool,
+    /// The writes, by key and stamp, that a node held after a join without showing them.
+    lost_in_join: BTreeSet<(usize, Stamp)>,
 }
 
 impl Known {
@@ -210,9 +212,11 @@ impl Oracle {
         records.filter_map(move |record| Some((record.stamp, record.cell(key)?)))
     }
 
-    /// Whether any node has joined a copy.
-    pub(super) fn has_joined(&self) -> bool {
-        self.has_joined
+    /// Whether a node may hold the loser of a conflict from a join, without having met it.
+    pub(super) fn has_lost_in_join(&self, conflict: &Conflict) -> bool {
+        self.numbers
+            .get(&conflict.key)
+            .is_some_and(|key| self.lost_in_join.contains(&(*key, conflict.loser)))
     }
 
     /// Whether the message that a node gets with this dot is passed over because of a join.
@@ -236,6 +240,13 @@ impl Oracle {
     pub(super) fn join(&mut self, node: usize, shard: &Shard) {
         (self.has_joined, self.models[node].has_joined) = (true, true);
         (0..self.keys.len()).for_each(|key| self.reload(node, shard, key));
+        for record in &self.records {
+            for cell in record.cells.iter().filter(|it| shard.vector().contains(it.dot)) {
+                if self.shown(node, cell.key).is_none_or(|(shown, _)| shown.stamp != record.stamp) {
+                    self.lost_in_join.insert((cell.key, record.stamp));
+                }
+            }
+        }
     }
 
     /// Follows a node in those of `keys` that [may have a survivor](Self::may_have_survivor).

@@ -9,6 +9,7 @@ use super::script::{Order, Script};
 use super::trial;
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::config::Durability;
+use crate::protocol::model::level::LEVEL_0_3;
 use crate::protocol::operation::Mode;
 use crate::protocol::profile::Link;
 use crate::sim::defect::Defect;
@@ -128,6 +129,10 @@ impl Scenario {
     pub fn run_with_defect(&self, seed: u64, defect: Defect) -> Verdict {
         let mut script = self.script(seed, None);
         script.setup.defect = Some(defect);
+        if defect == Defect::DiscardsOrphans {
+            // Only old wire levels set aside every write that missed a switch.
+            script.setup.level = LEVEL_0_3;
+        }
         trial::run(&script, None)
     }
 

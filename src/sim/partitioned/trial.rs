@@ -111,7 +111,9 @@ impl Judge for Partitioned<'_> {
     }
 
     fn after(trial: &mut Trial<'_, Self>, told: Vec<(Token, Told)>) -> Result<(), Fault> {
-        trial.observe(told).map_err(|violation| trial.violated(violation))
+        trial.observe(told).map_err(|violation| trial.violated(violation))?;
+        trial.judge.clients.records.assign_periods(&trial.world);
+        Ok(())
     }
 
     fn timer(trial: &mut Trial<'_, Self>, timer: Timer) -> Result<(), Fault> {
@@ -241,9 +243,8 @@ impl Trial<'_, Partitioned<'_>> {
     fn check_outcome(&mut self, last: usize) -> Result<(), Violation> {
         let (world, Partitioned { script, clients, latest, .. }) = (&self.world, &mut self.judge);
         let shards = world.hosts().flat_map(|(_, host)| host.data_shards());
-        let shards: Vec<_> = shards.map(|(_, shard)| shard).collect();
-        let orphans = Orphans::of(shards.iter().copied());
-        outcome::check(&clients.records.all, last, &orphans, &shards)?;
+        let orphans = Orphans::of(&world.setup, shards.map(|(_, shard)| shard));
+        outcome::check(&clients.records.all, last, &orphans)?;
         replies::check(script, &clients.records)?;
         let id = script.layout.shard_of(streams::KEY.as_bytes());
         let serving = latest.table.placement(id).into_iter().flat_map(|it| it.serving());

@@ -1,7 +1,6 @@
 //! Checks what the cluster holds in the end against what was acknowledged.
 
 use super::Violation;
-use crate::protocol::shard::Shard;
 use crate::sim::linearizable::{Action, Answer};
 use crate::sim::partitioned::clients::{COUNTER, DOOMED};
 use crate::sim::records::{Orphans, Record, by_key};
@@ -16,7 +15,6 @@ pub(in crate::sim::partitioned) fn check(
     records: &[Record],
     last: usize,
     orphans: &Orphans,
-    shards: &[&Shard],
 ) -> Result<(), Violation> {
     let keys = by_key(&records[..last]);
     // Counters come last, because the fault of a register names the write that was lost.
@@ -27,7 +25,7 @@ pub(in crate::sim::partitioned) fn check(
         let history = keys.get(read.key()).map_or(&[][..], Vec::as_slice);
         match read.key().starts_with(COUNTER) {
             true => counter(read, shown, history, orphans)?,
-            false => register(read, shown, history, orphans, shards)?,
+            false => register(read, shown, history, orphans)?,
         }
     }
     Ok(())
@@ -54,7 +52,6 @@ fn register(
     shown: Option<&str>,
     history: &[&Record],
     orphans: &Orphans,
-    shards: &[&Shard],
 ) -> Result<(), Violation> {
     let stamp = |record: &Record| record.written.map(|(stamp, _)| stamp);
     let certain = || history.iter().filter(|it| counts(it, orphans));
@@ -69,7 +66,6 @@ fn register(
     let may_win = |it: &Record| {
         it.is_unknown()
             || orphans.has(it)
-            || winner.is_some_and(|winner| is_applied_after(it, winner, shards))
             || stamp(it).is_some_and(|own| Some(own) >= winner.and_then(|winner| stamp(winner)))
     };
     if shown.is_none() && winner.is_none()
@@ -82,19 +78,4 @@ fn register(
         Some(it) => ("kept", format!("{read}, after {it}")),
         None => ("kept", format!("{read}, which nobody stored")),
     })
-}
-
-/// Whether a write that missed a switch was applied as an orphan after `delete`. That step cannot see deletes.
-fn is_applied_after(write: &Record, delete: &Record, shards: &[&Shard]) -> bool {
-    let Some(((written, _), (deleted, _))) = write.written.zip(delete.written) else {
-        return false;
-    };
-    let key = write.key().as_bytes();
-    let is_rewritten = |shard: &&Shard| {
-        shard.store().reader().stamp(key).is_some_and(|(stamp, _)| stamp > deleted)
-    };
-    delete.stores() == Some(None)
-        && !written.epoch.is_strong()
-        && written.epoch < deleted.epoch
-        && shards.iter().any(is_rewritten)
 }

@@ -4,6 +4,7 @@ use super::Violation;
 use crate::sim::linearizable::Budget;
 use crate::sim::partitioned::clients::{FIXED, OWN};
 use crate::sim::partitioned::script::Script;
+use crate::sim::periods;
 use crate::sim::records::{Record, Records, by_key};
 
 /// The most search steps for one key. A key that needs more counts as undecided.
@@ -29,7 +30,7 @@ pub(in crate::sim::partitioned) fn check(
         }
     }
     if !script.setup.is_always_strong {
-        return Ok(());
+        return periods::check(&records.all).map_err(|what| ("linearizable", what));
     }
     match records.history().check(SEARCH_BUDGET) {
         verdict if verdict.is_violated() => Err(("linearizable", verdict.to_string())),

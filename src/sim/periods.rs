@@ -1,0 +1,125 @@
+//! Linearizability within each strong period of a run that switches.
+//!
+//! A request belongs to a period if only the log could have served it, from when it was sent until its reply. Any
+//! other write counts as that of a client without a reply: it takes effect at most once, at any later time. That
+//! covers the data from before the period, and late writes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::linearizable::{Action, Budget, History, Operation, Outcome};
+use super::records::{Record, by_key};
+use super::world::World;
+use crate::protocol::event::Event;
+use crate::protocol::id::ShardId;
+use crate::protocol::stamp::Epoch;
+use crate::protocol::strong::StrongEvent;
+
+/// The most search steps for one key in one period. A key that needs more counts as undecided.
+const SEARCH_BUDGET: Budget = Budget { steps: 10_000 };
+
+/// Assigns records to periods. A period is named by the eventual epoch before it.
+#[derive(Debug, Default)]
+pub(super) struct Periods {
+    /// The latest eventual epoch that any replica of each shard has entered.
+    eventual: BTreeMap<ShardId, Epoch>,
+    /// How many records have been seen.
+    count: usize,
+    /// The records that were sent within a period, and have no outcome yet.
+    open: Vec<(usize, Epoch)>,
+}
+
+impl Periods {
+    /// Looks at a step, after its requests and replies have been recorded.
+    pub(super) fn observe(&mut self, world: &World, records: &mut [Record]) {
+        for (event, (_, shard)) in world.output().events.iter().zip(&world.effects.sources) {
+            if let Event::Strong(event) = event
+                && let StrongEvent::Entered { epoch, .. } = **event
+                && !epoch.is_strong()
+            {
+                let latest = self.eventual.entry(*shard).or_default();
+                *latest = epoch.max(*latest);
+            }
+        }
+        for (at, record) in records.iter().enumerate().skip(self.count) {
+            self.open.extend(self.current(world, record).map(|period| (at, period)));
+        }
+        self.count = records.len();
+        let has_reply = |it: &Record| it.is_acknowledged() || it.error.is_some();
+        for (at, period) in Vec::from_iter(self.open.extract_if(.., |it| has_reply(&records[it.0])))
+        {
+            records[at].period = self.current(world, &records[at]).filter(|it| *it == period);
+        }
+    }
+
+    /// The present period, if every replica that could take the request is in it.
+    fn current(&self, world: &World, record: &Record) -> Option<Epoch> {
+        let layout = world.setup.layout;
+        let shard = layout.map_or(ShardId(0), |it| it.shard_of(record.key().as_bytes()));
+        let period = self.eventual.get(&shard).copied().unwrap_or_default();
+        let hosts =
+            world.hosts().filter(|(node, _)| layout.is_some() || *node == record.operation.client);
+        let oldest = hosts.filter_map(|(_, host)| Some(host.shard(shard)?.state.epoch())).min()?;
+        (oldest.is_strong() && oldest > period).then_some(period)
+    }
+}
+
+/// Describes the first period of a key that is not linearizable.
+pub(super) fn check(records: &[Record]) -> Result<(), String> {
+    for records in by_key(records).values() {
+        for period in BTreeSet::from_iter(records.iter().filter_map(|it| it.period)) {
+            let mut history = History::default();
+            records.iter().filter_map(|it| seen_from(period, it)).for_each(|it| history.push(it));
+            let verdict = history.check(SEARCH_BUDGET);
+            if verdict.is_violated() {
+                return Err(format!("in strong mode after epoch {}: {verdict}", period.0));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn seen_from(period: Epoch, record: &Record) -> Option<Operation> {
+    let operation = record.operation.clone();
+    if record.period == Some(period) {
+        return Some(operation);
+    }
+    let may_have_written =
+        record.written.is_some() || record.is_unknown() && operation.action != Action::Read;
+    may_have_written.then_some(Operation { outcome: Outcome::Unknown, ..operation })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::protocol::time::Time;
+    use crate::sim::linearizable::Answer;
+
+    #[test]
+    fn a_late_write_takes_effect_once() {
+        let record = |second, action, answer: Option<Answer>| {
+            let (at, period) =
+                (Time::START + Duration::from_secs(second), answer.is_some().then_some(Epoch(0)));
+            let outcome = answer.map_or(Outcome::Unknown, |answer| Outcome::Answered {
+                at,
+                answer,
+                witness: None,
+            });
+            let operation = Operation { client: 0, key: String::new(), action, asked: at, outcome };
+            Record { period, ..Record::new(0, operation) }
+        };
+        let read = |second, value: Option<&str>| {
+            record(second, Action::Read, Some(Answer::Value(value.map(str::to_owned))))
+        };
+        let records = [
+            record(1, Action::Write("late".into()), None),
+            read(2, None),
+            read(3, Some("late")),
+            record(4, Action::Delete, Some(Answer::Changed(true))),
+            read(5, Some("late")),
+        ];
+        assert_eq!(check(&records[..4]), Ok(()));
+        assert!(check(&records).is_err());
+    }
+}
