@@ -9,5 +9,8 @@ pub(crate) const LEVEL_0_3: u8 = 22;
 /// The level of 0.4.0.
 pub(crate) const LEVEL_0_4: u8 = 23;
 
+/// The level of 0.5.0.
+pub(crate) const LEVEL_0_5: u8 = 24;
+
 /// The highest level of this build.
-pub(crate) const LEVEL_MAX: u8 = LEVEL_0_4;
+pub(crate) const LEVEL_MAX: u8 = LEVEL_0_5;
