@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use super::layout::Layout;
 use super::planner;
+use super::route::OwnReplica;
 use super::table::{NodeEntry, Placement, Proposal, Role, Stored, Table};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::{NodeId, ShardId};
@@ -64,6 +65,8 @@ pub(crate) struct Draft {
     pub(super) nodes: usize,
     /// The shards that lack a copy which a node that is up could take.
     pub(super) repairable: BTreeSet<ShardId>,
+    /// What the replica that was tended last tells its route.
+    pub(super) own: Option<OwnReplica>,
     is_current: bool,
     wants_proof: bool,
 }
@@ -199,7 +202,15 @@ impl NodeAgent {
             table.placements().filter(|(_, it)| it.lacks_copies(self.layout) && has_spare(it));
         let repairable = short.map(|(shard, _)| shard).collect();
         let nodes = self.up.len().max(self.layout.replicas().div_ceil(2)).min(table.nodes.len());
-        Draft { table, level: self.level, nodes, repairable, is_current, wants_proof: false }
+        Draft {
+            table,
+            level: self.level,
+            nodes,
+            repairable,
+            own: None,
+            is_current,
+            wants_proof: false,
+        }
     }
 
     /// Adds this node's own edits. Report the outcome of the proposal with [`Self::proposed`].

@@ -61,7 +61,10 @@ pub(crate) fn follow_table(host: &mut impl Host, pass: Pass) -> Draft {
         host.create(shard);
     }
     for shard in host.held() {
-        if host.tend(shard, &mut draft) == Some(Fate::Delete) {
+        let Some(fate) = host.tend(shard, &mut draft) else { continue };
+        let (now, own) = (host.now(), draft.own.take().filter(|_| fate == Fate::Keep));
+        host.with_route(shard, |route, _| route.follow_own(now, own));
+        if fate == Fate::Delete {
             host.delete(shard);
         }
     }

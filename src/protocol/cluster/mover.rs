@@ -78,7 +78,7 @@ impl Mover {
         placement: &Placement,
         outbox: &mut Vec<Outgoing>,
     ) {
-        // Peers confirm writes that a switch left out without keeping them. Only the resync makes orphans of those.
+        // A resync may still set writes aside, which then exist only here.
         let mut is_copied = |step: &Step<'_>| {
             !step.shard.view().is_resync_pending()
                 && self.confirmation.poll(step, placement.changed_in, placement.serving(), outbox)

@@ -11,11 +11,12 @@ use super::confirm;
 use super::layout::{CONTROL, Layout};
 use super::message::{Message, Outgoing};
 use super::mover::{self, Mover};
+use super::route::OwnReplica;
 use super::service::Service;
 use super::table::{Placement, Role};
 use crate::protocol::model::config::{Config, HESITATION};
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::replica_state::Duty;
+use crate::protocol::model::replica_state::{Duty, ReplicaState};
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::shard::Shard;
@@ -143,6 +144,7 @@ impl ReplicaAgent {
         // With one voter less than all, a majority is still as large.
         let voters = step.shard.config().voters.saturating_sub(1).min(draft.nodes);
         step.shard.strong.log.require_voters(voters);
+        draft.own = own_replica(step.shard).filter(|_| !self.mover.is_done());
         let Some(placement) = draft.table.placement(step.shard.config().shard) else {
             return Fate::Keep;
         };
@@ -216,6 +218,17 @@ impl ReplicaAgent {
         }
         self.members = members;
     }
+}
+
+/// What the node's route must know of a replica that may hold writes.
+fn own_replica(shard: &mut Shard) -> Option<OwnReplica> {
+    let is_unsure =
+        shard.replica_state() == ReplicaState::Starting || shard.strong.standing.has_late_writes;
+    let has_writes = shard.store().has_data() && !shard.view().is_superseded();
+    has_writes.then(|| OwnReplica {
+        epoch: (!is_unsure).then(|| shard.state.epoch()),
+        released: shard.strong.control.late.take_released(),
+    })
 }
 
 /// The other members that a replica replicates with.

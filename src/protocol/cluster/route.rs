@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::message::{Batch, Call, CallKind, Decline, Message, Outgoing};
 use super::table::Placement;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::stamp::{Dot, Epoch, Stamp};
+use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::time::Time;
 use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::outcome::{Failure, Outcome, Refusal};
@@ -60,12 +60,24 @@ pub(crate) struct Routed<T> {
     pub(crate) replies: Vec<(T, Outcome)>,
 }
 
+/// What a route must know of the node's own replica, if that has data.
+#[derive(Debug)]
+pub(crate) struct OwnReplica {
+    /// Its epoch; `None` while it does not know the cluster's, or withholds late writes.
+    pub(super) epoch: Option<Epoch>,
+    /// Late writes that it has just left to gossip.
+    pub(super) released: Vec<Dot>,
+}
+
 /// One node's way to one shard.
 #[derive(Debug)]
 pub(crate) struct Route<T> {
     me: NodeId,
     shard: ShardId,
     is_open: bool,
+    /// The epoch of the shard's last switch.
+    epoch: Epoch,
+    own: Option<OwnReplica>,
     /// The serving replicas that can be reached, the preferred one first, and since when.
     replicas: Vec<NodeId>,
     replicas_since: Time,
@@ -144,6 +156,8 @@ impl<T> Route<T> {
             me,
             shard,
             is_open: false,
+            epoch: Epoch(0),
+            own: None,
             replicas: Vec::new(),
             replicas_since: Time::START,
             paused: BTreeMap::new(),
@@ -158,7 +172,12 @@ impl<T> Route<T> {
 
     /// The replica that requests go to now.
     pub(crate) fn target(&self, now: Time) -> Option<NodeId> {
-        let is_usable = |node: &NodeId| self.paused.get(node).is_none_or(|until| *until <= now);
+        // Other replicas may lack this node's writes until its own has caught up with the last switch.
+        let may_have_late = self.own.as_ref().is_some_and(|own| own.epoch < Some(self.epoch));
+        let is_usable = |node: &NodeId| {
+            (*node == self.me || !may_have_late)
+                && self.paused.get(node).is_none_or(|until| *until <= now)
+        };
         self.pinned.iter().chain(self.writable()).chain(&self.replicas).copied().find(is_usable)
     }
 
@@ -176,7 +195,8 @@ impl<T> Route<T> {
         out: &mut Routed<T>,
     ) {
         let (me, placement) = (self.me, placement.filter(|placement| placement.is_open));
-        // A former replica has handed over its writes, perhaps under other dots after a resync.
+        self.epoch = placement.map_or(self.epoch, |it| it.epoch);
+        // A former replica has handed over its writes.
         self.recent.retain(|write| placement.is_some_and(|it| it.role(write.holder).is_some()));
         let serving = placement.into_iter().flat_map(Placement::serving);
         let mut replicas: Vec<_> = serving.filter(|node| *node == me || is_linked(*node)).collect();
@@ -188,6 +208,14 @@ impl<T> Route<T> {
             self.paused.clear();
         }
         self.tick(now, out);
+    }
+
+    /// Follows the state of the node's own replica.
+    pub(super) fn follow_own(&mut self, now: Time, own: Option<OwnReplica>) {
+        if let Some(OwnReplica { epoch: Some(epoch), released }) = &own {
+            released.iter().for_each(|dot| self.remember(now, self.me, *epoch, *dot));
+        }
+        self.own = own;
     }
 
     /// Takes new calls.
@@ -226,7 +254,7 @@ impl<T> Route<T> {
             outcome
                 .last_write()
                 .into_iter()
-                .for_each(|(stamp, dot)| self.remember(now, from, stamp, dot));
+                .for_each(|(stamp, dot)| self.remember(now, from, stamp.epoch, dot));
             out.replies.push((asker, outcome));
         }
         match pending.unanswered {
@@ -357,8 +385,8 @@ impl<T> Route<T> {
         self.repeat_only(now, pending, |_| false, failure, out);
     }
 
-    fn remember(&mut self, now: Time, holder: NodeId, stamp: Stamp, dot: Dot) {
-        let new = RecentWrite { dot, epoch: stamp.epoch, holder, at: now };
+    fn remember(&mut self, now: Time, holder: NodeId, epoch: Epoch, dot: Dot) {
+        let new = RecentWrite { dot, epoch, holder, at: now };
         match self.recent.iter_mut().find(|write| write.dot.origin == dot.origin) {
             Some(write) if write.dot.seq > dot.seq => {}
             Some(write) => *write = new,

@@ -370,6 +370,11 @@ impl<'a> Task<'a> {
         Some(self.finish(cx))
     }
 
+    /// Runs it at `level` or above. Plain operations carry no level, and take that of their epoch.
+    pub(crate) fn raise_level(&mut self, level: Option<u8>) {
+        self.context.level = self.context.level.max(level);
+    }
+
     /// Answers it from `store`. The caller drops whatever it would write.
     pub(crate) fn look(&self, store: &Store, moment: Moment) -> Performed {
         let mut cx =

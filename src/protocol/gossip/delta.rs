@@ -7,7 +7,7 @@
 //!
 //! 1. a chunk marks only the dots that it carries, and every cell has a dot of its own;
 //! 2. the sender's vector, captured when the exchange began, is merged by the receiver after every
-//!    chunk has arrived, and not before;
+//!    chunk has arrived, and every cell that it has refused has come through the log;
 //! 3. for every cell that was live at the capture, the exchange carries that cell or whatever
 //!    replaced it meanwhile. `Outgoing::displaced` sees to that: it is told of every cell that is
 //!    replaced while the exchange runs, and lists what to send at the end.
@@ -37,7 +37,7 @@
 //! Several senders would not be faster: a full sync is limited by its receiver, which has more work with
 //! what comes out of order, and each sender looks at all keys to find its own.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -118,6 +118,8 @@ pub(crate) struct Incoming {
     pub(crate) deadline: Time,
     /// How many writes it brought that were missing.
     pub(crate) writes: usize,
+    /// The dots that it brought and that this replica takes only from the log.
+    pub(super) refused: VersionVector,
     brought: Load,
     expected: Option<Load>,
     since: Time,
@@ -139,6 +141,15 @@ pub(crate) struct Exchanges {
     told: VecDeque<(NodeId, RoundId, DigestHash)>,
     /// Peers that are asked once the delta of several parts is over that comes in.
     postponed: BTreeSet<NodeId>,
+    /// Each peer's last complete delta, while some of its dots have yet to come through the log.
+    pub(super) deferred: BTreeMap<NodeId, Deferred>,
+}
+
+/// The vector of a complete delta, which counts as held once the `awaited` dots are.
+#[derive(Debug)]
+pub(super) struct Deferred {
+    pub(super) awaited: VersionVector,
+    pub(super) vector: VersionVector,
 }
 
 /// What to do with a part of a delta beside applying its writes.
@@ -259,6 +270,7 @@ impl Exchanges {
     /// Forgets what `peer` was told.
     pub(crate) fn forget(&mut self, peer: NodeId) {
         self.told.retain(|(told, ..)| *told != peer);
+        self.deferred.remove(&peer);
     }
 
     /// Whether one more delta of several parts may be sent to `peer`.
@@ -522,6 +534,7 @@ impl Incoming {
             round,
             deadline: now + PATIENCE,
             writes: 0,
+            refused: VersionVector::default(),
             brought: Load::default(),
             expected: None,
             since: now,

@@ -53,12 +53,15 @@ impl Gossip {
         let has_folded = link.floor != handshake.digest.0.floor();
         (link.floor, link.is_stale) = (handshake.digest.0.floor(), false);
         let before = (link.takes, link.gives);
+        let has_released =
+            std::mem::replace(&mut link.withholds, !handshake.gives()) && handshake.gives();
         let cleared = clearance == Clearance::Active;
         let is_cleared_there =
             handshake.standing_of(state.config().origin) == Some(Clearance::Active);
         link.takes = cleared && !handshake.filling;
         // What a node holds by its vector may be lost, if its records have a hole.
-        link.gives = cleared && !is_filling && state.may(Duty::Vouch) && is_cleared_there;
+        let may_give = state.may(Duty::Vouch) && state.store().late().is_none();
+        link.gives = cleared && !is_filling && may_give && is_cleared_there;
         let (takes, gives) = (link.takes, link.gives);
         if takes && gives || is_later_incarnation {
             link.asked_in_vain = 0;
@@ -72,7 +75,7 @@ impl Gossip {
             self.pushes.reroute();
             self.exchanges.drop_directions(peer, !takes || has_folded, !gives);
         }
-        Some(Opened { is_untold, is_newly_open: has_changed && takes && gives })
+        Some(Opened { is_untold, is_newly_open: (has_changed || has_released) && takes && gives })
     }
 
     /// Notes what a peer that has greeted holds, if this node can catch up from it.
@@ -86,7 +89,7 @@ impl Gossip {
         if self.peers.live(peer).is_some_and(|link| link.floor != handshake.digest.0.floor()) {
             self.lag.forget(peer);
         }
-        match clearance == Clearance::Active && !handshake.filling {
+        match clearance == Clearance::Active && handshake.gives() {
             true => self.lag.observe(peer, &handshake.digest.0, state.vector()),
             false => self.lag.forget(peer),
         }
@@ -210,6 +213,12 @@ impl Gossip {
             link.clearance = clearance;
             std::mem::replace(&mut link.is_stale, is_stale) != is_stale
         })
+    }
+
+    /// Gives nothing to any peer until its next handshake.
+    pub(crate) fn stop_giving(&mut self) {
+        self.peers.all_mut().for_each(|link| link.gives = false);
+        self.pushes.reroute();
     }
 
     /// Closes all links until they are cleared again.

@@ -48,6 +48,8 @@ pub(crate) struct Peer {
     pub(crate) gives: bool,
     /// Whether it wants a full copy, and gives nothing meanwhile.
     pub(crate) filling: bool,
+    /// Whether it gives nothing, as it wants a full copy or has late writes.
+    pub(crate) withholds: bool,
     /// How it stands here, under its present origin.
     pub(crate) clearance: Clearance,
     /// What it was last told of that, and whether we were filling ourselves.
@@ -106,6 +108,7 @@ impl Peer {
             takes: cleared,
             gives: cleared,
             filling: false,
+            withholds: false,
             clearance: Clearance::Unknown,
             told: None,
             asked: None,

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use super::Gossip;
 use super::delta::{Followed, Incoming, Outgoing, PATIENCE};
+use crate::protocol::gossip::delta::Deferred;
 use crate::protocol::model::cell::{CellWrite, Write};
 use crate::protocol::model::config::Strategy;
 use crate::protocol::model::digest::{Digest, DigestHash};
@@ -387,6 +388,40 @@ impl Gossip {
         };
         let (_, incoming) = self.exchanges.incoming.remove(at);
         Some((captured, Completed { peer, incoming, has_stream: number > 0 }))
+    }
+
+    /// Notes the dots of a chunk that were not merged.
+    pub(crate) fn note_refused(&mut self, peer: NodeId, round: RoundId, refused: &VersionVector) {
+        let deltas = self.exchanges.incoming.iter_mut();
+        deltas
+            .filter(|(from, it)| (*from, it.round) == (peer, round))
+            .for_each(|(_, it)| it.refused.merge(refused));
+    }
+
+    /// Counts the vector of a complete delta as held, as soon as `awaited` and all of its refused dots are.
+    pub(crate) fn hold_after(
+        &mut self,
+        state: &mut Replicated,
+        delta: &Completed,
+        mut awaited: VersionVector,
+        vector: VersionVector,
+        output: &mut Output,
+    ) {
+        awaited.merge(&delta.incoming.refused);
+        self.exchanges.deferred.insert(delta.peer, Deferred { awaited, vector });
+        self.hold_deferred(state, output);
+    }
+
+    /// Counts the vectors as held that have waited for the log.
+    #[inline]
+    pub(crate) fn hold_deferred(&mut self, state: &mut Replicated, output: &mut Output) {
+        self.exchanges.deferred.retain(|_, Deferred { awaited, vector }| {
+            let is_due = state.has_all(awaited);
+            if is_due {
+                state.hold(vector, output);
+            }
+            !is_due
+        });
     }
 
     /// Checks the vector at the end of a delta, and distrusts a sender whose claim is impossible.

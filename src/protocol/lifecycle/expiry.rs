@@ -46,7 +46,7 @@
 //! The log writes, and judges by its own time, which a strong epoch begins above all claims. A voter claims
 //! nothing to be purgeable beyond the log's time as it knows it; who does not vote follows the voters. What an
 //! operation decides depends on what keys show, and not on what is left of them: the first write to a key
-//! that shows nothing begins with a deletion, whether there is anything to delete or not.
+//! that shows nothing uses up the same dots at every voter (`Execution::begin`).
 //!
 //! Left out:
 //! - dropping values earlier, while a member is away. Until it is back or past the `backlog` it may have taken a deadline away, and

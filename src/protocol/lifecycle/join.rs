@@ -18,7 +18,7 @@ use crate::protocol::model::fold::{Context, FOLD_KEY, Fold};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::level::LEVEL_0_4;
 use crate::protocol::model::role;
-use crate::protocol::model::stamp::{Dot, Lamport};
+use crate::protocol::model::stamp::{Dot, Lamport, Stamp};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::ledger::Ledger;
@@ -44,7 +44,7 @@ pub(crate) struct Trust<'a> {
     pub(crate) is_damaged: bool,
     /// Whether nobody else has had the cells that it has forgotten.
     pub(crate) is_stranger: bool,
-    /// The ledger, if a switch has left this replica out. What it has deleted then counts only as an orphan.
+    /// The ledger, if a switch has left this replica out. Its context then deletes nothing, as voters join no copy.
     pub(crate) left_out: Option<&'a Ledger>,
 }
 
@@ -53,10 +53,9 @@ pub(crate) struct Trust<'a> {
 pub(crate) struct Plan {
     /// The cells that go, by key.
     pub(crate) removed: Vec<(Key, VersionVector)>,
-    /// The peer's cells that are merged after that.
+    /// The cells that are merged after that: the peer's, and new tombstones for some of them.
     pub(crate) taken: Vec<Stamped>,
-    /// The new orphans, each with whether it is to be applied without an operator.
-    pub(crate) orphans: Vec<(Stamped, bool)>,
+    pub(crate) orphans: Vec<Stamped>,
     /// The cells of clients that stay although the peer has not seen them.
     pub(crate) kept: VersionVector,
     pub(crate) vector: VersionVector,
@@ -192,9 +191,9 @@ pub(crate) fn plan(
     let has_forgotten = !state.context().covers(horizon) || theirs.fold.is_some_and(is_new);
     let join = Join { state, trust, theirs, copy: &copy, foreign, is_blind, has_forgotten };
     let mut plan = Plan::default();
-    for (key, cells) in cells {
-        join.plan_key(key, cells, &mut plan);
-    }
+    let deleted = cells.into_iter().flat_map(|(key, cells)| join.plan_key(key, cells, &mut plan));
+    let tombstones = join.tombstones(deleted.collect());
+    plan.taken.extend(tombstones);
     join.plan_context(origins, horizon, &mut plan)?;
     Ok(plan)
 }
@@ -205,7 +204,28 @@ impl Join<'_> {
         !self.trust.is_damaged && self.trust.left_out.is_none()
     }
 
-    fn plan_key(&self, key: Key, cells: Vec<Stamped>, plan: &mut Plan) {
+    /// Makes a tombstone for each cell, under an unused origin. Its stamp is just above the cell's, so it deletes nothing else.
+    fn tombstones(&self, mut deleted: Vec<Stamped>) -> Vec<Stamped> {
+        let (config, ours) = (self.state.config(), self.state.context());
+        let origins = (0..).map(|turn| Origin::of(config.node, !config.incarnation ^ turn));
+        let mut unused = origins.filter(|origin| ours.last(*origin, u64::MAX) == 0);
+        let mut last: Option<Dot> = None;
+        deleted.sort_unstable_by_key(|(stamp, dot, _)| (*stamp, *dot));
+        let tombstone = |(stamp, victim, mut cell): Stamped| {
+            let lamport = stamp.lamport.after(1)?;
+            // No dot has a number above its counter.
+            let next =
+                last.map(|it| Dot { seq: it.seq + 1, ..it }).filter(|it| it.seq <= lamport.0);
+            let dot = *last.insert(next.or_else(|| Some(Dot { origin: unused.next()?, seq: 1 }))?);
+            cell.content = Content::Tombstone;
+            cell.seen.insert(victim);
+            Some((Stamp { lamport, origin: dot.origin, ..stamp }, dot, cell))
+        };
+        deleted.into_iter().filter_map(tombstone).collect()
+    }
+
+    /// Adds one key to the plan. Returns the peer's cells that need a new tombstone.
+    fn plan_key(&self, key: Key, cells: Vec<Stamped>, plan: &mut Plan) -> Vec<Stamped> {
         let (held, only_theirs): (Vec<_>, Vec<_>) =
             cells.into_iter().partition(|it| holds(self.state, it));
         let held: BTreeSet<_> = held.into_iter().map(|(_, dot, _)| dot).collect();
@@ -216,8 +236,9 @@ impl Join<'_> {
         let sides = Sides::new(self, &key, shared, only_ours, only_theirs);
         let (verdicts, mut removed) = (sides.verdicts(), VersionVector::default());
         // A key with orphans is as the peer has it.
-        let is_contested =
-            verdicts.iter().any(|(_, verdict)| !matches!(verdict, Verdict::Stays | Verdict::Gone));
+        let is_contested = verdicts.iter().any(|(_, verdict)| {
+            !matches!(verdict, Verdict::Stays | Verdict::Gone | Verdict::Deleted)
+        });
         let deletes =
             self.deletes() && !is_contested && (self.foreign.is_none() || !key.is_reserved());
         let mut emptied = BTreeSet::new();
@@ -239,21 +260,25 @@ impl Join<'_> {
             }
         }
         let is_ours: BTreeSet<_> = sides.only_ours.iter().map(|(_, dot, _)| *dot).collect();
+        let mut deleted = Vec::new();
         for (version, verdict) in verdicts {
             let dot = version.1;
             match verdict {
                 Verdict::Stays if !key.is_reserved() => _ = plan.kept.insert(dot),
-                Verdict::Stays => {}
+                Verdict::Stays | Verdict::Deleted => {}
                 _ if is_ours.contains(&dot) && !emptied.contains(&dot) => _ = removed.insert(dot),
                 _ => {}
             }
-            if matches!(verdict, Verdict::Pending | Verdict::Aside) {
-                plan.orphans.push((version, verdict == Verdict::Pending));
+            match verdict {
+                Verdict::Aside => plan.orphans.push(version),
+                Verdict::Deleted => deleted.push(version),
+                _ => {}
             }
         }
         if !removed.is_empty() {
             plan.removed.push((key, removed));
         }
+        deleted
     }
 
     /// Makes the new vector and horizon. `origins` are those of the peer's cells.

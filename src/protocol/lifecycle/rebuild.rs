@@ -3,7 +3,7 @@
 //! A replica that lacks a peer's horizon or fold asks that peer for a copy. It goes on serving and gossiping with
 //! others, and gives the attempt up with the link.
 //!
-//! A replica *resyncs* if its data is not fit to be passed on: it is damaged, a switch left it out, or it has none yet.
+//! A replica *resyncs* if its data is not fit to be passed on: it is damaged, it missed a switch and cannot merge, or it has none yet.
 //! It then gives nothing to anybody until it has joined the copy of any peer. If no peer can give one, it goes on with
 //! what it has after [`LONELY_MAX`].
 

@@ -287,16 +287,19 @@ fn fitting<'a>(cells: impl Iterator<Item = &'a KeptCell>) -> usize {
 }
 
 /// Takes out and counts the cells that were held when their origin was folded.
-pub(crate) fn skip_folded(
+pub(crate) fn skip_known(
     state: &Replicated,
     cells: &mut VecDeque<BackedUp>,
     counts: &mut Restored,
 ) {
     cells.retain(|it| {
         let dot = Dot { origin: it.0.stamp.origin, seq: it.0.seq };
-        let is_folded = !it.is_deletion() && !it.0.cell.key.is_reserved() && state.fold_holds(dot);
-        counts.known += u64::from(is_folded);
-        !is_folded
+        // The log knows its base and its own writes, but not the late writes that it has merged.
+        let is_held =
+            state.fold_holds(dot) || state.epoch().is_strong() && state.vector().contains(dot);
+        let is_known = !it.is_deletion() && !it.0.cell.key.is_reserved() && is_held;
+        counts.known += u64::from(is_known);
+        !is_known
     });
 }
 

@@ -237,7 +237,7 @@ impl Fold {
         }
     }
 
-    /// Whether it merges counts and adds. Strong mode writes none per origin, and its voters must not differ.
+    /// Whether it merges counts and adds. In strong mode it does not, as the voters must not differ.
     pub(crate) fn merges_cells(&self) -> bool {
         !self.terms.epoch.is_strong()
     }

@@ -35,7 +35,7 @@ pub(crate) enum Integrity {
 /// Work that depends on a replica's [`Integrity`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Duty {
-    /// Collecting tombstones, purging expired keys, leading folds, repairing cells and applying orphans.
+    /// Collecting tombstones, purging expired keys, leading folds and repairing cells.
     Upkeep,
     /// Judging who the members are, and retiring them.
     Membership,

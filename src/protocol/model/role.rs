@@ -201,6 +201,19 @@ pub(crate) fn count_field(origin: Origin) -> Field {
     joined(COUNT, [&origin.0.to_be_bytes()])
 }
 
+/// The name of a *filler*: a cell that uses up a dot and is never stored. No writer has the origin 0.
+const FILLER: [u8; 1 + ORIGIN_BYTES] = [COUNT, 0, 0, 0, 0, 0, 0, 0, 0];
+
+/// The field of a filler. It is as long as that of an end, so both count the same towards a slot's size.
+pub(crate) fn filler_field() -> Field {
+    Field::new(&FILLER)
+}
+
+#[inline]
+pub(crate) fn is_filler(cell: &CellWrite) -> bool {
+    cell.content == Content::Tombstone && cell.field.as_bytes() == FILLER
+}
+
 /// The field of a hash with this name.
 pub(crate) fn hash_field(name: &[u8]) -> Field {
     hash_name(name).field()

@@ -10,7 +10,7 @@ use crate::protocol::command::context::Context;
 use crate::protocol::command::operation::{Answer, Argument, Keys, Moment, Operation, Refused};
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::lifecycle::budget::{Budget, Usage};
-use crate::protocol::lifecycle::restore::{BackedUp, RestoreRefused, Restored, skip_folded};
+use crate::protocol::lifecycle::restore::{BackedUp, RestoreRefused, Restored, skip_known};
 use crate::protocol::lifecycle::sweep::Sweep;
 use crate::protocol::lifecycle::write_path::answered;
 use crate::protocol::model::cell::{Cells, Content, Key, RESERVED_PREFIX};
@@ -314,7 +314,7 @@ impl Shard {
         counts: &mut Restored,
         output: &mut Output,
     ) -> Result<(), RestoreRefused> {
-        skip_folded(&self.state, cells, counts);
+        skip_known(&self.state, cells, counts);
         if self.posture() != Posture::Direct {
             return Err(RestoreRefused::Strong);
         }

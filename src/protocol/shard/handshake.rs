@@ -3,7 +3,8 @@
 //! | The handshake shows that | This replica |
 //! |---|---|
 //! | the peer has another history (`strong::history`) | exchanges no data with it |
-//! | strong mode began without some of its writes ([`Shard::resync_if_left_out`]) | resyncs: it gives nothing until it has joined a peer's copy |
+//! | strong mode began without some of its writes | takes but does not give, until they have merged (`strong::late`) |
+//! | some of those cannot merge ([`Shard::resync_if_left_out`]) | resyncs: it gives nothing until it has joined a peer's copy |
 //! | it is damaged, lacks writes of its own, or has only ever run alone | resyncs likewise |
 //! | the peer's Lamport counter has run away | quarantines the peer |
 //! | it missed a fold | applies the fold if it can, and otherwise joins the peer's copy |
@@ -96,7 +97,7 @@ impl Shard {
         }
         let (ours, theirs) = History::pair(*self.view(), peer, &handshake);
         let groups = ours.relate_groups(&theirs, self.state.epoch());
-        let meets = match handshake.knows.take() {
+        let meets = match handshake.knows.clone() {
             Some(knows) => {
                 self.strong.log.hear_clock(now, peer, knows.wall);
                 self.step(now, output, |it, cx| {
@@ -167,6 +168,9 @@ impl Shard {
         if let Some(enrolled) = self.hear_own_clearance(now, peer, epoch, &handshake, output) {
             handshake.asks |= enrolled;
             self.open_link(now, peer, origin, &handshake, clearance, is_new_incarnation, output);
+            if epoch == self.state.epoch() {
+                self.step(now, output, |it, cx| it.late.note_handshake(cx, peer, &handshake));
+            }
         }
     }
 
@@ -352,7 +356,7 @@ impl Shard {
         true
     }
 
-    /// Resyncs if a switch has gone on without this member's writes, or without its fold.
+    /// Resyncs if a switch has gone on without writes that cannot merge, or without this member's fold.
     pub(crate) fn resync_if_left_out(&mut self, now: Time, output: &mut Output) {
         if !self.strong.standing.left_out && self.view().has_void_fold() {
             self.strong.standing.leave_out();
@@ -398,6 +402,7 @@ impl Shard {
         let several = self.state.store().reader().several();
         removed.iter().for_each(|(key, dots)| self.state.remove_cells(key, dots, output));
         for (stamp, dot, cell) in taken {
+            self.state.reach(stamp.lamport);
             self.writer().merge_cells(Write::new(stamp, dot.seq, [cell]), true, output);
         }
         self.state.end_join(
@@ -417,6 +422,7 @@ impl Shard {
         }
         output.append.release();
         self.resync.end();
+        self.strong.control.late.track_joined(&mut self.state, &self.strong.standing);
         self.state.counters_mut().rebuilds += u64::from(need.is_none());
         self.roster.forget_past(&self.state, &self.gossip);
         self.collection.forget_reports(&self.roster);

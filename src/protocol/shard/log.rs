@@ -8,15 +8,15 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::Shard;
-use crate::protocol::command::context::Context;
-use crate::protocol::command::operation::{Mode, Moment};
-use crate::protocol::command::task::{Step, Task};
+
+use crate::protocol::command::operation::Mode;
+
 use crate::protocol::lifecycle::write_path::WritePath;
 use crate::protocol::model::cell::{CellWrite, Seen};
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::replica_state::Duty;
-use crate::protocol::model::stamp::{Dot, Epoch, Lamport};
+use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::time::Time;
 #[cfg(test)]
 use crate::protocol::state::Careless;
@@ -26,11 +26,11 @@ use crate::protocol::strong::context::Effect;
 use crate::protocol::strong::group::Done;
 use crate::protocol::strong::log::{Action, Base, Installed, Log};
 use crate::protocol::strong::requests::{Asker, Shape};
-use crate::protocol::strong::{LogRecords, Posture, Strong, StrongStatus};
+use crate::protocol::strong::{LogRecords, Posture, Strong, StrongStatus, late};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::Chunk;
 use crate::protocol::wire::event::Distrust;
-use crate::protocol::wire::ledger::{Call, Entry};
+use crate::protocol::wire::ledger::Entry;
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::orphan::Orphan;
 use crate::protocol::wire::outcome::Token;
@@ -197,8 +197,12 @@ impl Shard {
         self.strong.log.settle_batching(&mut self.state, now, output);
         self.strong.log.settle_ready(&self.state, &self.strong.standing);
         self.strong.settle_hesitation(&mut self.state, now);
+        if self.strong.standing.has_late_writes
+            && let Some(batch) = self.step(now, output, |it, cx| it.late.advance(cx))
+        {
+            self.dispatch(now, Asker::Client(Token::default(), Shape::Late), batch, output);
+        }
         self.settle_posture(now, output);
-        self.settle_orphans(output);
         if self.strong.log.next_poll().is_some_and(|at| at <= now) {
             self.strong.log.cancel_poll();
             self.look(now, output);
@@ -269,7 +273,7 @@ impl Shard {
         if let Some(rewound) = log.poll_time(&self.state, &self.roster, standing, now, posture) {
             self.propose_time(now, rewound, output);
         }
-        self.apply_orphans(now, output);
+
         self.strong.log.refresh_primary();
         self.strong.log.take_over(&self.state, self.gossip.peers(), &self.strong.standing, now);
         self.with_requests(|requests, cx| requests.send_forwarded(cx, output));
@@ -374,8 +378,8 @@ impl Shard {
         ) else {
             return self.publish_state();
         };
-        for (entry, operations) in entries {
-            self.apply_entry(now, entry, &operations, output);
+        for (entry, mut operations) in entries {
+            self.apply_entry(now, entry, &mut operations, output);
             if !self.view().follows() {
                 break;
             }
@@ -391,7 +395,7 @@ impl Shard {
         &mut self,
         now: Time,
         entry: Entry<'_>,
-        operations: &[Action<'_>],
+        operations: &mut [Action<'_>],
         output: &mut Output,
     ) {
         match entry {
@@ -409,9 +413,7 @@ impl Shard {
                     self.strong.requests.put_back_writes(later);
                 }
             }
-            Entry::Open { epoch, base, lamport, fingerprint } => {
-                self.apply_open(now, epoch, base, lamport, fingerprint, output);
-            }
+            Entry::Open { .. } => self.apply_open(now, entry, output),
             Entry::Relax { epoch } => {
                 if self.applier().apply_relax(epoch, output) {
                     self.enter(now, output);
@@ -426,31 +428,18 @@ impl Shard {
         }
     }
 
-    fn apply_open(
-        &mut self,
-        now: Time,
-        epoch: Epoch,
-        base: Digest,
-        lamport: Lamport,
-        fingerprint: Fingerprint,
-        output: &mut Output,
-    ) {
-        let Some((held, without)) = self.strong.log.open(
-            &mut self.state,
-            &self.roster,
-            &mut self.strong.standing,
-            epoch,
-            base,
-            lamport,
-            fingerprint,
-        ) else {
+    fn apply_open(&mut self, now: Time, entry: Entry<'_>, output: &mut Output) {
+        let Some((held, without)) =
+            self.strong.log.open(&mut self.state, &self.roster, &mut self.strong.standing, entry)
+        else {
             return;
         };
         self.enter(now, output);
-        if held != Base::Held {
+        let has_more = self.strong.standing.has_late_writes || self.strong.standing.left_out;
+        if held != Base::Held || has_more {
             self.strong.log.stop_following(&self.state, &mut self.strong.standing, output);
         }
-        if held == Base::Differs {
+        if held == Base::Differs && !has_more {
             self.begin_resync(now, Distrust::Differs, None, output);
         }
         // Every voter retires the members that were left out, since any may fail. A later incarnation is not meant.
@@ -473,9 +462,15 @@ impl Shard {
         }
     }
 
-    /// An epoch has begun here. A member that it has left out resyncs.
+    /// Enters the epoch that the ledger names.
     pub(crate) fn enter(&mut self, now: Time, output: &mut Output) {
-        self.strong.log.enter(&mut self.state, &mut self.strong.standing, output);
+        let Strong { log, standing, control, .. } = &mut self.strong;
+        late::find(&self.state, standing);
+        control.late.track(&mut self.state, standing);
+        if standing.has_late_writes {
+            self.gossip.stop_giving();
+        }
+        log.enter(&mut self.state, standing, output);
         self.step(self.state.now(), output, |it, cx| it.switch.end_epoch(cx));
         self.resync_if_left_out(now, output);
         self.gossip.drop_exchanges();
@@ -496,8 +491,13 @@ impl Shard {
     ) {
         let Install { ledger, core, chunk, fingerprint } = install;
         let Chunk { writes, captured: Some(captured), .. } = chunk else { return };
-        if !self.strong.log.accepts_install(&self.state, &self.strong.standing, epoch, &ledger)
-            || self.state.judge_capture(&captured).is_err()
+        if !self.strong.log.accepts_install(
+            &self.state,
+            &self.strong.standing,
+            epoch,
+            &ledger,
+            &captured.vector,
+        ) || self.state.judge_capture(&captured).is_err()
             || captured.vector.marker() != self.state.vector().marker()
         {
             return;
@@ -572,8 +572,7 @@ impl Shard {
         self.strong.orphans.export(from, bytes_max, append)
     }
 
-    /// Forgets the orphans, as somebody has looked after so many; says whether it did, as more may have come since. Some
-    /// that were pending may still be applied.
+    /// Forgets the orphans, as somebody has looked after so many; says whether it did, as more may have come since.
     pub fn dismiss_orphans(&mut self, count: usize, output: &mut Output) -> bool {
         let are_all = self.strong.orphans.dismiss_all(&mut self.state, count, output);
         output.wake = self.next_wake();
@@ -584,33 +583,5 @@ impl Shard {
     pub(crate) fn mark_orphans_adopted(&mut self, dots: &[Dot], output: &mut Output) {
         dots.iter().for_each(|dot| self.strong.orphans.mark_adopted(&mut self.state, *dot, output));
         output.wake = self.next_wake();
-    }
-
-    /// Applies the next batch of pending orphans, as a client's write.
-    fn apply_orphans(&mut self, now: Time, output: &mut Output) {
-        self.settle_orphans(output);
-        if !self.state.may(Duty::Upkeep)
-            || self.posture() == Posture::Held
-            || !self.reaches_voters()
-        {
-            return;
-        }
-        let level = self.view().wire_level();
-        let encode = |step: Step<'_>| Task::new(Context::default(), step).encode_at(level, false);
-        if let Some(operation) = self.strong.orphans.next_batch(now, encode) {
-            let call = Call {
-                operation,
-                moment: Moment { wall: self.state.wall(), dice: 0 },
-                in_order: false,
-            };
-            self.dispatch(now, Asker::Client(Token::default(), Shape::Reapplied), call, output);
-            self.settle_orphans(output);
-        }
-    }
-
-    fn settle_orphans(&mut self, output: &mut Output) {
-        if let Some(outcome) = self.strong.requests.take_reapplied() {
-            self.strong.orphans.end_batch(&mut self.state, outcome, output);
-        }
     }
 }

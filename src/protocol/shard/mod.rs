@@ -95,7 +95,8 @@ pub struct Shard {
 
 impl Shard {
     /// A shard with what an earlier one held.
-    pub(super) fn recovered(mut state: Replicated, need: Option<Need>, strong: Strong) -> Self {
+    pub(super) fn recovered(mut state: Replicated, need: Option<Need>, mut strong: Strong) -> Self {
+        strong.control.late.track(&mut state, &strong.standing);
         state.resume(strong.epoch(), strong.orphan_bytes(), need.is_some());
         let expiry = Expiry::of(state.config(), state.store());
         expiry.go_on_claiming(&mut state);
@@ -262,6 +263,7 @@ impl Shard {
             self.expiry.schedule(&self.state, now);
         }
         self.settle_strong(now, output);
+        self.gossip.hold_deferred(&mut self.state, output);
         self.retry_evictions(now, output);
         self.sweep(now, output);
         self.state.store_mut().free_garbage();

@@ -35,7 +35,7 @@ use crate::protocol::state::{Recording, Recovered, Replicated, hold_beaten, inca
 use crate::protocol::store::Store;
 use crate::protocol::store::prefetch::GROUP;
 use crate::protocol::strong::Strong;
-use crate::protocol::strong::log::holds_what_does_not_count;
+use crate::protocol::strong::late::holds_orphans;
 use crate::protocol::strong::orphans::Orphans;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::record;
@@ -242,8 +242,7 @@ impl Recovery {
             Record::Forgotten(keys) => {
                 keys.iter().for_each(|(key, last)| self.store.forget(key, *last));
             }
-            Record::Orphan(orphan) => self.orphans.keep(*orphan, false),
-            Record::Pending(orphan) => self.orphans.keep(*orphan, true),
+            Record::Orphan(orphan) | Record::Pending(orphan) => self.orphans.keep(*orphan),
             Record::Reapplied(dots) => dots.into_iter().for_each(|dot| self.orphans.remove(dot)),
             Record::Dismissed => self.orphans = Orphans::default(),
         }
@@ -373,7 +372,7 @@ impl Recovery {
         let recovered = Recovered { vector, horizon, lamport, doubted, recording };
         let state = Replicated::recovered(config, store, recovered);
         // 0.3.0 forgot that it was left out when its resync began.
-        if had_data == Some(true) && holds_what_does_not_count(&state, &standing) {
+        if had_data == Some(true) && holds_orphans(&state, &standing.ledger) {
             standing.leave_out();
         }
         let is_partial = had_data == Some(false) && state.store().has_data();

@@ -32,12 +32,11 @@ impl Shard {
         if self.gossip.source() == Some(peer) {
             return self.receive_copy(now, peer, round, chunk, writes, output);
         }
-        Log::sift(&self.strong.standing, &mut writes);
+        let mut refused = Log::sift(&self.strong.standing, &mut writes);
         let load = load_of(&writes);
         self.gossip.compare(&mut self.state, peer, round, &writes, output);
         let has_log = self.view().has_log();
-        let has_forgotten =
-            !has_log && self.writer().forget_deletes(peer, round, &chunk, &writes, output);
+        let has_forgotten = self.writer().forget_deletes(peer, round, &chunk, &writes, output);
         let is_short = chunk.is_only() && !has_log;
         let Some(merged) = self.writer().take_in(peer, Carrier::Round, writes, is_short, output)
         else {
@@ -57,10 +56,15 @@ impl Shard {
         }
         let complete =
             self.gossip.follow_chunk(&self.state, peer, round, chunk, load, missing, output);
-        if let Some((mut captured, delta)) = complete {
-            self.strong.log.sift_captured(&self.state, &self.strong.standing, &mut captured);
+        self.gossip.note_refused(peer, round, &refused);
+        if let Some((captured, delta)) = complete {
+            refused.merge(&self.strong.log.missing_writes(
+                &self.state,
+                &self.strong.standing,
+                &captured.vector,
+            ));
             if self.gossip.trusts(&mut self.state, peer, &captured, output) {
-                self.state.hold(&captured.vector, output);
+                self.gossip.hold_after(&mut self.state, &delta, refused, captured.vector, output);
                 self.gossip.end_delta(&mut self.state, now, delta, output);
             }
         }

@@ -11,6 +11,7 @@ use crate::protocol::model::cell::{CellWrite, Content, KEY_BYTES_MAX, WRITE_BYTE
 use crate::protocol::model::config::Strategy;
 use crate::protocol::model::digest::{Digest, DigestHash};
 use crate::protocol::model::id::Origin;
+use crate::protocol::model::role;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::time::WallTime;
@@ -685,7 +686,10 @@ fn elements_pushed_at_once_lie_as_if_pushed_one_by_one() {
         let cells = |at: usize, node: usize| {
             let store = clusters[at].shards[node].state.store();
             let kept = store.kept(&Cursor::default(), usize::MAX, true).0.into_iter();
-            kept.map(|kept| (kept.seq, kept.cell.field, kept.cell.content)).collect::<Vec<_>>()
+            // The index within a position differs from write to write.
+            let position = |field: &[u8]| role::place(field).map(|it| (it.number, it.origin));
+            kept.map(|kept| (kept.seq, position(&kept.cell.field), kept.cell.content))
+                .collect::<Vec<_>>()
         };
         assert_eq!(cells(1, 0), cells(0, 0));
         assert_eq!(cells(1, 1), cells(0, 0));

@@ -1,9 +1,9 @@
 //! The horizon, and the changes that a join makes to the cells and the vector.
 
 use super::Replicated;
-use crate::protocol::model::cell::{CellWrite, Key};
+use crate::protocol::model::cell::{Key, Write};
 use crate::protocol::model::replica_state::{Duty, Integrity};
-use crate::protocol::model::stamp::Stamp;
+use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::store::Cursor;
 use crate::protocol::wire::boundary::Output;
@@ -21,7 +21,8 @@ impl Replicated {
     }
 
     pub(crate) fn may(&self, duty: Duty) -> bool {
-        self.integrity.permits(duty)
+        // A voter holds exactly what the log has applied.
+        self.integrity.permits(duty) && (duty != Duty::Consensus || self.store.late().is_none())
     }
 
     /// Raises the horizon over `held` dots, before their cells are removed. The journal has every rise.
@@ -36,20 +37,31 @@ impl Replicated {
         self.integrity.begin_resync();
     }
 
-    /// Collects the tombstones that would beat a peer's cell although that peer has `seen` them. It has forgotten
-    /// them, so the cell has survived there, and must here. Returns whether there were any.
-    pub(crate) fn forget_deletes_over(
+    /// Collects the tombstones that would beat a peer's new cells although that peer has `seen` them. It has forgotten
+    /// them, so the cells have survived there, and must here. Returns whether there were any.
+    pub(crate) fn forget_deletes(
         &mut self,
-        stamp: Stamp,
-        seq: u64,
-        cell: &CellWrite,
+        writes: &[Write],
         seen: &VersionVector,
         output: &mut Output,
     ) -> bool {
         let mut forgotten = VersionVector::default();
-        for dot in self.store.tombstones_over(stamp, seq, cell) {
-            if seen.contains(dot) && self.store.collect(dot).is_some() {
-                forgotten.insert(dot);
+        for Write { stamp, seq: first, cells, .. } in writes {
+            for (seq, cell) in (*first..).zip(cells) {
+                if cell.content.value().is_none()
+                    || self.context().contains(Dot { origin: stamp.origin, seq })
+                {
+                    continue;
+                }
+                for dot in self.store.tombstones_over(*stamp, seq, cell) {
+                    if seen.contains(dot) {
+                        self.store.collect(dot);
+                        forgotten.insert(dot);
+                    } else if self.fold_holds(dot) {
+                        // The horizon has the fold's marker already.
+                        self.store.collect(dot);
+                    }
+                }
             }
         }
         if !forgotten.is_empty() {

@@ -455,8 +455,9 @@ impl Winner<'_> {
     /// As [`Winner::replaces`] for each of many cells, without reading their names and values or freeing them.
     fn replaces_all(&mut self, fields: Fields, whole: Option<&Cell>) {
         let Self { key, new, books, lost, .. } = self;
+        let late = books.late.clone();
         books.displace_all(key, fields, whole, |old| {
-            lost.extend(new.unseen(old));
+            lost.extend(new.unseen(old, late.as_ref()));
             new.absorb(old);
         });
     }
@@ -465,7 +466,9 @@ impl Winner<'_> {
     pub(super) fn beats(&mut self, old: &Cell) {
         // A removal that an add outlives took what it had seen: nothing is lost.
         if self.of_role != Role::Set {
-            self.lost.extend(self.new.unseen(old));
+            // Only a writer that has seen an element knows its position.
+            let late = self.books.late.as_ref().filter(|_| self.of_role != Role::List);
+            self.lost.extend(self.new.unseen(old, late));
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::protocol::model::fold::{FOLD_KEY, Fold};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::{Dot, Stamp};
-use crate::protocol::model::version::VersionVector;
+use crate::protocol::model::version::{Intervals, VersionVector};
 
 impl Store {
     /// The record of the fold with this marker.
@@ -40,14 +40,23 @@ impl Store {
         &'a self,
         dots: &'a VersionVector,
     ) -> impl Iterator<Item = (Stamp, CellWrite)> {
-        let ranges = dots
-            .iter()
-            .flat_map(|(origin, held)| held.ranges().iter().map(move |it| (origin, *it)));
-        ranges.flat_map(move |(origin, (first, last))| {
+        dots.iter()
+            .flat_map(|(origin, held)| self.cells_by(origin, held))
+            .map(|(stamp, _, cell)| (stamp, cell))
+    }
+
+    /// The kept cells among some dots of one origin, in order.
+    pub(in crate::protocol) fn cells_by<'a>(
+        &'a self,
+        origin: Origin,
+        dots: &'a Intervals,
+    ) -> impl Iterator<Item = Stamped> {
+        let seqs = dots.ranges().iter().flat_map(move |&(first, last)| {
             let next = move |from| self.next_seq(origin, from).filter(|seq| *seq <= last);
-            let seqs = std::iter::successors(next(first), move |seq| next(seq.checked_add(1)?));
-            seqs.filter_map(move |seq| self.cell(Dot { origin, seq }))
-        })
+            std::iter::successors(next(first), move |seq| next(seq.checked_add(1)?))
+        });
+        let dots = seqs.map(move |seq| Dot { origin, seq });
+        dots.filter_map(|dot| self.cell(dot).map(|(stamp, cell)| (stamp, dot, cell)))
     }
 
     /// Leaves one count of the dropped origins per counter, and one add per member of a set. `record` sees each

@@ -64,6 +64,7 @@ use crate::protocol::model::database::DATABASES;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::WallTime;
+use crate::protocol::model::version::VersionVector;
 use cells::{Bookmark, Cells};
 use claim::Purgeable;
 use deadlines::Deadlines;
@@ -173,6 +174,8 @@ struct Books {
     marks: Marks,
     /// The greatest stamp of a client's cell that was merged.
     newest: Option<Stamp>,
+    /// The dots that missed a switch and that the cluster still lacks. No write of a later epoch has seen them.
+    late: Option<VersionVector>,
     /// By database.
     keys_live: [usize; DATABASES],
     tombstone_bytes: usize,
@@ -228,6 +231,25 @@ impl Store {
         clients.remove(self.books.deadlines.sum_until(deadlines::bound_before(wall)).0);
         clients.remove(self.books.reserved.0);
         clients
+    }
+
+    /// The greatest stamp of a client's cell that was merged.
+    pub(super) fn newest(&self) -> Option<Stamp> {
+        self.books.newest
+    }
+
+    /// The dots that missed a switch and that the cluster still lacks; `None` unless this replica withholds such writes.
+    pub(super) fn late(&self) -> Option<&VersionVector> {
+        self.books.late.as_ref()
+    }
+
+    pub(super) fn set_late(&mut self, late: Option<VersionVector>) {
+        self.books.late = late;
+    }
+
+    /// Notes that the cluster has these dots.
+    pub(super) fn remove_late(&mut self, merged: &VersionVector) {
+        self.books.late = self.late().map(|late| late.without(merged));
     }
 
     /// The dots of the live cells of a key.
@@ -365,6 +387,12 @@ impl Store {
             true => self.greatest_stamp(&cell.key) > Some(stamp),
             false => self.would_lose(stamp, seq, cell),
         }
+    }
+
+    /// The greatest stamp of a cell and of those that cover its whole key.
+    pub(super) fn winner(&self, key: &[u8], field: &Field) -> Option<Stamp> {
+        let entry = self.map.get(key)?;
+        entry.whole.iter().chain(entry.cell(field)).chain(entry.end_cells()).map(Cell::stamp).max()
     }
 
     fn greatest_stamp(&self, key: &[u8]) -> Option<Stamp> {

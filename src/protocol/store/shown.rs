@@ -9,6 +9,7 @@ use std::ops::Bound;
 
 use super::cells::Range;
 use super::entry::Entry;
+use super::entry::Fields;
 use super::footprint;
 use super::orders::{Order, Ordered};
 use super::version::Cell;
@@ -388,12 +389,18 @@ impl<'a> Shown<'a> {
         cells.filter_map(|(field, cell)| Some((field, cell.content.value()?)))
     }
 
-    /// Whether a tombstone is kept under this field, also of a key that shows nothing. Only eventual mode may ask.
-    pub(in crate::protocol) fn has_tombstone(&self, field: &[u8]) -> bool {
-        self.entry
-            .or(self.left)
-            .and_then(|entry| entry.cell(field))
-            .is_some_and(|cell| !cell.shows())
+    /// Whether the key holds a value of another type, be it hidden.
+    pub(in crate::protocol) fn has_other_than(&self, kind: Kind) -> bool {
+        let Some(entry) = self.entry else { return false };
+        let of_others = |it: &Fields| it.shown() > it.live(kind.role()) + it.live(Role::Deadline);
+        entry.whole.as_ref().is_some_and(Cell::shows)
+            || entry.fields.as_deref().is_some_and(of_others)
+    }
+
+    /// Whether the key holds a part of a stream that was written after `stamp`.
+    pub(in crate::protocol) fn has_stream_after(&self, stamp: Stamp) -> bool {
+        self.count_of(Kind::Other) > 0
+            && self.entry.and_then(|it| it.greatest(Kind::Other)) > Some(stamp)
     }
 
     /// The elements of a list, in their order; from either end it is near to any of them.

@@ -10,6 +10,7 @@ use crate::protocol::model::cell::{Content, Seen};
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
+use crate::protocol::model::version::VersionVector;
 
 /// So many shared provenances are remembered; more than a cluster has writers at one time.
 const SHARED_MAX: usize = 1_024;
@@ -181,19 +182,20 @@ impl Cell {
         }
     }
 
-    /// Whether the writer of this version had seen `other`: who writes in an epoch has all that counts
-    /// of earlier ones.
-    pub(super) fn has_seen(&self, other: &Self) -> bool {
+    /// Whether the writer of this version had seen `other`. It had seen all of earlier epochs, except `late` writes.
+    fn has_seen(&self, other: &Self, late: Option<&VersionVector>) -> bool {
         let own = self.origin() == other.origin() && self.seq() > other.seq();
-        own || self.provenance.epoch > other.provenance.epoch || self.seen().contains(other.dot())
+        let is_late = || late.is_some_and(|late| late.contains(other.dot()));
+        own || self.provenance.epoch > other.provenance.epoch && !is_late()
+            || self.seen().contains(other.dot())
     }
 
     /// `other` as a loser, unless the writer of this version had seen it.
     #[inline]
-    pub(super) fn unseen(&self, other: &Self) -> Option<Loser> {
+    pub(super) fn unseen(&self, other: &Self, late: Option<&VersionVector>) -> Option<Loser> {
         let loser =
             || Loser { stamp: other.stamp(), dot: other.dot(), is_deletion: !other.shows() };
-        (!self.has_seen(other)).then(loser)
+        (!self.has_seen(other, late)).then(loser)
     }
 
     /// Remembers that this node has seen `other`, which is not what the cell holds.
@@ -214,7 +216,7 @@ impl Cell {
 
     /// Takes note of a smaller version; the stamp of this one if neither writer had seen the other.
     pub(super) fn absorb_loser(&mut self, loser: &Self) -> Option<Stamp> {
-        let concurrent = !self.has_seen(loser);
+        let concurrent = !self.has_seen(loser, None);
         self.absorb(loser);
         concurrent.then(|| self.stamp())
     }

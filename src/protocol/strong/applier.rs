@@ -5,9 +5,11 @@ use crate::protocol::command::flush;
 use crate::protocol::command::operation::{Answer, Mode, Moment, Refused};
 use crate::protocol::lifecycle::restore::Restored;
 use crate::protocol::lifecycle::write_path::WritePath;
-use crate::protocol::model::cell::{CellWrite, Cells, Write};
+use crate::protocol::model::cell::{CellWrite, Cells, Content, Write};
+use crate::protocol::model::role;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
+use crate::protocol::strong::late::LateBatch;
 use crate::protocol::strong::log::{Action, Log};
 use crate::protocol::strong::requests::{Asker, Requests};
 use crate::protocol::wire::boundary::Output;
@@ -31,7 +33,7 @@ impl Applier<'_> {
         number: u64,
         epoch: Epoch,
         calls: Vec<CallRef<'_>>,
-        operations: &[Action<'_>],
+        operations: &mut [Action<'_>],
         output: &mut Output,
     ) -> Vec<(Asker, Call)> {
         let askers = match by == self.log.incarnation() {
@@ -58,7 +60,7 @@ impl Applier<'_> {
     /// client waits reads.
     fn apply_call(
         &mut self,
-        action: &Action<'_>,
+        action: &mut Action<'_>,
         moment: Moment,
         is_asked: bool,
         output: &mut Output,
@@ -69,12 +71,39 @@ impl Applier<'_> {
         };
         let (outcome, cells) = match action {
             Action::Restore(batch) => return self.apply_restore(batch, output),
+            Action::Merge(batch) => return Outcome::answered(self.apply_late(batch, output)),
             Action::Operate(task) if is_asked || task.step.is_write() => {
+                task.raise_level(self.standing.ledger.opened.as_ref().and_then(|it| it.level));
                 self.log.execute(self.writer.state, task, origin, moment)
             }
             Action::Operate(_) => (Outcome::answered(Answer::Nil), Cells::new()),
         };
         outcome.with(self.write_log(cells, output))
+    }
+
+    /// Merges late writes, or refuses all of them.
+    fn apply_late(&mut self, batch: &mut LateBatch, output: &mut Output) -> Answer {
+        if let Some(refusal) = batch.refusal(self.writer.state.store(), &self.standing.ledger) {
+            return refusal;
+        }
+        std::mem::take(batch).merge(&mut self.writer, output);
+        // This dot is not pushed. Other members get it only with a complete delta, so one that holds all of the log's
+        // dots also holds the late writes.
+        let filler = CellWrite {
+            field: role::filler_field(),
+            ..CellWrite::whole_key("", Content::Tombstone)
+        };
+        if let Some(write) = self.log.next_write(
+            self.writer.state,
+            self.standing,
+            &mut [filler].into_iter().peekable(),
+        ) {
+            self.writer.merge(write, output);
+        }
+        if self.writer.state.keeps_records() {
+            self.writer.state.reserve_stamps(output);
+        }
+        Answer::Ok
     }
 
     /// Applies a decided batch, one key at a time.

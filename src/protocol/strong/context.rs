@@ -206,6 +206,9 @@ impl Context<'_> {
     pub(crate) fn be_fenced(&mut self, epoch: Epoch, members: &[NodeId]) {
         if self.standing.fenced != epoch || self.standing.fenced_with != members {
             self.standing.fence(epoch, members);
+            // The next base is all that the fenced members hold.
+            self.standing.withhold(false);
+            self.state.store_mut().set_late(None);
             // What it tells of its cells from now on must stay true.
             self.gossip.give_up_repair();
             self.record_standing();

@@ -4,6 +4,7 @@ use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::strong::context::{Context, Effect, View};
 use crate::protocol::strong::generation::Generations;
+use crate::protocol::strong::late::LateWrites;
 use crate::protocol::strong::log::Log;
 use crate::protocol::strong::mode::Switch;
 use crate::protocol::strong::voters::Voters;
@@ -18,6 +19,7 @@ pub(crate) struct Control {
     pub(crate) voters: Voters,
     pub(crate) generations: Generations,
     pub(crate) switch: Switch,
+    pub(crate) late: LateWrites,
 }
 
 impl Control {
@@ -26,6 +28,7 @@ impl Control {
         self.voters.is_bootstrapping()
             || view.has_lost_only_vote()
             || view.is_recovering()
+            || view.standing.has_late_writes
             || self.switch.waits(view)
     }
 

@@ -27,7 +27,7 @@
 //! - No write of a client is acknowledged in an eventual epoch by a member that is *fenced*, and no
 //!   strong epoch opens before all members are fenced, but for those left out by name. What they had
 //!   acknowledged by then is in the base, which a majority of the voters hold durably.
-//! - In strong mode nothing of an earlier epoch counts that is not in the base. It is an *orphan* (`orphans`).
+//! - In strong mode, a write of an earlier epoch that is not in the base takes effect only at a slot of the log (`late`).
 //! - Whoever answers past the log is not fenced, so the next strong epoch has not begun.
 //!
 //! Sources: Schneider 1990, "Implementing Fault-Tolerant Services Using the State Machine Approach";
@@ -40,6 +40,7 @@ pub(crate) mod control;
 pub(crate) mod generation;
 pub(crate) mod group;
 pub(crate) mod history;
+pub(crate) mod late;
 pub(crate) mod log;
 pub(crate) mod mode;
 pub(crate) mod orphans;

@@ -230,7 +230,6 @@ impl<'a> ReplicaView<'a> {
         self.strong.requests.waits()
             || self.strong.control.waits(self.view)
             || self.is_starting()
-            || self.strong.orphans.has_pending()
             || self.log.waits(self.state, self.standing)
     }
 }

@@ -30,6 +30,7 @@ use crate::protocol::model::time::{Time, WallTime};
 #[cfg(test)]
 use crate::protocol::state::Careless;
 use crate::protocol::state::Replicated;
+use crate::protocol::strong::late::LateBatch;
 use crate::protocol::wire::boundary::{Output, Reply, Request};
 use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::ledger::{CALL_BYTES_MAX, Call, CallRef, Entry, Phase};
@@ -92,8 +93,8 @@ pub(crate) enum Shape {
     Operated,
     /// The reply to a plain write.
     Written,
-    /// The outcome of this member's own batch of orphans, for [`Requests::take_reapplied`].
-    Reapplied,
+    /// The outcome of this member's late writes, for [`Requests::take_late`].
+    Late,
 }
 
 /// What a client's request comes to.
@@ -133,7 +134,7 @@ fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
 /// What waits.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
-    reapplied: Option<Outcome>,
+    late: Option<Outcome>,
     writes: Waiting,
     /// Whether they are what an entry had no room for.
     writes_left: bool,
@@ -388,6 +389,17 @@ impl Requests {
             Posture::Held if cx.standing.is_superseded() => {
                 self.answer(asker, Outcome::failed(Refusal::NoQuorum), output);
             }
+            // Only this member's own clients wait for its late writes.
+            Posture::Held
+                if cx.standing.has_late_writes
+                    && cx.standing.has_log()
+                    && matches!(asker, Asker::Peer(..) | Asker::Client(_, Shape::Late)) =>
+            {
+                self.send_elsewhere(asker, call)
+            }
+            Posture::Held if matches!(asker, Asker::Client(_, Shape::Late)) => {
+                self.answer(asker, Outcome::failed(Refusal::Switching), output)
+            }
             Posture::Held => {
                 self.held.push_back((now + HELD_PATIENCE, asker, call));
             }
@@ -436,7 +448,7 @@ impl Requests {
             Asker::Client(token, Shape::Written) => {
                 output.reply.push((token, Reply::of_write(outcome)));
             }
-            Asker::Client(_, Shape::Reapplied) => self.reapplied = Some(outcome),
+            Asker::Client(_, Shape::Late) => self.late = Some(outcome),
             Asker::Peer(peer, number) => {
                 self.outcomes.entry(peer).or_default().push((number, outcome.into()));
             }
@@ -444,8 +456,8 @@ impl Requests {
         }
     }
 
-    pub(crate) fn take_reapplied(&mut self) -> Option<Outcome> {
-        self.reapplied.take()
+    pub(crate) fn take_late(&mut self) -> Option<Outcome> {
+        self.late.take()
     }
 
     /// The outcomes that the shard's caller has yet to take.
@@ -599,6 +611,9 @@ impl Requests {
         }
         // A switch ends by itself; a member that is missing has perhaps not been started.
         let (early, refusal) = match (is_awaited, has_quorum || is_switching) {
+            (false, true) if cx.standing.has_late_writes => {
+                (HELD_PATIENCE - PATIENCE, Refusal::Switching)
+            }
             (false, true) => (Duration::ZERO, Refusal::Switching),
             (false, false) => (HELD_PATIENCE - PATIENCE, Refusal::NoQuorum),
             (true, _) => (HELD_PATIENCE - PATIENCE, Refusal::NotBegun),
@@ -663,7 +678,8 @@ fn writes(call: &Call) -> bool {
 fn goes_through_the_log(state: &Replicated, call: &Call) -> bool {
     // In the log an undecodable call would halt every voter. The read path refuses it.
     let Ok(Task { context, step }) = Task::decode(&call.operation) else {
-        return Batch::decode(&call.operation).is_some();
+        return Batch::decode(&call.operation).is_some()
+            || LateBatch::decode(&call.operation).is_some();
     };
     let ends = |key: &Argument<'_>| {
         state

@@ -14,6 +14,7 @@ mod fold_tests;
 mod halt_tests;
 mod holes_tests;
 mod knowing_tests;
+mod late_tests;
 mod operator_tests;
 mod orphans_tests;
 mod recover_tests;
@@ -126,9 +127,9 @@ fn a_minority_may_fail() {
     assert_eq!(cluster.value(2, "a").as_deref(), Some("8"));
 }
 
-/// A member that was left out of a switch applies its writes, and keeps those that conflict.
+/// A member that was left out of a switch brings its writes back, and counts those that conflict.
 #[test]
-fn what_was_left_out_is_an_orphan() {
+fn what_was_left_out_merges_late() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     cluster.write(3, "a", "old");
     cluster.write(3, "b", "old");
@@ -143,8 +144,7 @@ fn what_was_left_out_is_an_orphan() {
     cluster.write(1, "b", "strong");
     (0..3).for_each(|other| cluster.set_cut(3, other, false));
     cluster.converge_after(Duration::from_secs(10));
-    let kept: Vec<_> = cluster.shard(3).orphans().cloned().collect();
-    assert_eq!(kept.len(), 1, "{kept:?}");
+    assert_eq!(cluster.orphans_and_conflicts(3), (0, 1));
     assert_eq!(cluster.value(0, "a").as_deref(), Some("orphan"), "it had not been touched since");
     assert_eq!(cluster.value(0, "b").as_deref(), Some("strong"));
     assert_eq!(cluster.value(0, "new").as_deref(), Some("orphan"));

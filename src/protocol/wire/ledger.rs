@@ -7,8 +7,8 @@
 //! # Epochs
 //! An even epoch is an eventual one, an odd one strong. The log of a strong epoch writes under an
 //! origin of its own; its n-th cell has the dot n and a counter n above the *base*, the greatest
-//! counter of the epoch before. A write of an epoch before the last strong one counts only if the base
-//! of that one has its dot. A switch that is given up goes on to the next eventual epoch, never back.
+//! counter of the epoch before. A write of an epoch before the last strong one is *late* if the base
+//! of that one lacks its dot. A switch that is given up goes on to the next eventual epoch, never back.
 
 use std::collections::BTreeMap;
 use std::ops::Not;
@@ -70,7 +70,7 @@ pub(crate) enum Phase {
 pub(crate) struct Opened {
     /// Its number.
     pub(crate) epoch: Epoch,
-    /// Which writes of earlier epochs count.
+    /// The writes that it began with.
     pub(crate) base: Digest,
     /// The counter that stamps of the log count from.
     pub(crate) lamport: Lamport,
@@ -78,6 +78,9 @@ pub(crate) struct Opened {
     pub(crate) origin: Origin,
     /// How many cells the log has written.
     pub(crate) count: u64,
+    /// The wire level at which it began; `None` below 24, where its commands ignore late writes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) level: Option<u8>,
 }
 
 /// What the log has decided beside the cells.
@@ -168,7 +171,15 @@ pub(crate) enum Entry<'a> {
         without: Vec<(NodeId, u64)>,
     },
     /// The strong epoch `epoch` begins. All voters that hold the base have this fingerprint.
-    Open { epoch: Epoch, base: Digest, lamport: Lamport, fingerprint: Fingerprint },
+    Open {
+        epoch: Epoch,
+        base: Digest,
+        lamport: Lamport,
+        fingerprint: Fingerprint,
+        /// See [`Opened::level`].
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        level: Option<u8>,
+    },
     /// The strong epoch `epoch` is not to be.
     Abort { epoch: Epoch },
     /// The strong epoch before `epoch` ends.
@@ -191,17 +202,22 @@ impl Ledger {
         if self.epoch.is_strong() { Mode::Strong } else { Mode::Eventual }
     }
 
-    /// Whether a write with this stamp and dot counts; one to the store's own keys always does.
+    /// Whether a write with this stamp and dot is not late.
     pub(crate) fn admits(&self, stamp: Stamp, dot: Dot) -> bool {
         self.opened
             .as_ref()
             .is_none_or(|opened| stamp.epoch >= opened.epoch || opened.base.0.contains(dot))
     }
 
-    /// The same for a write that a member with the base holds, whose origin may have been folded.
-    pub(crate) fn admits_held(&self, stamp: Stamp, dot: Dot) -> bool {
-        self.admits(stamp, dot)
-            || self.opened.as_ref().is_some_and(|it| it.base.0.includes(stamp, dot))
+    /// Whether the commands of the last strong epoch were made to merge with late writes.
+    pub(crate) fn merges_late_writes(&self) -> bool {
+        self.opened.as_ref().is_some_and(|opened| opened.level.is_some())
+    }
+
+    /// Whether a late cell can merge. One of a strong epoch cannot, as it is late only if its log was lost.
+    pub(crate) fn can_merge(&self, stamp: Stamp, cell: &CellWrite) -> bool {
+        let fits = self.mode() == Mode::Eventual || cell.bytes() <= LATE_CELL_BYTES_MAX;
+        self.merges_late_writes() && fits && !stamp.epoch.is_strong()
     }
 
     /// Whether who holds this has all that happened before the present epoch.
@@ -281,3 +297,6 @@ pub(crate) const ENTRY_BYTES_MAX: usize = 16 << 20;
 /// The most bytes of what a client asks for, or of an orphan, in one entry: beside it are the names of what
 /// it is, and the time.
 pub(crate) const CALL_BYTES_MAX: usize = ENTRY_BYTES_MAX - 4096;
+
+/// The largest late cell that an entry can hold beside a version vector.
+const LATE_CELL_BYTES_MAX: usize = ENTRY_BYTES_MAX - (1 << 20);

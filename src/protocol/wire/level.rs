@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::model::level::{LEVEL_FIRST, LEVEL_MAX};
+use crate::protocol::model::level::{LEVEL_0_5, LEVEL_FIRST, LEVEL_MAX};
 
 /// An inclusive range of levels.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,6 +63,11 @@ impl ClusterLevel {
     /// The level whose messages and log operations may be used.
     pub(crate) fn get(&self) -> u8 {
         self.in_use.max(self.supported.min)
+    }
+
+    /// The level to record for a strong epoch that begins now. Earlier releases cannot decode one.
+    pub(crate) fn of_new_epoch(&self) -> Option<u8> {
+        Some(self.get()).filter(|level| *level >= LEVEL_0_5)
     }
 
     /// What this node's entry declares.

@@ -116,6 +116,11 @@ pub struct Handshake {
 }
 
 impl Handshake {
+    /// Whether the sender gives its writes to the receiver.
+    pub(crate) fn gives(&self) -> bool {
+        !self.filling && self.knows.as_ref().is_none_or(|knows| !knows.has_late_writes)
+    }
+
     /// How the sender says that the receiver stands, if it speaks of the receiver's present `origin`.
     pub(crate) fn standing_of(&self, origin: Origin) -> Option<Clearance> {
         self.you.filter(|(you, _)| *you == origin).map(|(_, clearance)| clearance)

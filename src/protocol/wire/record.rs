@@ -370,14 +370,6 @@ impl Append {
         self.add(18, orphan);
     }
 
-    pub(crate) fn pending(&mut self, orphan: &Orphan) {
-        self.add(24, orphan);
-    }
-
-    pub(crate) fn reapplied(&mut self, dots: &[Dot]) {
-        self.add(25, &dots);
-    }
-
     /// The orphans so far are kept no longer.
     pub(crate) fn dismissed(&mut self) {
         self.add(23, &());

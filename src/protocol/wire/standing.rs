@@ -30,7 +30,7 @@ pub(crate) struct Standing {
     pub(crate) fenced_with: Vec<NodeId>,
     /// Whether, as a voter, it takes the log's writes from the log only.
     pub(crate) following: bool,
-    /// Whether something is here that does not count, and is still to be put away.
+    /// Whether it missed a switch with data that cannot merge as it is, and must resync.
     pub(crate) left_out: bool,
     /// Whether this member has seen itself in a seat as that voter.
     #[serde(rename = "seated")]
@@ -43,6 +43,9 @@ pub(crate) struct Standing {
     pub(crate) flag: Option<StoredFlag>,
     #[serde(default)]
     pub(crate) lineage: Lineage,
+    /// Whether it withholds writes that missed a switch (`strong::late`). Level 24.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_late_writes: bool,
 }
 
 impl Standing {
@@ -134,9 +137,15 @@ impl Standing {
         (self.fenced, self.fenced_with) = (epoch, members.to_vec());
     }
 
-    /// Notes that a switch has gone on without something that is here.
+    /// Notes that a switch has gone on without data that cannot merge as it is.
     pub(crate) fn leave_out(&mut self) {
         self.left_out = true;
+        self.withhold(true);
+    }
+
+    /// Begins or ends withholding late writes.
+    pub(crate) fn withhold(&mut self, has_late_writes: bool) {
+        self.has_late_writes = has_late_writes && self.ledger.merges_late_writes();
     }
 
     /// Returns whether it was left out until this join.

@@ -352,6 +352,9 @@ pub struct Knows {
     pub(crate) lineage: Lineage,
     /// The sender's place among the voters, if it has lost that voter's records.
     pub(crate) lost_vote: Option<Voter>,
+    /// Whether the sender withholds writes that missed a switch. Level 24.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_late_writes: bool,
 }
 
 /// A voter's state at one instant, for one that holds nearly all of it.

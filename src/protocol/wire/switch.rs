@@ -14,8 +14,8 @@ use crate::protocol::model::stamp::Epoch;
 pub struct SwitchOrder {
     /// The mode to come.
     pub to: Mode,
-    /// Members to be left out: they are retired once the epoch begins, and what only they have becomes an
-    /// orphan.
+    /// Members to be left out: they are retired once the epoch begins, and what only they have merges when
+    /// they return.
     pub without: Vec<NodeId>,
     /// How many voters there should be from then on; none if as many as before.
     pub voters: Option<u32>,

@@ -13,8 +13,9 @@ use crate::protocol::command::context::{Context, Effects};
 use crate::protocol::model::cell::{CellWrite, Cells, Content, Field, Key, RESERVED_PREFIX, Seen};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::id::Origin;
+use crate::protocol::model::level::LEVEL_0_5;
 use crate::protocol::model::role;
-use crate::protocol::model::role::{NAME_BYTES_MAX, Role};
+use crate::protocol::model::role::NAME_BYTES_MAX;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::store::Version;
@@ -115,6 +116,12 @@ impl<'a> Execution<'a> {
 
     pub(in crate::protocol::command) fn mode(&self) -> Mode {
         self.mode
+    }
+
+    /// Whether the cells must merge with writes that this task has not seen. Only log entries below level 24 assume
+    /// that there are none.
+    pub(in crate::protocol::command) fn merges(&self) -> bool {
+        self.mode == Mode::Eventual || self.context.level >= Some(LEVEL_0_5)
     }
 
     /// Who writes.
@@ -438,26 +445,48 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// Makes sure that the next write starts a new key, if the key shows nothing: what has expired
-    /// must not come back, nor a deadline that is left behind hold for it. In strong mode one replica may
-    /// have forgotten what another still has, and all must write the same.
+    /// Prepares a key that shows nothing for its first write, so that neither expired content nor an old TTL returns.
+    ///
+    /// Voters purge expired keys at different times, but must use up the same dots. So one that needs no end writes a
+    /// filler in its place.
     pub(in crate::protocol::command) fn begin(&mut self, key: &[u8]) {
-        let (mode, now) = (self.mode, self.now);
-        let field = self.look(key, |shown| match (mode, shown.left_deadline()) {
-            _ if shown.kind().is_some() => None,
-            (Mode::Strong, _) => Some(Field::whole_key()),
-            (Mode::Eventual, Some(at)) if at <= now => Some(role::end_field(shown.end())),
-            (Mode::Eventual, left) => left.map(|_| role::deadline_field()),
-        });
-        let Some(field) = field else { return };
-        if Role::of(field.as_bytes()) == Role::End {
-            self.end = self.end.max(role::end(field.as_bytes()));
-            let stored = self.stored(key);
-            if self.store.is_some_and(|store| store.is_agreed(&stored)) {
-                self.staging.iter_mut().for_each(|it| it.begin(&Key::from(&*stored), now));
-                return;
-            }
+        // A flush hides a key until all of it is replaced.
+        if !self.merges() || self.store.is_some_and(Store::is_flushing) {
+            return self.begin_exclusive(key);
         }
+        let left = |shown: Shown<'_>| shown.left_deadline().map(|at| (at, shown.end()));
+        let Some(left) = self.look(key, |shown| shown.kind().is_none().then(|| left(shown))) else {
+            return;
+        };
+        let (now, stored) = (self.now, self.stored(key));
+        let is_first = self.staging.as_ref().is_none_or(|it| !it.has_written(&stored));
+        match left {
+            Some((deadline, _)) if deadline > now => {
+                return self.put_quietly(key, role::deadline_field());
+            }
+            Some((_, end)) => {
+                self.end = self.end.max(end);
+                if !self.store.is_some_and(|store| store.is_agreed(&stored)) {
+                    return self.put_quietly(key, role::end_field(end));
+                }
+                self.staging.iter_mut().for_each(|it| it.begin(&Key::from(&*stored), now));
+            }
+            None => {}
+        }
+        if self.mode == Mode::Strong && is_first {
+            self.put_quietly(key, role::filler_field());
+        }
+    }
+
+    /// As [`Self::begin`], for a value that cannot merge: it defeats concurrent writes to the key.
+    pub(in crate::protocol::command) fn begin_exclusive(&mut self, key: &[u8]) {
+        if self.kind(key).is_none() {
+            self.put_quietly(key, Field::whole_key());
+        }
+    }
+
+    /// Writes a tombstone that names no keyspace event.
+    fn put_quietly(&mut self, key: &[u8], field: Field) {
         let events = self.events.take();
         self.put(key, field, Content::Tombstone);
         self.events = events;
@@ -485,6 +514,14 @@ impl<'a> Execution<'a> {
     /// A key has lost its last element: its deadline goes as well.
     pub(in crate::protocol::command) fn end(&mut self, key: &[u8]) {
         self.persist(key);
+    }
+
+    /// As [`Self::end`] for a collection of `kind`. A concurrent value of another type, which it has hidden, goes too.
+    pub(in crate::protocol::command) fn end_collection(&mut self, key: &[u8], kind: Kind) {
+        match self.merges() && self.look(key, |shown| shown.has_other_than(kind)) {
+            true => self.put_quietly(key, Field::whole_key()),
+            false => self.end(key),
+        }
     }
 }
 

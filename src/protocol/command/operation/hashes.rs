@@ -191,7 +191,7 @@ fn delete(cx: &mut Execution<'_>, key: &[u8], names: &[Argument<'_>]) -> Result<
         cx.put(key, role::hash_field(name), Content::Tombstone);
     }
     if !found.is_empty() && found.len() == all {
-        cx.end(key);
+        cx.end_collection(key, Kind::Hash);
     }
     Ok(Answer::count(found.len()))
 }

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use twox_hash::XxHash3_64;
 
 use super::execution::Execution;
 use super::{Answer, Argument, Mode, Refused, Why, part};
@@ -15,6 +16,7 @@ use crate::protocol::model::cell::Content;
 use crate::protocol::model::number::span;
 use crate::protocol::model::role;
 use crate::protocol::model::role::Place;
+use crate::protocol::store::Store;
 use crate::protocol::store::{Kind, Shown};
 
 /// How far apart the numbers of two pushes are: room for twenty insertions at one spot before others are
@@ -264,7 +266,7 @@ fn push(
     }
     let origin = cx.origin();
     let last = elements.len().saturating_sub(1);
-    let first = first_index(cx, key, Place { number, origin, index: 0 });
+    let first = first_index(cx) as usize;
     for (at, element) in elements.iter().enumerate() {
         let at = if end == End::Left { last - at } else { at };
         let place = Place { number, origin, index: u32::try_from(first + at).unwrap_or(u32::MAX) };
@@ -273,12 +275,14 @@ fn push(
     Ok(before + elements.len())
 }
 
-/// The index of a push's first element. In eventual mode a push avoids a place that was popped: another node may be
-/// popping the same old element, and its tombstone would delete the new one.
-fn first_index(cx: &mut Execution<'_>, key: &[u8], place: Place) -> usize {
-    let was_used = cx.mode() == Mode::Eventual
-        && cx.look(key, |it| it.has_tombstone(&role::list_field(place)));
-    if was_used { (1 << 24) + cx.below(1 << 31) } else { 0 }
+/// The index of a write's first element. In eventual mode each write takes another, so that no position is used
+/// twice: a concurrent pop of the old element would remove the new one. The log's own pops are never concurrent.
+fn first_index(cx: &Execution<'_>) -> u32 {
+    let newest = cx.store().filter(|_| cx.mode() == Mode::Eventual).and_then(Store::newest);
+    newest.map_or(0, |stamp| {
+        let numbers = [stamp.lamport.0, stamp.origin.0].map(u64::to_le_bytes);
+        XxHash3_64::oneshot(numbers.as_flattened()) as u32 >> 1
+    })
 }
 
 /// Adds elements as so many pushes do, one after the other; how many there are then, if there were any before.
@@ -293,9 +297,9 @@ pub(super) fn push_to_present(
     if before == 0 {
         return Ok(None);
     }
-    let origin = cx.origin();
+    let (origin, index) = (cx.origin(), first_index(cx));
     for element in elements {
-        let field = role::list_field(Place { number, origin, index: 0 });
+        let field = role::list_field(Place { number, origin, index });
         cx.put(key, field, Content::from(&**element));
         number = further(number, end);
     }
@@ -308,7 +312,7 @@ fn take(cx: &mut Execution<'_>, key: &[u8], places: &[Place], all: usize) {
         cx.put(key, role::list_field(*place), Content::Tombstone);
     }
     if !places.is_empty() && places.len() == all {
-        cx.end(key);
+        cx.end_collection(key, Kind::List);
     }
 }
 
@@ -393,10 +397,10 @@ fn insert(
     let mut places: BTreeMap<_, _> =
         moved.iter().map(|(place, _)| (*place, Content::Tombstone)).collect();
     let elements = moved.into_iter().map(|(_, element)| element);
-    let (origin, mut number) = (cx.origin(), left);
+    let (origin, index, mut number) = (cx.origin(), first_index(cx), left);
     for element in std::iter::once(element.to_vec()).chain(elements) {
         number = number.saturating_add(step);
-        places.insert(Place { number, origin, index: 0 }, element.into());
+        places.insert(Place { number, origin, index }, element.into());
     }
     for (place, content) in places {
         cx.put(key, role::list_field(place), content);

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 
 use super::execution::{Execution, fits};
 use super::part::Part;
-use super::{Answer, Argument, Mode, Refused, Why, part};
+use super::{Answer, Argument, Refused, Why, part};
 use crate::protocol::model::cell::{Content, Field};
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::Dot;
@@ -230,8 +230,8 @@ fn add(cx: &mut Execution<'_>, key: &[u8], names: &[Argument<'_>]) -> Result<usi
     let mut absent = 0;
     for (own, is_member) in found {
         absent += usize::from(!is_member);
-        // In eventual mode a member is added again, so that a removal that has not seen this add does not take it.
-        if !is_member || cx.mode() == Mode::Eventual {
+        // A member is added again, so that a removal that has not seen this add does not take it.
+        if !is_member || cx.merges() {
             cx.put(key, own.field(), Content::from(&b""[..]));
         }
     }
@@ -265,7 +265,7 @@ fn remove_each(
         left = left.saturating_sub(1);
     }
     if !found.is_empty() && left == 0 {
-        cx.end(key);
+        cx.end_collection(key, Kind::Set);
     }
     Ok(found.len())
 }

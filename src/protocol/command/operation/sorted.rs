@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::execution::{Execution, fits};
 use super::part::Part;
-use super::{Answer, Argument, Mode, Refused, When, Why, part};
+use super::{Answer, Argument, Refused, When, Why, part};
 use crate::protocol::model::cell::{Content, Field};
 use crate::protocol::model::number::span;
 use crate::protocol::model::role;
@@ -309,8 +309,8 @@ impl<'a> Sorted<'a> {
             score_now = Some(wanted);
             new_count += usize::from(old.is_none());
             changed_count += usize::from(old != Some(wanted));
-            // In eventual mode a score that is the same here may not be at a peer.
-            if old != Some(wanted) || cx.mode() == Mode::Eventual {
+            // An unchanged score still has to beat a concurrent one.
+            if old != Some(wanted) || cx.merges() {
                 scores.insert(name, wanted);
             }
         }
@@ -343,7 +343,7 @@ fn remove(cx: &mut Execution<'_>, key: &[u8], members: &[Vec<u8>]) {
         cx.put(key, role::sorted_field(member), Content::Tombstone);
     }
     if !members.is_empty() && members.len() == all {
-        cx.end(key);
+        cx.end_collection(key, Kind::Sorted);
     }
 }
 

@@ -57,6 +57,10 @@ impl<'a> Staging<'a> {
         self.keys.iter().map(|(key, staged)| (key, staged.existed))
     }
 
+    pub(super) fn has_written(&self, key: &[u8]) -> bool {
+        self.keys.get(key).is_some_and(|staged| !staged.cells.is_empty())
+    }
+
     /// The cells that no later one has replaced, in order.
     pub(super) fn live_cells(&self) -> Vec<usize> {
         let mut live: Vec<_> =

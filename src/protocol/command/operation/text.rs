@@ -387,7 +387,7 @@ fn count_bits(text: &[u8], bits: Range<usize>) -> usize {
 }
 
 fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
-    let (before, counted, nothing, is_counter) = cx.look_for(key, Kind::Text, |shown| {
+    let (before, counted, nothing, sum_fits) = cx.look_for(key, Kind::Text, |shown| {
         let before = match (shown.sum(), cx.mode()) {
             // Peers may have counted beyond what shows, and from there it goes on.
             (Some(sum), Mode::Eventual) => Some(sum),
@@ -396,8 +396,8 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
         };
         let before = before.ok_or(Refused::NotInteger);
         let nothing = shown.kind().is_none();
-        let is_counter = shown.sum().is_some_and(|sum| i64::try_from(sum).is_ok());
-        (before, shown.count(cx.origin()).filter(|_| !nothing), nothing, is_counter)
+        let sum_fits = shown.sum().map(|sum| i64::try_from(sum).is_ok());
+        (before, shown.count(cx.origin()).filter(|_| !nothing), nothing, sum_fits)
     })?;
     let sum = before? + i128::from(by);
     let after = count_shown(sum);
@@ -407,8 +407,10 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
     // A count that began before a string that has been set since is covered, so what shows here goes on.
     let count =
         counted.map_or(Some((by, None)), |(sum, from)| Some((sum.checked_add(by)?, Some(from))));
-    // The counts of eventual mode stay in strong mode: a member that is away may have added to its own.
-    let keeps_counts = is_counter && count.is_some() && cx.context.level >= Some(LEVEL_0_4);
+    // Strong mode writes a string if a count would overflow. Level 23 does so for a key without counts too, and
+    // earlier levels always.
+    let keeps_counts =
+        sum_fits.unwrap_or(cx.merges()) && count.is_some() && cx.context.level >= Some(LEVEL_0_4);
     if cx.mode() == Mode::Strong && !keeps_counts {
         write(cx, key, after.to_string().as_bytes(), Expiry::Keep);
     } else {

@@ -6,6 +6,7 @@ use crate::protocol::gossip::overlay::Carrier;
 use crate::protocol::lifecycle::roster::is_entry_of;
 use crate::protocol::model::cell::{CellWrite, Content, Write};
 use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::role;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Merge;
@@ -59,6 +60,12 @@ impl WritePath<'_> {
                 continue;
             }
             missing = true;
+            if role::is_filler(&cell) {
+                if keeps_records {
+                    output.append.lost(stamp, dot.seq, covers, &cell.key, &cell.field, &cell.seen);
+                }
+                continue;
+            }
             self.expiry.clear(self.state, self.gossip, &cell.key, output);
             let append = &mut output.append;
             let mark = append.mark();
@@ -226,17 +233,7 @@ impl WritePath<'_> {
         }
         let Some(link) = self.gossip.peers().live(peer) else { return false };
         let seen = chunk.captured.as_ref().map_or(&link.held, |it| &it.vector);
-        let mut has_forgotten = false;
-        for write in writes {
-            for (seq, cell) in (write.seq..).zip(&write.cells) {
-                let dot = Dot { origin: write.stamp.origin, seq };
-                if cell.content.value().is_some() && !self.state.context().contains(dot) {
-                    has_forgotten |=
-                        self.state.forget_deletes_over(write.stamp, seq, cell, seen, output);
-                }
-            }
-        }
-        has_forgotten
+        self.state.forget_deletes(writes, seen, output)
     }
 
     /// Applies a peer's push and passes it on where it asks for that.

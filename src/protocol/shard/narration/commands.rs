@@ -9,6 +9,7 @@ use crate::protocol::command::task::{Step, Task};
 use crate::protocol::model::cell::{CellWrite, Write};
 use crate::protocol::model::database::Database;
 use crate::protocol::model::role::{self, Role};
+use crate::protocol::strong::late::LateBatch;
 use crate::protocol::wire::ledger::Entry;
 
 /// How many commands of a message or slot are shown, and how many arguments of each.
@@ -20,7 +21,9 @@ const EDGE_BYTES: usize = 48;
 
 /// What the cells of these writes do.
 pub(super) fn of_writes(writes: &[Write]) -> Vec<String> {
-    first_few(writes.iter().flat_map(|write| &write.cells).map(of_cell))
+    first_few(
+        writes.iter().flat_map(|write| &write.cells).filter(|it| !role::is_filler(it)).map(of_cell),
+    )
 }
 
 /// A summary of a slot that names no key, and its commands.
@@ -40,6 +43,9 @@ pub(super) fn of_entries(entries: &[&[u8]]) -> (String, Vec<String>) {
     }
     let commands = first_few(calls.iter().map(|call| match Task::decode(call.operation) {
         Ok(task) => of_step(&task.step) + &database(task.context.database),
+        Err(_) if LateBatch::decode(call.operation).is_some() => {
+            "(writes that missed the switch)".to_owned()
+        }
         Err(_) => "RESTORE".to_owned(),
     }));
     match calls.len() {

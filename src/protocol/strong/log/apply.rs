@@ -16,13 +16,14 @@ use crate::protocol::command::script::SharedCode;
 use crate::protocol::command::task::{Performed, Task};
 use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::model::cell::{CellWrite, Cells, KEY_BYTES_MAX, VALUE_BYTES_MAX, Write};
-use crate::protocol::model::digest::Digest;
+use crate::protocol::strong::late::LateBatch;
+
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::replica_state::Duty;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
-use crate::protocol::store::Fingerprint;
+
 use crate::protocol::strong::restoring::Batch;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::{Call, CallRef, Entry, Opened, Phase, log_origin};
@@ -63,6 +64,7 @@ pub(crate) enum Base {
 pub(crate) enum Action<'a> {
     Operate(Task<'a>),
     Restore(Batch),
+    Merge(LateBatch),
 }
 
 impl Action<'_> {
@@ -216,11 +218,9 @@ impl Log {
         state: &mut Replicated,
         roster: &Roster,
         standing: &mut Standing,
-        epoch: Epoch,
-        base: Digest,
-        lamport: Lamport,
-        fingerprint: Fingerprint,
+        entry: Entry<'_>,
     ) -> Option<(Base, Vec<(NodeId, u64)>)> {
+        let Entry::Open { epoch, base, lamport, fingerprint, level } = entry else { return None };
         let ledger = &standing.ledger;
         let follows = ledger.epoch.0.checked_add(1) == Some(epoch.0);
         let (Phase::Preparing { without, .. }, true) = (&ledger.phase, follows) else {
@@ -230,7 +230,7 @@ impl Log {
         let Some(initial_config) = &standing.initial_config else { return None };
         let origin = log_origin(&initial_config.id, epoch);
         let holds = state.vector().covers(&base.0) && state.may(Duty::Consensus);
-        let opened = Opened { epoch, base, lamport, origin, count: 0 };
+        let opened = Opened { epoch, base, lamport, origin, count: 0, level };
         let held = match holds {
             false => Base::Missing,
             true if state.store().clients_fingerprint() != fingerprint => Base::Differs,
@@ -377,6 +377,9 @@ fn decode(bytes: &[u8]) -> Result<(Entry<'_>, Vec<Action<'_>>), String> {
     let actions = calls.iter().map(|call| {
         if let Some(batch) = Batch::decode(call.operation) {
             return Ok(Action::Restore(batch));
+        }
+        if let Some(batch) = LateBatch::decode(call.operation) {
+            return Ok(Action::Merge(batch));
         }
         let mut task = Task::decode(call.operation)
             .map_err(|error| format!("an operation that this version cannot decode ({error})"))?;

@@ -21,14 +21,14 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Log;
-use crate::protocol::command::operation::Mode;
-use crate::protocol::gossip::delta::{Captured, Chunk, Outgoing};
+
+use crate::protocol::gossip::delta::{Chunk, Outgoing};
 use crate::protocol::gossip::{Gossip, Peers};
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::digest::{Digest, DigestHash};
 use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::replica_state::Duty;
-use crate::protocol::model::stamp::{Dot, Epoch};
+use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
@@ -89,39 +89,42 @@ impl Log {
         output.tell_strong(StrongEvent::Lagging);
     }
 
-    /// Takes out of what a peer sends what does not count in this epoch, and what a voter takes from the
-    /// log only.
-    pub(crate) fn sift(standing: &Standing, writes: &mut Vec<Write>) {
-        let ledger = &standing.ledger;
-        if ledger.opened.is_none() {
-            return;
-        }
+    /// Removes the writes that this replica must not take by gossip, and returns their dots. A voter takes the log's
+    /// writes and late writes only from the log. Below level 24, nobody takes late writes in strong mode.
+    pub(crate) fn sift(standing: &Standing, writes: &mut Vec<Write>) -> VersionVector {
+        let (ledger, mut refused) = (&standing.ledger, VersionVector::default());
         let log = Self::origin(standing).filter(|_| Self::is_bound(standing));
-        let counts = |write: &Write| {
-            let is_own = || write.cells.iter().all(|cell| cell.key.is_reserved());
-            ledger.mode() == Mode::Eventual
-                || ledger.admits_held(write.stamp, write.dot())
-                || is_own()
+        let refuses_late = standing.has_log() && (log.is_some() || !ledger.merges_late_writes());
+        let is_late = |write: &Write| {
+            !ledger.admits(write.stamp, write.last_dot())
+                && write.cells.iter().any(|cell| !cell.key.is_reserved())
         };
-        writes.retain(|write| Some(write.stamp.origin) != log && counts(write));
+        for write in
+            writes.extract_if(.., |it| Some(it.stamp.origin) == log || refuses_late && is_late(it))
+        {
+            if write.is_well_formed() {
+                refused.insert_all(write.stamp.origin, write.seq, write.last_dot().seq);
+            }
+        }
+        refused
     }
 
-    /// Takes out of a peer's vector what a voter knows from the log only.
-    pub(crate) fn sift_captured(
+    /// The log's dots in a peer's vector, if this voter has yet to apply some of them.
+    pub(crate) fn missing_writes(
         &mut self,
         state: &Replicated,
         standing: &Standing,
-        captured: &mut Captured,
-    ) {
-        if Self::is_bound(standing)
-            && let Some(log) = Self::origin(standing)
-        {
-            let held = |vector: &VersionVector| vector.origin(log).map_or(0, |it| it.last());
-            if held(&captured.vector) > held(state.vector()) {
+        theirs: &VersionVector,
+    ) -> VersionVector {
+        let mut missing = VersionVector::default();
+        if let Some(log) = Self::origin(standing).filter(|_| Self::is_bound(standing)) {
+            let last = |vector: &VersionVector| vector.origin(log).map_or(0, |it| it.last());
+            if last(theirs) > last(state.vector()) {
                 self.hear_of_slots(standing, standing.ledger.slot + 1);
+                missing.insert_all(log, 1, last(theirs));
             }
-            captured.vector.forget(log);
         }
+        missing
     }
 
     /// Asks for another voter's state, if this one needs it. Returns true if it follows again with its own.
@@ -156,7 +159,7 @@ impl Log {
         let others = standing.ledger.voter_set.values().copied();
         let others: Vec<_> = others
             .filter(|node| *node != state.config().node)
-            .filter(|node| gossip.peers().live(*node).is_some_and(|it| it.takes && !it.filling))
+            .filter(|node| gossip.peers().live(*node).is_some_and(|it| it.takes && !it.withholds))
             .collect();
         let Some(donor) = state.rng().choice(others) else { return false };
         let round_trip = gossip.peers().live(donor).map(|it| it.round_trip).unwrap_or_default();
@@ -265,31 +268,6 @@ impl Log {
         }
     }
 
-    /// The cells that are here beyond what the last strong epoch began with and what its log has written.
-    /// Nearly all that a member holds is in the base, and is not looked at: it may be very much.
-    pub(crate) fn beyond_base(
-        state: &Replicated,
-        standing: &Standing,
-    ) -> impl Iterator<Item = Dot> {
-        let opened = standing.ledger.opened.as_ref();
-        let beyond = opened.map(|opened| {
-            let beyond = state.vector().minus(&opened.base.0);
-            beyond.into_iter().filter(|(origin, _)| *origin != opened.origin)
-        });
-        let ranges = beyond.into_iter().flatten().flat_map(|(origin, ranges)| {
-            ranges.into_iter().map(move |(first, last)| (origin, first, last))
-        });
-        let store = state.store();
-        ranges.flat_map(move |(origin, first, last)| {
-            let next = move |from| {
-                let seq = store.next_seq(origin, from)?;
-                (seq <= last).then_some(seq)
-            };
-            let seqs = std::iter::successors(next(first), move |seq| next(seq.checked_add(1)?));
-            seqs.map(move |seq| Dot { origin, seq })
-        })
-    }
-
     /// Whether this voter can go on from the state that `ledger` describes.
     pub(crate) fn accepts_install(
         &self,
@@ -297,6 +275,7 @@ impl Log {
         standing: &Standing,
         epoch: Epoch,
         ledger: &Ledger,
+        theirs: &VersionVector,
     ) -> bool {
         if self.group().is_none()
             || standing.following
@@ -312,7 +291,11 @@ impl Log {
         let ahead = ledger.opened.as_ref().is_some_and(|log| {
             state.vector().origin(log.origin).is_some_and(|held| held.last() > log.count)
         });
-        !ahead && self.can_go_on_at(ledger.slot)
+        // Gossip may have brought late writes of a later slot.
+        let extra = state.vector().without(theirs);
+        let has_extra = standing.has_log()
+            && state.store().cells_among(&extra).any(|(_, cell)| !cell.key.is_reserved());
+        !ahead && !has_extra && self.can_go_on_at(ledger.slot)
     }
 
     /// Takes over another voter's ledger and consensus state, once its cells have been merged.
@@ -345,24 +328,15 @@ impl Log {
         Installed::Follows
     }
 
-    /// Enters the epoch that the ledger names, and notes if a switch has left this member out.
+    /// Enters the epoch that the ledger names.
     pub(crate) fn enter(
         &mut self,
         state: &mut Replicated,
-        standing: &mut Standing,
+        standing: &Standing,
         output: &mut Output,
     ) {
         let (epoch, mode) = (standing.ledger.epoch, standing.ledger.mode());
         self.applier.changed = true;
-        if let Some(opened) = standing.ledger.opened.as_ref().filter(|it| it.epoch > state.epoch())
-        {
-            // Deletes that it has collected left no cell.
-            let has_forgotten =
-                standing.fenced < opened.epoch && !opened.base.0.covers(state.horizon());
-            if has_forgotten || holds_what_does_not_count(state, standing) {
-                standing.leave_out();
-            }
-        }
         state.begin_epoch(epoch);
         self.catch_up.ready = false;
         self.settle_ready(state, standing);
@@ -372,16 +346,4 @@ impl Log {
 
 fn is_alone_in_group(state: &Replicated, standing: &Standing) -> bool {
     standing.ledger.voter_set.values().all(|node| *node == state.config().node)
-}
-
-/// Whether a client's cell is here that the last switch to strong mode went on without.
-pub(crate) fn holds_what_does_not_count(state: &Replicated, standing: &Standing) -> bool {
-    Log::beyond_base(state, standing).any(|dot| !counts(state, standing, dot))
-}
-
-/// Whether a cell that is here counts in this epoch.
-fn counts(state: &Replicated, standing: &Standing, dot: Dot) -> bool {
-    let admits = |stamp| standing.ledger.admits(stamp, dot);
-    state.store().stamp(dot).is_none_or(admits)
-        || state.store().cell(dot).is_none_or(|(_, cell)| cell.key.is_reserved())
 }

@@ -27,7 +27,7 @@ mod takeover;
 mod tests;
 
 pub(crate) use apply::{Action, Base};
-pub(crate) use catching_up::{Installed, holds_what_does_not_count};
+pub(crate) use catching_up::Installed;
 pub(crate) use clock::STEP_MILLISECONDS_MIN;
 #[cfg(test)]
 pub(super) use driving::{CUT_BYTES, RECORDS_BYTES_MAX};
@@ -240,6 +240,7 @@ impl Log {
             return Posture::Held;
         }
         match ledger.mode() {
+            _ if standing.has_late_writes => Posture::Held,
             Mode::Strong if self.lacks_voters(standing) && standing.is_voter_in(ledger) => {
                 Posture::Held
             }

@@ -11,7 +11,7 @@
 //! A member that joins meanwhile is in no fence. It holds its requests as soon as it has met anybody, and
 //! the switch is given up if the voter that drives knows of such a member before it opens. It has drained
 //! by then, so it knows of all that any member knew of when it was fenced. What a node has written before
-//! it met anybody is a matter of `orphans`.
+//! it met anybody is a late write (`late`).
 //!
 //! A member that is left out by name is retired when the strong epoch begins, not before.
 //!
@@ -291,7 +291,8 @@ impl Switch {
         }
         let (epoch, base, lamport) = (*epoch, base.clone(), *lamport);
         if !self.give_up_uncovered(cx) {
-            self.propose_end(cx, &Entry::Open { epoch, base, lamport, fingerprint });
+            let level = cx.state.level().of_new_epoch();
+            self.propose_end(cx, &Entry::Open { epoch, base, lamport, fingerprint, level });
         }
     }
 

@@ -68,7 +68,12 @@ impl ReplicaView<'_> {
     /// Whether the roster is complete: this node has caught up with its cluster, or expects none.
     pub(crate) fn knows_all_members(self, now: Time) -> bool {
         let expects_none = self.launched().is_some() && self.state.config().alone_after.is_some();
-        (self.has_joined() || expects_none && self.unready(now).is_none())
+        // A switch names all members, and its epoch keeps the level at which it begins.
+        let is_listed = |node: &NodeId| self.roster.active(*node).is_some();
+        let is_switching = self.launched().is_some()
+            && self.is_fenced()
+            && self.standing.fenced_with.iter().all(is_listed);
+        (self.has_joined() || is_switching || expects_none && self.unready(now).is_none())
             && self.state.may(Duty::Membership)
             && !self.roster.is_leaving()
     }
@@ -137,12 +142,12 @@ impl ReplicaView<'_> {
         self.is_resync_pending() || is_unmet
     }
 
-    /// Whether a resync or a join is under way or due, or its pending orphans are not applied yet.
+    /// Whether a resync or a join is under way or due, or late writes have yet to merge.
     pub(crate) fn is_resync_pending(self) -> bool {
         self.state.integrity().is_resyncing()
             || self.standing.left_out
             || self.gossip.source().is_some()
-            || self.strong.orphans.has_pending()
+            || self.standing.has_late_writes
     }
 
     pub(crate) fn may_evict(self) -> bool {

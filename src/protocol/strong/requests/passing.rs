@@ -60,7 +60,7 @@ impl Requests {
         // Before the handshake is complete, a voter drops this member's requests without an answer.
         let is_open = |node| peers.live(node).is_some_and(|link| link.takes && link.gives);
         let linked = voter_set
-            .filter(|(_, node)| peers.live(**node).is_some_and(|peer| !peer.filling))
+            .filter(|(_, node)| peers.live(**node).is_some_and(|peer| !peer.withholds))
             .map(|(voter, node)| ((refuses(node), !is_open(*node), !follows(voter)), *node));
         let linked: Vec<_> = linked.collect();
         // What is under way to one voter could be overtaken on the way to another.
@@ -125,7 +125,8 @@ impl Requests {
         if self.passing.is_empty() || self.passing_left && !self.passed.is_empty() {
             return Vec::new();
         }
-        if self.passed.is_empty() && posture != Posture::Forward {
+        let sends_late = cx.standing.has_late_writes && cx.standing.has_log();
+        if self.passed.is_empty() && posture != Posture::Forward && !sends_late {
             // It votes by now, or nobody does.
             self.passing_left = false;
             return std::mem::take(&mut self.passing);

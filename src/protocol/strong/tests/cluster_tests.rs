@@ -9,7 +9,7 @@ use crate::protocol::lifecycle::startup::Launch;
 use crate::protocol::model::config::{Config, Durability};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::level::LEVEL_MAX;
+use crate::protocol::model::level::{LEVEL_0_4, LEVEL_MAX};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::shard::Shard;
 use crate::protocol::shard::recovery::Recovery;
@@ -493,6 +493,19 @@ impl Cluster {
         for at in 0..self.shards.len() {
             assert_eq!(self.shard(at).orphans().count(), 0, "at {at}");
         }
+    }
+
+    pub(super) fn orphans_and_conflicts(&self, at: usize) -> (usize, u64) {
+        (self.shard(at).orphans().count(), self.shard(at).counters().conflicts)
+    }
+
+    /// Four members, of which three vote, that speak no level above that of 0.4.0.
+    pub(super) fn at_level_23() -> Self {
+        let mut cluster = Self::of(4, 0, |config| config.voters = 3);
+        cluster.level = LEVEL_0_4;
+        (0..4).for_each(|at| cluster.start(at));
+        cluster.converge_after(Duration::from_secs(1));
+        cluster
     }
 
     /// All that are up have applied the log equally far, with the same result.

@@ -359,7 +359,7 @@ fn the_gossip_of_a_straggler_after_the_fence() {
     cluster.set_cut(2, 3, false);
     cluster.converge_after(Duration::from_secs(5));
     cluster.assert_all_show("k", "strong");
-    assert_eq!(cluster.shard(3).orphans().count(), 1);
+    assert_eq!(cluster.orphans_and_conflicts(3), (0, 1));
 }
 
 /// A token that a client got in an earlier epoch says the truth in later ones: whoever claims to hold it
@@ -408,7 +408,7 @@ fn clients_with_old_tokens() {
     for at in 0..5 {
         assert!(tokens.iter().all(|(_, dot)| cluster.shard(at).holds(*dot)), "all in the end");
     }
-    assert_eq!(cluster.shard(4).orphans().count(), 1);
+    assert_eq!(cluster.orphans_and_conflicts(4), (0, 1));
 }
 
 /// What was deleted before the fence, and whose tombstones have been collected since, does not come back: not

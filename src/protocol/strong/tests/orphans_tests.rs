@@ -45,17 +45,17 @@ fn reconnect(cluster: &mut Cluster) {
 }
 
 #[test]
-fn a_member_that_does_not_vote_applies_its_orphans_unless_their_keys_were_written() {
+fn late_writes_keep_their_stamps_and_lose_only_to_strong_writes() {
     let mut cluster = left_out(200);
+    let before = cluster.shard(3).store().cells_of(b"k0");
     for number in 190..200 {
         cluster.write(1, &format!("k{number}"), "strong");
     }
     reconnect(&mut cluster);
     assert!(cluster.shard(3).strong.standing.voter.is_none(), "it does not vote");
-    assert_eq!(
-        (cluster.shard(3).orphans().count(), cluster.shard(3).view().strong.orphans.unapplied()),
-        (10, 10)
-    );
+    let counters = cluster.shard(3).counters();
+    assert_eq!((counters.orphans, counters.conflicts, counters.rebuilds), (0, 10, 0));
+    (0..4).for_each(|at| assert_eq!(cluster.shard(at).store().cells_of(b"k0"), before));
     for number in [0, 100, 189] {
         assert_eq!(cluster.value(0, &format!("k{number}")).as_deref(), Some("orphan"));
     }
@@ -64,7 +64,7 @@ fn a_member_that_does_not_vote_applies_its_orphans_unless_their_keys_were_writte
 
 /// A lock must not lose its deadline, nor give it to another's value.
 #[test]
-fn the_orphans_of_a_key_that_was_set_go_together() {
+fn the_late_writes_of_a_key_that_was_set_go_together() {
     for is_written in [false, true] {
         let mut cluster = left_out_with(0, |cluster| {
             let (hash, number) = (Argument::from("hash"), Argument::from("number"));
@@ -91,7 +91,7 @@ fn the_orphans_of_a_key_that_was_set_go_together() {
             cluster.shard(3).orphans().count(),
         );
         match is_written {
-            true => assert_eq!((shown, rest), (["7", "7"].map(String::from), (false, 0, 6))),
+            true => assert_eq!((shown, rest), (["7", "7"].map(String::from), (false, 0, 0))),
             false => assert_eq!((shown, rest), (["mine", "105"].map(String::from), (true, 1, 0))),
         }
     }
@@ -109,7 +109,7 @@ fn an_orphan_that_no_entry_can_hold_is_set_aside() {
     assert_eq!(cluster.value(0, "k0").as_deref(), Some("orphan"));
 }
 
-/// The answers are lost, and the member restarts, so it sends the same batch again and again.
+/// The answers are lost, and the member restarts.
 #[test]
 fn an_increment_that_is_sent_twice_counts_once() {
     let mut cluster =
@@ -119,7 +119,7 @@ fn an_increment_that_is_sent_twice_counts_once() {
     assert_eq!(cluster.run(0, 0, "incr|n"), Answer::Integer(6));
     cluster.restart(3);
     cluster.pass(Duration::from_secs(10));
-    assert!(cluster.shard(3).strong.orphans.has_pending());
+
     cluster.let_go();
     cluster.pass(Duration::from_secs(10));
     cluster.assert_all_show_without_orphans("n", "6");
@@ -172,7 +172,8 @@ fn what_does_not_count_is_found_without_looking_at_everything() {
 }
 
 fn beyond_base(shard: &Shard) -> impl Iterator<Item = Dot> {
-    log::Log::beyond_base(&shard.state, &shard.strong.standing)
+    let dots = late::beyond_base(&shard.state, shard.strong.ledger());
+    shard.store().all().map(|(_, dot, _)| dot).filter(move |dot| dots.contains(*dot))
 }
 
 /// Has a member keep orphans of so many bytes each, under these numbers.
@@ -182,7 +183,7 @@ fn keep(shard: &mut Shard, numbers: RangeInclusive<u64>, bytes: usize, output: &
     let orphans = numbers.map(|seq| {
         let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(seq), origin };
         let cell = CellWrite::whole_key(seq.to_string().as_str(), Content::from(&value[..]));
-        ((stamp, Dot { origin, seq }, cell), false)
+        (stamp, Dot { origin, seq }, cell)
     });
     shard.strong.orphans.keep_all(&mut shard.state, orphans.collect(), output);
 }

@@ -171,7 +171,7 @@ fn a_member_that_resyncs_often_does_not_wait_longer() {
 /// The disk loses a join after the others have had time to hear of it.
 #[test]
 fn a_crash_after_a_join_loses_no_orphan() {
-    let mut cluster = Cluster::new(4, |config| config.voters = 3);
+    let mut cluster = Cluster::at_level_23();
     (0..3).for_each(|other| cluster.set_cut(3, other, true));
     cluster.write(3, "k", "offline");
     assert_eq!(cluster.switch(0, Mode::Strong, &[3]), Switched::Done { epoch: Epoch(1) });

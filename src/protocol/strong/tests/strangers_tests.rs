@@ -54,7 +54,7 @@ fn two_strong_clusters_that_meet_stay_apart() {
 }
 
 /// A cluster that has never been in strong mode joins one that has. Its writes go through the log, and those
-/// that conflict are set aside.
+/// that conflict lose.
 #[test]
 fn a_cluster_that_was_never_strong_joins_one_that_was() {
     let mut cluster = halves(plain);
@@ -69,8 +69,8 @@ fn a_cluster_that_was_never_strong_joins_one_that_was() {
         assert_eq!(cluster.value(at, "k").as_deref(), Some("of the first"), "at {at}");
         assert_eq!(cluster.value(at, "other").as_deref(), Some("of the second"), "at {at}");
     }
-    let kept: Vec<_> = (3..6).flat_map(|at| cluster.shard(at).orphans()).collect();
-    assert!(!kept.is_empty() && kept.iter().all(|it| &*it.cell.key == b"k"), "{kept:?}");
+    (3..6).for_each(|at| assert_eq!(cluster.shard(at).orphans().count(), 0));
+    assert!((3..6).any(|at| cluster.shard(at).conflicts().any(|it| &*it.key == b"k")));
     cluster.write(5, "k", "of all");
     assert_eq!(cluster.value(1, "k").as_deref(), Some("of all"));
 }

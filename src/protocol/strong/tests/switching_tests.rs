@@ -19,7 +19,7 @@ fn a_straggler_comes_too_late() {
     (0..2).for_each(|other| cluster.set_cut(2, other, false));
     cluster.converge_after(Duration::from_secs(10));
     cluster.assert_all_show("k", "strong");
-    assert_eq!(cluster.shard(2).orphans().count(), 1);
+    assert_eq!(cluster.orphans_and_conflicts(2), (0, 1));
 }
 
 /// A counter that is far ahead does not beat a write of a later epoch.

@@ -132,6 +132,7 @@ pub(crate) fn knows(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
         votes,
         lineage,
         lost_vote,
+        has_late_writes: standing.has_late_writes,
     }))
 }
 

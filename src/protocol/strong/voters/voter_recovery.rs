@@ -213,7 +213,8 @@ fn begin_log_alone(cx: &mut Context<'_>, log: Epoch, epoch: Epoch) {
     succeeds.drain(..succeeds.len().saturating_sub(SUCCEEDED_MAX));
     let origin = log_origin(&id, log);
     let base = Digest(cx.state.vector().clone());
-    let opened = Opened { epoch: log, base, lamport: cx.state.lamport(), origin, count: 0 };
+    let (lamport, level) = (cx.state.lamport(), cx.state.level().of_new_epoch());
+    let opened = Opened { epoch: log, base, lamport, origin, count: 0, level };
     let standing = &mut *cx.standing;
     standing.ledger = Ledger {
         epoch,

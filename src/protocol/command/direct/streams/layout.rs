@@ -110,7 +110,7 @@ impl<'k> Stream<'k> {
 
     /// Prepares a key that does not exist.
     pub(super) fn create(cx: &mut Execution<'_>, key: &'k [u8]) -> Self {
-        cx.begin(key);
+        cx.begin_exclusive(key);
         Self { key, meta: Meta::default() }
     }
 

@@ -1,0 +1,185 @@
+//! Late writes: those of a member that a switch to strong mode went on without.
+//!
+//! A late write keeps its dot and stamp, and merges like any other. The mode decides only when:
+//!
+//! 1. The member finds them as it enters the epoch ([`find`]). From then on it holds its clients, gives nothing to its
+//!    peers and does not follow the log.
+//! 2. It catches up by gossip. Late writes that conflict lose here, by their stamps.
+//! 3. In strong mode it sends the rest through the log, one [`LateBatch`] at a time.
+//! 4. It gives and serves again. In eventual mode, gossip now spreads the late writes.
+//!
+//! Every step can be repeated, also by another member with the same writes, because a replica merges each dot once.
+//! Data that cannot merge takes a resync first, which sets it aside (`lifecycle::join::verdict`).
+
+mod batch;
+
+use std::time::Duration;
+
+use super::context::{Context, Effect};
+use crate::protocol::command::operation::Answer;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Dot;
+use crate::protocol::model::time::{Time, WallTime};
+use crate::protocol::model::version::VersionVector;
+use crate::protocol::state::Replicated;
+use crate::protocol::wire::ledger::{Call, Ledger};
+use crate::protocol::wire::member::{Clearance, Handshake};
+use crate::protocol::wire::notice::Notice;
+use crate::protocol::wire::standing::Standing;
+pub(crate) use batch::LateBatch;
+use batch::{TEARS_STREAM, is_late, tears_stream};
+
+/// The pause after a batch has failed.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// How far this member has come with its late writes. The store knows their dots, and the standing that there are any.
+#[derive(Debug, Default)]
+pub(crate) struct LateWrites {
+    /// A peer, and what it held once it knew this member again. That includes every tombstone that a voter may collect
+    /// without waiting for this member.
+    target: Option<(NodeId, VersionVector)>,
+    has_checked_streams: bool,
+    /// The dots of the batch that is under way.
+    sent: Option<VersionVector>,
+    retry_at: Time,
+    /// The last dot of each origin whose writes were left to gossip.
+    released: Vec<Dot>,
+}
+
+/// Notes in the standing what this replica holds beyond the base of a strong epoch that is new to it.
+pub(crate) fn find(state: &Replicated, standing: &mut Standing) {
+    let ledger = &standing.ledger;
+    let Some(opened) = ledger.opened.as_ref().filter(|it| it.epoch > state.epoch()) else { return };
+    // A collected tombstone leaves no cell to merge.
+    let has_forgotten = standing.fenced < opened.epoch && !opened.base.0.covers(state.horizon());
+    if standing.left_out || has_forgotten || holds_orphans(state, ledger) {
+        return standing.leave_out();
+    }
+    let dots = beyond_base(state, ledger);
+    let has_any =
+        state.store().cells_among(&dots).any(|(stamp, cell)| is_late(ledger, stamp, &cell));
+    standing.withhold(has_any);
+}
+
+/// Whether the store has a late cell that cannot merge.
+pub(crate) fn holds_orphans(state: &Replicated, ledger: &Ledger) -> bool {
+    let dots = beyond_base(state, ledger);
+    let mut cells = state.store().cells_among(&dots);
+    cells.any(|(stamp, cell)| is_late(ledger, stamp, &cell) && !ledger.can_merge(stamp, &cell))
+}
+
+/// The dots that are neither in the last strong epoch's base nor of its log.
+pub(super) fn beyond_base(state: &Replicated, ledger: &Ledger) -> VersionVector {
+    let Some(opened) = &ledger.opened else { return VersionVector::default() };
+    let (mut dots, mut folded) = (state.vector().without(&opened.base.0), VersionVector::default());
+    dots.forget(opened.origin);
+    if let Some(fold) = state.fold() {
+        dots.iter().for_each(|(origin, _)| folded.merge(&fold.held(origin)));
+    }
+    dots.without(&folded)
+}
+
+impl LateWrites {
+    /// Begins at step 2, if the standing says that there are late writes.
+    pub(crate) fn track(&mut self, state: &mut Replicated, standing: &Standing) {
+        let late = standing.has_late_writes.then(|| beyond_base(state, &standing.ledger));
+        state.store_mut().set_late(late);
+        *self = Self { sent: self.sent.take(), ..Self::default() };
+    }
+
+    /// The same after a join, which has set aside the writes that would tear a stream.
+    pub(crate) fn track_joined(&mut self, state: &mut Replicated, standing: &Standing) {
+        self.track(state, standing);
+        self.has_checked_streams = true;
+    }
+
+    /// Takes the handshake of a peer with the same epoch and fold.
+    pub(crate) fn note_handshake(
+        &mut self,
+        cx: &mut Context<'_>,
+        peer: NodeId,
+        handshake: &Handshake,
+    ) {
+        if !cx.standing.has_late_writes || !handshake.gives() {
+            return;
+        }
+        let theirs = &handshake.digest.0;
+        cx.state.store_mut().remove_late(theirs);
+        let knows_us = handshake.standing_of(cx.state.config().origin) == Some(Clearance::Active);
+        let has_base =
+            cx.standing.ledger.opened.as_ref().is_some_and(|it| theirs.spans(&it.base.0));
+        if self.target.is_none() && knows_us && has_base && takes_from(cx, peer) {
+            self.target = Some((peer, theirs.clone()));
+            cx.then(Effect::Fetch(vec![peer]));
+        }
+    }
+
+    /// Takes the next step. Returns a batch to forward to a voter.
+    pub(crate) fn advance(&mut self, cx: &mut Context<'_>) -> Option<Call> {
+        if let Some(outcome) = cx.requests.take_late() {
+            match (self.sent.take(), outcome.answer) {
+                (Some(dots), Ok(Answer::Ok)) => cx.state.store_mut().remove_late(&dots),
+                (_, Ok(answer)) if answer == TEARS_STREAM => resync(cx),
+                _ => self.retry_at = cx.now + RETRY_PAUSE,
+            }
+        }
+        if !self.has_caught_up(cx) || self.sent.is_some() || cx.now < self.retry_at {
+            return None;
+        }
+        let (store, ledger) = (cx.state.store(), &cx.standing.ledger);
+        if !std::mem::replace(&mut self.has_checked_streams, true) {
+            let tears = |(stamp, cell)| {
+                is_late(ledger, stamp, &cell) && tears_stream(store, WallTime(0), stamp, &cell)
+            };
+            if store.cells_among(&beyond_base(cx.state, ledger)).any(tears) {
+                resync(cx);
+                return None;
+            }
+        }
+        if cx.standing.has_log()
+            && let Some((batch, dots)) = LateBatch::oldest(cx.state, ledger)
+        {
+            self.sent = Some(dots);
+            return Some(batch.call(cx.state.wall()));
+        }
+        self.release(cx);
+        None
+    }
+
+    /// The writes that another replica must hold before it serves this node's clients.
+    pub(crate) fn take_released(&mut self) -> Vec<Dot> {
+        std::mem::take(&mut self.released)
+    }
+
+    fn has_caught_up(&mut self, cx: &Context<'_>) -> bool {
+        self.target.take_if(|(peer, _)| !takes_from(cx, *peer));
+        let has_target = || self.target.as_ref().is_some_and(|(_, it)| cx.state.has_all(it));
+        let is_joining = cx.standing.left_out
+            || cx.state.integrity().is_resyncing()
+            || cx.gossip.source().is_some();
+        !is_joining
+            && cx.standing.ledger.is_ready(cx.state.vector())
+            && (!cx.standing.has_log() || has_target())
+    }
+
+    fn release(&mut self, cx: &mut Context<'_>) {
+        let origins = cx.state.store().late().into_iter().flat_map(VersionVector::iter);
+        let last =
+            |(origin, _)| Some(Dot { origin, seq: cx.state.vector().origin(origin)?.dense() });
+        self.released = origins.filter_map(last).collect();
+        cx.standing.withhold(false);
+        cx.state.store_mut().set_late(None);
+        cx.record_standing();
+        cx.state.notify(Notice::Info("merged the writes that missed a mode switch".to_owned()));
+        cx.then(Effect::HandshakeAll);
+    }
+}
+
+fn takes_from(cx: &Context<'_>, peer: NodeId) -> bool {
+    cx.gossip.peers().live(peer).is_some_and(|link| link.takes)
+}
+
+fn resync(cx: &mut Context<'_>) {
+    cx.standing.leave_out();
+    cx.record_standing();
+}

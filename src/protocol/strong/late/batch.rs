@@ -1,0 +1,153 @@
+//! The log call that merges late writes, from wire level 24.
+//!
+//! All voters must reach the same data, although they collect tombstones at different times. A tombstone that the sender
+//! lacks is still at every voter, as collection waits for the sender. One that it has seen and forgotten is collected
+//! by every voter before the merge.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::msgpack;
+use crate::protocol::command::operation::{Answer, Moment};
+use crate::protocol::lifecycle::write_path::WritePath;
+use crate::protocol::model::cell::{CellWrite, Stamped, Write};
+use crate::protocol::model::role::{self, Role};
+use crate::protocol::model::stamp::{Dot, Stamp};
+use crate::protocol::model::time::WallTime;
+use crate::protocol::model::version::VersionVector;
+use crate::protocol::state::Replicated;
+use crate::protocol::store::Store;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::{Call, Ledger};
+
+/// Starts an encoded batch: MessagePack's `true`, which starts no other call.
+const TAG: u8 = 0xc3;
+
+/// A batch takes no further write beyond this size, because clients' writes wait behind it.
+const BATCH_BYTES: usize = 64 << 10;
+
+/// A larger write is split between its cells, so that it fits into entries.
+const WRITE_BYTES_MAX: usize = 4 << 20;
+
+/// The answer to a batch that would delete the older part of a stream.
+pub(super) const TEARS_STREAM: Answer = Answer::NilArray;
+
+/// The answer to a batch that the log cannot take now.
+const NOT_NOW: Answer = Answer::Nil;
+
+/// Late writes with their own dots and stamps.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct LateBatch {
+    writes: Vec<Write>,
+    /// The sender's version vector.
+    seen: VersionVector,
+}
+
+impl LateBatch {
+    /// The oldest late writes by stamp, so that causes merge before their effects. Also returns the dots that they settle.
+    pub(super) fn oldest(state: &Replicated, ledger: &Ledger) -> Option<(Self, VersionVector)> {
+        let (store, late) = (state.store(), state.store().late()?);
+        let of_origin = |(origin, dots)| {
+            store
+                .cells_by(origin, dots)
+                .filter(|(stamp, _, cell)| is_late(ledger, *stamp, cell))
+                .peekable()
+        };
+        let mut origins: Vec<_> = late.iter().map(of_origin).collect();
+        let mut batch = Self { writes: Vec::new(), seen: state.vector().to_send() };
+        let (mut settled, mut ends, mut bytes) = (VersionVector::default(), BTreeSet::new(), 0);
+        loop {
+            let heads = origins.iter_mut().filter_map(|cells| Some((cells.peek()?.0, cells)));
+            let next = heads.min_by_key(|(stamp, _)| *stamp).and_then(|(_, cells)| cells.next());
+            let Some((stamp, dot, cell)) = next else { break };
+            let room =
+                |last: &Write| if last.stamp == stamp { WRITE_BYTES_MAX } else { BATCH_BYTES };
+            bytes += cell.bytes();
+            if batch.writes.last().is_some_and(|last| bytes > room(last)) {
+                break;
+            }
+            // A cell that has lost its value to an expiry travels with that, as in a delta.
+            if let Some(end) =
+                store.end_over(dot).filter(|end| late.contains(*end) && ends.insert(*end))
+                && let Some((stamp, cell)) =
+                    store.cell(end).filter(|(of, it)| is_late(ledger, *of, it))
+            {
+                batch.push((stamp, end, cell));
+            }
+            settled.insert_all(dot.origin, 1, dot.seq);
+            batch.push((stamp, dot, cell));
+        }
+        (!batch.writes.is_empty()).then_some((batch, settled))
+    }
+
+    fn push(&mut self, (stamp, dot, cell): Stamped) {
+        match self.writes.last_mut() {
+            Some(last) if last.stamp == stamp && last.next_seq() == Some(dot.seq) => {
+                last.cells.push(cell)
+            }
+            _ => self.writes.push(Write::new(stamp, dot.seq, [cell])),
+        }
+    }
+
+    pub(super) fn call(&self, wall: WallTime) -> Call {
+        let mut operation = vec![TAG];
+        msgpack::append(&mut operation, self);
+        Call { operation, moment: Moment { wall, dice: 0 }, in_order: true }
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let batch: Self = msgpack::decode(bytes.strip_prefix(&[TAG])?).ok()?;
+        batch.writes.iter().all(Write::is_well_formed).then_some(batch)
+    }
+
+    /// The answer, if the batch must not merge at this slot. It depends only on what all voters agree on.
+    pub(crate) fn refusal(&self, store: &Store, ledger: &Ledger) -> Option<Answer> {
+        let cells =
+            || self.writes.iter().flat_map(|it| it.cells.iter().map(|cell| (it.stamp, cell)));
+        let are_late = cells().all(|(stamp, cell)| is_late(ledger, stamp, cell));
+        // A running flush would take the late keys for ones that it has hidden.
+        if !are_late || !ledger.merges_late_writes() || store.is_flushing() {
+            return Some(NOT_NOW);
+        }
+        cells()
+            .any(|(stamp, cell)| tears_stream(store, ledger.wall, stamp, cell))
+            .then_some(TEARS_STREAM)
+    }
+
+    /// Merges the writes as gossip would.
+    pub(crate) fn merge(self, writer: &mut WritePath<'_>, output: &mut Output) {
+        writer.state.forget_deletes(&self.writes, &self.seen, output);
+        for write in self.writes {
+            count_conflicts(writer.state, &write, output);
+            writer.state.reach(write.stamp.lamport);
+            writer.merge(write, output);
+        }
+    }
+}
+
+/// Counts the cells that lose to a later epoch. The store takes such a winner to have seen them.
+fn count_conflicts(state: &mut Replicated, write: &Write, output: &mut Output) {
+    for (seq, cell) in (write.seq..).zip(&write.cells) {
+        if !state.context().contains(Dot { seq, ..write.dot() })
+            && role::role_of(&cell.key, &cell.field) != Role::Set
+            && state.store().would_lose(write.stamp, seq, cell)
+            && let Some(winner) = state.store().winner(&cell.key, &cell.field)
+            && winner.epoch > write.stamp.epoch
+        {
+            state.conflict(cell.key.clone(), cell.field.clone(), winner, write.stamp, output);
+        }
+    }
+}
+
+/// Whether a cell that is not in the base is a client's, from before the last strong epoch.
+pub(super) fn is_late(ledger: &Ledger, stamp: Stamp, cell: &CellWrite) -> bool {
+    !cell.key.is_reserved()
+        && ledger.opened.as_ref().is_some_and(|opened| stamp.epoch < opened.epoch)
+}
+
+/// Whether a cell would delete a stream's older entries and leave its newer ones.
+pub(super) fn tears_stream(store: &Store, wall: WallTime, stamp: Stamp, cell: &CellWrite) -> bool {
+    role::begins(&cell.field)
+        && store.reader().look(&cell.key, wall, |it| it.has_stream_after(stamp))
+}

@@ -1,0 +1,140 @@
+//! The way of late writes through the log. `sim::absence` checks what they merge to.
+
+use super::*;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::level::LEVEL_MAX;
+
+const LAPTOP: usize = 3;
+
+fn cluster() -> Cluster {
+    let mut cluster = Cluster::new(4, |config| config.voters = 3);
+    cluster.converge();
+    cluster
+}
+
+fn set_away(cluster: &mut Cluster, is_away: bool) {
+    (0..LAPTOP).for_each(|server| cluster.set_cut(LAPTOP, server, is_away));
+}
+
+fn switch(cluster: &mut Cluster, to: Mode, without: &[usize]) {
+    let outcome = cluster.switch(0, to, without);
+    assert!(matches!(outcome, Switched::Done { .. }), "{outcome:?}");
+}
+
+fn come_back(cluster: &mut Cluster) {
+    set_away(cluster, false);
+    cluster.converge_after(Duration::from_secs(5));
+}
+
+#[test]
+fn only_the_returning_members_clients_wait_and_for_five_seconds_at_most() {
+    let mut cluster = cluster();
+    set_away(&mut cluster, true);
+    cluster.write(LAPTOP, "k", "late");
+    switch(&mut cluster, Mode::Strong, &[LAPTOP]);
+    cluster.lose(|from, _, word| from == LAPTOP && matches!(word, StrongMessage::Forward { .. }));
+    set_away(&mut cluster, false);
+    cluster.pass(Duration::from_secs(2));
+    let began = cluster.now;
+    assert_eq!(cluster.try_write(LAPTOP, "k", "new"), Reply::Refused(Refusal::Switching));
+    assert_eq!(cluster.now.since(began).as_secs(), 5);
+    assert_eq!(cluster.value(0, "k"), None, "gossip has not brought it");
+    cluster.restart(LAPTOP);
+    assert_eq!(cluster.shard(LAPTOP).posture(), Posture::Held);
+    cluster.let_go();
+    assert_eq!(cluster.value(LAPTOP, "k").as_deref(), Some("late"));
+}
+
+#[test]
+fn a_large_return_merges_in_order_and_survives_an_interruption() {
+    let mut cluster = cluster();
+    set_away(&mut cluster, true);
+    for number in 0..400 {
+        if number % 100 == 0 {
+            cluster.restart(LAPTOP);
+        }
+        cluster.run(LAPTOP, 0, &format!("rpush|jobs|{number:01000}"));
+    }
+    switch(&mut cluster, Mode::Strong, &[LAPTOP]);
+    cluster.lose(|_, to, word| to == LAPTOP && matches!(word, StrongMessage::Forwarded { .. }));
+    set_away(&mut cluster, false);
+    cluster.until("a batch", |it| it.shard(0).reader().remains(b"jobs"));
+    set_away(&mut cluster, true);
+    let Answer::Integer(merged @ 1..400) = cluster.run(0, 0, "llen|jobs") else {
+        panic!("not a part")
+    };
+    for number in 0..400 {
+        if number == merged {
+            cluster.let_go();
+            come_back(&mut cluster);
+        }
+        assert_eq!(cluster.run(1, 0, "lpop|jobs"), Answer::bulk(format!("{number:01000}")));
+    }
+    assert_eq!(cluster.run(1, 0, "lpop|jobs"), Answer::Nil);
+    assert_eq!(cluster.orphans_and_conflicts(LAPTOP), (0, 0));
+}
+
+#[test]
+fn a_voter_that_missed_the_slot_gets_late_writes_from_the_log() {
+    let mut cluster = cluster();
+    set_away(&mut cluster, true);
+    cluster.run(LAPTOP, 0, "incrby|n|10");
+    switch(&mut cluster, Mode::Strong, &[LAPTOP]);
+    cluster.pass(Duration::from_secs(1));
+    cluster.lose(|_, to, word| {
+        to == 2 && matches!(word, StrongMessage::Core { .. } | StrongMessage::Forward { .. })
+    });
+    assert_eq!(cluster.run(0, 0, "exists|n"), Answer::Integer(0));
+    cluster.set_cut(LAPTOP, 0, false);
+    cluster.pass(Duration::from_secs(5));
+    assert_eq!(cluster.run(0, 0, "incr|n"), Answer::Integer(11));
+    let (_, dot, _) =
+        cluster.shard(LAPTOP).store().cells_of(b"n").into_iter().min_by_key(|it| it.0).unwrap();
+    assert!(!cluster.shard(2).vector().contains(dot) && !cluster.shard(2).reader().remains(b"n"));
+    cluster.let_go();
+    come_back(&mut cluster);
+    cluster.assert_all_show_without_orphans("n", "11");
+    assert_eq!(cluster.shard(2).counters().rebuilds, 0);
+}
+
+#[test]
+fn a_late_delete_of_a_stream_that_has_grown_is_set_aside() {
+    for (mode, grows) in [(Mode::Strong, true), (Mode::Eventual, true), (Mode::Strong, false)] {
+        let mut cluster = cluster();
+        switch(&mut cluster, Mode::Strong, &[]);
+        cluster.run(0, 0, "xadd|s|1-1|f|v");
+        switch(&mut cluster, Mode::Eventual, &[]);
+        cluster.converge();
+        set_away(&mut cluster, true);
+        assert_eq!(cluster.run(LAPTOP, 0, "del|s"), Answer::Integer(1));
+        cluster.write(LAPTOP, "k", "late");
+        switch(&mut cluster, Mode::Strong, &[LAPTOP]);
+        if grows {
+            cluster.run(0, 0, "xadd|s|2-1|f|v");
+        }
+        let stream = |cluster: &Cluster, at| cluster.shard(at).reader().version(b"s", WallTime(0));
+        let expected = if grows { stream(&cluster, 0) } else { Default::default() };
+        if mode == Mode::Eventual {
+            switch(&mut cluster, mode, &[]);
+        }
+        come_back(&mut cluster);
+        (0..4).for_each(|at| assert_eq!(stream(&cluster, at), expected, "{mode}"));
+        assert_eq!(cluster.shard(LAPTOP).orphans().count(), usize::from(grows));
+        cluster.assert_all_show("k", "late");
+    }
+}
+
+/// Its commands may have deleted the late part of a key that they created.
+#[test]
+fn writes_that_missed_an_epoch_of_level_23_are_set_aside_after_the_upgrade() {
+    let mut cluster = Cluster::at_level_23();
+    set_away(&mut cluster, true);
+    cluster.run(LAPTOP, 0, "sadd|s|late");
+    switch(&mut cluster, Mode::Strong, &[LAPTOP]);
+    cluster.run(0, 0, "sadd|s|strong");
+    cluster.level = LEVEL_MAX;
+    (0..4).for_each(|at| cluster.restart(at));
+    come_back(&mut cluster);
+    assert_eq!(cluster.orphans_and_conflicts(LAPTOP), (1, 0));
+    assert_eq!(cluster.run(LAPTOP, 0, "scard|s"), Answer::Integer(1));
+}
