@@ -50,7 +50,7 @@ struct Side {
 impl Side {
     fn start(flags: &[&str], load: &Load) -> Self {
         let mut fleet = Fleet::start(2, &[flags, &["--conditional-writes=local"]].concat());
-        eventually("level 23", || {
+        eventually("the highest wire level", || {
             let status = fleet.nodes[0].status();
             (status["peers"][0].is_object() && status["wire"]["level"] == status["wire"]["max"])
                 .then_some(())

@@ -178,7 +178,7 @@ fn released_directories_open_whole() {
         for (node, _) in &others {
             wait_for(node, "GET counter", "43");
             assert_eq!(node.status()["strong"]["mode"], mode);
-            eventually("wire level 23", || (node.status()["wire"]["level"] == 23).then_some(()));
+            eventually("wire level 24", || (node.status()["wire"]["level"] == 24).then_some(()));
         }
     }
 }

@@ -16,10 +16,10 @@ use crate::common::{
     Client, Launch, NodeProcess, PROGRAM, Reply, eventually, free_port, quorumor, succeed,
 };
 
-/// The commit of 0.3.0.
-const COMMIT: &str = "775ffca";
-const OLD_LEVEL: u8 = 22;
-const NEW_LEVEL: u8 = 23;
+/// The commit of 0.4.0.
+const COMMIT: &str = "ebba5e8";
+const OLD_LEVEL: u8 = 23;
+const NEW_LEVEL: u8 = 24;
 
 /// One more than the replicas and the voters, so that some shards are held by upgraded nodes only.
 const NODES: usize = 4;
@@ -174,7 +174,7 @@ fn assert_nothing_lost(node: &NodeProcess, all: &[Acknowledged]) {
     }
 }
 
-/// The cluster's level at this node, then that of each replica. The release reports only the first.
+/// The cluster's level at this node, then that of each replica.
 fn levels(node: &NodeProcess) -> Vec<u8> {
     let wire = &node.status()["wire"];
     let all = [wire].into_iter().chain(wire["shards"].as_array().into_iter().flatten());
