@@ -2,22 +2,30 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop at once")]
 
+use std::path::{Path, PathBuf};
+
 use serde_json::Value;
 
 use super::{
-    Client, Finished, Launch, NodeProcess, Reply, eventually, finish, free_port, quorumor,
+    Client, Finished, Launch, NodeProcess, PROGRAM, Reply, eventually, finish, free_port, quorumor,
 };
 
 pub(crate) struct Fleet {
     pub(crate) nodes: Vec<NodeProcess>,
     flags: Vec<String>,
+    program: PathBuf,
 }
 
 impl Fleet {
     /// Starts `size` nodes named `n0`, `n1`, … with the same flags, and waits until all shards serve.
     pub(crate) fn start(size: usize, flags: &[&str]) -> Self {
+        Self::start_program(PROGRAM.as_ref(), size, flags)
+    }
+
+    /// The same with another build of the program.
+    pub(crate) fn start_program(program: &Path, size: usize, flags: &[&str]) -> Self {
         let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
-        let mut fleet = Self { nodes: Vec::new(), flags };
+        let mut fleet = Self { nodes: Vec::new(), flags, program: program.to_owned() };
         (0..size).for_each(|_| fleet.add());
         fleet.await_serving();
         fleet
@@ -31,6 +39,7 @@ impl Fleet {
         arguments.extend(self.nodes.iter().map(|node| format!("--peer={}", node.listen)));
         arguments.extend(self.flags.clone());
         let mut node = NodeProcess::prepare(Launch { name, arguments, ..Launch::default() });
+        node.program.clone_from(&self.program);
         node.start_again(&[]);
         self.nodes.push(node);
     }
@@ -83,6 +92,37 @@ pub(crate) fn command(node: &NodeProcess, arguments: &[&str]) -> Finished {
     finish(quorumor().args(arguments).arg(format!("--http={}", node.http)))
 }
 
+/// Runs a client command that must succeed, and returns its output.
+pub(crate) fn run(node: &NodeProcess, arguments: &[&str]) -> String {
+    let finished = command(node, arguments);
+    assert!(finished.status.success(), "{arguments:?}: {}{}", finished.stdout, finished.stderr);
+    finished.stdout
+}
+
+/// Repeats `quorumor mode` until it succeeds. It fails while the members disagree on who is up.
+pub(crate) fn switch(node: &NodeProcess, arguments: &[&str]) {
+    eventually(&format!("mode {arguments:?}"), || {
+        command(node, &[&["mode"], arguments].concat()).status.success().then_some(())
+    });
+}
+
+/// Waits until the node is in `mode` and serves all shards.
+pub(crate) fn await_mode(node: &NodeProcess, mode: &str) {
+    eventually(&format!("{} to serve in {mode} mode", node.name()), || {
+        let serves = || matches!(node.ask(&["DBSIZE"]), Reply::Integer(_));
+        (node.status()["consistency"] == mode && serves()).then_some(())
+    });
+}
+
+/// Waits until the node and all its replicas use the highest wire level that it speaks.
+pub(crate) fn await_highest_level(node: &NodeProcess) {
+    eventually(&format!("the highest wire level at {}", node.name()), || {
+        let wire = &node.status()["wire"];
+        let mut all = wire["shards"].as_array().into_iter().flatten().chain([wire]);
+        all.all(|it| it["level"] == wire["max"]).then_some(())
+    });
+}
+
 /// Runs `quorumor leave` on another thread, and returns once the node is draining.
 pub(crate) fn start_leave(node: &NodeProcess) -> std::thread::JoinHandle<Finished> {
     let address = node.http.to_string();
@@ -116,9 +156,14 @@ fn get_json(node: &NodeProcess, path: &str) -> Value {
 
 /// Sets `key:N` to `N` for each number, in pipelines.
 pub(crate) fn load(node: &NodeProcess, numbers: std::ops::Range<usize>) {
+    pipeline(node, numbers.map(|n| format!("SET key:{n} {n}")));
+}
+
+/// Sends commands that must succeed, in pipelines.
+pub(crate) fn pipeline(node: &NodeProcess, commands: impl Iterator<Item = String>) {
     let mut client = Client::connect(node.resp);
-    for chunk in numbers.collect::<Vec<_>>().chunks(500) {
-        let requests: String = chunk.iter().map(|n| format!("SET key:{n} {n}\r\n")).collect();
+    for chunk in commands.collect::<Vec<_>>().chunks(500) {
+        let requests: String = chunk.iter().map(|command| format!("{command}\r\n")).collect();
         client.send(requests.as_bytes());
         for _ in chunk {
             let reply = client.reply().unwrap();

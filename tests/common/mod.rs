@@ -11,6 +11,7 @@
 
 #![allow(dead_code, reason = "each test binary uses a part of this")]
 
+pub(crate) mod fixtures;
 pub(crate) mod fleet;
 pub(crate) mod needs;
 pub(crate) mod rerun;
@@ -251,6 +252,11 @@ impl NodeProcess {
         let _ = fs::remove_file(self.folder.path().join("ready"));
         self.child = self.launch.spawn(&self.program, self.folder.path(), more);
         self.wait_until_ready();
+    }
+
+    /// Leaves an argument out of later starts.
+    pub(crate) fn remove_argument(&mut self, argument: &str) {
+        self.launch.arguments.retain(|it| it != argument);
     }
 
     /// Starts it again as it was, and waits for it to refuse that; answers what it printed this time.

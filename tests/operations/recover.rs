@@ -1,11 +1,10 @@
 //! Disaster recovery with real processes, and the data directories and backups of earlier releases.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use tempfile::TempDir;
 
+use crate::common::fixtures::{fixture, unpacked};
 use crate::common::{Finished, NodeProcess, cluster, eventually, finish, quorumor, succeed};
 
 const DATA: &[&str] = &["--data", "data"];
@@ -55,33 +54,6 @@ fn start_with(data: TempDir, peer: Option<&NodeProcess>, flags: &[&str]) -> Stor
 fn restored(backup: impl AsRef<Path>) -> TempDir {
     let data = tempfile::tempdir().expect("a temporary directory");
     succeed(quorumor().args(["restore", "--data"]).arg(data.path()).arg(backup.as_ref()));
-    data
-}
-
-fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
-}
-
-/// A copy of a fixture directory, with the zeros that `fixtures/write.sh` left out.
-fn unpacked(name: &str) -> TempDir {
-    fn unpack(from: &Path, to: &Path) -> std::io::Result<()> {
-        fs::create_dir_all(to)?;
-        for entry in fs::read_dir(from)? {
-            let entry = entry?;
-            let name = entry.file_name().to_string_lossy().into_owned();
-            let Some((name, length)) = name.rsplit_once('.') else {
-                unpack(&entry.path(), &to.join(name))?;
-                continue;
-            };
-            fs::write(to.join(name), fs::read(entry.path())?)?;
-            let file = fs::File::options().write(true).open(to.join(name))?;
-            file.set_len(length.parse().expect("a length"))?;
-            file.set_permissions(fs::Permissions::from_mode(0o600))?;
-        }
-        Ok(())
-    }
-    let data = tempfile::tempdir().expect("a temporary directory");
-    unpack(&fixture(name), data.path()).expect("a readable fixture");
     data
 }
 
@@ -156,7 +128,7 @@ fn assert_whole(node: &NodeProcess, name: &str) {
 
 #[test]
 fn released_directories_open_whole() {
-    for name in ["0.1.0", "0.2.0", "0.3.0"]
+    for name in ["0.1.0", "0.2.0", "0.3.0", "0.4.0"]
         .map(|it| [format!("{it}/eventual"), format!("{it}/snapshot")])
         .concat()
     {
@@ -170,6 +142,9 @@ fn released_directories_open_whole() {
         ("0.3.0/strong", "strong", &[]),
         ("0.3.0/sharded-eventual", "eventual", &["--shards=3", "--replicas=2"]),
         ("0.3.0/sharded-strong", "strong", &["--shards=2", "--replicas=3"]),
+        ("0.4.0/strong", "strong", &[]),
+        ("0.4.0/sharded-eventual", "eventual", &["--shards=3", "--replicas=2"]),
+        ("0.4.0/sharded-strong", "strong", &["--shards=2", "--replicas=3"]),
     ] {
         let start = |at, peer| start_with(unpacked(&format!("{name}-{at}")), peer, flags);
         let first = start(0, None);
@@ -196,6 +171,10 @@ fn released_backups_restore_into_a_directory_and_a_cluster_in_either_mode() {
         "0.3.0/strong",
         "0.3.0/sharded-eventual",
         "0.3.0/sharded-strong",
+        "0.4.0/eventual",
+        "0.4.0/strong",
+        "0.4.0/sharded-eventual",
+        "0.4.0/sharded-strong",
     ] {
         let file = fixture(&format!("{name}.backup")).display().to_string();
         if !name.contains("sharded") {

@@ -5,6 +5,7 @@ use std::fs;
 use serde_json::Value;
 
 use super::{file, refuses, run};
+use crate::common::fixtures::fixture;
 
 /// Written by release 0.1.0; the file names its command.
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/compare-0.1.0.json");
@@ -15,6 +16,9 @@ const WITH_PLOTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/co
 /// Written by release 0.3.0, in format 3.
 const WITH_CONDITION: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/compare-0.3.0.json");
+
+/// Written by release 0.4.0, in format 4.
+const WITH_FAULT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/compare-0.4.0.json");
 
 fn output(words: &str, more: &[&str]) -> String {
     let finished = run(&[&words.split_whitespace().collect::<Vec<_>>(), more].concat());
@@ -85,10 +89,25 @@ fn a_released_report_is_drawn_and_compared() {
     let page = output("report --html -", &[RELEASED, RELEASED]);
     assert_eq!(page.matches("<figure>").count(), 3);
     assert!(page.contains("no plot data") && page.contains("<td>1.00</td>"));
-    for file in [WITH_PLOTS, WITH_CONDITION] {
+    for file in [WITH_PLOTS, WITH_CONDITION, WITH_FAULT] {
         let page = output("report --html -", &[file, file]);
         assert!(page.matches("<figure>").count() > 3);
         assert!(!page.contains("no plot data") && page.contains("<td>1.00</td>"));
+    }
+}
+
+#[test]
+fn exported_tables_keep_their_released_columns() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let flags = "compare --simulate --consistency eventual --strategies push-pull --profiles lan \
+        --down 1@50ms --nodes 3 --writes 20 --runs 1 --export";
+    output(flags, &[&folder.path().display().to_string()]);
+    for name in ["rows.csv", "writes.csv"] {
+        let [released, current] = [&*fixture("0.4.0"), folder.path()].map(|folder| {
+            let text = fs::read_to_string(folder.join(name)).expect("a table");
+            format!("{},", text.lines().next().expect("a header"))
+        });
+        assert!(current.starts_with(&released), "{name} has {current} and had {released}");
     }
 }
 

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop at once")]
 
+mod absences;
 mod released;
 
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,0 +1,34 @@
+//! The files that earlier releases wrote into `tests/fixtures`.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use tempfile::TempDir;
+
+pub(crate) fn fixture(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
+}
+
+/// A copy of a fixture directory, with the zeros that `fixtures/write.sh` left out.
+pub(crate) fn unpacked(name: &str) -> TempDir {
+    fn unpack(from: &Path, to: &Path) -> std::io::Result<()> {
+        fs::create_dir_all(to)?;
+        for entry in fs::read_dir(from)? {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let Some((name, length)) = name.rsplit_once('.') else {
+                unpack(&entry.path(), &to.join(name))?;
+                continue;
+            };
+            fs::write(to.join(name), fs::read(entry.path())?)?;
+            let file = fs::File::options().write(true).open(to.join(name))?;
+            file.set_len(length.parse().expect("a length"))?;
+            file.set_permissions(fs::Permissions::from_mode(0o600))?;
+        }
+        Ok(())
+    }
+    let data = tempfile::tempdir().expect("a temporary directory");
+    unpack(&fixture(name), data.path()).expect("a readable fixture");
+    data
+}
