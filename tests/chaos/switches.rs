@@ -48,10 +48,15 @@ struct Told {
 
 /// Starts a cluster in eventual mode whose members all vote once it is strong.
 fn start(site: &Site) -> Vec<NodeProcess> {
+    start_with(site, &[])
+}
+
+fn start_with(site: &Site, flags: &[&str]) -> Vec<NodeProcess> {
     let launch = |index| {
         let mut launch = site.launch(index, "always");
         let voters = site.size().to_string();
         launch.arguments.extend(["--voters", &voters].map(str::to_owned));
+        launch.arguments.extend(flags.iter().map(|flag| (*flag).to_owned()));
         NodeProcess::launch(launch)
     };
     let nodes: Vec<_> = (0..site.size()).map(launch).collect();
@@ -240,11 +245,11 @@ fn opposites_are_asked_for_at_once() {
     accounts.must_be_at(&all);
 }
 
-/// A member that was left out applies its writes when it returns, and shows those that conflict until they are dismissed.
+/// A member that was left out below wire level 24 shows its writes as orphans until they are dismissed.
 #[test]
 fn who_was_left_out_shows_its_orphans() {
     let site = Site::loopback(3);
-    let mut nodes = start(&site);
+    let mut nodes = start_with(&site, &["--wire-level=23"]);
     let ok = Reply::Simple("OK".into());
     assert_eq!(nodes[0].ask(&["SET", "known", "old"]), ok);
     agree(&nodes);
@@ -268,19 +273,19 @@ fn who_was_left_out_shows_its_orphans() {
     let http = nodes[2].http.to_string();
     let lines = eventually("its orphans", || {
         let text = succeed(quorumor().args(["orphans", "--http", &http]));
-        let is_applied = nodes[0].ask(&["GET", "unknown"]) == Reply::Bulk("alone".into());
-        let is_listed = text.contains("not applied     set \"known\" \"alone\"\n1 orphan;");
-        (is_applied && is_listed && !text.contains("unknown")).then_some(text)
+        text.contains("\n2 orphans;").then_some(text)
     });
-    println!("{lines}");
-    assert_eq!(nodes[2].status()["strong"]["orphans"], 1);
+    for key in ["known", "unknown"] {
+        assert!(lines.contains(&format!("not applied     set \"{key}\" \"alone\"\n")), "{lines}");
+    }
+    assert_eq!(nodes[2].status()["strong"]["orphans"], 2);
     let told = succeed(quorumor().args(["orphans", "--json", "--http", &http]));
     let told: serde_json::Value = serde_json::from_str(&told).unwrap();
-    assert_eq!((&told[0]["value"], &told[1]), (&"alone".into(), &serde_json::Value::Null));
-    succeed(quorumor().args(["orphans", "--dismiss", "1", "--http", &http]));
+    assert_eq!((&told[0]["value"], &told[2]), (&"alone".into(), &serde_json::Value::Null));
+    succeed(quorumor().args(["orphans", "--dismiss", "2", "--http", &http]));
     assert_eq!(nodes[2].status()["strong"]["orphans"], 0);
     for node in &nodes {
-        assert_eq!(node.ask(&["MGET", "known", "unknown"]).text(), "newer alone");
+        assert_eq!(node.ask(&["MGET", "known", "unknown"]).text(), "newer nil");
     }
 }
 

@@ -6,6 +6,8 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop at once")]
 
 mod absent;
+mod late_writes;
+mod left_out;
 mod orphans;
 
 use std::net::SocketAddr;

@@ -100,10 +100,12 @@ fn lost_shards_start_empty_only_on_request() {
     }
 }
 
-/// A retired node returns to a cluster that has turned strong and written the same keys, in every shard.
+/// A retired node returns to a cluster that has turned strong and written the same keys, in every shard. Below wire
+/// level 24 its writes are set aside.
 #[test]
 fn orphans_of_all_replicas_are_listed_and_dismissed() {
-    let mut fleet = Fleet::start(3, &["--shards=3", "--replicas=3", "--durability=always"]);
+    let mut fleet =
+        Fleet::start(3, &["--shards=3", "--replicas=3", "--durability=always", "--wire-level=23"]);
     fleet.await_rest();
     fleet.nodes[..2].iter_mut().for_each(NodeProcess::kill);
     load(&fleet.nodes[2], 0..31);
@@ -119,15 +121,13 @@ fn orphans_of_all_replicas_are_listed_and_dismissed() {
     }
     fleet.nodes[2].start_again(&[]);
     let node = &fleet.nodes[2];
-    eventually("the write without a conflict", || {
-        (fleet.nodes[0].ask(&["GET", "key:30"]).text() == "30").then_some(())
-    });
-    eventually("the orphans", || run(node, &["orphans"]).contains("30 orphans;").then_some(()));
-    assert_refused(node, &["orphans", "--dismiss=29"], "has changed");
-    assert!(run(node, &["orphans"]).contains("30 orphans;"));
-    run(node, &["orphans", "--dismiss=30"]);
+    eventually("the orphans", || run(node, &["orphans"]).contains("31 orphans;").then_some(()));
+    assert_refused(node, &["orphans", "--dismiss=30"], "has changed");
+    assert!(run(node, &["orphans"]).contains("31 orphans;"));
+    run(node, &["orphans", "--dismiss=31"]);
     assert_eq!(run(node, &["orphans"]), "no orphans at this peer\n");
     assert_eq!(fleet.nodes[0].ask(&["GET", "key:1"]).text(), "later");
+    assert_eq!(fleet.nodes[0].ask(&["GET", "key:30"]), Reply::Nothing);
 }
 
 /// Also on the nodes that have no replica of the shard.
