@@ -22,6 +22,7 @@ mod metrics;
 mod operator;
 mod recover;
 mod shards;
+mod toggle;
 mod upgrade;
 #[path = "../common/web.rs"]
 mod web;
