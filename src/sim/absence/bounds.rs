@@ -25,9 +25,7 @@ pub(super) fn check(history: &History, shown: &Contents, wall: WallTime) -> Resu
     let is_certain = |step: &Step<'_>| {
         let endangers = |other: &Step<'_>| match other.action {
             Action::Expire(at) => *at <= wall,
-            _ if other.of().is_some_and(|of| Some(of) != step.of()) && shown.of != step.of() => {
-                true
-            }
+            _ if other.of().is_some_and(|of| Some(of) != step.of()) => true,
             _ => other.at != step.at && !step.follows(other) && other.removes(step),
         };
         step.reply.is_some() && !history.has_orphan && !steps.iter().any(endangers)

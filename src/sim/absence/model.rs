@@ -182,10 +182,9 @@ impl Request<'_> {
         if rest.is_empty() && value.expiry().is_some() {
             changes.push(Change::Assign(Part::Expiry, None));
         }
-        // Strong mode behaves as Redis, where a removal never uncovers a value of another type.
-        if self.stamp.epoch.is_strong() {
-            let others = Type::ALL.into_iter().filter(|it| *it != of);
-            changes.extend(others.flat_map(|it| value.parts(it)).map(removal));
+        // Draining a collection that hides a value of another type deletes the key.
+        if rest.is_empty() && value.0.keys().filter_map(Part::of).any(|it| it != of) {
+            changes.push(Change::Assign(Part::Whole, None));
         }
         true
     }

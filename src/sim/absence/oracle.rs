@@ -3,7 +3,7 @@
 //! A write's stamp and dots come from the first journal that has them, so a write is known even if its client gets no
 //! reply. What a replica has seen comes from its version vector and fold record.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::AddAssign;
 
@@ -18,6 +18,7 @@ use crate::protocol::operation::{Answer, Moment};
 use crate::protocol::record::{self, Record};
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::{Dot, Stamp};
+use crate::protocol::store::Cursor;
 use crate::protocol::time::{Time, WallTime};
 use crate::protocol::wire::outcome::Token;
 use crate::sim::check::Fault;
@@ -69,10 +70,33 @@ impl Oracle {
         }
     }
 
-    /// Keeps the first fault, with the history of its key.
+    /// Keeps the first fault, with the history and the cells of its key.
     pub(super) fn fail(&mut self, world: &World, key: Option<&str>, what: &str) {
         let lines = self.trace.iter().filter(|(_, of, _)| of.is_none() || of.as_deref() == key);
-        let lines: String = lines.map(|(at, _, line)| format!("\n  {at} {line}")).collect();
+        let mut lines: String = lines.map(|(at, _, line)| format!("\n  {at} {line}")).collect();
+        for (key, (node, shard)) in
+            key.into_iter().flat_map(|key| replicas(world, key).map(move |it| (key, it)))
+        {
+            let cells = shard
+                .back_up(&Cursor::default(), usize::MAX)
+                .0
+                .into_iter()
+                .map(|it| it.0)
+                .filter(|it| *it.cell.key == *key.as_bytes());
+            let cells = cells.map(|it| {
+                format!(
+                    "{:?}{} {}.{}",
+                    Role::of(&it.cell.field),
+                    it.cell.content.value().map_or(" tombstone", |_| ""),
+                    it.stamp.epoch.0,
+                    it.stamp.lamport.0
+                )
+            });
+            lines += &format!(
+                "\n  node {node} holds: {}",
+                BTreeSet::from_iter(cells).into_iter().collect::<Vec<_>>().join(", ")
+            );
+        }
         let what = format!("{}: {what}{lines}", key.unwrap_or("the cluster"));
         self.fault.get_or_insert(Fault { at: world.now(), node: None, checker: "model", what });
     }
