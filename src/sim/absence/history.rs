@@ -72,10 +72,11 @@ impl History {
     pub(super) fn add(
         &mut self,
         call: Call,
-        view: View,
+        mut view: View,
         stamp: Stamp,
         dots: Vec<Dot>,
     ) -> Result<(), String> {
+        view.seen = self.due(&call, &view);
         let (predicted, effects) = self.request(&view.seen, stamp, call.wall).run(&call.actions);
         let higher = view.seen.iter().copied().find(|at| self.writes[*at].stamp >= stamp);
         let is_needless = effects.is_empty();
@@ -109,12 +110,12 @@ impl History {
         is_in_every_base: bool,
     ) -> Result<(), String> {
         let at = self.writes.len() - 1;
-        let Write { call, view, predicted, .. } = &self.writes[at];
-        if self.is_exact() {
-            self.check_order(call, view)?;
-            if replies != *predicted {
-                return Err(format!("the reply is {replies:?}; the model has {predicted:?}"));
-            }
+        let Write { view, predicted, .. } = &self.writes[at];
+        if self.is_exact() && replies != *predicted {
+            return Err(format!(
+                "the reply is {replies:?}; the model has {predicted:?} after {:?}",
+                view.seen
+            ));
         }
         if view.is_strong {
             self.committed.extend(&view.seen);
@@ -135,11 +136,12 @@ impl History {
             return Ok(());
         }
         let check = |view: &View| {
-            let (predicted, effects) = self.request(&view.seen, LAST, call.wall).run(&call.actions);
+            let seen = self.due(call, view);
+            let (predicted, effects) = self.request(&seen, LAST, call.wall).run(&call.actions);
             match (predicted == replies, effects.is_empty()) {
-                (true, true) => self.check_order(call, view),
+                (true, true) => Ok(()),
                 (true, false) => Err("the model has a write".to_owned()),
-                (false, _) => Err(format!("the model has {predicted:?} after {:?}", view.seen)),
+                (false, _) => Err(format!("the model has {predicted:?} after {seen:?}")),
             }
         };
         let fitting: Vec<_> = views.iter().filter(|view| check(view).is_ok()).collect();
@@ -180,20 +182,17 @@ impl History {
             && (self.has_forgotten || self.writes.iter().any(|it| it.is_past_backlog))
     }
 
-    fn check_order(&self, call: &Call, view: &View) -> Result<(), String> {
-        if !view.is_strong {
-            return Ok(());
+    /// The writes that a call must reflect. In strong mode that includes the committed ones and its node's own,
+    /// whether or not the replica has them.
+    fn due(&self, call: &Call, view: &View) -> BTreeSet<usize> {
+        let mut due = view.seen.clone();
+        if view.is_strong && self.is_exact() {
+            due.extend(&self.committed);
+            due.extend(self.select(|it| {
+                it.replies.is_some() && it.call.client == call.client && it.view.node == call.client
+            }));
         }
-        let own = self.select(|it| {
-            it.replies.is_some() && it.call.client == call.client && it.view.node == call.client
-        });
-        match self.committed.union(&own).find(|at| !view.seen.contains(at)) {
-            Some(at) if own.contains(at) => {
-                Err(format!("strong mode ran it before its node's write {at}"))
-            }
-            Some(at) => Err(format!("not linearizable: strong mode ran it without write {at}")),
-            None => Ok(()),
-        }
+        due
     }
 
     fn select(&self, test: impl Fn(&Write) -> bool) -> BTreeSet<usize> {

@@ -44,6 +44,7 @@ in_both_layouts!(
     a_drained_list_uncovers_no_late_value_of_another_type,
     a_pop_spares_an_element_that_was_pushed_after_an_offline_delete,
     a_merged_write_is_not_merged_again_after_restarts,
+    a_transaction_that_drains_a_key_removes_its_ttl,
 );
 
 fn cluster(layout: Option<Layout>) -> Lan {
@@ -265,4 +266,15 @@ fn a_merged_write_is_not_merged_again_after_restarts(cluster: &dyn Fn() -> Lan) 
     lan.pass(DAYS);
     lan.meet();
     lan.expect(&[("n", "6"), ("list", "nil"), ("gone", "nil")]);
+}
+
+fn a_transaction_that_drains_a_key_removes_its_ttl(cluster: &dyn Fn() -> Lan) {
+    let mut lan = cluster();
+    lan.diverge(
+        &["HSET hash a 1", "PEXPIREAT hash 900000"],
+        &["HSET hash b 2"],
+        &["HDEL hash a; TYPE hash"],
+    );
+    lan.meet();
+    lan.expect(&[("hash", "b=2")]);
 }
