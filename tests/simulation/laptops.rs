@@ -8,8 +8,8 @@ fn simulate(flags: &str) -> String {
         .args(["simulate", "--scenario", "laptops"])
         .args(flags.split(' '))
         .output()
-        .unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
+        .expect("the program starts");
+    let text = String::from_utf8(output.stdout).expect("the output is text");
     assert!(output.status.success(), "{text}");
     text
 }

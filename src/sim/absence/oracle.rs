@@ -20,6 +20,7 @@ use crate::protocol::shard::Shard;
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::protocol::store::Cursor;
 use crate::protocol::time::{Time, WallTime};
+use crate::protocol::version::VersionVector;
 use crate::protocol::wire::outcome::Token;
 use crate::sim::check::Fault;
 use crate::sim::plan::{id_of, wall_at};
@@ -61,6 +62,14 @@ struct Open {
     /// What the replicas that could have run it have seen since it was sent.
     views: Vec<View>,
     has_written: bool,
+}
+
+/// A write to one key, as one step has journaled it.
+#[derive(Default)]
+struct Journaled {
+    dots: Vec<Dot>,
+    /// What the same step merged after it.
+    later: VersionVector,
 }
 
 impl Oracle {
@@ -157,14 +166,22 @@ impl Oracle {
 
     /// Finds the new writes in a node's journal from position `from` on.
     pub(super) fn observe_writes(&mut self, world: &World, node: usize, from: usize) {
-        let mut new = BTreeMap::<_, Vec<_>>::new();
+        let mut new = BTreeMap::<_, Journaled>::new();
+        let mut earlier = VersionVector::default();
         for piece in world.nodes[node].disk.records(from) {
             for record in record::read(piece, &mut None) {
+                if let Ok(Record::Held(held)) = &record {
+                    new.values_mut().for_each(|it| it.later.merge(&held.without(&earlier)));
+                    earlier.merge(held);
+                }
                 let Ok(Record::Cell(it) | Record::Lost(it)) = record else { continue };
                 let (key, dot) =
                     (records::text(&it.cell.key), Dot { origin: it.stamp.origin, seq: it.seq });
                 let Some(history) = self.keys.get_mut(&key) else { continue };
                 if history.writes.iter().any(|write| write.dots.contains(&dot)) {
+                    if earlier.insert(dot) {
+                        new.values_mut().for_each(|it| _ = it.later.insert(dot));
+                    }
                     continue;
                 }
                 if let (Role::List, Some(element)) =
@@ -172,11 +189,11 @@ impl Oracle {
                 {
                     history.ranks.insert(records::text(element), it.cell.field.to_vec());
                 }
-                new.entry((it.stamp, key)).or_default().push(dot);
+                new.entry((it.stamp, key)).or_default().dots.push(dot);
             }
         }
-        for ((stamp, key), dots) in new {
-            if let Err(what) = self.add_write(world, node, &key, stamp, dots) {
+        for ((stamp, key), write) in new {
+            if let Err(what) = self.add_write(world, node, &key, stamp, write) {
                 self.fail(world, Some(&key), &what);
             }
         }
@@ -188,7 +205,7 @@ impl Oracle {
         node: usize,
         key: &str,
         stamp: Stamp,
-        dots: Vec<Dot>,
+        Journaled { dots, later }: Journaled,
     ) -> Result<(), String> {
         self.observe_key(world, key);
         let (Some(history), Some(shard)) = (self.keys.get_mut(key), replica(world, node, key))
@@ -203,7 +220,15 @@ impl Oracle {
             };
         };
         open.has_written = true;
-        let view = View { is_strong: stamp.epoch.is_strong(), ..view(node, shard, history) };
+        let mut seen = history.seen(|dot| holds(shard, dot) && !later.contains(dot));
+        let before = open.views.iter().rfind(|it| it.node == node);
+        seen.extend(
+            before
+                .iter()
+                .flat_map(|it| &it.seen)
+                .filter(|at| history.writes[**at].dots.iter().any(|dot| holds(shard, *dot))),
+        );
+        let view = View { node, is_strong: stamp.epoch.is_strong(), seen };
         let mut call = open.call.clone();
         if view.is_strong {
             call.wall = call.wall.max(shard.strong.ledger().wall);
