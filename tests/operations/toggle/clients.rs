@@ -50,7 +50,7 @@ fn return_with_a_crash(fleet: &mut Fleet) {
 /// Both laptops hold the same offline pushes, and a worker at a server pops while they return.
 fn deliver_jobs(layout: &[&str], bring_back: fn(&mut Fleet)) {
     let mut fleet = start(layout);
-    disconnect_laptops(&fleet);
+    disconnect_laptops(&mut fleet);
     let jobs: BTreeSet<_> = (0..JOBS).map(|job| format!("{job:0100}")).collect();
     pipeline(&fleet.nodes[3], jobs.iter().map(|job| format!("RPUSH jobs {job}")));
     eventually("the jobs at the other laptop", || {
@@ -93,8 +93,8 @@ fn each_job_is_delivered_once_despite_a_crash_with_shards() {
 
 /// The only client gets the replies of one Redis on one connection: offline, during the return and after it.
 fn work_through_the_return(layout: &[&str]) {
-    let (fleet, model) = (start(layout), Model::start());
-    disconnect_laptops(&fleet);
+    let (mut fleet, model) = (start(layout), Model::start());
+    disconnect_laptops(&mut fleet);
     // These make the return last for several of the client's commands.
     let ballast: Vec<_> = (0..2_000).map(|it| format!("HSET ballast {it} {it:0600}")).collect();
     model.write(&fleet.nodes[3], &ballast.join(";"));

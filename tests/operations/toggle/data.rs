@@ -78,7 +78,7 @@ fn check(fleet: &Fleet, model: &Model, mode: &str) {
 fn toggle_with_two_away(toggle: Toggle, layout: &[&str]) {
     let (mut fleet, model) = (start(layout), Model::start());
     model.write(&fleet.nodes[0], SHARED);
-    disconnect_laptops(&fleet);
+    disconnect_laptops(&mut fleet);
     let laptops = &fleet.nodes[SERVERS..];
     model.write(&laptops[0], OFFLINE);
     eventually("the TTLs to end", || {

@@ -29,19 +29,22 @@ fn start(layout: &[&str]) -> Fleet {
 }
 
 /// Cuts the laptops off from the servers, but not from each other. A laptop's restart ends its cuts.
-fn disconnect_laptops(fleet: &Fleet) {
+fn disconnect_laptops(fleet: &mut Fleet) {
     run(&fleet.nodes[0], &["status", "--wait-converged=50s"]);
-    let (servers, laptops) = fleet.nodes.split_at(SERVERS);
-    change_links("cut", laptops);
-    await_links(servers);
+    let (servers, laptops) = fleet.nodes.split_at_mut(SERVERS);
+    // `link cut` can wait 10 s for a peer that still seems linked.
+    servers.iter_mut().for_each(NodeProcess::end);
     await_links(laptops);
+    change_links("cut", laptops);
+    servers.iter_mut().for_each(|server| server.start_again(&[]));
+    await_links(servers);
 }
 
 fn reconnect(laptops: &[NodeProcess]) {
     change_links("heal", laptops);
 }
 
-/// Changes the laptops' links to the servers in parallel, because each command waits for the end that is cut off.
+/// Changes the laptops' links to the servers all at once.
 fn change_links(action: &str, laptops: &[NodeProcess]) {
     std::thread::scope(|scope| {
         for laptop in laptops {
