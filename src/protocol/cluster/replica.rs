@@ -143,7 +143,7 @@ impl ReplicaAgent {
         step.shard.state.raise_level(draft.level);
         // With one voter less than all, a majority is still as large.
         let voters = step.shard.config().voters.saturating_sub(1).min(draft.nodes);
-        step.shard.strong.log.require_voters(voters);
+        step.shard.strong.log.require_voters(&step.shard.strong.standing, voters);
         draft.own = own_replica(step.shard).filter(|_| !self.mover.is_done());
         let Some(placement) = draft.table.placement(step.shard.config().shard) else {
             return Fate::Keep;

@@ -52,7 +52,9 @@ pub(crate) fn find(state: &Replicated, standing: &mut Standing) {
     let Some(opened) = ledger.opened.as_ref().filter(|it| it.epoch > state.epoch()) else { return };
     // A collected tombstone leaves no cell to merge.
     let has_forgotten = standing.fenced < opened.epoch && !opened.base.0.covers(state.horizon());
-    if standing.left_out || has_forgotten || holds_orphans(state, ledger) {
+    // Another member may have had the same writes, and 0.4.0 wrote them again under new dots.
+    let has_missed_legacy = Some(state.epoch()) < opened.legacy && state.store().has_data();
+    if standing.left_out || has_forgotten || has_missed_legacy || holds_orphans(state, ledger) {
         return standing.leave_out();
     }
     let dots = beyond_base(state, ledger);

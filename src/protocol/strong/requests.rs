@@ -397,6 +397,14 @@ impl Requests {
             {
                 self.send_elsewhere(asker, call)
             }
+            // A shard may wait for the sender as a voter, which it becomes only after this.
+            Posture::Held
+                if cx.standing.has_log()
+                    && cx.log.follows(cx.standing)
+                    && LateBatch::decode(&call.operation).is_some() =>
+            {
+                self.writes.push((asker, call))
+            }
             Posture::Held if matches!(asker, Asker::Client(_, Shape::Late)) => {
                 self.answer(asker, Outcome::failed(Refusal::Switching), output)
             }

@@ -81,6 +81,9 @@ pub(crate) struct Opened {
     /// The wire level at which it began; `None` below 24, where its commands ignore late writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) level: Option<u8>,
+    /// From level 24: the last strong epoch that began below it. Writes that missed that epoch never merge.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) legacy: Option<Epoch>,
 }
 
 /// What the log has decided beside the cells.
@@ -217,7 +220,16 @@ impl Ledger {
     /// Whether a late cell can merge. One of a strong epoch cannot, as it is late only if its log was lost.
     pub(crate) fn can_merge(&self, stamp: Stamp, cell: &CellWrite) -> bool {
         let fits = self.mode() == Mode::Eventual || cell.bytes() <= LATE_CELL_BYTES_MAX;
-        self.merges_late_writes() && fits && !stamp.epoch.is_strong()
+        self.merges_late_writes()
+            && fits
+            && !stamp.epoch.is_strong()
+            && Some(stamp.epoch) > self.legacy_epoch()
+    }
+
+    /// The last strong epoch that began below level 24.
+    pub(crate) fn legacy_epoch(&self) -> Option<Epoch> {
+        let opened = self.opened.as_ref()?;
+        if opened.level.is_none() { Some(opened.epoch) } else { opened.legacy }
     }
 
     /// Whether who holds this has all that happened before the present epoch.

@@ -20,7 +20,9 @@ struct Step<'a> {
 pub(super) fn check(history: &History, shown: &Contents, wall: WallTime) -> Result<(), String> {
     let steps = steps(history);
     let is_removed = |step: &Step<'_>| {
-        steps.iter().any(|it| it.reply.is_some() && it.follows(step) && it.removes(step))
+        let took_effect =
+            |it: &Step<'_>| it.reply.is_some() && !history.orphans.contains(&it.write.stamp);
+        steps.iter().any(|it| took_effect(it) && it.follows(step) && it.removes(step))
     };
     let is_certain = |step: &Step<'_>| {
         let endangers = |other: &Step<'_>| match other.action {
@@ -28,7 +30,7 @@ pub(super) fn check(history: &History, shown: &Contents, wall: WallTime) -> Resu
             _ if other.of().is_some_and(|of| Some(of) != step.of()) => true,
             _ => other.at != step.at && !step.follows(other) && other.removes(step),
         };
-        step.reply.is_some() && !history.has_orphan && !steps.iter().any(endangers)
+        step.reply.is_some() && history.orphans.is_empty() && !steps.iter().any(endangers)
     };
     let possible: Vec<_> = steps.iter().filter(|it| it.of().is_some() && !is_removed(it)).collect();
     let certain: Vec<_> = possible.iter().copied().filter(|it| is_certain(it)).collect();

@@ -24,8 +24,8 @@ pub(super) struct History {
     committed: BTreeSet<usize>,
     /// Whether a replica has forgotten something that a write which it lacked would have merged with.
     pub(super) has_forgotten: bool,
-    /// Whether a replica has had a justified orphan of this key.
-    pub(super) has_orphan: bool,
+    /// The stamps of the justified orphans that replicas have had.
+    pub(super) orphans: BTreeSet<Stamp>,
 }
 
 /// What a replica had seen of a key.
@@ -60,7 +60,7 @@ pub(super) struct Write {
 
 impl History {
     pub(super) fn is_exact(&self) -> bool {
-        !self.has_forgotten && !self.has_orphan
+        !self.has_forgotten && self.orphans.is_empty()
     }
 
     /// The writes of which a replica `holds` any dot. The others may have been superseded on their way.

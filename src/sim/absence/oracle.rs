@@ -300,13 +300,13 @@ impl Oracle {
             if self.may_forget {
                 observe_forgetting(history, shard, wall_at(world.now()));
             }
-            if let Some(orphan) = shard.orphans().find(|it| *it.cell.key == *key.as_bytes()) {
+            for orphan in shard.orphans().filter(|it| *it.cell.key == *key.as_bytes()) {
                 if !history.justifies_orphan() {
                     let what =
                         format!("node {node} has set {} aside without a reason", orphan.stamp);
                     return self.fail(world, Some(key), &what);
                 }
-                history.has_orphan = true;
+                history.orphans.insert(orphan.stamp);
             }
             if was_exact && !history.is_exact() {
                 self.note(world, Some(key), format!("node {node} has forgotten a part of {key}"));

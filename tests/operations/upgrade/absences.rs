@@ -97,7 +97,7 @@ fn stored_orphans_survive_with_shards() {
     orphans_survive(PARTITIONED);
 }
 
-/// The retired member's own writes merge. Those that 0.4.0 applied as another member's orphans do not count again.
+/// The retired member's own writes are set aside. Those that 0.4.0 applied as another member's do not count again.
 fn backlog_survives(layout: Layout) {
     let mut cluster = Upgraded::start(layout);
     let backlog = &cluster.nodes[0].status()["backlog"];
@@ -110,8 +110,9 @@ fn backlog_survives(layout: Layout) {
     cluster.start_next();
     await_mode(&cluster.nodes[4], "strong");
     eventually("the late writes", || {
-        (cluster.nodes[0].ask(&["MGET", "late", "visits"]).text() == "v 7").then_some(())
+        (run(&cluster.nodes[4], &["orphans"]).matches("not applied").count() == 2).then_some(())
     });
+    assert_eq!(run(&cluster.nodes[4], &["orphans", "--apply"]), "2 orphans applied\n");
     cluster.assert_reply("MGET late visits deleted conflict", "v 7 nil strong");
     cluster.assert_reply("LRANGE applied 0 -1", "b");
     assert_eq!(run(&cluster.nodes[4], &["orphans"]), "no orphans at this peer\n");

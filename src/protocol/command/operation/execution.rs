@@ -513,7 +513,11 @@ impl<'a> Execution<'a> {
 
     /// A key has lost its last element: its deadline goes as well.
     pub(in crate::protocol::command) fn end(&mut self, key: &[u8]) {
-        self.persist(key);
+        // A transaction sees its own removals, so there the key is empty already.
+        let is_left = |shown: Shown<'_>| shown.left_deadline().is_some();
+        if !self.persist(key) && self.merges() && self.look(key, is_left) {
+            self.put(key, role::deadline_field(), Content::Tombstone);
+        }
     }
 
     /// As [`Self::end`] for a collection of `kind`. A concurrent value of another type, which it has hidden, goes too.

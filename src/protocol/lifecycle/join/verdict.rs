@@ -38,7 +38,7 @@ pub(super) struct Sides<'a> {
     pub(super) only_theirs: Vec<Stamped>,
     /// Whether the peer has a cell that this replica has not seen.
     has_news: bool,
-    /// The stamp of the latest part of a stream among those.
+    /// The stamp of the latest part of a stream that this replica has not deleted.
     stream: Option<Stamp>,
     /// The stamp of the latest sum that a fold has merged only there.
     merged: Option<Stamp>,
@@ -83,6 +83,7 @@ impl<'a> Sides<'a> {
         Self {
             has_news: new().next().is_some(),
             stream: new()
+                .chain(&shared)
                 .filter(|(.., cell)| is_stream(cell) && is_live(cell))
                 .map(|(stamp, ..)| *stamp)
                 .max(),

@@ -230,7 +230,8 @@ impl Log {
         let Some(initial_config) = &standing.initial_config else { return None };
         let origin = log_origin(&initial_config.id, epoch);
         let holds = state.vector().covers(&base.0) && state.may(Duty::Consensus);
-        let opened = Opened { epoch, base, lamport, origin, count: 0, level };
+        let legacy = level.and(ledger.legacy_epoch());
+        let opened = Opened { epoch, base, lamport, origin, count: 0, level, legacy };
         let held = match holds {
             false => Base::Missing,
             true if state.store().clients_fingerprint() != fingerprint => Base::Differs,

@@ -86,6 +86,8 @@ pub(crate) struct Log {
     unanswered: Option<(Voter, Time)>,
     /// With fewer voters, a write would have fewer copies than a data shard promises. 0 for any other shard.
     voters_min: usize,
+    /// Clients wait while there are fewer voters. It follows `voters_min`, but a node that joins never stops a shard.
+    voters_to_serve: usize,
     /// While a large message of the log is on its way.
     still: Option<Still>,
 }
@@ -149,7 +151,11 @@ impl Log {
             && !standing.is_superseded()
     }
 
-    pub(crate) fn require_voters(&mut self, voters_min: usize) {
+    pub(crate) fn require_voters(&mut self, standing: &Standing, voters_min: usize) {
+        let present =
+            self.fewest_voters(standing).filter(|_| standing.has_log() && self.voters_min > 0);
+        self.voters_to_serve =
+            present.map_or(voters_min, |it| it.max(self.voters_to_serve).min(voters_min));
         self.voters_min = voters_min;
     }
 
@@ -160,11 +166,14 @@ impl Log {
         if count == self.voters_min { count } else { (count - 1) | 1 }
     }
 
-    /// Whether a slot that is still to be decided has too few voters.
+    /// The size of the smallest voter set that has slots to decide.
+    fn fewest_voters(&self, standing: &Standing) -> Option<usize> {
+        self.group()?.orders(standing.ledger.slot).map(<[_]>::len).min()
+    }
+
     fn lacks_voters(&self, standing: &Standing) -> bool {
-        let is_short = |voters: &[Voter]| voters.len() < self.voters_min;
-        self.voters_min > 1
-            && self.group().is_some_and(|group| group.orders(standing.ledger.slot).any(is_short))
+        self.voters_to_serve > 1
+            && self.fewest_voters(standing).is_some_and(|it| it < self.voters_to_serve)
     }
 
     /// A voter of this group has completed a handshake.

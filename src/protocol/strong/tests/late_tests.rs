@@ -127,14 +127,22 @@ fn a_late_delete_of_a_stream_that_has_grown_is_set_aside() {
 /// Its commands may have deleted the late part of a key that they created.
 #[test]
 fn writes_that_missed_an_epoch_of_level_23_are_set_aside_after_the_upgrade() {
-    let mut cluster = Cluster::at_level_23();
-    set_away(&mut cluster, true);
-    cluster.run(LAPTOP, 0, "sadd|s|late");
-    switch(&mut cluster, Mode::Strong, &[LAPTOP]);
-    cluster.run(0, 0, "sadd|s|strong");
-    cluster.level = LEVEL_MAX;
-    (0..4).for_each(|at| cluster.restart(at));
-    come_back(&mut cluster);
-    assert_eq!(cluster.orphans_and_conflicts(LAPTOP), (1, 0));
-    assert_eq!(cluster.run(LAPTOP, 0, "scard|s"), Answer::Integer(1));
+    for toggles_again in [false, true] {
+        let mut cluster = Cluster::at_level_23();
+        set_away(&mut cluster, true);
+        cluster.run(LAPTOP, 0, "sadd|s|late");
+        switch(&mut cluster, Mode::Strong, &[LAPTOP]);
+        cluster.run(0, 0, "sadd|s|strong");
+        cluster.level = LEVEL_MAX;
+        (0..4).for_each(|at| cluster.restart(at));
+        if toggles_again {
+            cluster.pass(Duration::from_secs(5));
+            switch(&mut cluster, Mode::Eventual, &[]);
+            switch(&mut cluster, Mode::Strong, &[]);
+            assert!(cluster.shard(0).strong.ledger().merges_late_writes());
+        }
+        come_back(&mut cluster);
+        assert_eq!(cluster.orphans_and_conflicts(LAPTOP), (1, 0));
+        assert_eq!(cluster.run(LAPTOP, 0, "scard|s"), Answer::Integer(1));
+    }
 }
