@@ -58,11 +58,16 @@ impl Shard {
             self.gossip.follow_chunk(&self.state, peer, round, chunk, load, missing, output);
         self.gossip.note_refused(peer, round, &refused);
         if let Some((captured, delta)) = complete {
-            refused.merge(&self.strong.log.missing_writes(
+            let unapplied = self.strong.log.missing_writes(
                 &self.state,
                 &self.strong.standing,
                 &captured.vector,
-            ));
+            );
+            if unapplied.is_empty() && !self.state.has_all(&refused) {
+                // The handshake shows the peer that these writes have yet to go through the log.
+                self.request_handshake(now, peer, output);
+            }
+            refused.merge(&unapplied);
             if self.gossip.trusts(&mut self.state, peer, &captured, output) {
                 self.gossip.hold_after(&mut self.state, &delta, refused, captured.vector, output);
                 self.gossip.end_delta(&mut self.state, now, delta, output);

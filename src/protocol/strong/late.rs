@@ -102,10 +102,19 @@ impl LateWrites {
         peer: NodeId,
         handshake: &Handshake,
     ) {
+        let theirs = &handshake.digest.0;
+        if handshake.gives()
+            && !cx.standing.has_late_writes
+            && has_unlogged_writes(cx, peer, theirs)
+        {
+            cx.standing.withhold(true);
+            self.track(cx.state, cx.standing);
+            cx.gossip.stop_giving();
+            cx.record_standing();
+        }
         if !cx.standing.has_late_writes || !handshake.gives() {
             return;
         }
-        let theirs = &handshake.digest.0;
         cx.state.store_mut().remove_late(theirs);
         let knows_us = handshake.standing_of(cx.state.config().origin) == Some(Clearance::Active);
         let has_base =
@@ -175,6 +184,20 @@ impl LateWrites {
         cx.state.notify(Notice::Info("merged the writes that missed a mode switch".to_owned()));
         cx.then(Effect::HandshakeAll);
     }
+}
+
+/// Whether gossip has brought late writes that a voter lacks, although it is as far in the log.
+fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -> bool {
+    let ledger = &cx.standing.ledger;
+    let Some(opened) = ledger.opened.as_ref().filter(|_| ledger.merges_late_writes()) else {
+        return false;
+    };
+    let dots = beyond_base(cx.state, ledger).without(theirs);
+    cx.standing.has_log()
+        && !cx.standing.following
+        && cx.view().votes(peer)
+        && cx.state.vector().without(theirs).origin(opened.origin).is_none()
+        && cx.state.store().cells_among(&dots).any(|(stamp, cell)| is_late(ledger, stamp, &cell))
 }
 
 fn takes_from(cx: &Context<'_>, peer: NodeId) -> bool {
