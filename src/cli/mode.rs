@@ -37,7 +37,7 @@ pub struct ModeArgs {
     peer: HttpArgs,
 
     /// Excludes an unreachable member (name, id or id prefix); may be repeated. The member is
-    /// retired. Its unreplicated writes are applied when it returns, or set aside if they conflict.
+    /// retired. Its unreplicated writes merge when it returns, and lose any conflict with a strong write.
     #[arg(long, value_name = "NODE", value_delimiter = ',', value_parser = super::members::member, requires = "to")]
     without: Vec<String>,
 

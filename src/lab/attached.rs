@@ -183,8 +183,8 @@ impl Attached<'_> {
         if self.switches(cluster) {
             let sentence = format!(
                 "The switch to strong mode leaves out {names} ({count} of {members} members). \
-                 Writes that only they hold are applied when they return, or set aside if they \
-                 conflict."
+                 Writes that only they hold merge when they return, and lose any conflict with a \
+                 strong write."
             );
             self.announce(sentence, into);
         }

@@ -270,7 +270,7 @@ for (const flags of [[], ["--shards", "3", "--replicas", "3"]]) {
     await expect.poll(async () => (await page.request.get(`${dev.url}/members`)).text()).toContain('"down"');
     guard.allowFailedRequest(/status of 503 .*mode/);
     await dashboard.button("Strong").click();
-    await expect(offer).toHaveAccessibleDescription(/applied when they return/);
+    await expect(offer).toHaveAccessibleDescription(/merge when they return/);
     await expect(dashboard.button("Eventual")).toHaveAttribute("aria-pressed", "true");
     await offer.click();
     await expect(dashboard.button("Strong")).toHaveAttribute("aria-pressed", "true");

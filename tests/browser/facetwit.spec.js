@@ -79,7 +79,7 @@ test("a refused switch offers to leave out a stopped replica, which rejoins", as
     await press(page, "Strong");
     await expect(offer).toBeVisible({ timeout: 5000 });
   }).toPass();
-  await expect(offer).toHaveAccessibleDescription(/applied when they return/);
+  await expect(offer).toHaveAccessibleDescription(/merge when they return/);
   await offer.click();
   await expect(page.locator(".badges", { hasText: "primary" })).toHaveCount(1);
   await expect(offer).toBeHidden();

@@ -144,10 +144,10 @@ impl ReplicaAgent {
         // With one voter less than all, a majority is still as large.
         let voters = step.shard.config().voters.saturating_sub(1).min(draft.nodes);
         step.shard.strong.log.require_voters(&step.shard.strong.standing, voters);
-        draft.own = own_replica(step.shard).filter(|_| !self.mover.is_done());
-        let Some(placement) = draft.table.placement(step.shard.config().shard) else {
-            return Fate::Keep;
-        };
+        let placement = draft.table.placement(step.shard.config().shard);
+        draft.own =
+            placement.and_then(|it| own_replica(step.shard, it)).filter(|_| !self.mover.is_done());
+        let Some(placement) = placement else { return Fate::Keep };
         let (role, is_volatile) = (placement.role(me), !step.shard.state.keeps_records());
         // Only an in-memory node that was retired by mistake finds this. Two logs cannot be merged.
         if placement.emptied_in > Some(*self.created_in.get_or_insert(draft.table.version))
@@ -221,9 +221,16 @@ impl ReplicaAgent {
 }
 
 /// What the node's route must know of a replica that may hold writes.
-fn own_replica(shard: &mut Shard) -> Option<OwnReplica> {
-    let is_unsure =
-        shard.replica_state() == ReplicaState::Starting || shard.strong.standing.has_late_writes;
+fn own_replica(shard: &mut Shard, placement: &Placement) -> Option<OwnReplica> {
+    // The table may be old too, so only a handshake shows that no switch was missed.
+    let has_met =
+        |node| shard.gossip.peers().live(node).is_some_and(|link| link.takes || link.gives);
+    let is_returning = placement.role(shard.config().node) != Some(Role::Serving)
+        && !shard.roster.is_leaving()
+        && !placement.serving().any(has_met);
+    let is_unsure = is_returning
+        || shard.replica_state() == ReplicaState::Starting
+        || shard.strong.standing.has_late_writes;
     let has_writes = shard.store().has_data() && !shard.view().is_superseded();
     has_writes.then(|| OwnReplica {
         epoch: (!is_unsure).then(|| shard.state.epoch()),

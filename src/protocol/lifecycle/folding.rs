@@ -265,7 +265,8 @@ fn terms(
         cells.filter(|(.., cell)| lasts(&cell.field)).map(|(_, dot, _)| dot).collect();
     kept.sort_unstable();
     let number = state.fold().map_or(1, |last| last.terms.number + 1);
-    Terms { marker, previous, number, epoch: state.epoch(), cut, dropped, kept }
+    let level = state.level().recorded();
+    Terms { marker, previous, number, epoch: state.epoch(), cut, dropped, kept, level }
 }
 
 fn cell(state: &Replicated, field: &[u8], value: Vec<u8>) -> CellWrite {

@@ -54,6 +54,9 @@ pub(crate) struct Terms {
     pub(crate) dropped: VersionVector,
     /// The roster entries and claims in the cut that stay, in order.
     pub(crate) kept: Vec<Dot>,
+    /// The wire level; `None` below 24, where a merged count forgets the stamp of its latest increment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) level: Option<u8>,
 }
 
 /// A record: the terms and the number of tags in MessagePack, the sorted tags of all origins and markers ever dropped,
@@ -300,6 +303,7 @@ mod tests {
         let mut dropped = vector(1_000 * number..1_000 * (number + 1));
         dropped.insert_all(Origin(1_000 * number), 7, 9);
         let terms = Terms {
+            level: None,
             marker: marker(Lamport(10 * number), number as u32),
             previous: last.map(|it| it.terms.marker),
             number,

@@ -376,15 +376,35 @@ pub(crate) fn score(value: &[u8]) -> f64 {
     value.try_into().map_or(0.0, |bytes| f64::from_bits(u64::from_be_bytes(bytes)))
 }
 
-/// The value of a count that a fold has merged. It counts from its own stamp.
-pub(crate) fn merged_count(sum: i64) -> Content {
-    let never = Stamp { epoch: Epoch(u32::MAX), lamport: Lamport(0), origin: Origin(0) };
-    count_value(sum, Some(never))
+/// The value of a count that a fold has merged: the sum, 4 bytes `FF`, and the first 16 bytes of the stamp of its
+/// `latest` increment, or zeros. It counts from its own stamp.
+pub(crate) fn merged_count(sum: i64, latest: Option<Stamp>) -> Content {
+    let packed = latest.map_or(0, |it| {
+        u128::from(it.epoch.0) << 96
+            | u128::from(it.lamport.0) << 32
+            | u128::from(it.origin.0 >> 32)
+    });
+    Content::from([&sum.to_be_bytes()[..], &[0xff; 4], &packed.to_be_bytes()].concat())
+}
+
+/// The stamp within a merged count.
+fn merged_stamp(content: &Content) -> Option<Stamp> {
+    let packed = content.value()?.get(8..)?.strip_prefix(&[0xff; 4])?;
+    let packed = u128::from_be_bytes(packed.try_into().ok()?);
+    let (epoch, lamport) = (Epoch((packed >> 96) as u32), Lamport((packed >> 32) as u64));
+    // A count that began within its own transaction has ones here.
+    (epoch.0 < u32::MAX).then_some(Stamp { epoch, lamport, origin: Origin((packed as u64) << 32) })
+}
+
+/// When a client last added to a count whose cell has the stamp `own`. A fold raises that, but must not change which
+/// type of a key is visible.
+pub(crate) fn counted_at(content: &Content, own: Stamp) -> Stamp {
+    merged_stamp(content).filter(|it| it.lamport > Lamport(0)).unwrap_or(own)
 }
 
 /// Whether a value is that of a count that holds what several origins added.
 pub(crate) fn is_merged_count(content: &Content) -> bool {
-    content.value().is_some_and(|value| merged_count(count_sum(value)) == *content)
+    merged_stamp(content).is_some()
 }
 
 pub(crate) fn is_count(cell: &CellWrite) -> bool {

@@ -70,7 +70,7 @@ impl Store {
             let Some(key) = self.key_at(slot) else { continue };
             let groups = self.groups(&key, fold);
             let _several = (!groups.is_empty()).then(|| self.reader.several());
-            for (stamp, dot, cell) in groups.into_iter().flat_map(merged) {
+            for (stamp, dot, cell) in groups.into_iter().flat_map(|it| merged(it, fold)) {
                 // Above the old versions, and below every write that is still to come.
                 let stamp = Stamp { epoch: fold.terms.epoch, lamport: fold.floor(), ..stamp };
                 record(stamp, dot.seq, &cell);
@@ -164,7 +164,7 @@ impl Store {
     }
 
     /// Whether a key has a count that a fold has merged.
-    pub(in crate::protocol) fn has_merged_count(&self, key: &[u8]) -> bool {
+    pub(crate) fn has_merged_count(&self, key: &[u8]) -> bool {
         let has_counts = |it: &Entry| it.fields.as_ref().is_some_and(|it| it.live(Role::Count) > 0);
         let is_merged = |(field, cell): (&[u8], &Cell)| {
             Role::of(field) == Role::Count && role::is_merged_count(&cell.content)
@@ -190,7 +190,7 @@ impl Store {
 }
 
 /// The new versions of a group: its latest cell stays, with the sum of all, and the others are deleted.
-fn merged(mut group: Vec<Stamped>) -> Vec<Stamped> {
+fn merged(mut group: Vec<Stamped>, fold: &Fold) -> Vec<Stamped> {
     group.sort_unstable_by_key(|(stamp, dot, _)| (*stamp, *dot));
     let Some(mut latest) = group.pop() else { return group };
     let is_count = Role::of(&latest.2.field) == Role::Count;
@@ -198,7 +198,9 @@ fn merged(mut group: Vec<Stamped>) -> Vec<Stamped> {
         let values = group.iter().chain([&latest]).filter_map(|(.., cell)| cell.content.value());
         let sum: i128 = values.map(|value| i128::from(role::count_sum(value))).sum();
         let Ok(sum) = i64::try_from(sum) else { return Vec::new() };
-        latest.2.content = role::merged_count(sum);
+        let stamps =
+            group.iter().chain([&latest]).map(|(own, _, it)| role::counted_at(&it.content, *own));
+        latest.2.content = role::merged_count(sum, fold.terms.level.and(stamps.max()));
     }
     group.iter_mut().for_each(|(.., cell)| cell.content = Content::Tombstone);
     group.extend(is_count.then_some(latest));

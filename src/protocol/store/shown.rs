@@ -137,7 +137,11 @@ impl Entry {
         let fields = self.fields.iter().flat_map(|fields| fields.cells().unordered());
         let of_role = |it: &(&[u8], &Cell)| Role::of(it.0) == kind.role();
         let cells = fields.filter(of_role).map(|(_, cell)| cell);
-        whole.chain(cells).filter(|cell| cell.shows()).map(Cell::stamp).max()
+        let stamps = cells.filter(|cell| cell.shows()).map(|cell| match kind {
+            Kind::Text => role::counted_at(&cell.content, cell.stamp()),
+            _ => cell.stamp(),
+        });
+        whole.filter(|cell| cell.shows()).map(Cell::stamp).chain(stamps).max()
     }
 
     /// The cells of a role that show, in the order of their names.

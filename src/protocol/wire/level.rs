@@ -65,8 +65,8 @@ impl ClusterLevel {
         self.in_use.max(self.supported.min)
     }
 
-    /// The level to record for a strong epoch that begins now. Earlier releases cannot decode one.
-    pub(crate) fn of_new_epoch(&self) -> Option<u8> {
+    /// The level to record for a strong epoch or a fold that begins now. Earlier releases cannot decode one.
+    pub(crate) fn recorded(&self) -> Option<u8> {
         Some(self.get()).filter(|level| *level >= LEVEL_0_5)
     }
 

@@ -122,8 +122,8 @@ impl StrongStatus {
 /// Options of a mode switch.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SwitchOptions {
-    /// Members to leave out, by name or id prefix. Strong mode retires them. Writes that only they hold are applied
-    /// when they return, or set aside as orphans if they conflict.
+    /// Members to leave out, by name or id prefix. Strong mode retires them. Writes that only they hold merge
+    /// when they return, and lose any conflict with a strong write.
     pub without: Vec<String>,
     /// How many members vote in strong mode from then on; none if as many as before.
     pub voters: Option<usize>,
@@ -297,7 +297,7 @@ impl SwitchReport {
                 "unreachable",
                 format!(
                     "cannot reach {who}; nothing was changed. Start them, or leave them out \
-                     with --without NODE: writes that only they hold are applied when they return, unless they conflict"
+                     with --without NODE: writes that only they hold merge when they return, and lose any conflict with a strong write"
                 ),
             ),
             Switched::CannotLeaveOut { .. } => (

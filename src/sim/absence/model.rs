@@ -23,7 +23,7 @@ struct Order(Stamp, usize);
 #[derive(Clone, Debug)]
 pub(super) struct Effect {
     order: Order,
-    /// When its writer last knew the key to be expired, or 0.
+    /// When it was written, if its writer knew that the key had expired before; otherwise 0.
     expired_at: WallTime,
     change: Change,
 }
@@ -60,6 +60,8 @@ pub(super) struct Request<'a> {
     /// Higher than all that it has seen.
     pub(super) stamp: Stamp,
     pub(super) wall: WallTime,
+    /// Whether its replica still knows of an earlier expiry. Of a drained key, that may have been collected.
+    pub(super) recalls_expiry: bool,
 }
 
 /// The parts that have a value.
@@ -70,7 +72,8 @@ impl Request<'_> {
     /// Returns the replies and the effects.
     pub(super) fn run(&self, actions: &[Action]) -> (Vec<String>, Vec<Effect>) {
         let (mut replies, mut effects) = (Vec::new(), Vec::<Effect>::new());
-        let mut expired_at = self.seen.iter().map(|it| it.expired_at).max().unwrap_or_default();
+        let has_expired = self.recalls_expiry && self.seen.iter().any(|it| it.expired_at.0 > 0);
+        let mut expired_at = if has_expired { self.wall } else { WallTime(0) };
         for action in actions {
             let mut value = Value::merge(self.seen.iter().copied().chain(&effects).collect());
             let mut changes = Vec::new();
@@ -78,7 +81,13 @@ impl Request<'_> {
                 matches!(action, Action::Increment(_) | Action::Put(..) | Action::Push(..));
             match value.expiry() {
                 Some(at) if at <= self.wall => {
-                    (value, expired_at) = (Value::default(), self.wall);
+                    // Nothing returns that the writer has seen expire.
+                    let at = value
+                        .0
+                        .values()
+                        .map(|it| WallTime(it.expired_at.0 + 1))
+                        .fold(at, WallTime::max);
+                    (value, expired_at) = (Value::default(), self.wall.max(at));
                     changes.extend(creates.then_some(Change::Recreate(at)));
                 }
                 // A new key does not inherit the TTL of one that concurrent removals have drained.

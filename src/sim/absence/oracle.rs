@@ -70,6 +70,8 @@ struct Journaled {
     dots: Vec<Dot>,
     /// What the same step merged after it.
     later: VersionVector,
+    has_value: bool,
+    recalls_expiry: bool,
 }
 
 impl Oracle {
@@ -134,7 +136,7 @@ impl Oracle {
         for (key, part) in parts {
             self.note(world, Some(key), format!("node {client}: {}", lines.join("; ")));
             let (positions, actions) = part.into_iter().unzip();
-            let call = Call { client, actions, wall: wall_at(world.now()) };
+            let call = Call { client, actions, wall: wall_at(world.now()), recalls_expiry: false };
             let positions = (lines.len() > 1).then_some(positions);
             self.keys.entry(key.to_owned()).or_default();
             self.open.insert(
@@ -156,8 +158,12 @@ impl Oracle {
         {
             let Some(shard) = replica(world, node, key) else { continue };
             let view = view(node, shard, &self.keys[key]);
-            let may_serve =
-                view.is_strong || node == open.call.client || world.setup.layout.is_some();
+            let forwards = replica(world, open.call.client, key)
+                .is_some_and(|it| it.state.epoch().is_strong());
+            let may_serve = view.is_strong
+                || forwards
+                || node == open.call.client
+                || world.setup.layout.is_some();
             if may_serve && !open.views.contains(&view) {
                 open.views.push(view);
             }
@@ -189,7 +195,10 @@ impl Oracle {
                 {
                     history.ranks.insert(records::text(element), it.cell.field.to_vec());
                 }
-                new.entry((it.stamp, key)).or_default().dots.push(dot);
+                let write = new.entry((it.stamp, key)).or_default();
+                write.dots.push(dot);
+                write.has_value |= it.cell.content.value().is_some();
+                write.recalls_expiry |= it.cell.seen.ends() > WallTime(0);
             }
         }
         for ((stamp, key), write) in new {
@@ -205,19 +214,23 @@ impl Oracle {
         node: usize,
         key: &str,
         stamp: Stamp,
-        Journaled { dots, later }: Journaled,
+        Journaled { dots, later, has_value, recalls_expiry }: Journaled,
     ) -> Result<(), String> {
         self.observe_key(world, key);
         let (Some(history), Some(shard)) = (self.keys.get_mut(key), replica(world, node, key))
         else {
             return Ok(());
         };
+        // Past the backlog, a join makes tombstones in place of forgotten ones. The model gives them no effect.
+        let log = shard.strong.ledger().opened.as_ref().map(|it| it.origin);
+        if self.may_forget
+            && !has_value
+            && ![Some(shard.config().origin), log].contains(&Some(stamp.origin))
+        {
+            return Ok(());
+        }
         let Some(open) = self.open.get_mut(key).filter(|it| !it.has_written) else {
-            // A join repeats a `SET` or `DEL` whose stamp is below a merged sum.
-            return match !history.is_exact() && history.justifies_orphan() {
-                true => Ok(()),
-                false => Err(format!("node {node} wrote {stamp} without a command")),
-            };
+            return Err(format!("node {node} wrote {stamp} without a command"));
         };
         open.has_written = true;
         let mut seen = history.seen(|dot| holds(shard, dot) && !later.contains(dot));
@@ -229,7 +242,7 @@ impl Oracle {
                 .filter(|at| history.writes[**at].dots.iter().any(|dot| holds(shard, *dot))),
         );
         let view = View { node, is_strong: stamp.epoch.is_strong(), seen };
-        let mut call = open.call.clone();
+        let mut call = Call { recalls_expiry, ..open.call.clone() };
         if view.is_strong {
             call.wall = call.wall.max(shard.strong.ledger().wall);
         }
@@ -239,6 +252,14 @@ impl Oracle {
             view.seen
         );
         let added = history.add(call, view, stamp, dots);
+        // An old copy of a directory has no backlog, although its node is a member.
+        let has_forgotten = |(_, other): (_, &Shard)| {
+            !shard.state.context().covers(other.horizon())
+                || other.vector().fold_order() > shard.vector().fold_order()
+        };
+        if let Some(write) = history.writes.last_mut() {
+            write.is_past_backlog = self.may_forget && replicas(world, key).any(has_forgotten);
+        }
         self.note(world, Some(key), line);
         self.observe_key(world, key);
         added

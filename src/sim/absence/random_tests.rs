@@ -36,3 +36,11 @@ fn random_histories_match_the_model() {
     eprintln!("{total}");
     assert!(failed.is_empty(), "the seeds {failed:?} fail");
 }
+
+/// A missed fold under a late delete, and a return to a partitioned cluster that is cut off before the next switch.
+#[test]
+fn rare_histories_match_the_model() {
+    for seed in [1_859, 1_885] {
+        assert_eq!(run(seed, None, None).0.fault, None, "seed {seed}");
+    }
+}

@@ -335,6 +335,20 @@ fn a_backup_seeds_a_member_after_a_fold() {
 }
 
 #[test]
+fn a_fold_does_not_uncover_a_hidden_counter() {
+    let mut lan = Lan::new(hurried());
+    lan.leave(&[LAPTOP]);
+    (0..2).for_each(|server| lan.all(server, &["INCRBY k 1"]));
+    (0..50).for_each(|_| lan.all(LAPTOP, &["HSET k a 1"]));
+    lan.meet();
+    (0..5).for_each(|node| lan.restart(node));
+    lan.pass(DAYS);
+    lan.meet();
+    assert_eq!(lan.count(|it| it.store().has_merged_count(b"k").into()), 5);
+    lan.expect(&[("k", "a=1")]);
+}
+
+#[test]
 fn a_member_that_returns_often_does_not_wait() {
     let mut lan = Lan::new(Conditions { backlog: Some(0), ..hurried() });
     for day in 0..12 {

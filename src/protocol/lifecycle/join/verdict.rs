@@ -125,7 +125,10 @@ impl<'a> Sides<'a> {
             staying.for_each(|(_, verdict)| *verdict = Verdict::Aside);
         } else if begins(Verdict::Stays) && !self.has_news {
             // That write has replaced the parts of a sum, to which the fold gave a later stamp.
-            let sums = self.only_theirs.iter().filter(|(.., cell)| role::is_merged(cell));
+            let store = self.join.state.store();
+            let sums = self.only_theirs.iter().filter(|(stamp, dot, cell)| {
+                role::is_merged(cell) && !store.would_lose(*stamp, dot.seq, cell)
+            });
             all.extend(sums.map(|it| (it.clone(), Verdict::Deleted)));
         }
         all

@@ -24,8 +24,12 @@ use crate::protocol::wire::ledger::{Call, Ledger};
 /// Starts an encoded batch: MessagePack's `true`, which starts no other call.
 const TAG: u8 = 0xc3;
 
-/// A batch takes no further write beyond this size, because clients' writes wait behind it.
-const BATCH_BYTES: usize = 64 << 10;
+/// A batch takes no further write beyond this size, because clients' writes wait behind it. A smaller one would more
+/// often part a transaction from the later write that has replaced one of its cells.
+pub(super) const BATCH_BYTES: usize = 1 << 20;
+
+/// The same after a batch has timed out.
+pub(super) const SLOW_BATCH_BYTES: usize = 64 << 10;
 
 /// A larger write is split between its cells, so that it fits into entries.
 const WRITE_BYTES_MAX: usize = 4 << 20;
@@ -46,7 +50,11 @@ pub(crate) struct LateBatch {
 
 impl LateBatch {
     /// The oldest late writes by stamp, so that causes merge before their effects. Also returns the dots that they settle.
-    pub(super) fn oldest(state: &Replicated, ledger: &Ledger) -> Option<(Self, VersionVector)> {
+    pub(super) fn oldest(
+        state: &Replicated,
+        ledger: &Ledger,
+        bytes_max: usize,
+    ) -> Option<(Self, VersionVector)> {
         let (store, late) = (state.store(), state.store().late()?);
         let of_origin = |(origin, dots)| {
             store
@@ -61,8 +69,7 @@ impl LateBatch {
             let heads = origins.iter_mut().filter_map(|cells| Some((cells.peek()?.0, cells)));
             let next = heads.min_by_key(|(stamp, _)| *stamp).and_then(|(_, cells)| cells.next());
             let Some((stamp, dot, cell)) = next else { break };
-            let room =
-                |last: &Write| if last.stamp == stamp { WRITE_BYTES_MAX } else { BATCH_BYTES };
+            let room = |last: &Write| if last.stamp == stamp { WRITE_BYTES_MAX } else { bytes_max };
             bytes += cell.bytes();
             if batch.writes.last().is_some_and(|last| bytes > room(last)) {
                 break;

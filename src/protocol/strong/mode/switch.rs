@@ -291,7 +291,7 @@ impl Switch {
         }
         let (epoch, base, lamport) = (*epoch, base.clone(), *lamport);
         if !self.give_up_uncovered(cx) {
-            let level = cx.state.level().of_new_epoch();
+            let level = cx.state.level().recorded();
             self.propose_end(cx, &Entry::Open { epoch, base, lamport, fingerprint, level });
         }
     }

@@ -53,7 +53,7 @@ fn a_large_return_merges_in_order_and_survives_an_interruption() {
         if number % 100 == 0 {
             cluster.restart(LAPTOP);
         }
-        cluster.run(LAPTOP, 0, &format!("rpush|jobs|{number:01000}"));
+        cluster.run(LAPTOP, 0, &format!("rpush|jobs|{number:06000}"));
     }
     switch(&mut cluster, Mode::Strong, &[LAPTOP]);
     cluster.lose(|_, to, word| to == LAPTOP && matches!(word, StrongMessage::Forwarded { .. }));
@@ -68,7 +68,7 @@ fn a_large_return_merges_in_order_and_survives_an_interruption() {
             cluster.let_go();
             come_back(&mut cluster);
         }
-        assert_eq!(cluster.run(1, 0, "lpop|jobs"), Answer::bulk(format!("{number:01000}")));
+        assert_eq!(cluster.run(1, 0, "lpop|jobs"), Answer::bulk(format!("{number:06000}")));
     }
     assert_eq!(cluster.run(1, 0, "lpop|jobs"), Answer::Nil);
     assert_eq!(cluster.orphans_and_conflicts(LAPTOP), (0, 0));

@@ -213,7 +213,7 @@ fn begin_log_alone(cx: &mut Context<'_>, log: Epoch, epoch: Epoch) {
     succeeds.drain(..succeeds.len().saturating_sub(SUCCEEDED_MAX));
     let origin = log_origin(&id, log);
     let base = Digest(cx.state.vector().clone());
-    let (lamport, level) = (cx.state.lamport(), cx.state.level().of_new_epoch());
+    let (lamport, level) = (cx.state.lamport(), cx.state.level().recorded());
     let legacy = level.and(old.legacy_epoch());
     let opened = Opened { epoch: log, base, lamport, origin, count: 0, level, legacy };
     let standing = &mut *cx.standing;
