@@ -161,11 +161,11 @@ fn rust_files() -> Vec<String> {
     ["src", "tests", "examples"].iter().flat_map(|folder| files(folder, ".rs")).collect()
 }
 
-/// What git tracks. Outside a checkout, the top-level names that `.gitignore` does not list.
+/// What git tracks. Without git or a checkout, the top-level names that `.gitignore` does not list.
 fn tracked() -> Vec<String> {
-    if root().join(".git").exists() {
-        let listing = Command::new("git").arg("ls-files").current_dir(root()).output();
-        let listing = listing.expect("git is missing: run `tests/setup`");
+    if root().join(".git").exists()
+        && let Ok(listing) = Command::new("git").arg("ls-files").current_dir(root()).output()
+    {
         assert!(listing.status.success(), "{}", String::from_utf8_lossy(&listing.stderr));
         return String::from_utf8_lossy(&listing.stdout).lines().map(str::to_owned).collect();
     }
@@ -547,7 +547,7 @@ fn commands(text: &str) -> Vec<String> {
 /// What the README tells a reader to build and test with is what CI runs.
 fn promises_what_is_run(readme: &str, script: &str) -> Vec<String> {
     let lasting = |command: &str| {
-        let run = command.strip_prefix("cargo run --release -- ");
+        let run = command.strip_prefix("cargo run ").and_then(|it| Some(it.split_once("-- ")?.1));
         run.and_then(|rest| rest.split(' ').next())
             .is_some_and(|verb| LASTING_COMMANDS.contains(&verb))
     };

@@ -27,6 +27,7 @@ mod clients;
 mod common;
 mod directories;
 mod disks;
+mod journal;
 mod nemesis;
 mod net;
 mod only_voter;

@@ -6,6 +6,10 @@
 //! client written for Redis needs no change: its opening words, its protocol version, its way to
 //! send many requests at once.
 
+#[macro_use]
+#[path = "../common/harness.rs"]
+mod harness;
+
 mod applications;
 mod blocking;
 mod browser;
@@ -14,10 +18,12 @@ mod channels;
 mod commands;
 #[path = "../common/mod.rs"]
 mod common;
+mod exact;
 mod input;
 mod node;
 mod observe;
 mod redis_crate;
+mod rules;
 mod same;
 mod scripts;
 mod sentinel;

@@ -14,9 +14,11 @@
 pub(crate) mod fixtures;
 pub(crate) mod fleet;
 pub(crate) mod needs;
+pub(crate) mod random_commands;
 pub(crate) mod rerun;
 pub(crate) mod script;
 pub(crate) mod servers;
+pub(crate) mod waiters;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -25,6 +27,8 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
+
+use rustix::process::{Pid, Signal, kill_process};
 
 /// How long anything may take on a machine that is busy with other tests. A test that passes takes
 /// milliseconds; only one that fails waits this long.
@@ -282,17 +286,20 @@ impl NodeProcess {
 
     /// Ends it in order, and waits for that.
     pub(crate) fn end(&mut self) {
-        self.end_with("-TERM");
+        self.end_with(Signal::TERM);
     }
 
     /// Ends it as Ctrl-C does, and waits for that.
     pub(crate) fn interrupt(&mut self) {
-        self.end_with("-INT");
+        self.end_with(Signal::INT);
     }
 
-    fn end_with(&mut self, signal: &str) {
-        let id = self.child.id().to_string();
-        succeed(Command::new("kill").args([signal, &id]));
+    pub(crate) fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).expect("a child of ours");
+    }
+
+    fn end_with(&mut self, signal: Signal) {
+        self.signal(signal);
         let status = eventually("a node to end in order", || {
             self.child.try_wait().expect("a child of ours")
         });
@@ -348,13 +355,13 @@ impl NodeProcess {
     /// Pauses it during `action`. A copy of its directory needs that: `cp` fails on a file that is renamed meanwhile.
     pub(crate) fn while_paused<T>(&self, action: impl FnOnce() -> T) -> T {
         let id = self.id().to_string();
-        succeed(Command::new("kill").args(["-STOP", &id]));
+        self.signal(Signal::STOP);
         eventually("all threads to stop", || {
             let states = succeed(Command::new("ps").args(["-Lo", "state=", "-p", &id]));
             states.lines().all(|state| state == "T").then_some(())
         });
         let result = action();
-        succeed(Command::new("kill").args(["-CONT", &id]));
+        self.signal(Signal::CONT);
         result
     }
 

@@ -11,7 +11,7 @@ mod dashboard;
 mod discovery;
 mod durability;
 mod embed;
-mod examples;
+
 mod facetwit;
 mod faults;
 mod fill;

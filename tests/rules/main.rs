@@ -7,6 +7,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 #[macro_use]
+#[path = "../common/harness.rs"]
 mod harness;
 
 mod basics;

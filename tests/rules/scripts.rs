@@ -1,9 +1,8 @@
 //! Lua scripts: a loaded script is known at every node, and every replica meters a script alike.
 
-use std::process::Command;
+use rustix::process::Signal;
 
-use crate::common::needs::python;
-use crate::common::{Client, NodeProcess, Reply, eventually, succeed};
+use crate::common::{Client, NodeProcess, Reply, eventually};
 use crate::harness::Setup;
 
 everywhere!(
@@ -98,9 +97,9 @@ fn a_script_is_metered(setup: Setup) {
 fn a_frozen_node_holds_up_no_client_and_brings_no_flushed_script_back() {
     let fleet = Setup { is_partitioned: false, is_strong: false }.start(3, &[]);
     let [first, _, frozen] = &fleet.nodes[..] else { unreachable!() };
-    let signal = |name: &str| succeed(Command::new("kill").args([name, &frozen.id().to_string()]));
+
     let old = load(first, "return 1");
-    signal("-STOP");
+    frozen.signal(Signal::STOP);
     assert!(!exists(first, &"0".repeat(40)));
     eventually("the link to end", || {
         let info = first.ask(&["INFO", "replication"]).text();
@@ -108,30 +107,10 @@ fn a_frozen_node_holds_up_no_client_and_brings_no_flushed_script_back() {
     });
     first.ask(&["SCRIPT", "FLUSH"]);
     let new = load(first, "return 2");
-    signal("-CONT");
+    frozen.signal(Signal::CONT);
     eventually("the new script to be found", || {
         assert!(!exists(first, &old));
         exists(frozen, &new).then_some(())
     });
     assert!(fleet.nodes.iter().all(|node| !exists(node, &old)));
-}
-
-const REDIS_CLUSTER_LOCKS: &str = r#"
-import sys, redis
-cluster = redis.RedisCluster(host="127.0.0.1", port=int(sys.argv[1]))
-for round in range(2):
-    for number in range(60):
-        lock = cluster.lock(f"lock:{number}", timeout=60)
-        assert lock.acquire(blocking=False)
-        lock.release()
-    cluster.script_flush()
-print("released")
-"#;
-
-#[test]
-fn the_cluster_client_of_redis_py_releases_its_locks() {
-    let fleet = Setup { is_partitioned: true, is_strong: true }.start(3, &[]);
-    let port = fleet.nodes[0].resp.port().to_string();
-    let said = succeed(python().args(["-c", REDIS_CLUSTER_LOCKS, &port]));
-    assert_eq!(said.trim(), "released");
 }

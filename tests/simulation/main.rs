@@ -1,6 +1,5 @@
 //! The protocol in virtual time. These tests need only CPU time, and no result depends on how much they get.
 
-mod detection;
 mod laptops;
 mod messages;
 #[path = "../common/rerun.rs"]

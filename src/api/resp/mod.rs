@@ -64,11 +64,11 @@ mod outgoing;
 mod own;
 pub mod parse;
 mod pubsub;
+#[cfg(test)]
+mod random_tests;
 mod rate;
 mod recorder;
 mod redact;
-#[cfg(test)]
-mod redis_tests;
 pub mod reply;
 mod scripts;
 mod sentinel;

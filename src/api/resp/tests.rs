@@ -12,7 +12,6 @@ use crate::net::NodeIdentity;
 use crate::protocol::cell::{KEY_BYTES_MAX, VALUE_BYTES_MAX, WRITE_BYTES_MAX};
 use crate::server::{Node, NodeConfig};
 
-mod beside_redis_tests;
 mod loading_tests;
 mod manual_tests;
 mod own_tests;

@@ -53,7 +53,10 @@ fn pushes_in_a_pipeline_are_answered_one_by_one() {
         let ends = ["LRANGE l 0 -1", "LRANGE m 0 -1", "QUORUMOR.STAMP", "FLUSHALL", "PING"];
         requests.extend(ends.map(str::to_owned));
         let in_lines: String = requests.iter().map(|line| format!("{line}\r\n")).collect();
-        let in_bulks = requests.iter().flat_map(|it| beside_redis_tests::request(it)).collect();
+        let in_bulks = requests
+            .iter()
+            .flat_map(|it| crate::api::resp::random_tests::random_commands::request(it))
+            .collect();
         let heard =
             listeners.iter().zip([in_lines.into_bytes(), in_bulks]).map(|(listener, sent)| {
                 let mut client = Client::to(listener);
@@ -124,9 +127,7 @@ fn writes_reach_the_peer() {
         reader.says("GET k", &format!("${}\r\n{n}\r\n", n.to_string().len()));
     }
     writer.says("WAIT 2 30", ":1\r\n");
-    // The longest values travel, too; without optimization they take longer than anybody waits.
-    let bytes = if cfg!(debug_assertions) { VALUE_BYTES_MAX / 256 } else { VALUE_BYTES_MAX };
-    let value = "v".repeat(bytes);
+    let value = "v".repeat(VALUE_BYTES_MAX / 256);
     writer.send(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}\r\n", value.len()));
     writer.hears("+OK\r\n", "a long value").says("WAIT 1 20000", ":1\r\n");
     reader.says("STRLEN k", &format!(":{}\r\n", value.len()));

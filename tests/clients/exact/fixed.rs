@@ -5,16 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use super::super::redis_tests::{Redis, Told};
-use super::*;
-
-/// A request as it is sent.
-pub(super) fn request(line: &str) -> Vec<u8> {
-    let words: Vec<&str> = line.split(' ').collect();
-    let mut request = format!("*{}\r\n", words.len());
-    words.iter().for_each(|it| request += &format!("${}\r\n{it}\r\n", it.len()));
-    request.into_bytes()
-}
+use super::{Told, beside_redis};
+use crate::common::NodeProcess;
 
 /// What is answered the same.
 const SAME: &[&str] = &[
@@ -120,14 +112,8 @@ const SAME: &[&str] = &[
 /// Story: tools are told by a peer what Redis tells them, errors included.
 #[test]
 fn tools_are_told_the_same() {
-    let mut redis = Redis::start();
-    let listener = open(Settings::default());
-    let mut ours = std::io::BufReader::new(Client::to(&listener).0);
-    let mut both = |line: &str| {
-        let request = request(line);
-        ours.get_mut().write_all(&request).unwrap();
-        (Told::read(&mut ours), redis.ask(&request))
-    };
+    let mut both = beside_redis(NodeProcess::start_with("exact", &[], &[]));
+
     for line in SAME {
         let (ours, theirs) = both(line);
         assert_eq!(ours, theirs, "ours, Redis'; {line}");
@@ -212,13 +198,10 @@ const TOGETHER: &[&str] = &[
 /// sense.
 #[test]
 fn transactions_are_answered_the_same() {
-    let mut redis = Redis::start();
-    let listener = open(Settings::default());
-    let mut ours = std::io::BufReader::new(Client::to(&listener).0);
+    let mut both = beside_redis(NodeProcess::start_with("exact", &[], &[]));
     for line in TOGETHER {
-        let request = request(line);
-        ours.get_mut().write_all(&request).unwrap();
-        assert_eq!(Told::read(&mut ours), redis.ask(&request), "ours, Redis'; {line}");
+        let (ours, theirs) = both(line);
+        assert_eq!(ours, theirs, "ours, Redis'; {line}");
     }
 }
 
@@ -233,12 +216,9 @@ const NEWER: [&str; 3] = ["command|getkeys", "zrank", "zrevrank"];
 /// its categories, and where its keys are.
 #[test]
 fn commands_are_described_as_in_redis() {
-    let mut redis = Redis::start();
-    let listener = open(Settings::default());
-    let mut ours = std::io::BufReader::new(Client::to(&listener).0);
-    ours.get_mut().write_all(&request("COMMAND")).unwrap();
-    let (ours, theirs) =
-        (described(Told::read(&mut ours)), described(redis.ask(&request("COMMAND"))));
+    let mut both = beside_redis(NodeProcess::start_with("exact", &[], &[]));
+    let (ours, theirs) = both("COMMAND");
+    let (ours, theirs) = (described(ours), described(theirs));
     let (mut compared, mut differences) = (0, Vec::new());
     for (name, ours) in &ours {
         let Some(theirs) = theirs.get(name) else { continue };

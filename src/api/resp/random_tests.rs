@@ -1,0 +1,83 @@
+//! Random commands make well-formed writes. `tests/clients/exact` compares their replies with those of Redis.
+
+#[path = "../../../tests/common/random_commands.rs"]
+pub(super) mod random_commands;
+
+use super::command;
+use super::parse::tests::first_request;
+use super::reply::{Protocol, Replies};
+use crate::protocol::command::context::Context;
+use crate::protocol::command::parse::Call;
+use crate::protocol::command::task::{Step, Task};
+use crate::protocol::id::Origin;
+use crate::protocol::operation::{Keys, Mode, Moment, Operation};
+use crate::protocol::stamp::{Epoch, Lamport, Stamp};
+use crate::protocol::store::Store;
+use crate::protocol::time::WallTime;
+
+/// The commands that a log would apply, one after the other.
+struct Ours {
+    store: Store,
+    lamport: u64,
+}
+
+impl Ours {
+    fn ask(&mut self, request: &[u8], now: u64) {
+        let request = first_request(request);
+        let arguments = request.arguments();
+        let mut replies = Replies::new(Vec::new(), Protocol::Resp2);
+        match command::find(arguments) {
+            Err(refusal) => refusal.write(arguments, &mut replies),
+            Ok(command) => {
+                let call = Call { command, arguments };
+                match call.step(WallTime(now), None).unwrap() {
+                    Err(misread) => replies.error(misread.text(command.name)),
+                    Ok(step) => {
+                        let is_faulty =
+                            matches!(step, Step::Operation(Operation::Keys(Keys::Faulty { .. })));
+                        let may_grow = command.flags.has(command::Flags::DENYOOM) && !is_faulty;
+                        assert_eq!(step.may_grow(), may_grow, "{step:?}");
+                        self.apply(&Task::new(Context::default(), step), now, &mut replies);
+                    }
+                }
+            }
+        }
+        assert!(replies.into_buffer().ends_with(b"\r\n"));
+    }
+
+    fn apply(&mut self, task: &Task<'_>, now: u64, replies: &mut Replies) {
+        let bytes = task.encode(false);
+        let task = Task::decode(&bytes).unwrap();
+        let moment = Moment { wall: WallTime(now), dice: self.lamport };
+        let executed = task.execute(&self.store, moment, Mode::Strong, Origin(1), false);
+        assert!(task.step.is_write() || executed.cells.is_empty(), "{task:?}");
+        let first = self.lamport + 1;
+        self.lamport += executed.cells.len() as u64;
+        let lamport = Lamport(self.lamport);
+        let stamp = Stamp { epoch: Epoch(0), lamport, origin: Origin(1) };
+        let mut names: Vec<_> =
+            executed.cells.iter().map(|cell| (cell.key.clone(), cell.field.clone())).collect();
+        names.sort();
+        names.dedup();
+        assert_eq!(names.len(), executed.cells.len(), "each cell once: {task:?}");
+        for (seq, cell) in (first..).zip(executed.cells) {
+            self.store.merge(stamp, seq, cell);
+            self.store.forget_displaced();
+        }
+        // Tombstones may go at any time, and nothing that shows depends on them.
+        if self.lamport.is_multiple_of(3) {
+            self.store.collect_everything();
+        }
+        executed.answer.write(replies);
+    }
+}
+
+#[test]
+fn commands_write_each_cell_once_and_only_as_their_flags_say() {
+    for seed in 0..40 {
+        let mut ours = Ours { store: Store::new(1), lamport: 0 };
+        for (.., words) in random_commands::commands(seed) {
+            ours.ask(&random_commands::request(&words.join(" ")), 1_800_000_000_000);
+        }
+    }
+}

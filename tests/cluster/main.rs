@@ -1,0 +1,5 @@
+//! A first use on loopback: the client commands, ordinary mistakes and the examples.
+
+#[path = "../common/mod.rs"]
+mod common;
+mod examples;

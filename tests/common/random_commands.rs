@@ -1,0 +1,195 @@
+//! Random commands, valid and invalid, for the unit tests and the comparison with Redis.
+
+/// One seed's commands: the template, the size of the unordered groups in its reply or 0, and the words.
+pub(crate) fn commands(seed: u64) -> impl Iterator<Item = (&'static str, usize, Vec<String>)> {
+    let mut random = fastrand::Rng::with_seed(seed);
+    // With few commands at a time, most find a value of their type.
+    let kinds: Vec<_> = (0..random.usize(8..40)).map(|_| random.usize(..TEMPLATES.len())).collect();
+    (0..400).map(move |_| {
+        let (template, together) = TEMPLATES[kinds[random.usize(..kinds.len())]];
+        (template, together, template.split(' ').filter_map(|it| word(it, &mut random)).collect())
+    })
+}
+
+/// A request as it is sent.
+pub(crate) fn request(line: &str) -> Vec<u8> {
+    let words: Vec<&str> = line.split(' ').collect();
+    let mut request = format!("*{}\r\n", words.len());
+    words.iter().for_each(|it| request += &format!("${}\r\n{it}\r\n", it.len()));
+    request.into_bytes()
+}
+
+/// What a word of a template stands for.
+fn word(template: &str, random: &mut fastrand::Rng) -> Option<String> {
+    let one = |random: &mut fastrand::Rng, of: &[&str]| of[random.usize(..of.len())].to_owned();
+    Some(match template {
+        "KEY" => one(random, &["a", "b", "c"]),
+        "NAME" => one(random, &["x", "y", "z", "xx", ""]),
+        "TEXT" => one(random, &["1", "-7", "2.5", "word", "", "9223372036854775807", "x"]),
+        "NUMBER" => one(random, &["0", "1", "-1", "2", "-3", "5", "100", "x", "", "-100"]),
+        "BIT" => one(random, &["0", "1", "1", "1", "2"]),
+        "PLACE" => one(random, &["0", "1", "7", "8", "13", "50", "-1", "4294967296"]),
+        "FLOAT" => one(random, &["0.5", "-1.25", "3", "1e2", "x", "inf", "nan", "-inf"]),
+        "SCORE" => one(random, &["0", "1", "-1.5", "2.5", "inf", "x", "3"]),
+        "BOUND" => one(random, &["-inf", "+inf", "0", "(1", "2.5", "x", "(-1.5"]),
+        "LEX" => one(random, &["-", "+", "[x", "(x", "[y", "(z", "x"]),
+        "TIME" => one(random, &["4000000000", "4100000000000", "-1", "0", "x", "5000000000"]),
+        other if other.starts_with('?') => {
+            if random.bool() {
+                return None;
+            }
+            return word(&other[1..], random);
+        }
+        other => other.to_owned(),
+    })
+}
+
+/// Commands; in capitals what is chosen at random, with a question mark what may be left out. The
+/// number: 0 if the order of the reply counts, else how many belong together in a reply without one.
+const TEMPLATES: &[(&str, usize)] = &[
+    ("get KEY", 0),
+    ("set KEY TEXT ?XX ?GET", 0),
+    ("set KEY TEXT ?NX ?KEEPTTL", 0),
+    ("set KEY TEXT exat TIME", 0),
+    ("set KEY TEXT pxat TIME", 0),
+    ("setex KEY NUMBER TEXT", 0),
+    ("setnx KEY TEXT", 0),
+    ("getset KEY TEXT", 0),
+    ("getdel KEY", 0),
+    ("getex KEY ?persist", 0),
+    ("getex KEY exat TIME", 0),
+    ("getex KEY ?exat ?TIME ?persist ?exat ?TIME ?persist", 0),
+    ("set KEY TEXT ?exat ?TIME ?pxat ?TIME ?keepttl ?keepttl ?persist", 0),
+    ("mget KEY KEY NAME", 0),
+    ("mset KEY TEXT KEY TEXT", 0),
+    ("mset KEY TEXT KEY", 0),
+    ("msetnx KEY TEXT KEY TEXT", 0),
+    ("append KEY TEXT", 0),
+    ("strlen KEY", 0),
+    ("getrange KEY NUMBER NUMBER", 0),
+    ("setrange KEY NUMBER TEXT", 0),
+    ("getbit KEY PLACE", 0),
+    ("setbit KEY PLACE BIT", 0),
+    ("bitcount KEY", 0),
+    ("bitcount KEY NUMBER NUMBER", 0),
+    ("bitcount KEY NUMBER ?NUMBER bit ?byte", 0),
+    ("incr KEY", 0),
+    ("decr KEY", 0),
+    ("incrby KEY NUMBER", 0),
+    ("decrby KEY NUMBER", 0),
+    ("incrbyfloat KEY FLOAT", 0),
+    ("del KEY ?KEY", 0),
+    ("exists KEY KEY", 0),
+    ("type KEY", 0),
+    ("rename KEY KEY", 0),
+    ("renamenx KEY KEY", 0),
+    ("copy KEY KEY ?replace", 0),
+    ("expireat KEY TIME ?nx", 0),
+    ("expireat KEY TIME ?gt ?xx", 0),
+    ("pexpireat KEY TIME ?lt ?xx ?nx ?gt", 0),
+    ("persist KEY", 0),
+    ("expiretime KEY", 0),
+    ("pexpiretime KEY", 0),
+    ("dbsize", 0),
+    ("keys *", 1),
+    ("hset KEY NAME TEXT ?NAME ?TEXT", 0),
+    ("hset KEY NAME TEXT NAME TEXT", 0),
+    ("hsetnx KEY NAME TEXT", 0),
+    ("hget KEY NAME", 0),
+    ("hmget KEY NAME NAME", 0),
+    ("hdel KEY NAME ?NAME", 0),
+    ("hexists KEY NAME", 0),
+    ("hlen KEY", 0),
+    ("hkeys KEY", 1),
+    ("hvals KEY", 1),
+    ("hgetall KEY", 2),
+    ("hstrlen KEY NAME", 0),
+    ("hincrby KEY NAME NUMBER", 0),
+    ("hincrbyfloat KEY NAME FLOAT", 0),
+    ("hrandfield KEY 100 withvalues", 2),
+    ("sadd KEY NAME NAME", 0),
+    ("sadd KEY NAME", 0),
+    ("srem KEY NAME ?NAME", 0),
+    ("smembers KEY", 1),
+    ("sismember KEY NAME", 0),
+    ("smismember KEY NAME NAME", 0),
+    ("scard KEY", 0),
+    ("spop KEY 100", 1),
+    ("srandmember KEY 100", 1),
+    ("smove KEY KEY NAME", 0),
+    ("sinter KEY KEY", 1),
+    ("sunion KEY KEY", 1),
+    ("sdiff KEY KEY", 1),
+    ("sinterstore KEY KEY KEY", 0),
+    ("sunionstore KEY KEY KEY", 0),
+    ("sdiffstore KEY KEY KEY", 0),
+    ("sintercard 2 KEY KEY ?limit ?NUMBER", 0),
+    ("sintercard NUMBER KEY KEY ?limit ?NUMBER", 0),
+    ("lpush KEY TEXT ?TEXT", 0),
+    ("rpush KEY TEXT ?TEXT ?TEXT", 0),
+    ("rpush KEY TEXT TEXT TEXT", 0),
+    ("lpushx KEY TEXT", 0),
+    ("rpushx KEY TEXT", 0),
+    ("lpop KEY ?NUMBER", 0),
+    ("rpop KEY ?NUMBER", 0),
+    ("lmpop 2 KEY KEY left ?count ?NUMBER", 0),
+    ("lmpop NUMBER KEY KEY left ?count ?NUMBER", 0),
+    ("lrange KEY NUMBER NUMBER", 0),
+    ("lrange KEY 0 -1", 0),
+    ("llen KEY", 0),
+    ("lindex KEY NUMBER", 0),
+    ("lset KEY NUMBER TEXT", 0),
+    ("linsert KEY before TEXT TEXT", 0),
+    ("linsert KEY after TEXT TEXT", 0),
+    ("lrem KEY NUMBER TEXT", 0),
+    ("ltrim KEY NUMBER NUMBER", 0),
+    ("lmove KEY KEY left right", 0),
+    ("lmove KEY KEY right left", 0),
+    ("rpoplpush KEY KEY", 0),
+    ("lpos KEY TEXT ?rank ?NUMBER", 0),
+    ("lpos KEY TEXT rank NUMBER count NUMBER", 0),
+    ("lpos KEY TEXT count 0 maxlen NUMBER", 0),
+    ("lpos KEY TEXT ?rank ?NUMBER ?count ?NUMBER ?maxlen ?NUMBER", 0),
+    ("zadd KEY SCORE NAME", 0),
+    ("zadd KEY SCORE NAME SCORE NAME", 0),
+    ("zadd KEY ?nx ?xx ?gt ?lt ?ch ?incr SCORE NAME", 0),
+    ("zincrby KEY SCORE NAME", 0),
+    ("zrem KEY NAME ?NAME", 0),
+    ("zscore KEY NAME", 0),
+    ("zmscore KEY NAME NAME", 0),
+    ("zcard KEY", 0),
+    ("zcount KEY BOUND BOUND", 0),
+    ("zlexcount KEY LEX LEX", 0),
+    ("zrange KEY NUMBER NUMBER ?withscores ?rev", 0),
+    ("zrange KEY BOUND BOUND byscore ?withscores ?rev", 0),
+    ("zrange KEY BOUND BOUND byscore limit NUMBER NUMBER", 0),
+    ("zrange KEY NUMBER NUMBER ?rev ?limit ?NUMBER ?NUMBER ?byscore ?bylex ?withscores ?rev", 0),
+    ("zrange KEY LEX LEX bylex ?rev", 0),
+    ("zrangestore KEY KEY NUMBER NUMBER", 0),
+    ("zrevrange KEY NUMBER NUMBER ?withscores", 0),
+    ("zrevrange KEY NUMBER NUMBER ?withscores ?limit ?NUMBER ?NUMBER", 0),
+    ("zrangebyscore KEY BOUND BOUND ?withscores", 0),
+    ("zrevrangebyscore KEY BOUND BOUND limit NUMBER NUMBER", 0),
+    ("zrangebylex KEY LEX LEX", 0),
+    ("zrangebylex KEY LEX LEX ?withscores ?limit ?NUMBER ?NUMBER", 0),
+    ("zrevrangebylex KEY LEX LEX", 0),
+    ("zrank KEY NAME", 0),
+    ("zrevrank KEY NAME", 0),
+    ("zpopmin KEY ?NUMBER", 0),
+    ("zpopmax KEY ?NUMBER", 0),
+    ("zremrangebyrank KEY NUMBER NUMBER", 0),
+    ("zremrangebyscore KEY BOUND BOUND", 0),
+    ("zremrangebylex KEY LEX LEX", 0),
+    ("hscan KEY 0", 2),
+    ("zscan KEY 0", 2),
+    ("sscan KEY 0", 1),
+    ("zrandmember KEY 100 withscores", 2),
+    ("unlink KEY ?KEY", 0),
+    ("touch KEY KEY", 0),
+    ("substr KEY NUMBER NUMBER", 0),
+    ("hmset KEY NAME TEXT NAME TEXT", 0),
+    ("object encoding NAME", 0),
+    ("object refcount NAME", 0),
+    ("object freq KEY", 0),
+    ("object idletime NAME", 0),
+];

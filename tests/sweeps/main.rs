@@ -1,0 +1,4 @@
+//! The protocol in virtual time, over many seeds. These tests need an optimised build, but no result depends on timing.
+
+mod detection;
+mod scenarios;

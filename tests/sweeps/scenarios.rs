@@ -1,0 +1,192 @@
+//! Many seeds of every scenario, under all checkers.
+//!
+//! Each run is decided by its scenario and seed alone; how they are spread over threads changes
+//! nothing. A failing run prints the command that repeats it and tells its story. The number of seeds
+//! per scenario can be set by `QUORUMOR_TEST_SEEDS`, and the first one by `QUORUMOR_TEST_SEED_FIRST`.
+
+use std::ops::ControlFlow;
+
+use quorumor::lab::parallel;
+use quorumor::server::Layout;
+use quorumor::sim::partitioned::{self, Defect};
+use quorumor::sim::scenario::{SCENARIOS, STRONG, SWITCHING, Scenario};
+use quorumor::sim::story::Story;
+use quorumor::sim::trial::{self, Verdict};
+
+/// How many seeds of each scenario are run.
+const SEEDS_DEFAULT: u64 = 80;
+
+/// The same for strong mode, of which there are fewer scenarios.
+const STRONG_SEEDS_DEFAULT: u64 = 150;
+
+/// The same for partitioned clusters, whose runs are longer.
+const PARTITIONED_SEEDS_DEFAULT: u64 = 10;
+
+/// How many switches of the mode these seeds make at the least while nodes die, freeze and are cut off.
+const SWITCHES_MIN: usize = 1_000;
+
+/// How many failures are reported in full.
+const FAILURES_TOLD_MAX: usize = 10;
+
+fn number_from_environment(name: &str, default: u64) -> u64 {
+    std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
+}
+
+fn run_all(scenarios: &[Scenario], first: u64, seeds: u64) -> Vec<Verdict> {
+    let mut verdicts = Vec::new();
+    let kinds = scenarios.len() as u64;
+    let run = |number: u64| {
+        let scenario = &scenarios[(number % kinds) as usize];
+        trial::run(scenario.plan(first + number / kinds, None), None)
+    };
+    parallel::in_order(seeds * kinds, run, |verdict| {
+        verdicts.push(verdict);
+        ControlFlow::Continue(())
+    });
+    verdicts
+}
+
+/// What eventual mode promises.
+#[test]
+fn every_scenario_holds_over_many_seeds() {
+    hold(SCENARIOS, SEEDS_DEFAULT);
+}
+
+/// What strong mode and the switch promise.
+#[test]
+fn every_scenario_of_strong_mode_holds_over_many_seeds() {
+    let verdicts = hold(STRONG, STRONG_SEEDS_DEFAULT);
+    let crashes = verdicts.iter().filter(|verdict| verdict.scenario == "toggle-crash");
+    let (runs, switches) =
+        crashes.fold((0, 0), |sum, verdict| (sum.0 + 1, sum.1 + verdict.switches));
+    assert!(runs < STRONG_SEEDS_DEFAULT || switches >= SWITCHES_MIN, "{switches} switches");
+}
+
+/// What could spoil a switch, one by one.
+#[test]
+fn every_scenario_of_a_switch_holds_over_many_seeds() {
+    hold(SWITCHING, STRONG_SEEDS_DEFAULT);
+}
+
+/// Placement and routing, through moves, crashes, partitions and switches.
+#[test]
+fn every_partitioned_scenario_holds_over_many_seeds() {
+    let seeds = number_from_environment("QUORUMOR_TEST_SEEDS", PARTITIONED_SEEDS_DEFAULT);
+    let first = number_from_environment("QUORUMOR_TEST_SEED_FIRST", 1);
+    let kinds = partitioned::SCENARIOS.len() as u64;
+    let run = |number: u64| {
+        partitioned::SCENARIOS[(number % kinds) as usize].run(first + number / kinds, None, None)
+    };
+    let (mut failures, mut writes, mut switches) = (Vec::new(), 0, 0);
+    parallel::in_order(seeds * kinds, run, |verdict| {
+        failures.extend(verdict.fault.as_ref().map(|it| format!("{it}\n    {}", verdict.replay())));
+        (writes, switches) = (writes + verdict.writes as u64, switches + verdict.switches);
+        ControlFlow::Continue(())
+    });
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert!(writes > 100 * seeds * kinds && switches > 0, "{writes} writes, {switches} switches");
+}
+
+#[test]
+fn every_partitioned_checker_notices_its_defect() {
+    for (defect, scenario, checker) in [
+        (Defect::AcknowledgesUnsynced, "shards-crash", "kept"),
+        (Defect::ConfirmsUnsynced, "shards-grow", "copies"),
+        (Defect::RepeatsBatches, "shards-grow", "counter"),
+        (Defect::ReversesPipelines, "shards-grow", "order"),
+        (Defect::IgnoresEarlierWrites, "shards-switch", "own-writes"),
+        (Defect::ReadsLocally, "shards-strong", "linearizable"),
+        (Defect::AnswersNilForErrors, "shards-strong", "nil"),
+        (Defect::SkipsDeletes, "shards-crash", "resurrection"),
+        (Defect::DiscardsOrphans, "shards-orphans", "kept"),
+        (Defect::DropsEdits, "shards-grow", "rest"),
+        (Defect::KeepsReplicas, "shards-grow", "explained"),
+        (Defect::HidesVoters, "shards-replace", "tolerance"),
+        (Defect::HidesLinks, "shards-blocked", "explained"),
+        (Defect::MisdirectsScripts, "shards-grow", "nil"),
+        (Defect::MisdirectsTransactions, "shards-grow", "nil"),
+        (Defect::TrimsStreams, "shards-strong", "stream"),
+    ] {
+        let scenario = partitioned::Scenario::named(scenario).unwrap();
+        let mut faults = (1..=99).filter_map(|seed| scenario.run_with_defect(seed, defect).fault);
+        assert!(faults.any(|fault| fault.checker == checker), "{checker} misses {defect:?}");
+    }
+}
+
+#[test]
+fn a_partitioned_run_is_replayed_from_its_seed_and_size() {
+    let scenario = partitioned::Scenario::named("shards-mixed").unwrap();
+    let (mut first, mut second) = (Story::default(), Story::default());
+    let verdict = scenario.run(3, None, Some(&mut first));
+    scenario.run(3, Some(verdict.nodes), Some(&mut second));
+    assert!(first.text().contains("table ") && first.text() == second.text());
+}
+
+#[test]
+fn a_partitioned_write_is_pushed_to_the_other_replicas_whatever_the_number_of_nodes() {
+    for (nodes, shards, replicas) in [(6, 12, 1), (6, 12, 3), (48, 96, 3), (1_000, 256, 3)] {
+        let layout = Layout::new(shards, replicas).unwrap();
+        let traffic = partitioned::traffic(nodes, layout, 1).unwrap();
+        assert_eq!(traffic.pushes_per_write(), (replicas - 1) as f64, "{nodes} nodes");
+        assert!(traffic.routed > 0 && traffic.routed <= 2 * traffic.writes, "{traffic:?}");
+    }
+    assert!(partitioned::traffic(2, Layout::new(4, 3).unwrap(), 1).is_err());
+}
+
+#[allow(clippy::print_stdout, reason = "the figures are for people")]
+fn hold(scenarios: &[Scenario], seeds: u64) -> Vec<Verdict> {
+    let seeds = number_from_environment("QUORUMOR_TEST_SEEDS", seeds);
+    let first = number_from_environment("QUORUMOR_TEST_SEED_FIRST", 1);
+    let mut verdicts = run_all(scenarios, first, seeds);
+    verdicts.sort_by_key(|verdict| (verdict.scenario.clone(), verdict.seed));
+    for scenario in scenarios {
+        let of = || verdicts.iter().filter(|verdict| verdict.scenario == scenario.name);
+        let (writes, steps): (usize, u64) =
+            of().fold((0, 0), |sum, verdict| (sum.0 + verdict.writes, sum.1 + verdict.steps));
+        let (died, conflicts): (usize, u64) =
+            of().fold((0, 0), |sum, verdict| (sum.0 + verdict.died, sum.1 + verdict.conflicts));
+        let switches: usize = of().map(|verdict| verdict.switches).sum();
+        let failed = of().filter(|verdict| verdict.fault.is_some()).count();
+        println!(
+            "{:>19}: {} runs, {failed} failed; {writes} writes, {conflicts} conflicts, {died} died, {switches} switches, {steps} steps",
+            scenario.name,
+            of().count(),
+        );
+    }
+    let failures: Vec<_> = verdicts.iter().filter(|verdict| verdict.fault.is_some()).collect();
+    let mut by_checker = std::collections::BTreeMap::<_, u32>::new();
+    for fault in failures.iter().filter_map(|verdict| verdict.fault.as_ref()) {
+        *by_checker.entry(fault.checker).or_default() += 1;
+    }
+    eprintln!("{by_checker:?}");
+    for verdict in failures.iter().take(FAILURES_TOLD_MAX) {
+        if let Some(fault) = &verdict.fault {
+            eprintln!("{fault}\n    {}", verdict.replay());
+        }
+    }
+    assert!(failures.is_empty(), "{} of {} runs failed", failures.len(), verdicts.len());
+    let writes: usize = verdicts.iter().map(|verdict| verdict.writes).sum();
+    assert!(writes >= verdicts.len(), "runs write");
+    verdicts
+}
+
+/// In these runs a change of the voters waits for a primary that is lost, on slow disks.
+#[test]
+fn a_lost_primary_does_not_hold_up_a_move() {
+    for (scenario, seed) in
+        [("shards-outvoted", 45), ("shards-outvoted", 51), ("shards-replace", 17)]
+    {
+        let verdict = partitioned::Scenario::named(scenario).unwrap().run(seed, None, None);
+        assert!(verdict.fault.is_none(), "{}", verdict.replay());
+    }
+}
+
+/// Replicas move while the mode switches and nodes are retired.
+#[test]
+fn a_move_during_a_switch_keeps_every_increment_and_finishes() {
+    let scenario = partitioned::Scenario::named("shards-mixed").unwrap();
+    for (seed, nodes) in [(77_100_039, 5), (918_273_035, 3)] {
+        let verdict = scenario.run(seed, Some(nodes), None);
+        assert_eq!(verdict.fault, None, "{}", verdict.replay());
+    }
+}
