@@ -1,7 +1,7 @@
 //! Blocking commands: a client that waits at a node is served before that node's later commands.
 
-use crate::common::Reply;
 use crate::common::waiters::*;
+use crate::common::{Reply, eventually};
 use crate::harness::Setup;
 
 everywhere!(waiters_come_first, many_waiters_are_served_in_order);

@@ -23,7 +23,7 @@ struct Order(Stamp, usize);
 #[derive(Clone, Debug)]
 pub(super) struct Effect {
     order: Order,
-    /// When it was written, if its writer knew that the key had expired before; otherwise 0.
+    /// When its writer last knew that the key had expired before, or 0.
     expired_at: WallTime,
     change: Change,
 }
@@ -72,8 +72,8 @@ impl Request<'_> {
     /// Returns the replies and the effects.
     pub(super) fn run(&self, actions: &[Action]) -> (Vec<String>, Vec<Effect>) {
         let (mut replies, mut effects) = (Vec::new(), Vec::<Effect>::new());
-        let has_expired = self.recalls_expiry && self.seen.iter().any(|it| it.expired_at.0 > 0);
-        let mut expired_at = if has_expired { self.wall } else { WallTime(0) };
+        let known = self.seen.iter().map(|it| it.expired_at).max().unwrap_or_default();
+        let mut expired_at = if self.recalls_expiry && known.0 > 0 { self.wall } else { known };
         for action in actions {
             let mut value = Value::merge(self.seen.iter().copied().chain(&effects).collect());
             let mut changes = Vec::new();
