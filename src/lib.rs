@@ -54,6 +54,15 @@
 // FaceTwit names the public API by the paths that another crate would use.
 extern crate self as quorumor;
 
+/// Replaces the standard macro in all modules. That one panics once the terminal is closed, which would end a node.
+#[cfg(all(feature = "cli", not(test)))]
+macro_rules! eprintln {
+    ($($text:tt)*) => {{
+        use std::io::Write as _;
+        let _ = writeln!(std::io::stderr(), $($text)*);
+    }};
+}
+
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod api;
 #[cfg(feature = "cli")]

@@ -1,4 +1,10 @@
 # From the repository root: docker build -f examples/deploy/Dockerfile -t quorumor .
+#
+# One node per Linux machine. Discovery needs the host's network:
+#   docker run --network host -v quorumor:/data quorumor node --create       # the first machine: prints a code
+#   docker run --network host -v quorumor:/data quorumor node --join CODE    # each other machine
+#   docker run --network host -v quorumor:/data -d quorumor                  # later starts
+# Without it, publish -p 7400:7400/udp -p 7400:7400/tcp, and give the node --advertise THIS_HOST and --peer MEMBER.
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
@@ -10,6 +16,7 @@ COPY --from=build /source/target/release/quorumor /usr/local/bin/
 USER quorumor
 WORKDIR /data
 VOLUME /data
-EXPOSE 7400/udp 7401 7402
+# Replication, joins, Redis clients and HTTP.
+EXPOSE 7400/udp 7400/tcp 7401 7402
 ENTRYPOINT ["quorumor"]
 CMD ["node"]

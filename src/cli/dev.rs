@@ -9,6 +9,7 @@ use clap::Args;
 use futures_lite::future;
 
 use super::Exit;
+use super::defaults::http_flag;
 use super::exit::print;
 use super::invite::reachable;
 use super::settings::{parse, tls};
@@ -331,9 +332,8 @@ fn banner(peers: &[Peer], redis_cli: &str, has_address: bool) -> String {
     )];
     for Peer { node, resp_port, http, .. } in peers {
         lines.push(format!(
-            "  {:<5} {redis_cli} -p {:<5}   http://{}/status",
+            "  {:<5} http://{}/status   {redis_cli} -p {resp_port}",
             node.name(),
-            resp_port,
             reachable(http.address())
         ));
     }
@@ -345,12 +345,11 @@ fn banner(peers: &[Peer], redis_cli: &str, has_address: bool) -> String {
         ));
     }
     if let (Some(first), Some(last)) = (peers.first(), peers.last()) {
-        let (first_port, last_port) = (first.resp_port, last.resp_port);
+        let [at_first, at_last] = [first, last].map(|peer| http_flag(peer.http.address()));
         lines.push(format!("\ndashboard: http://{}/", reachable(first.http.address())));
         lines.push("\nwrite at one, read at another:".to_owned());
-        lines.push(format!("  {redis_cli} -p {first_port} set note 'hello, peers'"));
-        lines.push(format!("  {redis_cli} -p {last_port} get note"));
-        lines.push(format!("  quorumor status {} --wait-converged 5s", last.http.address()));
+        lines.push(format!("  quorumor set note hello --wait{at_first}"));
+        lines.push(format!("  quorumor get note{at_last}"));
         lines.extend(
             first.node.layout().map(|it| shard_hints(it, peers.len(), first.http.address())),
         );

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::Exit;
 use super::client::{FetchError, HttpArgs, fetch};
 use super::exit::print;
-use super::join::Terms;
+use super::join::{Guest, Terms};
 use super::node::{first_address, own_address};
 use super::settings::{Interval, Settings};
 use super::stored::Stored;
@@ -63,15 +63,23 @@ struct Member {
     tag: [u8; 8],
     /// What every member must be told alike, as TOML.
     settings: String,
+    /// The absolute path of the data directory, for `doctor`.
+    data: Option<String>,
+    /// The program that the other machines should run.
+    #[serde(default)]
+    guest: Guest,
+    #[serde(default)]
+    allows_faults: bool,
 }
 
 impl Member {
     /// `None` for a node without a secret.
-    fn of(node: &Node, settings: &Settings) -> Option<Self> {
+    fn of(node: &Node, settings: &Settings, guest: Guest) -> Option<Self> {
         let (config, file) = (node.config(), settings.secret_file.clone()?);
         let merged =
             settings.data_directory().filter(|data| file == Stored::MERGING.secret_file(data));
         let file = merged.map_or(file, |data| Stored::JOINED.secret_file(data));
+        let data = settings.data_directory().and_then(|it| std::path::absolute(it).ok());
         Some(Self {
             cluster: config.cluster.clone(),
             listen: node.address(),
@@ -84,22 +92,25 @@ impl Member {
             secret_file: std::path::absolute(file).ok()?,
             tag: config.secret.as_ref()?.discovery_tag(&config.cluster),
             settings: settings.shared_toml(node.layout()),
+            data: data.map(|it| it.display().to_string()),
+            guest,
+            allows_faults: settings.allow_faults,
         })
     }
 }
 
 /// Lets `quorumor invite` work for a node that has a secret.
-pub(super) fn offer(http: &HttpListener, node: &Node, settings: &Settings) {
-    match Member::of(node, settings).map(serde_json::to_value) {
+pub(super) fn offer(http: &HttpListener, node: &Node, settings: &Settings, guest: Guest) {
+    match Member::of(node, settings, guest).map(serde_json::to_value) {
         Some(Ok(member)) => http.offer_invitation(member),
         Some(Err(error)) => log::warn!("`quorumor invite` will not work for this node: {error}"),
         None => {}
     }
 }
 
-/// The invitation of `node --create`, for any number of machines. The node runs on however it ends.
-pub(super) async fn first(node: &Node, settings: &Settings) {
-    if let Some(member) = Member::of(node, settings)
+/// The invitation of `--create`, for any number of machines. The node runs on however it ends.
+pub(super) async fn first(node: &Node, settings: &Settings, guest: Guest) {
+    if let Some(member) = Member::of(node, settings, guest)
         && let Ok((admitted, Some((_, why)))) = serve(&member, None, FIRST_LIFETIME).await
     {
         log::info!(
@@ -143,7 +154,7 @@ async fn serve(
     let invitation = Invitation::open(member.listen, code).await.map_err(|error| {
         Exit::Failed.because(format!(
             "cannot listen on TCP {}: {error}; run this on the member's machine, one invitation at a time. \
-             The code that `node --create` has printed is one, for 10 minutes. \
+             The code that --create has printed is one, for 10 minutes. \
              If another program has that port, restart the member with another --listen",
             member.listen
         ))
@@ -197,11 +208,18 @@ fn instructions(
 ) -> String {
     let peer = if member.is_detected { reachable(member.listen) } else { printable(&member.peer) };
     let cluster = printable(&member.cluster);
+    let join = match member.guest {
+        Guest::Node => format!("quorumor node --join {code}"),
+        Guest::FaceTwit if member.allows_faults => {
+            format!("quorumor facetwit --join {code} --allow-faults")
+        }
+        Guest::FaceTwit => format!("quorumor facetwit --join {code}"),
+    };
     let command = match member.discovery {
         true => {
-            format!("  quorumor node --join {code}\n\nIf it finds no invitation, add --peer {peer}")
+            format!("  {join}\n\nIf it finds no invitation, add --peer {peer}")
         }
-        false => format!("  quorumor node --join {code} --peer {peer}\n"),
+        false => format!("  {join} --peer {peer}\n"),
     };
     let reach = match member.listen.ip().is_loopback() {
         true => "\nOnly this machine can reach the member, because of its --listen.",

@@ -21,7 +21,7 @@ use crate::text::counted;
 const SEARCHES: usize = 3;
 
 /// The line of the stored settings that marks a directory as FaceTwit's.
-const BY_FACETWIT: &str = "# `quorumor facetwit` starts as this member.\n";
+pub(super) const BY_FACETWIT: &str = "# `quorumor facetwit` starts as this member.\n";
 
 /// What an inviter hands over, as MessagePack with field names.
 #[derive(Serialize, Deserialize)]
@@ -32,8 +32,10 @@ pub(super) struct Terms {
 }
 
 /// The program that joins.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub(super) enum Guest {
+    #[default]
     Node,
     /// Its steps write keys and switch the mode, so without a flag it resumes only what it has joined itself.
     FaceTwit,
@@ -52,13 +54,13 @@ pub(super) async fn settle(
     stored.complete(settings)
 }
 
-/// Whether FaceTwit has joined in this directory; with `code`, if one is given.
-pub(super) fn is_facetwits(data: &Path, code: Option<Code>) -> bool {
-    stored_text(Stored::JOINED, data)
-        .contains(code.map_or(BY_FACETWIT.to_owned(), heading).trim_end())
+/// Whether the settings that are stored in this directory have this line.
+pub(super) fn is_marked(data: &Path, line: &str) -> bool {
+    stored_text(Stored::JOINED, data).contains(line.trim_end())
 }
 
-fn heading(code: Code) -> String {
+/// The first line of the settings that were obtained with `code`.
+pub(super) fn heading(code: Code) -> String {
     format!("# The settings of the cluster that was joined with {code}.\n")
 }
 

@@ -233,7 +233,8 @@ pub(super) fn strong_text(strong: &Value) -> Vec<String> {
             "log          {} committed; {here}",
             counted(number("committed"), "slot")
         ));
-        let primary = text("primary");
+        // In eventual mode the voters only decide switches, and no write goes through a primary.
+        let primary = if text("mode") == "eventual" { "-" } else { text("primary") };
         lines.push(format!("voters       {}", voters.len()));
         for voter in &voters {
             let text = |name: &str| voter.get(name).and_then(Value::as_str).unwrap_or("?");

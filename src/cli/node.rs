@@ -1,5 +1,9 @@
 //! `quorumor node`: one peer, from settings to clean shutdown.
 
+mod banner;
+pub(super) mod earlier;
+pub(super) mod occupied;
+
 use std::fmt;
 use std::fs;
 use std::io::Write;
@@ -12,13 +16,14 @@ use clap::Args;
 use futures_lite::{StreamExt, future};
 use serde::Serialize;
 
+use self::banner::Occasion;
 use super::client::read_password;
-use super::defaults::{DATA_DIRECTORY, HTTP_PORT, RESP_PORT, machine_name};
+use super::defaults::{DATA_DIRECTORY, machine_name};
 use super::exit::{print, with_sources};
-use super::invite::reachable;
+use super::join::Guest;
 use super::settings::{HttpAuth, Settings, YesNo, parse, tls};
 use super::shutdown::Shutdown;
-use super::stored;
+use super::stored::{self, Stored};
 use super::{Exit, invite, join};
 use crate::api::http::{HttpAccess, HttpListener, HttpSettings};
 use crate::api::resp::listener::RespListener;
@@ -33,9 +38,8 @@ use crate::protocol::config::{Durability, FANOUT_DEFAULT, INTERVAL_DEFAULT, VOTE
 use crate::protocol::profile::Profile;
 use crate::server::host::addresses::is_link_local;
 use crate::server::{Layout, Node, NodeConfig, StartError, StartOptions, StorageConfig};
-use crate::storage::StorageError;
+use crate::storage::{StorageError, lock_holder};
 use crate::system::Signals;
-use crate::system::advice::quoted;
 
 /// Runs one node until Ctrl-C or SIGTERM.
 ///
@@ -108,7 +112,7 @@ struct Opened {
 
 /// Runs a node until it is told to end.
 pub async fn run(args: NodeArgs) -> Exit {
-    let (settings, invites) = match Box::pin(settle(args)).await {
+    let (settings, occasion) = match Box::pin(settle(args)).await {
         Ok(settled) => settled,
         Err(exit) => return exit,
     };
@@ -121,16 +125,15 @@ pub async fn run(args: NodeArgs) -> Exit {
         Err(exit) => return exit,
     };
     // A node does not end because nobody reads its banner.
-    let next = if invites { String::new() } else { next_peer(&opened.node, &settings) };
-    print(&format!("{}{next}\n", banner(&opened, &settings)));
+    print(&banner::text(&opened, &settings, occasion, earlier::replace(&settings)));
     if let Some(path) = &settings.ready_file
         && let Err(error) = write_ready(path, &opened)
     {
         return Exit::Failed.because(format!("cannot write {}: {error}", path.display()));
     }
     let joins = Box::pin(async {
-        match invites {
-            true => invite::first(&opened.node, &settings).await,
+        match occasion.invites {
+            true => invite::first(&opened.node, &settings, Guest::Node).await,
             false => stored::finish_merge(&opened.node, &settings).await,
         }
         future::pending().await
@@ -153,23 +156,43 @@ pub async fn run(args: NodeArgs) -> Exit {
     exit
 }
 
-/// Gathers the settings from the flags, the file and the data directory. Also returns whether to invite.
-async fn settle(args: NodeArgs) -> Result<(Settings, bool), Exit> {
+/// Gathers the settings from the flags, the file and the data directory.
+async fn settle(args: NodeArgs) -> Result<(Settings, Occasion), Exit> {
     let file = args.config.as_deref().map(Settings::read).transpose()?;
     let settings = args.settings.or(file.unwrap_or_default());
-    // A name that is stored must not stop later starts.
-    if let Some(invalid) =
-        name_problem("--cluster", settings.cluster.as_deref()).filter(|_| args.create)
-    {
-        return Err(invalid.into());
-    }
-    let invites = args.create && stored::create(&settings)?;
-    let settings = join::settle(settings, args.join, join::Guest::Node).await?;
+    check_free(&settings, args.create, args.join.is_some())?;
+    let is_new = settings.data_directory().is_some_and(earlier::is_new);
+    let invites = args.create && stored::create(&settings, "")?;
+    let settings = join::settle(settings, args.join, Guest::Node).await?;
     match (stored::missing_secret(&settings), settings.listen) {
         (Some(why), None | Some(parse::Listen::Port(_))) => {
             Err(Exit::Refused.because(format!("{why}. To run it alone, pass --listen 127.0.0.1")))
         }
-        _ => Ok((settings, invites)),
+        _ => Ok((settings, Occasion { is_new, invites })),
+    }
+}
+
+/// Refuses a start whose directory or ports are in use. Invalid settings come first, so they pass here.
+fn check_free(settings: &Settings, creates: bool, joins: bool) -> Result<(), Exit> {
+    let data = settings.data_directory();
+    let brings_secret = creates || joins || settings.secret_file.is_some();
+    // A secret in another node's directory does not come along to the one that is suggested.
+    let is_stored = |data| Stored::JOINED.secret_file(data).exists() && lock_holder(data).is_none();
+    let has_secret = brings_secret || data.is_some_and(is_stored);
+    let listen = settings.listen_with(has_secret);
+    let addresses =
+        [("--listen", listen), ("--resp", settings.resp()), ("--http", settings.http())];
+    let is_valid = || {
+        (has_secret || listen.ip().is_loopback())
+            && settings.secret_file.as_deref().is_none_or(|file| Secret::read(file).is_ok())
+            && problems(settings).next().is_none()
+    };
+    match occupied::report(data, &addresses).filter(|_| is_valid()) {
+        None => Ok(()),
+        Some(report) if (has_secret && !creates) || !settings.peer.is_empty() => Err(Exit::Failed.because(report)),
+        Some(report) => Err(Exit::Failed.because(format!(
+            "{report}\nFor another member of a running cluster, run `quorumor invite`, then `quorumor node --join CODE`"
+        ))),
     }
 }
 
@@ -205,6 +228,7 @@ pub(super) async fn wait_for_end(node: &Node, stop: impl Future<Output = ()>) ->
 pub(super) async fn start(settings: &Settings) -> Result<Node, Exit> {
     let config = node_config(settings)?;
     let options = start_options(settings)?;
+    settings.data_directory().map(occupied::check_owner).transpose()?;
     let node =
         Node::start_with(config, options).await.map_err(|error| match salvageable(&error) {
             true => {
@@ -224,7 +248,6 @@ async fn open(settings: &Settings) -> Result<Opened, Exit> {
     let node = start(settings).await?;
     node.evictor().set_policy(settings.maxmemory_policy.unwrap_or_default());
     node.requests().set_conditional_writes(settings.conditional_writes.unwrap_or_default());
-    let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let taken = |flag: &str, error: &dyn fmt::Display| {
         Exit::Failed.because(format!("{error}; choose another address with {flag}"))
     };
@@ -240,16 +263,16 @@ async fn open(settings: &Settings) -> Result<Opened, Exit> {
             "the limit on open files allows only {room} Redis clients; `ulimit -n` raises it"
         );
     }
-    let address = settings.resp.unwrap_or_else(|| local(RESP_PORT));
+    let address = settings.resp();
     let resp = RespListener::open_with_tls(node.clone(), address, guard, tls.clone())
         .map_err(|error| taken("--resp", &with_sources(&error)))?;
-    let address = settings.http.unwrap_or_else(|| local(HTTP_PORT));
+    let address = settings.http();
     let http =
         HttpListener::open_with_access(node.clone(), address, access).await.map_err(|error| {
             taken("--http", &format!("cannot listen for HTTP on {address}: {error}"))
         })?;
     http.offer_comparison(super::compare::dashboard::compare);
-    invite::offer(&http, &node, settings);
+    invite::offer(&http, &node, settings, Guest::Node);
     Ok(Opened { node, resp, http, tls })
 }
 
@@ -462,157 +485,6 @@ fn write_ready(path: &Path, opened: &Opened) -> std::io::Result<()> {
     let mut file = fs::File::create(&temporary)?;
     writeln!(file, "{text}")?;
     fs::rename(&temporary, path)
-}
-
-fn banner(opened: &Opened, settings: &Settings) -> String {
-    let Opened { node, resp, http, .. } = opened;
-    let config = node.config();
-    let id = node.id().to_string();
-    let security = match config.secret {
-        Some(_) if settings.second_secret_file.is_some() => {
-            "rotating: either of two secrets is accepted"
-        }
-        Some(_) => "peers authenticate with the secret",
-        None => "no secret: this machine only",
-    };
-    let discovery = match config.discovery {
-        true => "LAN discovery on",
-        false => "LAN discovery off",
-    };
-    let open = settings.protected_mode == Some(YesNo::No);
-    let guard = match (settings.requirepass_file.is_some(), resp.address().ip().is_loopback()) {
-        (true, _) => "password required",
-        (false, true) => "no password: this machine only",
-        (false, false) if open && settings.tls_ca_cert_file.is_some() => {
-            "client certificate required"
-        }
-        (false, false) if open => "NO PASSWORD: open to anyone who can connect",
-        (false, false) => "no password: clients of other machines are refused",
-    };
-    let seen = match http.address().ip().is_loopback() {
-        _ if settings.http_auth == Some(HttpAuth::Always) => {
-            "status is open; backup and admin need the password, on this machine too"
-        }
-        true if settings.requirepass_file.is_some() => {
-            "this machine only, without the password; --http-auth always requires it"
-        }
-        true => "this machine only",
-        false if settings.requirepass_file.is_some() => {
-            "status is open; backup and admin need the password, except on this machine"
-        }
-        false if open => "STATUS, BACKUP AND RESTORE are open to anyone who can connect",
-        false => "status and metrics are open to anyone who can connect",
-    };
-    let shards = node.layout().map_or_else(String::new, |layout| {
-        let (shards, replicas) = (layout.shards(), layout.replicas());
-        format!("  shards {shards}, each on {replicas} of the nodes  (quorumor shards)\n")
-    });
-    let redis_cli =
-        tls::redis_cli(settings.tls_cert_file.as_deref(), settings.tls_ca_cert_file.as_deref());
-    let faults = if settings.allow_faults { "; link faults are allowed" } else { "" };
-    format!(
-        "quorumor {} · {} ({}) in cluster {} · {}\n  data   {}\n{shards}  \
-         peers  {}  (QUIC; {security}; {discovery})\n  redis  {}  ({redis_cli} -p {}; {guard})\n  \
-         http   http://{http}/status  ({seen})\n  watch  http://{http}/  (the dashboard{faults})\n",
-        env!("CARGO_PKG_VERSION"),
-        config.name,
-        &id[..8],
-        config.cluster,
-        consistency(node, settings),
-        data(node),
-        node.address(),
-        resp.address(),
-        resp.address().port(),
-        http = http.address(),
-    )
-}
-
-/// The mode, and what it takes for the flag to apply if that differs.
-fn consistency(node: &Node, settings: &Settings) -> String {
-    let mode = node.status().consistency;
-    match settings.consistency.filter(|flag| flag.to_string() != mode) {
-        Some(flag) => format!(
-            "{mode} consistency\n  mode   {flag} once a majority of the members have restarted with \
-             a changed --consistency {flag}, or after `quorumor mode {flag}`"
-        ),
-        None => format!("{mode} consistency"),
-    }
-}
-
-/// Where the data is and how safe.
-fn data(node: &Node) -> String {
-    let Some(storage) = node.status().storage else {
-        return "in memory only: unreplicated data is lost when this node stops".to_owned();
-    };
-    let when = match storage.durability {
-        Durability::Always => "durable before the reply".to_owned(),
-        _ => format!("durable within {}", humantime::format_duration(storage.sync_interval)),
-    };
-    let found = match storage.recovered_cells {
-        0 => String::new(),
-        cells => format!("; {cells} entries read in {:.1} s", storage.recovered_seconds),
-    };
-    format!("{}  ({when}{found})", storage.directory)
-}
-
-/// The command that starts one more peer.
-fn next_peer(node: &Node, settings: &Settings) -> String {
-    if let Some(why) = stored::missing_secret(settings) {
-        return format!("\n{why}");
-    }
-    let layout = node.layout().map(|layout| format!(" {layout}")).unwrap_or_default();
-    let command = format!("quorumor node{}{layout}", shared_flags(settings));
-    let address = node.address();
-    if address.ip().is_loopback() {
-        let elsewhere = match settings.secret_file {
-            Some(_) => "on other machines: listen on an address that they can reach",
-            None => {
-                "on other machines: restart this node with --create, which prints a code for them"
-            }
-        };
-        return format!(
-            "\none more peer on this machine:\n  {command} --data {} --listen 127.0.0.1:0 \
-             --resp 127.0.0.1:0 --http 127.0.0.1:0 --peer {address}\n{elsewhere}",
-            free_directory()
-        );
-    }
-    let peer = settings.advertise.as_ref().map_or_else(|| reachable(address), ToString::to_string);
-    let command = match node.config().discovery {
-        true => format!(
-            "{command}\nif they do not find each other: `quorumor doctor`, or --peer {peer}"
-        ),
-        false => format!("{command} --peer {peer}"),
-    };
-    match settings.secret_file.as_deref().and_then(Path::parent) == settings.data_directory() {
-        true => "\nto add a machine, run `quorumor invite` here".to_owned(),
-        false => format!(
-            "\nto add a machine, run `quorumor invite` here, or copy the secret to it and run:\n  {command}"
-        ),
-    }
-}
-
-/// What every peer of a cluster is to be told alike.
-fn shared_flags(settings: &Settings) -> String {
-    let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
-    let flags = [
-        ("secret-file", path(&settings.secret_file)),
-        ("tls-cert-file", path(&settings.tls_cert_file)),
-        ("tls-key-file", path(&settings.tls_key_file)),
-        ("tls-ca-cert-file", path(&settings.tls_ca_cert_file)),
-        ("consistency", settings.consistency.map(|mode| mode.to_string())),
-    ];
-    let given = flags.into_iter().filter_map(|(name, value)| Some((name, value?)));
-    given
-        .chain(settings.shared())
-        .map(|(name, value)| format!(" --{name} {}", quoted(&value)))
-        .collect()
-}
-
-/// The name of a data directory that is not there yet.
-fn free_directory() -> String {
-    let names = (2..).map(|number| format!("{DATA_DIRECTORY}-{number}"));
-    let mut free = names.filter(|name| !Path::new(name).exists());
-    free.next().unwrap_or_default()
 }
 
 /// The address by which others on the network most likely know this machine.

@@ -21,6 +21,7 @@ use super::backup::bytes_bar;
 use super::client::{Body, Connection, FetchError, HttpAddress, HttpArgs, whole};
 use super::exit::{json_text, print};
 use super::key_count::{Counting, KeyCount};
+use super::node::occupied;
 use super::settings::parse;
 use crate::server::{self, MakeError, Restored};
 use crate::task;
@@ -102,6 +103,9 @@ fn unreadable(path: &Path, error: &io::Error) -> Exit {
 
 /// Makes a data directory.
 fn make(args: &RestoreArgs, data: &Path) -> Exit {
+    if let Err(exit) = occupied::check_owner(data) {
+        return exit;
+    }
     let (source, length) = match source(&args.file) {
         Ok(opened) => opened,
         Err(error) => return unreadable(&args.file, &error),

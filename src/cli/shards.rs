@@ -13,9 +13,8 @@ use super::client::{Endpoint, FetchError, HttpAddress, HttpArgs, fetch};
 use super::exit::print;
 use super::members::{columns, short_id};
 use super::settings::parse;
-use crate::server::{NodeShare, ReplicaRole, ReplicaStatus, ShardStatus, ShardsStatus};
-use crate::text::counted;
-use crate::text::printable;
+use crate::server::{NodeShare, NoticeKind, ReplicaRole, ReplicaStatus, ShardStatus, ShardsStatus};
+use crate::text::{counted, printable, with_id};
 
 /// How long one request waits for the cluster to settle, and so how often progress is printed.
 const STEP_TIME: Duration = Duration::from_secs(1);
@@ -94,9 +93,19 @@ async fn ask(
     let answer = fetch(node, Method::GET, &path, within + REPORT_TIME).await?;
     let status = match answer.get("partitioned").and_then(Value::as_bool) {
         Some(false) => None,
-        _ => Some(ShardsStatus::deserialize(&answer)?),
+        _ => Some(with_distinct_names(ShardsStatus::deserialize(&answer)?)),
     };
     Ok((answer, status))
+}
+
+/// Adds the start of the node's id to each replica whose name another member has too.
+fn with_distinct_names(mut status: ShardsStatus) -> ShardsStatus {
+    for replica in status.shards.iter_mut().flat_map(|shard| &mut shard.replicas) {
+        if status.nodes.iter().any(|it| it.name == replica.name && it.node != replica.node) {
+            replica.name = with_id(&replica.name, &replica.node);
+        }
+    }
+    status
 }
 
 /// Prints the moves and notices to standard error, unless they are what was `told` last.
@@ -117,7 +126,9 @@ fn tell_progress(status: &ShardsStatus, told: &mut String) {
 fn page(status: &ShardsStatus) -> String {
     let is_moving =
         |shard: &&ShardStatus| shard.replicas.iter().any(|it| it.role != ReplicaRole::Serving);
+    let is_forming = status.notices.iter().any(|it| it.kind == NoticeKind::Forming);
     let state = match status.shards.iter().filter(is_moving).count() {
+        _ if is_forming => "the cluster is forming".to_owned(),
         _ if status.at_rest => "all in place".to_owned(),
         0 => "not all in place".to_owned(),
         moving => format!("{} moving", counted(moving, "shard")),
@@ -130,7 +141,8 @@ fn page(status: &ShardsStatus) -> String {
     );
     if !status.shards.is_empty() {
         let head = ["SHARD", "SLOTS", "KEYS", "MODE", "REPLICAS (* PRIMARY)"];
-        page += &format!("\n{}", columns(head, status.shards.iter().map(shard_row)));
+        let rows = status.shards.iter().map(|shard| shard_row(shard, is_forming));
+        page += &format!("\n{}", columns(head, rows));
     }
     let head = ["NODE", "NAME", "STATE", "REPLICAS", "PRIMARIES", "KEYS", "MEMORY"];
     page += &format!("\n{}", columns(head, status.nodes.iter().map(node_row)));
@@ -141,9 +153,13 @@ fn page(status: &ShardsStatus) -> String {
     page
 }
 
-fn shard_row(shard: &ShardStatus) -> [String; 5] {
+fn shard_row(shard: &ShardStatus, is_forming: bool) -> [String; 5] {
     let replicas: Vec<_> = shard.replicas.iter().map(|it| replica(it, shard)).collect();
-    let outage = if shard.available { "" } else { "  UNAVAILABLE" };
+    let outage = match shard.available {
+        true => "",
+        false if is_forming && shard.replicas.iter().all(|it| it.up) => "  (opening)",
+        false => "  UNAVAILABLE",
+    };
     [
         shard.shard.to_string(),
         format!("{}-{}", shard.slots.0, shard.slots.1),

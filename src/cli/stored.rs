@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::Exit;
-use super::node::name_problem;
+use super::node::{name_problem, occupied};
 use super::settings::{Settings, parse};
 use crate::net::Secret;
 use crate::server::Node;
@@ -112,6 +112,7 @@ pub(super) fn directory_for<'a>(flag: &str, settings: &'a Settings) -> Result<&'
 
 /// Opens a directory, if it is free and can hide a secret from other accounts.
 pub(super) fn open(data: &Path) -> Result<Directory, Exit> {
+    occupied::check_owner(data)?;
     let directory = Directory::open(data).map_err(|error| Exit::Failed.because(error))?;
     let (probe, name) = (data.join("joined.probe.new"), data.display());
     let exposed = system::create_secret(&probe).and_then(|file| system::exposed_mode(&file));
@@ -128,8 +129,12 @@ pub(super) fn open(data: &Path) -> Result<Directory, Exit> {
 }
 
 /// `--create`: stores a new secret, or that of `--secret-file`, unless one is stored. Returns whether the cluster
-/// needs an invitation, as the directory knows no other member.
-pub(super) fn create(settings: &Settings) -> Result<bool, Exit> {
+/// needs an invitation, as the directory knows no other member. The stored settings begin with `heading`.
+pub(super) fn create(settings: &Settings, heading: &str) -> Result<bool, Exit> {
+    // A name that is stored must not stop later starts.
+    if let Some(invalid) = name_problem("--cluster", settings.cluster.as_deref()) {
+        return Err(invalid.into());
+    }
     let data = directory_for("--create", settings)?;
     if Stored::JOINED.secret_file(data).exists() {
         refuse_differences(settings, data)?;
@@ -144,7 +149,7 @@ pub(super) fn create(settings: &Settings) -> Result<bool, Exit> {
         let directory = open(data)?;
         // A directory that has run keeps its own layout.
         let layout = layout.filter(|_| !directory.has_journal().unwrap_or(true));
-        let text = name_toml(settings, data) + &settings.shared_toml(layout);
+        let text = heading.to_owned() + &name_toml(settings, data) + &settings.shared_toml(layout);
         Stored::JOINED.write(&directory, &secret, &text)?;
     }
     Ok(!knows_members(data))

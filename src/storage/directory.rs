@@ -37,7 +37,7 @@ pub const BLOB_BYTES_MAX: usize = 1 << 20;
 const JOINED_PREFIX: &str = "joined.";
 
 pub(super) const FORMAT_FILE: &str = "format";
-const LOCK_FILE: &str = "lock";
+pub(crate) const LOCK_FILE: &str = "lock";
 const FORMAT_MAGIC: &[u8; 8] = b"QRMRdir\n";
 const BLOB_MAGIC: &[u8; 8] = b"QRMRblob";
 const BLOB_SUFFIX: &str = ".blob";

@@ -71,8 +71,8 @@ mod writer;
 
 pub use backup::{BackupError, BackupPart, BackupReader, BackupSummary, BackupWriter};
 pub use counts::JournalCounts;
-pub(crate) use directory::lock_holder;
 pub use directory::{BLOB_BYTES_MAX, Directory, FORMAT_VERSION, blob_path, has_journal, read_blob};
+pub(crate) use directory::{LOCK_FILE, lock_holder};
 pub use error::{Rejected, Stopped, StorageError};
 pub use examine::{Examined, examine};
 pub use frame::PAYLOAD_BYTES_MAX;

@@ -98,9 +98,9 @@ impl Segment {
             return Err(error);
         }
         let used = FILE_HEADER_BYTES;
+        let found = file.metadata().map_err(|source| StorageError::io("open", &path, source))?;
         let place =
-            std::path::absolute(&path).and_then(|at| Ok((at, system::file_id(&file.metadata()?))));
-        let place = place.map_err(|source| StorageError::io("open", &path, source))?;
+            (std::path::absolute(&path).unwrap_or_else(|_| path.clone()), system::file_id(&found));
         Ok(Self { file, place, path, number, salt: header.salt(), bytes, used, synced: used })
     }
 
@@ -145,7 +145,7 @@ impl Segment {
         if self.synced < self.used {
             self.file.sync_data()?;
             // A file that the next start will not find syncs without an error.
-            if !fs::metadata(&self.place.0).is_ok_and(|it| system::file_id(&it) == self.place.1) {
+            if self.is_gone() {
                 return Err(io::Error::other(
                     "it was deleted or moved; `quorumor backup` can still save the data",
                 ));
@@ -153,6 +153,20 @@ impl Segment {
             self.synced = self.used;
         }
         Ok(())
+    }
+
+    /// Whether neither of its paths leads to the file. Only the relative one works if the working directory was
+    /// renamed, or lies below one that this account cannot enter. A path that cannot be followed proves nothing.
+    fn is_gone(&self) -> bool {
+        let mut is_missing = false;
+        for path in [&self.path, &self.place.0] {
+            match fs::metadata(path) {
+                Ok(found) if system::file_id(&found) == self.place.1 => return false,
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
+                _ => is_missing = true,
+            }
+        }
+        is_missing
     }
 
     /// Ends the segment, gives back the room that it did not need if that is much, and syncs it. What was written

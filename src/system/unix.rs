@@ -1,15 +1,15 @@
 //! The calls for Linux and macOS.
 
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::{TimeVal, TimeValLike};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, geteuid, getrlimit, setrlimit};
 use socket2::Socket;
 
 pub(crate) use async_signal::{Signal, Signals};
@@ -43,6 +43,40 @@ pub(crate) fn open_any(path: &Path) -> io::Result<File> {
 /// The permission bits of a file, if other accounts have access to it.
 pub(crate) fn exposed_mode(file: &File) -> io::Result<Option<u32>> {
     Ok(Some(file.metadata()?.permissions().mode() & 0o777).filter(|mode| mode & 0o077 != 0))
+}
+
+/// The account that root would lock out by writing beside `file`, with the directory that shows it.
+///
+/// That is the owner of `file`, or else a service account that owns the directory in which it would be created.
+pub(crate) fn locked_out_owner(file: &Path) -> Option<(PathBuf, String)> {
+    let file = std::path::absolute(file).ok().filter(|_| geteuid().is_root())?;
+    let (path, found) = file.ancestors().find_map(|it| Some((it, it.metadata().ok()?)))?;
+    let people = if cfg!(target_os = "macos") { 501..60_000 } else { 1000..60_000 };
+    let is_service = !people.contains(&found.uid()) && found.mode() & 0o002 == 0;
+    if found.uid() == 0 || (path != file && !is_service) {
+        return None;
+    }
+    // Some file systems give every file the same owner.
+    let directory = if path == file { path.parent()? } else { path };
+    let probe = directory.join(format!(".quorumor-owner-{}", std::process::id()));
+    let created = create_secret(&probe).ok()?.metadata();
+    fs::remove_file(&probe).ok()?;
+    (created.ok()?.uid() != found.uid()).then(|| (directory.to_owned(), account_name(found.uid())))
+}
+
+/// An account as `sudo -u` takes it.
+fn account_name(id: u32) -> String {
+    let (accounts, id) = (fs::read_to_string("/etc/passwd").unwrap_or_default(), id.to_string());
+    let line = accounts.lines().find(|line| line.split(':').nth(2) == Some(&id));
+    line.and_then(|it| it.split(':').next()).map_or_else(|| format!("#{id}"), str::to_owned)
+}
+
+/// Where programs keep this account's state. `None` if that place is another account's, as it can be under sudo.
+pub(crate) fn state_directory() -> Option<PathBuf> {
+    let named = |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
+    let path = named("XDG_STATE_HOME").or_else(|| Some(named("HOME")?.join(".local/state")))?;
+    let owner = path.ancestors().find_map(|it| it.metadata().ok())?.uid();
+    (owner == geteuid().as_raw()).then_some(path)
 }
 
 /// Makes the creations, renames and deletions in a directory durable.

@@ -7,7 +7,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::windows::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -140,6 +140,16 @@ pub(crate) fn open_any(path: &Path) -> io::Result<File> {
 pub(crate) fn exposed_mode(file: &File) -> io::Result<Option<u32>> {
     let allowed = calls::canonical_access_list(&private_list()?)?;
     Ok((!sddl::is_within(&calls::access_list(file)?, &allowed)).then_some(0o666))
+}
+
+/// An elevated program runs under the same account, so it locks nobody out.
+pub(crate) fn locked_out_owner(_file: &Path) -> Option<(PathBuf, String)> {
+    None
+}
+
+/// Where programs keep this account's state.
+pub(crate) fn state_directory() -> Option<PathBuf> {
+    std::env::var_os("LOCALAPPDATA").map(PathBuf::from).filter(|it| it.is_absolute())
 }
 
 /// Renames a file or directory, in place of any file that has the name.

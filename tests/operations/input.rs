@@ -10,7 +10,7 @@ use crate::common::{NodeProcess, finish, quorumor, succeed};
 
 const COMPARE: &str =
     "compare --simulate --consistency Eventual --strategies Eager+Push --runs 1 --writes 100";
-const DOCTOR: &str = "doctor --listen 0 --resp :0 --http localhost:0";
+const DOCTOR: &str = "doctor --listen 0 --resp :0 --http localhost:0 --discovery off";
 
 /// A temporary working directory that is also the home directory.
 struct Home(tempfile::TempDir);

@@ -6,7 +6,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use super::{Finding, size};
+use crate::cli::node::earlier::Earlier;
 use crate::cli::node::salvageable;
+use crate::cli::settings::Settings;
 use crate::net::{IdentityError, Secret};
 use crate::server::replica::durable::layout::examine_layout;
 use crate::server::{Layout, StartError, examine};
@@ -94,6 +96,13 @@ pub(super) fn data(path: &Path, is_named: bool) -> Vec<Finding> {
     }
     findings.extend(space(existing));
     findings
+}
+
+/// Points to the account's directory that belongs to a cluster, if this one does not.
+pub(super) fn earlier(settings: &Settings) -> Option<Finding> {
+    let earlier = Earlier::find(settings).filter(|it| it.is_preferred)?;
+    let what = "an earlier node of this account has a cluster's secret in another directory";
+    Some(Finding::warn("data", what, format!("if you meant that one, run `{}`", earlier.command())))
 }
 
 /// Whether a data directory fits the `wanted` numbers of shards and replicas; nothing if neither has any.

@@ -21,7 +21,6 @@ mod peers;
 mod running;
 
 use std::io::Read;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::thread;
@@ -32,7 +31,6 @@ use serde::Serialize;
 
 use self::running::Running;
 use super::Exit;
-use super::defaults::{HTTP_PORT, RESP_PORT};
 use super::exit::{json_text, print};
 use super::node::problems;
 use super::settings::{Settings, parse};
@@ -123,18 +121,19 @@ pub fn run(args: &DoctorArgs) -> Exit {
         Ok(file) => file.unwrap_or_default(),
         Err(exit) => return exit,
     };
-    let settings = match Stored::JOINED.complete(args.settings.clone().or(file)) {
+    let given = args.settings.clone().or(file);
+    let running = Running::ask(given.http());
+    let settings = match &running {
+        Some(node) => node.settle(given),
+        None => Stored::JOINED.complete(given),
+    };
+    let settings = match settings {
         Ok(settings) => settings,
         Err(exit) => return exit,
     };
-    let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let running = Running::ask(settings.http.unwrap_or_else(|| local(HTTP_PORT)));
-    let settings = running.iter().fold(settings, |settings, node| node.complete(settings));
     let listen = settings.listen();
-    let listeners = [
-        ("redis port", "--resp", settings.resp.unwrap_or_else(|| local(RESP_PORT))),
-        ("http port", "--http", settings.http.unwrap_or_else(|| local(HTTP_PORT))),
-    ];
+    let listeners =
+        [("redis port", "--resp", settings.resp()), ("http port", "--http", settings.http())];
     let mut findings = vec![match stored::missing_secret(&settings) {
         Some(fix) => Finding::fail("secret", "none, but the data directory was used with one", fix),
         None => files::secret(settings.secret_file.as_deref(), listen),
@@ -151,6 +150,7 @@ pub fn run(args: &DoctorArgs) -> Exit {
         let wanted = parse::layout(settings.shards, settings.replicas);
         findings.extend(wanted.ok().and_then(|wanted| files::layout(path, wanted)));
     }
+    findings.extend(files::earlier(&settings));
     let has_node = data.and_then(crate::storage::lock_holder).is_some();
     findings.push(network::udp_port(listen, has_node));
     findings.extend(
@@ -164,6 +164,9 @@ pub fn run(args: &DoctorArgs) -> Exit {
     findings.extend(network::cards(listen));
     findings.extend(firewall::firewall(listen));
     findings.extend(peers::handshakes(&settings, data, running.as_ref()));
+    if !running.as_ref().is_some_and(Running::has_secret) {
+        findings.extend(peers::out_of_reach(&settings));
+    }
     findings.extend(machine::clock());
     findings.push(machine::open_files());
     findings.push(machine::buffers());

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use futures_lite::future;
 
 use super::{Finding, Health};
-use crate::cli::settings::{Settings, parse};
-use crate::net::{Membership, NodeIdentity, Obstacle, Secret, Trial};
+use crate::cli::settings::{LookOnLan, Settings, parse};
+use crate::net::{Membership, NodeIdentity, Obstacle, Secret, Trial, invitation};
 use crate::protocol::wire::level::Levels;
 use crate::server::NodeConfig;
 use crate::server::admin::cluster_file::ClusterRecord;
@@ -73,6 +73,24 @@ pub(super) fn handshakes(
         findings.push(Finding::ok(CHECK, what));
     }
     findings
+}
+
+/// The nodes on the LAN, if this one has no secret and was not told to stay on loopback.
+pub(super) fn out_of_reach(settings: &Settings) -> Option<Finding> {
+    let listen = settings.listen_with(true);
+    if settings.secret_file.is_some()
+        || settings.discovery == Some(LookOnLan::Off)
+        || listen.ip().is_loopback()
+    {
+        return None;
+    }
+    let found = future::block_on(invitation::browse(listen));
+    let (nodes, first) = (counted(found.len(), "node"), found.first()?);
+    Some(Finding::warn(
+        CHECK,
+        format!("not linked with {nodes} on the LAN, such as {first}: this node has no secret"),
+        "start it in the folder where it joined, or run `quorumor invite` on a member and restart it with --join CODE",
+    ))
 }
 
 async fn handshake(trial: Arc<Trial>, address: SocketAddr) -> Finding {

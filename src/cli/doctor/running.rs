@@ -1,6 +1,7 @@
 //! How the node on this machine, if any, really runs.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_lite::future;
@@ -8,9 +9,13 @@ use hyper::Method;
 use serde_json::Value;
 
 use super::Finding;
+use crate::cli::Exit;
 use crate::cli::client::{Credentials, Endpoint, fetch};
 use crate::cli::settings::Settings;
 use crate::cli::settings::parse::Listen;
+use crate::cli::stored::Stored;
+use crate::protocol::config::Durability;
+use crate::storage::lock_holder;
 use crate::text::counted;
 
 /// The answers of a running node.
@@ -34,8 +39,28 @@ impl Running {
         Some(Self { status: get("/status")?, invitation: get("/invitation").unwrap_or_default() })
     }
 
+    /// Completes the `given` settings. The node counts for more than a directory that nobody has named.
+    pub(super) fn settle(&self, mut given: Settings) -> Result<Settings, Exit> {
+        if given.data.is_some() || given.data_directory().is_none() {
+            return Stored::JOINED.complete(given).map(|it| self.complete(it));
+        }
+        // The second path may be relative to another folder.
+        let paths = [&self.invitation["data"], &self.status["storage"]["directory"]];
+        let path = paths.into_iter().find_map(Value::as_str).map(PathBuf::from);
+        given.data = path.filter(|it| lock_holder(it).is_some());
+        if given.data.is_none() && !self.invitation.is_null() {
+            // It runs in memory, or this account cannot look into its directory.
+            (given.durability, given.salvage) = (Some(Durability::None), false);
+        }
+        Stored::JOINED.complete(self.complete(given))
+    }
+
+    pub(super) fn has_secret(&self) -> bool {
+        self.status["security"] == "secret"
+    }
+
     /// Takes the node's secret, address and shared settings, if `settings` name no secret.
-    pub(super) fn complete(&self, settings: Settings) -> Settings {
+    fn complete(&self, settings: Settings) -> Settings {
         let text =
             |name: &str| self.invitation[name].as_str().filter(|_| settings.secret_file.is_none());
         let theirs = Settings {
@@ -49,7 +74,7 @@ impl Running {
     /// Whether other machines can reach the node, if `settings` mean them to.
     pub(super) fn reach(&self, settings: &Settings) -> Option<Finding> {
         let listen: SocketAddr = self.status["listen"].as_str()?.parse().ok()?;
-        let secret = if self.status["security"] == "secret" { "with" } else { "without" };
+        let secret = if self.has_secret() { "with" } else { "without" };
         let peers = counted(self.status["peers"].as_array()?.len(), "peer");
         let what = format!("listens on {listen}, {secret} a secret, and is linked with {peers}");
         Some(match listen.ip().is_loopback() && !settings.listen().ip().is_loopback() {

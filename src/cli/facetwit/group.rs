@@ -6,8 +6,10 @@
 use std::path::{Path, PathBuf};
 
 use crate::cli::Exit;
-use crate::cli::join::{self, Guest};
+use crate::cli::join::{self, BY_FACETWIT, Guest};
+use crate::cli::node::occupied;
 use crate::cli::settings::Settings;
+use crate::cli::stored::{self, Stored};
 use crate::net::Secret;
 use crate::net::invitation::Code;
 use crate::server::admin::cluster_file::ClusterRecord;
@@ -15,15 +17,35 @@ use crate::server::config::CLUSTER_DEFAULT;
 use crate::storage;
 
 /// How far the numbers go. Directories may have been deleted, so a gap does not end the search.
-const DIRECTORIES_MAX: u32 = 999;
+const DIRECTORIES_MAX: usize = 999;
+
+/// The first line of the settings that `--create` stores.
+const CREATED: &str = "# The settings of the group that was created here.\n";
+
+/// Creates a group, or resumes the last one that was created here. Also returns whether to invite.
+pub(super) fn create(settings: Settings) -> Result<(Settings, bool), Exit> {
+    let first = stored::directory_for("--create", &settings)?;
+    let is_taken = |it: &Path| is_used(it) || Stored::JOINED.secret_file(it).exists();
+    let created = latest(first, |it| join::is_marked(it, CREATED));
+    let data = Some(created.unwrap_or_else(|| after(first, is_taken)));
+    let settings = Settings { data, ..settings };
+    let invites = stored::create(&settings, &[CREATED, BY_FACETWIT].concat())?;
+    if !invites {
+        eprintln!(
+            "resuming this folder's group; `quorumor invite` adds a laptop. For a new group, use a new folder"
+        );
+    }
+    Ok((Stored::JOINED.complete(settings)?, invites))
+}
 
 /// Joins with `code` unless that was done before, and chooses the directory for the secret.
 pub(super) async fn settle(mut settings: Settings, code: Option<Code>) -> Result<Settings, Exit> {
     let Some(first) = settings.data_directory().map(Path::to_owned) else { return Ok(settings) };
     let has_joined = settings.secret_file.is_none() || code.is_some();
     if has_joined {
-        let joined = latest(&first, |directory| join::is_facetwits(directory, code));
-        let Some(directory) = joined.or_else(|| code.map(|_| unused(&first))) else {
+        let mark = code.map_or(BY_FACETWIT.to_owned(), join::heading);
+        let joined = latest(&first, |directory| join::is_marked(directory, &mark));
+        let Some(directory) = joined.or_else(|| code.map(|_| after(&first, is_used))) else {
             return Ok(settings);
         };
         settings =
@@ -42,7 +64,7 @@ pub(super) async fn settle(mut settings: Settings, code: Option<Code>) -> Result
     };
     let is_recorded = |directory: &Path| ClusterRecord::read(directory).is_some();
     let own = settings.data.clone().filter(|it| has_joined && !(is_used(it) && is_recorded(it)));
-    let directory = latest(&first, is_ours).or(own).unwrap_or_else(|| unused(&first));
+    let directory = latest(&first, is_ours).or(own).unwrap_or_else(|| after(&first, is_used));
     if directory != first {
         eprintln!("{} is not this group's; this one uses {}", first.display(), directory.display());
     }
@@ -50,24 +72,16 @@ pub(super) async fn settle(mut settings: Settings, code: Option<Code>) -> Result
 }
 
 fn series(first: &Path) -> impl Iterator<Item = PathBuf> {
-    // Without a trailing slash, and by name even if it is `.`.
-    let base = std::path::absolute(first).ok().filter(|_| first.file_name().is_none());
-    let base: PathBuf = base.as_deref().unwrap_or(first).components().collect();
-    let numbered = move |number: u32| {
-        let mut name = base.clone().into_os_string();
-        name.push(format!("-{number}"));
-        PathBuf::from(name)
-    };
-    [first.to_owned()].into_iter().chain((2..=DIRECTORIES_MAX).map(numbered))
+    [first.to_owned()].into_iter().chain(occupied::numbered(first)).take(DIRECTORIES_MAX)
 }
 
 fn latest(first: &Path, is_meant: impl Fn(&Path) -> bool) -> Option<PathBuf> {
     series(first).filter(|directory| directory.exists() && is_meant(directory)).last()
 }
 
-/// The one after the last that is in use, so that a later group has a higher number.
-fn unused(first: &Path) -> PathBuf {
-    let last = latest(first, is_used);
+/// The one after the last that is taken, so that a later group has a higher number.
+fn after(first: &Path, is_taken: impl Fn(&Path) -> bool) -> PathBuf {
+    let last = latest(first, is_taken);
     let mut later = series(first).skip_while(|it| last.as_ref().is_some_and(|last| it != last));
     later.nth(last.is_some().into()).or(last.clone()).unwrap_or_default()
 }

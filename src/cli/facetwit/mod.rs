@@ -14,6 +14,8 @@ use futures_lite::future;
 
 use super::defaults::HTTP_PORT;
 use super::exit::print;
+use super::join::Guest;
+use super::node::occupied;
 use super::settings::{PeerAddress, Settings, parse};
 use super::shutdown::Shutdown;
 use super::{Exit, invite, node};
@@ -42,7 +44,7 @@ pub(super) struct FaceTwitArgs {
 
     /// Lets each pair of students open a room with three peers of its own, from any browser on the LAN.
     #[arg(long, help_heading = CLASS)]
-    #[arg(conflicts_with_all = ["http", "secret_file", "join", "name", "cluster", "listen", "peer", "data"])]
+    #[arg(conflicts_with_all = ["http", "create", "secret_file", "join", "name", "cluster", "listen", "peer", "data"])]
     class: bool,
 
     /// The most rooms at once.
@@ -55,11 +57,15 @@ pub(super) struct FaceTwitArgs {
     #[arg(value_parser = class::idle_time)]
     idle: Duration,
 
+    /// Runs the first peer of a group, and prints a code for the other laptops.
+    #[arg(long, conflicts_with_all = ["join", "secret_file"], help_heading = LAN)]
+    create: bool,
+
     /// Runs one peer that joins the cluster with this secret, from `quorumor keygen`.
     #[arg(long, value_name = "FILE", value_parser = parse::path(), help_heading = LAN)]
     secret_file: Option<PathBuf>,
 
-    /// Runs one peer that joins with a code from `quorumor invite`. Later starts in this folder need no flag.
+    /// Runs one peer that joins with a code from --create or `quorumor invite`. Later starts in this folder need no flag.
     #[arg(long, value_name = "CODE", help_heading = LAN)]
     join: Option<Code>,
 
@@ -100,8 +106,8 @@ pub(super) async fn run(args: FaceTwitArgs) -> Exit {
     if args.class {
         return class::run(&args).await.unwrap_or_else(|exit| exit);
     }
-    let settings = match Box::pin(group::settle(settings(&args), args.join)).await {
-        Ok(settings) => settings,
+    let (settings, invites) = match Box::pin(settle(&args)).await {
+        Ok(settled) => settled,
         Err(exit) => return exit,
     };
     let shutdown = match Shutdown::listen() {
@@ -112,9 +118,27 @@ pub(super) async fn run(args: FaceTwitArgs) -> Exit {
         Ok(cluster) => cluster,
         Err(exit) => return exit,
     };
-    let exit = serve(&args, &settings, &cluster, shutdown).await.unwrap_or_else(|exit| exit);
+    let exit =
+        serve(&args, &settings, &cluster, shutdown, invites).await.unwrap_or_else(|exit| exit);
     cluster.close().await;
     exit
+}
+
+/// Creates, joins or resumes a group, if there is one. Also returns whether to invite.
+async fn settle(args: &FaceTwitArgs) -> Result<(Settings, bool), Exit> {
+    let settings = settings(args);
+    let listen = [("--listen", settings.listen_with(true))];
+    // A directory in use is no obstacle by itself, since another group takes the next one.
+    if (args.create || args.join.is_some() || args.secret_file.is_some())
+        && occupied::report(None, &listen).is_some()
+        && let Some(report) = occupied::report(settings.data_directory(), &listen)
+    {
+        return Err(Exit::Failed.because(report));
+    }
+    match args.create {
+        true => group::create(settings),
+        false => Ok((group::settle(settings, args.join).await?, false)),
+    }
 }
 
 fn settings(args: &FaceTwitArgs) -> Settings {
@@ -140,7 +164,7 @@ async fn start(settings: &Settings) -> Result<Cluster, Exit> {
             || data.is_some()
         {
             return Err(Exit::Usage.because(
-                "--name, --cluster, --listen, --peer and --data are for a peer on a LAN: add --join CODE or \
+                "--name, --cluster, --listen, --peer and --data are for a peer on a LAN: add --create, --join CODE or \
                  --secret-file FILE",
             ));
         }
@@ -162,12 +186,13 @@ async fn serve(
     settings: &Settings,
     cluster: &Cluster,
     shutdown: Shutdown,
+    invites: bool,
 ) -> Result<Exit, Exit> {
     let node = cluster.nodes().first().expect("both kinds of cluster have a node");
     let open =
         |address| HttpListener::open_in(cluster, node.clone(), address, HttpAccess::default());
     let http = bind("--http", args.http, Ipv4Addr::LOCALHOST, HTTP_PORT, open).await?;
-    invite::offer(&http, node, settings);
+    invite::offer(&http, node, settings, Guest::FaceTwit);
     let listener =
         bind("--page", args.page, Ipv4Addr::LOCALHOST, PAGE_PORT, TcpListener::bind).await?;
     let page = listener.local_addr().map_err(|error| Exit::Failed.because(error))?;
@@ -190,7 +215,14 @@ async fn serve(
         url(page),
     ));
 
-    let served = Site::serve(cluster.clone(), listener);
+    let joins = Box::pin(async {
+        if invites {
+            print("\n");
+            invite::first(node, settings, Guest::FaceTwit).await;
+        }
+        future::pending().await
+    });
+    let served = future::or(Site::serve(cluster.clone(), listener), joins);
     let exit = node::wait_for_end(node, future::or(shutdown.requested(), served)).await;
     http.close().await;
     Ok(exit)

@@ -18,7 +18,7 @@ use serde::Deserialize;
 
 use self::parse::Listen;
 use super::Exit;
-use super::defaults::DATA_DIRECTORY;
+use super::defaults::{DATA_DIRECTORY, HTTP_PORT, RESP_PORT};
 use crate::embed::PEER_PORT;
 use crate::protocol::clock::Clock;
 use crate::protocol::config::{Durability, Strategy};
@@ -429,6 +429,14 @@ impl Settings {
             Listen::Port(port) if has_secret => (Ipv4Addr::UNSPECIFIED, port).into(),
             Listen::Port(port) => (Ipv4Addr::LOCALHOST, port).into(),
         }
+    }
+
+    pub(super) fn resp(&self) -> SocketAddr {
+        self.resp.unwrap_or((Ipv4Addr::LOCALHOST, RESP_PORT).into())
+    }
+
+    pub(super) fn http(&self) -> SocketAddr {
+        self.http.unwrap_or((Ipv4Addr::LOCALHOST, HTTP_PORT).into())
     }
 
     /// The data directory, unless the node runs in memory.

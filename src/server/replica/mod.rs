@@ -20,6 +20,7 @@ mod recorder;
 mod tell;
 mod timers;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -85,6 +86,8 @@ pub(crate) struct Replica {
     /// A copy of the shard's posture that can be read without its lock.
     posture: AtomicU8,
     sync_log: SyncLog,
+    /// The nodes that were logged as members. A member rewrites its entry whenever a detail changes.
+    logged_members: Mutex<BTreeSet<NodeId>>,
     convergence: Convergence,
     recorder: Recorder,
     /// The replica itself, for work on other threads.
@@ -128,6 +131,7 @@ impl Replica {
             wakeup: Wakeup::new(),
             posture: AtomicU8::new(slot.shard.posture() as u8),
             sync_log: SyncLog::default(),
+            logged_members: Mutex::default(),
             convergence,
             recorder: Recorder::default(),
             shard: Mutex::new(slot),

@@ -90,9 +90,14 @@ impl Replica {
                 say!(self, Warn, "full comparison with {peer:?}: repaired {cells} entries");
             }
             Event::Enrolled { node, state: State::Active, .. } => {
-                say!(self, Info, "{node:?} is a member")
+                if self.logged_members.lock().insert(*node) {
+                    say!(self, Info, "{node:?} is a member");
+                }
             }
-            Event::Enrolled { node, .. } => say!(self, Info, "{node:?} is no longer a member"),
+            Event::Enrolled { node, .. } => {
+                self.logged_members.lock().remove(node);
+                say!(self, Info, "{node:?} is no longer a member");
+            }
             Event::Unlisted { node } => say!(
                 self,
                 Error,

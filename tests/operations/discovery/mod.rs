@@ -11,6 +11,7 @@ mod directories;
 mod first;
 mod graphs;
 mod invite;
+mod mistakes;
 mod operation;
 mod platforms;
 mod readme;

@@ -221,7 +221,7 @@ fn a_pending_switch_is_reported() {
         eventually(text, || node.output().contains(text).then_some(()));
         let doctor = finish(
             quorumor()
-                .arg("doctor")
+                .args(["doctor", "--discovery=off"])
                 .arg(format!("--http={}", node.http))
                 .current_dir(node.folder()),
         );

@@ -8,7 +8,7 @@ use crate::protocol::cluster::table::Placement;
 use crate::protocol::cluster::trouble::{Trouble, troubles};
 use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::operation::Mode;
-use crate::text::counted;
+use crate::text::{counted, with_id};
 
 /// How many shards a notice names before it only counts the rest.
 const SHARDS_NAMED_MAX: usize = 12;
@@ -106,6 +106,15 @@ pub(super) fn listed(shards: &[ShardId]) -> String {
     }
 }
 
+/// A member's name, with the start of its id if another member has that name too.
+fn label(overview: &Overview, node: NodeId) -> String {
+    let name = overview.name(node);
+    match overview.members().into_iter().any(|it| it != node && overview.name(it) == name) {
+        true => with_id(name, node),
+        false => name.to_owned(),
+    }
+}
+
 fn forming(overview: &Overview) -> Option<ShardNotice> {
     let text = match awaited_to_form(overview) {
         Some(awaited) => format!("waiting for {awaited}"),
@@ -156,7 +165,7 @@ fn explain(
             let why = reports.condition(node).and_then(|it| it.unwritable.as_deref());
             let text = format!(
                 "{} cannot store writes, which blocks moves ({}). Repair that, or stop and retire it",
-                overview.name(node),
+                label(overview, node),
                 why.unwrap_or_default()
             );
             (NoticeKind::Unwritable, text)
@@ -165,13 +174,13 @@ fn explain(
             let text = format!(
                 "{} and {} have no link to each other, which blocks moves. Run `quorumor doctor` \
                  on their machines",
-                overview.name(one),
-                overview.name(other)
+                label(overview, one),
+                label(overview, other)
             );
             (NoticeKind::Unlinked, text)
         }
         Trouble::Loading(node) => {
-            let name = overview.name(node);
+            let name = label(overview, node);
             let text = format!("{name} does not serve yet; `quorumor status` there says why");
             (NoticeKind::UnderReplicated, text)
         }
@@ -207,7 +216,7 @@ fn down(overview: &Overview, node: NodeId) -> ShardNotice {
     };
     let text = format!(
         "{} is down with {}{blocks}: start it, or run `quorumor retire {:.12}` if it will not return",
-        overview.name(node),
+        label(overview, node),
         counted(overview.shards_of(node).len(), "replica"),
         node.to_string(),
     );
@@ -222,7 +231,7 @@ fn leaving(overview: &Overview, node: NodeId) -> ShardNotice {
     };
     let text = format!(
         "{} is leaving and has {} to hand over{waits}; `quorumor leave --cancel` at that node keeps it",
-        overview.name(node),
+        label(overview, node),
         counted(overview.shards_of(node).len(), "replica"),
     );
     ShardNotice::new(NoticeKind::Leaving, text)
@@ -237,7 +246,7 @@ fn orphans(overview: &Overview, reports: &Reports) -> impl Iterator<Item = Shard
         let text = format!(
             "{} keeps its old copy of {} for orphans that exist nowhere else, and cannot leave \
              before they are dismissed: run `quorumor orphans` at that node",
-            overview.name(node),
+            label(overview, node),
             listed(&shards),
         );
         (!shards.is_empty()).then(|| ShardNotice::new(NoticeKind::Orphans, text))

@@ -1,0 +1,199 @@
+//! What a node prints at its start: its addresses, and what to do next.
+
+use std::path::{Path, PathBuf};
+
+use super::Opened;
+use super::earlier::Earlier;
+use super::occupied::free_directory;
+use crate::cli::defaults::{DATA_DIRECTORY, http_flag};
+use crate::cli::invite::reachable;
+use crate::cli::settings::{HttpAuth, Settings, YesNo, tls};
+use crate::cli::stored;
+use crate::protocol::config::Durability;
+use crate::server::Node;
+use crate::system::advice::quoted;
+use crate::text::printable;
+
+const HOW_TO_JOIN: &str = "to join a cluster on the LAN: run `quorumor invite` on a member, and restart this node with --join CODE";
+
+/// How a start differs from a plain restart.
+#[derive(Clone, Copy)]
+pub(super) struct Occasion {
+    /// No node has run in the data directory before.
+    pub(super) is_new: bool,
+    /// An invitation follows the banner.
+    pub(super) invites: bool,
+}
+
+pub(super) fn text(
+    opened: &Opened,
+    settings: &Settings,
+    occasion: Occasion,
+    earlier: Option<Earlier>,
+) -> String {
+    // A node that names its peers was meant to be another one.
+    let earlier =
+        earlier.filter(|it| (occasion.is_new || it.is_preferred) && settings.peer.is_empty());
+    let next = match &earlier {
+        _ if occasion.invites => String::new(),
+        Some(it) if it.is_preferred && stored::missing_secret(settings).is_none() => {
+            format!("\n{HOW_TO_JOIN}")
+        }
+        _ => next_peer(&opened.node, settings),
+    };
+    let earlier = earlier.map_or_else(String::new, |it| {
+        format!("\nan earlier node used another directory; if you meant that one, stop this node and run:\n  {}\n", it.command())
+    });
+    format!("{}{earlier}{next}\n", summary(opened, settings, occasion.is_new))
+}
+
+fn summary(opened: &Opened, settings: &Settings, is_new: bool) -> String {
+    let Opened { node, resp, http, .. } = opened;
+    let config = node.config();
+    let id = node.id().to_string();
+    let security = match config.secret {
+        Some(_) if settings.second_secret_file.is_some() => {
+            "rotating: either of two secrets is accepted"
+        }
+        Some(_) => "peers authenticate with the secret",
+        None => "no secret: this machine only",
+    };
+    let discovery = match config.discovery {
+        true => "LAN discovery on",
+        false => "LAN discovery off",
+    };
+    let open = settings.protected_mode == Some(YesNo::No);
+    let guard = match (settings.requirepass_file.is_some(), resp.address().ip().is_loopback()) {
+        (true, _) => "password required",
+        (false, true) => "no password: this machine only",
+        (false, false) if open && settings.tls_ca_cert_file.is_some() => {
+            "client certificate required"
+        }
+        (false, false) if open => "NO PASSWORD: open to anyone who can connect",
+        (false, false) => "no password: clients of other machines are refused",
+    };
+    let seen = match http.address().ip().is_loopback() {
+        _ if settings.http_auth == Some(HttpAuth::Always) => {
+            "status is open; backup and admin need the password, on this machine too"
+        }
+        true if settings.requirepass_file.is_some() => {
+            "this machine only, without the password; --http-auth always requires it"
+        }
+        true => "this machine only",
+        false if settings.requirepass_file.is_some() => {
+            "status is open; backup and admin need the password, except on this machine"
+        }
+        false if open => "STATUS, BACKUP AND RESTORE are open to anyone who can connect",
+        false => "status and metrics are open to anyone who can connect",
+    };
+    let shards = node.layout().map_or_else(String::new, |layout| {
+        let (shards, replicas) = (layout.shards(), layout.replicas());
+        format!("  shards {shards}, each on {replicas} of the nodes  (quorumor shards)\n")
+    });
+    let redis_cli =
+        tls::redis_cli(settings.tls_cert_file.as_deref(), settings.tls_ca_cert_file.as_deref());
+    let password = settings.requirepass_file.as_ref().map(|file| quoted(&file.to_string_lossy()));
+    let password = password.map(|file| format!(" --password-file {}", printable(&file)));
+    let flags = http_flag(http.address()) + &password.unwrap_or_default();
+    let faults = if settings.allow_faults { "; link faults are allowed" } else { "" };
+    format!(
+        "quorumor {} · {} ({}) in cluster {} · {}\n  data   {}\n{shards}  \
+         peers  {}  (QUIC; {security}; {discovery})\n  \
+         write  quorumor set greeting hello{flags}\n  read   quorumor get greeting{flags}\n  \
+         redis  {}  ({redis_cli} -p {}; {guard})\n  \
+         http   http://{http}/status  ({seen})\n  watch  http://{http}/  (the dashboard{faults})\n",
+        env!("CARGO_PKG_VERSION"),
+        config.name,
+        &id[..8],
+        config.cluster,
+        consistency(node, settings),
+        data(node, is_new),
+        node.address(),
+        resp.address(),
+        resp.address().port(),
+        http = http.address(),
+    )
+}
+
+/// The mode, and what it takes for the flag to apply if that differs.
+fn consistency(node: &Node, settings: &Settings) -> String {
+    let mode = node.status().consistency;
+    match settings.consistency.filter(|flag| flag.to_string() != mode) {
+        Some(flag) => format!(
+            "{mode} consistency\n  mode   {flag} once a majority of the members have restarted with \
+             a changed --consistency {flag}, or after `quorumor mode {flag}`"
+        ),
+        None => format!("{mode} consistency"),
+    }
+}
+
+/// Where the data is and how safe.
+fn data(node: &Node, is_new: bool) -> String {
+    let Some(storage) = node.status().storage else {
+        return "in memory only: unreplicated data is lost when this node stops".to_owned();
+    };
+    let when = match storage.durability {
+        Durability::Always => "durable before the reply".to_owned(),
+        _ => format!("durable within {}", humantime::format_duration(storage.sync_interval)),
+    };
+    let found = match storage.recovered_cells {
+        _ if is_new => "; a NEW directory".to_owned(),
+        0 => String::new(),
+        cells => format!("; {cells} entries read in {:.1} s", storage.recovered_seconds),
+    };
+    let path = std::path::absolute(&storage.directory).unwrap_or_else(|_| storage.directory.into());
+    format!("{}  ({when}{found})", printable(&path.to_string_lossy()))
+}
+
+/// The command that starts one more peer.
+fn next_peer(node: &Node, settings: &Settings) -> String {
+    if let Some(why) = stored::missing_secret(settings) {
+        return format!("\n{why}");
+    }
+    let layout = node.layout().map(|layout| format!(" {layout}")).unwrap_or_default();
+    let command = format!("quorumor node{}{layout}", shared_flags(settings));
+    let address = node.address();
+    if address.ip().is_loopback() {
+        let elsewhere = match settings.secret_file {
+            Some(_) => "on other machines: listen on an address that they can reach".to_owned(),
+            None => format!(
+                "{HOW_TO_JOIN}\nto begin a new one: restart it with --create, which prints a code"
+            ),
+        };
+        return format!(
+            "\none more peer on this machine:\n  {command} --data {} --listen 127.0.0.1:0 \
+             --resp 127.0.0.1:0 --http 127.0.0.1:0 --peer {address}\n{elsewhere}",
+            free_directory(Path::new(DATA_DIRECTORY)).display()
+        );
+    }
+    let peer = settings.advertise.as_ref().map_or_else(|| reachable(address), ToString::to_string);
+    let command = match node.config().discovery {
+        true => format!(
+            "{command}\nif they do not find each other: `quorumor doctor`, or --peer {peer}"
+        ),
+        false => format!("{command} --peer {peer}"),
+    };
+    match settings.secret_file.as_deref().and_then(Path::parent) == settings.data_directory() {
+        true => "\nto add a machine, run `quorumor invite` here".to_owned(),
+        false => format!(
+            "\nto add a machine, run `quorumor invite` here, or copy the secret to it and run:\n  {command}"
+        ),
+    }
+}
+
+/// What every peer of a cluster is to be told alike.
+fn shared_flags(settings: &Settings) -> String {
+    let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
+    let flags = [
+        ("secret-file", path(&settings.secret_file)),
+        ("tls-cert-file", path(&settings.tls_cert_file)),
+        ("tls-key-file", path(&settings.tls_key_file)),
+        ("tls-ca-cert-file", path(&settings.tls_ca_cert_file)),
+        ("consistency", settings.consistency.map(|mode| mode.to_string())),
+    ];
+    let given = flags.into_iter().filter_map(|(name, value)| Some((name, value?)));
+    given
+        .chain(settings.shared())
+        .map(|(name, value)| format!(" --{name} {}", quoted(&value)))
+        .collect()
+}

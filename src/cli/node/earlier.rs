@@ -1,0 +1,68 @@
+//! Remembers the account's last data directory, so that a start in another folder can name it.
+//!
+//! The record only feeds messages. It never chooses a directory, and a node runs without it.
+
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+use crate::cli::settings::Settings;
+use crate::cli::stored::Stored;
+use crate::server::admin::cluster_file::ClusterRecord;
+use crate::storage::{self, Examined};
+use crate::system::{self, advice::quoted};
+use crate::text::{self, SMALL_FILE_BYTES_MAX, printable};
+
+/// A data directory other than the one in the settings.
+pub(in crate::cli) struct Earlier {
+    path: String,
+    /// Whether it belongs to a cluster with a secret, while the settings have none.
+    pub(in crate::cli) is_preferred: bool,
+}
+
+impl Earlier {
+    /// The recorded directory, if it still exists.
+    pub(in crate::cli) fn find(settings: &Settings) -> Option<Self> {
+        let own = settings.data_directory()?.canonicalize().ok();
+        let path = text::read(&record()?, SMALL_FILE_BYTES_MAX).ok()?;
+        let other = Path::new(&path).canonicalize().ok().filter(|it| Some(it) != own.as_ref())?;
+        let has_secret = Stored::JOINED.secret_file(&other).exists()
+            || ClusterRecord::read(&other).is_some_and(|it| it.had_secret());
+        Some(Self { path, is_preferred: has_secret && settings.secret_file.is_none() })
+    }
+
+    /// The command that starts its node from any folder.
+    pub(in crate::cli) fn command(&self) -> String {
+        format!("quorumor node --data {}", printable(&quoted(&self.path)))
+    }
+}
+
+/// Whether no node has run in a directory.
+pub(super) fn is_new(data: &Path) -> bool {
+    matches!(storage::examine(data), Ok(Examined::Absent | Examined::New))
+        || matches!(storage::has_journal(data), Ok(false))
+}
+
+/// Records the node's directory, unless the earlier one is preferred. Returns the earlier one.
+pub(super) fn replace(settings: &Settings) -> Option<Earlier> {
+    let earlier = Earlier::find(settings);
+    if !earlier.as_ref().is_some_and(|it| it.is_preferred) {
+        write(settings.data_directory()?);
+    }
+    earlier
+}
+
+fn write(data: &Path) -> Option<()> {
+    let (data, record) = (std::path::absolute(data).ok()?, record()?);
+    // An experiment in the temporary folder must not displace a lasting directory.
+    let folders = [env::temp_dir(), env::temp_dir().canonicalize().unwrap_or(env::temp_dir())];
+    let is_temporary = |path: &Path| folders.iter().any(|it| path.starts_with(it));
+    if (is_temporary(&data) && !is_temporary(&record)) || record.starts_with(&data) {
+        return None;
+    }
+    system::create_private_directory(record.parent()?).ok()?;
+    fs::write(record, data.to_str()?).ok()
+}
+
+fn record() -> Option<PathBuf> {
+    Some(system::state_directory()?.join("quorumor").join("last-directory"))
+}

@@ -1,0 +1,106 @@
+//! Refuses a start whose directory or ports are not its to use, and prints a command that works.
+//!
+//! The checks run before `--create` stores a secret or `--join` uses up its code.
+
+use std::io::{self, ErrorKind};
+use std::net::{SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+
+use crate::cli::{Exit, usage};
+use crate::storage::{LOCK_FILE, lock_holder};
+use crate::system::{self, advice::quoted};
+
+/// How far the ports of two nodes on one machine are apart.
+const PORT_STEP: u16 = 10;
+
+/// How many steps are tried before the choice is left to the system.
+const STEPS_MAX: u16 = 100;
+
+/// Lists everything that is in use among a directory and the addresses of these flags, if anything is.
+pub(in crate::cli) fn report(
+    data: Option<&Path>,
+    addresses: &[(&str, SocketAddr)],
+) -> Option<String> {
+    let (mut text, mut changes) = (String::new(), Vec::new());
+    if let Some(data) = data
+        && let Some(holder) = lock_holder(data)
+    {
+        let holder = holder.map_or("another process".to_owned(), |id| format!("process {id}"));
+        text += &format!("  --data {} is in use by {holder}\n", data.display());
+        changes.push(("--data", free_directory(data).display().to_string()));
+    }
+    for &(flag, address) in addresses.iter().filter(|(flag, at)| is_taken(flag, *at)) {
+        text += &format!("  {flag} {address} is in use\n");
+        let ports = (1..=STEPS_MAX).filter_map(|step| address.port().checked_add(step * PORT_STEP));
+        let mut others = ports.map(|port| SocketAddr::new(address.ip(), port));
+        let is_wanted = |at: &SocketAddr| {
+            addresses.iter().any(|(_, it)| it.port() == at.port())
+                || changes.iter().any(|(_, it)| *it == at.to_string())
+        };
+        let free = others.find(|at| !is_wanted(at) && !is_taken(flag, *at));
+        changes.push((flag, free.unwrap_or(SocketAddr::new(address.ip(), 0)).to_string()));
+    }
+    (!changes.is_empty()).then(|| {
+        format!(
+            "another node or program has what this node needs:\n{text}Stop it, or start this node beside it:\n  {}",
+            command_with(&changes)
+        )
+    })
+}
+
+/// Refuses to leave files of root in a directory whose owner could not read them.
+pub(in crate::cli) fn check_owner(data: &Path) -> Result<(), Exit> {
+    let Some((place, owner)) = system::locked_out_owner(&data.join(LOCK_FILE)) else {
+        return Ok(());
+    };
+    Err(Exit::Refused.because(format!(
+        "{} belongs to the account {owner}, whose node could not read files that root writes there. \
+         Run this as that account:\n  sudo -u {} {}\nTo run the node as root, give {} to root first",
+        place.display(),
+        quoted(&owner),
+        command_with(&[]),
+        data.display()
+    )))
+}
+
+/// The first of `DATA-2`, `DATA-3`, … that does not exist.
+pub(in crate::cli) fn free_directory(data: &Path) -> PathBuf {
+    numbered(data).find(|it| !it.exists()).unwrap_or_default()
+}
+
+/// `DATA-2`, `DATA-3`, …
+pub(in crate::cli) fn numbered(data: &Path) -> impl Iterator<Item = PathBuf> {
+    // Without a trailing slash, and by name even if it is `.`.
+    let base = std::path::absolute(data).ok().filter(|_| data.file_name().is_none());
+    let base: PathBuf = base.as_deref().unwrap_or(data).components().collect();
+    (2..u32::MAX).map(move |number| {
+        let mut name = base.clone().into_os_string();
+        name.push(format!("-{number}"));
+        PathBuf::from(name)
+    })
+}
+
+fn is_taken(flag: &str, address: SocketAddr) -> bool {
+    let bound: io::Result<()> = match flag {
+        "--listen" => system::bind_udp(address).map(drop),
+        _ => TcpListener::bind(address).map(drop),
+    };
+    bound.is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+}
+
+/// This process's command line, with other values for some flags.
+fn command_with(changes: &[(&str, String)]) -> String {
+    let is_changed = |word: &str| changes.iter().any(|(flag, _)| *flag == word);
+    let mut given = usage::arguments().into_iter().map(|it| it.to_string_lossy().into_owned());
+    let mut words = Vec::new();
+    while let Some(word) = given.next() {
+        match word.split_once('=') {
+            Some((flag, _)) if is_changed(flag) => {}
+            Some((flag, value)) => words.push(format!("{}={}", quoted(flag), quoted(value))),
+            None if is_changed(&word) => drop(given.next()),
+            None => words.push(quoted(&word)),
+        }
+    }
+    words.extend(changes.iter().map(|(flag, value)| format!("{flag} {}", quoted(value))));
+    words.join(" ")
+}

@@ -1,0 +1,250 @@
+//! A newcomer's ordinary mistakes, on loopback and without root.
+
+#![allow(clippy::unwrap_used, reason = "a helper of tests fails the test")]
+
+#[path = "common/mod.rs"]
+mod common;
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+
+use common::{Client, NodeProcess, eventually, finish, free_port, quorumor, succeed};
+use tempfile::{NamedTempFile, TempDir};
+
+/// An account's home directory.
+struct Home(TempDir);
+
+/// A process that is killed when this is dropped.
+struct Running(Child, NamedTempFile);
+
+impl Home {
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    fn folder(&self, name: &str) -> PathBuf {
+        fs::create_dir_all(self.0.path().join(name)).unwrap();
+        self.0.path().join(name).canonicalize().unwrap()
+    }
+
+    fn command(&self, folder: &str, line: &str) -> Command {
+        let mut command = quorumor();
+        command.args(line.split_whitespace()).current_dir(self.folder(folder));
+        command.envs(["XDG_STATE_HOME", "LOCALAPPDATA"].map(|name| (name, self.0.path())));
+        command
+    }
+
+    /// Starts a command, and waits for its banner.
+    fn start(&self, folder: &str, line: &str) -> Running {
+        let output = NamedTempFile::new().unwrap();
+        let file = || File::options().append(true).open(output.path()).unwrap();
+        let child = self.command(folder, line).stdout(file()).stderr(file()).spawn().unwrap();
+        let mut running = Running(child, output);
+        eventually("a banner", || {
+            assert!(running.0.try_wait().unwrap().is_none(), "{line}: {}", running.said());
+            running.said().contains("dashboard").then_some(())
+        });
+        running
+    }
+
+    fn node(&self, folder: &str, flags: &str) -> Running {
+        self.start(folder, &format!("node {} --resp 0 --http 0 {flags}", listen()))
+    }
+}
+
+impl Running {
+    fn said(&self) -> String {
+        fs::read_to_string(self.1.path()).unwrap()
+    }
+
+    /// The rest of the line in which it prints `start`.
+    fn after(&self, start: &str) -> String {
+        eventually(start, || Some(self.said().split_once(start)?.1.split_once('\n')?.0.to_owned()))
+    }
+
+    fn address(&self, start: &str) -> String {
+        self.after(start).split([' ', '/']).next().unwrap().to_owned()
+    }
+
+    /// The flags of its invitation.
+    fn join(&self) -> String {
+        format!("--join {}", self.after("--join "))
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// An invitation needs the port for TCP too.
+fn listen() -> String {
+    format!("--listen 127.0.0.1:{}", free_port())
+}
+
+#[test]
+fn a_node_that_cannot_print_keeps_running() {
+    let home = Home::new();
+    let first = home.node("a", "--create");
+    let closed = || std::io::pipe().unwrap().1;
+    let line = format!("node {} --resp 0 --http 0 --ready-file ready {}", listen(), first.join());
+    let child = home.command("b", &line).stdout(closed()).stderr(closed()).spawn().unwrap();
+    let mut second = Running(child, NamedTempFile::new().unwrap());
+    eventually("the node to be ready", || {
+        assert_eq!(second.0.try_wait().unwrap(), None);
+        home.folder("b").join("ready").exists().then_some(())
+    });
+    let refused = home.command("b", "invite --expires 3h").stderr(closed()).status().unwrap();
+    assert_eq!(refused.code(), Some(2));
+}
+
+#[test]
+fn a_start_in_another_folder_names_both_directories() {
+    let home = Home::new();
+    let data = |folder| home.folder(folder).join("quorumor-data").display().to_string();
+    drop(home.node("right", "--create"));
+    for is_new in [true, false] {
+        let said = home.node("wrong", "").said();
+        assert!(said.contains(&data("wrong")) && said.contains(&data("right")), "{said}");
+        assert!(said.contains("--join") && !said.contains("--create"), "{said}");
+        assert_eq!(said.contains("NEW directory"), is_new, "{said}");
+    }
+    let report = finish(&mut home.command("wrong", "doctor --http 0 --discovery off")).stdout;
+    assert!(report.contains(&data("right")), "{report}");
+    assert!(!home.node("right", "").said().contains("earlier"));
+    fs::remove_dir_all(data("right")).unwrap();
+    assert!(!home.node("third", "").said().contains("earlier"));
+}
+
+#[test]
+fn doctor_judges_by_the_running_node() {
+    let home = Home::new();
+    drop(home.node("a", "--create --cluster old"));
+    let first = home.node("a", "--data sharded --create --shards 2 --replicas 1");
+    let second = home.node("b", &first.join());
+    let (http, peer) = (first.address("http://"), second.address("  peers  "));
+    for folder in ["a", "b", "elsewhere"] {
+        let report =
+            finish(&mut home.command(folder, &format!("doctor --http {http} --peer {peer}")))
+                .stdout;
+        assert!(report.contains("would link") && !report.contains("quorumor-data"), "{report}");
+    }
+}
+
+#[test]
+fn a_second_node_on_a_machine_gets_one_command_that_works() {
+    let home = Home::new();
+    let node = format!("node {} --resp={} --http {}", listen(), free_port(), free_port());
+    let first = home.start("a", &format!("{node} --create"));
+    let refused = finish(&mut home.command("a", &format!("{node} {}", first.join())));
+    assert_eq!(refused.status.code(), Some(1));
+    assert_eq!(refused.stderr.matches("is in use").count(), 4, "{}", refused.stderr);
+    assert!(!first.said().contains("admitted"));
+    let flags = refused.stderr.lines().last().unwrap().split_once(" node ").unwrap().1;
+    // The suggested ports are the next that `free_port` would give to other tests.
+    assert_eq!(flags.matches("127.0.0.1:").count(), 4, "{flags}");
+    let flags = flags.split_once(" --listen").unwrap().0;
+    assert!(home.node("a", flags).said().contains("quorumor-data-2"));
+}
+
+#[test]
+fn shards_says_that_the_cluster_forms_and_tells_equal_names_apart() {
+    let flags = ["--shards=4", "--replicas=2"];
+    let first = NodeProcess::start_with("pi", &[], &flags);
+    let shards = || succeed(quorumor().arg("shards").arg(first.http.to_string()));
+    assert!(shards().lines().next().unwrap().contains("forming"), "{}", shards());
+    let second = NodeProcess::start_with("pi", &[first.listen], &flags);
+    let label = format!("pi-{:.4}", second.status()["node"].as_str().unwrap());
+    let page = eventually("the shards to open", || {
+        let page = shards();
+        assert!(!page.contains("UNAVAILABLE"), "{page}");
+        page.contains(", all in place").then_some(page)
+    });
+    assert_eq!(page.matches(&label).count(), 4, "{page}");
+}
+
+#[test]
+fn eventual_mode_names_no_primary_and_membership_is_logged_once() {
+    let nodes = common::cluster(3);
+    let mode =
+        |to: &[&str]| succeed(quorumor().arg("mode").args(to).arg(nodes[0].http.to_string()));
+    mode(&["strong"]);
+    eventually("a primary", || mode(&[]).contains("primary").then_some(()));
+    mode(&["eventual"]);
+    assert!(!mode(&[]).contains("primary"), "{}", mode(&[]));
+    for node in &nodes {
+        assert_eq!(node.output().matches("is a member").count(), 1, "{}", node.output());
+    }
+}
+
+#[test]
+fn facetwit_creates_a_group_and_resumes_it() {
+    let home = Home::new();
+    let start = |folder, flags: &str| {
+        home.start(folder, &format!("facetwit --page 0 --http 0 {} {flags}", listen()))
+    };
+    // The lesson must stay out of a node's directory.
+    drop(home.node("a", "--create"));
+    let first = start("a", "--create --name A --allow-faults");
+    assert!(first.after("quorumor facetwit --join").contains("--allow-faults"));
+    let second = start("b", &first.join());
+    let http = second.address("dashboard  http://");
+    eventually("a link", || {
+        succeed(quorumor().args(["members", &http])).contains(" A ").then_some(())
+    });
+    drop(first);
+    for flags in ["--create", ""] {
+        let said = start("a", flags).said();
+        assert!(said.contains("peer A ") && said.contains("data in quorumor-data-2,"), "{said}");
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn a_renamed_working_folder_is_not_a_deleted_directory() {
+    let home = Home::new();
+    let node = home.node("old", "--durability always");
+    let mut client = Client::connect(node.address("  redis  ").parse().unwrap());
+    fs::rename(home.folder("old"), home.folder("new")).unwrap();
+    assert_eq!(client.ask(&["SET", "k", "v"]).text(), "OK");
+    fs::rename(home.folder("new/quorumor-data"), home.folder("moved")).unwrap();
+    assert!(!client.try_ask(&["SET", "k", "w"]).is_ok_and(|it| it.text() == "OK"));
+}
+
+#[test]
+fn the_docker_context_has_what_the_build_reads() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).canonicalize().unwrap();
+    let read = |path: &str| fs::read_to_string(root.join(path)).unwrap();
+    let mut needed = Vec::from(["Cargo.toml", "Cargo.lock", "src"].map(|it| root.join(it)));
+    // Cargo refuses a manifest that names a missing target.
+    let manifest: toml::Table = read("Cargo.toml").parse().unwrap();
+    for (kind, folder) in [("example", "examples"), ("test", "tests"), ("bench", "benches")] {
+        for target in manifest.get(kind).and_then(|it| it.as_array()).into_iter().flatten() {
+            needed.push(root.join(target.get("path").and_then(|it| it.as_str()).unwrap_or(folder)));
+        }
+    }
+    included(&root.join("src"), &mut needed);
+    let rules = read("examples/deploy/Dockerfile.dockerignore");
+    let kept: Vec<_> =
+        rules.lines().skip(1).map(|it| root.join(it.strip_prefix('!').unwrap())).collect();
+    needed.retain(|path| !kept.iter().any(|it| path.starts_with(it)));
+    assert!(needed.is_empty(), "the context lacks {needed:?}");
+    assert!(read("examples/deploy/Dockerfile").contains("EXPOSE 7400/udp 7400/tcp"));
+}
+
+/// Adds the files that the sources under `path` compile in, outside their tests.
+fn included(path: &Path, files: &mut Vec<PathBuf>) {
+    if let Ok(entries) = fs::read_dir(path) {
+        return entries.for_each(|entry| included(&entry.unwrap().path(), files));
+    }
+    let text = fs::read_to_string(path).unwrap_or_default();
+    let product = text.split("mod tests {").next().unwrap();
+    for rest in
+        ["include_str!(\"", "include_bytes!(\""].iter().flat_map(|it| product.split(it).skip(1))
+    {
+        files.push(path.with_file_name(rest.split('"').next().unwrap()).canonicalize().unwrap());
+    }
+}
