@@ -30,6 +30,7 @@ const ROOMS: &[(&str, u8)] = &[
     ("text", 0),
     ("msgpack", 0),
     ("task", 0),
+    ("sample", 0),
     ("protocol", 1),
     ("net", 2),
     ("storage", 2),

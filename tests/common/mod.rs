@@ -88,6 +88,8 @@ fn without_settings(program: &Path) -> Command {
             command.env_remove(name);
         }
     }
+    // Nor is the data directory that they used last.
+    command.env("XDG_STATE_HOME", "/dev/null/none");
     command.stdin(Stdio::null());
     command
 }

@@ -251,11 +251,11 @@ mod tests {
     #[cfg(unix)]
     #[test]
     fn a_program_is_asked_with_patience_and_not_for_ever() {
-        assert_eq!(ask("echo", &["yes"]).as_deref(), Some("yes\n"));
-        assert_eq!(ask("false", &[]), None);
+        assert_eq!(ask("/bin/sh", &["-c", "echo yes"]).as_deref(), Some("yes\n"));
+        assert_eq!(ask("/bin/sh", &["-c", "exit 1"]), None);
         assert_eq!(ask("no-such-program-anywhere", &[]), None);
         let began = Instant::now();
-        assert_eq!(ask("sleep", &["600"]), None);
+        assert_eq!(ask("/bin/sh", &["-c", "kill -STOP $$"]), None);
         assert!(began.elapsed() >= ASK_MAX && began.elapsed() < ASK_MAX * 10);
     }
 

@@ -340,14 +340,11 @@ fn run(mut world: World, steps: &[Step]) -> Result<World, TestCaseError> {
 }
 
 proptest! {
-    #![proptest_config(RunnerConfig {
-        failure_persistence: None,
-        ..RunnerConfig::default()
-    })]
+    #![proptest_config(RunnerConfig { failure_persistence: None, ..crate::sample::cases(256) })]
 
     /// Whatever is lost, doubled, late or restarted: nobody marks what it lacks, and all agree.
     #[test]
-    fn a_marked_dot_has_had_its_effect(
+    fn a_marked_dot_has_had_its_effect_sampled(
         steps in steps(),
         strategy in strategies(),
         eager in prop::bool::weighted(0.3),

@@ -1,21 +1,13 @@
-//! Random histories. `QUORUMOR_TEST_SEEDS` sets their number, and `QUORUMOR_TEST_SEED` the first.
+//! Random histories. `quorumor simulate --scenario laptops` runs more.
 
-#![allow(
-    clippy::disallowed_methods,
-    clippy::disallowed_macros,
-    reason = "chooses and reports seeds"
-)]
+#![allow(clippy::disallowed_macros, reason = "reports seeds")]
 
 use super::{Coverage, run};
 
-const SEEDS_DEFAULT: u64 = 40;
-
 #[test]
-fn random_histories_match_the_model() {
-    let number = |name| std::env::var(name).ok().map(|it| it.parse::<u64>().expect("a number"));
-    let first = number("QUORUMOR_TEST_SEED").unwrap_or(1);
+fn random_histories_match_the_model_sampled() {
     let (mut failed, mut total) = (Vec::new(), Coverage::default());
-    for seed in first..first + number("QUORUMOR_TEST_SEEDS").unwrap_or(SEEDS_DEFAULT) {
+    for seed in crate::sample::seeds(1..41) {
         let (verdict, coverage) = run(seed, None, None);
         total += coverage;
         if let Some(fault) = &verdict.fault {

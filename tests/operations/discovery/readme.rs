@@ -11,6 +11,10 @@ use crate::common::{PROGRAM, eventually, finish};
 
 const MACHINES: [&str; 3] = ["server", "ada", "bob"];
 
+/// Starts the program without privileges, and without any other program on the `PATH`.
+const AS_USER: [&str; 6] =
+    ["unshare", "--map-user=1000", "--map-group=1000", "env", "PATH=/nowhere", PROGRAM];
+
 /// The commands of a section, each with its comment.
 fn commands(heading: &str) -> Vec<(&'static str, &'static str)> {
     let section = include_str!("../../../README.md").split_once(heading).unwrap().1;
@@ -23,7 +27,7 @@ fn restart(world: &mut World, machine: &str, flags: &[&str]) {
     if world.nodes.iter().any(|(name, _)| name == machine) {
         world.stop(machine);
     }
-    world.launch(machine, &[PROGRAM], flags);
+    world.launch(machine, &AS_USER, flags);
 }
 
 /// Runs a section, and returns what its client commands have printed.
@@ -46,21 +50,23 @@ fn follow(world: &mut World, heading: &str) -> String {
                     });
                 }
             }
-            [program, ref arguments @ ..] => {
+            ["quorumor", ref arguments @ ..] => {
                 let machine = if comment.contains("another") { "bob" } else { "ada" };
-                let program = if program == "quorumor" { PROGRAM } else { program };
-                let done = finish(world.on(machine, Path::new(program)).args(arguments));
+
+                let done = finish(
+                    world.on(machine, Path::new(AS_USER[0])).args(&AS_USER[1..]).args(arguments),
+                );
                 assert!(done.status.success(), "{line}: {}{}", done.stdout, done.stderr);
                 printed += &done.stdout;
             }
-            [] => unreachable!(),
+            _ => panic!("{line} needs another program"),
         }
     }
     printed
 }
 
 fn follow_all(mut world: World, relayed: usize) {
-    assert!(follow(&mut world, "## Start peers on a LAN").contains("\nhello\n"));
+    assert!(follow(&mut world, "## Start peers on a LAN").ends_with("\nhello"));
     MACHINES.iter().for_each(|machine| world.stop(machine));
     MACHINES.iter().for_each(|machine| restart(&mut world, machine, &[]));
     world.meet(&MACHINES);

@@ -302,8 +302,8 @@ fn a_cluster_that_was_shut_down_starts_in_any_order() {
 /// Members stop and start at any point of switches that leave them out, asked for at several members at once.
 /// The first member always runs, so the cluster has one history, and that must come to an end without an operator.
 #[test]
-fn switches_among_changing_members_lose_no_strong_write() {
-    (0..12).for_each(churn);
+fn switches_among_changing_members_lose_no_strong_write_sampled() {
+    crate::sample::seeds(0..12).for_each(churn);
 }
 
 /// The same on more seeds.

@@ -54,8 +54,8 @@ fn command(random: &mut fastrand::Rng) -> String {
 }
 
 #[test]
-fn clients_cannot_tell_it_from_a_synchronous_flush() {
-    for seed in 0..12 {
+fn clients_cannot_tell_it_from_a_synchronous_flush_sampled() {
+    for seed in crate::sample::seeds(0..12) {
         let (mut random, mut during) = (fastrand::Rng::with_seed(seed), 0);
         let mut pair = [(filled(), "sync"), (filled(), "async")];
         for step in 0..80 {

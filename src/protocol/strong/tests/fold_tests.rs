@@ -452,8 +452,8 @@ fn churn(seed: u64) {
 }
 
 #[test]
-fn faults_during_folds_change_no_count_and_no_member() {
-    for seed in 1..=40 {
+fn faults_during_folds_change_no_count_and_no_member_sampled() {
+    for seed in crate::sample::seeds(1..41) {
         println!("seed {seed}");
         churn(seed);
     }

@@ -258,8 +258,8 @@ fn a_node_that_lost_its_donor_is_not_ready() {
 
 /// Random operator actions lose no write and never leave the cluster stuck.
 #[test]
-fn random_operator_actions_lose_nothing() {
-    (0..16).for_each(operate);
+fn random_operator_actions_lose_nothing_sampled() {
+    crate::sample::seeds(0..16).for_each(operate);
 }
 
 /// The same on more seeds.

@@ -199,8 +199,8 @@ fn a_salvaged_survivor_keeps_what_it_could_read() {
 
 /// Repeated recoveries with random survivors, while messages are lost, duplicated and replayed late.
 #[test]
-fn repeated_recoveries_keep_what_any_survivor_held() {
-    for seed in 0..8 {
+fn repeated_recoveries_keep_what_any_survivor_held_sampled() {
+    for seed in crate::sample::seeds(0..8) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut cluster = Cluster::new(5, strong_with::<5>);
         let mut kept = Vec::new();
