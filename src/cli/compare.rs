@@ -379,7 +379,7 @@ pub(super) async fn run_with(options: Options) -> Exit {
     plan.ambiguous_lists().iter().for_each(|line| eprintln!("{line}"));
     let mut failed = match options.endpoint() {
         Some(endpoint) => attach::measure(&endpoint, &mut plan, &mut measurements).await.err(),
-        None => runs::measure(&plan, &mut measurements, export.as_mut())
+        None => runs::measure(&plan, baseline.as_ref(), &mut measurements, export.as_mut())
             .await
             .err()
             .map(|error| (Exit::Failed, error)),

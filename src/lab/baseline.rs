@@ -11,7 +11,9 @@
 //! has.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use super::point::Point;
 use super::result::{RunResult, Summarised, grouped, summarised};
 use super::run::{Detail, Measurements, Run};
 use super::statistics::{Spread, ratio};
@@ -119,6 +121,30 @@ impl Baseline {
             Some(Match { now, before: summarised(&same).into_iter().next()? })
         };
         grouped(runs).into_iter().zip(summarised(runs)).map(pair).collect()
+    }
+
+    /// Makes run number `run` of `point` the experiment that the baseline measured, where the same flags once meant
+    /// another. Returns a note for each change.
+    pub(crate) fn align(&self, point: &mut Point, run: usize) -> Vec<&'static str> {
+        let (config, profile, mut notes) =
+            (&mut point.config, &mut point.configuration.profile, Vec::new());
+        let seed = |run| self.runs.iter().find(|it| it.result.run == run).map(|it| it.result.seed);
+        if seed(0) == Some(config.seed)
+            && let Some(earlier) = seed(run).filter(|it| *it != config.run_seed(run))
+        {
+            config.seed = config.seed.wrapping_add(earlier.wrapping_sub(config.run_seed(run)));
+            notes.push(
+                "The runs use the baseline's seeds. Pass the same --baseline to repeat them.",
+            );
+        }
+        let lacks_medium = |old: &Run| {
+            old.result.profile == profile.name() && old.detail.measures.medium_percent.is_none()
+        };
+        if profile.name() == "wifi" && self.runs.iter().any(lacks_medium) {
+            Arc::make_mut(profile).medium = None;
+            notes.push("As in the baseline, each wifi link has its own 50 Mbit/s. Without --baseline, all links share them.");
+        }
+        notes
     }
 
     /// The earlier runs that were asked to do the same.

@@ -7,6 +7,7 @@ use futures_lite::{StreamExt, future};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::plan::Plan;
+use crate::lab::baseline::Baseline;
 use crate::lab::export::Export;
 use crate::lab::point::Point;
 use crate::lab::run::{Measurements, Run};
@@ -37,6 +38,7 @@ pub(super) fn export_failed(error: io::Error) -> String {
 /// all of them. After an error, `results` has the finished runs.
 pub(super) async fn measure(
     plan: &Plan,
+    baseline: Option<&Baseline>,
     results: &mut Measurements,
     mut export: Option<&mut Export>,
 ) -> Result<(), String> {
@@ -57,9 +59,14 @@ pub(super) async fn measure(
         for number in 0..plan.config.runs {
             for point in &plan.points {
                 progress.set_message(point.to_string());
-                let mut run = one(plan, point.clone(), number)
-                    .await
-                    .map_err(|why| format!("{point}: {why}"))?;
+                let mut aligned = point.clone();
+                for note in baseline.map(|it| it.align(&mut aligned, number)).unwrap_or_default() {
+                    if !results.notes.iter().any(|it| it == note) {
+                        results.notes.push(note.to_owned());
+                    }
+                }
+                let mut run =
+                    one(plan, aligned, number).await.map_err(|why| format!("{point}: {why}"))?;
                 let exported = Export::take(export.as_deref_mut(), &mut run);
                 results.runs.push(run);
                 exported.map_err(export_failed)?;
