@@ -169,7 +169,8 @@ impl Replica {
         run: impl FnOnce(&mut ReplicaAgent, &mut Step<'_>) -> T,
     ) -> Option<T> {
         let Self { shard, output, agent, .. } = self;
-        let mut step = Step { shard, output, now, wall: wall_at(now), unwritable: None };
+        let mut step =
+            Step { shard, output, now, wall: wall_at(now), unwritable: None, is_stopping: false };
         agent.as_mut().map(|agent| run(agent, &mut step))
     }
 }

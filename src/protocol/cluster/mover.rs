@@ -205,8 +205,14 @@ mod tests {
             shard.strong.standing.left_out = left_out;
             let placement =
                 Placement { members: vec![(NodeId(2), Role::Serving)], ..Placement::default() };
-            let mut step =
-                Step { shard: &mut shard, output, now, wall: WallTime(0), unwritable: None };
+            let mut step = Step {
+                shard: &mut shard,
+                output,
+                now,
+                wall: WallTime(0),
+                unwritable: None,
+                is_stopping: false,
+            };
             Mover::new(1).leave(&mut step, &placement, &mut outbox);
             assert_eq!(outbox.is_empty(), left_out);
         }

@@ -32,6 +32,8 @@ pub(crate) struct Step<'a> {
     pub(crate) wall: WallTime,
     /// Why the node cannot store writes now.
     pub(crate) unwritable: Option<&'a str>,
+    /// Whether the reason is that the node stops.
+    pub(crate) is_stopping: bool,
 }
 
 /// What reaches a replica from outside.

@@ -126,7 +126,7 @@ impl Service {
         batch: Batch,
         outbox: &mut Vec<Outgoing>,
     ) {
-        match self.obstacle(step.shard, node, &batch).or_else(|| unwritable(step, &batch)) {
+        match self.obstacle(step.shard, node, &batch).or_else(|| unwritable(step, node, &batch)) {
             None => {
                 for (index, call) in (0..).zip(batch.calls.iter()) {
                     self.execute(
@@ -259,11 +259,16 @@ impl Service {
     }
 }
 
-/// Declines writes that the node cannot store, so that another replica takes them. 0.2.0 does not understand that.
-fn unwritable(step: &Step<'_>, batch: &Batch) -> Option<Decline> {
-    let why = step.unwritable.filter(|_| step.shard.view().wire_level() >= LEVEL_0_3)?;
-    let writes = batch.calls.iter().any(|call| call.kind == CallKind::Write);
-    writes.then(|| Decline::Unwritable(why.to_owned()))
+/// Declines writes that the node cannot store, so that another replica takes them.
+fn unwritable(step: &Step<'_>, caller: NodeId, batch: &Batch) -> Option<Decline> {
+    let why =
+        step.unwritable.filter(|_| batch.calls.iter().any(|it| it.kind == CallKind::Write))?;
+    if step.is_stopping && caller != step.shard.config().node {
+        // Nothing has failed. The caller keeps trying, and finds the shard down once the last link has ended.
+        return Some(Decline::Loading);
+    }
+    // 0.2.0 does not understand this reason.
+    (step.shard.view().wire_level() >= LEVEL_0_3).then(|| Decline::Unwritable(why.to_owned()))
 }
 
 /// Whether this replica would forward to a voter that has not completed a handshake with it, and gets no answer.

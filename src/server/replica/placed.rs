@@ -115,9 +115,17 @@ impl Replica {
         let Slot { shard, output, placed } = slot;
         let agent = &mut placed.as_mut()?.agent;
         let refusal = self.unwritable();
+        let is_stopping = refusal.is_some() && !self.host.is_serving();
         Some(run(
             agent,
-            &mut Step { shard, output, now, wall: wall(), unwritable: refusal.as_deref() },
+            &mut Step {
+                shard,
+                output,
+                now,
+                wall: wall(),
+                unwritable: refusal.as_deref(),
+                is_stopping,
+            },
         ))
     }
 }
