@@ -123,6 +123,12 @@ pub(super) struct Credentials {
     password_file: Option<PathBuf>,
 }
 
+impl Credentials {
+    pub(super) fn password(&self) -> Result<Option<Vec<u8>>, PasswordError> {
+        self.password_file.as_deref().map(|path| Ok(read_password(path)?.decoded)).transpose()
+    }
+}
+
 /// Why a password file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PasswordError {
@@ -172,6 +178,12 @@ pub(super) struct PasswordFile {
 pub struct HttpAddress {
     host: String,
     port: u16,
+}
+
+impl HttpAddress {
+    pub(super) fn host(&self) -> &str {
+        &self.host
+    }
 }
 
 impl FromStr for HttpAddress {
@@ -247,8 +259,7 @@ impl Connection {
     }
 
     async fn connect(to: &Endpoint) -> Result<Self, FetchError> {
-        let password = to.credentials.password_file.as_deref().map(read_password).transpose()?;
-        let password = password.map(|file| file.decoded);
+        let password = to.credentials.password()?;
         let (host, port) = (to.address.host.clone(), to.address.port);
         let look_up = move || {
             (host.as_str(), port).to_socket_addrs().map(Iterator::collect::<Vec<SocketAddr>>)

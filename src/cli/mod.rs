@@ -18,6 +18,7 @@ mod invite;
 mod join;
 mod key_count;
 pub mod keygen;
+mod keys;
 mod link;
 mod logging;
 pub mod members;
@@ -26,6 +27,7 @@ pub mod node;
 pub mod orphans;
 mod recover;
 mod report;
+mod resp;
 pub mod restore;
 pub mod settings;
 mod shards;
@@ -73,6 +75,10 @@ Start peers on a LAN:
   PROGRAM node --create       on the first machine; prints a code
   PROGRAM node --join CODE    on each other machine
 
+Write and read:
+  PROGRAM set KEY VALUE --wait
+  PROGRAM get KEY
+
 All commands:
   PROGRAM --help";
 
@@ -94,6 +100,8 @@ enum Command {
     /// the TCP port with the number of the node's UDP port, until the code is used up, has expired, or was guessed
     /// wrongly 5 times.
     Invite(invite::InviteArgs),
+    #[command(flatten)]
+    Keys(Box<keys::KeyCommand>),
     /// Measures how long writes take to reach all peers, and what that costs.
     Compare(Box<compare::Options>),
     /// Draws an HTML report with charts from one or two files of `compare --json`.
@@ -152,16 +160,20 @@ fn parse_command() -> Command {
     let program = if is_short { usage::shorten(Cli::command()) } else { Cli::command() };
     let matches =
         program.try_get_matches_from(arguments).unwrap_or_else(|error| usage::exit(&error));
-    let names_two = matches.subcommand().is_some_and(|(name, given)| {
+    let second_address = matches.subcommand().and_then(|(name, given)| {
         let is_typed = |id: &str| {
             given.ids().any(|it| it == id)
                 && given.value_source(id) == Some(ValueSource::CommandLine)
         };
-        name != "status" && is_typed("http") && is_typed("address")
+        let others = [("address", "ADDR"), ("redis", "--resp")];
+        others.into_iter().find(|(id, _)| name != "status" && is_typed("http") && is_typed(id))
     });
-    if names_two {
+    if let Some((_, other)) = second_address {
         Cli::command()
-            .error(clap::error::ErrorKind::ArgumentConflict, "give either ADDR or --http, not both")
+            .error(
+                clap::error::ErrorKind::ArgumentConflict,
+                format!("give either {other} or --http, not both"),
+            )
             .exit();
     }
     Cli::from_arg_matches(&matches).unwrap_or_else(|error| usage::exit(&error)).command
@@ -219,6 +231,7 @@ pub fn main() -> ExitCode {
             Command::Node(args) => Box::pin(node::run(*args)).await,
             Command::Invite(args) => invite::run(args).await,
             Command::Compare(args) => compare::run_with(*args).await,
+            Command::Keys(command) => task::spawn_blocking(move || keys::run(*command)).await,
             Command::Report(args) => report::run(&args),
             Command::Status(args) => status::run(args).await,
             Command::Members(args) => members::list(args).await,

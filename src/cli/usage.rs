@@ -15,6 +15,7 @@ Start here:
 
 Commands:
   Run         node, dev, facetwit
+  Keys        set, get, del, watch, call
   Measure     compare, report, simulate, link
   Inspect     status, members, shards, doctor
   Change      mode, invite, leave, retire, recover
@@ -47,8 +48,11 @@ pub(super) fn shorten(program: Command) -> Command {
 /// The program's arguments, in which the groups of digits after `--join` are one.
 pub(super) fn arguments() -> Vec<OsString> {
     let mut all: Vec<OsString> = Vec::new();
+    let mut is_data = false;
     for word in std::env::args_os() {
-        let is_group = word.as_encoded_bytes().iter().all(|it| it.is_ascii_digit() || *it == b'-');
+        is_data |= word == "--";
+        let is_group =
+            !is_data && word.as_encoded_bytes().iter().all(|it| it.is_ascii_digit() || *it == b'-');
         match &mut all[..] {
             [.., flag, code]
                 if is_group

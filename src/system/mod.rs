@@ -4,6 +4,7 @@
 //! module only tests ask which system this is. `docs/design.md` lists the differences and their sources.
 
 pub(crate) mod advice;
+mod files;
 #[cfg(any(windows, test))]
 mod sddl;
 #[cfg(unix)]
@@ -20,6 +21,7 @@ use std::time::Duration;
 
 use socket2::{Domain, Protocol, Socket, Type};
 
+pub(crate) use files::{ClientFile, client_files, reserved_files};
 #[cfg(unix)]
 pub(crate) use unix::*;
 #[cfg(windows)]
@@ -28,21 +30,6 @@ pub(crate) use windows::*;
 /// The system and processor that this program was built for, such as `linux x86_64`.
 pub(crate) fn platform() -> String {
     format!("{} {}", std::env::consts::OS, std::env::consts::ARCH)
-}
-
-/// How many files are not for Redis clients: half of the limit, and at most 1,024. HTTP may use a part of them, and the
-/// rest is for storage and the links.
-pub(crate) fn reserved_files() -> usize {
-    (files() / 2).min(1024)
-}
-
-/// How many Redis clients the limit on open files has room for.
-pub(crate) fn client_files() -> usize {
-    files() - reserved_files()
-}
-
-fn files() -> usize {
-    open_files_max().and_then(|it| usize::try_from(it).ok()).unwrap_or(usize::MAX)
 }
 
 /// What this process has used.

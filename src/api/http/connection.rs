@@ -11,6 +11,7 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_std::future::timeout;
@@ -25,6 +26,7 @@ use smol_hyper::rt::{FuturesIo, SmolTimer};
 use super::shared::{CONNECTIONS_MAX, Caller, Lease, Place, Shared};
 use super::{CLOSE_TIME_MAX, answer};
 use crate::server::Node;
+use crate::system::{self, ClientFile};
 use crate::task;
 
 /// How many more are told at a time that there are too many; beyond these they are just closed.
@@ -59,7 +61,12 @@ pub(super) async fn accept(node: Node, listener: TcpListener, shared: Arc<Shared
                 continue;
             }
         };
-        let most = CONNECTIONS_MAX.min(crate::system::reserved_files() / 4);
+        // Beyond its reserve, HTTP may borrow a few of the files that Redis clients leave unused.
+        let reserved = system::reserved_files() / 4;
+        let is_beyond = shared.open.load(Ordering::Acquire) >= reserved;
+        let file = is_beyond.then(ClientFile::take).flatten();
+        let borrowed = if file.is_some() { system::client_files() / 8 } else { 0 };
+        let most = CONNECTIONS_MAX.min(reserved + borrowed);
         let place = Place::take(&shared.open, most)
             .or_else(|| shared.make_room().then(|| Place::take_over(&shared.open)));
         let Some(place) = place else {
@@ -78,7 +85,7 @@ pub(super) async fn accept(node: Node, listener: TcpListener, shared: Arc<Shared
         task::spawn(async move {
             serve(node, stream, from, &shared, &lease).await;
             shared.wakes(&lease);
-            drop(place);
+            drop((place, file));
             shared.changed.notify(usize::MAX);
         });
         // Who has come may read its request before others come that need room.

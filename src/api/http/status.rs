@@ -19,6 +19,14 @@ struct FullStatus {
     set_aside: Vec<SetAside>,
     #[serde(skip_serializing_if = "Option::is_none")]
     layout: Option<Layout>,
+    resp: Option<RespStatus>,
+}
+
+/// The node's Redis listener.
+#[derive(serde::Serialize)]
+struct RespStatus {
+    address: std::net::SocketAddr,
+    tls: bool,
 }
 
 pub(super) fn answer(node: &Node) -> Response<Body> {
@@ -26,8 +34,10 @@ pub(super) fn answer(node: &Node) -> Response<Body> {
     let (backlog, set_aside) =
         (absence::backlog(node.replicas()), absence::set_aside(node.replicas()));
     let (unlinked, relayed) = (node.net().unlinked(), node.net().relayed());
+    let listener = node.redis().redis_listeners().pop();
+    let resp = listener.map(|it| RespStatus { address: it.bound_address(), tls: it.has_tls() });
     json(
         StatusCode::OK,
-        &FullStatus { status, wire, unlinked, relayed, backlog, set_aside, layout },
+        &FullStatus { status, wire, unlinked, relayed, backlog, set_aside, layout, resp },
     )
 }

@@ -19,6 +19,7 @@ use super::outgoing::{Outgoing, Place, Sent};
 use super::own::Awaited;
 use super::parse::Requests;
 use super::reply::{Protocol, Replies};
+use super::retry::Rest;
 use super::session::{Pause, REPLIES_BYTES_MAX, Session, Wait};
 use super::shared::Shared;
 use super::timing::Stopwatch;
@@ -27,6 +28,7 @@ use crate::protocol::message::Published;
 use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::Position;
 use crate::server::requests::batch::Batch;
+use crate::system::ClientFile;
 use crate::task;
 
 /// For how many bytes a connection that is closed after an error is read from, so that the error
@@ -111,6 +113,9 @@ pub(super) struct Connection {
     is_flushing: bool,
     /// Since when much has been waiting for its client.
     behind_since: Option<Instant>,
+    /// Whether it has published since replies were last released.
+    has_published: bool,
+    _file: Option<ClientFile>,
     stopwatch: Stopwatch,
     tls: Option<Box<TlsSession>>,
 }
@@ -120,6 +125,7 @@ impl Connection {
         shared: &Shared,
         card: Arc<Card>,
         place: usize,
+        file: Option<ClientFile>,
         tls: Option<Box<TlsSession>>,
     ) -> Self {
         let key = Key { place, id: card.id() };
@@ -139,6 +145,8 @@ impl Connection {
             asking: None,
             is_flushing: false,
             behind_since: None,
+            has_published: false,
+            _file: file,
             stopwatch: Stopwatch::default(),
             tls,
         }
@@ -268,14 +276,11 @@ impl Connection {
         awaited: impl FnMut(Token),
     ) {
         let place = self.outgoing.place();
-        let (uses, is_first) = (batch.uses(), self.outgoing.is_empty());
+        let uses = batch.uses();
         let replies = self.outgoing.replies(outputs);
         let pause = self.session.run(shared, batch, &mut self.requests, replies);
         self.outgoing.wrote(awaited);
-        if is_first {
-            self.outgoing
-                .begin_pipeline(self.session.wrote_after_first || self.requests.outstanding() > 0);
-        }
+        self.has_published |= !self.session.published.is_empty();
         published.append(&mut self.session.published);
         self.began = (batch.uses() != uses).then_some(place);
         let has_more = pause == Pause::Full && self.session.blocking.is_none();
@@ -382,6 +387,9 @@ impl Connection {
         }
         let (inputs, waits) = (&shared.inputs, self.outgoing.waits());
         self.outgoing.release(durable);
+        let has_effect =
+            self.session.writes.take_effect() | std::mem::take(&mut self.has_published);
+        self.outgoing.guard_retries(has_effect, self.unexecuted());
         self.stopwatch.advance(waits - self.outgoing.waits(), &shared.node().redis().latency);
         match self.send() {
             Ok(Sent::All) => {}
@@ -420,6 +428,16 @@ impl Connection {
                 Err(error) => self.fail(&error),
             },
             Next::Read | Next::Execute | Next::Asked | Next::Linger(_) => Turn::Rest,
+        }
+    }
+
+    /// What is left to execute of the input that was read.
+    fn unexecuted(&self) -> Rest {
+        match self.next {
+            Next::Close | Next::Linger(_) | Next::Leave => Rest::Nothing,
+            Next::Read | Next::Ask(_) if self.requests.outstanding() == 0 => Rest::Nothing,
+            Next::Read | Next::Execute | Next::Held => Rest::Running,
+            Next::Ask(_) | Next::Block | Next::Asked => Rest::Blocked,
         }
     }
 

@@ -128,6 +128,7 @@ impl RespListener {
             listener: hearer,
             subscriptions,
             notify,
+            watched: Arc::default(),
             rate: Rate::new(Instant::now()),
             stats: Stats::default(),
             slowlog: SlowLog::default(),

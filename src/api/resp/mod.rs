@@ -8,13 +8,13 @@
 //! - [`parse`] makes requests of bytes, within limits; `words` does so for lines typed by a person.
 //! - [`session`] is one client's state and executes its requests, judged by [`command`]'s lists, which
 //!   [`describe`] also tells to clients. `keys` has those that must be fast, `info` what `INFO` tells.
-//! - `pubsub` knows who has subscribed to what, `notify` what changes of keys are published.
+//! - `pubsub` knows who has subscribed to what, `notify` what changes of keys are published. `watch` serves `quorumor watch`.
 //! - `own` has the commands that Redis does not have, and `mark` the text by which they name a write.
 //! - `operate` has the other commands on keys parsed (`protocol::command::parse`), submitted and answered,
 //!   and `transaction` makes one of what stands between MULTI and EXEC. `scripts` caches Lua scripts, and
 //!   `blocking` runs the commands that wait for a write, and `waiting` serves them before later commands.
 //! - `ordered` keeps a pipeline's order while outcomes come later. `cluster` tells cluster clients where the shards
-//!   are.
+//!   are. `retry` keeps clients from repeating a pipeline that has written.
 //! - `census` answers `PUBSUB` for the whole cluster, and `sentinel` sends Sentinel clients to a ready node.
 //!   `failover` moves them when that changes.
 //! - `recorder` reports each command to `stats`, `slowlog` and `monitor`; `redact` hides passwords there.
@@ -70,6 +70,7 @@ mod redact;
 #[cfg(test)]
 mod redis_tests;
 pub mod reply;
+mod retry;
 mod scripts;
 mod sentinel;
 pub mod session;
@@ -85,6 +86,7 @@ pub(crate) mod tls;
 mod tools;
 mod transaction;
 mod waiting;
+pub(crate) mod watch;
 mod words;
 
 #[deprecated(note = "renamed to `listener`")]

@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::io::{self, Write};
 
 use super::reply::{Later, Replies};
+use super::retry::{Rest, RetryGuard};
 use crate::protocol::wire::outcome::{Outcome, Token};
 use crate::server::Position;
 
@@ -21,9 +22,6 @@ const MOVED_BYTES_MAX: usize = 16 * 1024;
 
 /// A buffer up to this size is kept for the next connection with something to say.
 const BUFFER_BYTES_MAX: usize = 128 * 1024;
-
-/// The codes on which go-redis sends a whole pipeline again, if its first reply has one.
-const RETRIED: [&[u8]; 3] = [b"-CLUSTERDOWN ", b"-TRYAGAIN ", b"-LOADING "];
 
 /// Where a reply waits.
 #[derive(Debug)]
@@ -53,8 +51,7 @@ pub(super) struct Outgoing {
     held: Replies,
     moved: usize,
     marks: VecDeque<Mark>,
-    /// Whether writes may follow the next reply in its pipeline.
-    precedes_writes: bool,
+    retry: RetryGuard,
 }
 
 impl Outgoing {
@@ -77,9 +74,11 @@ impl Outgoing {
         }
     }
 
-    /// Says whether the requests behind the next reply may write. That reply must then not invite a retry of them all.
-    pub(super) fn begin_pipeline(&mut self, has_writes: bool) {
-        self.precedes_writes = has_writes;
+    /// Passes the released replies through the [`RetryGuard`]. `unexecuted` describes the connection's input.
+    #[inline]
+    pub(super) fn guard_retries(&mut self, has_effect: bool, unexecuted: Rest) {
+        let rest = if self.marks.is_empty() { unexecuted } else { Rest::Running };
+        self.retry.filter(&mut self.bytes, has_effect, rest);
     }
 
     /// Holds back what was written since `place` until the journal is durable so far.
@@ -129,12 +128,6 @@ impl Outgoing {
                 self.held.clear();
                 self.moved = 0;
             }
-        }
-        if !self.bytes.is_empty()
-            && std::mem::take(&mut self.precedes_writes)
-            && RETRIED.iter().any(|code| self.bytes.starts_with(code))
-        {
-            self.bytes.splice(1..1, *b"ERR ");
         }
     }
 

@@ -26,7 +26,7 @@ use crate::protocol::message::{PUBLISHED_BYTES_MAX, Published};
 use crate::server::rpc::redis::{SubscriptionQuery, Tally};
 
 /// Marks the channel of a [`Published`] as a shard channel. No UTF-8 text begins like this.
-const SHARD_PREFIX: &[u8] = b"\xff\0shard\0";
+pub(super) const SHARD_PREFIX: &[u8] = b"\xff\0shard\0";
 
 /// The most bytes that all subscriptions of a listener take together; Redis has no bound.
 const TABLE_BYTES_MAX: usize = 64 * 1024 * 1024;

@@ -30,7 +30,7 @@ use super::scripts::{self, ScriptLookup};
 use super::shared::{Shared, is_cluster};
 use super::transaction::Transaction;
 use super::waiting::Precedence;
-use super::{census, cluster, describe, info, operate, sentinel, timing, tools};
+use super::{census, cluster, describe, info, operate, sentinel, timing, tools, watch};
 use crate::protocol::command::parse::{Call, Run};
 use crate::protocol::message::Published;
 use crate::protocol::model::database::Database;
@@ -141,8 +141,6 @@ pub struct Session {
     script_lookup: ScriptLookup,
     /// The class of the commands executed in this turn, if any.
     pub(super) executed: Option<CommandClass>,
-    /// Whether a command of this turn, other than the first, may have had an effect.
-    pub(super) wrote_after_first: bool,
 }
 
 impl Session {
@@ -168,7 +166,6 @@ impl Session {
             loading: LoadingGate::default(),
             script_lookup: ScriptLookup::default(),
             executed: None,
-            wrote_after_first: false,
         }
     }
 
@@ -223,7 +220,6 @@ impl Session {
             executed += 1;
             batch.count(1);
             let next = self.request(shared, batch, arguments, replies, &mut last);
-            self.wrote_after_first &= executed > 1;
             match next {
                 Next::Go => {}
                 Next::Block => break Pause::Full,
@@ -339,7 +335,6 @@ impl Session {
                 let next = self.execute(shared, batch, command, arguments, replies);
                 if !matches!(next, Next::NotYet) {
                     self.executed = self.executed.max(Some(timing::class_of(command)));
-                    self.wrote_after_first |= !command.flags.has(Flags::READONLY);
                 }
                 next
             }
@@ -729,6 +724,11 @@ impl Session {
                     names,
                     replies,
                 );
+                if topic == Topic::Shard
+                    && let Err(why) = names.iter().try_for_each(|name| watch::serve(shared, name))
+                {
+                    replies.error(why);
+                }
             }
             _ => shared.subscriptions.unsubscribe(
                 topic,

@@ -41,6 +41,7 @@ pub struct Shared {
     pub(super) subscriptions: Arc<Subscriptions>,
     /// What is published of the changes of keys.
     pub(super) notify: Arc<Notify>,
+    pub(super) watched: super::watch::Watched,
     pub(super) clients_max: AtomicUsize,
     /// Of commands, as `INFO` tells it.
     pub(super) rate: Rate,
@@ -57,6 +58,10 @@ pub struct Shared {
 impl RedisListener for Shared {
     fn bound_address(&self) -> SocketAddr {
         self.address
+    }
+
+    fn has_tls(&self) -> bool {
+        self.tls.is_some()
     }
 
     fn tally(&self, query: &SubscriptionQuery, tally: &mut Tally) {

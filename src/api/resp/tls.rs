@@ -110,7 +110,7 @@ fn read_pem(role: &'static str, path: &Path) -> Result<String, TlsError> {
     })
 }
 
-fn read_certificates(
+pub(crate) fn read_certificates(
     role: &'static str,
     path: &Path,
 ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
@@ -122,7 +122,7 @@ fn read_certificates(
 }
 
 /// The parser's own error is not shown, because it may quote a line of the key.
-fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     PrivateKeyDer::from_pem_slice(read_pem("key", path)?.as_bytes()).map_err(|_| {
         TlsError::new("key", path, "expected a private key in PEM, without a passphrase")
     })

@@ -2,23 +2,16 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::io::{self, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
-use redis::{Cmd, ConnectionAddr, FromRedisValue, IntoConnectionInfo, Parser, Value, cmd};
-use rustls::pki_types::ServerName;
-use rustls::{CertificateError, ClientConfig, ClientConnection, StreamOwned};
+use redis::{Cmd, ConnectionAddr, FromRedisValue, IntoConnectionInfo, Value, cmd};
+use rustls::ClientConfig;
 
-use super::{DATABASE_MAX, tls};
+use super::DATABASE_MAX;
 use crate::cli::Exit;
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Long enough for a failover, or for the largest value on a slow link.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) use crate::cli::resp::command;
+use crate::cli::resp::{REPLY_TIMEOUT, Transport, tls};
 
 /// Which of the two servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -145,7 +138,7 @@ impl Endpoint {
             info.redis_settings().password().map(|it| it.as_bytes().to_vec()).or(password);
         let (host, port, tls) = match info.addr().clone() {
             ConnectionAddr::TcpTls { host, port, .. } => {
-                (host, port, Some(tls::client_config(ca_file)?))
+                (host, port, Some(tls::client_config(ca_file, None)?))
             }
             ConnectionAddr::Tcp(host, port) if ca_file.is_none() => (host, port, None),
             _ => return Err(format!("{} needs a rediss:// URL for {side}", ca_flag(side))),
@@ -170,9 +163,10 @@ impl Endpoint {
 
     /// Connects and authenticates.
     pub(super) fn open(&self) -> Result<Connection, Error> {
-        let socket = self.connect().map_err(|cause| self.unreachable(cause))?;
-        let stream = self.wrap(&socket).map_err(|cause| self.unreachable(cause))?;
-        let mut connection = Connection { endpoint: self.clone(), stream, parser: Parser::new() };
+        let transport =
+            Transport::open(&self.host, self.port, self.tls.clone(), ca_flag(self.side))
+                .map_err(|cause| self.unreachable(cause))?;
+        let mut connection = Connection { endpoint: self.clone(), transport };
         let handshake_for = match &self.password {
             Some(password) => command("AUTH", (&self.user, password)),
             None => cmd("PING"),
@@ -188,41 +182,11 @@ impl Endpoint {
             }
             other => other?,
         };
-        socket.set_read_timeout(Some(REPLY_TIMEOUT)).map_err(|cause| self.unreachable(cause))?;
+        connection
+            .transport
+            .set_reply_timeout(Some(REPLY_TIMEOUT))
+            .map_err(|cause| self.unreachable(cause))?;
         Ok(connection)
-    }
-
-    fn connect(&self) -> io::Result<TcpStream> {
-        let mut socket = Err(io::Error::other("the host has no address"));
-        for address in (self.host.as_str(), self.port).to_socket_addrs()? {
-            socket = socket.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT));
-        }
-        let socket = socket?;
-        socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(CONNECT_TIMEOUT))?;
-        socket.set_write_timeout(Some(REPLY_TIMEOUT))?;
-        Ok(socket)
-    }
-
-    /// Adds TLS, if the URL asks for it. The `redis` crate's own connections take no certificate verifier.
-    fn wrap(&self, socket: &TcpStream) -> io::Result<Box<dyn Stream>> {
-        let mut socket = socket.try_clone()?;
-        let Some(config) = &self.tls else { return Ok(Box::new(socket)) };
-        let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
-        let mut session =
-            ClientConnection::new(Arc::clone(config), name).map_err(io::Error::other)?;
-        session.complete_io(&mut socket).map_err(|error| {
-            match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-                Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-                    let flag = ca_flag(self.side);
-                    io::Error::other(format!(
-                        "its certificate is not trusted: pass it, or its issuer's, with {flag}"
-                    ))
-                }
-                _ => error,
-            }
-        })?;
-        Ok(Box::new(StreamOwned::new(session, socket)))
     }
 
     fn unreachable(&self, cause: impl fmt::Display) -> Error {
@@ -230,26 +194,18 @@ impl Endpoint {
     }
 }
 
-trait Stream: Read + Write {}
-
-impl<T: Read + Write> Stream for T {}
-
 /// An authenticated connection.
 pub(super) struct Connection {
     endpoint: Endpoint,
-    stream: Box<dyn Stream>,
-    parser: Parser,
+    transport: Transport,
 }
 
 impl Connection {
     /// Sends all commands, then reads their replies. Fails only if the connection does.
     pub(super) fn pipeline(&mut self, commands: &[Cmd]) -> Result<Replies, Error> {
-        let mut packed = Vec::new();
-        commands.iter().for_each(|command| command.write_packed_command(&mut packed));
-        let sent = self.stream.write_all(&packed).and_then(|()| self.stream.flush());
-        sent.map_err(|cause| self.endpoint.unreachable(cause))?;
+        self.transport.send(commands).map_err(|cause| self.endpoint.unreachable(cause))?;
         let replies: Result<Vec<Value>, _> =
-            commands.iter().map(|_| self.parser.parse_value(&mut self.stream)).collect();
+            commands.iter().map(|_| self.transport.receive()).collect();
         let replies = replies.map_err(|cause| self.endpoint.unreachable(cause))?;
         Ok(Replies { side: self.endpoint.side, values: replies.into_iter() })
     }
@@ -333,11 +289,4 @@ impl Replies {
 /// Converts a part of a reply from the source.
 pub(super) fn parse<T: FromRedisValue>(value: Value) -> Result<T, Error> {
     T::from_redis_value(value).map_err(|_| Error::Malformed(Side::Source))
-}
-
-/// Builds a command from its name and a tuple of arguments.
-pub(super) fn command(name: &str, arguments: impl redis::ToRedisArgs) -> Cmd {
-    let mut command = cmd(name);
-    command.arg(arguments);
-    command
 }

@@ -13,7 +13,6 @@ mod ledger;
 mod source;
 mod stream;
 mod summary;
-mod tls;
 
 use std::path::{Path, PathBuf};
 

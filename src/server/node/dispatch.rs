@@ -149,6 +149,7 @@ impl Parts {
                 Response::Recovery(survey::serve(&*admin.requests.router, request).await)
             }
             Request::Listeners(request) => Response::Listeners(self.redis.serve(request).await),
+            Request::Changes(request) => Response::Changes(self.redis.changes.read(admin, request)),
             Request::Scripts(message) => Response::Scripts(self.redis.scripts.receive(message)),
         }
     }

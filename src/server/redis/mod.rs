@@ -1,5 +1,5 @@
 //! What Redis listeners need of their node beside keys: the `scripts` cache, the `topology` for cluster clients,
-//! `latency` histograms, and the subscriptions, addresses and health of the other listeners.
+//! `latency` histograms, recent `changes` for a `watch`, and the subscriptions, addresses and health of the other listeners.
 //!
 //! A node asks its linked peers when a client wants to know, and caches nothing. So an answer includes a
 //! subscription that was just confirmed elsewhere, nothing is left of a dead node, and an idle cluster sends
@@ -23,9 +23,11 @@ use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 
 mod absent;
+mod changes;
 pub(crate) mod latency;
 pub(crate) mod scripts;
 pub(crate) mod topology;
+pub(crate) mod watch;
 
 /// How many surveys of each kind a node runs at once. A peer serves 64 requests at once.
 const SURVEYS_MAX: usize = 8;
@@ -36,6 +38,9 @@ const READINESS_TIME: Duration = Duration::from_millis(250);
 pub(crate) trait RedisListener: Send + Sync {
     /// The address that it is bound to.
     fn bound_address(&self) -> SocketAddr;
+
+    /// Whether its clients must use TLS.
+    fn has_tls(&self) -> bool;
 
     /// Adds its own subscriptions to `tally`.
     fn tally(&self, query: &SubscriptionQuery, tally: &mut Tally);
@@ -53,6 +58,7 @@ pub(crate) struct PeerListener {
 pub(crate) struct Redis {
     pub(crate) scripts: Arc<Scripts>,
     pub(crate) latency: CommandLatency,
+    pub(crate) changes: changes::RecentChanges,
     host: Arc<Host>,
     admin: Arc<Admin>,
     open: Mutex<Vec<Weak<dyn RedisListener>>>,
@@ -66,6 +72,7 @@ impl Redis {
         Self {
             scripts: Arc::new(Scripts::new(Arc::clone(&admin.replicas.home))),
             latency: CommandLatency::default(),
+            changes: changes::RecentChanges::default(),
             host: Arc::clone(&admin.host),
             admin: Arc::clone(admin),
             open: Mutex::default(),
@@ -169,7 +176,7 @@ impl Redis {
         peers.into_iter().zip(responses).filter_map(answered).collect()
     }
 
-    fn redis_listeners(&self) -> Vec<Arc<dyn RedisListener>> {
+    pub(crate) fn redis_listeners(&self) -> Vec<Arc<dyn RedisListener>> {
         self.open.lock().iter().filter_map(Weak::upgrade).collect()
     }
 }

@@ -14,11 +14,15 @@ pub(crate) struct Writes {
     /// Kept apart, because most clients write to one origin only.
     last: Option<Written>,
     earlier: BTreeMap<ShardId, Vec<Written>>,
+    has_effect: bool,
 }
 
 impl Writes {
     #[inline]
     pub(crate) fn note(&mut self, outcome: &Outcome) {
+        self.has_effect |= !outcome.written.is_empty()
+            || outcome.effects.as_ref().is_some_and(|it| !it.published.is_empty())
+            || outcome.answer.as_ref().is_err_and(|why| why.to_string().starts_with("UNKNOWN "));
         for new in &outcome.written {
             match self.last.replace(*new) {
                 Some(old) if (old.shard, old.dot.origin) != (new.shard, new.dot.origin) => {
@@ -28,6 +32,12 @@ impl Writes {
                 _ => {}
             }
         }
+    }
+
+    /// Whether an outcome since the last call has written or published, or may have.
+    #[inline]
+    pub(crate) fn take_effect(&mut self) -> bool {
+        std::mem::take(&mut self.has_effect)
     }
 
     pub(crate) fn last(&self) -> Option<Written> {

@@ -2,6 +2,7 @@
 //!
 //! `host::calls` carries them, and the part that a request is about serves it.
 
+pub(crate) mod changes;
 pub(crate) mod member;
 pub(crate) mod probe;
 pub(crate) mod recovery;
@@ -34,6 +35,8 @@ pub(crate) enum Request {
     Listeners(redis::Request),
     /// From wire level 22.
     Scripts(scripts::Message),
+    /// From wire level 24.
+    Changes(changes::Request),
 }
 
 /// The answer to the [`Request`] of the same name.
@@ -45,6 +48,7 @@ pub(crate) enum Response {
     Recovery(recovery::Response),
     Listeners(redis::Response),
     Scripts(scripts::Message),
+    Changes(changes::Response),
 }
 
 /// When a call passed each end.
@@ -81,6 +85,7 @@ impl Request {
             Self::Probe(_, command) => command.time_limit(),
             Self::Transfer(_, request) => request.time_limit(),
             Self::Listeners(request) => request.time_limit(),
+            Self::Changes(_) => changes::PEER_TIME,
             Self::Scripts(_) => scripts::PEER_TIME,
             Self::Recovery(request) => request.time_limit(),
             Self::Cluster(command) | Self::Shard(_, command) => command.time_limit(),

@@ -92,10 +92,13 @@ impl EventLoop {
             self.vacate(place);
             return;
         }
-        match self.shared.clients().join(stream, peer, self.shared.clients_max()) {
+        let file = crate::system::ClientFile::take();
+        let most = if file.is_some() { self.shared.clients_max() } else { 0 };
+        match self.shared.clients().join(stream, peer, most) {
             Ok(card) => {
                 self.shared.counters.connections.add(1);
-                let connection = Some(Box::new(Connection::new(&self.shared, card, place, tls)));
+                let connection =
+                    Some(Box::new(Connection::new(&self.shared, card, place, file, tls)));
                 match self.connections.get_mut(place) {
                     Some(free) => *free = connection,
                     None => self.connections.push(connection),

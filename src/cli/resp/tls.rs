@@ -1,4 +1,4 @@
-//! Verifies a server's certificate.
+//! A client's TLS settings.
 //!
 //! `openssl req -x509` marks its self-signed certificate as an authority, and webpki refuses an authority as a
 //! server's own certificate. OpenSSL's clients accept one that they were told to trust, and so does [`Verifier`].
@@ -15,6 +15,7 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 
+use crate::api::resp::tls::{read_certificates, read_key};
 use crate::text;
 
 /// Several times a system's whole trust store.
@@ -24,8 +25,12 @@ const CA_FILE_BYTES_MAX: u64 = 4 << 20;
 const EXTENDED_KEY_USAGE: &[u8] = b"\x06\x03\x55\x1d\x25";
 const SERVER_AUTHENTICATION: &[u8] = b"\x06\x08\x2b\x06\x01\x05\x05\x07\x03\x01";
 
-/// A configuration that trusts the certificates in `ca_file`, or else the system's.
-pub(super) fn client_config(ca_file: Option<&Path>) -> Result<Arc<ClientConfig>, String> {
+/// A configuration that trusts the certificates in `ca_file`, or else the system's. `identity` names the files of
+/// a client certificate and its key.
+pub(in crate::cli) fn client_config(
+    ca_file: Option<&Path>,
+    identity: Option<(&Path, &Path)>,
+) -> Result<Arc<ClientConfig>, String> {
     let origin = ca_file.map_or("the system's trust store".into(), Path::to_string_lossy);
     let unusable = |why: &dyn std::fmt::Display| format!("{origin}: {why}");
     let trusted = match ca_file {
@@ -47,9 +52,13 @@ pub(super) fn client_config(ca_file: Option<&Path>) -> Result<Arc<ClientConfig>,
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Verifier { chains, trusted }))
-        .with_no_client_auth();
-    Ok(Arc::new(config))
+        .with_custom_certificate_verifier(Arc::new(Verifier { chains, trusted }));
+    let Some((certificate, key)) = identity else { return Ok(config.with_no_client_auth().into()) };
+    let chain = read_certificates("certificate", certificate).map_err(|why| why.to_string())?;
+    let private = read_key(key).map_err(|why| why.to_string())?;
+    config.with_client_auth_cert(chain, private).map(Arc::new).map_err(|why| {
+        format!("cannot use {} as the key of {}: {why}", key.display(), certificate.display())
+    })
 }
 
 /// Accepts what webpki accepts, and an authority's certificate that is itself one of the trusted ones.

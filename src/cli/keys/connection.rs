@@ -1,0 +1,188 @@
+//! Finds a node's Redis listener, connects to it, and reports failures with their exit codes.
+//!
+//! Users name a node by its HTTP address, as in every other command. HTTP has no TLS, so it is only asked for the
+//! Redis address, without the password.
+
+use std::collections::HashMap;
+use std::fmt::Display;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use futures_lite::future;
+use hyper::Method;
+use redis::{Cmd, FromRedisValue, Value, cmd};
+
+use crate::cli::Exit;
+use crate::cli::client::{Credentials, Endpoint, FetchError, fetch};
+use crate::cli::defaults::RESP_PORT;
+use crate::cli::resp::{REPLY_TIMEOUT, Transport, command, tls};
+use crate::cli::settings::parse;
+use crate::text;
+
+#[derive(Debug, Args)]
+pub(super) struct Target {
+    #[command(flatten)]
+    endpoint: Endpoint,
+
+    /// The node's Redis address, instead of --http.
+    #[arg(id = "redis", long = "resp", value_name = "ADDR")]
+    #[arg(value_parser = |text: &str| text::host_and_port(text, RESP_PORT))]
+    resp: Option<(String, u16)>,
+
+    /// Requires TLS, and trusts these PEM certificates.
+    #[arg(long, value_name = "FILE", env = "QUORUMOR_CA_FILE", value_parser = parse::path())]
+    ca_file: Option<PathBuf>,
+
+    /// A client certificate for TLS.
+    #[arg(long, value_name = "FILE", requires = "key_file", value_parser = parse::path())]
+    cert_file: Option<PathBuf>,
+
+    /// The key of the client certificate.
+    #[arg(long, value_name = "FILE", requires = "cert_file", value_parser = parse::path())]
+    key_file: Option<PathBuf>,
+}
+
+/// Where to connect.
+struct Listener {
+    host: String,
+    port: u16,
+    has_tls: bool,
+    /// The id of the node that should answer.
+    node: Option<String>,
+}
+
+/// An authenticated connection.
+pub(super) struct Connection {
+    transport: Transport,
+    address: String,
+    /// What to tell the user if the connection fails now.
+    pub(super) advice: &'static str,
+}
+
+/// One member in the reply to `QUORUMOR.MEMBERS` or `QUORUMOR.TRACE`.
+pub(super) struct Member(HashMap<String, Option<String>>);
+
+impl Member {
+    /// Empty if the field is nil.
+    pub(super) fn field(&self, name: &str) -> &str {
+        self.0.get(name).and_then(Option::as_deref).unwrap_or_default()
+    }
+}
+
+impl Target {
+    pub(super) fn connect(&self) -> Result<Connection, Exit> {
+        let password = self.endpoint.credentials.password().map_err(|it| it.exit().because(it))?;
+        let Listener { host, port, has_tls, node } = match self.resp.clone() {
+            Some((host, port)) => Listener { host, port, has_tls: false, node: None },
+            None => self.find()?,
+        };
+        let identity = self.cert_file.as_deref().zip(self.key_file.as_deref());
+        let has_tls = has_tls || self.ca_file.is_some() || identity.is_some();
+        let config = has_tls.then(|| tls::client_config(self.ca_file.as_deref(), identity));
+        let config = config.transpose().map_err(|why| Exit::Usage.because(why))?;
+        let address = text::address(&host, port);
+        let transport = Transport::open(&host, port, config, "--ca-file").map_err(|why| {
+            Exit::Unreachable.because(format!("cannot reach the node's --resp at {address}: {why}"))
+        })?;
+        let advice = match has_tls {
+            true => "if the node requires a client certificate, pass --cert-file and --key-file",
+            false => "is this the node's --resp address?",
+        };
+        let mut connection = Connection { transport, address, advice };
+        connection.query::<()>(&password.map_or(cmd("PING"), |it| command("AUTH", it)))?;
+        // Behind a tunnel or port mapping, the port may belong to another cluster.
+        if let Some(node) = node {
+            let is_it = |it: &Member| it.field("this") == "1" && it.field("node") == node;
+            if !connection.members("QUORUMOR.MEMBERS")?.iter().any(is_it) {
+                let why = "this is not the node of --http: pass its Redis address with --resp";
+                return Err(connection.fail(Exit::Unreachable, why));
+            }
+        }
+        connection.set_reply_timeout(Some(REPLY_TIMEOUT))?;
+        connection.advice = "the command may have been executed";
+        Ok(connection)
+    }
+
+    fn find(&self) -> Result<Listener, Exit> {
+        let http = Endpoint { credentials: Credentials::default(), ..self.endpoint.clone() };
+        let fail = |why: &str| Exit::Unreachable.because(format!("{http}: {why}"));
+        let status = match future::block_on(fetch(&http, Method::GET, "/status", Duration::ZERO)) {
+            Err(FetchError::Http(_)) => Err(fail("no HTTP here: pass a Redis address with --resp")),
+            status => status.map_err(|error| error.report(&http)),
+        }?;
+        let bound = status["resp"]["address"].as_str().and_then(|it| it.parse::<SocketAddr>().ok());
+        let bound =
+            bound.ok_or_else(|| fail("the node names no Redis address: pass it with --resp"))?;
+        // A name stays, because the certificate may be for it.
+        let host = match http.address.host().parse::<IpAddr>() {
+            Ok(ip) if ip.is_loopback() && !bound.ip().is_unspecified() => bound.ip().to_string(),
+            Ok(_) if bound.ip().is_loopback() => {
+                return Err(fail(
+                    "the node takes Redis clients only on loopback: start it with --resp 0.0.0.0 \
+                     and --requirepass-file, or run this on its machine with --resp PORT",
+                ));
+            }
+            _ => http.address.host().to_owned(),
+        };
+        let node = status["node"].as_str().map(str::to_owned);
+        Ok(Listener { host, port: bound.port(), has_tls: status["resp"]["tls"] == true, node })
+    }
+}
+
+impl Connection {
+    pub(super) fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Exit> {
+        // A node that closes the connection on a request says why first, so the read reports the failure.
+        let _ = self.transport.send(std::slice::from_ref(command));
+        self.receive()
+    }
+
+    pub(super) fn receive<T: FromRedisValue>(&mut self) -> Result<T, Exit> {
+        match self.transport.receive() {
+            Ok(Value::ServerError(error)) => {
+                Err(refused(error.code(), error.details().unwrap_or_default()))
+            }
+            Ok(value) => T::from_redis_value(value).map_err(|_| self.malformed()),
+            Err(why) if why.is_timeout() => Err(self.lost("timed out")),
+            Err(why) if why.is_io_error() => Err(self.lost(why)),
+            Err(_) => Err(self.lost("not the Redis protocol")),
+        }
+    }
+
+    /// Sends a command that lists members.
+    pub(super) fn members(&mut self, name: &str) -> Result<Vec<Member>, Exit> {
+        Ok(self.query::<Vec<_>>(&cmd(name))?.into_iter().map(Member).collect())
+    }
+
+    pub(super) fn set_reply_timeout(&self, timeout: Option<Duration>) -> Result<(), Exit> {
+        self.transport.set_reply_timeout(timeout).map_err(|why| self.lost(why))
+    }
+
+    pub(super) fn malformed(&self) -> Exit {
+        self.fail(Exit::Failed, "unexpected reply; use the same release as the node")
+    }
+
+    fn lost(&self, why: impl Display) -> Exit {
+        self.fail(Exit::Unreachable, &format!("the connection failed ({why}); {}", self.advice))
+    }
+
+    fn fail(&self, exit: Exit, why: &str) -> Exit {
+        exit.because(format!("{}: {why}", self.address))
+    }
+}
+
+/// Reports an error reply.
+fn refused(code: &str, details: &str) -> Exit {
+    let (exit, advice) = match code {
+        "NOAUTH" | "WRONGPASS" => {
+            (Exit::Refused, " Pass the node's password with --password-file.")
+        }
+        "WRONGTYPE" => (Exit::Refused, "; `quorumor call TYPE KEY` shows its type"),
+        "ERR" if details.contains("requires TLS") => (Exit::Refused, ", or pass --ca-file"),
+        "NEEDSSTRONG" | "NOQUORUM" | "SWITCHING" | "CLUSTERDOWN" => (Exit::WrongMode, ""),
+        "UNKNOWN" => (Exit::Failed, ""),
+        _ => (Exit::Refused, ""),
+    };
+    exit.because(format!("{code} {details}{advice}"))
+}

@@ -1,0 +1,94 @@
+//! Prints keys, values and replies: unchanged to a pipe, escaped to a terminal, or as JSON.
+//!
+//! The error of a printing function is the code to exit with. It is [`Exit::Ok`] if the reader has gone, as `head` does.
+
+use std::io::{self, IsTerminal, Write};
+
+use data_encoding::BASE64;
+use redis::Value;
+use serde_json::{Value as Json, json};
+
+use crate::cli::Exit;
+use crate::cli::exit::printed;
+use crate::text::printable;
+
+pub(super) fn line(text: &str) -> Result<(), Exit> {
+    write(format!("{text}\n").as_bytes())
+}
+
+/// Also escapes the control characters that JSON allows, because terminals obey some of them.
+pub(super) fn json_line(value: &Json) -> Result<(), Exit> {
+    let mut text = String::new();
+    for character in value.to_string().chars() {
+        match character.is_control() {
+            true => text += &format!("\\u{:04x}", u32::from(character)),
+            false => text.push(character),
+        }
+    }
+    line(&text)
+}
+
+/// Prints bytes as they are, or as escaped lines if the output is a terminal.
+pub(super) fn value(bytes: &[u8]) -> Result<(), Exit> {
+    if !io::stdout().is_terminal() {
+        return write(bytes);
+    }
+    bytes.split_inclusive(|byte| *byte == b'\n').try_for_each(|text| {
+        line(&escaped(text.strip_suffix(b"\r\n").or(text.strip_suffix(b"\n")).unwrap_or(text)))
+    })
+}
+
+/// Prints a reply, one element per line.
+pub(super) fn reply(reply: &Value, is_json: bool) -> Result<(), Exit> {
+    if is_json {
+        return json_line(&json_reply(reply));
+    }
+    let mut lines = Vec::new();
+    if *reply != Value::Nil {
+        flatten(reply, &mut lines);
+    }
+    value(&lines)
+}
+
+/// Bytes as one line of text, with control characters and invalid UTF-8 escaped.
+pub(super) fn escaped(bytes: &[u8]) -> String {
+    let chunks = bytes.utf8_chunks();
+    chunks.map(|it| printable(it.valid()) + &it.invalid().escape_ascii().to_string()).collect()
+}
+
+/// A string, or `{"base64": …}` for bytes that are not UTF-8.
+pub(super) fn json_bytes(bytes: &[u8]) -> Json {
+    str::from_utf8(bytes).map_or_else(|_| json!({ "base64": BASE64.encode(bytes) }), Json::from)
+}
+
+fn json_reply(reply: &Value) -> Json {
+    match reply {
+        Value::Okay => json!("OK"),
+        Value::Int(number) => json!(number),
+        Value::SimpleString(text) => json!(text),
+        Value::BulkString(bytes) => json_bytes(bytes),
+        Value::Array(all) => all.iter().map(json_reply).collect(),
+        Value::Map(all) => all.iter().flat_map(|(key, it)| [key, it]).map(json_reply).collect(),
+        Value::ServerError(error) => json!({ "error": error.to_string() }),
+        // The other types exist only after a `HELLO 3`.
+        _ => Json::Null,
+    }
+}
+
+fn flatten(reply: &Value, lines: &mut Vec<u8>) {
+    match reply {
+        Value::Array(all) => return all.iter().for_each(|it| flatten(it, lines)),
+        Value::BulkString(bytes) => lines.extend(bytes),
+        Value::Nil => {}
+        other => match json_reply(other) {
+            Json::String(text) => lines.extend(text.bytes()),
+            json => lines.extend(json.to_string().bytes()),
+        },
+    }
+    lines.push(b'\n');
+}
+
+fn write(bytes: &[u8]) -> Result<(), Exit> {
+    let mut stdout = io::stdout().lock();
+    stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|error| printed(Err(error)))
+}

@@ -1,0 +1,100 @@
+//! A blocking connection to a Redis listener, with or without TLS.
+//!
+//! The `redis` crate encodes and parses. Its own connections take no certificate verifier.
+
+pub(super) mod tls;
+
+use std::io::{self, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::sync::Arc;
+use std::time::Duration;
+
+use redis::{Cmd, Parser, RedisResult, Value, cmd};
+use rustls::pki_types::ServerName;
+use rustls::{CertificateError, ClientConfig, ClientConnection, StreamOwned};
+
+/// For connecting, and for each reply until [`Transport::set_reply_timeout`].
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Long enough for a failover, or for the largest value on a slow link.
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Sends commands and reads replies.
+pub(super) struct Transport {
+    socket: TcpStream,
+    stream: Box<dyn Stream>,
+    parser: Parser,
+}
+
+trait Stream: Read + Write {}
+
+impl<T: Read + Write> Stream for T {}
+
+impl Transport {
+    /// Connects. The error for an untrusted certificate advises `ca_flag`.
+    pub(super) fn open(
+        host: &str,
+        port: u16,
+        tls: Option<Arc<ClientConfig>>,
+        ca_flag: &str,
+    ) -> io::Result<Self> {
+        let mut socket = Err(io::Error::other("the host has no address"));
+        for address in (host, port).to_socket_addrs()? {
+            socket = socket.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT));
+        }
+        let socket = socket?;
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(CONNECT_TIMEOUT))?;
+        socket.set_write_timeout(Some(REPLY_TIMEOUT))?;
+        let stream = match tls {
+            Some(config) => encrypt(socket.try_clone()?, host, config, ca_flag)?,
+            None => Box::new(socket.try_clone()?),
+        };
+        Ok(Self { socket, stream, parser: Parser::new() })
+    }
+
+    /// `None` waits indefinitely.
+    pub(super) fn set_reply_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
+        self.socket.set_read_timeout(timeout)
+    }
+
+    pub(super) fn send(&mut self, commands: &[Cmd]) -> io::Result<()> {
+        let mut packed = Vec::new();
+        commands.iter().for_each(|command| command.write_packed_command(&mut packed));
+        self.stream.write_all(&packed).and_then(|()| self.stream.flush())
+    }
+
+    /// Reads one reply. An error reply is a value.
+    pub(super) fn receive(&mut self) -> RedisResult<Value> {
+        self.parser.parse_value(&mut self.stream)
+    }
+}
+
+/// Builds a command from its name and a tuple of arguments.
+pub(super) fn command(name: &str, arguments: impl redis::ToRedisArgs) -> Cmd {
+    let mut command = cmd(name);
+    command.arg(arguments);
+    command
+}
+
+fn encrypt(
+    mut socket: TcpStream,
+    host: &str,
+    config: Arc<ClientConfig>,
+    ca_flag: &str,
+) -> io::Result<Box<dyn Stream>> {
+    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+    let mut session = ClientConnection::new(config, name).map_err(io::Error::other)?;
+    session.complete_io(&mut socket).map_err(|error| {
+        match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+                io::Error::other(format!(
+                    "its certificate is not trusted: pass it, or its issuer's, with {ca_flag}"
+                ))
+            }
+            Some(_) => error,
+            None => io::Error::other(format!("no TLS handshake ({error}); does it use TLS?")),
+        }
+    })?;
+    Ok(Box::new(StreamOwned::new(session, socket)))
+}

@@ -1,0 +1,40 @@
+//! Shares the process's limit on open files between clients and the node's own needs.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::open_files_max;
+
+/// The number of [`ClientFile`]s.
+static TAKEN: AtomicUsize = AtomicUsize::new(0);
+
+/// Counts one connection against [`client_files`] until it is dropped.
+#[derive(Debug)]
+pub(crate) struct ClientFile(());
+
+impl ClientFile {
+    /// Returns `None` if all are taken.
+    pub(crate) fn take() -> Option<Self> {
+        let (taken, file) = (TAKEN.fetch_add(1, Ordering::Relaxed), Self(()));
+        (taken < client_files()).then_some(file)
+    }
+}
+
+impl Drop for ClientFile {
+    fn drop(&mut self) {
+        TAKEN.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// How many files clients cannot take. A quarter of them keeps HTTP reachable, and the rest is for storage and the links.
+pub(crate) fn reserved_files() -> usize {
+    (files() / 10).clamp(120, 1024).min(files() / 2)
+}
+
+/// How many clients the limit on open files has room for.
+pub(crate) fn client_files() -> usize {
+    files() - reserved_files()
+}
+
+fn files() -> usize {
+    open_files_max().and_then(|it| usize::try_from(it).ok()).unwrap_or(usize::MAX)
+}
