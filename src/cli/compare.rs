@@ -387,6 +387,10 @@ pub(super) async fn run_with(options: Options) -> Exit {
     if let (Some((exit, error)), true) = (&failed, measurements.runs.is_empty()) {
         return exit.because(error);
     }
+    if cfg!(debug_assertions) && !args.simulate {
+        let note = "This build is not optimised, so its times are too long. Measure with `cargo run --release`.";
+        measurements.notes.push(note.into());
+    }
     if failed.is_some() {
         measurements
             .notes

@@ -89,7 +89,7 @@ enum Command {
     /// Runs FaceTwit, a small social site that shows replication at work.
     ///
     /// Starts three in-memory peers and a web page with guided steps. With --class, each pair of students
-    /// gets its own. With --join or --secret-file, or in a folder where it has joined before, it runs one
+    /// gets its own. With --create, --join or --secret-file, or in a folder where it has joined before, it runs one
     /// peer of a LAN instead.
     Facetwit(Box<facetwit::FaceTwitArgs>),
     /// Runs one node.

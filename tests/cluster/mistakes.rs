@@ -2,14 +2,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a helper of tests fails the test")]
 
-#[path = "common/mod.rs"]
-mod common;
-
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use common::{Client, NodeProcess, eventually, finish, free_port, quorumor, succeed};
+use crate::common::{Client, NodeProcess, eventually, finish, free_port, quorumor, succeed};
 use tempfile::{NamedTempFile, TempDir};
 
 /// An account's home directory.
@@ -168,7 +165,7 @@ fn shards_says_that_the_cluster_forms_and_tells_equal_names_apart() {
 
 #[test]
 fn eventual_mode_names_no_primary_and_membership_is_logged_once() {
-    let nodes = common::cluster(3);
+    let nodes = crate::common::cluster(3);
     let mode =
         |to: &[&str]| succeed(quorumor().arg("mode").args(to).arg(nodes[0].http.to_string()));
     mode(&["strong"]);
@@ -247,4 +244,11 @@ fn included(path: &Path, files: &mut Vec<PathBuf>) {
     {
         files.push(path.with_file_name(rest.split('"').next().unwrap()).canonicalize().unwrap());
     }
+}
+
+#[test]
+fn an_unoptimised_comparison_says_so() {
+    let line = "compare --consistency eventual --strategies eager+push-pull --profiles lan --nodes 2 --writes 5 --runs 1";
+    let report = succeed(quorumor().args(line.split(' ')));
+    assert_eq!(report.contains("not optimised"), cfg!(debug_assertions), "{report}");
 }

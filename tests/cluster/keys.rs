@@ -1,13 +1,10 @@
 //! The built-in client, and what clients see of refusals and limits, with real processes.
 
-#[path = "common/mod.rs"]
-mod common;
-
 use std::fs::{self, File};
 use std::process::Child;
 
-use common::fleet::{Fleet, await_mode, command, run, switch};
-use common::{Finished, NodeProcess, eventually, finish, quorumor, succeed};
+use crate::common::fleet::{Fleet, await_mode, command, run, switch};
+use crate::common::{Finished, NodeProcess, eventually, finish, quorumor, succeed};
 use serde_json::{Value, json};
 
 fn parse(text: &str) -> Value {
@@ -214,9 +211,11 @@ fn a_refusal_keeps_its_code_unless_the_pipeline_had_an_effect() {
 #[cfg(unix)]
 fn most_open_files_are_for_clients() {
     // Half of the usual limit, which this process needs for its own sockets.
-    let through = ["sh", "-c", "ulimit -n 512 && exec \"$0\" \"$@\""].map(str::to_owned).into();
+    let through =
+        ["/bin/sh", "-c", "ulimit -n 512 && exec \"$0\" \"$@\""].map(str::to_owned).into();
     let arguments = ["listen", "resp", "http"].map(|it| format!("--{it}=127.0.0.1:0")).into();
-    let launch = common::Launch { name: "few".into(), through, arguments, ..Default::default() };
+    let launch =
+        crate::common::Launch { name: "few".into(), through, arguments, ..Default::default() };
     let node = NodeProcess::launch(launch);
     let mut clients = Vec::new();
     for _ in 0..512 - 120 {
