@@ -196,8 +196,8 @@ pub(super) async fn finish_merge(node: &Node, settings: &Settings) {
     let Some(data) = settings.data_directory().filter(is_merging) else { return };
     let has_met = || {
         let entered = node.home().enter();
-        let view = entered.shard().view();
-        view.peers().any(|peer| view.is_open_to(peer))
+        let shard = entered.shard();
+        shard.peers().any(|peer| shard.is_open_to(peer))
     };
     while !has_met() {
         task::sleep(MERGE_INTERVAL).await;

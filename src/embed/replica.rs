@@ -11,7 +11,8 @@ use super::error::Error;
 use crate::lock::Mutex;
 use crate::protocol::id::NodeId;
 use crate::protocol::lifecycle::startup::Unready;
-use crate::protocol::model::replica_state::{Admission, Need, ReplicaState};
+use crate::protocol::model::replica_state::Need;
+use crate::protocol::model::replica_state::{ServiceState, Wait};
 use crate::protocol::operation::{Answer, Operation, Text, When};
 use crate::protocol::stamp::{Dot, Stamp};
 use crate::server::requests::writes::Writes;
@@ -124,7 +125,7 @@ impl Replica {
 
     async fn perform(&self, operation: &Operation<'_>) -> Result<Executed, Error> {
         let node = &self.node;
-        if node.home().state() == ReplicaState::Halted {
+        if node.home().state().service == ServiceState::Halted {
             return Err(Error::Unavailable(node.halted().await));
         }
         let perform = async {
@@ -148,18 +149,14 @@ impl Replica {
         let node = &self.node;
         let overwrites =
             matches!(operation, Operation::Text(Text::Set { when: When::Always, get: false, .. }));
-        let need = match node.home().is_direct() {
-            _ if overwrites => Need::Nothing,
-            true => Need::Copy,
-            false => Need::Log,
-        };
-        match node.router().state().admit(need) {
-            Admission::Hold | Admission::Loading => false,
-            _ => need != Need::Copy || !self.is_catching_up(),
-        }
+        overwrites
+            || match node.router().state().admit(Need::Value) {
+                ServiceState::Wait(Wait::UnknownMode | Wait::CatchUp) => false,
+                _ => !node.home().is_direct() || !self.is_catching_up(),
+            }
     }
 
-    /// Whether start-up still misses data. Unlike [`ReplicaState::CatchingUp`] this counts a small
+    /// Whether start-up still misses data. Unlike [`Wait::CatchUp`] this counts a small
     /// backlog too, because a program reads within microseconds of starting its node.
     fn is_catching_up(&self) -> bool {
         if self.has_caught_up.load(Ordering::Relaxed) {
@@ -167,7 +164,7 @@ impl Replica {
         }
         let (now, expects_peers) = (self.node.now(), self.node.config().expects_peers);
         let entered = self.node.enter();
-        match entered.shard().view().unready(now) {
+        match entered.shard().unready(now) {
             Some(Unready::Behind) => true,
             Some(Unready::Alone) if self.began_empty => expects_peers,
             Some(Unready::Alone | Unready::Linking) => {

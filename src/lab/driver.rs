@@ -195,8 +195,9 @@ fn routes(hosts: &impl Hosts, placement: &Placement) -> Vec<Route> {
         placement.shards.iter().flat_map(|it| it.replicas.iter().map(|node| (it.id, *node)))
     {
         hosts.look(node, shard, |shard, _| {
-            routes
-                .extend(Route::all(node, shard.gossip.arrivals(), |id| numbers.get(&id).copied()));
+            routes.extend(Route::all(node, shard.gossip().arrivals(), |id| {
+                numbers.get(&id).copied()
+            }));
         });
     }
     routes

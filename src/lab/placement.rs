@@ -113,8 +113,8 @@ impl Holders {
     fn settled_voters(&self, hosts: &(impl Hosts + ?Sized)) -> Option<Vec<usize>> {
         let (mut voters, mut views, mut is_strong) = (Vec::new(), Vec::new(), false);
         for node in &self.replicas {
-            let (status, unready) = hosts
-                .look(*node, self.id, |it, now| (it.strong_status(), it.view().unready(now)))?;
+            let (status, unready) =
+                hosts.look(*node, self.id, |it, now| (it.strong_status(), it.unready(now)))?;
             let owes_vote = unready == Some(Unready::NotVoting);
             if owes_vote || status.switching || status.posture == Posture::Held {
                 return None;
@@ -137,7 +137,7 @@ fn settled_replicas(hosts: &(impl Hosts + ?Sized), table: &Table) -> Option<Vec<
     let nodes = hosts.running();
     let follows = |node: &usize| {
         hosts.table(*node).is_some_and(|it| it.table.version == table.version)
-            && hosts.look(*node, CONTROL, |it, now| it.view().unready(now)) == Some(None)
+            && hosts.look(*node, CONTROL, |it, now| it.unready(now)) == Some(None)
     };
     let loads = || {
         let holds = |id| table.shards.iter().filter(|it| it.role(id).is_some()).count();

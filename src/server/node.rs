@@ -118,7 +118,7 @@ impl Node {
         };
         shard.use_clock(options.clock);
         setup::apply_levels(&mut shard, levels)?;
-        let level = shard.view().wire_level();
+        let level = shard.wire_level();
         let launch = setup::launch(&config, &options, layout)?;
         let host = Host::new(config, layout, options.overlay.clone(), levels, epoch);
         let host = Arc::new(host.map_err(StartError::Random)?);

@@ -95,7 +95,7 @@ fn a_trial_reaches_its_wire_level() {
         while let Some(happening) = world.next(world.faults_end() + plan.detection) {
             world.perform(happening);
         }
-        let levels: Vec<_> = world.shards().map(|(_, shard)| shard.view().wire_level()).collect();
+        let levels: Vec<_> = world.shards().map(|(_, shard)| shard.wire_level()).collect();
         assert_eq!(levels, [level; 3], "{scenario} {seed}");
         assert_eq!(trial::run(plan, None).fault, None);
     }

@@ -236,7 +236,7 @@ impl Running<'_> {
 
     pub(super) fn assume_links(&mut self, ids: Arc<Vec<NodeId>>, round_trip: Duration) {
         if let Some(Replica { shard, .. }) = self.host.replicas.last_mut() {
-            shard.gossip.assume_links(&mut shard.state, ids, round_trip);
+            shard.assume_links(ids, round_trip);
         }
         self.carry_out(self.home());
     }
@@ -378,11 +378,11 @@ impl Running<'_> {
             shard.support_levels(self.levels());
             match self.setup.has_startup {
                 true => shard.launch(self.now, launch, &mut output),
-                false => _ = shard.state.raise_level(self.setup.level),
+                false => shard.raise_level(self.setup.level),
             }
         }
         if let Some(overlay) = self.setup.overlay.as_ref().filter(|_| id != CONTROL) {
-            shard.gossip.use_overlay(overlay.clone());
+            shard.use_overlay(overlay.clone());
         }
         #[cfg(test)]
         let shard = shard.breaking(self.setup.careless);
@@ -448,7 +448,7 @@ impl Running<'_> {
             replica.shard.finish(now, &mut replica.output);
             Vec::new()
         });
-        replica.shard.state.take_notices();
+        replica.shard.take_notices();
         let Output { append, send, reply, events, wake, .. } = &mut replica.output;
         replica.wake_at = wake.iter().copied().chain(replica.shard.speaks_at()).min();
         if self.plan.has_disks() && !append.records.is_empty() {

@@ -237,7 +237,7 @@ impl Trial<'_, Judged> {
             let writer = it.operation.client;
             judge.excluded.contains(&writer)
                 && it.written.is_some_and(|(stamp, _)| !stamp.epoch.is_strong())
-                && (writer != read.operation.client || shard.state.level().get() <= LEVEL_0_4)
+                && (writer != read.operation.client || shard.state().level().get() <= LEVEL_0_4)
         };
         let is_due =
             |it: &Record| done_at(it) < Some(asked) && !may_be_late(it) && !orphans.has(it);

@@ -58,7 +58,8 @@ impl Periods {
         let period = self.eventual.get(&shard).copied().unwrap_or_default();
         let hosts =
             world.hosts().filter(|(node, _)| layout.is_some() || *node == record.operation.client);
-        let oldest = hosts.filter_map(|(_, host)| Some(host.shard(shard)?.state.epoch())).min()?;
+        let oldest =
+            hosts.filter_map(|(_, host)| Some(host.shard(shard)?.state().epoch())).min()?;
         (oldest.is_strong() && oldest > period).then_some(period)
     }
 }

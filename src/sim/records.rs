@@ -52,14 +52,14 @@ impl Orphans {
     pub(super) fn of<'a>(setup: &Setup, shards: impl Iterator<Item = &'a Shard>) -> Self {
         let mut orphans = Self::default();
         for (shard, orphan) in shards.flat_map(|it| it.orphans().map(move |orphan| (it, orphan))) {
-            let is_justified = shard.state.level().get() <= LEVEL_0_4
+            let is_justified = shard.state().level().get() <= LEVEL_0_4
                 || orphan.stamp.epoch.is_strong()
                 || setup.backlog_size.is_some() && role::is_count(&orphan.cell);
             if !is_justified {
                 continue;
             }
             let is_lost =
-                |dot: &Dot| !shard.vector().contains(*dot) && !shard.state.fold_holds(*dot);
+                |dot: &Dot| !shard.vector().contains(*dot) && !shard.state().fold_holds(*dot);
             for dot in orphan.cell.seen.iter().filter(is_lost).chain([orphan.dot]) {
                 let last = orphans.0.entry((orphan.cell.key.clone(), dot.origin)).or_default();
                 *last = dot.seq.max(*last);

@@ -753,7 +753,7 @@ impl World {
 
 /// Whether a replica waits for a retired member before it forgets anything.
 pub(super) fn keeps_backlog(shard: &Shard) -> bool {
-    shard.members().any(|(node, _)| shard.view().roster.has_backlog(node))
+    shard.members().any(|(node, _)| shard.roster().has_backlog(node))
 }
 
 /// The node of an id.

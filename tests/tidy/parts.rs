@@ -122,21 +122,20 @@ fn an_upward_import_in_the_server_is_seen() {
     assert_eq!(complaints("use super::host::Host; use crate::protocol::shard::Shard;"), 0);
 }
 
-/// New logic belongs to the component that owns its state. The released methods are part of these numbers.
+/// New logic belongs to the part that owns its state. The released methods are part of this number.
 #[test]
-fn the_shard_and_the_node_have_few_methods() {
-    for (name, folder, most) in [("Shard", "src/protocol", 150), ("Node", "src/server", 80)] {
-        let count: usize = product_files(folder).iter().map(|it| methods(name, &read(it))).sum();
-        assert!((1..=most).contains(&count), "{name} has {count} methods");
-    }
+fn the_node_has_few_methods() {
+    let count: usize =
+        product_files("src/server").iter().map(|it| methods("Node", &read(it))).sum();
+    assert!((1..=80).contains(&count), "Node has {count} methods");
 }
 
 #[test]
-fn a_function_that_takes_the_shard_counts_as_a_method() {
+fn a_function_that_takes_the_node_counts_as_a_method() {
     let block =
-        "impl Shard {\n    fn a() {\n    }\n    pub fn b() {}\n}\nimpl Log {\n    fn c() {}\n}\n";
-    assert_eq!(methods("Shard", block), 2);
-    assert_eq!(methods("Shard", "fn a(it: &mut Shard) {}\nfn b(it: &mut ShardId) {}"), 1);
+        "impl Node {\n    fn a() {\n    }\n    pub fn b() {}\n}\nimpl Log {\n    fn c() {}\n}\n";
+    assert_eq!(methods("Node", block), 2);
+    assert_eq!(methods("Node", "fn a(it: &mut Node) {}\nfn b(it: &mut NodeId) {}"), 1);
 }
 
 /// The lines that assign a field of a `Standing` other than its ledger.

@@ -1,14 +1,14 @@
 //! Requests that arrive while the node catches up: held briefly, then refused with `-LOADING`.
 //!
 //! A held request stays in the connection's input buffer and is tried again, so it keeps its order
-//! and takes no further memory. [`ReplicaState::admit`] decides; this module tells it what a command needs.
+//! and takes no further memory. `ReplicaState::admit` decides; this module tells it what a command needs.
 
 use std::time::{Duration, Instant};
 
 use super::clients::Card;
 use super::command::{Command, Flags, Verb};
-use crate::protocol::model::replica_state::{Admission, Need, ReplicaState};
-use crate::protocol::operation::Mode;
+use crate::protocol::model::replica_state::Need;
+use crate::protocol::model::replica_state::{ServiceState, Wait};
 use crate::server::placement::Router;
 
 /// The error, with Redis' code, on which client libraries retry.
@@ -48,23 +48,22 @@ impl LoadingGate {
         arguments: usize,
     ) -> Gate {
         let state = router.state();
-        if state == ReplicaState::Serving {
+        if state.is_current() {
             (self.held_since, self.last) = (None, Gate::Execute);
             return Gate::Execute;
         }
         let reads = command.flags.has(Flags::READONLY);
         let overwrites = command.verb == Verb::Set && arguments == 3;
         let updates = command.may_write() && !overwrites || command.verb == Verb::Exec;
-        let need = match router.mode() {
-            _ if !reads && !updates => Need::Nothing,
-            _ if reads && client.reads_locally() => Need::StaleCopy,
-            Mode::Eventual => Need::Copy,
-            Mode::Strong => Need::Log,
+        let need = match (reads, updates) {
+            (false, false) => Need::Nothing,
+            (true, _) if client.reads_locally() => Need::StaleValue,
+            _ => Need::Value,
         };
         self.last = match state.admit(need) {
-            Admission::Hold => Gate::Hold,
-            Admission::Loading => self.wait(),
-            // A halted shard gives its own error.
+            ServiceState::Wait(Wait::UnknownMode) if need == Need::Value => Gate::Hold,
+            ServiceState::Wait(Wait::CatchUp) => self.wait(),
+            // The shard holds or refuses it for all other reasons.
             _ => Gate::Execute,
         };
         self.last

@@ -154,15 +154,15 @@ impl NodeAgent {
 
     /// Reads the table and the members from the control shard. Returns whether the table has changed.
     pub(crate) fn observe(&mut self, now: Time, control: &Shard) -> bool {
-        self.is_volatile = !control.state.keeps_records();
-        (self.level, self.wall) = (control.view().wire_level(), control.state.wall());
+        self.is_volatile = !control.state().keeps_records();
+        (self.level, self.wall) = (control.wire_level(), control.state().wall());
         self.up = control.peers().chain([self.me]).collect();
         let gone = control.members().filter(|(_, member)| member.state != State::Active);
         self.gone = gone.map(|(node, _)| node).collect();
-        self.resting = control.view().resting().collect();
+        self.resting = control.resting().collect();
         let away = self.stored.table.nodes.keys().filter(|node| !self.up.contains(node));
         self.away = away.map(|node| (*node, self.away.get(node).copied().unwrap_or(now))).collect();
-        if control.view().is_superseded() {
+        if control.is_superseded() {
             // The cluster was recovered without this node. No shard is open to it, so its replicas keep their
             // data and serve nobody.
             let mut closed = Stored::default();

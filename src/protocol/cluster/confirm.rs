@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::message::{Message, Outgoing};
 use super::replica::Step;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::replica_state::Duty;
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
@@ -56,7 +56,7 @@ impl Confirmation {
             .take_if(|check| check.subject != subject || now.since(check.began) >= CHECK_TIME);
         let check = self.check.get_or_insert_with(|| {
             self.last_id += 1;
-            let (epoch, vector) = (step.shard.state.epoch(), step.shard.vector().to_send());
+            let (epoch, vector) = (step.shard.state().epoch(), step.shard.vector().to_send());
             Check { waiting: subject.1.clone(), subject, epoch, vector, began: now, ask_at: now }
         });
         if check.ask_at <= now {
@@ -87,5 +87,7 @@ impl Confirmation {
 
 /// Whether `shard` may confirm a check, once its journal is synced.
 pub(super) fn passes(shard: &Shard, epoch: Epoch, vector: &VersionVector) -> bool {
-    shard.state.may(Duty::Vouch) && shard.state.epoch() >= epoch && shard.state.has_all(vector)
+    shard.state().may(Duty::Vouch)
+        && shard.state().epoch() >= epoch
+        && shard.state().has_all(vector)
 }

@@ -96,9 +96,9 @@ pub(crate) fn will_be_spared(
 
 /// Whether a shard's log needs this replica until a change of its voters is complete.
 pub(crate) fn holds_up_voters(replica: &Shard, now: Time) -> bool {
-    replica.view().is_short_of_voters() && replica.has_vote()
+    replica.is_short_of_voters() && replica.has_vote()
         || !replica.voters_missed().is_empty()
-        || replica.view().is_changing_voters(now)
+        || replica.is_changing_voters(now)
 }
 
 fn is_last_copy(overview: &Overview, placement: &Placement) -> bool {

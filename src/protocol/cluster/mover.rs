@@ -14,7 +14,6 @@ use super::replica::Step;
 use super::table::{Placement, Role};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::model::time::Time;
 use crate::protocol::wire::boundary::Request;
 use crate::protocol::wire::member::State;
@@ -80,7 +79,7 @@ impl Mover {
     ) {
         // A resync may still set writes aside, which then exist only here.
         let mut is_copied = |step: &Step<'_>| {
-            !step.shard.view().is_resync_pending()
+            !step.shard.is_resync_pending()
                 && self.confirmation.poll(step, placement.changed_in, placement.serving(), outbox)
         };
         self.stage = match self.stage {
@@ -88,7 +87,7 @@ impl Mover {
             // The vote goes first too: peers take no writes from a former member, so a successor could not catch up.
             Stage::Member
                 if !step.shard.has_vote()
-                    && placement.serving().all(|node| step.shard.view().is_open_to(node))
+                    && placement.serving().all(|node| step.shard.is_open_to(node))
                     && is_copied(step) =>
             {
                 step.request(Request::Leave);
@@ -109,8 +108,8 @@ impl Mover {
         draft: &mut Draft,
         outbox: &mut Vec<Outgoing>,
     ) {
-        let is_current = step.shard.replica_state() == ReplicaState::Serving
-            && step.shard.state.epoch() >= draft.placement(step.shard).epoch;
+        let is_current = step.shard.replica_state().is_current()
+            && step.shard.state().epoch() >= draft.placement(step.shard).epoch;
         if !is_current {
             return;
         }
@@ -118,7 +117,7 @@ impl Mover {
         self.follow_mode(step, draft);
         let placement = draft.placement(step.shard);
         let version = placement.changed_in;
-        let has_met = |node| step.shard.view().is_open_to(node);
+        let has_met = |node| step.shard.is_open_to(node);
         let joining = placement.joining().find(|(node, _)| has_met(*node));
         if !placement.is_open {
             placement.is_open = placement.is_settled
@@ -143,12 +142,12 @@ impl Mover {
     }
 
     fn follow_mode(&mut self, step: &mut Step<'_>, draft: &mut Draft) {
-        let (mode, is_switching) = (draft.table.mode, step.shard.view().is_switching());
+        let (mode, is_switching) = (draft.table.mode, step.shard.is_switching());
         let awaits_copy = draft.repairable.contains(&step.shard.config().shard);
         let placement = draft.placement(step.shard);
         if step.shard.mode() == mode {
             if !placement.is_settled && !is_switching {
-                (placement.is_settled, placement.epoch) = (true, step.shard.state.epoch());
+                (placement.is_settled, placement.epoch) = (true, step.shard.state().epoch());
             }
             return;
         }
@@ -156,7 +155,7 @@ impl Mover {
         let is_possible = mode == Mode::Eventual
             || !awaits_copy
                 && !placement.is_moving()
-                && placement.nodes().all(|node| step.shard.view().is_open_to(node));
+                && placement.nodes().all(|node| step.shard.is_open_to(node));
         if is_possible && !is_switching && self.switch_at <= step.now && draft.is_current() {
             self.switch_at = step.now + SWITCH_INTERVAL;
             step.request(Request::Switch(&SwitchOrder::to(mode)));
@@ -202,7 +201,7 @@ mod tests {
                 Shard::new(Config { roster: false, ..Config::new(NodeId(1), Origin(1), 1) });
             let (output, mut outbox, now) = (&mut Output::default(), Vec::new(), Time::START);
             shard.handle(now, Input::PeerUp(NodeId(2), Duration::ZERO), output);
-            shard.strong.standing.left_out = left_out;
+            shard.standing_mut().left_out = left_out;
             let placement =
                 Placement { members: vec![(NodeId(2), Role::Serving)], ..Placement::default() };
             let mut step = Step {

@@ -56,11 +56,10 @@ impl Overview {
             up,
             gone: gone.map(|(node, _)| node).collect(),
             names: names.chain([(me, control.config().name.clone())]).collect(),
-            has_quorum: control.view().has_working_majority()
-                || links_most && !control.view().is_superseded(),
+            has_quorum: control.has_working_majority() || links_most && !control.is_superseded(),
             missing,
-            resting: control.view().resting().collect(),
-            level: control.view().wire_level(),
+            resting: control.resting().collect(),
+            level: control.wire_level(),
             flag,
         }
     }

@@ -14,7 +14,6 @@ use super::table::Role;
 use crate::protocol::lifecycle::startup::Unready;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
-use crate::protocol::strong::Posture;
 
 /// The fewest voters whose majority survives a failure.
 const VOTERS_TOLERANT_MIN: usize = 3;
@@ -34,7 +33,7 @@ pub(crate) fn node(overview: &Overview, control: &Shard, now: Time) -> Readiness
     let counts = |why: &Unready| expects_quorum(overview) || *why != Unready::NotVoting;
     if overview.is_draining(overview.me) {
         Readiness::Unready("is leaving the cluster".to_owned())
-    } else if let Some(why) = control.view().unready(now).filter(counts) {
+    } else if let Some(why) = control.unready(now).filter(counts) {
         Readiness::Unready(why.to_string())
     } else if overview.is_formed() {
         Readiness::Undecided
@@ -54,7 +53,7 @@ pub(crate) fn expects_quorum(overview: &Overview) -> bool {
 pub(crate) fn replica_starting(overview: &Overview, replica: &Shard, now: Time) -> Option<String> {
     let shard = replica.config().shard;
     overview.table().placement(shard).filter(|it| it.members.len() > 1)?;
-    let why = replica.view().unready(now)?.to_string();
+    let why = replica.unready(now)?.to_string();
     Some(format!("shard {}: {}", shard.0, why.trim_start_matches("starting: ")))
 }
 
@@ -75,12 +74,12 @@ pub(crate) fn voters_starting(overview: &Overview, reports: &Reports) -> Option<
 
 /// Whether a serving replica can answer requests now. If it is undecided, a linearizable read decides.
 pub(crate) fn replica(replica: &Shard) -> Readiness {
-    let is_placed = replica.view().launched().is_some_and(|launch| launch.is_placed);
-    let why = match replica.view().halted() {
+    let is_placed = replica.launched().is_some_and(|launch| launch.is_placed);
+    let why = match replica.halted() {
         Some(why) => why,
         None if replica.replica_state().is_behind() => "catching up with a peer",
-        None if replica.posture() == Posture::Direct => return Readiness::Ready,
-        None if is_placed && replica.view().is_short_of_voters() => "not all its replicas vote yet",
+        None if replica.is_local() => return Readiness::Ready,
+        None if is_placed && replica.is_short_of_voters() => "not all its replicas vote yet",
         None => return Readiness::Undecided,
     };
     Readiness::Unready(why.to_owned())
@@ -92,7 +91,7 @@ pub(crate) fn replica(replica: &Shard) -> Readiness {
 fn owes_control_vote(control: &Shard, overview: &Overview) -> bool {
     let is_short = overview.up.len().min(control.config().voters) >= VOTERS_TOLERANT_MIN
         && control.strong_status().voters.len() < VOTERS_TOLERANT_MIN;
-    control.view().owes_vote() && (control.has_vote() || is_short)
+    control.owes_vote() && (control.has_vote() || is_short)
 }
 
 /// The first change of the table that a starting node waits for. Changes that need an absent node do not count.

@@ -63,7 +63,7 @@ pub(crate) struct Undecided(ShardId, String);
 
 impl ReplicaState {
     pub(crate) fn of(shard: &Shard, wall: WallTime) -> Self {
-        let majority = match shard.view().plan_recovery(None) {
+        let majority = match shard.plan_recovery(None) {
             Ok(_) => Majority::Lost,
             Err(RecoveryRefused::HasQuorum) => Majority::Intact,
             Err(why) => Majority::Unknown(why.to_string()),

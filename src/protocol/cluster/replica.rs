@@ -16,10 +16,12 @@ use super::service::Service;
 use super::table::{Placement, Role};
 use crate::protocol::model::config::{Config, HESITATION};
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::replica_state::{Duty, ReplicaState};
+use crate::protocol::model::integrity::Duty;
+use crate::protocol::model::replica_state::{ServiceState, Wait};
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::shard::Shard;
+use crate::protocol::strong::event::StrongInput;
 use crate::protocol::wire::boundary::{Input, Output, Reply, Request};
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::outcome::Token;
@@ -142,22 +144,22 @@ impl ReplicaAgent {
     /// Follows the table, and notes in `draft` what this replica has achieved.
     pub(crate) fn tend(&mut self, step: &mut Step<'_>, draft: &mut Draft) -> Fate {
         let me = step.shard.config().node;
-        step.shard.state.raise_level(draft.level);
+        step.shard.raise_level(draft.level);
         // With one voter less than all, a majority is still as large.
         let voters = step.shard.config().voters.saturating_sub(1).min(draft.nodes);
-        step.shard.strong.log.require_voters(&step.shard.strong.standing, voters);
+        step.shard.feed(step.now, StrongInput::RequireVoters(voters), step.output);
         let placement = draft.table.placement(step.shard.config().shard);
         draft.own =
             placement.and_then(|it| own_replica(step.shard, it)).filter(|_| !self.mover.is_done());
         let Some(placement) = placement else { return Fate::Keep };
-        let (role, is_volatile) = (placement.role(me), !step.shard.state.keeps_records());
+        let (role, is_volatile) = (placement.role(me), !step.shard.state().keeps_records());
         // Only an in-memory node that was retired by mistake finds this. Two logs cannot be merged.
         if placement.emptied_in > Some(*self.created_in.get_or_insert(draft.table.version))
             && is_volatile
-            && step.shard.state.epoch() > Epoch(0)
+            && step.shard.state().epoch() > Epoch(0)
         {
             let text = "started empty while this node was retired: its old keys are discarded";
-            step.shard.state.notify(Notice::Warning(text.to_owned()));
+            step.shard.notify(Notice::Warning(text.to_owned()));
             return Fate::Delete;
         }
         self.service.is_serving = placement.is_open && role == Some(Role::Serving);
@@ -165,10 +167,7 @@ impl ReplicaAgent {
         let peers = peers(step.shard, placement, driver);
         self.link(step, peers);
         let abstaining = mover::abstaining(placement, step.shard.config().voters);
-        if step.shard.roster.abstaining != abstaining {
-            step.shard.roster.abstaining = abstaining;
-            step.shard.strong.poll_voters(step.now);
-        }
+        step.shard.set_abstaining(step.now, abstaining, step.output);
         match role {
             None | Some(Role::Leaving) if self.mover.is_done() => {
                 // Orphans exist nowhere else: the replica stays, unlinked, until they are dismissed.
@@ -184,7 +183,7 @@ impl ReplicaAgent {
             }
             None | Some(Role::Leaving) => {}
             // A recovery has missed it. It has only copies, and an empty one can join the new generation.
-            Some(Role::Joining { .. }) if step.shard.view().is_superseded() => return Fate::Delete,
+            Some(Role::Joining { .. }) if step.shard.is_superseded() => return Fate::Delete,
             // Its source is lost, and the shard starts empty.
             Some(Role::Joining { .. }) if is_volatile && placement.serving().next().is_none() => {
                 draft.placement(step.shard).remove(me);
@@ -226,24 +225,24 @@ impl ReplicaAgent {
 fn own_replica(shard: &mut Shard, placement: &Placement) -> Option<OwnReplica> {
     // The table may be old too, so only a handshake shows that no switch was missed.
     let has_met =
-        |node| shard.gossip.peers().live(node).is_some_and(|link| link.takes || link.gives);
+        |node| shard.gossip().peers().live(node).is_some_and(|link| link.takes || link.gives);
     let is_returning = placement.role(shard.config().node) != Some(Role::Serving)
-        && !shard.roster.is_leaving()
+        && !shard.roster().is_leaving()
         && !placement.serving().any(has_met);
     let is_unsure = is_returning
-        || shard.replica_state() == ReplicaState::Starting
-        || shard.strong.standing.has_late_writes;
-    let has_writes = shard.store().has_data() && !shard.view().is_superseded();
+        || shard.service() == ServiceState::Wait(Wait::UnknownMode)
+        || shard.standing().has_late_writes;
+    let has_writes = shard.store().has_data() && !shard.is_superseded();
     has_writes.then(|| OwnReplica {
-        epoch: (!is_unsure).then(|| shard.state.epoch()),
-        released: shard.strong.control.late.take_released(),
+        epoch: (!is_unsure).then(|| shard.state().epoch()),
+        released: shard.take_released(),
     })
 }
 
 /// The other members that a replica replicates with.
 fn peers(shard: &Shard, placement: &Placement, driver: Option<NodeId>) -> BTreeSet<NodeId> {
     let me = shard.config().node;
-    let is_damaged = !shard.state.may(Duty::Vouch);
+    let is_damaged = !shard.state().may(Duty::Vouch);
     let has_source = shard.progress().is_some() || shard.counters().deltas_filled > 0;
     let others = placement.members.iter().filter(|(node, _)| *node != me);
     match placement.role(me) {

@@ -11,7 +11,6 @@ use crate::protocol::lifecycle::startup::Unready;
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::level::LEVEL_0_3;
-use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::shard::Shard;
 use crate::protocol::store::Fingerprint;
@@ -74,7 +73,7 @@ impl NodeReport {
     ) -> Self {
         let loading = replicas.iter().filter(|(_, it)| it.is_loading).map(|(id, _)| *id).collect();
         let condition = Condition { links: control.peers().collect(), unwritable, loading };
-        let condition = (control.view().wire_level() >= LEVEL_0_3).then_some(condition);
+        let condition = (control.wire_level() >= LEVEL_0_3).then_some(condition);
         Self { version, replicas, condition }
     }
 }
@@ -90,12 +89,11 @@ impl ReplicaReport {
             summary: shard.summary(),
             percent: shard.progress().map(|it| it.percent()),
             mode: strong.mode,
-            is_primary: strong.mode == Mode::Strong && shard.view().is_primary(),
-            has_quorum: strong.voters.is_empty() || shard.view().has_working_majority(),
-            owes_vote: shard.view().unready(now) == Some(Unready::NotVoting)
-                || shard.view().is_short_of_voters(),
+            is_primary: strong.mode == Mode::Strong && shard.is_primary(),
+            has_quorum: strong.voters.is_empty() || shard.has_working_majority(),
+            owes_vote: shard.unready(now) == Some(Unready::NotVoting) || shard.is_short_of_voters(),
             peers: shard.peers().collect(),
-            is_loading: shard.replica_state() != ReplicaState::Serving,
+            is_loading: !shard.replica_state().is_current(),
         }
     }
 }

@@ -11,11 +11,11 @@ use crate::protocol::command::task::{self, Task};
 use crate::protocol::model::cell::VALUE_BYTES_MAX;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_3;
-use crate::protocol::model::replica_state::{Admission, Need};
+use crate::protocol::model::replica_state::{ServiceState, Wait};
+
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
-use crate::protocol::strong::Posture;
 use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 
@@ -111,7 +111,7 @@ impl Service {
                     && !stamp.epoch.is_strong()
                     && !shard.holds(dot)
                 {
-                    self.forwarded.insert(caller.node, (dot, shard.state.now()));
+                    self.forwarded.insert(caller.node, (dot, shard.state().now()));
                 }
                 self.reply(shard, caller, outcome, outbox);
             }
@@ -148,11 +148,15 @@ impl Service {
     }
 
     fn obstacle(&self, shard: &Shard, from: NodeId, batch: &Batch) -> Option<Decline> {
-        let is_local = shard.posture() == Posture::Direct
-            || batch.calls.iter().any(|call| call.kind == CallKind::StaleRead);
-        match shard.replica_state().admit(if is_local { Need::Copy } else { Need::Log }) {
+        let is_stale = batch.calls.iter().any(|call| call.kind == CallKind::StaleRead);
+        let state = shard.replica_state();
+        match state.service {
             _ if !self.is_serving => Some(Decline::Moved),
-            admission if admission != Admission::Serve => Some(Decline::Loading),
+            ServiceState::Halted | ServiceState::Wait(Wait::UnknownMode) => Some(Decline::Loading),
+            // Another replica may have a better copy.
+            service if state.is_behind() && (is_stale || service == ServiceState::Local) => {
+                Some(Decline::Loading)
+            }
             _ if is_unknown_to_voters(shard) => Some(Decline::Loading),
             _ if lacks_earlier_writes(shard, batch) => Some(Decline::Behind),
             _ if self.forwarded.get(&from).is_some_and(|(dot, _)| !shard.holds(*dot)) => {
@@ -198,8 +202,7 @@ impl Service {
         if let Some(why) = step.unwritable.filter(|_| task.step.is_write()) {
             return Some(Outcome::failed(Failure::Unwritable(why.to_owned())));
         }
-        if task.is_local_read(step.shard.posture() == Posture::Direct, kind == CallKind::StaleRead)
-        {
+        if task.is_local_read(step.shard.is_local(), kind == CallKind::StaleRead) {
             return Some(task.look(step.shard.store(), moment).into());
         }
         self.tokens += 1;
@@ -268,21 +271,21 @@ fn unwritable(step: &Step<'_>, caller: NodeId, batch: &Batch) -> Option<Decline>
         return Some(Decline::Loading);
     }
     // 0.2.0 does not understand this reason.
-    (step.shard.view().wire_level() >= LEVEL_0_3).then(|| Decline::Unwritable(why.to_owned()))
+    (step.shard.wire_level() >= LEVEL_0_3).then(|| Decline::Unwritable(why.to_owned()))
 }
 
 /// Whether this replica would forward to a voter that has not completed a handshake with it, and gets no answer.
 fn is_unknown_to_voters(shard: &Shard) -> bool {
-    let voters = || shard.peers().filter(|peer| shard.view().votes(*peer));
-    shard.posture() == Posture::Forward
+    let voters = || shard.peers().filter(|peer| shard.votes(*peer));
+    shard.service() == ServiceState::Forward
         && voters().next().is_some()
-        && !voters().any(|voter| shard.view().is_open_to(voter))
+        && !voters().any(|voter| shard.is_open_to(voter))
 }
 
 /// Whether a read here, now or after a switch, could miss the sender's earlier writes. A strong epoch covers
 /// its own writes and older ones, but not those of replicas that have already left it.
 fn lacks_earlier_writes(shard: &Shard, batch: &Batch) -> bool {
-    let (epoch, is_direct) = (shard.state.epoch(), shard.posture() == Posture::Direct);
+    let (epoch, is_direct) = (shard.state().epoch(), shard.is_local());
     let is_covered = !is_direct && epoch.is_strong() && epoch >= batch.epoch;
     !is_covered && !batch.after.iter().all(|dot| shard.holds(*dot))
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::layout::Layout;
 use crate::protocol::command::operation::{Answer, Argument, Expiry, Mode, Operation};
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::replica_state::Duty;
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::shard::Shard;
@@ -221,8 +221,9 @@ impl Stored {
             Some(bytes) => rmp_serde::from_slice(bytes).ok(),
             None => Some(Table::default()),
         };
-        let table =
-            reader.string(KEY, WallTime(0), decode).filter(|_| control.state.may(Duty::Export))?;
+        let table = reader
+            .string(KEY, WallTime(0), decode)
+            .filter(|_| control.state().may(Duty::Export))?;
         Some(Self { table, cells: reader.version(KEY, WallTime(0)) })
     }
 

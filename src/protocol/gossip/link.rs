@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Gossip, Peers};
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, Origin};
-use crate::protocol::model::replica_state::Duty;
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;

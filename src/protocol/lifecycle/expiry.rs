@@ -65,7 +65,7 @@ use crate::protocol::gossip::Gossip;
 use crate::protocol::model::cell::{CellWrite, Content, Field, Key};
 use crate::protocol::model::config::Config;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::replica_state::Duty;
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::stamp::Stamp;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::model::version::VersionVector;

@@ -24,7 +24,7 @@ use super::roster::Roster;
 use crate::protocol::model::cell::{CellWrite, Content, Field, RESERVED_PREFIX};
 use crate::protocol::model::fold::{FOLD_KEY, Fold, Terms, marker};
 use crate::protocol::model::id::{NodeId, Origin};
-use crate::protocol::model::replica_state::Duty;
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Epoch, Stamp};
 use crate::protocol::model::time::Time;

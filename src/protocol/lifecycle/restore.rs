@@ -328,7 +328,7 @@ mod tests {
     fn step(shard: &mut Shard, (key, field, delete): Step) {
         let field = Field::new(&[field % 3][..usize::from(field % 3 > 0)]);
         let (key, seen) =
-            shard.state.store().prepare(&[key % 4], &field, shard.state.config().origin);
+            shard.state().store().prepare(&[key % 4], &field, shard.state().config().origin);
         let value = shard.lamport().0.to_le_bytes();
         let content = if delete { Content::Tombstone } else { Content::from(&value[..]) };
         let cell = CellWrite { key, field, content, seen };
@@ -365,7 +365,7 @@ mod tests {
 
     /// What clients see.
     fn visible(shard: &Shard) -> BTreeMap<(Key, Field), Content> {
-        let cells = shard.state.store().dump().into_iter();
+        let cells = shard.state().store().dump().into_iter();
         let live = cells.filter(|(_, (_, _, content))| *content != Content::Tombstone);
         live.map(|(name, (_, _, content))| (name, content)).collect()
     }
@@ -387,10 +387,10 @@ mod tests {
             before.into_iter().for_each(|one| step(&mut shard, one));
             let backup = backup(&shard);
             after.into_iter().for_each(|one| step(&mut shard, one));
-            let was = (shard.state.store().dump(), shard.summary(), shard.lamport());
+            let was = (shard.state().store().dump(), shard.summary(), shard.lamport());
             let counts = restore(&mut shard, &backup, bytes_max);
             prop_assert_eq!(counts.restored + counts.older, 0);
-            prop_assert!(was == (shard.state.store().dump(), shard.summary(), shard.lamport()));
+            prop_assert!(was == (shard.state().store().dump(), shard.summary(), shard.lamport()));
         }
 
         /// Elsewhere it brings back exactly what showed; a second time it changes nothing, whatever
@@ -408,12 +408,12 @@ mod tests {
             let counts = restore(&mut new, &backup, bytes_max);
             prop_assert_eq!(visible(&new), visible(&old));
             prop_assert_eq!(counts.restored, visible(&old).len() as u64);
-            prop_assert_eq!(counts.cells(), old.state.store().dump().len() as u64);
-            prop_assert!(new.state.vector().iter().all(|(origin, _)| origin == Origin(2)));
+            prop_assert_eq!(counts.cells(), old.state().store().dump().len() as u64);
+            prop_assert!(new.state().vector().iter().all(|(origin, _)| origin == Origin(2)));
             after.into_iter().for_each(|one| step(&mut new, one));
-            let was = (new.state.store().dump(), new.summary(), new.lamport());
+            let was = (new.state().store().dump(), new.summary(), new.lamport());
             prop_assert_eq!(restore(&mut new, &backup, bytes_max).restored, 0);
-            prop_assert!(was == (new.state.store().dump(), new.summary(), new.lamport()));
+            prop_assert!(was == (new.state().store().dump(), new.summary(), new.lamport()));
         }
 
         /// Into a shard that knows a part and went its own way, only what is missing and not
@@ -432,9 +432,9 @@ mod tests {
             lost.into_iter().for_each(|one| step(&mut old, one));
             let backup = backup(&old);
             own.into_iter().for_each(|one| step(&mut other, one));
-            let was = other.state.store().dump();
+            let was = other.state().store().dump();
             restore(&mut other, &backup, bytes_max);
-            let (theirs, now) = (old.state.store().dump(), other.state.store().dump());
+            let (theirs, now) = (old.state().store().dump(), other.state().store().dump());
             for (name, (stamp, _, content)) in &was {
                 let of_key = theirs.iter().filter(|((key, _), _)| *key == name.0);
                 let newer = of_key.map(|(_, cell)| cell.0).any(|theirs| theirs > *stamp);
@@ -506,7 +506,7 @@ mod tests {
             RestoreRefused::OutOfMemory
         );
         let mut far = shard(3);
-        far.state.reach(Lamport(1 << 50));
+        far.state_mut().reach(Lamport(1 << 50));
         step(&mut far, (0, 0, false));
         let mut cells: VecDeque<_> =
             backup(&far).iter().flat_map(|it| cells(it).unwrap()).collect();

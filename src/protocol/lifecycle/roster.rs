@@ -517,7 +517,7 @@ mod tests {
         let mut shard = Shard::new(Config::new(NodeId(0), Origin(0), 0));
         let (node, later) = (NodeId(1), Time::START + Duration::from_secs(9));
         let mut hear = |state, now| {
-            shard.roster.away.entry(node).or_insert(Time::START);
+            shard.roster_mut().away.entry(node).or_insert(Time::START);
             shard.enroll(now, node, member(state, 1), false, &mut Output::default());
             shard.settle_roster(now, &mut Output::default());
             shard.away_since(node)

@@ -41,7 +41,7 @@ use super::roster::Roster;
 use crate::protocol::gossip::Gossip;
 use crate::protocol::model::digest::{Digest, DigestHash};
 use crate::protocol::model::id::{NodeId, Origin};
-use crate::protocol::model::replica_state::Duty;
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::{Intervals, VersionVector};
@@ -443,7 +443,7 @@ mod tests {
             two.handle(1, Input::Request(Token(0), delete));
             two.carry();
             two.wake(0, 5);
-            let tombstones = [0, 1].map(|at| two.shards[at].state.store().tombstones());
+            let tombstones = [0, 1].map(|at| two.shards[at].state().store().tombstones());
             assert_eq!(tombstones, [0, 1], "the first one has collected it, the second has not");
             two.set(0, b"after");
             two.carry();
@@ -470,9 +470,9 @@ mod tests {
         two.carry();
         assert_eq!(two.conflicts, 1, "at the first");
         // It reports that it has both before the second has heard of its write.
-        let report = two.shards[0].state.reportable().clone();
+        let report = two.shards[0].state().reportable().clone();
         let report = Message::Report { vector: Some(Digest(report)), wants: None };
-        two.wire = vec![(1, two.shards[0].state.sender().envelope(report))];
+        two.wire = vec![(1, two.shards[0].state().sender().envelope(report))];
         two.wire.extend(writes);
         two.carry();
         assert_eq!(two.conflicts, 3, "at the second as well, and the first write to it there");

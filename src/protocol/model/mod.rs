@@ -7,6 +7,7 @@ pub mod digest;
 pub(crate) mod fold;
 pub mod glob;
 pub mod id;
+pub(crate) mod integrity;
 pub(crate) mod level;
 pub(crate) mod majority;
 pub(crate) mod number;

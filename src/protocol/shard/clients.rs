@@ -7,19 +7,20 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::Shard;
 use crate::protocol::command::context::Context;
-use crate::protocol::command::operation::{Answer, Argument, Keys, Moment, Operation, Refused};
+use crate::protocol::command::operation::{Answer, Argument, Moment};
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::lifecycle::budget::{Budget, Usage};
 use crate::protocol::lifecycle::restore::{BackedUp, RestoreRefused, Restored, skip_known};
 use crate::protocol::lifecycle::sweep::Sweep;
 use crate::protocol::lifecycle::write_path::answered;
 use crate::protocol::model::cell::{Cells, Content, Key, RESERVED_PREFIX};
+use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::why::Why;
 use crate::protocol::store::Cursor;
 use crate::protocol::store::flushed::is_mark;
-use crate::protocol::strong::requests::{Asker, Intake, RequestContext, Requests, Shape};
-use crate::protocol::strong::{Posture, Strong};
+use crate::protocol::strong::event::StrongInput;
+use crate::protocol::strong::requests::Asker;
 use crate::protocol::wire::boundary::{Output, Reply, Request};
 use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::ledger::Call;
@@ -45,19 +46,13 @@ impl Shard {
             return false;
         }
         if let Request::Operate { moment, .. } = request {
-            self.check_time(now, moment.wall);
-        }
-        if self.posture() != Posture::Direct {
-            match self.strong.requests.intake(&self.state, token, &request, output) {
-                Intake::Local => {}
-                Intake::Answered => return true,
-                Intake::Call(asker, call) => {
-                    self.dispatch(now, asker, call, output);
-                    return true;
-                }
-            }
+            self.check_time(now, moment.wall, output);
         }
         if request.is_about_keys() {
+            if !self.is_local() {
+                self.feed(now, StrongInput::Request(token, &request), output);
+                return true;
+            }
             self.state.tick(now);
         }
         let reply = match request {
@@ -109,21 +104,23 @@ impl Shard {
                 if self.state.integrity().is_resyncing() { Reply::Begun } else { Reply::Nothing }
             }
             Request::Ask { peer, dot } => {
-                self.strong.log.tell_decisions(&mut self.state, now, output);
+                self.feed(now, StrongInput::SendDecisions, output);
                 self.gossip.ask(&mut self.state, token, peer, dot, output);
                 return false;
             }
             Request::Switch(order) => {
-                if order.voters.is_some() && !order.dry_run {
-                    self.roster.fix_voters();
-                    self.strong.log.poll_now(now);
-                }
-                self.step(now, output, |it, cx| it.switch.request(cx, token, order));
+                self.feed(now, StrongInput::Switch(token, order), output);
                 return false;
             }
         };
         output.reply.push((token, reply));
         false
+    }
+
+    /// Whether requests are answered at once, as of the last input.
+    #[inline]
+    pub(crate) fn is_local(&self) -> bool {
+        self.replica_state().service == ServiceState::Local
     }
 
     /// Takes a task. Returns its outcome, or `None` if that comes later, with `token`, in [`Self::answered`].
@@ -140,30 +137,25 @@ impl Shard {
     ) -> Option<Outcome> {
         self.state.set_now(now);
         self.gossip.take_up_pushes(output);
-        if self.view().halted().is_some() {
+        if self.halted().is_some() {
             return Some(Outcome::failed(Refusal::NoQuorum));
         }
-        self.check_time(now, moment.wall);
+        self.check_time(now, moment.wall, output);
         if let Step::Wait(wait) = &task.step {
-            let answered = self.strong.requests.answered();
+            let answered = self.strong.answered();
             self.waiters.add(now, token, task.context.database, wait, answered);
-        } else if self.posture() == Posture::Direct {
+        } else if self.is_local() {
             self.state.tick(now);
             self.is_unsettled = true;
             let outcome = self.writer().operate(now, task, moment, output);
             return Some(self.advised(outcome));
         } else if task.step.has_script()
             && task.step.is_write()
-            && let Some(conflict) = self.roster.script_conflict(self.view().wire_level())
+            && let Some(conflict) = self.roster.script_conflict(self.wire_level())
         {
             return Some(Outcome::failed(Failure::ScriptConflict(conflict)));
         } else {
-            let asker = Asker::Client(token, Shape::Task);
-            if let Some(call) =
-                self.strong.requests.call_of(&self.state, asker, task, moment, in_order, output)
-            {
-                self.dispatch(now, asker, call, output);
-            }
+            self.feed(now, StrongInput::Task { token, task, moment, in_order }, output);
         }
         let (_, outcome) = self.answered().pop_if(|(of, _)| *of == token)?;
         Some(self.advised(outcome))
@@ -178,10 +170,7 @@ impl Shard {
         value: &[u8],
         output: &mut Output,
     ) -> Option<Outcome> {
-        if self.posture() != Posture::Direct
-            || self.view().halted().is_some()
-            || key.starts_with(RESERVED_PREFIX)
-        {
+        if !self.is_local() || key.starts_with(RESERVED_PREFIX) {
             return None;
         }
         self.state.set_now(now);
@@ -195,7 +184,7 @@ impl Shard {
     /// The outcomes that have come later. The caller takes them after [`Self::finish`], and passes them on when it
     /// does the output's replies.
     pub(crate) fn answered(&mut self) -> &mut Answered {
-        self.strong.requests.answered()
+        self.strong.answered()
     }
 
     /// Adds the remedy to an out-of-memory error that an absent member causes.
@@ -213,7 +202,7 @@ impl Shard {
 
     /// Wakes the blocked clients whose commands can succeed now.
     pub(super) fn settle_waiters(&mut self, now: Time) {
-        let answered = self.strong.requests.answered();
+        let answered = self.strong.answered();
         self.waiters.settle(self.state.store(), now, self.state.wall(), answered);
     }
 
@@ -227,7 +216,7 @@ impl Shard {
     #[inline]
     pub(crate) fn memory_usage(&mut self, is_serving: bool) -> Usage {
         self.eviction.forget_changed(&self.state);
-        self.eviction.usage(&self.state, || is_serving && self.view().may_evict())
+        self.eviction.usage(&self.state, || is_serving && self.may_evict())
     }
 
     /// Deletes keys that the node has chosen to evict.
@@ -243,7 +232,7 @@ impl Shard {
     #[inline]
     pub(super) fn retry_evictions(&mut self, now: Time, output: &mut Output) {
         if self.eviction.deadline().is_some_and(|at| at <= now) {
-            let may_write = self.view().may_evict();
+            let may_write = self.may_evict();
             let keys = self.eviction.overdue(&self.state, now, may_write);
             self.propose_eviction(now, &keys, output);
         }
@@ -261,13 +250,13 @@ impl Shard {
     #[inline]
     pub(super) fn sweep(&mut self, now: Time, output: &mut Output) {
         if !self.state.store().is_flushing()
-            || self.posture() != Posture::Log
-            || !self.view().is_primary()
+            || self.service() != ServiceState::Propose
+            || !self.is_primary()
         {
             self.sweep = Sweep::default();
             return;
         }
-        let wall = self.strong.ledger().wall;
+        let wall = self.ledger().wall;
         if let Some(keys) = self.sweep.next(self.state.store(), now, wall) {
             self.dispatch_own(
                 now,
@@ -281,7 +270,14 @@ impl Shard {
     fn dispatch_own(&mut self, now: Time, step: Step<'_>, output: &mut Output) {
         let operation = Task::new(Context::default(), step).encode(false);
         let moment = Moment { wall: self.state.wall(), dice: 0 };
-        self.dispatch(now, Asker::Nobody, Call { operation, moment, in_order: false }, output);
+        self.feed(
+            now,
+            StrongInput::Call(
+                Asker::Nobody,
+                Call { operation, moment, in_order: false, ticket: None },
+            ),
+            output,
+        );
     }
 
     /// Lets cells and orphans take so much memory, or as much as there is, before clients' writes are refused.
@@ -315,7 +311,7 @@ impl Shard {
         output: &mut Output,
     ) -> Result<(), RestoreRefused> {
         skip_known(&self.state, cells, counts);
-        if self.posture() != Posture::Direct {
+        if !self.is_local() {
             return Err(RestoreRefused::Strong);
         }
         let mut restored = Ok(());
@@ -345,99 +341,6 @@ impl Shard {
 impl Shard {
     /// Why `key`, or `name` in it (a field of a hash, a member), shows what it shows.
     pub fn why(&self, now: Time, wall: WallTime, key: &[u8], name: Option<&[u8]>) -> Why {
-        self.state.why(now, wall, key, name, |origin| self.view().writer_of(origin))
-    }
-}
-
-// Requests that are not answered at once.
-impl Shard {
-    /// Lends the requests what they are served with.
-    pub(super) fn with_requests<T>(
-        &mut self,
-        run: impl FnOnce(&mut Requests, &mut RequestContext<'_>) -> T,
-    ) -> T {
-        let Strong { requests, standing, log, .. } = &mut self.strong;
-        run(
-            requests,
-            &mut RequestContext {
-                state: &mut self.state,
-                peers: self.gossip.peers(),
-                standing,
-                log,
-            },
-        )
-    }
-
-    /// Proposes an entry that does nothing but bring the log to this time.
-    pub(crate) fn propose_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
-        if self.posture() == Posture::Log {
-            let operation = Operation::Keys(Keys::Delete(Vec::new())).encode();
-            let call = Call { operation, moment: Moment { wall, dice: 0 }, in_order: false };
-            self.dispatch(now, Asker::Nobody, call, output);
-        }
-    }
-
-    pub(super) fn propose_all(&mut self, now: Time, output: &mut Output) {
-        // What was decided at once has made room for what an entry had left over.
-        let mut left = usize::MAX;
-        while self.strong.requests.writes_gathered() < left {
-            left = self.strong.requests.writes_gathered();
-            self.propose_gathered(now, output);
-            self.advance_log(now, output);
-        }
-        self.with_requests(|requests, cx| requests.send_forwarded(cx, output));
-        self.schedule_look(now);
-    }
-
-    /// Sends a request on its way, by what holds now.
-    pub(crate) fn dispatch(&mut self, now: Time, asker: Asker, call: Call, output: &mut Output) {
-        let Some(call) = self.strong.requests.admit(now, asker, call, output) else { return };
-        let posture = self.posture();
-        if let Some(call) = self
-            .with_requests(|requests, cx| requests.enqueue(cx, now, posture, asker, call, output))
-        {
-            let outcome = match Task::decode(&call.operation) {
-                Ok(task) => {
-                    self.state.tick(now);
-                    self.writer().operate(now, &task, call.moment, output)
-                }
-                Err(_) => Outcome::answered(Refused::Syntax.into()),
-            };
-            self.strong.requests.answer(asker, outcome, output);
-        }
-        self.strong.log.poll_later(now);
-    }
-
-    /// Whether what clients ask can be done, as far as links tell: who does not vote needs one voter only.
-    pub fn reaches_voters(&self) -> bool {
-        self.view().reaches_voters()
-    }
-
-    /// Lets go on what was held, in its order, once it may.
-    pub(crate) fn settle_posture(&mut self, now: Time, output: &mut Output) {
-        if !self.strong.requests.holds_any() || self.posture() == Posture::Held {
-            return;
-        }
-        for (_, asker, call) in self.strong.requests.release_held(now) {
-            self.dispatch(now, asker, call, output);
-        }
-        self.propose_gathered(now, output);
-    }
-
-    /// Proposes what has gathered.
-    pub(crate) fn propose_gathered(&mut self, now: Time, output: &mut Output) {
-        self.with_requests(|requests, cx| requests.propose(cx, now, output));
-        let posture = self.posture();
-        for (asker, call) in
-            self.with_requests(|requests, cx| requests.pass_on(cx, now, posture, output))
-        {
-            self.dispatch(now, asker, call, output);
-        }
-    }
-
-    /// Answers those who have waited too long.
-    pub(crate) fn give_up_requests(&mut self, now: Time, output: &mut Output) {
-        let is_awaited = self.awaits_strong() && !self.view().is_switching();
-        self.with_requests(|requests, cx| requests.give_up(cx, now, is_awaited, output));
+        self.state.why(now, wall, key, name, |origin| self.writer_of(origin))
     }
 }

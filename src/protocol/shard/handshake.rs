@@ -4,7 +4,7 @@
 //! |---|---|
 //! | the peer has another history (`strong::history`) | exchanges no data with it |
 //! | strong mode began without some of its writes | takes but does not give, until they have merged (`strong::late`) |
-//! | some of those cannot merge ([`Shard::resync_if_left_out`]) | resyncs: it gives nothing until it has joined a peer's copy |
+//! | some of those cannot merge  | resyncs: it gives nothing until it has joined a peer's copy |
 //! | it is damaged, lacks writes of its own, or has only ever run alone | resyncs likewise |
 //! | the peer's Lamport counter has run away | quarantines the peer |
 //! | it missed a fold | applies the fold if it can, and otherwise joins the peer's copy |
@@ -21,11 +21,12 @@ use crate::protocol::lifecycle::roster::INCARNATION_MAX;
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::{NodeId, Origin};
-use crate::protocol::model::replica_state::Integrity;
+use crate::protocol::model::integrity::Integrity;
+use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
-use crate::protocol::strong::history::History;
-use crate::protocol::strong::{Posture, voters};
+use crate::protocol::strong::event::{Remote, StrongInput};
+use crate::protocol::strong::voters;
 use crate::protocol::wire::boundary::{Lane, Output};
 use crate::protocol::wire::event::{Distrust, Event, ProtocolViolation};
 use crate::protocol::wire::member::{Clearance, Handshake, Rank};
@@ -42,8 +43,8 @@ impl Shard {
         else {
             return;
         };
-        let (view, direct) = (*self.view(), self.posture() == Posture::Direct);
-        let (knows, start) = (voters::knows(view, peer), self.strong.control.switch.start(view));
+        let (view, direct) = (self.view(), self.service() == ServiceState::Local);
+        let (knows, start) = (voters::knows(view, peer), self.strong.switch().start(view));
         let mut handshake = Handshake { knows, direct, start, ..handshake };
         if self.state.fold().is_some()
             && self.gossip.peers().live(peer).is_some_and(|it| it.is_stale)
@@ -81,7 +82,9 @@ impl Shard {
         {
             return;
         }
-        if !self.meet_generation(now, peer, epoch, &handshake, output) {
+        let from = Remote { peer, origin, epoch };
+        self.feed(now, StrongInput::PeerGeneration(from, &handshake), output);
+        if !self.strong.generations().is_same(peer) {
             self.gossip.close(&mut self.state, peer, output);
             // A node that was seeded from a backup cannot tell by itself that this cluster has folded its writers.
             let is_stale = self.state.fold().is_some_and(|it| it.succeeds(&handshake.digest.0));
@@ -95,28 +98,15 @@ impl Shard {
             self.renew(now, handshake.yours, output);
             return;
         }
-        let (ours, theirs) = History::pair(*self.view(), peer, &handshake);
-        let groups = ours.relate_groups(&theirs, self.state.epoch());
-        let meets = match handshake.knows.clone() {
-            Some(knows) => {
-                self.strong.log.hear_clock(now, peer, knows.wall);
-                self.step(now, output, |it, cx| {
-                    it.voters.receive_knows(cx, peer, epoch, *knows, groups)
-                })
-            }
-            None => self.step(now, output, |_, cx| voters::reach_epoch(cx, epoch)),
-        };
-        if !meets {
+        self.feed(now, StrongInput::PeerLedger(from, &handshake), output);
+        if self.gossip.is_quarantined(peer) {
             return;
         }
         if handshake.filling {
             // It will have other cells than those that were compared.
             self.gossip.forget_difference(peer);
         }
-        if handshake.direct {
-            self.state.stop_hesitating();
-        }
-        self.step(now, output, |it, cx| it.switch.hear_of_start(cx, peer, handshake.start));
+
         let Some(is_new_incarnation) = self.roster.meet(peer, origin, &handshake) else {
             self.state.counters_mut().messages_gated += 1;
             if self.roster.is_older(peer, handshake.incarnation) {
@@ -137,7 +127,7 @@ impl Shard {
         if is_new_incarnation {
             self.gossip.close(&mut self.state, peer, output);
         }
-        if self.view().is_stranger_to(&handshake)
+        if self.is_stranger_to(&handshake)
             && self.begin_resync(now, Distrust::Behind, Some(peer), output)
         {
             return self.resync.note_stranger();
@@ -167,9 +157,9 @@ impl Shard {
         self.gossip.note_target(&self.state, peer, &handshake, clearance);
         if let Some(enrolled) = self.hear_own_clearance(now, peer, epoch, &handshake, output) {
             handshake.asks |= enrolled;
-            self.open_link(now, peer, origin, &handshake, clearance, is_new_incarnation, output);
+            self.open_link(now, from, &handshake, clearance, is_new_incarnation, output);
             if epoch == self.state.epoch() {
-                self.step(now, output, |it, cx| it.late.note_handshake(cx, peer, &handshake));
+                self.feed(now, StrongInput::PeerData(from, &handshake), output);
             }
         }
     }
@@ -188,8 +178,8 @@ impl Shard {
             return true;
         }
         // A fold from outside the fence would not be part of the switch's base.
-        if theirs > ours && self.view().fence_admits(peer) {
-            let opened = self.strong.ledger().opened.as_ref().map(|it| it.epoch);
+        if theirs > ours && self.fence_admits(peer) {
+            let opened = self.ledger().opened.as_ref().map(|it| it.epoch);
             let fold = self.state.store().fold_record(handshake.digest.0.marker());
             if let Some(fold) =
                 fold.filter(|it| Some(it.terms.epoch) >= opened && can_apply(&self.state, it))
@@ -249,8 +239,7 @@ impl Shard {
     fn open_link(
         &mut self,
         now: Time,
-        peer: NodeId,
-        origin: Origin,
+        Remote { peer, origin, .. }: Remote,
         handshake: &Handshake,
         clearance: Clearance,
         is_new_incarnation: bool,
@@ -341,7 +330,7 @@ impl Shard {
         if self.roster.is_leaving() || !self.resync.begin(now, why, preferred) {
             return false;
         }
-        self.strong.log.stop_following(&self.state, &mut self.strong.standing, output);
+        self.feed(now, StrongInput::StopFollowing, output);
         self.state.begin_resync();
         self.state.counters_mut().rebuilds += 1;
         self.writer().begin_incarnation(0, output);
@@ -356,17 +345,6 @@ impl Shard {
         true
     }
 
-    /// Resyncs if a switch has gone on without writes that cannot merge, or without this member's fold.
-    pub(crate) fn resync_if_left_out(&mut self, now: Time, output: &mut Output) {
-        if !self.strong.standing.left_out && self.view().has_void_fold() {
-            self.strong.standing.leave_out();
-            self.state.record_standing(&self.strong.standing, output);
-        }
-        if self.strong.standing.left_out {
-            self.begin_resync(now, Distrust::LeftOut, None, output);
-        }
-    }
-
     /// What a resyncing node does instead of a round, while it has no source.
     pub(crate) fn seek_source(&mut self, now: Time, output: &mut Output) {
         if self.gossip.source().is_some() {
@@ -377,7 +355,7 @@ impl Shard {
         let has_all_links =
             self.roster.actives().all(|(node, _)| self.gossip.is_linked(&self.state, node));
         let is_hopeless = peers.iter().all(|peer| self.fills_itself(*peer))
-            && (!self.strong.standing.left_out || has_all_links);
+            && (!self.strong.standing().left_out || has_all_links);
         if is_hopeless && !peers.is_empty() && self.resync.has_waited_enough(now) {
             return self.join(now, None, output);
         }
@@ -387,13 +365,13 @@ impl Shard {
     /// Joins the source's copy with this replica's data. Without one, a resync goes on with what is here.
     pub(crate) fn join(&mut self, now: Time, peer: Option<Peer<'_>>, output: &mut Output) {
         let (need, source) = (self.resync.need(), self.gossip.source());
-        let left_out = self.strong.standing.left_out.then_some(&self.strong.standing.ledger);
+        let left_out = self.strong.standing().left_out.then_some(&self.strong.standing().ledger);
         let Some(plan) = self.resync.plan(&mut self.state, &mut self.gossip, left_out, peer) else {
             return;
         };
         let Plan { removed, taken, orphans, kept, vector, horizon, shrinks } = plan;
-        if self.view().has_log() {
-            self.strong.log.stop_following(&self.state, &mut self.strong.standing, output);
+        if self.has_log() {
+            self.feed(now, StrongInput::StopFollowing, output);
         }
         self.gossip.close_all(&mut self.state, output);
         self.gossip.drop_exchanges();
@@ -416,13 +394,10 @@ impl Shard {
             self.resync.await_sync(self.state.be_told(output));
             output.append.urgent = true;
         }
-        self.strong.orphans.keep_all(&mut self.state, orphans, output);
-        if self.strong.standing.rejoin() {
-            self.state.record_standing(&self.strong.standing, output);
-        }
+        self.feed(now, StrongInput::Joined(orphans), output);
         output.append.release();
         self.resync.end();
-        self.strong.control.late.track_joined(&mut self.state, &self.strong.standing);
+
         self.state.counters_mut().rebuilds += u64::from(need.is_none());
         self.roster.forget_past(&self.state, &self.gossip);
         self.collection.forget_reports(&self.roster);

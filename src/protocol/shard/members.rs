@@ -5,11 +5,11 @@ use crate::protocol::lifecycle::roster::{Consequence, entry_cell};
 use crate::protocol::lifecycle::startup::{Launch, Startup, Unready};
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::level::LEVEL_0_3;
-use crate::protocol::model::replica_state::Duty;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
-use crate::protocol::strong::mode;
+use crate::protocol::strong::event::StrongInput;
 use crate::protocol::wire::boundary::{Output, Reply};
 use crate::protocol::wire::declaration::Declaration;
 use crate::protocol::wire::event::Event;
@@ -76,7 +76,7 @@ impl Shard {
         let state = member.state;
         let is_own = node == self.state.config().node;
         let declaration = match is_own {
-            true => self.view().declaration(),
+            true => self.declaration(),
             false => Some(Declaration {
                 has_backlog,
                 ..self.roster.declaration(node).cloned().unwrap_or_default()
@@ -151,7 +151,7 @@ impl Shard {
     pub(crate) fn rest(&mut self, now: Time, output: &mut Output) {
         self.state.set_now(now);
         self.gossip.take_up_pushes(output);
-        if self.view().wire_level() >= LEVEL_0_3
+        if self.wire_level() >= LEVEL_0_3
             && self.state.may(Duty::Membership)
             && !self.roster.is_leaving()
             && self.roster.begin_rest(&self.state, &self.gossip)
@@ -179,21 +179,21 @@ impl Shard {
     /// Follows a level that another member has raised, or raises it once all members speak a higher one.
     pub(super) fn settle_level(&mut self, now: Time, output: &mut Output) {
         // A data shard may move to any node, so its own members do not decide.
-        if self.view().launched().is_some_and(|launch| launch.is_placed) {
+        if self.launched().is_some_and(|launch| launch.is_placed) {
             return;
         }
         let mut has_risen = self.state.raise_level(self.roster.level_in_use());
         // A peer that is leaving the roster still has to hand over its vote.
         let linked = self.peers().map(|peer| self.roster.levels(peer).max);
-        let others = self.view().member_levels().map(|(_, max)| max).chain(linked);
+        let others = self.member_levels().map(|(_, max)| max).chain(linked);
         if let Some(next) = self.state.level().next(others)
-            && self.view().knows_all_members(now)
+            && self.knows_all_members(now)
         {
             has_risen |= self.state.raise_level(next);
             self.enroll_self(now, output);
         }
         if has_risen {
-            let level = self.view().wire_level();
+            let level = self.wire_level();
             self.state.notify(Notice::Info(format!("the cluster now uses wire level {level}")));
         }
     }
@@ -205,23 +205,24 @@ impl Shard {
         self.startup = Some(Startup::new(now, launch, is_new));
         self.folding.start(now, launch.folds);
         self.backlog.set_size(launch.backlog_size);
-        self.step(self.state.now(), output, |it, cx| it.switch.store_flag(cx));
+        self.feed(self.state.now(), StrongInput::Launched, output);
+        self.publish_state();
     }
 
     pub(crate) fn advance_startup(&mut self, now: Time, output: &mut Output) {
-        let Some(startup) = self.startup.as_ref().filter(|_| self.view().is_starting()) else {
+        let Some(startup) = self.startup.as_ref().filter(|_| self.is_starting()) else {
             return;
         };
         // The flag and the handshakes below must still see the old stage.
-        let (mut next, view) = (startup.clone(), self.view().startup_view());
+        let (mut next, view) = (startup.clone(), self.startup_view());
         if next.advance(now, self.peers(), &view) && !next.launch().is_placed {
-            let (latest, replaces) = self.view().predecessors(&next);
-            self.step(self.state.now(), output, |_, cx| mode::inherit_flag(cx, latest));
+            let (latest, replaces) = self.predecessors(&next);
+            self.feed(now, StrongInput::Replaces(latest), output);
             next.replace(replaces);
         }
-        if self.view().unready(now) == Some(Unready::NotVoting) {
+        if self.unready(now) == Some(Unready::NotVoting) {
             // Only a voter's handshake says that a change of the voter set is complete.
-            let voters: Vec<_> = self.peers().filter(|peer| self.view().votes(*peer)).collect();
+            let voters: Vec<_> = self.peers().filter(|peer| self.votes(*peer)).collect();
             voters.into_iter().for_each(|voter| self.request_handshake(now, voter, output));
         }
         if self.state.may(Duty::Membership)

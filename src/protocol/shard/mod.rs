@@ -12,7 +12,8 @@
 //! # Components
 //! The shard owns the replicated state and one value of each component, and routes between them: a component
 //! decides, and the shard does what involves several. `clients` takes requests, `replication` deltas and copies, `handshake`
-//! new links and joins, and `members` the roster. `upkeep` runs collection, expiry and folding; `log` and `control` serve strong mode.
+//! new links and joins, and `members` the roster. `upkeep` runs collection, expiry and folding; `effects` serves strong mode.
+//! `mode_status` and `member_status` answer questions, and `host` has what the server and the simulator set.
 //!
 //! # Eventual mode
 //! A request is applied at once, stamped above everything seen, and pushed to the peers (`gossip`).
@@ -23,11 +24,9 @@
 //! Sources: Demers et al. 1987 for rounds; van Renesse et al. 2008, "Efficient Reconciliation and
 //! Flow Control for Anti-Entropy Protocols", for budgets; Lamport 1978 for stamps.
 
-use std::collections::VecDeque;
 use std::fmt;
 use std::time::Duration;
 
-use crate::protocol::command::operation::Mode;
 use crate::protocol::gossip::Gossip;
 use crate::protocol::lifecycle::backlog::Backlog;
 use crate::protocol::lifecycle::eviction::Eviction;
@@ -42,7 +41,8 @@ use crate::protocol::lifecycle::write_path::WritePath;
 use crate::protocol::model::config::{Config, Tuning};
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::replica_state::{Facts, ReplicaState};
+use crate::protocol::model::replica_state::Freshness;
+use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::model::stamp::{Dot, Lamport};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
@@ -52,22 +52,28 @@ use crate::protocol::state::waiters::Waiters;
 use crate::protocol::store::{Cursor, Fingerprint, Reader, Store};
 use crate::protocol::strong::Strong;
 use crate::protocol::strong::context::View;
+use crate::protocol::strong::event::{Remote, StrongInput};
 use crate::protocol::strong::log::Log;
-use crate::protocol::strong::replica_view::ReplicaView;
+use crate::protocol::strong::orphans::Orphans;
 use crate::protocol::wire::boundary::{Counters, Input, Output, Reply};
 use crate::protocol::wire::chunk::Progress;
 use crate::protocol::wire::event::{Conflict, Distrust};
 use crate::protocol::wire::message::{Envelope, Message, Scope};
 use crate::protocol::wire::outcome::Refusal;
 use crate::protocol::wire::record::Append;
+use crate::protocol::wire::standing::Standing;
 
 #[cfg(test)]
 pub(crate) use crate::protocol::state::Careless;
 
 mod clients;
-mod control;
+mod effects;
 mod handshake;
-mod log;
+mod host;
+mod member_status;
+mod mode_status;
+mod orphans;
+
 mod members;
 pub(crate) mod narration;
 pub mod recovery;
@@ -76,31 +82,34 @@ mod upkeep;
 
 /// One partition of the key space at one node. See the module's documentation.
 pub struct Shard {
-    pub(crate) state: Replicated,
-    pub(crate) gossip: Gossip,
-    pub(super) roster: Roster,
-    pub(super) collection: Collection,
-    pub(crate) backlog: Backlog,
-    pub(super) expiry: Expiry,
-    pub(super) folding: Folding,
-    pub(super) resync: Resync,
-    pub(crate) strong: Strong,
-    pub(crate) eviction: Eviction,
-    pub(super) sweep: Sweep,
-    pub(super) waiters: Waiters,
+    state: Replicated,
+    gossip: Gossip,
+    roster: Roster,
+    collection: Collection,
+    backlog: Backlog,
+    expiry: Expiry,
+    folding: Folding,
+    resync: Resync,
+    strong: Strong,
+    eviction: Eviction,
+    sweep: Sweep,
+    waiters: Waiters,
     startup: Option<Startup>,
     /// Whether something is to be seen to by [`Shard::settle`].
-    pub(super) is_unsettled: bool,
+    is_unsettled: bool,
 }
 
 impl Shard {
     /// A shard with what an earlier one held.
-    pub(super) fn recovered(mut state: Replicated, need: Option<Need>, mut strong: Strong) -> Self {
-        strong.control.late.track(&mut state, &strong.standing);
-        state.resume(strong.epoch(), strong.orphan_bytes(), need.is_some());
+    pub(super) fn recovered(mut state: Replicated, need: Option<Need>, strong: Strong) -> Self {
+        state.resume(
+            strong.standing().ledger.epoch,
+            strong.orphans().memory_bytes(),
+            need.is_some(),
+        );
         let expiry = Expiry::of(state.config(), state.store());
         expiry.go_on_claiming(&mut state);
-        let mut shard = Self {
+        let shard = Self {
             roster: Roster::of(state.config(), state.store()),
             state,
             gossip: Gossip::default(),
@@ -116,23 +125,22 @@ impl Shard {
             startup: None,
             is_unsettled: false,
         };
-        shard.strong.log.settle_ready(&shard.state, &shard.strong.standing);
+
         shard.publish_state();
         shard
     }
 
     /// An empty shard.
     pub fn new(config: Config) -> Self {
-        Self::recovered(Replicated::empty(config), None, Strong::default())
+        let mut state = Replicated::empty(config);
+        let strong =
+            Strong::new(&mut state, Standing::default(), (0, Vec::new()), Orphans::default());
+        Self::recovered(state, None, strong)
     }
 
-    /// Read access to the components.
     #[inline]
-    pub(crate) fn view(&self) -> ReplicaView<'_> {
-        let Self { state, gossip, roster, startup, strong, .. } = self;
-        let (standing, log) = (&strong.standing, &strong.log);
-        let view = View { state, gossip, roster, startup: startup.as_ref(), standing, log };
-        ReplicaView { view, strong }
+    fn view(&self) -> View<'_> {
+        self.strong.view(&self.state, &self.gossip, &self.roster, self.startup.as_ref())
     }
 
     /// The way into the store.
@@ -179,7 +187,7 @@ impl Shard {
 
     /// The peers that are up.
     pub fn peers(&self) -> impl Iterator<Item = NodeId> {
-        self.view().peers()
+        self.gossip.peers().ids().filter(|peer| !self.is_foreign(*peer))
     }
 
     /// What was counted.
@@ -203,17 +211,13 @@ impl Shard {
     pub fn handle(&mut self, now: Time, input: Input<'_>, output: &mut Output) {
         self.state.set_now(now);
         self.gossip.take_up_pushes(output);
-        if self.view().halted().is_some() {
-            // Requests that were under way time out as usual.
+        if self.halted().is_some() {
             if let Input::Request(token, _) = input {
                 output.reply.push((token, Reply::Refused(Refusal::NoQuorum)));
             }
-            self.give_up_requests(now, output);
-            self.waiters.release_all(self.strong.requests.answered());
-            self.strong.log.cancel_poll();
-            if self.strong.requests.waits() {
-                self.strong.log.poll_later(now);
-            }
+            self.feed(now, StrongInput::Settle, output);
+            self.waiters.release_all(self.strong.answered());
+
             output.wake = self.next_wake();
             return;
         }
@@ -235,12 +239,11 @@ impl Shard {
             Input::PeerDown(peer) => {
                 self.roster.unlinked(peer, now);
                 self.gossip.link_down(&mut self.state, now, peer, output);
-                self.strong.requests.lost_voter(peer, output);
-                self.strong.poll_voters(now);
+                self.feed(now, StrongInput::LinkDown(peer), output);
             }
             Input::Durable(token) => self.made_durable(now, token, output),
             Input::Wake(wall) => {
-                self.hear_time(now, wall);
+                self.hear_time(now, wall, output);
                 self.read_clocks(now);
                 self.wake(now, output);
             }
@@ -256,19 +259,41 @@ impl Shard {
             if self.state.take_amnesia() {
                 self.begin_resync(now, Distrust::Amnesia, None, output);
             }
-            self.resync_if_left_out(now, output);
+
             self.settle_roster(now, output);
             self.settle_level(now, output);
             self.collection.schedule(&self.state, now);
             self.expiry.schedule(&self.state, now);
         }
-        self.settle_strong(now, output);
+        self.feed(now, StrongInput::Settle, output);
+        if self.strong.is_poll_due(now) {
+            self.advance_startup(now, output);
+            self.feed(now, StrongInput::Poll, output);
+        }
         self.gossip.hold_deferred(&mut self.state, output);
         self.retry_evictions(now, output);
         self.sweep(now, output);
         self.state.store_mut().free_garbage();
         self.settle_waiters(now);
         self.gossip.advance_lag(&self.state, now);
+        self.publish_state();
+        output.wake = self.next_wake();
+    }
+
+    /// Sees to what follows from the requests that have shared the output, proposes what has gathered, and
+    /// answers peers. To be called before an output is carried out.
+    pub fn finish(&mut self, now: Time, output: &mut Output) {
+        if self.is_unsettled {
+            self.settle(now, output);
+        }
+        if self.strong.needs_flush() {
+            self.feed(now, StrongInput::Flush, output);
+        }
+        if self.waiters.has_changes() && self.halted().is_none() {
+            self.settle_waiters(now);
+        }
+        self.gossip.hold_back_pushes(now, output);
+        // Before any message leaves: once a member has confirmed a fence, no reader may answer locally.
         self.publish_state();
         output.wake = self.next_wake();
     }
@@ -286,8 +311,8 @@ impl Shard {
     }
 
     pub(super) fn next_wake(&self) -> Option<Time> {
-        if self.view().halted().is_some() {
-            return self.strong.log.next_poll();
+        if self.halted().is_some() {
+            return self.strong.log().next_poll();
         }
         let deadlines = [
             self.gossip.deadline(self.state.now()),
@@ -299,14 +324,14 @@ impl Shard {
             self.sweep.deadline(),
             self.state.store().has_garbage().then(|| self.state.now() + Duration::from_millis(1)),
             self.waiters.deadline(),
-            self.strong.deadline(&self.state),
+            self.strong.deadline(),
         ];
         deadlines.into_iter().flatten().min()
     }
 
     fn peer_up(&mut self, now: Time, peer: NodeId, round_trip: Duration, output: &mut Output) {
         let Some(is_new) = self.gossip.link_up(&self.state, now, peer, round_trip) else { return };
-        self.strong.log.retime(self.gossip.peers(), &self.strong.standing);
+        self.feed(now, StrongInput::LinkUp, output);
         if !is_new {
             return;
         }
@@ -341,13 +366,13 @@ impl Shard {
             }
             return;
         }
-        if envelope.message.brings_writes() && !self.view().fence_admits(peer) {
+        if envelope.message.brings_writes() && !self.fence_admits(peer) {
             self.state.counters_mut().messages_gated += 1;
             return;
         }
         if !self.admits(peer, origin, &envelope.message) {
             self.state.counters_mut().messages_gated += 1;
-            if !self.roster.is_other_incarnation(peer, origin) && !self.view().is_open_to(peer) {
+            if !self.roster.is_other_incarnation(peer, origin) && !self.is_open_to(peer) {
                 self.request_handshake(now, peer, output);
             }
             return;
@@ -356,7 +381,9 @@ impl Shard {
             Message::Greet(handshake) => {
                 self.receive_handshake(now, peer, origin, epoch, *handshake, output)
             }
-            Message::Strong(word) => self.receive_strong(now, peer, origin, epoch, *word, output),
+            Message::Strong(word) => {
+                self.feed(now, StrongInput::Message(Remote { peer, origin, epoch }, *word), output)
+            }
             Message::Report { .. } if self.roster.active(peer) != Some(origin) => {}
             Message::Report { vector, wants } => {
                 self.collection.receive_report(
@@ -370,8 +397,8 @@ impl Shard {
                 );
             }
             Message::Push { mut writes, relay } => {
-                Log::sift(&self.strong.standing, &mut writes);
-                let has_log = self.view().has_log();
+                Log::sift(self.strong.standing(), &mut writes);
+                let has_log = self.has_log();
                 self.writer().receive_push(now, peer, writes, relay, has_log, output);
             }
             Message::Open { round, hash, fingerprint, digest, wish: interest } => {
@@ -410,7 +437,7 @@ impl Shard {
                 self.gossip.receive_decline(&self.state, peer, round, output)
             }
             Message::Ask { round, dot } => {
-                self.strong.log.tell_decisions(&mut self.state, now, output);
+                self.feed(now, StrongInput::SendDecisions, output);
                 self.gossip.receive_ask(&self.state, peer, round, dot, output);
             }
             // Links and subscribers are the caller's affair.
@@ -467,7 +494,7 @@ impl Shard {
                 }
             }
             self.gossip.end_round(&self.state, now);
-            self.strong.poll_voters(now);
+            self.feed(now, StrongInput::PollSoon, output);
         }
         self.gossip.give_up_stalled(&mut self.state, now, output);
     }
@@ -475,26 +502,28 @@ impl Shard {
     /// What was there when this number was given out is durable now.
     pub(crate) fn made_durable(&mut self, now: Time, token: u64, output: &mut Output) {
         self.state.note_durable(token);
-        while let Some((to, word)) = self.strong.log.take_gated(token) {
-            self.say_or_hear(now, to, word, output);
-        }
-        let mut todo = VecDeque::from(self.strong.log.note_durable(now, token));
-        while let Some(done) = todo.pop_front() {
-            self.carry_on(now, done, &mut todo, output);
-        }
+        self.feed(now, StrongInput::Durable(token), output);
         if self.resync.note_durable(token) {
             self.handshake_all(now, output);
         }
     }
 
     /// Brings the [`ReplicaState`] up to date.
-    pub(crate) fn publish_state(&self) {
-        self.state.store().reader().replica_state().update(Facts {
-            is_halted: self.view().halted().is_some(),
-            expects_copy: self.resync.expects_copy(&self.gossip, self.state.now()),
-            is_far_behind: self.gossip.is_far_behind(),
-            awaits_mode: self.state.config().hesitates.is_some() && self.mode() == Mode::Eventual,
-            integrity: self.state.integrity(),
+    fn publish_state(&self) {
+        let is_resyncing = self.state.integrity().is_resyncing();
+        let freshness = if self.resync.expects_copy(&self.gossip, self.state.now())
+            || self.gossip.is_far_behind()
+        {
+            Freshness::CatchingUp
+        } else if is_resyncing {
+            Freshness::Stranded
+        } else {
+            Freshness::Current
+        };
+        self.state.store().reader().replica_state().set(ReplicaState {
+            service: self.service(),
+            freshness,
+            is_resyncing,
         });
     }
 

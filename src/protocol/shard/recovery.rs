@@ -35,6 +35,7 @@ use crate::protocol::state::{Recording, Recovered, Replicated, hold_beaten, inca
 use crate::protocol::store::Store;
 use crate::protocol::store::prefetch::GROUP;
 use crate::protocol::strong::Strong;
+use crate::protocol::strong::event::StrongInput;
 use crate::protocol::strong::late::holds_orphans;
 use crate::protocol::strong::orphans::Orphans;
 use crate::protocol::wire::boundary::Output;
@@ -370,7 +371,7 @@ impl Recovery {
             standing.begin_at(Epoch(self.epoch.0.next_multiple_of(2)));
         }
         let recovered = Recovered { vector, horizon, lamport, doubted, recording };
-        let state = Replicated::recovered(config, store, recovered);
+        let mut state = Replicated::recovered(config, store, recovered);
         // 0.3.0 forgot that it was left out when its resync began.
         if had_data == Some(true) && holds_orphans(&state, &standing.ledger) {
             standing.leave_out();
@@ -378,15 +379,15 @@ impl Recovery {
         let is_partial = had_data == Some(false) && state.store().has_data();
         let need = (had_data.is_some() || standing.left_out)
             .then(|| Need::resumed(had_data.is_some(), is_partial));
-        let strong = Strong::recovered(standing, self.group, self.orphans);
+        let strong = Strong::new(&mut state, standing, self.group, self.orphans);
         let (mut shard, mut output) = (Shard::recovered(state, need, strong), Output::default());
         output.append = append;
         // The first start of a restored directory retires the members of the backed-up cluster.
-        if shard.strong.standing.take_old_roster() {
+        if shard.standing().lineage.has_old_roster {
             for node in shard.view().members_without(&[shard.config().node]) {
                 shard.retire(Time::START, node, false, &mut output);
             }
-            shard.state.record_standing(&shard.strong.standing, &mut output);
+            shard.feed(Time::START, StrongInput::RosterRenewed, &mut output);
         }
         (shard, output.append)
     }

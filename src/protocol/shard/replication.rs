@@ -7,11 +7,12 @@ use crate::protocol::lifecycle::join::Peer;
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::digest::{Digest, DigestHash};
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::replica_state::Duty;
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::time::Time;
 #[cfg(test)]
 use crate::protocol::state::Careless;
 use crate::protocol::state::Merge;
+use crate::protocol::strong::event::StrongInput;
 use crate::protocol::strong::log::Log;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::Chunk;
@@ -32,10 +33,10 @@ impl Shard {
         if self.gossip.source() == Some(peer) {
             return self.receive_copy(now, peer, round, chunk, writes, output);
         }
-        let mut refused = Log::sift(&self.strong.standing, &mut writes);
+        let mut refused = Log::sift(self.strong.standing(), &mut writes);
         let load = load_of(&writes);
         self.gossip.compare(&mut self.state, peer, round, &writes, output);
-        let has_log = self.view().has_log();
+        let has_log = self.has_log();
         let has_forgotten = self.writer().forget_deletes(peer, round, &chunk, &writes, output);
         let is_short = chunk.is_only() && !has_log;
         let Some(merged) = self.writer().take_in(peer, Carrier::Round, writes, is_short, output)
@@ -58,12 +59,11 @@ impl Shard {
             self.gossip.follow_chunk(&self.state, peer, round, chunk, load, missing, output);
         self.gossip.note_refused(peer, round, &refused);
         if let Some((captured, delta)) = complete {
-            let unapplied = self.strong.log.missing_writes(
-                &self.state,
-                &self.strong.standing,
-                &captured.vector,
-            );
-            if unapplied.is_empty() && !self.state.has_all(&refused) {
+            let unapplied =
+                Log::missing_writes(&self.state, self.strong.standing(), &captured.vector);
+            if !unapplied.is_empty() {
+                self.feed(now, StrongInput::PeerAhead, output);
+            } else if !self.state.has_all(&refused) {
                 // The handshake shows the peer that these writes have yet to go through the log.
                 self.request_handshake(now, peer, output);
             }
@@ -128,7 +128,7 @@ impl Shard {
             return;
         }
         let is_new = self.gossip.report_damage(&mut self.state, now, peer, hash, output);
-        if self.view().has_log() {
+        if self.has_log() {
             return self.differ_from_voter(now, peer, output);
         }
         #[cfg(test)]
@@ -143,14 +143,14 @@ impl Shard {
 
     /// In strong mode a peer has other cells: resyncs if it is this node that is damaged.
     pub(crate) fn differ_from_voter(&mut self, now: Time, peer: NodeId, output: &mut Output) {
-        if !self.view().votes(peer) || !self.gossip.confirms_damage(&mut self.state, peer) {
+        if !self.votes(peer) || !self.gossip.confirms_damage(&mut self.state, peer) {
             return;
         }
-        let voters = self.gossip.differing().filter(|peer| self.view().votes(*peer));
-        if self.strong.log.are_against(
+        let voters = self.gossip.differing().filter(|peer| self.votes(*peer));
+        if self.strong.log().are_against(
             &self.state,
             self.gossip.peers(),
-            &self.strong.standing,
+            self.strong.standing(),
             voters.count(),
         ) {
             self.begin_resync(now, Distrust::Differs, Some(peer), output);

@@ -6,33 +6,37 @@ use crate::protocol::lifecycle::folding::Step;
 use crate::protocol::lifecycle::stability::{Collection, CollectionStatus};
 use crate::protocol::model::fold::Fold;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::replica_state::Duty;
+use crate::protocol::model::integrity::Duty;
+use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::clock::Clock;
 use crate::protocol::store::claim::GRACE;
 use crate::protocol::store::deadlines::bound_before;
 use crate::protocol::strong::STEP_MILLISECONDS_MIN;
+use crate::protocol::strong::event::StrongInput;
+use crate::protocol::strong::requests::Asker;
 use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::notice::Notice;
 
 impl Shard {
     /// Takes note of the time as people count it.
-    pub(crate) fn hear_time(&mut self, now: Time, wall: WallTime) {
+    pub(crate) fn hear_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
         let is_set_back = self.state.wall().0.saturating_sub(wall.0) > STEP_MILLISECONDS_MIN;
         self.state.set_wall(now, wall);
         if is_set_back {
             self.expiry.rewind(now, wall);
-            self.strong.log.report_clock();
+            self.feed(now, StrongInput::ClockSetBack, output);
         }
     }
 
     /// Learns from a request that the clock was set back, which the next wake-up would show too late.
     /// A smaller difference may be the time that the request has waited.
-    pub(crate) fn check_time(&mut self, now: Time, wall: WallTime) {
+    pub(crate) fn check_time(&mut self, now: Time, wall: WallTime, output: &mut Output) {
         let behind = self.state.wall_heard().0.saturating_sub(wall.0);
         if wall > WallTime(0) && behind > GRACE.as_millis() as u64 {
-            self.hear_time(now, wall);
+            self.hear_time(now, wall, output);
         }
     }
 
@@ -51,7 +55,7 @@ impl Shard {
         // A reading that came over a slow link is behind by up to the link's latency.
         let delay = self.gossip.peers().slack.times(1, now).as_millis() as u64 / 2;
         let others =
-            self.roster.actives().filter_map(|(node, _)| self.strong.log.clock_of(now, node));
+            self.roster.actives().filter_map(|(node, _)| self.strong.log().clock_of(now, node));
         let others =
             others.map(|read| own.clamp(read, WallTime(read.0.saturating_add(delay)))).collect();
         self.state.update_hybrid(now, others);
@@ -138,13 +142,15 @@ impl Shard {
         }
         // An idle log must pass the deadlines too, or a node that is out of memory would never purge a key.
         let first = self.state.store().first_deadline();
-        let log = self.strong.log.wall(&self.strong.standing);
-        if log.zip(first).is_some_and(|(log, deadline)| bound_before(log) < deadline) {
-            self.propose_time(now, self.state.wall(), output);
+        let log = self.strong.log().wall(self.strong.standing());
+        if log.zip(first).is_some_and(|(log, deadline)| bound_before(log) < deadline)
+            && self.service() == ServiceState::Propose
+        {
+            self.feed(now, StrongInput::Call(Asker::Nobody, Call::tick(self.state.wall())), output);
         }
         self.state.make_reportable(output);
         let Some(stable) = self.collection.stable(&self.state, &self.roster) else { return };
-        let log = self.view().log_view(now);
+        let log = self.log_view(now);
         if let Some(claim) = self.expiry.advance(
             &mut self.state,
             &self.gossip,
@@ -167,10 +173,10 @@ impl Shard {
         if self.state.may(Duty::Membership) {
             self.retire_the_lost(now, output);
         }
-        if !self.view().leads_folds() {
+        if !self.leads_folds() {
             return self.folding.pause(now);
         }
-        let ledger = self.strong.ledger();
+        let ledger = self.ledger();
         let needed = Needed {
             voters: ledger.voter_set.values().copied().collect(),
             log: ledger.opened.as_ref().map(|it| it.origin),

@@ -31,7 +31,7 @@ use crate::protocol::model::config::{Config, Durability, Tuning};
 use crate::protocol::model::digest::DigestHash;
 use crate::protocol::model::fold::Fold;
 use crate::protocol::model::id::Origin;
-use crate::protocol::model::replica_state::Integrity;
+use crate::protocol::model::integrity::Integrity;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::model::version::{Intervals, VersionVector};
@@ -151,11 +151,6 @@ impl Replicated {
     /// Stamps and messages carry `epoch` from now on. The Lamport counter and the dots go on, so none is reused.
     pub(crate) fn begin_epoch(&mut self, epoch: Epoch) {
         self.epoch = epoch;
-    }
-
-    /// Ends the wait for the cluster's mode at start-up. It never begins again.
-    pub(crate) fn stop_hesitating(&mut self) {
-        self.config.hesitates = None;
     }
 
     /// Changes how writes spread and whether they are traced. No stored data depends on these settings.

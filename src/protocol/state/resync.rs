@@ -2,7 +2,7 @@
 
 use super::Replicated;
 use crate::protocol::model::cell::{Key, Write};
-use crate::protocol::model::replica_state::{Duty, Integrity};
+use crate::protocol::model::integrity::{Duty, Integrity};
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::store::Cursor;

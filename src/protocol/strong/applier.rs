@@ -13,9 +13,12 @@ use crate::protocol::strong::late::LateBatch;
 use crate::protocol::strong::log::{Action, Log};
 use crate::protocol::strong::requests::{Asker, Requests};
 use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::ledger::{Call, CallRef, Rewind};
+use crate::protocol::wire::outcome::Refusal;
 use crate::protocol::wire::outcome::{Outcome, Written};
 use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::ticket::Ticket;
 
 /// The components that a decided entry touches.
 pub(crate) struct Applier<'a> {
@@ -23,6 +26,8 @@ pub(crate) struct Applier<'a> {
     pub(crate) standing: &'a mut Standing,
     pub(crate) log: &'a mut Log,
     pub(crate) requests: &'a mut Requests,
+    pub(crate) now: Time,
+    pub(crate) output: &'a mut Output,
 }
 
 impl Applier<'_> {
@@ -34,9 +39,8 @@ impl Applier<'_> {
         epoch: Epoch,
         calls: Vec<CallRef<'_>>,
         operations: &mut [Action<'_>],
-        output: &mut Output,
     ) -> Vec<(Asker, Call)> {
-        let askers = match by == self.log.incarnation() {
+        let askers = match Some(by) == self.log.incarnation() {
             true => self.requests.decided(number),
             false => None,
         };
@@ -48,45 +52,58 @@ impl Applier<'_> {
         while !is_late && self.log.has_room_in_slot() {
             let Some((call, operation)) = calls.next() else { break };
             let asker = askers.next();
-            let outcome = self.apply_call(operation, call.moment, asker.is_some(), output);
+            let outcome = match call.ticket {
+                Some(ticket) => self.apply_once(ticket, operation, call.moment),
+                None => self.apply_call(operation, call.moment, asker.is_some()),
+            };
             if let Some(asker) = asker {
-                self.requests.answer(asker, outcome, output);
+                self.requests.answer(asker, outcome, self.output);
             }
         }
         askers.zip(calls.map(|(call, action)| action.alone(call))).collect()
     }
 
+    /// Applies a forwarded call, unless another copy has come first. Every voter keeps the reply, as any may get a copy.
+    fn apply_once(&mut self, ticket: Ticket, action: &mut Action<'_>, moment: Moment) -> Outcome {
+        let Ledger { opened, slot, .. } = &mut self.standing.ledger;
+        let Some(opened) = opened.as_mut().filter(|it| it.epoch == ticket.epoch) else {
+            return Outcome::failed(Refusal::Busy);
+        };
+        if !opened.extension.sessions.redeem(ticket, *slot) {
+            return self.requests.replies.recall(ticket);
+        }
+        let outcome = self.apply_call(action, moment, true);
+        self.requests.replies.keep(ticket, &outcome);
+        outcome
+    }
+
     /// Does what a call asks for. Of one that only reads all voters take the time, and only the one whose
     /// client waits reads.
-    fn apply_call(
-        &mut self,
-        action: &mut Action<'_>,
-        moment: Moment,
-        is_asked: bool,
-        output: &mut Output,
-    ) -> Outcome {
+    fn apply_call(&mut self, action: &mut Action<'_>, moment: Moment, is_asked: bool) -> Outcome {
         let Some((origin, moment)) = self.log.begin_call(self.writer.state, self.standing, moment)
         else {
             return Outcome::answered(Refused::Syntax.into());
         };
         let (outcome, cells) = match action {
-            Action::Restore(batch) => return self.apply_restore(batch, output),
-            Action::Merge(batch) => return Outcome::answered(self.apply_late(batch, output)),
+            Action::Restore(batch) => return self.apply_restore(batch),
+            Action::Merge(batch) => return Outcome::answered(self.apply_late(batch)),
             Action::Operate(task) if is_asked || task.step.is_write() => {
-                task.raise_level(self.standing.ledger.opened.as_ref().and_then(|it| it.level));
+                task.raise_level(
+                    self.standing.ledger.opened.as_ref().and_then(|it| it.extension.level),
+                );
                 self.log.execute(self.writer.state, task, origin, moment)
             }
             Action::Operate(_) => (Outcome::answered(Answer::Nil), Cells::new()),
         };
-        outcome.with(self.write_log(cells, output))
+        outcome.with(self.write_log(cells))
     }
 
     /// Merges late writes, or refuses all of them.
-    fn apply_late(&mut self, batch: &mut LateBatch, output: &mut Output) -> Answer {
+    fn apply_late(&mut self, batch: &mut LateBatch) -> Answer {
         if let Some(refusal) = batch.refusal(self.writer.state.store(), &self.standing.ledger) {
             return refusal;
         }
-        std::mem::take(batch).merge(&mut self.writer, output);
+        std::mem::take(batch).merge(&mut self.writer, self.output);
         // This dot is not pushed. Other members get it only with a complete delta, so one that holds all of the log's
         // dots also holds the late writes.
         let filler = CellWrite {
@@ -98,46 +115,47 @@ impl Applier<'_> {
             self.standing,
             &mut [filler].into_iter().peekable(),
         ) {
-            self.writer.merge(write, output);
+            self.writer.merge(write, self.output);
         }
         if self.writer.state.keeps_records() {
-            self.writer.state.reserve_stamps(output);
+            self.writer.state.reserve_stamps(self.output);
         }
         Answer::Ok
     }
 
     /// Applies a decided batch, one key at a time.
-    fn apply_restore(&mut self, batch: &Batch, output: &mut Output) -> Outcome {
+    fn apply_restore(&mut self, batch: &Batch) -> Outcome {
         let (mut counts, mut written) = (Restored::default(), None);
         for cells in batch.keys() {
             if let Some(cells) =
                 batch.restore(cells, self.writer.state.store(), &self.standing.ledger, &mut counts)
             {
-                written = self.write_log(cells, output);
+                written = self.write_log(cells);
             }
         }
         Outcome::answered(Batch::answer(&counts)).with(written)
     }
 
-    pub(crate) fn apply_rewind(&mut self, now: Time, rewind: Rewind, output: &mut Output) {
-        let Some((cells, notice)) = self.log.rewind(self.writer.state, self.standing, now, rewind)
+    pub(crate) fn apply_rewind(&mut self, rewind: Rewind) {
+        let Some((cells, notice)) =
+            self.log.rewind(self.writer.state, self.standing, self.now, rewind)
         else {
             return;
         };
         for cell in cells {
-            self.write_log([cell], output);
+            self.write_log([cell]);
         }
         self.writer.state.notify(notice);
     }
 
     /// Ends strong mode, unless the entry is stale. Returns whether it did.
-    pub(crate) fn apply_relax(&mut self, epoch: Epoch, output: &mut Output) -> bool {
+    pub(crate) fn apply_relax(&mut self, epoch: Epoch) -> bool {
         if !Log::relaxes(self.standing, epoch) {
             return false;
         }
         // In eventual mode, deleting a hidden key could undo another node's new write to it.
         for cells in flush::remainder(self.writer.state.store(), self.standing.ledger.wall) {
-            self.write_log(cells, output);
+            self.write_log(cells);
         }
         self.standing.ledger.epoch = epoch;
         true
@@ -147,29 +165,28 @@ impl Applier<'_> {
     pub(crate) fn write_log(
         &mut self,
         cells: impl IntoIterator<Item = CellWrite>,
-        output: &mut Output,
     ) -> Option<Written> {
         let mut written = None;
         let mut cells = cells.into_iter().peekable();
         while let Some(write) = self.log.next_write(self.writer.state, self.standing, &mut cells) {
             written = Some(self.writer.state.name(write.stamp, write.last_dot()));
-            self.push_log(&write, output);
-            self.writer.merge(write, output);
+            self.push_log(&write);
+            self.writer.merge(write, self.output);
         }
         if written.is_some() && self.writer.state.keeps_records() {
-            self.writer.state.reserve_stamps(output);
+            self.writer.state.reserve_stamps(self.output);
         }
         written
     }
 
     /// Sends a write of the replicated log to those who do not vote, if this voter is the primary.
-    fn push_log(&mut self, write: &Write, output: &mut Output) {
+    fn push_log(&mut self, write: &Write) {
         if !self.writer.state.config().eager || !self.log.is_primary(self.standing) {
             return;
         }
         let to = Log::learners(self.writer.gossip.peers(), self.standing);
         if !to.is_empty() {
-            self.writer.gossip.push_to(self.writer.state, &to, write, output);
+            self.writer.gossip.push_to(self.writer.state, &to, write, self.output);
         }
     }
 }

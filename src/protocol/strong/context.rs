@@ -1,8 +1,7 @@
-//! What the voter set and the mode switch see of the parts below them, and what they ask of the shard.
+//! What the voter set, the mode switch and late writes see of the replica.
 //!
-//! Queries take a [`View`] and changes take a [`Context`]. Work that needs the whole shard, such as a handshake,
-//! is queued as an [`Effect`]. The shard carries the effects out in order when the method returns, so nothing that
-//! the method does after queueing one may depend on it.
+//! Queries take a [`View`] and changes take a [`Context`]. A step cannot call into another part of strong mode, so it
+//! queues that work as [`Next`]. Work for the shard is an [`Effect`]. Both run after the step has returned.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +16,7 @@ use crate::protocol::model::stamp::{Epoch, Lamport};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
+use crate::protocol::strong::event::Effect;
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::standing::Standing;
@@ -29,8 +29,8 @@ pub(crate) struct View<'a> {
     pub(crate) gossip: &'a Gossip,
     pub(crate) roster: &'a Roster,
     pub(crate) startup: Option<&'a Startup>,
-    pub(crate) standing: &'a Standing,
-    pub(crate) log: &'a Log,
+    pub(super) standing: &'a Standing,
+    pub(super) log: &'a Log,
 }
 
 /// Write access to the lower parts, for one step.
@@ -44,19 +44,13 @@ pub(crate) struct Context<'a> {
     pub(crate) log: &'a mut Log,
     pub(crate) requests: &'a mut Requests,
     pub(crate) output: &'a mut Output,
-    pub(crate) effects: Vec<Effect>,
+    pub(super) next: Vec<Next>,
+    pub(super) effects: &'a mut Vec<Effect>,
 }
 
-/// What the shard does when a step has returned.
+/// Work within strong mode that follows a step.
 #[derive(Debug)]
-pub(crate) enum Effect {
-    /// Send a handshake.
-    Handshake(NodeId),
-    /// Ask for a handshake, unless that has just been done.
-    RequestHandshake(NodeId),
-    HandshakeAll,
-    /// Announce the ledger, after the slot that is being applied.
-    TellLedger,
+pub(super) enum Next {
     /// Send a message to a member, which may be this one.
     Say(NodeId, StrongMessage),
     /// The same, once all records so far are durable.
@@ -182,8 +176,11 @@ impl Context<'_> {
         View { state, gossip, roster, startup: *startup, standing, log }
     }
 
-    /// Queues work for the shard.
-    pub(crate) fn then(&mut self, effect: Effect) {
+    pub(super) fn then(&mut self, next: Next) {
+        self.next.push(next);
+    }
+
+    pub(super) fn emit(&mut self, effect: Effect) {
         self.effects.push(effect);
     }
 
@@ -247,6 +244,7 @@ pub(crate) mod fixture {
         roster: Roster,
         log: Log,
         requests: Requests,
+        effects: Vec<Effect>,
     }
 
     impl Parts {
@@ -262,6 +260,7 @@ pub(crate) mod fixture {
                 gossip: Gossip::default(),
                 log: Log::default(),
                 requests: Requests::default(),
+                effects: Vec::new(),
             }
         }
 
@@ -270,7 +269,9 @@ pub(crate) mod fixture {
         }
 
         pub(crate) fn context(&mut self) -> Context<'_> {
-            let Self { now, standing, output, state, gossip, roster, log, requests } = self;
+            let Self { now, standing, output, state, gossip, roster, log, requests, effects } =
+                self;
+            effects.clear();
             Context {
                 now: *now,
                 state,
@@ -281,7 +282,8 @@ pub(crate) mod fixture {
                 log,
                 requests,
                 output,
-                effects: Vec::new(),
+                next: Vec::new(),
+                effects,
             }
         }
     }

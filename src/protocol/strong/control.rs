@@ -2,7 +2,7 @@
 
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::strong::context::{Context, Effect, View};
+use crate::protocol::strong::context::{Context, Next, View};
 use crate::protocol::strong::generation::Generations;
 use crate::protocol::strong::late::LateWrites;
 use crate::protocol::strong::log::Log;
@@ -92,7 +92,7 @@ impl Control {
                 switch.blame(switch.waits_for(cx.view(), voters));
                 (cx.standing.ledger.epoch, cx.standing.ledger.phase) = (next, Phase::Settled);
                 cx.output.tell_strong(StrongEvent::Aborted { epoch: next });
-                cx.then(Effect::EnterEpoch);
+                cx.then(Next::EnterEpoch);
             }
             _ => {}
         }

@@ -17,10 +17,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::lifecycle::roster::{Handshake, MEMBERS_MAX};
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
-use crate::protocol::strong::Posture;
 use crate::protocol::strong::context::{Context, View};
 use crate::protocol::strong::history::Relation;
 use crate::protocol::wire::ledger::Voter;
@@ -89,6 +89,11 @@ impl BackupSource {
 }
 
 impl Generations {
+    /// Whether the last handshake of a peer showed the same generation.
+    pub(crate) fn is_same(&self, peer: NodeId) -> bool {
+        self.peers.get(&peer).is_some_and(|it| it.relation == Relation::Same)
+    }
+
     /// Whether a peer belongs to another generation.
     pub(crate) fn is_foreign(&self, peer: NodeId) -> bool {
         self.peers.get(&peer).is_some_and(|it| it.relation == Relation::Foreign)
@@ -124,8 +129,8 @@ impl Generations {
     }
 
     /// What a backup records about this node.
-    pub(crate) fn backup_source(&self, view: View<'_>, posture: Posture) -> BackupSource {
-        let needs_quorum = view.standing.has_group() && posture != Posture::Direct;
+    pub(crate) fn backup_source(&self, view: View<'_>, service: ServiceState) -> BackupSource {
+        let needs_quorum = view.standing.has_group() && service != ServiceState::Local;
         BackupSource {
             generation: view.standing.lineage.generation.clone(),
             epoch: view.state.epoch(),
@@ -160,7 +165,7 @@ impl Generations {
     }
 
     /// The linked peers that belong to no other generation.
-    fn peers(&self, view: View<'_>) -> impl Iterator<Item = NodeId> {
+    pub(super) fn peers(&self, view: View<'_>) -> impl Iterator<Item = NodeId> {
         view.gossip.peers().ids().filter(move |peer| !self.is_foreign(*peer))
     }
 

@@ -15,13 +15,15 @@ mod batch;
 
 use std::time::Duration;
 
-use super::context::{Context, Effect};
+use super::context::{Context, Next};
 use crate::protocol::command::operation::Answer;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
+use crate::protocol::strong::event::Effect;
+use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::ledger::{Call, Ledger};
 use crate::protocol::wire::member::{Clearance, Handshake};
 use crate::protocol::wire::notice::Notice;
@@ -55,7 +57,8 @@ pub(crate) fn find(state: &Replicated, standing: &mut Standing) {
     // A collected tombstone leaves no cell to merge.
     let has_forgotten = standing.fenced < opened.epoch && !opened.base.0.covers(state.horizon());
     // Another member may have had the same writes, and 0.4.0 wrote them again under new dots.
-    let has_missed_legacy = Some(state.epoch()) < opened.legacy && state.store().has_data();
+    let has_missed_legacy =
+        Some(state.epoch()) < opened.extension.legacy && state.store().has_data();
     if standing.left_out || has_forgotten || has_missed_legacy || holds_orphans(state, ledger) {
         return standing.leave_out();
     }
@@ -63,6 +66,21 @@ pub(crate) fn find(state: &Replicated, standing: &mut Standing) {
     let has_any =
         state.store().cells_among(&dots).any(|(stamp, cell)| is_late(ledger, stamp, &cell));
     standing.withhold(has_any);
+}
+
+/// Asks for a resync if the last switch went on without cells that cannot merge, or without this replica's fold.
+pub(super) fn resync_if_needed(cx: &mut Context<'_>) {
+    if !cx.standing.left_out
+        && let (Some(fold), Some(opened)) = (cx.state.fold(), &cx.standing.ledger.opened)
+        && fold.terms.epoch < opened.epoch
+        && opened.base.0.floor() <= fold.floor().0
+        && !opened.base.0.contains(fold.terms.marker)
+    {
+        resync(cx);
+    }
+    if cx.standing.left_out {
+        cx.emit(Effect::Resync(Distrust::LeftOut, None));
+    }
 }
 
 /// Whether the store has a late cell that cannot merge.
@@ -123,7 +141,7 @@ impl LateWrites {
             cx.standing.ledger.opened.as_ref().is_some_and(|it| theirs.spans(&it.base.0));
         if self.target.is_none() && knows_us && has_base && takes_from(cx, peer) {
             self.target = Some((peer, theirs.clone()));
-            cx.then(Effect::Fetch(vec![peer]));
+            cx.then(Next::Fetch(vec![peer]));
         }
     }
 
@@ -186,7 +204,7 @@ impl LateWrites {
         cx.state.store_mut().set_late(None);
         cx.record_standing();
         cx.state.notify(Notice::Info("merged the writes that missed a mode switch".to_owned()));
-        cx.then(Effect::HandshakeAll);
+        cx.emit(Effect::HandshakeAll);
     }
 }
 

@@ -33,32 +33,36 @@
 //! Sources: Schneider 1990, "Implementing Fault-Tolerant Services Using the State Machine Approach";
 //! Liskov and Cowling 2012, "Viewstamped Replication Revisited", for views and recovery.
 
-pub(crate) mod applier;
+mod applier;
 mod batching;
 pub(crate) mod context;
-pub(crate) mod control;
+mod control;
+pub(crate) mod event;
 pub(crate) mod generation;
 pub(crate) mod group;
-pub(crate) mod history;
+mod history;
 pub(crate) mod late;
 pub(crate) mod log;
 pub(crate) mod mode;
 pub(crate) mod orphans;
-pub(crate) mod replica_view;
 pub(crate) mod requests;
 mod restoring;
+mod service;
+mod status;
 #[cfg(test)]
 mod tests;
+mod turn;
 pub(crate) mod voters;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::protocol::model::stamp::Epoch;
-use crate::protocol::model::time::Time;
+use crate::protocol::model::stamp::Dot;
 use crate::protocol::state::Replicated;
-use crate::protocol::wire::ledger::Ledger;
+use crate::protocol::strong::control::Control;
+use crate::protocol::strong::orphans::Orphans;
+use crate::protocol::wire::outcome::Answered;
 use crate::protocol::wire::standing::Standing;
 use requests::Requests;
 
@@ -76,6 +80,7 @@ pub(crate) use log::STEP_MILLISECONDS_MIN;
 
 pub use log::{LogRecords, StrongStatus, VoterStatus};
 pub(crate) use restoring::Batch;
+pub use service::Posture;
 
 #[deprecated(note = "renamed to `InitialConfig`")]
 pub use InitialConfig as Charter;
@@ -85,75 +90,43 @@ pub use StrongMessage as Word;
 /// How often is looked at what waits: a few times within the time that a client should not notice.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How requests are answered here now.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[repr(u8)]
-pub enum Posture {
-    /// At once.
-    Direct,
-    /// Not now: a switch is under way.
-    Held,
-    /// Through the log.
-    Log,
-    /// By a voter.
-    Forward,
-}
-
-/// Everything about the log and the mode at one member.
-#[derive(Debug, Default)]
+/// The log and the mode at one member. [`Strong::handle`] changes it, and `status` answers questions about it.
+#[derive(Debug)]
 pub(crate) struct Strong {
-    pub(crate) standing: Standing,
-    pub(crate) log: log::Log,
-    pub(crate) requests: Requests,
-    pub(crate) orphans: orphans::Orphans,
-    pub(crate) control: control::Control,
-    /// See [`Config::hesitates`](crate::protocol::model::config::Config::hesitates).
-    hesitates_until: Option<Time>,
+    standing: Standing,
+    log: log::Log,
+    requests: Requests,
+    orphans: Orphans,
+    control: Control,
 }
 
 impl Strong {
-    /// With what a start has found.
-    pub(crate) fn recovered(
+    /// Starts from what the journal had. `records` are the consensus records, with the number of the last one.
+    pub(crate) fn new(
+        state: &mut Replicated,
         standing: Standing,
-        recovered: (u64, Vec<Bytes>),
-        orphans: orphans::Orphans,
+        records: (u64, Vec<Bytes>),
+        orphans: Orphans,
     ) -> Self {
-        Self { standing, log: log::Log::of(recovered), orphans, ..Self::default() }
-    }
-
-    pub(crate) fn ledger(&self) -> &Ledger {
-        &self.standing.ledger
-    }
-
-    /// Hesitates no longer than a start may.
-    pub(crate) fn settle_hesitation(&mut self, state: &mut Replicated, now: Time) {
-        if let Some(pause) = state.config().hesitates
-            && now >= *self.hesitates_until.get_or_insert(now + pause)
-        {
-            state.stop_hesitating();
+        let mut control =
+            Control { switch: mode::Switch::new(state.config()), ..Control::default() };
+        control.late.track(state, &standing);
+        Self {
+            standing,
+            log: log::Log::of(records),
+            requests: Requests::default(),
+            orphans,
+            control,
         }
     }
 
-    /// Looks at what waits now, if there are voters: one of them may have to be replaced.
-    pub(crate) fn poll_voters(&mut self, now: Time) {
-        if self.standing.has_group() {
-            self.log.poll_now(now);
-        }
+    /// The outcomes that the shard's caller has yet to take.
+    pub(crate) fn answered(&mut self) -> &mut Answered {
+        self.requests.answered()
     }
 
-    /// When the clock matters next.
-    pub(crate) fn deadline(&self, state: &Replicated) -> Option<Time> {
-        let hesitates = state.config().hesitates.and(self.hesitates_until);
-        self.log.deadline().into_iter().chain(hesitates).min()
-    }
-
-    /// About how much memory the orphans take.
-    pub(crate) fn orphan_bytes(&self) -> usize {
-        self.orphans.memory_bytes()
-    }
-
-    /// The epoch that a start begins in.
-    pub(crate) fn epoch(&self) -> Epoch {
-        self.standing.ledger.epoch
+    /// The late writes that were just left to gossip, for the router.
+    pub(crate) fn take_released(&mut self) -> Vec<Dot> {
+        self.control.late.take_released()
     }
 }

@@ -12,7 +12,11 @@ mod requests;
 mod start;
 mod switch;
 
+use std::time::Duration;
+
 use super::context::View;
+use crate::protocol::model::config::Config;
+use crate::protocol::model::time::Time;
 use requests::SwitchRequests;
 use start::Starting;
 use switch::{Drive, Fencing};
@@ -30,9 +34,50 @@ pub(crate) struct Switch {
     fencing: Fencing,
     requests: SwitchRequests,
     starting: Starting,
+    knowledge: Knowledge,
+}
+
+/// Whether a node that has just started knows the mode. The cluster may have switched while it was off.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Knowledge {
+    #[default]
+    Known,
+    /// It waits this long for a peer, from its first input on.
+    Unknown(Duration),
+    UnknownUntil(Time),
 }
 
 impl Switch {
+    pub(super) fn new(config: &Config) -> Self {
+        Self {
+            knowledge: config.hesitates.map_or(Knowledge::Known, Knowledge::Unknown),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn is_mode_unknown(&self) -> bool {
+        self.knowledge != Knowledge::Known
+    }
+
+    /// Ends the wait for the mode, because a peer serves in eventual mode.
+    pub(super) fn confirm_mode(&mut self) {
+        self.knowledge = Knowledge::Known;
+    }
+
+    /// Starts or ends the timer of the wait for the mode.
+    pub(super) fn tick(&mut self, now: Time) {
+        if let Knowledge::Unknown(pause) = self.knowledge {
+            self.knowledge = Knowledge::UnknownUntil(now + pause);
+        }
+        if self.deadline().is_some_and(|at| at <= now) {
+            self.confirm_mode();
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        if let Knowledge::UnknownUntil(at) = self.knowledge { Some(at) } else { None }
+    }
+
     /// Whether anything here needs polling.
     pub(crate) fn waits(&self, view: View<'_>) -> bool {
         self.drive.is_some()
@@ -50,7 +95,7 @@ mod tests {
     use crate::protocol::model::id::NodeId;
     use crate::protocol::model::stamp::{Epoch, Lamport};
     use crate::protocol::model::version::VersionVector;
-    use crate::protocol::strong::context::Effect;
+    use crate::protocol::strong::context::Next;
     use crate::protocol::strong::context::fixture::{OWN, Parts};
     use crate::protocol::strong::voters::Voters;
     use crate::protocol::wire::boundary::Reply;
@@ -80,9 +125,9 @@ mod tests {
         switch.receive_fenced(&mut cx, OWN, Epoch(1), VersionVector::default(), Lamport(0));
         switch.receive_fenced(&mut cx, PEER, Epoch(3), VersionVector::default(), Lamport(0));
         assert_eq!(switch.waits_for(cx.view(), &Voters::default()), [PEER]);
-        assert!(cx.effects.is_empty());
+        assert!(cx.next.is_empty());
         switch.receive_fenced(&mut cx, PEER, Epoch(1), VersionVector::default(), Lamport(0));
-        assert!(matches!(cx.effects[..], [Effect::Say(OWN, StrongMessage::Drain { .. })]));
+        assert!(matches!(cx.next[..], [Next::Say(OWN, StrongMessage::Drain { .. })]));
         assert_eq!(switch.waits_for(cx.view(), &Voters::default()), [OWN]);
     }
 

@@ -152,22 +152,12 @@ impl Orphans {
         }
     }
 
-    /// Forgets the orphans if there are exactly `count`, and returns whether there were.
-    pub(crate) fn dismiss_all(
-        &mut self,
-        state: &mut Replicated,
-        count: usize,
-        output: &mut Output,
-    ) -> bool {
-        let are_all = self.count() == count;
-        if are_all && count > 0 {
-            *self = Self::default();
-            state.charge_orphans(0);
-            if state.keeps_records() {
-                output.append.dismissed();
-            }
+    /// Forgets all orphans.
+    pub(super) fn dismiss_all(&mut self, state: &mut Replicated, output: &mut Output) {
+        if std::mem::take(self).count() > 0 && state.keeps_records() {
+            output.append.dismissed();
         }
-        are_all
+        state.charge_orphans(0);
     }
 
     /// Records orphans for a snapshot, about `bytes_max` bytes of them, from one on; answers where to go on,

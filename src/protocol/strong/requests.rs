@@ -2,8 +2,8 @@
 //!
 //! Requests that come while one output is shared gather, and are proposed together: one entry of the
 //! log carries them all, and one question to a majority serves all reads but those behind writes of the
-//! same client. A member that does not vote passes them to a voter, once: if the answer does not come, the
-//! outcome is unknown, and that is what the client is told. What waits is bounded in number, bytes and time.
+//! same client. A member that does not vote forwards them to a voter (`passing`, `in_flight`).
+//! What waits is bounded in number, bytes and time.
 //!
 //! What an entry, or a message to a voter, has no room for waits until it is decided, so that it is done behind
 //! it. If that takes too long it is refused, as nothing was done of it: what went before may still be decided.
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use super::log::Log;
 use super::restoring::Batch;
-use super::{LOOK_INTERVAL, Posture, group};
+use super::{LOOK_INTERVAL, group};
 #[cfg(test)]
 use crate::protocol::command::operation;
 use crate::protocol::command::operation::{Argument, Expiry, Keys, Moment, Operation, Text};
@@ -24,6 +24,7 @@ use crate::protocol::command::script::SharedCode;
 use crate::protocol::command::task::Task;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::replica_state::{ServiceState, Wait};
 #[cfg(test)]
 use crate::protocol::model::stamp::{Dot, Stamp};
 use crate::protocol::model::time::{Time, WallTime};
@@ -34,12 +35,15 @@ use crate::protocol::strong::late::LateBatch;
 use crate::protocol::wire::boundary::{Output, Reply, Request};
 use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::ledger::{CALL_BYTES_MAX, Call, CallRef, Entry, Phase};
+use crate::protocol::wire::outcome::Failure;
 use crate::protocol::wire::outcome::{Answered, Outcome, Refusal, Token};
 use crate::protocol::wire::standing::Standing;
 use reads::Question;
 
+mod in_flight;
 mod passing;
 mod reads;
+mod replies;
 #[cfg(test)]
 mod tests;
 
@@ -97,20 +101,14 @@ pub(crate) enum Shape {
     Late,
 }
 
-/// What a client's request comes to.
-pub(crate) enum Intake {
-    /// It is not about keys, and the shard handles it in every mode.
-    Local,
-    Answered,
-    Call(Asker, Call),
-}
-
 /// The lower parts that requests are served with.
 pub(crate) struct RequestContext<'a> {
     pub(crate) state: &'a mut Replicated,
     pub(crate) peers: &'a Peers,
     pub(crate) standing: &'a Standing,
     pub(crate) log: &'a mut Log,
+    pub(crate) now: Time,
+    pub(crate) output: &'a mut Output,
 }
 
 /// Requests that wait for the same thing.
@@ -118,7 +116,9 @@ pub(crate) type Waiting = Vec<(Asker, Call)>;
 
 /// About how many bytes each of these takes.
 fn sizes(waiting: &[(Asker, Call)]) -> impl Iterator<Item = usize> {
-    waiting.iter().map(|(_, call)| call.operation.len() + 32)
+    waiting
+        .iter()
+        .map(|(_, call)| call.operation.len() + if call.ticket.is_some() { 72 } else { 32 })
 }
 
 /// How many of such sizes fit into one entry, or one word: all that came together, if they can.
@@ -147,7 +147,8 @@ pub(crate) struct Requests {
     proposed: BTreeMap<u64, Proposed>,
     question: Option<Question>,
     /// What was passed to voters.
-    passed: BTreeMap<u64, Passed>,
+    passed: in_flight::InFlight,
+    pub(super) replies: replies::Replies,
     /// What was given back, and who has done so since the last of it went out.
     returned: BTreeMap<u64, (Asker, Call)>,
     returned_by: BTreeSet<NodeId>,
@@ -162,7 +163,7 @@ pub(crate) struct Requests {
     /// Whether this node cannot store writes, and so could not learn their outcome.
     is_unwritable: bool,
     next_entry: u64,
-    next_passed: u64,
+
     waiting: usize,
     waiting_bytes: usize,
     /// When that was last counted, and how often it was.
@@ -201,14 +202,6 @@ struct Proposed {
     deadline: Time,
     bytes: usize,
     askers: Vec<Asker>,
-}
-
-#[derive(Debug)]
-struct Passed {
-    to: NodeId,
-    deadline: Time,
-    asker: Asker,
-    writes: bool,
 }
 
 impl Requests {
@@ -282,7 +275,7 @@ impl Requests {
         token: Token,
         request: &Request<'_>,
         output: &mut Output,
-    ) -> Intake {
+    ) -> Option<(Asker, Call)> {
         let written = |operation| (operation, Moment::default(), Shape::Written);
         let made;
         let in_order = matches!(request, Request::OperateInOrder { .. });
@@ -293,7 +286,7 @@ impl Requests {
             }
             Request::Push { .. } => {
                 output.reply.push((token, Reply::Refused(Refusal::Later)));
-                return Intake::Answered;
+                return None;
             }
             Request::Set { key, value } => {
                 made = written(Operation::set(Argument(key), Argument(value), Expiry::None));
@@ -309,12 +302,12 @@ impl Requests {
                 made = (Operation::Keys(Keys::Delete(keys)), Moment::default(), Shape::Written);
                 (&made.0, made.1, made.2)
             }
-            _ => return Intake::Local,
+            _ => return None,
         };
         let asker = Asker::Client(token, shape);
         let call =
             self.call_of(state, asker, &Task::from(operation.clone()), moment, in_order, output);
-        call.map_or(Intake::Answered, |call| Intake::Call(asker, call))
+        Some((asker, call?))
     }
 
     /// Turns a task into a call, unless it is refused for lack of memory.
@@ -332,7 +325,12 @@ impl Requests {
             self.answer(asker, Outcome::failed(Refusal::OutOfMemory), output);
             return None;
         }
-        Some(Call { operation: task.encode_at(state.level().get(), is_full), moment, in_order })
+        Some(Call {
+            operation: task.encode_at(state.level().get(), is_full),
+            moment,
+            in_order,
+            ticket: None,
+        })
     }
 
     /// Has other members' writes given back, so that another voter takes them, while this node cannot store any.
@@ -374,51 +372,60 @@ impl Requests {
         Some(call)
     }
 
-    /// Queues a call by the posture. Returns it if it is to be executed here at once.
+    /// Queues a call by the service. Returns it if it is to be executed here at once.
     pub(crate) fn enqueue(
         &mut self,
         cx: &mut RequestContext<'_>,
-        now: Time,
-        posture: Posture,
+
+        service: ServiceState,
         asker: Asker,
         call: Call,
-        output: &mut Output,
     ) -> Option<Call> {
-        match posture {
-            Posture::Direct => return Some(call),
-            Posture::Held if cx.standing.is_superseded() => {
-                self.answer(asker, Outcome::failed(Refusal::NoQuorum), output);
+        match service {
+            // Only the log of its own epoch knows whether another copy was applied.
+            ServiceState::Local | ServiceState::Propose
+                if call.ticket.is_some_and(|it| it.epoch != cx.state.epoch()) =>
+            {
+                self.send_elsewhere(asker, call)
+            }
+            ServiceState::Local => return Some(call),
+            ServiceState::Wait(wait @ Wait::Superseded) => {
+                self.answer(
+                    asker,
+                    Outcome::failed(Failure::Waited(Refusal::NoQuorum, wait)),
+                    cx.output,
+                );
+            }
+            ServiceState::Halted => {
+                self.answer(asker, Outcome::failed(Refusal::NoQuorum), cx.output)
             }
             // Only this member's own clients wait for its late writes.
-            Posture::Held
-                if cx.standing.has_late_writes
-                    && cx.standing.has_log()
+            ServiceState::Wait(Wait::LateWrites)
+                if cx.standing.has_log()
                     && matches!(asker, Asker::Peer(..) | Asker::Client(_, Shape::Late)) =>
             {
                 self.send_elsewhere(asker, call)
             }
             // A shard may wait for the sender as a voter, which it becomes only after this.
-            Posture::Held
-                if cx.standing.has_log()
-                    && cx.log.follows(cx.standing)
-                    && LateBatch::decode(&call.operation).is_some() =>
+            ServiceState::Wait(Wait::MoreVoters)
+                if cx.log.follows(cx.standing) && LateBatch::decode(&call.operation).is_some() =>
             {
                 self.writes.push((asker, call))
             }
-            Posture::Held if matches!(asker, Asker::Client(_, Shape::Late)) => {
-                self.answer(asker, Outcome::failed(Refusal::Switching), output)
+            ServiceState::Wait(_) if matches!(asker, Asker::Client(_, Shape::Late)) => {
+                self.answer(asker, Outcome::failed(Refusal::Switching), cx.output)
             }
-            Posture::Held => {
-                self.held.push_back((now + HELD_PATIENCE, asker, call));
+            ServiceState::Wait(_) => {
+                self.held.push_back((cx.now + HELD_PATIENCE, asker, call));
             }
-            Posture::Forward => self.send_elsewhere(asker, call),
-            Posture::Log if !cx.log.has_quorum(cx.state, cx.peers, cx.standing) => {
-                self.answer(asker, Outcome::failed(Refusal::NoQuorum), output);
+            ServiceState::Forward => self.send_elsewhere(asker, call),
+            ServiceState::Propose if !cx.log.has_quorum(cx.state, cx.peers, cx.standing) => {
+                self.answer(asker, Outcome::failed(Refusal::NoQuorum), cx.output);
             }
-            Posture::Log if goes_through_the_log(cx.state, &call) => {
+            ServiceState::Propose if goes_through_the_log(cx.state, &call) => {
                 self.writes.push((asker, call));
             }
-            Posture::Log => self.reads.push((asker, call)),
+            ServiceState::Propose => self.reads.push((asker, call)),
         }
         None
     }
@@ -434,7 +441,7 @@ impl Requests {
         let asked = self.question.as_ref().map_or(&[][..], |question| &question.reads);
         let gathered = self.writes.len() + self.reads.len() + self.passing.len();
         let gathered = gathered + self.returned.len();
-        self.waiting = proposed + asked.len() + gathered + self.held.len() + self.passed.len();
+        self.waiting = proposed + asked.len() + gathered + self.held.len() + self.passed.size().0;
         let bytes = |calls: &[(Asker, Call)]| -> usize {
             calls.iter().map(|(_, call)| call.operation.len()).sum()
         };
@@ -445,7 +452,8 @@ impl Requests {
             + bytes(&self.passing)
             + bytes(asked)
             + returned
-            + held;
+            + held
+            + self.passed.size().1;
     }
 
     /// Answers whoever waits.
@@ -474,7 +482,7 @@ impl Requests {
     }
 
     /// Proposes the writes that have gathered, and asks on behalf of the reads.
-    pub(crate) fn propose(&mut self, cx: &mut RequestContext<'_>, now: Time, output: &mut Output) {
+    pub(crate) fn propose(&mut self, cx: &mut RequestContext<'_>) {
         let depth = cx.log.pipeline_depth(cx.peers, cx.standing);
         // What comes while entries are under way gathers: the fewer they are, the less each costs. Two of
         // them may be decided in any order, so what one leaves over waits until it is decided: a client
@@ -485,55 +493,43 @@ impl Requests {
             self.writes_left = !rest.is_empty();
             let writes = std::mem::replace(&mut self.writes, rest);
             let (askers, calls) = writes.into_iter().unzip();
-            self.propose_calls(cx, now, askers, calls, output);
+            self.propose_calls(cx, askers, calls);
         }
         #[cfg(test)]
         if cx.state.is_careless(Careless::ReadsAlone) {
             let reads = std::mem::take(&mut self.reads);
-            self.answer_reads(cx, reads, output);
+            self.answer_reads(cx, reads);
         }
-        self.ask_marks(cx, now, output);
+        self.ask_marks(cx);
     }
 
     /// Proposes an empty entry while a change of the voters waits for slots to pass, of which the primary drives
     /// one at a time. Returns whether it did.
-    pub(crate) fn hasten_reconfiguration(
-        &mut self,
-        cx: &mut RequestContext<'_>,
-        now: Time,
-        output: &mut Output,
-    ) -> bool {
+    pub(crate) fn hasten_reconfiguration(&mut self, cx: &mut RequestContext<'_>) -> bool {
         let is_due = cx.log.awaits_reconfiguration(cx.standing) && self.is_answered();
         if is_due {
-            self.propose_calls(cx, now, Vec::new(), Vec::new(), output);
+            self.propose_calls(cx, Vec::new(), Vec::new());
         }
         is_due && !self.is_answered()
     }
 
     /// Proposes an empty entry if other voters are ahead and nothing more arrives. The answers bring what is missing.
-    pub(crate) fn catch_up(&mut self, cx: &mut RequestContext<'_>, now: Time, output: &mut Output) {
-        if cx.log.is_stuck(cx.peers, cx.standing, now, self.is_answered()) {
-            self.propose_calls(cx, now, Vec::new(), Vec::new(), output);
+    pub(crate) fn catch_up(&mut self, cx: &mut RequestContext<'_>) {
+        if cx.log.is_stuck(cx.peers, cx.standing, cx.now, self.is_answered()) {
+            self.propose_calls(cx, Vec::new(), Vec::new());
         }
     }
 
-    fn propose_calls(
-        &mut self,
-        cx: &mut RequestContext<'_>,
-        now: Time,
-        askers: Vec<Asker>,
-        calls: Vec<Call>,
-        output: &mut Output,
-    ) {
+    fn propose_calls(&mut self, cx: &mut RequestContext<'_>, askers: Vec<Asker>, calls: Vec<Call>) {
         #[cfg(test)]
         let askers = match cx.state.is_careless(Careless::AnswersEarly) {
-            true => self.answer_early(cx.state, askers, &calls, output),
+            true => self.answer_early(cx.state, askers, &calls, cx.output),
             false => askers,
         };
         let number = self.next_entry;
         self.next_entry += 1;
-        let calls = cx.log.timed(cx.state, cx.standing, now, calls);
-        let (by, epoch) = (cx.log.incarnation(), cx.standing.ledger.epoch);
+        let calls = cx.log.timed(cx.state, cx.standing, cx.now, calls);
+        let (by, epoch) = (cx.log.incarnation().unwrap_or_default(), cx.standing.ledger.epoch);
         let mut code = SharedCode::default();
         let shortened: Vec<_> = calls.iter().map(|call| code.omit(&call.operation)).collect();
         let refs = calls.iter().zip(&shortened).map(|(call, shortened)| CallRef {
@@ -549,9 +545,10 @@ impl Requests {
         };
         let entry = entry.encode();
         let bytes = entry.len();
-        let refusal = match cx.log.propose(now, entry) {
+        let refusal = match cx.log.propose(cx.now, entry) {
             Ok(()) => {
-                self.proposed.insert(number, Proposed { deadline: now + PATIENCE, bytes, askers });
+                self.proposed
+                    .insert(number, Proposed { deadline: cx.now + PATIENCE, bytes, askers });
                 return;
             }
             // It votes no longer.
@@ -569,7 +566,7 @@ impl Requests {
             Err(group::Refused::Busy) => Refusal::Busy,
         };
         for asker in askers {
-            self.answer(asker, Outcome::failed(refusal), output);
+            self.answer(asker, Outcome::failed(refusal), cx.output);
         }
     }
 
@@ -605,13 +602,13 @@ impl Requests {
     pub(crate) fn give_up(
         &mut self,
         cx: &mut RequestContext<'_>,
-        now: Time,
+
+        service: ServiceState,
         is_awaited: bool,
-        output: &mut Output,
     ) {
         let has_quorum = cx.log.has_quorum(cx.state, cx.peers, cx.standing);
         let is_switching = cx.standing.ledger.phase != Phase::Settled;
-        let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, now);
+        let slack = cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
         let mut refused: Vec<(Asker, Refusal)> = Vec::new();
         if !has_quorum {
             let gathered = self.writes.drain(..).chain(self.reads.drain(..));
@@ -626,13 +623,18 @@ impl Requests {
             (false, false) => (HELD_PATIENCE - PATIENCE, Refusal::NoQuorum),
             (true, _) => (HELD_PATIENCE - PATIENCE, Refusal::NotBegun),
         };
-        let late = self.held.partition_point(|(deadline, ..)| *deadline + slack <= now + early);
-        let held = self.held.drain(..late);
-        refused.extend(held.map(|(_, asker, _)| (asker, refusal)));
+        let late = self.held.partition_point(|(deadline, ..)| *deadline + slack <= cx.now + early);
+        let failure = match service {
+            ServiceState::Wait(wait) => Failure::Waited(refusal, wait),
+            _ => refusal.into(),
+        };
+        for (_, asker, _) in Vec::from_iter(self.held.drain(..late)) {
+            self.answer(asker, Outcome::failed(failure.clone()), cx.output);
+        }
         let late: Vec<u64> = self
             .proposed
             .iter()
-            .filter(|(_, entry)| entry.deadline + slack <= now)
+            .filter(|(_, entry)| entry.deadline + slack <= cx.now)
             .map(|(number, _)| *number)
             .collect();
         if self.writes_left && !late.is_empty() {
@@ -644,13 +646,13 @@ impl Requests {
             let askers = self.decided(number).unwrap_or_default();
             refused.extend(askers.into_iter().map(|asker| (asker, Refusal::Unknown)));
         }
-        let question = self.question.take_if(|question| question.deadline + slack <= now);
+        let question = self.question.take_if(|question| question.deadline + slack <= cx.now);
         let reads = question.into_iter().flat_map(|question| question.reads);
         refused.extend(reads.map(|(asker, _)| (asker, Refusal::NoQuorum)));
         for (asker, refusal) in refused {
-            self.answer(asker, Outcome::failed(refusal), output);
+            self.answer(asker, Outcome::failed(refusal), cx.output);
         }
-        self.give_up_passed(|passed| passed.deadline + slack <= now, output);
+        self.fail_over(cx);
     }
 
     /// Takes the gathered writes, so that earlier ones can be queued before them.

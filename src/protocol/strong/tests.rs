@@ -7,6 +7,7 @@ mod clock_tests;
 mod cluster_tests;
 mod command_tests;
 mod damage_tests;
+mod failover_tests;
 mod faults_tests;
 mod flag_tests;
 mod flush_tests;
@@ -20,6 +21,7 @@ mod orphans_tests;
 mod recover_tests;
 mod requests_tests;
 mod resync_tests;
+mod service_tests;
 mod slow_tests;
 mod start_tests;
 mod strangers_tests;
@@ -37,10 +39,14 @@ use crate::protocol::command::operation::{
 };
 use crate::protocol::model::config::Config;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::stamp::{Dot, Lamport};
+use crate::protocol::model::time::Time;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::shard::Shard;
+use crate::protocol::strong::context::View;
+use crate::protocol::strong::event::{Remote, StrongInput};
 use crate::protocol::wire::boundary::{Input, Output, Reply, Request};
 use crate::protocol::wire::ledger::Entry;
 use crate::protocol::wire::message::Message;
@@ -250,5 +256,15 @@ fn five_survive_any_two() {
         assert_eq!(cluster.value(other, "note"), Some(text.clone()));
         cluster.start(one);
         assert_eq!(cluster.value(one, "note"), Some(text));
+    }
+}
+
+impl crate::protocol::shard::Shard {
+    fn strong_view(&self) -> View<'_> {
+        self.strong().view(self.state(), self.gossip(), self.roster(), None)
+    }
+
+    pub(crate) fn standing_mut(&mut self) -> &mut Standing {
+        &mut self.strong_mut().standing
     }
 }

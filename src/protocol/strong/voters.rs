@@ -29,8 +29,8 @@ pub(crate) use handshake::{knows, reach_epoch};
 pub(crate) use replacement::{is_growing, is_replaceable, needs_quorum};
 pub(crate) use voter_recovery::{begin_recovered_log, receive_voter_recovery};
 pub(crate) use voter_set::{
-    claim_primary, has_two_voters, has_vote, is_short_of_voters, links_most_voters, voters_missed,
-    votes_of_gone,
+    claim_primary, has_two_voters, has_vote, is_short_of_voters, links_most_voters,
+    may_claim_primary, voters_missed, votes_of_gone,
 };
 
 /// What one member keeps in memory about the voter set.
@@ -75,8 +75,9 @@ impl Voters {
 mod tests {
     use super::*;
     use crate::protocol::command::operation::Mode;
-    use crate::protocol::strong::context::Effect;
+    use crate::protocol::strong::context::Next;
     use crate::protocol::strong::context::fixture::{OWN, Parts};
+    use crate::protocol::strong::event::Effect;
     use crate::protocol::wire::ledger::InitialConfig;
     use crate::protocol::wire::strong_message::StrongMessage;
     use crate::protocol::wire::switch::SwitchOrder;
@@ -98,7 +99,10 @@ mod tests {
         let (mut parts, mut voters) = (Parts::new(), Voters::default());
         let mut cx = parts.context();
         voters.found(&mut cx, &SwitchOrder::to(Mode::Strong));
-        assert!(matches!(cx.effects[..], [Effect::AdvanceSwitch, Effect::HandshakeAll]));
+        assert!(matches!(
+            (&cx.next[..], &cx.effects[..]),
+            ([Next::AdvanceSwitch], [Effect::HandshakeAll])
+        ));
         assert!(!voters.is_bootstrapping());
         assert_eq!(cx.standing.ledger.voter_set.len(), 1);
         assert_eq!(cx.standing.ledger.voter_of(OWN), cx.standing.voter);
@@ -112,9 +116,9 @@ mod tests {
             let mut cx = parts.context();
             voters.receive_bootstrap_cancel(&mut cx, [withdrawn; 16]);
             voters.receive_bootstrap(&mut cx, PEER, initial_config(id));
-            match cx.effects[..] {
-                [Effect::SayDurably(PEER, StrongMessage::Founded { id })] => id[0],
-                _ => panic!("{:?}", cx.effects),
+            match cx.next[..] {
+                [Next::SayDurably(PEER, StrongMessage::Founded { id })] => id[0],
+                _ => panic!("{:?}", cx.next),
             }
         };
         assert_eq!(offer(&mut voters, 0, 9), 9);
@@ -132,6 +136,6 @@ mod tests {
         voters.apply_voter_changes(&mut cx, &[(Voter(2), Some(PEER))], 0);
         voters.apply_voter_changes(&mut cx, &[(Voter(3), Some(NodeId(3)))], 0);
         assert_eq!(cx.standing.ledger.voter_set, [(Voter(1), OWN), (Voter(2), PEER)].into());
-        assert!(matches!(cx.effects[..], [Effect::TellLedger]));
+        assert!(matches!(cx.effects[..], [Effect::HandshakeAll]));
     }
 }

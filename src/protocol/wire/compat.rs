@@ -80,7 +80,11 @@ impl From<Outcome> for Relayed {
 impl Failure {
     /// The failure without its advice, for which the released forms have no place.
     pub(crate) fn bare(self) -> Self {
-        if let Self::Advised(failure, _) = self { *failure } else { self }
+        match self {
+            Self::Advised(failure, _) => *failure,
+            Self::Waited(refusal, _) => refusal.into(),
+            other => other,
+        }
     }
 
     pub(super) fn as_answer(&self) -> Answer {

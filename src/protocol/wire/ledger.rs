@@ -11,12 +11,12 @@
 //! of that one lacks its dot. A switch that is given up goes on to the next eventual epoch, never back.
 
 use std::collections::BTreeMap;
-use std::ops::Not;
 
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
 use crate::msgpack;
+use crate::protocol::command::operation::{Keys, Operation};
 use crate::protocol::command::operation::{Mode, Moment};
 use crate::protocol::model::cell::CellWrite;
 use crate::protocol::model::digest::Digest;
@@ -26,6 +26,7 @@ use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::time::WallTime;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::store::Fingerprint;
+use crate::protocol::wire::ticket::{Sessions, Ticket};
 
 /// The most voters: beyond this each more makes writes slower and none safer.
 pub const VOTERS_MAX: usize = 9;
@@ -78,12 +79,29 @@ pub(crate) struct Opened {
     pub(crate) origin: Origin,
     /// How many cells the log has written.
     pub(crate) count: u64,
-    /// The wire level at which it began; `None` below 24, where its commands ignore late writes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Extension::is_empty")]
+    pub(crate) extension: Extension,
+}
+
+/// What level 24 adds to [`Opened`]. It is empty at lower levels.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Extension {
+    /// The wire level at which the epoch began; `None` below 24, where its commands ignore late writes.
     pub(crate) level: Option<u8>,
-    /// From level 24: the last strong epoch that began below it. Writes that missed that epoch never merge.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The last strong epoch that began below 24. Writes that missed that epoch never merge.
     pub(crate) legacy: Option<Epoch>,
+    pub(crate) sessions: Sessions,
+}
+
+impl Extension {
+    /// For an epoch that begins at `level`, after those of `previous`.
+    pub(crate) fn new(level: Option<u8>, previous: &Ledger) -> Self {
+        Self { level, legacy: level.and(previous.legacy_epoch()), sessions: Sessions::default() }
+    }
+
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// What the log has decided beside the cells.
@@ -115,36 +133,76 @@ pub(crate) struct Ledger {
 }
 
 /// A client's operation on its way to the log.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 pub struct Call {
     /// The operation, encoded.
     #[serde(with = "serde_bytes")]
     pub(crate) operation: Vec<u8>,
     pub(crate) moment: Moment,
     /// Whether it comes behind the writes before it although it only reads.
-    #[serde(default, skip_serializing_if = "Not::not")]
+    #[serde(default)]
     pub(crate) in_order: bool,
+    #[serde(default)]
+    pub(crate) ticket: Option<Ticket>,
 }
 
 /// A [`Call`] as it stands in an entry, whose bytes it borrows: every voter reads every one.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 pub(crate) struct CallRef<'a> {
     #[serde(with = "serde_bytes")]
     pub(crate) operation: &'a [u8],
     pub(crate) moment: Moment,
-    #[serde(default, skip_serializing_if = "Not::not")]
+    #[serde(default)]
     pub(crate) in_order: bool,
+    #[serde(default)]
+    pub(crate) ticket: Option<Ticket>,
+}
+
+/// Leaves out trailing defaults, which earlier releases could not decode.
+impl Serialize for CallRef<'_> {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let (operation, moment) = (serde_bytes::Bytes::new(self.operation), self.moment);
+        match (self.in_order, self.ticket) {
+            (false, None) => (operation, moment).serialize(serializer),
+            (true, None) => (operation, moment, true).serialize(serializer),
+            (in_order, ticket) => (operation, moment, in_order, ticket).serialize(serializer),
+        }
+    }
+}
+
+impl Serialize for Call {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        CallRef::from(self).serialize(serializer)
+    }
+}
+
+impl Call {
+    /// A call that only advances the log's time.
+    pub(crate) fn tick(wall: WallTime) -> Self {
+        let operation = Operation::Keys(Keys::Delete(Vec::new())).encode();
+        Self { operation, moment: Moment { wall, dice: 0 }, in_order: false, ticket: None }
+    }
 }
 
 impl<'a> From<&'a Call> for CallRef<'a> {
     fn from(call: &'a Call) -> Self {
-        Self { operation: &call.operation, moment: call.moment, in_order: call.in_order }
+        Self {
+            operation: &call.operation,
+            moment: call.moment,
+            in_order: call.in_order,
+            ticket: call.ticket,
+        }
     }
 }
 
 impl From<CallRef<'_>> for Call {
     fn from(call: CallRef<'_>) -> Self {
-        Self { operation: call.operation.to_vec(), moment: call.moment, in_order: call.in_order }
+        Self {
+            operation: call.operation.to_vec(),
+            moment: call.moment,
+            in_order: call.in_order,
+            ticket: call.ticket,
+        }
     }
 }
 
@@ -179,7 +237,7 @@ pub(crate) enum Entry<'a> {
         base: Digest,
         lamport: Lamport,
         fingerprint: Fingerprint,
-        /// See [`Opened::level`].
+        /// See [`Extension::level`].
         #[serde(default, skip_serializing_if = "Option::is_none")]
         level: Option<u8>,
     },
@@ -214,7 +272,7 @@ impl Ledger {
 
     /// Whether the commands of the last strong epoch were made to merge with late writes.
     pub(crate) fn merges_late_writes(&self) -> bool {
-        self.opened.as_ref().is_some_and(|opened| opened.level.is_some())
+        self.opened.as_ref().is_some_and(|opened| opened.extension.level.is_some())
     }
 
     /// Whether a late cell can merge. One of a strong epoch cannot, as it is late only if its log was lost.
@@ -229,7 +287,7 @@ impl Ledger {
     /// The last strong epoch that began below level 24.
     pub(crate) fn legacy_epoch(&self) -> Option<Epoch> {
         let opened = self.opened.as_ref()?;
-        if opened.level.is_none() { Some(opened.epoch) } else { opened.legacy }
+        if opened.extension.level.is_none() { Some(opened.epoch) } else { opened.extension.legacy }
     }
 
     /// Whether who holds this has all that happened before the present epoch.

@@ -20,3 +20,4 @@ pub mod record;
 pub(crate) mod standing;
 pub(crate) mod strong_message;
 pub(crate) mod switch;
+pub(crate) mod ticket;

@@ -8,6 +8,7 @@ use crate::protocol::command::operation::{Answer, Refused};
 use crate::protocol::command::task::Performed;
 use crate::protocol::model::cell::{KEY_BYTES_MAX, WRITE_BYTES_MAX};
 use crate::protocol::model::id::ShardId;
+use crate::protocol::model::replica_state::Wait;
 use crate::protocol::model::stamp::{Dot, Stamp};
 
 /// The result of a task.
@@ -38,6 +39,9 @@ pub(crate) enum Failure {
     Refused(#[from] Refusal),
     #[error("{}", Refusal::OutOfMemory)]
     OutOfMemory,
+    /// A refusal after a wait, under the refusal's code.
+    #[error("{} nothing was changed: this node waits for {}", .0.code(), .1)]
+    Waited(Refusal, Wait),
     /// Another failure, with its remedy.
     #[error("{0} {1}")]
     Advised(Box<Self>, String),
@@ -140,6 +144,13 @@ pub enum Refusal {
          eventual`"
     )]
     NotBegun,
+}
+
+impl Refusal {
+    /// The first word of the error.
+    fn code(self) -> String {
+        self.to_string().chars().take_while(char::is_ascii_uppercase).collect()
+    }
 }
 
 impl Outcome {

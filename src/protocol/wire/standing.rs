@@ -13,6 +13,7 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::WallTime;
+use crate::protocol::wire::ticket::Sessions;
 
 /// How many former voters are remembered, to answer what they still ask.
 pub(crate) const GUESTS_MAX: usize = 32;
@@ -180,9 +181,9 @@ impl Standing {
         self.lineage.merging.take().is_some()
     }
 
-    /// Returns whether the roster is still that of a backed-up cluster.
-    pub(crate) fn take_old_roster(&mut self) -> bool {
-        std::mem::take(&mut self.lineage.has_old_roster)
+    /// Notes that the roster is no longer that of a backed-up cluster.
+    pub(crate) fn renew_roster(&mut self) {
+        self.lineage.has_old_roster = false;
     }
 
     /// The node never speaks again as the voter that it was.
@@ -235,22 +236,28 @@ impl Standing {
         self.ledger.wall = applied.wall;
         if let Some(opened) = &mut self.ledger.opened {
             opened.count = applied.count;
+            opened.extension.sessions.update(applied.sessions);
         }
     }
 
     pub(crate) fn applied(&self) -> Applied {
         let Ledger { slot, wall, opened, .. } = &self.ledger;
         let count = opened.as_ref().map_or(0, |opened| opened.count);
-        Applied { slot: *slot, wall: *wall, count }
+        let sessions =
+            opened.as_ref().map(|it| it.extension.sessions.changed_at(*slot)).unwrap_or_default();
+        Applied { slot: *slot, wall: *wall, count, sessions }
     }
 }
 
 /// How far the ledger has come.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Applied {
     pub(crate) slot: u64,
     pub(crate) wall: WallTime,
     pub(crate) count: u64,
+    /// Those that the slot has changed. Level 24.
+    #[serde(default, skip_serializing_if = "Sessions::is_empty")]
+    pub(crate) sessions: Sessions,
 }
 
 /// What a node stores about its flag.

@@ -196,7 +196,7 @@ impl StrongMessage {
             Self::Drain { base, .. } => of_vector(&base.0),
             Self::Install(install) => install.bytes(),
             Self::Forward { calls, .. } => {
-                calls.iter().map(|(_, call)| call.operation.len() + 40).sum()
+                calls.iter().map(|(_, call)| call.operation.len() + 80).sum()
             }
             Self::Forwarded { outcomes } => {
                 outcomes.iter().map(|(_, outcome)| outcome.bytes()).sum()

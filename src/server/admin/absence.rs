@@ -48,13 +48,13 @@ pub(crate) fn backlog(replicas: &Replicas) -> BacklogStatus {
     for replica in replicas.all() {
         let entered = replica.enter();
         let shard = entered.shard();
-        let (bytes, size) = (backlog_bytes(shard), shard.backlog.size(&shard.state));
+        let (bytes, size) = (backlog_bytes(shard), shard.backlog_size());
         (status.bytes, status.size_bytes) = (status.bytes + bytes, size);
         for (node, member) in shard.members() {
             if member.state == State::Retired {
                 let (id, name) = (node.to_string(), member.name.clone());
                 let absent = retired.entry(node).or_insert(Absent { node: id, name, past: false });
-                absent.past |= !shard.view().roster.has_backlog(node);
+                absent.past |= !shard.roster().has_backlog(node);
             } else if !replica.is_placed {
                 retired.remove(&node);
             }
@@ -66,7 +66,7 @@ pub(crate) fn backlog(replicas: &Replicas) -> BacklogStatus {
 pub(crate) fn set_aside(replicas: &Replicas) -> Vec<SetAside> {
     let (host, own) = (&replicas.home.host, own_orphans(replicas));
     let entered = replicas.home.enter();
-    let others = entered.shard().view().orphans_by_member().filter(|(node, _)| *node != host.id);
+    let others = entered.shard().orphans_by_member().filter(|(node, _)| *node != host.id);
     let others = others.map(|(node, count)| SetAside {
         node: node.to_string(),
         name: name_in(entered.shard(), node).unwrap_or_default().to_owned(),
@@ -77,7 +77,7 @@ pub(crate) fn set_aside(replicas: &Replicas) -> Vec<SetAside> {
 }
 
 fn own_orphans(replicas: &Replicas) -> usize {
-    replicas.data().iter().map(|it| it.inside().shard.view().strong.orphans.unapplied()).sum()
+    replicas.data().iter().map(|it| it.inside().shard.orphan_store().unapplied()).sum()
 }
 
 /// Until the node closes: tells each replica how much backlog the others have, and the members how many orphans this
@@ -94,7 +94,7 @@ fn share(replicas: &Replicas) {
     let bytes: Vec<_> = all.iter().map(|it| backlog_bytes(&it.inside().shard)).collect();
     let total: usize = bytes.iter().sum();
     for (replica, own) in all.iter().zip(bytes) {
-        replica.inside().shard.backlog.set_other_bytes(total - own);
+        replica.inside().shard.share_backlog(total - own);
     }
     let (home, count) = (&replicas.home, own_orphans(replicas));
     if home.takes_writes() {
@@ -103,5 +103,5 @@ fn share(replicas: &Replicas) {
 }
 
 fn backlog_bytes(shard: &Shard) -> usize {
-    shard.backlog.bytes(&shard.state, shard.view().roster)
+    shard.backlog_bytes()
 }

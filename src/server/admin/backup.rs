@@ -26,7 +26,7 @@ use super::Admin;
 use crate::net::{IdentityError, NodeIdentity};
 use crate::protocol::cluster::layout::Layout;
 use crate::protocol::id::{NodeId, ShardId};
-use crate::protocol::model::replica_state::Duty;
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::record::{Append, RECORD_VERSION, RecordError};
 use crate::protocol::restore::{BackedUp, Extent, RestoreRefused, Restored, cells};
 use crate::protocol::store::Cursor;
@@ -270,13 +270,13 @@ impl Backup {
         let collector = layout.map(|_| Collector::new(Arc::clone(admin), is_local));
         let is_own = is_local || collector.is_none();
         if is_own
-            && admin.replicas.data().iter().any(|it| !it.enter().shard().state.may(Duty::Export))
+            && admin.replicas.data().iter().any(|it| !it.enter().shard().state().may(Duty::Export))
         {
             return Err(BackupRefused::Filling);
         }
         let source = match collector {
             Some(_) => BackupSource::default(),
-            None => admin.replicas.home.enter().shard().view().backup_source(),
+            None => admin.replicas.home.enter().shard().backup_source(),
         };
         let about = About {
             version: env!("CARGO_PKG_VERSION").to_owned(),

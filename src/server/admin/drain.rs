@@ -33,8 +33,7 @@ pub(super) async fn home(members: &Members, deadline: Instant) {
     }
     // Afterwards the others have a quorum without this node.
     let limit = deadline.min(Instant::now() + SHRINK_TIME);
-    while home.enter().shard().view().is_changing_voters(home.host.now()) && Instant::now() < limit
-    {
+    while home.enter().shard().is_changing_voters(home.host.now()) && Instant::now() < limit {
         task::sleep(CONFIRM_TIME / 10).await;
     }
     rest(home).await;

@@ -52,17 +52,17 @@ impl WireStatus {
         let shards = replicas
             .placed()
             .iter()
-            .map(|it| ShardLevel { shard: it.id.0, level: it.inside().shard.view().wire_level() })
+            .map(|it| ShardLevel { shard: it.id.0, level: it.inside().shard.wire_level() })
             .collect();
         let (Levels { min, max }, entered) = (replicas.home.host.levels, replicas.home.enter());
         let shard = entered.shard();
-        let members = shard.view().member_levels().map(|(node, max)| {
+        let members = shard.member_levels().map(|(node, max)| {
             let (name, link) = (
                 name_in(shard, node).unwrap_or_default().to_owned(),
                 replicas.home.host.net().level(node),
             );
             MemberLevel { node: node.to_string(), name, max, link }
         });
-        Self { level: shard.view().wire_level(), min, max, members: members.collect(), shards }
+        Self { level: shard.wire_level(), min, max, members: members.collect(), shards }
     }
 }

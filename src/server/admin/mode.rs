@@ -89,7 +89,7 @@ impl StrongStatus {
             behind: voter.applied.map(|applied| status.committed.saturating_sub(applied)),
         });
         Self {
-            mode: shard.view().reported_mode().to_string(),
+            mode: shard.reported_mode().to_string(),
             epoch: status.epoch,
             posture: match status.posture {
                 Posture::Direct => "direct",
@@ -103,7 +103,7 @@ impl StrongStatus {
             waits: advice::waits(shard),
             warning: advice::warning(shard)
                 .into_iter()
-                .chain(shard.view().flag_warning())
+                .chain(shard.flag_warning())
                 .reduce(|one, other| format!("{one}. Also, {other}")),
             primary: status.primary.map(|node| node.to_string()),
             voters: voters.collect(),

@@ -15,7 +15,7 @@ use crate::net::RefusedReason;
 use crate::protocol::cluster::overview::Overview;
 use crate::protocol::cluster::readiness::{self, Readiness};
 use crate::protocol::lifecycle::rebuild::LONELY_MAX;
-use crate::protocol::model::replica_state::ReplicaState;
+use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::operation::{Keys, Mode, Operation};
 use crate::server::placement::Router as _;
 use crate::server::replica::Replica;
@@ -54,7 +54,7 @@ pub(crate) async fn unready(admin: &Admin) -> Option<String> {
 /// Judges a node without `--shards`. One that only waits for more nodes to start is ready.
 pub(super) fn startup(admin: &Admin) -> Readiness {
     let home = &admin.replicas.home;
-    let starting = || Some(home.enter().shard().view().unready(home.host.now())?.to_string());
+    let starting = || Some(home.enter().shard().unready(home.host.now())?.to_string());
     match status::of(admin).unready().or_else(starting) {
         Some(why) => Readiness::Unready(why),
         None if admin.procedures.waits_to_begin().is_some() => Readiness::Ready,
@@ -149,9 +149,9 @@ async fn probe_quorum(replica: &Replica) -> Option<String> {
 /// Waits until a replica cannot read its log. Returns the reason.
 pub(crate) async fn halted(replicas: &Replicas) -> String {
     loop {
-        let is_halted = |it: &Arc<Replica>| it.state() == ReplicaState::Halted;
+        let is_halted = |it: &Arc<Replica>| it.state().service == ServiceState::Halted;
         if let Some(halted) = replicas.all().into_iter().find(is_halted) {
-            return halted.enter().shard().view().halted().unwrap_or_default().to_owned();
+            return halted.enter().shard().halted().unwrap_or_default().to_owned();
         }
         task::sleep(HALT_POLL_INTERVAL).await;
     }
@@ -175,14 +175,14 @@ fn blocked(home: &Replica) -> Option<String> {
     let shard = entered.shard();
     let is_empty_and_alone =
         shard.store().keys_live() == 0 && shard.members().all(|(node, _)| node == home.host.id);
-    if let Some(reason) = shard.view().halted() {
+    if let Some(reason) = shard.halted() {
         Some(reason.to_owned())
     } else if is_empty_and_alone && is_refused {
         Some("is empty, and a peer has another version or secret: see the log".to_owned())
-    } else if shard.view().is_superseded() || is_empty_and_alone {
-        shard.view().generation_warning()
+    } else if shard.is_superseded() || is_empty_and_alone {
+        shard.generation_warning()
     } else {
-        let what = shard.view().flag_waits_for().filter(|_| shard.view().is_flag_blocked())?;
+        let what = shard.flag_waits_for().filter(|_| shard.is_flag_blocked())?;
         Some(format!("waits for {what}"))
     }
 }

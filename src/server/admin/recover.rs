@@ -87,16 +87,13 @@ pub(super) async fn single_shard(
     replicas: &Replicas,
     options: RecoverOptions,
 ) -> Result<RecoveryReport, RecoverError> {
-    let plan = || replicas.home.enter().shard().view().plan_recovery(options.to);
+    let plan = || replicas.home.enter().shard().plan_recovery(options.to);
     wait_until(DETECTION_TIME, || plan().is_ok()).await;
     let plan = match options.dry_run {
         true => plan()?,
         false => {
             run(&replicas.home, |shard, now, out| {
-                shard
-                    .view()
-                    .plan_recovery(options.to)
-                    .inspect(|plan| shard.begin_recovery(now, plan, out))
+                shard.plan_recovery(options.to).inspect(|plan| shard.begin_recovery(now, plan, out))
             })
             .await?
         }
@@ -107,7 +104,7 @@ pub(super) async fn single_shard(
 /// Recovers a replica even if its shard has a majority.
 pub(super) async fn force(replica: &Replica, to: Mode) -> Result<RecoveryPlan, RecoverError> {
     let begin = |shard: &mut Shard, now, output: &mut Output| {
-        let plan = shard.view().plan_forced_recovery(to)?;
+        let plan = shard.plan_forced_recovery(to)?;
         shard.begin_recovery(now, &plan, output);
         Ok(plan)
     };
@@ -123,7 +120,7 @@ async fn run(
         return Err(RecoverError::Unwritable(reason));
     }
     let mut plan = replica.enter().change(begin)?;
-    if !wait_until(MERGE_TIME, || !replica.enter().shard().view().is_recovering()).await {
+    if !wait_until(MERGE_TIME, || !replica.enter().shard().is_recovering()).await {
         return Err(RecoverError::Unfinished);
     }
     replica.synced().await.map_err(|stopped| RecoverError::Unwritable(stopped.to_string()))?;
@@ -172,7 +169,7 @@ pub(super) fn report(
         survivors.join(", "),
         if lost.is_empty() { "none".to_owned() } else { lost.join(", ") },
     );
-    if let Some(warning) = entered.shard().view().generation_warning().filter(|_| dry_run) {
+    if let Some(warning) = entered.shard().generation_warning().filter(|_| dry_run) {
         text += &format!("\nWarning: {warning}.");
     }
     RecoveryReport { outcome, generation, mode, survivors, lost, keys, shards, text }

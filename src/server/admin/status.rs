@@ -308,7 +308,7 @@ fn without_data(admin: &Admin) -> Status {
     let (strong, uptime_seconds) = (admin.procedures.mode_status(), host.uptime().as_secs_f64());
     let liveness = host.detector.liveness(host.now());
     let mut peers = host.net().peers();
-    peers.retain(|peer| !home.enter().shard().view().is_foreign(peer.id));
+    peers.retain(|peer| !home.enter().shard().is_foreign(peer.id));
     let peers = peers.into_iter().map(|peer| {
         let known = liveness.iter().find(|(node, _)| *node == peer.id);
         let (state, state_seconds) =

@@ -146,7 +146,7 @@ pub(crate) fn supported_levels(options: &StartOptions) -> Result<Levels, NetErro
 /// Gives a shard its levels, unless its stored state already uses a higher one.
 pub(crate) fn apply_levels(shard: &mut Shard, levels: Levels) -> Result<(), NetError> {
     shard.support_levels(levels);
-    if shard.view().wire_level() > levels.max {
+    if shard.wire_level() > levels.max {
         let problem = "the cluster of this data directory already uses a higher one; start the newer \
                        release without --wire-level, or restore a backup from before the upgrade";
         return Err(unusable(levels.max, problem));

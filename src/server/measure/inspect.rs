@@ -35,7 +35,7 @@ pub(super) fn key(replica: &Replica, key: &[u8], field: Option<&[u8]>) -> Inspec
 }
 
 fn version(shard: &Shard, stamp: Stamp) -> Version {
-    let writer = match shard.view().writer_of(stamp.origin).node {
+    let writer = match shard.writer_of(stamp.origin).node {
         Some((_, name)) => name,
         None if stamp.epoch.is_strong() => "the log".to_owned(),
         None => format!("past writer {}", stamp.origin),
@@ -58,7 +58,7 @@ fn replica_conflicts(replica: &Replica) -> Vec<Conflict> {
     let (now, entered) = (replica.host.now(), replica.enter());
     let shard = entered.shard();
     let latest =
-        shard.state.latest_conflicts().take(CONFLICTS_MAX).map(|(at, conflict)| Conflict {
+        shard.state().latest_conflicts().take(CONFLICTS_MAX).map(|(at, conflict)| Conflict {
             key: escaped(&conflict.key).0,
             winner: version(shard, conflict.winner),
             loser: version(shard, conflict.loser),

@@ -215,7 +215,7 @@ impl Phase {
         let of_shard = |replica: Arc<Replica>| {
             let entered = replica.enter();
             let (summary, arrivals) =
-                (entered.shard().summary(), entered.shard().gossip.arrivals().to_vec());
+                (entered.shard().summary(), entered.shard().gossip().arrivals().to_vec());
             ShardRecords { shard: replica.id, summary, arrivals }
         };
         let replicas = admin.requests.router.serving().into_iter();

@@ -94,8 +94,7 @@ impl Probes {
             Command::Poll => return Ok(Outcome::Progress(phase()?.progress(admin))),
             Command::Collect => return Ok(Outcome::Records(Box::new(phase()?.collect(admin)))),
             Command::Open(terms) => {
-                if !terms.absent.is_empty() && home.enter().shard().view().wire_level() < LEVEL_0_3
-                {
+                if !terms.absent.is_empty() && home.enter().shard().wire_level() < LEVEL_0_3 {
                     return Err(Refusal::Failed(UPGRADING.to_owned()));
                 }
                 let _running = self.begin(id, terms.clone())?.renew()?;
@@ -113,8 +112,7 @@ impl Probes {
             }
             Command::Prepare(plan) => {
                 let _running = session()?.renew()?;
-                if plan.variation.is_some() && home.enter().shard().view().wire_level() < LEVEL_0_3
-                {
+                if plan.variation.is_some() && home.enter().shard().wire_level() < LEVEL_0_3 {
                     return Err(Refusal::Failed(UPGRADING_VARIATION.to_owned()));
                 }
                 let (spreading, variation) = (plan.spreading, plan.variation.clone());
@@ -245,7 +243,7 @@ impl Session {
             // Otherwise the mode was restored, or an operator has chosen one since. An aborted switch
             // to strong mode uses up epochs, so that case goes by the last strong one.
             let last_strong =
-                admin.replicas.home.enter().shard().view().last_strong_epoch().map(|it| it.0);
+                admin.replicas.home.enter().shard().last_strong_epoch().map(|it| it.0);
             let is_switched = match mode {
                 // One shard's aborted attempt uses up epochs. The marker stays until the mode is restored.
                 _ if now.structure.is_some_and(|it| it.layout.is_some()) => {
@@ -283,9 +281,7 @@ fn retune(admin: &Admin, spreading: Option<(Strategy, bool)>, variation: &Variat
     for replica in admin.replicas.data() {
         let mut slot = replica.inside();
         slot.shard.retune(Tuning { strategy, eager, interval, fanout, trace });
-        slot.shard
-            .gossip
-            .use_overlay(variation.overlay.as_ref().unwrap_or(&admin.host.overlay).clone());
+        slot.shard.use_overlay(variation.overlay.as_ref().unwrap_or(&admin.host.overlay).clone());
     }
 }
 

@@ -17,7 +17,7 @@ pub(super) fn of(replicas: &Replicas) -> Snapshot {
 }
 
 fn of_partition(replicas: &Replicas) -> Snapshot {
-    let has_quorum = replicas.home.enter().shard().view().has_working_majority();
+    let has_quorum = replicas.home.enter().shard().has_working_majority();
     let mut total = Snapshot { has_quorum, ..Snapshot::default() };
     for replica in replicas.data() {
         let part = of_replica(&replica);

@@ -179,7 +179,7 @@ impl Router for Partition {
 
     /// A replica that is loading declines, and another takes the request.
     fn state(&self) -> ReplicaState {
-        ReplicaState::Serving
+        ReplicaState::LOCAL
     }
 
     fn table(&self) -> Arc<Stored> {

@@ -80,7 +80,7 @@ impl Redis {
         let mut absent = self.active_members();
         absent.retain(|node| *node != self.host.id && !links.contains_key(node));
         let is_majority = |nodes: &BTreeSet<NodeId>| {
-            self.admin.replicas.home.enter().shard().view().is_majority(|it| nodes.contains(&it))
+            self.admin.replicas.home.enter().shard().is_majority(|it| nodes.contains(&it))
         };
         let is_minority = is_majority(&absent);
         if !is_minority || is_strong {

@@ -16,7 +16,7 @@ use async_std::future::timeout;
 use crate::lock::Mutex;
 use crate::protocol::command::script::Script;
 use crate::protocol::model::level::LEVEL_0_3;
-use crate::protocol::model::replica_state::ReplicaState;
+use crate::protocol::model::replica_state::{ServiceState, Wait};
 use crate::server::host::wall;
 use crate::server::replica::Replica;
 use crate::server::rpc;
@@ -203,8 +203,8 @@ impl Scripts {
     /// Whether the node has just started, and not all members are linked yet.
     fn expects_links(&self) -> bool {
         self.is_starting() && {
-            let members = self.home.enter().shard().view().member_levels().count();
-            self.home.state() == ReplicaState::Starting
+            let members = self.home.enter().shard().member_levels().count();
+            self.home.state().service == ServiceState::Wait(Wait::UnknownMode)
                 || self.home.host.net().addresses().len() < members
         }
     }

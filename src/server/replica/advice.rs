@@ -31,20 +31,20 @@ pub(crate) fn waits(shard: &Shard) -> Option<String> {
         false => "",
     };
     let switch = (!who.is_empty()).then(|| format!("{who}{begins}{retire}"));
-    if status.switching { switch } else { shard.view().flag_waits_for().or(switch) }
+    if status.switching { switch } else { shard.flag_waits_for().or(switch) }
 }
 
 /// A warning about the voters or the generation.
 pub(crate) fn warning(shard: &Shard) -> Option<String> {
-    if shard.view().is_superseded() {
-        return shard.view().generation_warning();
+    if shard.is_superseded() {
+        return shard.generation_warning();
     }
-    let warnings = [voters_warning(shard), shard.view().generation_warning()];
+    let warnings = [voters_warning(shard), shard.generation_warning()];
     warnings.into_iter().flatten().reduce(|first, second| format!("{first}. Also, {second}"))
 }
 
 fn voters_warning(shard: &Shard) -> Option<String> {
-    if let Some(node) = shard.view().recovery_coordinator() {
+    if let Some(node) = shard.recovery_coordinator() {
         return Some(format!(
             "{} is merging the survivors' data; if that node is lost, run `quorumor recover` again",
             called(shard, node)
@@ -62,7 +62,7 @@ fn voters_warning(shard: &Shard) -> Option<String> {
     }
     let status = shard.strong_status();
     let needs_quorum = (is_strong || status.switching) && !status.voters.is_empty();
-    if needs_quorum && !shard.view().has_working_majority() {
+    if needs_quorum && !shard.has_working_majority() {
         return Some(
             "no quorum: start the voters that are down. If they or their data are lost for good, \
              `quorumor recover` continues with the survivors"

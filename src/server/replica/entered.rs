@@ -5,12 +5,10 @@ use super::{Replica, Slot};
 use crate::protocol::boundary::{Input, Output, Reply, Request};
 use crate::protocol::cell::Key;
 use crate::protocol::command::task::{Step, Task};
-use crate::protocol::model::replica_state::ReplicaState;
 use crate::protocol::operation::Moment;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Dot;
 use crate::protocol::store::Kind;
-use crate::protocol::strong::Posture;
 use crate::protocol::time::{Time, WallTime};
 use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 use crate::storage::Position;
@@ -60,7 +58,7 @@ impl Entered<'_> {
 
     /// Whether requests are answered at once, by this node alone, as long as the shard is not left.
     pub fn is_direct(&self) -> bool {
-        self.slot.shard.posture() == Posture::Direct
+        self.slot.shard.is_local()
     }
 
     /// Lets the cells of the node take so much memory before clients' writes are refused; see [`Shard::limit_memory`].
@@ -156,9 +154,10 @@ impl Entered<'_> {
 
     /// False for a data shard's replica that is moving or catching up.
     pub(crate) fn is_serving(&self) -> bool {
-        self.slot.placed.as_ref().is_none_or(|placed| {
-            placed.is_serving() && self.shard().replica_state() == ReplicaState::Serving
-        })
+        self.slot
+            .placed
+            .as_ref()
+            .is_none_or(|placed| placed.is_serving() && self.shard().replica_state().is_current())
     }
 
     fn carry_out(&mut self) -> Option<Position> {

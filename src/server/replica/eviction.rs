@@ -118,8 +118,8 @@ impl Evictor {
         let contenders: Vec<_> = entered
             .iter()
             .map(|(it, slot)| Contender {
-                eviction: &slot.shard.eviction,
-                state: &slot.shard.state,
+                eviction: slot.shard.eviction(),
+                state: &slot.shard.state(),
                 usage: it.memory_usage(),
             })
             .collect();

@@ -18,7 +18,7 @@ impl Replica {
     /// Publishes the usage as of now, when there is no output to carry out.
     pub(in crate::server) fn recount(&self, slot: &mut Slot) {
         self.read_budget(slot);
-        slot.shard.state.set_now(self.host.now());
+        slot.shard.set_now(self.host.now());
         self.publish_memory(slot);
     }
 

@@ -22,7 +22,7 @@ mod timers;
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -47,9 +47,10 @@ use crate::protocol::id::{NodeId, ShardId};
 use crate::protocol::lifecycle::budget::Usage;
 use crate::protocol::message::Envelope;
 use crate::protocol::model::replica_state::ReplicaState;
+use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::shard::Shard;
 use crate::protocol::store::Reader;
-use crate::protocol::strong::Posture;
+use crate::protocol::strong::event::StrongInput;
 use crate::protocol::time::Time;
 use crate::storage::Position;
 use crate::task;
@@ -83,8 +84,7 @@ pub(crate) struct Replica {
     /// When its batched pushes are due.
     speaks_at: AtomicU64,
     wakeup: Wakeup,
-    /// A copy of the shard's posture that can be read without its lock.
-    posture: AtomicU8,
+
     sync_log: SyncLog,
     /// The nodes that were logged as members. A member rewrites its entry whenever a detail changes.
     logged_members: Mutex<BTreeSet<NodeId>>,
@@ -112,7 +112,7 @@ impl Replica {
     ) -> Arc<Self> {
         let has_data = slot.shard.config().shard != CONTROL;
         if has_data {
-            slot.shard.gossip.use_overlay(host.overlay.clone());
+            slot.shard.use_overlay(host.overlay.clone());
         }
         let convergence = Convergence::new(&host, sampler, has_data);
         let replica = Arc::new_cyclic(|this| Self {
@@ -129,7 +129,7 @@ impl Replica {
             wake_at: AtomicU64::new(NEVER),
             speaks_at: AtomicU64::new(NEVER),
             wakeup: Wakeup::new(),
-            posture: AtomicU8::new(slot.shard.posture() as u8),
+
             sync_log: SyncLog::default(),
             logged_members: Mutex::default(),
             convergence,
@@ -257,19 +257,13 @@ impl Replica {
     }
 
     pub(crate) fn is_resyncing(&self) -> bool {
-        self.reader.replica_state().is_resyncing()
+        self.state().is_resyncing
     }
 
     /// Whether it answers requests at once, by itself: in eventual mode, unless a switch is under way.
     #[inline]
     pub(crate) fn is_direct(&self) -> bool {
-        self.has_posture(Posture::Direct)
-    }
-
-    /// Whether requests are answered in this way now.
-    #[inline]
-    pub(crate) fn has_posture(&self, posture: Posture) -> bool {
-        self.posture.load(Ordering::Acquire) == posture as u8
+        self.state().service == ServiceState::Local
     }
 
     /// Sends the batched pushes if they are due; otherwise returns when they are.
@@ -293,7 +287,7 @@ impl Replica {
     pub(crate) fn speak(&self) {
         let (mut slot, now) = (self.inside(), self.host.now());
         let Slot { shard, output, .. } = &mut *slot;
-        shard.strong.log.tell_decisions(&mut shard.state, now, output);
+        shard.feed(now, StrongInput::SendDecisions, output);
         self.carry_out(&mut slot, now);
     }
 
@@ -309,12 +303,12 @@ impl Replica {
         let routed = self.finish(slot, now);
         self.publish_memory(slot);
         let Slot { shard, output, placed } = slot;
-        // Before anything is said to anybody: who has answered a fence answers nothing past the log.
-        self.posture.store(shard.posture() as u8, Ordering::Release);
+
         let waits = self.append(&mut output.append);
-        shard.strong.requests.set_unwritable(self.durable.as_ref().is_some_and(|it| !it.is_open()));
+        let is_unwritable = self.durable.as_ref().is_some_and(|it| !it.is_open());
+        shard.feed(now, StrongInput::Unwritable(is_unwritable), output);
         if placed.is_none() {
-            self.host.require_level(shard.view().wire_level());
+            self.host.require_level(shard.wire_level());
             // Before a client or peer hears of the first write.
             if let Some(net) = self.host.net.get() {
                 net.note_data(|| has_data(shard));
@@ -332,7 +326,7 @@ impl Replica {
             self.send_routed(placed, shard, waits, routed);
         }
         self.tell_all(now, output.events.drain(..));
-        shard.state.take_notices().into_iter().for_each(|notice| self.log_notice(notice));
+        shard.take_notices().into_iter().for_each(|notice| self.log_notice(notice));
         let speaks_at = shard.speaks_at().map_or(NEVER, Time::as_nanos);
         self.speaks_at.store(speaks_at, Ordering::Release);
         let wake_at = output.wake.take().map_or(NEVER, Time::as_nanos);

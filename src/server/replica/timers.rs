@@ -12,7 +12,7 @@ use super::{Replica, Slot};
 use crate::net::{Alarm, Net};
 use crate::protocol::boundary::Input;
 use crate::protocol::id::NodeId;
-use crate::protocol::strong::Posture;
+use crate::protocol::model::replica_state::ServiceState;
 use crate::server::host::wakeup::NEVER;
 use crate::server::host::wall;
 
@@ -44,7 +44,7 @@ pub(super) async fn keep_time(replica: Weak<Replica>) {
             continue;
         }
         let deadline = replica.host.instant(wake_at);
-        let may_be_late = replica.has_posture(Posture::Log)
+        let may_be_late = replica.state().service == ServiceState::Propose
             || replica.speaks_at.load(Ordering::Acquire) == wake_at;
         drop(replica);
         let woken = async {

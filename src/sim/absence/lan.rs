@@ -314,7 +314,7 @@ impl Lan {
             (self.world.shard(node).expect("the node runs"), Append::default());
         shard.export_head(&mut append);
         restore::record(shard.back_up(&Cursor::default(), usize::MAX).0, &mut append);
-        shard.view().backup_source().fork(7, Epoch(0), shard.vector(), &mut append);
+        shard.backup_source().fork(7, Epoch(0), shard.vector(), &mut append);
         append
     }
 
@@ -387,19 +387,19 @@ impl Lan {
                     continue;
                 }
             }
-            let is_waiting = shard.view().is_resync_pending() || shard.posture() == Posture::Held;
+            let is_waiting = shard.is_resync_pending() || shard.posture() == Posture::Held;
             if is_waiting || *summaries.entry(id).or_insert(shard.summary()) != shard.summary() {
                 let all =
                     self.all_replicas().filter(|(_, of, _)| *of == id).map(|(node, _, it)| {
                         let open: Vec<_> = it
                             .peers()
-                            .filter(|peer| it.view().is_open_to(*peer))
+                            .filter(|peer| it.is_open_to(*peer))
                             .map(|it| self.world.node(it))
                             .collect();
                         let state = (
-                            it.state.epoch(),
+                            it.state().epoch(),
                             it.posture(),
-                            it.view().is_resync_pending(),
+                            it.is_resync_pending(),
                             it.summary().1,
                         );
                         format!("\n  {node}: {state:?} open to {open:?} {:?}", it.vector())

@@ -159,7 +159,7 @@ impl Oracle {
             let Some(shard) = replica(world, node, key) else { continue };
             let view = view(node, shard, &self.keys[key]);
             let forwards = replica(world, open.call.client, key)
-                .is_some_and(|it| it.state.epoch().is_strong());
+                .is_some_and(|it| it.state().epoch().is_strong());
             let may_serve = view.is_strong
                 || forwards
                 || node == open.call.client
@@ -222,7 +222,7 @@ impl Oracle {
             return Ok(());
         };
         // Past the backlog, a join makes tombstones in place of forgotten ones. The model gives them no effect.
-        let log = shard.strong.ledger().opened.as_ref().map(|it| it.origin);
+        let log = shard.ledger().opened.as_ref().map(|it| it.origin);
         if self.may_forget
             && !has_value
             && ![Some(shard.config().origin), log].contains(&Some(stamp.origin))
@@ -244,7 +244,7 @@ impl Oracle {
         let view = View { node, is_strong: stamp.epoch.is_strong(), seen };
         let mut call = Call { recalls_expiry, ..open.call.clone() };
         if view.is_strong {
-            call.wall = call.wall.max(shard.strong.ledger().wall);
+            call.wall = call.wall.max(shard.ledger().wall);
         }
         let line = format!(
             "  write {} at node {node}, stamp {stamp}, after {:?}",
@@ -254,7 +254,7 @@ impl Oracle {
         let added = history.add(call, view, stamp, dots);
         // An old copy of a directory has no backlog, although its node is a member.
         let has_forgotten = |(_, other): (_, &Shard)| {
-            !shard.state.context().covers(other.horizon())
+            !shard.state().context().covers(other.horizon())
                 || other.vector().fold_order() > shard.vector().fold_order()
         };
         if let Some(write) = history.writes.last_mut() {
@@ -419,12 +419,12 @@ fn observe_forgetting(history: &mut History, shard: &Shard, wall: WallTime) {
     let seen = history.seen(|dot| holds(shard, dot));
     for late in (0..history.writes.len()).filter(|at| !seen.contains(at)) {
         let writer = id_of(history.writes[late].view.node);
-        history.writes[late].is_past_backlog |= !shard.horizon().is_empty()
-            && shard.view().roster.awaited().all(|(it, _)| it != writer);
+        history.writes[late].is_past_backlog |=
+            !shard.horizon().is_empty() && shard.roster().awaited().all(|(it, _)| it != writer);
         let late = &history.writes[late];
         history.has_forgotten |= seen.iter().any(|at| {
             let (write, is_concurrent) = (&history.writes[*at], !late.view.seen.contains(at));
-            let is_folded = write.dots.iter().any(|dot| shard.state.fold_holds(*dot));
+            let is_folded = write.dots.iter().any(|dot| shard.state().fold_holds(*dot));
             let is_gone = |dot: &Dot| {
                 (is_folded || shard.horizon().contains(*dot)) && shard.store().stamp(*dot).is_none()
             };
@@ -446,13 +446,13 @@ fn replicas<'a>(world: &'a World, key: &'a str) -> impl Iterator<Item = (usize, 
 }
 
 fn holds(shard: &Shard, dot: Dot) -> bool {
-    shard.state.context().contains(dot)
+    shard.state().context().contains(dot)
 }
 
 fn view(node: usize, shard: &Shard, history: &History) -> View {
     View {
         node,
-        is_strong: shard.state.epoch().is_strong(),
+        is_strong: shard.state().epoch().is_strong(),
         seen: history.seen(|dot| holds(shard, dot)),
     }
 }

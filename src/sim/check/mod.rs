@@ -293,7 +293,7 @@ impl Checks {
                         self.expect_writes(world, *to, writes, false)?
                     }
                     Message::Delta { chunk, .. } => {
-                        let source = world.shard(*to).and_then(|shard| shard.gossip.source());
+                        let source = world.shard(*to).and_then(|shard| shard.gossip().source());
                         self.expect_writes(
                             world,
                             *to,

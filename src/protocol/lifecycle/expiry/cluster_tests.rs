@@ -60,7 +60,7 @@ impl Cluster {
 
     /// Has the running nodes forget at once what retired members have missed.
     pub(super) fn keep_no_backlog(&mut self) {
-        self.shards.iter_mut().flatten().for_each(|shard| shard.backlog.set_size(Some(0)));
+        self.shards.iter_mut().flatten().for_each(|shard| shard.backlog_mut().set_size(Some(0)));
     }
 
     pub(super) fn with(nodes: usize, careless: Careless, change: fn(&mut Config)) -> Self {

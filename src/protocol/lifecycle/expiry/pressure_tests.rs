@@ -65,10 +65,10 @@ fn a_minority_retires_nobody_and_names_the_command() {
     (1..3).for_each(|at| cluster.stop(at));
     fill(&mut cluster, true);
     cluster.pass(LONG);
-    assert_eq!(cluster.shard(0).roster.actives().count(), 3);
+    assert_eq!(cluster.shard(0).roster().actives().count(), 3);
     let shard = cluster.shard(0);
-    assert!(shard.store().tombstones() > 0 || shard.expiry.has_ended_keys(&shard.state));
-    let advice = shard.roster.absence_advice(&shard.state, &shard.gossip).unwrap();
+    assert!(shard.store().tombstones() > 0 || shard.expiry().has_ended_keys(&shard.state()));
+    let advice = shard.roster().absence_advice(&shard.state(), &shard.gossip()).unwrap();
     assert!(advice.contains("`quorumor retire ") && advice.contains("1 more"), "{advice}");
 }
 
@@ -77,13 +77,13 @@ fn live_data_below_the_limit_retires_nobody() {
     let mut cluster = limited(Mode::Eventual);
     cluster.stop(2);
     let mut number = 0;
-    while !cluster.shard(0).state.uses_memory(90) {
+    while !cluster.shard(0).state().uses_memory(90) {
         number += 1;
         cluster.set(0, &format!("key{number}"), 9_000);
     }
     delete(&mut cluster, "key1");
     cluster.pass(LONG);
-    assert!(cluster.shard(0).roster.active(id(2)).is_some());
+    assert!(cluster.shard(0).roster().active(id(2)).is_some());
 }
 
 #[test]

@@ -135,7 +135,7 @@ fn a_write_after_forgetting_is_not_taken_for_an_old_one() {
         cluster.expire(0, "key", 10);
         cluster.deliver();
         let claims = |cluster: &Cluster, at: usize| {
-            cluster.shard(at).expiry.own.agreed.until >= WallTime(BEGIN + 10_000)
+            cluster.shard(at).expiry().own.agreed.until >= WallTime(BEGIN + 10_000)
         };
         while careless == Careless::No && !(claims(&cluster, 0) && claims(&cluster, 1)) {
             cluster.pass(Duration::from_millis(100));
@@ -195,7 +195,7 @@ fn who_is_filled_knows_what_is_ripe() {
     cluster.expire(0, "key", 10);
     cluster.deliver();
     let all_claim = |cluster: &Cluster| {
-        (0..2).all(|at| cluster.shard(at).expiry.own.purgeable.until >= WallTime(BEGIN + 10_000))
+        (0..2).all(|at| cluster.shard(at).expiry().own.purgeable.until >= WallTime(BEGIN + 10_000))
     };
     while !all_claim(&cluster) {
         cluster.pass(Duration::from_millis(500));
@@ -210,7 +210,7 @@ fn who_is_filled_knows_what_is_ripe() {
     cluster.pass(20 * SECOND);
     assert_eq!(cluster.cells(new), 2);
     assert!(
-        !cluster.shard(new).expiry.own.purgeable.dots.is_empty(),
+        !cluster.shard(new).expiry().own.purgeable.dots.is_empty(),
         "it has taken over the claim"
     );
     cluster.set_cut(0, 1, false);
@@ -229,7 +229,8 @@ fn a_deadline_set_at_a_node_that_fills_itself_brings_nothing_back() {
         cluster.hset(0, "key", "old");
         cluster.expire(0, "key", 10);
         cluster.pass(15 * SECOND);
-        while is_purgeable && cluster.shard(0).expiry.own.purgeable.until < WallTime(BEGIN + 15_000)
+        while is_purgeable
+            && cluster.shard(0).expiry().own.purgeable.until < WallTime(BEGIN + 15_000)
         {
             cluster.pass(Duration::from_millis(500));
         }
@@ -349,14 +350,14 @@ fn voters_write_the_same_whether_they_have_forgotten_or_not() {
         cluster.expire(1, key, 10);
     }
     let agreed = |cluster: &Cluster| {
-        (0..3).all(|at| cluster.shard(at).expiry.own.agreed.until >= WallTime(BEGIN + 10_000))
+        (0..3).all(|at| cluster.shard(at).expiry().own.agreed.until >= WallTime(BEGIN + 10_000))
     };
     while !agreed(&cluster) {
         cluster.pass(Duration::from_millis(500));
     }
     // Only the first forgets before the switch.
-    cluster.shards[1].as_mut().unwrap().state.break_rule(Careless::KeepsExpired);
-    cluster.shards[2].as_mut().unwrap().state.break_rule(Careless::KeepsExpired);
+    cluster.shards[1].as_mut().unwrap().state_mut().break_rule(Careless::KeepsExpired);
+    cluster.shards[2].as_mut().unwrap().state_mut().break_rule(Careless::KeepsExpired);
     cluster.pass(10 * SECOND);
     let kept: Vec<_> = (0..3).map(|at| cluster.cells(at)).collect();
     assert_eq!(kept, [0, 6, 6]);
@@ -382,7 +383,7 @@ fn voters_write_the_same_whether_they_have_forgotten_or_not() {
     // What ends in strong mode is forgotten there, once the log's time has passed it.
     cluster.expire(2, "a", 10);
     cluster.set(0, "d", 10);
-    (0..3).for_each(|at| cluster.shards[at].as_mut().unwrap().state.break_rule(Careless::No));
+    (0..3).for_each(|at| cluster.shards[at].as_mut().unwrap().state_mut().break_rule(Careless::No));
     cluster.pass(LONG);
     cluster.set(1, "e", 1_000);
     cluster.pass(LONG);

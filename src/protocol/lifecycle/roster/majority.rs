@@ -11,8 +11,8 @@
 use super::Roster;
 use crate::protocol::gossip::Gossip;
 use crate::protocol::model::id::NodeId;
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::majority::Tally;
-use crate::protocol::model::replica_state::Duty;
 use crate::protocol::state::Replicated;
 
 /// Whether this node counts.

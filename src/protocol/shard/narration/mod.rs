@@ -57,9 +57,9 @@ pub(crate) struct Slot {
 
 impl Position {
     pub(crate) fn of(shard: &Shard) -> Self {
-        let (mode, standing) = (shard.mode(), &shard.strong.standing);
+        let (mode, standing) = (shard.mode(), shard.strong.standing());
         if mode == Mode::Strong {
-            let log = shard.strong.log.group().map(|group| LogPosition {
+            let log = shard.strong.log().group().map(|group| LogPosition {
                 recorded: group.mark(),
                 committed: group.committed(),
                 applied: standing.ledger.slot,
@@ -85,7 +85,7 @@ impl Position {
 impl Slot {
     /// The latest slots that a voter has recorded after slot `after`.
     pub(crate) fn latest(shard: &Shard, after: u64) -> Vec<Self> {
-        let slots = shard.strong.log.group().map(|group| group.latest_slots(RECORDS_MAX));
+        let slots = shard.strong.log().group().map(|group| group.latest_slots(RECORDS_MAX));
         let slots = slots.unwrap_or_default().split_off(&after).into_iter();
         let slot = |(index, entries): (u64, Vec<&[u8]>)| {
             let (summary, commands) = commands::of_entries(&entries);

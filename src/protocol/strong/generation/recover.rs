@@ -15,9 +15,10 @@ use std::time::Duration;
 use super::{Generations, Relation};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::replica_state::Duty;
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::stamp::Epoch;
-use crate::protocol::strong::context::{Context, Effect, View};
+use crate::protocol::strong::context::{Context, Next, View};
+use crate::protocol::strong::event::Effect;
 use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::lineage::{Lineage, Merging};
 
@@ -157,13 +158,13 @@ impl Generations {
                 Some(_) => ahead.push(node),
             }
         }
-        silent.iter().chain(&ahead).for_each(|node| cx.then(Effect::RequestHandshake(*node)));
+        silent.iter().chain(&ahead).for_each(|node| cx.emit(Effect::RequestHandshake(*node)));
         if !cx.state.may(Duty::Consensus) {
             return None;
         }
         let is_done =
             ahead.is_empty() && (silent.is_empty() || cx.now.since(since) >= SURVIVOR_PATIENCE);
-        cx.then(Effect::Fetch(ahead));
+        cx.then(Next::Fetch(ahead));
         is_done.then_some(merging.mode)
     }
 

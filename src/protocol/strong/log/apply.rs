@@ -17,9 +17,10 @@ use crate::protocol::command::task::{Performed, Task};
 use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::model::cell::{CellWrite, Cells, KEY_BYTES_MAX, VALUE_BYTES_MAX, Write};
 use crate::protocol::strong::late::LateBatch;
+use crate::protocol::wire::ledger::Extension;
 
 use crate::protocol::model::id::{NodeId, Origin};
-use crate::protocol::model::replica_state::Duty;
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
@@ -40,16 +41,6 @@ const PENDING_BYTES_MAX: usize = 64 << 20;
 /// can ask for a value of the longest kind, so an entry could ask for more than any memory. And what takes longer
 /// to write than clients wait has to be answered in parts.
 const SLOT_WRITES_BYTES_MAX: usize = 64 << 20;
-
-/// Whether a slot is being applied.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) enum Stage {
-    #[default]
-    Idle,
-    Applying,
-    /// The slot has changed the ledger, so all peers are greeted at its end.
-    Announcing,
-}
 
 /// What a voter holds of the base when a strong epoch opens.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -87,7 +78,7 @@ pub(super) struct Applier {
     pub(super) pending_bytes: usize,
     /// How many bytes the slot that is being applied has written so far.
     pub(super) slot_bytes: usize,
-    pub(super) stage: Stage,
+
     /// Whether the standing has changed and is to be recorded.
     pub(super) changed: bool,
 }
@@ -230,8 +221,8 @@ impl Log {
         let Some(initial_config) = &standing.initial_config else { return None };
         let origin = log_origin(&initial_config.id, epoch);
         let holds = state.vector().covers(&base.0) && state.may(Duty::Consensus);
-        let legacy = level.and(ledger.legacy_epoch());
-        let opened = Opened { epoch, base, lamport, origin, count: 0, level, legacy };
+        let extension = Extension::new(level, ledger);
+        let opened = Opened { epoch, base, lamport, origin, count: 0, extension };
         let held = match holds {
             false => Base::Missing,
             true if state.store().clients_fingerprint() != fingerprint => Base::Differs,
@@ -304,20 +295,20 @@ impl Log {
         };
         output.append.hold();
         self.applier.slot_bytes = 0;
-        self.applier.stage = Stage::Applying;
+
         standing.ledger.slot = slot + 1;
         self.see_decision(now);
         Some(entries)
     }
 
-    /// Records the end of a slot. Returns whether the ledger is to be announced to all peers.
+    /// Records the end of a slot.
     pub(crate) fn end_slot(
         &mut self,
         state: &Replicated,
         standing: &mut Standing,
         slot: u64,
         output: &mut Output,
-    ) -> bool {
+    ) {
         if !self.follows(standing) {
             // It could not be applied here: this voter goes on from another's state.
             standing.ledger.slot = slot;
@@ -327,16 +318,6 @@ impl Log {
             false => Self::record_applied(state, standing, output),
         }
         output.append.release();
-        std::mem::take(&mut self.applier.stage) == Stage::Announcing
-    }
-
-    /// Puts an announcement of the ledger off until the end of the slot. Returns false between slots.
-    pub(crate) fn defer_announcement(&mut self) -> bool {
-        let is_applying = self.applier.stage != Stage::Idle;
-        if is_applying {
-            self.applier.stage = Stage::Announcing;
-        }
-        is_applying
     }
 
     /// Whether the slot that is being applied may write more.
@@ -344,9 +325,9 @@ impl Log {
         self.applier.slot_bytes <= SLOT_WRITES_BYTES_MAX
     }
 
-    /// Names this process as a proposer.
-    pub(crate) fn incarnation(&self) -> u64 {
-        self.incarnation
+    /// The number that marks this voter's entries.
+    pub(crate) fn incarnation(&self) -> Option<u64> {
+        self.role.voting().map(|it| it.incarnation)
     }
 
     /// Gives calls the log's time if they were timed before a rewind.

@@ -22,12 +22,13 @@ use bytes::Bytes;
 
 use super::Log;
 
+use super::role::Voting;
 use crate::protocol::gossip::delta::{Chunk, Outgoing};
 use crate::protocol::gossip::{Gossip, Peers};
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::digest::{Digest, DigestHash};
 use crate::protocol::model::id::{NodeId, Origin};
-use crate::protocol::model::replica_state::Duty;
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
@@ -64,8 +65,6 @@ pub(super) struct CatchUp {
     pub(super) asked_state: Option<Time>,
     /// Since when this voter needs another's state.
     pub(super) lags_since: Option<Time>,
-    /// Whether all that happened before the present epoch is here.
-    pub(super) ready: bool,
 }
 
 impl Log {
@@ -111,7 +110,6 @@ impl Log {
 
     /// The log's dots in a peer's vector, if this voter has yet to apply some of them.
     pub(crate) fn missing_writes(
-        &mut self,
         state: &Replicated,
         standing: &Standing,
         theirs: &VersionVector,
@@ -120,7 +118,6 @@ impl Log {
         if let Some(log) = Self::origin(standing).filter(|_| Self::is_bound(standing)) {
             let last = |vector: &VersionVector| vector.origin(log).map_or(0, |it| it.last());
             if last(theirs) > last(state.vector()) {
-                self.hear_of_slots(standing, standing.ledger.slot + 1);
                 missing.insert_all(log, 1, last(theirs));
             }
         }
@@ -139,8 +136,10 @@ impl Log {
         let holds_more = standing.left_out || !state.may(Duty::Consensus);
         // Without a seat the log would tell it nothing more, and it would take itself for up to date.
         let is_voter_in = standing.is_voter_in(&standing.ledger);
-        if self.group().is_none() || standing.following || holds_more || !is_voter_in {
-            self.catch_up.lags_since = None;
+        let holds_its_slot = !standing.following && self.holds_its_slot(state, standing);
+        let Some(Voting { catch_up, .. }) = self.role.voting_mut() else { return false };
+        if standing.following || holds_more || !is_voter_in {
+            catch_up.lags_since = None;
             return false;
         }
         if standing.ledger.opened.is_none()
@@ -149,10 +148,10 @@ impl Log {
         {
             return false;
         }
-        let since = *self.catch_up.lags_since.get_or_insert(now);
+        let since = *catch_up.lags_since.get_or_insert(now);
         let patience = STATE_PATIENCE + gossip.peers().slack.times(2, now);
-        if now.since(since) >= patience && self.holds_its_slot(state, standing) {
-            self.catch_up.lags_since = None;
+        if now.since(since) >= patience && holds_its_slot {
+            catch_up.lags_since = None;
             self.follow_again(state, standing, output);
             return true;
         }
@@ -164,10 +163,10 @@ impl Log {
         let Some(donor) = state.rng().choice(others) else { return false };
         let round_trip = gossip.peers().live(donor).map(|it| it.round_trip).unwrap_or_default();
         let pause = LOOK_INTERVAL.max(4 * round_trip);
-        if self.catch_up.asked_state.is_some_and(|at| now.since(at) < pause) {
+        if catch_up.asked_state.is_some_and(|at| now.since(at) < pause) {
             return false;
         }
-        self.catch_up.asked_state = Some(now);
+        catch_up.asked_state = Some(now);
         if !gossip.is_receiving_from(donor) {
             gossip.open_round(state, now, donor, output);
         }
@@ -204,7 +203,7 @@ impl Log {
     /// Follows from now on, from the slot that the ledger names.
     fn follow_again(&mut self, state: &Replicated, standing: &mut Standing, output: &mut Output) {
         standing.follow();
-        self.catch_up.ready = false;
+
         state.record_standing(standing, output);
         let slot = standing.ledger.slot;
         output.tell_strong(StrongEvent::CaughtUp { slot });
@@ -261,13 +260,6 @@ impl Log {
         self.say(state, peer, StrongMessage::Install(Box::new(install)), output);
     }
 
-    /// Looks whether all that happened before the present epoch is here by now.
-    pub(crate) fn settle_ready(&mut self, state: &Replicated, standing: &Standing) {
-        if !self.catch_up.ready {
-            self.catch_up.ready = standing.ledger.is_ready(state.vector());
-        }
-    }
-
     /// Whether this voter can go on from the state that `ledger` describes.
     pub(crate) fn accepts_install(
         &self,
@@ -313,7 +305,9 @@ impl Log {
         if fingerprint.is_some_and(|theirs| theirs != holds) {
             // One of the two has had other cells under the same dots all along. This one has not waited in vain, and
             // does not go on with what it has.
-            self.catch_up.lags_since = None;
+            if let Some(voting) = self.role.voting_mut() {
+                voting.catch_up.lags_since = None;
+            }
             return Installed::Differs;
         }
         let whole = ledger.opened.as_ref().is_none_or(|log| {
@@ -338,8 +332,7 @@ impl Log {
         let (epoch, mode) = (standing.ledger.epoch, standing.ledger.mode());
         self.applier.changed = true;
         state.begin_epoch(epoch);
-        self.catch_up.ready = false;
-        self.settle_ready(state, standing);
+
         output.tell_strong(StrongEvent::Entered { epoch, mode });
     }
 }

@@ -33,18 +33,16 @@ pub(super) struct Still {
 impl Log {
     /// A message of the log is sent or has come.
     pub(super) fn see_message(&mut self, now: Time, bytes: usize) {
-        if bytes <= LARGE_BYTES {
-            return;
-        }
-        self.still.take_if(|still| still.until + BETWEEN <= now);
-        let still = self.still.get_or_insert(Still { since: now, until: now });
+        let Some(voting) = self.role.voting_mut().filter(|_| bytes > LARGE_BYTES) else { return };
+        voting.still.take_if(|still| still.until + BETWEEN <= now);
+        let still = voting.still.get_or_insert(Still { since: now, until: now });
         let until = now + TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
         still.until = still.until.max(until.min(still.since + STILL_MAX));
     }
 
     /// The log has decided something.
     pub(super) fn see_decision(&mut self, now: Time) {
-        if let Some(still) = &mut self.still {
+        if let Some(still) = self.role.voting_mut().and_then(|it| it.still.as_mut()) {
             still.since = now;
         }
     }
@@ -56,6 +54,9 @@ impl Log {
 
     /// A deadline, postponed while a large message is on its way.
     pub(super) fn after_large(&self, deadline: Time) -> Time {
-        self.still.map_or(deadline, |still| deadline.max(still.until))
+        self.role
+            .voting()
+            .and_then(|it| it.still)
+            .map_or(deadline, |still| deadline.max(still.until))
     }
 }

@@ -130,8 +130,11 @@ impl Log {
             self.see_message(now, bytes.len());
         }
         let purpose = Purpose::of(&bytes);
-        if matches!(purpose, Purpose::SlowRequest(_)) && self.primary() == Some(to) {
-            self.unanswered.get_or_insert((to, now));
+        if matches!(purpose, Purpose::SlowRequest(_))
+            && self.primary() == Some(to)
+            && let Some(voting) = self.role.voting_mut()
+        {
+            voting.unanswered.get_or_insert((to, now));
             self.poll_later(now);
         }
         let word = StrongMessage::Core { to, from, applied: self.slots_applied(standing), bytes };

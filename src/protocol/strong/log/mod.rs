@@ -40,10 +40,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::LOOK_INTERVAL;
 use super::batching::Batching;
 use super::group::{Group, Refused};
-use super::{LOOK_INTERVAL, Posture};
-use crate::protocol::command::operation::Mode;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::majority::majority_of;
@@ -54,21 +53,17 @@ use crate::protocol::wire::ledger::{Entry, Phase, VOTERS_MAX, Voter};
 use crate::protocol::wire::standing::Standing;
 use crate::protocol::wire::strong_message::StrongEvent;
 use apply::Applier;
-use catching_up::CatchUp;
 use clock::Clocks;
 use driving::Syncs;
-use large::Still;
 use progress::Progress;
 use rewind::LogTime;
 use role::Role;
-use takeover::Takeover;
 
 /// One member's part in the replicated log.
 #[derive(Debug, Default)]
 pub(crate) struct Log {
     role: Role,
-    /// Names this incarnation as a proposer.
-    incarnation: u64,
+
     /// Voters that have greeted since the start: they would have said if this one had forgotten
     /// anything.
     peer_hello: BTreeSet<NodeId>,
@@ -77,19 +72,15 @@ pub(crate) struct Log {
     progress: Progress,
     syncs: Syncs,
     applier: Applier,
-    catch_up: CatchUp,
+
     clocks: Clocks,
     log_time: LogTime,
     batching: Batching,
-    takeover: Option<Takeover>,
-    /// The primary, and since when it has sent nothing after a request of this voter.
-    unanswered: Option<(Voter, Time)>,
+
     /// With fewer voters, a write would have fewer copies than a data shard promises. 0 for any other shard.
     voters_min: usize,
     /// Clients wait while there are fewer voters. It follows `voters_min`, but a node that joins never stops a shard.
     voters_to_serve: usize,
-    /// While a large message of the log is on its way.
-    still: Option<Still>,
 }
 
 impl Log {
@@ -100,10 +91,7 @@ impl Log {
 
     /// The consensus replica, if this member votes now.
     pub(crate) fn group(&self) -> Option<&Group> {
-        match &self.role {
-            Role::Voting(group) => Some(group),
-            Role::Idle(_) | Role::Halted(..) => None,
-        }
+        self.role.voting().map(|it| &it.group)
     }
 
     /// The number of the last consensus record.
@@ -171,7 +159,7 @@ impl Log {
         self.group()?.orders(standing.ledger.slot).map(<[_]>::len).min()
     }
 
-    fn lacks_voters(&self, standing: &Standing) -> bool {
+    pub(crate) fn lacks_voters(&self, standing: &Standing) -> bool {
         self.voters_to_serve > 1
             && self.fewest_voters(standing).is_some_and(|it| it < self.voters_to_serve)
     }
@@ -237,54 +225,6 @@ impl Log {
         self.batching = Default::default();
     }
 
-    /// How requests are answered here now.
-    pub(crate) fn posture(
-        &self,
-        state: &Replicated,
-        standing: &Standing,
-        awaits_strong: impl FnOnce() -> bool,
-    ) -> Posture {
-        let ledger = &standing.ledger;
-        if self.halted().is_some() || standing.fenced > ledger.epoch || standing.is_superseded() {
-            return Posture::Held;
-        }
-        match ledger.mode() {
-            _ if standing.has_late_writes => Posture::Held,
-            Mode::Strong if self.lacks_voters(standing) && standing.is_voter_in(ledger) => {
-                Posture::Held
-            }
-            Mode::Strong if standing.following && self.hears_what_it_puts(standing) => Posture::Log,
-            // The log is about to take it in, and nobody else can be asked.
-            Mode::Strong if standing.is_voter_in(ledger) && ledger.voter_set.len() == 1 => {
-                Posture::Held
-            }
-            // It votes again as soon as enough others have greeted.
-            Mode::Strong
-                if self.group().is_none() && standing.is_confirmed && standing.following =>
-            {
-                Posture::Held
-            }
-            Mode::Strong => Posture::Forward,
-            // Eventual mode is about to end, and a write of a member without a fence would not count.
-            Mode::Eventual if ledger.phase != Phase::Settled => Posture::Held,
-            Mode::Eventual if !self.catch_up.ready => Posture::Held,
-            // The deletes that finish a flush are on their way, and could undo a write made now.
-            Mode::Eventual if state.store().is_flushing() => Posture::Held,
-            // Which mode holds it may have forgotten.
-            Mode::Eventual
-                if state.integrity().is_damaged()
-                    && standing.initial_config.is_some()
-                    && !self.follows(standing) =>
-            {
-                Posture::Held
-            }
-            Mode::Eventual if awaits_strong() => Posture::Held,
-            // What it wrote now would not count if the others are in strong mode.
-            Mode::Eventual if state.config().hesitates.is_some() => Posture::Held,
-            Mode::Eventual => Posture::Direct,
-        }
-    }
-
     /// Whether this voter takes the log's writes from the log only: also while it waits to vote again.
     fn is_bound(standing: &Standing) -> bool {
         standing.voter.is_some() && standing.following
@@ -321,7 +261,7 @@ impl Log {
             now,
             Self::link_timing(peers, standing),
         );
-        self.role = Role::Voting(Box::new(group.expect("it has no records")));
+        self.role = Role::vote(group.expect("it has no records"), self.incarnation().unwrap_or(0));
     }
 
     /// Makes the log of what was recorded, if this member votes and has not begun to.
@@ -355,10 +295,7 @@ impl Log {
             now,
             Self::link_timing(peers, standing),
         ) {
-            Ok(group) => {
-                self.role = Role::Voting(Box::new(group));
-                self.incarnation = state.rng().u64(..);
-            }
+            Ok(group) => self.role = Role::vote(group, state.rng().u64(..)),
             Err(error) => {
                 self.halt(state, &format!("it cannot read its consensus records ({error})"))
             }
@@ -375,7 +312,7 @@ impl Log {
     /// Whether anything in the log needs polling.
     pub(crate) fn waits(&self, state: &Replicated, standing: &Standing) -> bool {
         standing.votes() && (!standing.following || standing.ledger.phase != Phase::Settled)
-            || !self.catch_up.ready
+            || !standing.ledger.is_ready(state.vector())
             || standing.ledger.voter_of(state.config().node) != standing.voter
             || self.is_behind(standing)
             || self.log_time.is_ahead()
@@ -391,6 +328,12 @@ impl Log {
     /// Schedules a poll, unless one is scheduled.
     pub(crate) fn poll_later(&mut self, now: Time) {
         self.next.get_or_insert(now + LOOK_INTERVAL);
+    }
+
+    /// Schedules a poll for `at` or earlier.
+    pub(crate) fn poll_by(&mut self, now: Time, at: Time) {
+        self.poll_later(now);
+        self.next = self.next.min(Some(at));
     }
 
     pub(crate) fn cancel_poll(&mut self) {

@@ -83,7 +83,9 @@ impl Log {
         records: u64,
         applied: u64,
     ) {
-        self.unanswered.take_if(|(primary, _)| *primary == voter);
+        if let Some(voting) = self.role.voting_mut() {
+            voting.unanswered.take_if(|(primary, _)| *primary == voter);
+        }
         let heard = &mut self.progress.heard;
         if heard.len() >= HEARD_MAX && !heard.contains_key(&voter) {
             // Of those that voted once nobody needs it any more.

@@ -17,12 +17,12 @@ use super::clock::{STEP_MILLISECONDS_MIN, extrapolate};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::lifecycle::roster::Roster;
 use crate::protocol::model::cell::{CellWrite, Content, Field, Seen};
+use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::Lamport;
 use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::state::Replicated;
 use crate::protocol::store::index::Slot;
-use crate::protocol::strong::Posture;
 use crate::protocol::wire::ledger::{Entry, Rewind};
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::standing::Standing;
@@ -87,10 +87,11 @@ impl Log {
         roster: &Roster,
         standing: &mut Standing,
         now: Time,
-        posture: Posture,
+        service: ServiceState,
     ) -> Option<WallTime> {
-        let Some(to) =
-            self.clocks_behind_log(state, standing, now).filter(|_| posture == Posture::Log)
+        let Some(to) = self
+            .clocks_behind_log(state, standing, now)
+            .filter(|_| service == ServiceState::Propose)
         else {
             self.log_time.ahead_since = None;
             return None;

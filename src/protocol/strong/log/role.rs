@@ -2,16 +2,35 @@
 
 use bytes::Bytes;
 
+use super::catching_up::CatchUp;
+use super::large::Still;
+use super::takeover::Takeover;
+use crate::protocol::model::time::Time;
 use crate::protocol::strong::group::Group;
+use crate::protocol::wire::ledger::Voter;
 
 /// Each variant has the consensus records, with the number of the last one.
 #[derive(Debug)]
 pub(super) enum Role {
     /// It does not vote, or waits for handshakes before it votes again.
     Idle((u64, Vec<Bytes>)),
-    Voting(Box<Group>),
+    Voting(Box<Voting>),
     /// It has stopped for this reason; see `halt`.
     Halted((u64, Vec<Bytes>), String),
+}
+
+/// What exists only while this member votes.
+#[derive(Debug)]
+pub(super) struct Voting {
+    pub(super) group: Group,
+    /// A random number that marks this run's entries, so that it recognises those for which its clients wait.
+    pub(super) incarnation: u64,
+    pub(super) catch_up: CatchUp,
+    pub(super) takeover: Option<Takeover>,
+    /// The primary, and since when it has sent nothing after a request of this voter.
+    pub(super) unanswered: Option<(Voter, Time)>,
+    /// Set while a large message is on its way.
+    pub(super) still: Option<Still>,
 }
 
 impl Default for Role {
@@ -21,16 +40,32 @@ impl Default for Role {
 }
 
 impl Role {
+    pub(super) fn vote(group: Group, incarnation: u64) -> Self {
+        Self::Voting(Box::new(Voting {
+            group,
+            incarnation,
+            catch_up: CatchUp::default(),
+            takeover: None,
+            unanswered: None,
+            still: None,
+        }))
+    }
+
+    pub(super) fn voting(&self) -> Option<&Voting> {
+        if let Self::Voting(it) = self { Some(it) } else { None }
+    }
+
+    pub(super) fn voting_mut(&mut self) -> Option<&mut Voting> {
+        if let Self::Voting(it) = self { Some(it) } else { None }
+    }
+
     pub(super) fn group_mut(&mut self) -> Option<&mut Group> {
-        match self {
-            Self::Voting(group) => Some(group),
-            Self::Idle(_) | Self::Halted(..) => None,
-        }
+        self.voting_mut().map(|it| &mut it.group)
     }
 
     pub(super) fn records(&self) -> (u64, &[Bytes]) {
         match self {
-            Self::Voting(group) => group.records(),
+            Self::Voting(it) => it.group.records(),
             Self::Idle((number, records)) | Self::Halted((number, records), _) => {
                 (*number, records)
             }

@@ -35,9 +35,11 @@ pub(super) struct Takeover {
 impl Log {
     /// Whether the primary has left this voter's request unanswered for too long. A dead node's links last for seconds.
     fn is_primary_silent(&mut self, now: Time) -> bool {
-        self.unanswered.take_if(|(voter, _)| Some(*voter) != self.progress.primary);
-        let Some(((_, since), group)) = self.unanswered.zip(self.group()) else { return false };
-        let is_silent = self.after_large(since + group.patience()) <= now;
+        let Some(voting) = self.role.voting_mut() else { return false };
+        voting.unanswered.take_if(|(voter, _)| Some(*voter) != self.progress.primary);
+        let Some((_, since)) = voting.unanswered else { return false };
+        let due = since + voting.group.patience();
+        let is_silent = self.after_large(due) <= now;
         if !is_silent {
             self.poll_later(now);
         }
@@ -69,11 +71,13 @@ impl Log {
             && self.follows(standing)
             && self.hears_what_it_puts(standing)
             && self.has_quorum(state, peers, standing);
-        let Some(timing) = self.group().map(|group| group.timing).filter(|_| is_due) else {
-            return self.takeover = None;
-        };
+        let Some(voting) = self.role.voting_mut() else { return };
+        if !is_due {
+            return voting.takeover = None;
+        }
+        let (timing, incarnation) = (voting.group.timing, voting.incarnation);
         let fresh = Takeover { first_slot: ledger.slot, last: (ledger.slot, 0), next_at: now };
-        let takeover = self.takeover.get_or_insert(fresh);
+        let takeover = voting.takeover.get_or_insert(fresh);
         if ledger.slot >= takeover.first_slot + SLOTS_MAX {
             *takeover = Takeover { next_at: now + PAUSE, ..fresh };
         }
@@ -87,11 +91,10 @@ impl Log {
             takeover.next_at = now + timing.slot_interval(Self::link_timing(peers, standing));
         }
         let next_at = takeover.next_at;
-        self.poll_later(now);
-        self.next = self.next.min(Some(next_at));
+        self.poll_by(now, next_at);
         if is_time {
             // Not under this voter's name, since no request waits for it.
-            let (by, epoch, rewinds) = (!self.incarnation, ledger.epoch, ledger.rewinds);
+            let (by, epoch, rewinds) = (!incarnation, ledger.epoch, ledger.rewinds);
             self.propose_entry(
                 now,
                 &Entry::Calls { by, number: 0, epoch, calls: Vec::new(), rewinds },

@@ -63,19 +63,6 @@ fn slots_wait_for_a_lagging_voter_and_a_gap_ends_following() {
 }
 
 #[test]
-fn an_announcement_waits_for_the_end_of_its_slot() {
-    let (mut log, mut state, mut standing) = only_voter((0, Vec::new()));
-    let mut output = Output::default();
-    assert!(!log.defer_announcement());
-    for (slot, announces) in [(0, true), (1, false)] {
-        log.begin_slot(&mut state, &mut standing, NOW, slot, &[], &mut output).unwrap();
-        assert!(!announces || log.defer_announcement());
-        assert_eq!(log.end_slot(&state, &mut standing, slot, &mut output), announces);
-    }
-    assert_eq!(standing.ledger.slot, 2);
-}
-
-#[test]
 fn unreadable_records_halt_the_log_for_good() {
     let records = (1, vec![Bytes::from("unreadable")]);
     let (mut log, state, mut standing) = only_voter(records.clone());
@@ -83,5 +70,4 @@ fn unreadable_records_halt_the_log_for_good() {
     assert_eq!(log.propose(NOW, Vec::new()), Err(Refused::Stopped));
     log.forget_voter(&state, &mut standing, StrongEvent::Unseated, &mut Output::default());
     assert!(log.halted().is_some());
-    assert_eq!(log.posture(&state, &standing, || false), Posture::Held);
 }

@@ -11,7 +11,7 @@ use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
-use crate::protocol::strong::context::{Context, Effect, View};
+use crate::protocol::strong::context::{Context, Next, View};
 use crate::protocol::strong::voters::{Voters, is_growing, is_replaceable};
 use crate::protocol::wire::boundary::Reply;
 use crate::protocol::wire::ledger::{Entry, Phase};
@@ -117,7 +117,7 @@ impl Switch {
         }
         let deadline = cx.now + REQUEST_PATIENCE;
         self.requests.waiting.push(SwitchRequest::new(by, order, deadline));
-        cx.then(Effect::AdvanceSwitch);
+        cx.then(Next::AdvanceSwitch);
     }
 
     /// Answers all wishes alike.
@@ -213,7 +213,7 @@ impl Switch {
         // Whom it was passed to may be gone with it.
         request.passed =
             request.passed.filter(|(voter, _)| cx.gossip.peers().live(*voter).is_some());
-        if cx.state.config().hesitates.is_some() && matches!(request.by, Requester::Client(_)) {
+        if self.is_mode_unknown() && matches!(request.by, Requester::Client(_)) {
             // Another mode may hold than it seems, and others have a log already.
             return None;
         }

@@ -16,9 +16,10 @@ use super::Switch;
 use super::flag::flag_awaits_strong;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::{NodeId, ShardId};
-use crate::protocol::model::replica_state::Duty;
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::time::Time;
-use crate::protocol::strong::context::{Context, Effect, View};
+use crate::protocol::strong::context::{Context, View};
+use crate::protocol::strong::event::Effect;
 use crate::protocol::strong::voters::Voters;
 use crate::protocol::wire::ledger::Phase;
 use crate::protocol::wire::strong_message::StrongEvent;
@@ -166,7 +167,7 @@ impl Switch {
     pub(super) fn start_eventual(&mut self, cx: &mut Context<'_>, voters: &Voters) {
         if !has_begun(cx.view(), voters) && !self.starting.is_declined {
             self.decline_strong_start(cx);
-            cx.then(Effect::HandshakeAll);
+            cx.emit(Effect::HandshakeAll);
         }
     }
 

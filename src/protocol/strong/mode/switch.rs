@@ -31,13 +31,14 @@ use super::Switch;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::digest::{Digest, DigestHash};
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::replica_state::Duty;
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::stamp::{Epoch, Lamport};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::store::Fingerprint;
 use crate::protocol::strong::LOOK_INTERVAL;
-use crate::protocol::strong::context::{Answers, Context, Effect, View, join, note_answer};
+use crate::protocol::strong::context::{Answers, Context, Next, View, join, note_answer};
+use crate::protocol::strong::event::Effect;
 use crate::protocol::strong::voters::Voters;
 use crate::protocol::wire::ledger::{Entry, Phase};
 use crate::protocol::wire::standing::Standing;
@@ -177,7 +178,7 @@ impl Switch {
         }
         for node in lacking {
             let fence = StrongMessage::Fence { epoch, members: members.clone() };
-            cx.then(Effect::Say(node, fence));
+            cx.then(Next::Say(node, fence));
         }
         Some(members)
     }
@@ -251,7 +252,7 @@ impl Switch {
             .collect();
         for node in lacking {
             let drain = StrongMessage::Drain { epoch, base: base.clone() };
-            cx.then(Effect::Say(node, drain));
+            cx.then(Next::Say(node, drain));
         }
     }
 
@@ -320,7 +321,7 @@ impl Switch {
             self.fencing.drain = None;
             let fingerprint = cx.state.store().clients_fingerprint();
             let drained = StrongMessage::Drained { epoch, base, fingerprint };
-            return cx.then(Effect::SayDurably(peer, drained));
+            return cx.then(Next::SayDurably(peer, drained));
         }
         let asked = self.fencing.rounds;
         if asked.is_some_and(|at| cx.now.since(at) < 2 * LOOK_INTERVAL) {
@@ -404,10 +405,10 @@ pub(crate) fn receive_fence(
     }
     // Voters that were replaced, or a rival replacement, must not open the same epoch.
     if !cx.standing.ledger.replaced.is_empty() && !cx.view().votes(peer) {
-        return cx.then(Effect::RequestHandshake(peer));
+        return cx.emit(Effect::RequestHandshake(peer));
     }
     cx.be_fenced(epoch, &members);
     let held = Digest(cx.state.vector().clone());
     let lamport = cx.state.lamport();
-    cx.then(Effect::SayDurably(peer, StrongMessage::Fenced { epoch, held, lamport }));
+    cx.then(Next::SayDurably(peer, StrongMessage::Fenced { epoch, held, lamport }));
 }

@@ -3,17 +3,16 @@
 use std::time::Duration;
 
 use super::{
-    Asker, Outcome, PATIENCE, Passed, Posture, ROUND_TRIPS_MAX, Refusal, Relayed, RequestContext,
-    Requests, Waiting, fitting, sizes, writes,
+    Asker, Outcome, PATIENCE, ROUND_TRIPS_MAX, Refusal, Relayed, RequestContext, Requests, Waiting,
+    fitting, sizes,
 };
 use crate::protocol::command::task::{Step, Task};
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::config::Durability;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::time::Time;
+use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::log::Log;
-use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::{Call, Voter};
 use crate::protocol::wire::standing::Standing;
 use crate::protocol::wire::strong_message::StrongMessage;
@@ -44,49 +43,31 @@ impl Requests {
         }
     }
 
-    /// The voter to which requests are passed: the nearest way to the primary, else any.
-    pub(crate) fn voter_for_requests(
+    /// The linked voters, the best one for new requests first.
+    pub(crate) fn ranked_voters(
         &self,
         state: &Replicated,
         peers: &Peers,
         standing: &Standing,
         log: &Log,
-    ) -> Option<NodeId> {
-        let refuses = |node| self.refusing.get(node).is_some_and(|until| state.now() < *until);
-        // Whoever has just got its seat does not follow the log yet.
-        let follows = |voter: &Voter| log.heard(*voter).is_some();
-        let voter_set =
-            standing.ledger.voter_set.iter().filter(|(_, node)| **node != state.config().node);
-        // Before the handshake is complete, a voter drops this member's requests without an answer.
-        let is_open = |node| peers.live(node).is_some_and(|link| link.takes && link.gives);
-        let linked = voter_set
-            .filter(|(_, node)| peers.live(**node).is_some_and(|peer| !peer.withholds))
-            .map(|(voter, node)| ((refuses(node), !is_open(*node), !follows(voter)), *node));
-        let linked: Vec<_> = linked.collect();
-        // What is under way to one voter could be overtaken on the way to another.
-        let under_way = self.passed.values().next_back().map(|passed| passed.to);
-        let is_under_way = |((refuses, ..), node): &&((bool, bool, bool), NodeId)| {
-            !refuses && Some(*node) == under_way
+    ) -> Vec<NodeId> {
+        let rank = |(voter, node): (&Voter, &NodeId)| {
+            let link = peers.live(*node).filter(|link| !link.withholds)?;
+            let is_avoided = self.refusing.get(node).is_some_and(|until| state.now() < *until);
+            // Requests to another voter could overtake those in flight.
+            let is_other = is_avoided || self.passed.target() != Some(*node);
+            // A voter drops requests before the handshake, and one that was never heard may not follow the log yet.
+            Some((
+                (is_avoided, is_other, !(link.takes && link.gives), log.heard(*voter).is_none()),
+                *node,
+            ))
         };
-        if let Some((_, voter)) = linked.iter().find(is_under_way) {
-            return Some(*voter);
-        }
-        let least = linked.iter().map(|(reluctance, _)| *reluctance).min()?;
-        let willing = linked.into_iter().filter(|(reluctance, _)| *reluctance == least);
-        let willing: Vec<NodeId> = willing.map(|(_, node)| node).collect();
-        // Members spread over the voters, each keeping to one.
-        willing.get((state.config().node.0 % willing.len() as u128) as usize).copied()
-    }
-
-    /// A number that this member has not used for a request before, in no incarnation: it begins at random, far
-    /// above what an earlier incarnation can have come to, or far below.
-    fn next_passed(&mut self, state: &mut Replicated) -> u64 {
-        let next = &mut self.next_passed;
-        if *next == 0 {
-            *next = state.rng().u64(1..1 << 62);
-        }
-        *next += 1;
-        *next
+        let mut voters = Vec::from_iter(standing.ledger.voter_set.iter().filter_map(rank));
+        voters.sort_by_key(|(rank, _)| *rank);
+        // Members spread over the best voters, and each keeps to one.
+        let best = voters.iter().take_while(|(rank, _)| *rank == voters[0].0).count();
+        voters[..best].rotate_left((state.config().node.0 % best.max(1) as u128) as usize);
+        voters.into_iter().map(|(_, node)| node).collect()
     }
 
     /// Puts what was given back before what has come since, and says whether that can be passed on. First all must
@@ -100,7 +81,12 @@ impl Requests {
         }
         let refuses = |to| self.refusing.get(&to).is_some_and(|until| cx.state.now() < *until);
         if !self.passed.is_empty()
-            || self.voter_for_requests(cx.state, cx.peers, cx.standing, cx.log).is_some_and(refuses)
+            || cx.standing.has_log()
+                && self
+                    .ranked_voters(cx.state, cx.peers, cx.standing, cx.log)
+                    .first()
+                    .copied()
+                    .is_some_and(refuses)
         {
             return false;
         }
@@ -115,9 +101,8 @@ impl Requests {
     pub(crate) fn pass_on(
         &mut self,
         cx: &mut RequestContext<'_>,
-        now: Time,
-        posture: Posture,
-        output: &mut Output,
+
+        service: ServiceState,
     ) -> Waiting {
         if !self.take_back(cx) {
             return Vec::new();
@@ -126,45 +111,40 @@ impl Requests {
             return Vec::new();
         }
         let sends_late = cx.standing.has_late_writes && cx.standing.has_log();
-        if self.passed.is_empty() && posture != Posture::Forward && !sends_late {
+        if self.passed.is_empty() && service != ServiceState::Forward && !sends_late {
             // It votes by now, or nobody does.
             self.passing_left = false;
             return std::mem::take(&mut self.passing);
         }
-        let Some(to) = self.voter_for_requests(cx.state, cx.peers, cx.standing, cx.log) else {
+        let Some(to) = self.ranked_voters(cx.state, cx.peers, cx.standing, cx.log).first().copied()
+        else {
             let passing = std::mem::take(&mut self.passing);
-            self.refuse_all(passing, Refusal::NoQuorum, output);
+            self.refuse_all(passing, Refusal::NoQuorum, cx.output);
             return Vec::new();
         };
         let rest = self.passing.split_off(fitting(sizes(&self.passing)));
         self.passing_left = !rest.is_empty();
         let passing = std::mem::replace(&mut self.passing, rest);
-        let mut calls = Vec::with_capacity(passing.len());
-        for (asker, call) in passing {
-            let number = self.next_passed(cx.state);
-            let passed = Passed { to, deadline: now + PATIENCE, asker, writes: writes(&call) };
-            self.passed.insert(number, passed);
-            calls.push((number, call));
-        }
-        let anew = self.returned_by.remove(&to);
-        cx.log.say(cx.state, to, StrongMessage::Forward { calls, anew }, output);
+        let calls = self.passed.send(cx.state, cx.now, to, passing);
+        self.forward(cx, to, calls);
         Vec::new()
+    }
+
+    fn forward(&mut self, cx: &mut RequestContext<'_>, to: NodeId, calls: Vec<(u64, Call)>) {
+        let anew = self.returned_by.remove(&to);
+        cx.log.say(cx.state, to, StrongMessage::Forward { calls, anew }, cx.output);
     }
 
     /// Takes the outcome of a request that was passed on. Returns true if it is the first that `peer` gives back.
     pub(crate) fn receive_outcome(
         &mut self,
         cx: &mut RequestContext<'_>,
-        now: Time,
+
         peer: NodeId,
         number: u64,
         outcome: Relayed,
-        output: &mut Output,
     ) -> bool {
-        let is_asked = self.passed.get(&number).is_some_and(|passed| passed.to == peer);
-        let Some(passed) = is_asked.then(|| self.passed.remove(&number)).flatten() else {
-            return false;
-        };
+        let asker = self.passed.receive(cx.now, peer, number, &outcome);
         if let Relayed::Executed { written: Some((stamp, _)), .. } = &outcome
             && !cx.state.is_runaway(stamp.lamport)
         {
@@ -172,7 +152,7 @@ impl Requests {
             cx.state.reach(stamp.lamport);
         }
         let is_returned = matches!(outcome, Relayed::Returned(_));
-        let until = now + REFUSING_TIME + cx.peers.slack.times(1, now);
+        let until = cx.now + REFUSING_TIME + cx.peers.slack.times(1, cx.now);
         if is_returned || outcome == Relayed::Refused(Refusal::Busy) {
             self.refusing.insert(peer, until);
         }
@@ -180,22 +160,23 @@ impl Requests {
             self.returned_since = None;
         }
         let is_first = is_returned && self.returned_by.insert(peer);
-        let patience = PATIENCE + cx.peers.slack.times(ROUND_TRIPS_MAX, now);
+        let Some(asker) = asker else { return is_first };
+        let patience = PATIENCE + cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now);
         match outcome {
             Relayed::Returned(call)
-                if now.since(*self.returned_since.get_or_insert(now)) < patience =>
+                if cx.now.since(*self.returned_since.get_or_insert(cx.now)) < patience =>
             {
-                self.returned.insert(number, (passed.asker, call));
+                self.returned.insert(number, (asker, Call { ticket: None, ..call }));
             }
-            outcome => self.answer(passed.asker, outcome.open(cx.state.config().shard), output),
+            outcome => self.answer(asker, outcome.open(cx.state.config().shard), cx.output),
         }
         is_first
     }
 
     /// Tells members what became of what they have passed on.
-    pub(crate) fn send_forwarded(&mut self, cx: &mut RequestContext<'_>, output: &mut Output) {
+    pub(crate) fn send_forwarded(&mut self, cx: &mut RequestContext<'_>) {
         // What the log decided is durable at a majority; what was done past it is so here, later.
-        let waits = output.append.awaited && cx.state.config().durability == Durability::Always;
+        let waits = cx.output.append.awaited && cx.state.config().durability == Durability::Always;
         for (peer, mut outcomes) in std::mem::take(&mut self.outcomes) {
             while !outcomes.is_empty() {
                 let sizes = outcomes.iter().map(|(_, outcome)| outcome.bytes());
@@ -203,39 +184,50 @@ impl Requests {
                 let message =
                     StrongMessage::Forwarded { outcomes: std::mem::replace(&mut outcomes, rest) };
                 match waits {
-                    true => cx.log.say_durably(cx.state, peer, message, output),
-                    false => cx.log.say(cx.state, peer, message, output),
+                    true => cx.log.say_durably(cx.state, peer, message, cx.output),
+                    false => cx.log.say(cx.state, peer, message, cx.output),
                 }
             }
         }
     }
 
-    /// The link to a member is down: what it was asked for has no known outcome.
-    pub(crate) fn lost_voter(&mut self, peer: NodeId, output: &mut Output) {
+    /// The link to a member has ended.
+    pub(crate) fn lost_peer(&mut self, cx: &mut RequestContext<'_>, peer: NodeId) {
         self.outcomes.remove(&peer);
         self.refusing.remove(&peer);
-        self.give_up_passed(|passed| passed.to == peer, output);
+        self.passed.lose(peer);
+        self.fail_over(cx);
     }
 
-    pub(super) fn give_up_passed(
-        &mut self,
-        hopeless: impl Fn(&Passed) -> bool,
-        output: &mut Output,
-    ) {
-        let passed = &mut self.passed;
-        let gone = passed.iter().filter(|(_, passed)| hopeless(passed));
-        let gone: Vec<u64> = gone.map(|(number, _)| *number).collect();
-        let gone: Vec<_> = gone.iter().filter_map(|number| passed.remove(number)).collect();
-        if gone.iter().any(|passed| passed.writes) {
+    /// Asks another voter if one is silent or lost, and gives up the requests that none has answered in time.
+    pub(super) fn fail_over(&mut self, cx: &mut RequestContext<'_>) {
+        let is_silent = self.passed.silent_at(cx.peers).is_some_and(|at| at <= cx.now);
+        if is_silent || self.passed.has_stranded() || self.passed.has_left_behind(cx.now) {
+            let silent = self.passed.target().filter(|_| is_silent);
+            let voters = self.ranked_voters(cx.state, cx.peers, cx.standing, cx.log);
+            if let Some((to, messages)) = self.passed.resend(cx.now, &voters) {
+                self.refusing.extend(silent.map(|it| (it, cx.now + REFUSING_TIME)));
+                messages.for_each(|calls| self.forward(cx, to, calls));
+            }
+        }
+        if let Some(at) = self.passed.silent_at(cx.peers) {
+            cx.log.poll_by(cx.now, at);
+        }
+        let hopeless = self.passed.give_up(cx.now, cx.peers.slack.times(ROUND_TRIPS_MAX, cx.now));
+        if hopeless.iter().any(|(_, writes)| *writes) {
+            // That write may still be applied, and the requests that were queued behind it must not overtake it.
             let mut behind: Waiting = std::mem::take(&mut self.returned).into_values().collect();
             if std::mem::take(&mut self.passing_left) {
                 behind.append(&mut self.passing);
             }
-            self.refuse_all(behind, Refusal::Busy, output);
+            self.refuse_all(behind, Refusal::Busy, cx.output);
         }
-        for Passed { asker, writes, .. } in gone {
-            let refusal = if writes { Refusal::Unknown } else { Refusal::NoQuorum };
-            self.answer(asker, Outcome::failed(refusal), output);
+        for (asker, writes) in hopeless {
+            self.answer(
+                asker,
+                Outcome::failed(if writes { Refusal::Unknown } else { Refusal::NoQuorum }),
+                cx.output,
+            );
         }
     }
 

@@ -23,7 +23,6 @@ use crate::protocol::command::task::Task;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::majority::majority_of;
 use crate::protocol::model::time::Time;
-use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::outcome::Outcome;
 use crate::protocol::wire::strong_message::StrongMessage;
@@ -48,12 +47,7 @@ pub(super) struct Question {
 impl Requests {
     /// Asks on behalf of the reads that have gathered; what comes until all of them are answered gathers for the
     /// next question.
-    pub(super) fn ask_marks(
-        &mut self,
-        cx: &mut RequestContext<'_>,
-        now: Time,
-        output: &mut Output,
-    ) {
+    pub(super) fn ask_marks(&mut self, cx: &mut RequestContext<'_>) {
         if self.question.is_some() || self.reads.is_empty() {
             return;
         }
@@ -64,45 +58,35 @@ impl Requests {
         };
         let (mark, answered) = (group.mark(), BTreeSet::from([group.voter()]));
         let number = cx.state.rng().u64(..);
-        let deadline = now + PATIENCE;
-        let question = Question { number, mark, answered, asked: now, deadline, reads };
+        let deadline = cx.now + PATIENCE;
+        let question = Question { number, mark, answered, asked: cx.now, deadline, reads };
         self.question = Some(question);
-        self.ask_voters(cx, now, output);
-        self.settle_question(cx, output);
+        self.ask_voters(cx);
+        self.settle_question(cx);
     }
 
     /// Asks those that have not answered for some time.
-    pub(crate) fn ask_marks_again(
-        &mut self,
-        cx: &mut RequestContext<'_>,
-        now: Time,
-        output: &mut Output,
-    ) {
+    pub(crate) fn ask_marks_again(&mut self, cx: &mut RequestContext<'_>) {
         let question = &self.question;
-        let interval = ASK_INTERVAL + cx.peers.slack.times(1, now) / 2;
-        if question.as_ref().is_some_and(|it| now.since(it.asked) >= interval) {
-            self.ask_voters(cx, now, output);
+        let interval = ASK_INTERVAL + cx.peers.slack.times(1, cx.now) / 2;
+        if question.as_ref().is_some_and(|it| cx.now.since(it.asked) >= interval) {
+            self.ask_voters(cx);
         }
     }
 
     /// Asks all voters that have not answered.
-    pub(crate) fn ask_voters(
-        &mut self,
-        cx: &mut RequestContext<'_>,
-        now: Time,
-        output: &mut Output,
-    ) {
+    pub(crate) fn ask_voters(&mut self, cx: &mut RequestContext<'_>) {
         let applied = cx.standing.ledger.slot;
         let (Some(question), Some(group)) = (&mut self.question, cx.log.group()) else {
             return;
         };
-        question.asked = now;
+        question.asked = cx.now;
         let number = question.number;
         let voters: BTreeSet<Voter> = group.orders(applied).flatten().copied().collect();
         let silent: Vec<Voter> = voters.difference(&question.answered).copied().collect();
         for voter in silent {
             if let Some(node) = cx.standing.node_of(voter) {
-                cx.log.say(cx.state, node, StrongMessage::Ask { to: voter, number }, output);
+                cx.log.say(cx.state, node, StrongMessage::Ask { to: voter, number }, cx.output);
             }
         }
     }
@@ -114,7 +98,6 @@ impl Requests {
         from: Voter,
         number: u64,
         mark: u64,
-        output: &mut Output,
     ) {
         if cx.standing.node_of(from) != Some(peer) {
             cx.state.counters_mut().messages_refused += 1;
@@ -126,12 +109,12 @@ impl Requests {
             question.mark = question.mark.max(mark);
             // Whoever drives what is below may have failed.
             cx.log.hear_of_slots(cx.standing, mark);
-            self.settle_question(cx, output);
+            self.settle_question(cx);
         }
     }
 
     /// Answers the reads that wait for the question, once a majority has answered it and enough is applied.
-    pub(crate) fn settle_question(&mut self, cx: &mut RequestContext<'_>, output: &mut Output) {
+    pub(crate) fn settle_question(&mut self, cx: &mut RequestContext<'_>) {
         let applied = cx.standing.ledger.slot;
         let (Some(question), Some(group)) = (&self.question, cx.log.group()) else {
             return;
@@ -149,17 +132,12 @@ impl Requests {
             return;
         }
         if let Some(question) = self.question.take() {
-            self.answer_reads(cx, question.reads, output);
+            self.answer_reads(cx, question.reads);
         }
     }
 
     /// Answers by what is here.
-    pub(super) fn answer_reads(
-        &mut self,
-        cx: &mut RequestContext<'_>,
-        reads: Waiting,
-        output: &mut Output,
-    ) {
+    pub(super) fn answer_reads(&mut self, cx: &mut RequestContext<'_>, reads: Waiting) {
         let wall = cx.standing.ledger.wall;
         for (asker, call) in reads {
             let moment = Moment { wall, ..call.moment };
@@ -167,7 +145,7 @@ impl Requests {
                 Ok(task) => task.look(cx.state.store(), moment).into(),
                 Err(_) => Outcome::answered(Declined::Syntax.into()),
             };
-            self.answer(asker, outcome, output);
+            self.answer(asker, outcome, cx.output);
         }
     }
 }

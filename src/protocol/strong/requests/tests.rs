@@ -5,21 +5,24 @@ use crate::protocol::model::config::Config;
 use crate::protocol::wire::ledger::Voter;
 
 fn call(bytes: usize) -> Call {
-    Call { operation: vec![0; bytes], moment: Moment::default(), in_order: false }
+    Call { operation: vec![0; bytes], moment: Moment::default(), in_order: false, ticket: None }
 }
 
 #[test]
 fn held_requests_time_out_in_order() {
     let state = &mut Replicated::empty(Config::new(NodeId(1), Origin(1), 1));
     let (peers, standing, log) = (&Peers::default(), &Standing::default(), &mut Log::default());
-    let cx = &mut RequestContext { state, peers, standing, log };
     let (mut requests, mut output) = (Requests::default(), Output::default());
+    let cx =
+        &mut RequestContext { state, peers, standing, log, now: Time::START, output: &mut output };
+    let service = ServiceState::Wait(Wait::StrongStart);
     let askers = [0, 1].map(|token| Asker::Client(Token(token), Shape::Operated));
     let late = Time::START + PATIENCE;
     for (asker, at) in askers.into_iter().zip([Time::START, late]) {
-        assert!(requests.enqueue(cx, at, Posture::Held, asker, call(1), &mut output).is_none());
+        cx.now = at;
+        assert!(requests.enqueue(cx, service, asker, call(1)).is_none());
     }
-    requests.give_up(cx, late, true, &mut output);
+    requests.give_up(cx, service, true);
     assert_eq!(output.reply, [(Token(0), Reply::Refused(Refusal::NotBegun))]);
     assert!(requests.release_held(late).iter().map(|(_, asker, _)| asker).eq(&askers[1..]));
     assert!(!requests.waits());
@@ -48,8 +51,7 @@ fn requests_go_to_the_voter_whose_handshake_is_complete() {
         for voter in voters {
             peers.up(voter, Duration::from_millis(1), voter == open);
         }
-        let chosen =
-            Requests::default().voter_for_requests(&state, &peers, &standing, &Log::default());
-        assert_eq!(chosen, Some(open));
+        let chosen = Requests::default().ranked_voters(&state, &peers, &standing, &Log::default());
+        assert_eq!(chosen[0], open);
     }
 }

@@ -28,7 +28,7 @@ fn split(fleet: &mut Fleet, one: Range<usize>, other: Range<usize>, is_cut: bool
 }
 
 fn actives(fleet: &Fleet, machine: usize) -> usize {
-    fleet.shard(machine).roster.actives().count()
+    fleet.shard(machine).roster().actives().count()
 }
 
 fn voters(fleet: &Fleet, machine: usize) -> usize {
@@ -112,7 +112,7 @@ fn retired_voters_are_replaced_in_eventual_mode_and_return_with_their_writes() {
         fleet.cluster.ask(0, Request::Retire { node });
     }
     fleet.cluster.pass(10 * SECOND);
-    assert!(fleet.shard(1).view().has_quorum());
+    assert!(fleet.shard(1).has_quorum());
     (0..2).for_each(|it| fleet.restart(it, None, false));
     split(&mut fleet, 0..2, 2..5, false);
     fleet.cluster.pass(20 * SECOND);
@@ -213,10 +213,7 @@ fn a_removed_voter_follows_the_cluster_without_a_quorum() {
     fleet.cluster.pass(5 * SECOND);
     let writes = fleet.shard(2).vector().dots();
     fleet.cluster.pass(5 * SECOND);
-    assert_eq!(
-        (fleet.shard(2).vector().dots(), fleet.shard(2).view().has_quorum()),
-        (writes, false)
-    );
+    assert_eq!((fleet.shard(2).vector().dots(), fleet.shard(2).has_quorum()), (writes, false));
     fleet.start(0);
     fleet.cluster.pass(10 * SECOND);
     fleet.check(Strong);
@@ -265,10 +262,8 @@ fn returned_visitors_neither_retire_the_servers_nor_switch_without_them() {
     assert_eq!((actives(&fleet, 0), actives(&fleet, 3)), (3, 7));
     (3..7).for_each(|it| fleet.restart(it, Some(Strong), false));
     fleet.cluster.pass(20 * SECOND);
-    assert!(!fleet.shard(3).view().has_log());
-    assert!(
-        fleet.shard(3).view().flag_waits_for().unwrap().contains("shows how to leave them out")
-    );
+    assert!(!fleet.shard(3).has_log());
+    assert!(fleet.shard(3).flag_waits_for().unwrap().contains("shows how to leave them out"));
 }
 
 /// After a shutdown and a start in any order, everyone counts again.

@@ -22,14 +22,14 @@ fn two_retired(mode: Mode, between: impl FnOnce(&mut Fleet)) -> Fleet {
 }
 
 fn have_backlog(fleet: &Fleet) -> [bool; 2] {
-    [3, 4].map(|it| fleet.shard(1).view().roster.has_backlog(Cluster::id(it)))
+    [3, 4].map(|it| fleet.shard(1).roster().has_backlog(Cluster::id(it)))
 }
 
 /// Sets and deletes keys until the backlog has grown by `bytes`.
 fn delete(fleet: &mut Fleet, prefix: &str, bytes: usize) {
-    let goal = fleet.shard(0).backlog.bytes(&fleet.shard(0).state, &fleet.shard(0).roster) + bytes;
+    let goal = fleet.shard(0).backlog_bytes() + bytes;
     for key in (0..).map(|number| format!("{prefix}{number}")) {
-        if fleet.shard(0).backlog.bytes(&fleet.shard(0).state, &fleet.shard(0).roster) >= goal {
+        if fleet.shard(0).backlog_bytes() >= goal {
             return;
         }
         fleet.run(0, &format!("set|{key}|1"));
@@ -46,9 +46,7 @@ fn the_longest_absent_member_loses_its_backlog_first() {
         delete(&mut fleet, "late", SIZE / 4);
         fleet.settle();
         assert_eq!(have_backlog(&fleet), [false, true], "{mode}");
-        assert!((1..SIZE / 2).contains(
-            &fleet.shard(0).backlog.bytes(&fleet.shard(0).state, &fleet.shard(0).roster)
-        ));
+        assert!((1..SIZE / 2).contains(&fleet.shard(0).backlog_bytes()));
         fleet.start(4);
         fleet.settle();
         assert_eq!(fleet.resyncs(), 0, "{mode}");
@@ -79,10 +77,7 @@ fn memory_stays_bounded_with_members_gone_for_good() {
         }
         fleet.settle();
         assert_eq!(have_backlog(&fleet), [false, false], "{number}");
-        assert!(
-            fleet.shard(1).backlog.bytes(&fleet.shard(1).state, &fleet.shard(1).roster) < SIZE / 2,
-            "{number}"
-        );
+        assert!(fleet.shard(1).backlog_bytes() < SIZE / 2, "{number}");
     }
 }
 
@@ -90,6 +85,6 @@ fn memory_stays_bounded_with_members_gone_for_good() {
 fn the_default_size_follows_the_memory_limit() {
     for (limit, size) in [(None, 64 << 20), (Some(1 << 40), 64 << 20), (Some(10_000), 1_000)] {
         let cluster = Cluster::new(1, move |config| config.memory_bytes_max = limit);
-        assert_eq!(cluster.shard(0).backlog.size(&cluster.shard(0).state), size);
+        assert_eq!(cluster.shard(0).backlog_size(), size);
     }
 }

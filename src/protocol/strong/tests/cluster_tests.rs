@@ -10,6 +10,8 @@ use crate::protocol::model::config::{Config, Durability};
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::id::Origin;
 use crate::protocol::model::level::{LEVEL_0_4, LEVEL_MAX};
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::time::Time;
 use crate::protocol::model::time::WallTime;
 use crate::protocol::shard::Shard;
 use crate::protocol::shard::recovery::Recovery;
@@ -110,7 +112,7 @@ impl Cluster {
 
     /// Has the running nodes forget at once what retired members have missed.
     pub(super) fn keep_no_backlog(&mut self) {
-        self.shards.iter_mut().flatten().for_each(|shard| shard.backlog.set_size(Some(0)));
+        self.shards.iter_mut().flatten().for_each(|shard| shard.backlog_mut().set_size(Some(0)));
     }
 
     pub(super) fn wall(&self, at: usize) -> WallTime {
@@ -159,7 +161,7 @@ impl Cluster {
         if let Some(launch) = launch {
             shard.launch(self.now, launch, &mut output);
         } else {
-            shard.state.raise_level(self.level);
+            shard.raise_level(self.level);
         }
         self.shards[at] = Some(shard);
         self.disks[at]
@@ -244,7 +246,7 @@ impl Cluster {
         for (_, reply) in &output.reply {
             // Whoever is told of an epoch finds it where it was asked for.
             if let Reply::Switched(Switched::Done { epoch } | Switched::Already { epoch }) = reply {
-                assert!(shard.state.epoch() >= *epoch);
+                assert!(shard.state().epoch() >= *epoch);
             }
         }
         let tell = output.append.tell;
@@ -396,7 +398,7 @@ impl Cluster {
                         Ok(mut envelope) => {
                             // A link uses a level that both ends speak.
                             let receiver = self.shards[at].as_ref();
-                            let max = receiver.map_or(0, |it| it.state.level().supported().max);
+                            let max = receiver.map_or(0, |it| it.state().level().supported().max);
                             envelope.version = envelope.version.min(max);
                             self.handle(at, Input::Message(from, envelope));
                         }

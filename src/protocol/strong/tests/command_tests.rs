@@ -96,5 +96,5 @@ fn members_whose_scripts_may_differ_refuse_those_that_write() {
     }
     rebuild(cluster, 2, "windows x86_64", 1);
     assert_eq!(cluster.run(2, 0, script), Answer::Integer(2));
-    assert!(cluster.shard(0).roster.script_conflict(21).unwrap().contains("wire level 22"));
+    assert!(cluster.shard(0).roster().script_conflict(21).unwrap().contains("wire level 22"));
 }

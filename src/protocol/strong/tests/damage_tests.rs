@@ -5,8 +5,8 @@ use super::*;
 /// Changes a string at one member, as a bad memory would.
 fn spoil(cluster: &mut Cluster, at: usize) {
     let shard = cluster.shards[at].as_mut().unwrap();
-    shard.state.store_mut().spoil(b"k", Some(b"rotten"));
-    shard.state.store_mut().recompute_fingerprint();
+    shard.state_mut().store_mut().spoil(b"k", Some(b"rotten"));
+    shard.state_mut().store_mut().recompute_fingerprint();
 }
 
 fn shows(cluster: &Cluster, at: usize) -> Option<String> {
@@ -22,17 +22,12 @@ fn one_damaged_voter_is_outvoted() {
         let mut cluster = Cluster::new(4, strong);
         cluster.write(0, "k", "value");
         cluster.converge();
-        let votes =
-            |cluster: &Cluster, at: usize| cluster.shard(at).strong.standing.voter.is_some();
+        let votes = |cluster: &Cluster, at: usize| cluster.shard(at).standing().voter.is_some();
         let voters: Vec<usize> = (0..4).filter(|at| votes(&cluster, *at)).collect();
         let [damaged, lagging] = [voters[damaged], voters[(damaged + 1) % 3]];
         spoil(&mut cluster, damaged);
         let shard = cluster.shards[lagging].as_mut().unwrap();
-        shard.strong.log.stop_following(
-            &shard.state,
-            &mut shard.strong.standing,
-            &mut Output::default(),
-        );
+        shard.feed(shard.state().now(), StrongInput::StopFollowing, &mut Output::default());
         let mut showed_rotten = [false; 4];
         for _ in 0..600 {
             cluster.pass(Duration::from_millis(100));

@@ -37,7 +37,7 @@ fn a_crash_between_a_fence_and_its_sync() {
     });
     cluster.slow.insert(2);
     let wish = cluster.wish(0, Mode::Strong, &[]);
-    cluster.until("the fence", |cluster| cluster.shard(2).strong.standing.fenced == Epoch(3));
+    cluster.until("the fence", |cluster| cluster.shard(2).standing().fenced == Epoch(3));
     cluster.pass(Duration::from_millis(200));
     assert!(!answered.get(), "it is not durable");
     cluster.stop(2);
@@ -62,9 +62,8 @@ fn a_restart_with_an_old_epoch() {
         cluster.found_group(Mode::Eventual);
         cluster.converge();
         let driver = cluster.status()[0].primary.unwrap().0 as usize - 1;
-        let is_it = |at: &usize| {
-            *at != driver && cluster.shard(*at).strong.standing.voter.is_some() == votes
-        };
+        let is_it =
+            |at: &usize| *at != driver && cluster.shard(*at).standing().voter.is_some() == votes;
         let late = (0..4).find(is_it).unwrap();
         cluster.on_drained(Passing::Waits);
         cluster.write(driver, "k", "old");
@@ -77,7 +76,7 @@ fn a_restart_with_an_old_epoch() {
         let others = (0..4).filter(|at| *at != late);
         cluster.cut = others.map(|at| (at.min(late), at.max(late))).collect();
         cluster.start(late);
-        assert_eq!(cluster.shard(late).state.epoch(), Epoch(2), "it comes back with the old one");
+        assert_eq!(cluster.shard(late).state().epoch(), Epoch(2), "it comes back with the old one");
         let asked = cluster.set(late, "k", "too late");
         cluster.pass(Duration::from_secs(1));
         assert!(!cluster.replies.contains_key(&asked), "{:?}", cluster.replies.get(&asked));
@@ -158,8 +157,8 @@ fn dies_at(name: &str, times: usize, step: fn(&StrongMessage) -> bool, dies: Die
     }
     cluster.pass(Duration::from_secs(30));
     let up: Vec<_> = (0..3).filter(|at| *at != primary).collect();
-    let epochs: Vec<_> = up.iter().map(|at| cluster.shard(*at).state.epoch()).collect();
-    let settled = |at: &usize| cluster.shard(*at).strong.ledger().phase == Phase::Settled;
+    let epochs: Vec<_> = up.iter().map(|at| cluster.shard(*at).state().epoch()).collect();
+    let settled = |at: &usize| cluster.shard(*at).ledger().phase == Phase::Settled;
     assert!(up.iter().all(settled) && epochs[0] == epochs[1], "{name}: {epochs:?}");
     assert!([Epoch(3), Epoch(4)].contains(&epochs[0]), "{name}: {epochs:?}");
     for at in &up {
@@ -217,7 +216,7 @@ fn lost_and_repeated_fence_answers() {
     });
     cluster.write(2, "k", "second");
     let wish = cluster.wish(0, Mode::Strong, &[]);
-    cluster.until("the fence", |cluster| cluster.shard(2).strong.standing.fenced == Epoch(5));
+    cluster.until("the fence", |cluster| cluster.shard(2).standing().fenced == Epoch(5));
     cluster.pass(Duration::from_millis(100));
     cluster.waiting = old;
     let now = cluster.now;
@@ -225,7 +224,7 @@ fn lost_and_repeated_fence_answers() {
         cluster.under_way.push_back((now, from, to, frame));
     }
     cluster.pass(Duration::from_millis(500));
-    assert_eq!(cluster.shard(0).state.epoch(), Epoch(4), "it waits for the new answer");
+    assert_eq!(cluster.shard(0).state().epoch(), Epoch(4), "it waits for the new answer");
     cluster.let_go();
     assert_eq!(cluster.switched(wish), Switched::Done { epoch: Epoch(5) });
     cluster.converge();
@@ -255,7 +254,7 @@ fn a_majority_that_fails_in_the_drain() {
     cluster.let_go();
     cluster.converge_after(Duration::from_secs(5));
     for at in 0..3 {
-        assert_eq!(cluster.shard(at).state.epoch(), Epoch(4));
+        assert_eq!(cluster.shard(at).state().epoch(), Epoch(4));
         cluster.assert_all_show_without_orphans(&format!("k{at}"), "kept");
     }
     assert_eq!(cluster.switch(1, Mode::Strong, &[]), Switched::Done { epoch: Epoch(5) });
@@ -274,7 +273,8 @@ fn the_log_is_cut_over_the_switch() {
     cluster.stop(2);
     cluster.let_go();
     assert_eq!(cluster.switched(wish), Switched::Done { epoch: Epoch(3) });
-    let records = |cluster: &Cluster| cluster.shard(0).strong.log.group().unwrap().records_bytes();
+    let records =
+        |cluster: &Cluster| cluster.shard(0).strong().log.group().unwrap().records_bytes();
     let value = "v".repeat(500_000);
     let (mut most, mut was_cut) = (0, false);
     for number in 0..80 {
@@ -287,12 +287,12 @@ fn the_log_is_cut_over_the_switch() {
     cluster.start(2);
     cluster.until("it follows", |cluster| {
         let shard = cluster.shard(2);
-        shard.state.epoch() == Epoch(3) && shard.view().follows()
+        shard.state().epoch() == Epoch(3) && shard.strong_status().applied.is_some()
     });
     assert!(cluster.has_caught_up(2), "from another's state");
     for at in 0..3 {
         cluster.restart(at);
-        assert_eq!(cluster.shard(at).state.epoch(), Epoch(3), "at {at}");
+        assert_eq!(cluster.shard(at).state().epoch(), Epoch(3), "at {at}");
         assert_eq!(cluster.value(at, "k").as_deref(), Some("strong"));
     }
     assert_eq!(cluster.switch(2, Mode::Eventual, &[]), Switched::Done { epoch: Epoch(4) });
@@ -312,7 +312,7 @@ fn compare_and_set_on_what_is_not_drained() {
         _ => Passing::Arrives,
     });
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(3) });
-    cluster.until("the epoch", |cluster| cluster.shard(2).state.epoch() == Epoch(3));
+    cluster.until("the epoch", |cluster| cluster.shard(2).state().epoch() == Epoch(3));
     let origin = cluster.shard(0).config().origin;
     let held = cluster.shard(2).vector().origin(origin).map_or(0, |held| held.last());
     let written = cluster.shard(0).vector().origin(origin).unwrap().last();
@@ -340,13 +340,13 @@ fn the_gossip_of_a_straggler_after_the_fence() {
     cluster.on_drained(Passing::Waits);
     let wish = cluster.wish(0, Mode::Strong, &[3]);
     cluster.until("the fences", |cluster| cluster.waiting.len() >= 2);
-    let before = cluster.shard(1).state.counters().messages_gated;
+    let before = cluster.shard(1).state().counters().messages_gated;
     // It has not heard of the switch: its write is acknowledged, and pushed.
     let shard = cluster.shards[3].as_mut().unwrap();
-    shard.strong.standing.ledger.phase = Phase::Settled;
+    shard.standing_mut().ledger.phase = Phase::Settled;
     cluster.write(3, "k", "straggler");
     cluster.pass(Duration::from_secs(1));
-    assert!(cluster.shard(1).state.counters().messages_gated > before, "it was sent");
+    assert!(cluster.shard(1).state().counters().messages_gated > before, "it was sent");
     for at in voters {
         let reader = cluster.shard(at).reader();
         let shown = reader.string(b"k", WallTime(0), |value| value.map(<[u8]>::to_vec));

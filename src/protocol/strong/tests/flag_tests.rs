@@ -32,19 +32,12 @@ fn a_minority_waits_until_it_is_cancelled() {
         let token = fleet.cluster.get(0, "1");
         assert_eq!(fleet.cluster.answer(token), Reply::Refused(Refusal::NotBegun));
         for machine in 0..3 {
-            assert!(
-                fleet
-                    .shard(machine)
-                    .view()
-                    .flag_waits_for()
-                    .unwrap()
-                    .starts_with("1 more member to")
-            );
+            assert!(fleet.shard(machine).flag_waits_for().unwrap().starts_with("1 more member to"));
         }
     }
     fleet.command(2, Eventual);
     fleet.check(Eventual);
-    assert!(fleet.shard(0).view().flag_warning().unwrap().contains("`quorumor mode strong`"));
+    assert!(fleet.shard(0).flag_warning().unwrap().contains("`quorumor mode strong`"));
     fleet.restart(1, Some(Strong), false);
     fleet.cluster.pass(Duration::from_secs(5));
     assert_eq!(fleet.shard(2).mode(), Eventual);
@@ -61,7 +54,7 @@ fn an_unchanged_flag_keeps_the_commanded_mode() {
         for flag in [Some(flag), None, Some(flag)] {
             fleet.restart_together(flag);
             fleet.check(mode);
-            assert_eq!(fleet.shard(1).view().flag_warning().is_some(), flag.is_some());
+            assert_eq!(fleet.shard(1).flag_warning().is_some(), flag.is_some());
         }
     }
 }

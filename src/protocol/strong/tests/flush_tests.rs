@@ -99,7 +99,7 @@ fn it_writes_one_cell_and_hides_its_keys_from_backups() {
 fn no_key_comes_back_whatever_interrupts_the_sweep() {
     let interruptions: [fn(&mut Cluster); 7] = [
         |cluster| {
-            let primary = (0..4).find(|at| cluster.shard(*at).view().is_primary()).unwrap();
+            let primary = (0..4).find(|at| cluster.shard(*at).is_primary()).unwrap();
             cluster.stop(primary);
             cluster.until("swept by another", |it| !it.is_flushing());
             cluster.start(primary);
@@ -152,8 +152,7 @@ fn survivors_of_a_recovery_keep_what_they_write_to_flushed_keys() {
     let mut cluster = filled();
     cluster.run(0, 0, "flushall|async");
     cluster.pass(Duration::from_millis(10));
-    let voters: Vec<_> =
-        (0..4).filter(|at| cluster.shard(0).view().votes(Cluster::id(*at))).collect();
+    let voters: Vec<_> = (0..4).filter(|at| cluster.shard(0).votes(Cluster::id(*at))).collect();
     let survivors = [voters[0], (0..4).find(|at| !voters.contains(at)).unwrap()];
     voters[1..].iter().for_each(|at| cluster.stop(*at));
     assert!(survivors.iter().all(|at| cluster.shard(*at).store().is_flushing()));

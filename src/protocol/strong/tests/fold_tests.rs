@@ -51,7 +51,7 @@ impl Fleet {
     /// Has a node that never met a member use the latest wire level, as a server without peers does.
     fn stand_alone(&mut self, machine: usize) {
         self.cluster.step(self.nodes[machine], |shard, _, _| {
-            shard.state.raise_level(crate::protocol::model::level::LEVEL_MAX)
+            shard.raise_level(crate::protocol::model::level::LEVEL_MAX)
         });
     }
 
@@ -178,9 +178,9 @@ fn after_the_past_returns(careless: Careless) -> (i64, bool, Fleet) {
     }
     fleet.settle();
     assert_eq!(fleet.shard(0).members().count(), 3 + 8);
-    assert!(fleet.shard(0).roster.member(Cluster::id(fleet.nodes[3])).is_none());
+    assert!(fleet.shard(0).roster().member(Cluster::id(fleet.nodes[3])).is_none());
 
-    fleet.cluster.step(fleet.nodes[0], |shard, _, _| shard.state.break_rule(careless));
+    fleet.cluster.step(fleet.nodes[0], |shard, _, _| shard.state_mut().break_rule(careless));
     fleet.restore(0, &backup);
     fleet.stop(1, false);
     fleet.cluster.disks[fleet.nodes[1]] = directory;
@@ -344,7 +344,7 @@ fn a_backup_brings_back_what_was_lost_before_a_fold() {
         fleet.run(0, "del|kept");
         if mode == Mode::Strong {
             let mut cells = VecDeque::from(restore::cells(&backup).unwrap());
-            restore::skip_known(&fleet.shard(0).state, &mut cells, &mut Restored::default());
+            restore::skip_known(&fleet.shard(0).state(), &mut cells, &mut Restored::default());
             assert!(
                 cells
                     .iter()
@@ -444,7 +444,7 @@ fn churn(seed: u64) {
     for machine in 0..4 {
         assert_eq!(fleet.number(machine, "n"), count);
         assert_eq!(fleet.run(machine, "scard|s"), Answer::Integer(members.len() as i64));
-        let Shard { state, roster, .. } = fleet.shard(machine);
+        let (state, roster) = (fleet.shard(machine).state(), fleet.shard(machine).roster());
         assert!(
             state.vector().len() <= 4 + 8 + 2 || roster.may_be_minority(state.vector().floor())
         );

@@ -7,7 +7,8 @@ use crate::protocol::wire::ledger::CallRef;
 #[test]
 fn an_undecodable_entry_or_operation_halts_the_voters() {
     let delete = Operation::Keys(Keys::Delete(vec![Argument(b"k")])).encode();
-    let call = |operation| CallRef { operation, moment: Moment::default(), in_order: false };
+    let call =
+        |operation| CallRef { operation, moment: Moment::default(), in_order: false, ticket: None };
     let calls = vec![call(&delete[..]), call(b"\x81\xa5Newer\x01")];
     let calls = Entry::Calls { by: 1, number: 1, epoch: Epoch(1), calls, rewinds: 0 };
     for (entry, what) in
@@ -16,19 +17,17 @@ fn an_undecodable_entry_or_operation_halts_the_voters() {
         let mut cluster = Cluster::new(3, strong);
         cluster.write(0, "k", "1");
         cluster.converge();
-        let strong = &mut cluster.shards[0].as_mut().unwrap().strong;
-        let slot = strong.ledger().slot;
+        let strong = cluster.shards[0].as_mut().unwrap().strong_mut();
+        let slot = strong.standing.ledger.slot;
         strong.log.propose(cluster.now, entry).unwrap();
         for _ in 0..2 {
             cluster.pass(Duration::from_secs(10));
             let halted: Vec<_> =
-                cluster.shards.iter().flatten().filter_map(|it| it.view().halted()).collect();
+                cluster.shards.iter().flatten().filter_map(|it| it.halted()).collect();
             assert!(!halted.is_empty() && halted.iter().all(|it| it.contains(what)), "{halted:?}");
             for shard in cluster.shards.iter().flatten() {
-                assert_eq!(shard.strong.ledger().slot, slot);
-                assert!(
-                    shard.strong.standing.votes() && shard.reader().contains(b"k", WallTime(0))
-                );
+                assert_eq!(shard.ledger().slot, slot);
+                assert!(shard.standing().votes() && shard.reader().contains(b"k", WallTime(0)));
             }
             (0..3).for_each(|at| cluster.stop(at));
             (0..3).for_each(|at| cluster.start(at));
@@ -43,17 +42,17 @@ fn refused_records_are_kept() {
     cluster.write(0, "k", "1");
     cluster.converge();
     cluster.restart(1);
-    let strong = &mut cluster.shards[1].as_mut().unwrap().strong;
+    let strong = cluster.shards[1].as_mut().unwrap().strong_mut();
     let mut records = strong.log.records();
     records.1.push(Bytes::from_static(b"a record of a newer version"));
     strong.log = log::Log::of(records);
     let (voter, records) = (strong.standing.voter, strong.log.records());
     cluster.pass(Duration::from_secs(3));
     let shard = cluster.shard(1);
-    assert!(shard.view().halted().unwrap().contains("consensus records"));
-    assert_eq!(shard.strong.log.records(), records);
+    assert!(shard.halted().unwrap().contains("consensus records"));
+    assert_eq!(shard.strong().log.records(), records);
     assert_eq!(cluster.try_write(1, "k", "2"), Reply::Refused(Refusal::NoQuorum));
     cluster.restart(1);
     assert_eq!(cluster.value(1, "k").as_deref(), Some("1"));
-    assert_eq!(cluster.shard(1).strong.standing.voter, voter);
+    assert_eq!(cluster.shard(1).standing().voter, voter);
 }

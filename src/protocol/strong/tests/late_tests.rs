@@ -139,7 +139,7 @@ fn writes_that_missed_an_epoch_of_level_23_are_set_aside_after_the_upgrade() {
             cluster.pass(Duration::from_secs(5));
             switch(&mut cluster, Mode::Eventual, &[]);
             switch(&mut cluster, Mode::Strong, &[]);
-            assert!(cluster.shard(0).strong.ledger().merges_late_writes());
+            assert!(cluster.shard(0).ledger().merges_late_writes());
         }
         come_back(&mut cluster);
         assert_eq!(cluster.orphans_and_conflicts(LAPTOP), (1, 0));

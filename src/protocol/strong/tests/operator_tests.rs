@@ -75,7 +75,7 @@ impl Fleet {
                 .shards
                 .iter_mut()
                 .flatten()
-                .for_each(|it| it.state.config_mut().retire_after = patience);
+                .for_each(|it| it.state_mut().config_mut().retire_after = patience);
         };
         let usual = self.shard(writers[0]).config().retire_after;
         set_patience(&mut self.cluster, Duration::from_secs(5));
@@ -133,7 +133,7 @@ impl Fleet {
     /// Waits until these machines are in `mode`.
     pub(super) fn await_mode(&mut self, machines: &[usize], mode: Mode, within: Duration) {
         let deadline = self.cluster.now + within;
-        while machines.iter().any(|it| self.shard(*it).strong.ledger().mode() != mode) {
+        while machines.iter().any(|it| self.shard(*it).ledger().mode() != mode) {
             assert!(self.cluster.now < deadline, "not {mode}: {:#?}", self.cluster.status());
             self.cluster.pass(Duration::from_millis(10));
         }
@@ -142,7 +142,7 @@ impl Fleet {
     pub(super) fn await_ready(&mut self, machine: usize) {
         let node = self.nodes[machine];
         let deadline = self.cluster.now + Duration::from_secs(20);
-        while let Some(why) = self.cluster.shard(node).view().unready(self.cluster.now) {
+        while let Some(why) = self.cluster.shard(node).unready(self.cluster.now) {
             assert!(self.cluster.now < deadline, "node {node}: {why}: {:?}", self.cluster.status());
             self.cluster.pass(Duration::from_millis(10));
         }
@@ -174,8 +174,8 @@ impl Fleet {
         self.cluster.pass(Duration::from_secs(5));
         for &node in &self.nodes {
             let shard = self.cluster.shard(node);
-            assert_eq!((shard.strong.ledger().mode(), shard.mode()), (mode, mode), "node {node}");
-            assert_eq!(shard.roster.actives().count(), self.nodes.len());
+            assert_eq!((shard.ledger().mode(), shard.mode()), (mode, mode), "node {node}");
+            assert_eq!(shard.roster().actives().count(), self.nodes.len());
             let voters = shard.strong_status().voters;
             assert!(voters.iter().all(|voter| voter.up), "{voters:?}");
             let key = self.keys.to_string();
@@ -222,7 +222,7 @@ fn a_newcomer_elsewhere_replaces_only_a_dead_voter() {
         fleet.stop(2, false);
         fleet.add(None);
         fleet.cluster.converge();
-        assert_eq!(fleet.shard(0).roster.actives().count(), members);
+        assert_eq!(fleet.shard(0).roster().actives().count(), members);
         fleet.start(2);
         fleet.check(mode);
     }
@@ -236,7 +236,7 @@ fn a_newcomer_without_a_quorum_replaces_nobody() {
     (0..2).for_each(|it| fleet.stop(it, false));
     fleet.start_new(None);
     fleet.cluster.pass(Duration::from_secs(20));
-    assert_eq!(fleet.shard(3).roster.actives().count(), 4);
+    assert_eq!(fleet.shard(3).roster().actives().count(), 4);
 }
 
 /// A new node that loses its only peer before it has the data does not turn ready.
@@ -253,7 +253,7 @@ fn a_node_that_lost_its_donor_is_not_ready() {
     fleet.cluster.pass(Duration::from_secs(1));
     fleet.stop(0, true);
     fleet.cluster.pass(Duration::from_secs(20));
-    assert!(fleet.shard(1).view().unready(fleet.cluster.now).is_some());
+    assert!(fleet.shard(1).unready(fleet.cluster.now).is_some());
 }
 
 /// Random operator actions lose no write and never leave the cluster stuck.
@@ -302,7 +302,7 @@ fn operate(seed: u64) {
                 let lost = &order[rng.usize(1..=(size - 1) / 2)..];
                 lost.iter().for_each(|it| fleet.stop(*it, false));
                 // The survivors may include most of the voters.
-                if !fleet.shard(one).view().has_working_majority() {
+                if !fleet.shard(one).has_working_majority() {
                     mode = flag.unwrap_or(mode);
                     fleet.cluster.recover_to(fleet.nodes[one], mode);
                 }
@@ -375,8 +375,8 @@ fn a_node_that_waited_for_strong_mode_is_ready_again_only_as_a_voter() {
     fleet.cluster.pass(Duration::from_secs(5));
     fleet.start_new(Some(Mode::Strong));
     let mut was_unready = false;
-    while fleet.shard(0).strong.ledger().mode() != Mode::Strong {
-        was_unready |= fleet.shard(0).view().unready(fleet.cluster.now).is_some();
+    while fleet.shard(0).ledger().mode() != Mode::Strong {
+        was_unready |= fleet.shard(0).unready(fleet.cluster.now).is_some();
         assert!(fleet.cluster.now.since(Time::START) < Duration::from_secs(30), "no strong mode");
         fleet.cluster.pass(Duration::from_micros(200));
     }

@@ -52,7 +52,7 @@ fn late_writes_keep_their_stamps_and_lose_only_to_strong_writes() {
         cluster.write(1, &format!("k{number}"), "strong");
     }
     reconnect(&mut cluster);
-    assert!(cluster.shard(3).strong.standing.voter.is_none(), "it does not vote");
+    assert!(cluster.shard(3).standing().voter.is_none(), "it does not vote");
     let counters = cluster.shard(3).counters();
     assert_eq!((counters.orphans, counters.conflicts, counters.rebuilds), (0, 10, 0));
     (0..4).for_each(|at| assert_eq!(cluster.shard(at).store().cells_of(b"k0"), before));
@@ -103,7 +103,7 @@ fn an_orphan_that_no_entry_can_hold_is_set_aside() {
     cluster.write(3, "lock", &"v".repeat(17 << 20));
     reconnect(&mut cluster);
     assert_eq!(
-        (cluster.shard(3).orphans().count(), cluster.shard(3).view().strong.orphans.unapplied()),
+        (cluster.shard(3).orphans().count(), cluster.shard(3).orphan_store().unapplied()),
         (1, 1)
     );
     assert_eq!(cluster.value(0, "k0").as_deref(), Some("orphan"));
@@ -132,7 +132,7 @@ fn an_adoption_by_an_earlier_release_is_applied_once() {
     let (stamp, dot, cell) = cluster.shard(3).store().cells_of(b"k0").remove(0);
     for value in ["orphan", "strong"] {
         let entry = Entry::Adopt { stamp, dot, cell: cell.clone() };
-        cluster.step(0, |shard, now, _| shard.strong.log.propose_entry(now, &entry));
+        cluster.step(0, |shard, now, _| shard.strong_mut().log.propose_entry(now, &entry));
         cluster.handle(0, Input::Wake(WallTime(0)));
         cluster.pass(Duration::from_secs(1));
         assert_eq!(cluster.value(1, "k0").as_deref(), Some(value));
@@ -145,8 +145,8 @@ fn an_adoption_by_an_earlier_release_is_applied_once() {
 fn what_does_not_count_is_found_without_looking_at_everything() {
     let mut cluster = left_out(100);
     let all = |shard: &Shard| -> BTreeSet<_> {
-        let ledger = shard.strong.ledger();
-        let cells = shard.state.store().all();
+        let ledger = shard.ledger();
+        let cells = shard.state().store().all();
         let counts = |stamp, dot| ledger.admits(stamp, dot);
         let out =
             cells.filter(|(stamp, dot, cell)| !cell.key.is_reserved() && !counts(*stamp, *dot));
@@ -162,9 +162,9 @@ fn what_does_not_count_is_found_without_looking_at_everything() {
         assert!(all(cluster.shard(at)).is_empty());
     }
     // The member that was left out, at the moment when it hears of the epoch.
-    let ledger = cluster.shard(0).strong.ledger().clone();
+    let ledger = cluster.shard(0).ledger().clone();
     let shard = cluster.shards[3].as_mut().unwrap();
-    shard.strong.standing.ledger = ledger;
+    shard.standing_mut().ledger = ledger;
     let looked_at: BTreeSet<_> = beyond_base(shard).collect();
     let out = all(shard);
     assert_eq!(out.len(), 100);
@@ -172,7 +172,7 @@ fn what_does_not_count_is_found_without_looking_at_everything() {
 }
 
 fn beyond_base(shard: &Shard) -> impl Iterator<Item = Dot> {
-    let dots = late::beyond_base(&shard.state, shard.strong.ledger());
+    let dots = late::beyond_base(&shard.state(), shard.ledger());
     shard.store().all().map(|(_, dot, _)| dot).filter(move |dot| dots.contains(*dot))
 }
 
@@ -185,7 +185,7 @@ fn keep(shard: &mut Shard, numbers: RangeInclusive<u64>, bytes: usize, output: &
         let cell = CellWrite::whole_key(seq.to_string().as_str(), Content::from(&value[..]));
         (stamp, Dot { origin, seq }, cell)
     });
-    shard.strong.orphans.keep_all(&mut shard.state, orphans.collect(), output);
+    shard.feed(shard.state().now(), StrongInput::Joined(orphans.collect()), output);
 }
 
 /// Very many orphans at once, and that they were applied, are recorded in pieces that the journal

@@ -10,16 +10,13 @@ const A_WHILE: Duration = Duration::from_secs(15);
 impl Cluster {
     fn begin_recovery(&mut self, at: usize, to: Mode) -> Result<RecoveryPlan, RecoveryRefused> {
         self.step(at, |shard, now, output| {
-            shard
-                .view()
-                .plan_recovery(Some(to))
-                .inspect(|plan| shard.begin_recovery(now, plan, output))
+            shard.plan_recovery(Some(to)).inspect(|plan| shard.begin_recovery(now, plan, output))
         })
     }
 
     pub(super) fn recover_to(&mut self, at: usize, to: Mode) {
         self.begin_recovery(at, to).unwrap();
-        self.until("recovered", |it| !it.shard(at).view().is_recovering());
+        self.until("recovered", |it| !it.shard(at).is_recovering());
         assert_eq!(self.shard(at).mode(), to);
     }
 
@@ -47,12 +44,12 @@ fn old_members_neither_overwrite_nor_wipe_and_rejoin_empty() {
         cluster.stop(0);
         (0..3).rev().for_each(|at| cluster.start(at));
         cluster.pass(A_WHILE);
-        assert_eq!(cluster.shard(0).view().members_without(&[]), [Cluster::id(0)]);
+        assert_eq!(cluster.shard(0).strong_view().members_without(&[]), [Cluster::id(0)]);
         for at in [1, 2] {
             assert!(cluster.holds_key(at, "deleted") && !cluster.holds_key(at, "new"));
             assert_eq!(cluster.begin_recovery(at, mode), Err(RecoveryRefused::Superseded));
             assert_eq!(cluster.try_write(at, "stale", "v"), Reply::Refused(Refusal::NoQuorum));
-            let mut notices = cluster.shards[at].as_mut().unwrap().state.take_notices();
+            let mut notices = cluster.shards[at].as_mut().unwrap().state_mut().take_notices();
             notices.retain(|it| matches!(it, Notice::Warning(text) if text.contains("To rejoin")));
             assert_eq!(notices.len(), 1);
         }
@@ -106,7 +103,7 @@ fn a_recovery_outlives_the_loss_of_either_survivor() {
     for (lost, left) in [(0, 1), (1, 0)] {
         let mut cluster = two_of_five();
         cluster.begin_recovery(0, Mode::Strong).unwrap();
-        cluster.until("joined", |it| it.shard(1).view().is_recovering());
+        cluster.until("joined", |it| it.shard(1).is_recovering());
         assert_eq!(cluster.begin_recovery(1, Mode::Strong), Err(RecoveryRefused::Underway));
         cluster.stop(lost);
         if lost == 0 {
@@ -130,16 +127,14 @@ fn a_survivor_recovers_from_every_step_of_a_switch() {
         cluster.wish(1, Mode::Strong, &[]);
         cluster.pass(Duration::from_millis(millis));
         (1..3).for_each(|at| cluster.stop(at));
-        fenced += usize::from(cluster.shard(0).view().is_fenced());
+        fenced += usize::from(cluster.shard(0).strong_view().is_fenced());
         cluster.recover_to(0, MODES[millis as usize % 2]);
         assert_eq!(cluster.value(0, "k").as_deref(), Some("old"));
         cluster.write(0, "k", "new");
         (1..3).for_each(|at| cluster.start(at));
         cluster.pass(Duration::from_secs(2));
         assert_eq!(cluster.value(0, "k").as_deref(), Some("new"));
-        assert!(
-            (1..3).all(|at| cluster.shard(at).view().is_superseded() && cluster.holds_key(at, "k"))
-        );
+        assert!((1..3).all(|at| cluster.shard(at).is_superseded() && cluster.holds_key(at, "k")));
     }
     assert!(fenced > 1);
 }
@@ -158,7 +153,7 @@ fn a_running_majority_stops_and_a_new_node_is_no_bridge() {
         for (at, is_new) in [true, false, false, true].into_iter().enumerate() {
             assert_eq!(cluster.holds_key(at, "new"), is_new);
             assert_eq!(cluster.holds_key(at, "old"), !is_new);
-            assert_eq!(cluster.shard(at).view().is_superseded(), !is_new);
+            assert_eq!(cluster.shard(at).is_superseded(), !is_new);
         }
         // The operator can still choose the old side, after stopping the new one.
         [0, 3].into_iter().for_each(|at| cluster.stop(at));
@@ -225,7 +220,7 @@ fn repeated_recoveries_keep_what_any_survivor_held_sampled() {
             cluster.pass(Duration::from_secs(3));
             cluster.let_go();
             cluster.until("old members stop", |it| {
-                lost.iter().all(|at| it.shard(*at).view().is_superseded())
+                lost.iter().all(|at| it.shard(*at).is_superseded())
             });
             cluster.pass(Duration::from_millis(50));
             lost.iter().for_each(|at| cluster.restart_empty(*at));
@@ -235,7 +230,11 @@ fn repeated_recoveries_keep_what_any_survivor_held_sampled() {
             });
             cluster.converge();
             for at in nodes {
-                assert_eq!(cluster.shard(at).view().generation(), round, "seed {seed}");
+                assert_eq!(
+                    cluster.shard(at).standing().lineage.generation.number,
+                    round,
+                    "seed {seed}"
+                );
                 assert!(kept.iter().all(|key| cluster.holds_key(at, key)), "seed {seed}");
             }
         }

@@ -17,7 +17,7 @@ fn a_slot_may_write_much() {
     let mut cluster = Cluster::new(1, strong_with::<1>);
     cluster.write(0, "a", "1");
     let keys: Vec<_> = (0..8).map(|key| format!("long{key}")).collect();
-    let slot = cluster.shard(0).strong.ledger().slot;
+    let slot = cluster.shard(0).ledger().slot;
     let mut output = Output::default();
     let shard = cluster.shards[0].as_mut().unwrap();
     for (token, key) in (0..).zip(&keys) {
@@ -31,7 +31,7 @@ fn a_slot_may_write_much() {
     let answers: Vec<_> = (0..8).map(|token| cluster.answer(Token(token))).collect();
     let done = |reply: &Reply| matches!(reply, Reply::Operated { written: Some(_), .. });
     assert!(answers.iter().all(done));
-    assert!(cluster.shard(0).strong.ledger().slot > slot + 1);
+    assert!(cluster.shard(0).ledger().slot > slot + 1);
     cluster.restart(0);
     for key in &keys {
         let length = Operation::Text(Text::Length(Argument(key.as_bytes())));
@@ -117,9 +117,10 @@ fn what_was_passed_on_is_answered_when_it_is_durable() {
     let peer = Cluster::id(1);
     let shard = cluster.shards[0].as_mut().unwrap();
     let set = Operation::set("key", "value", Expiry::None);
-    let call = Call { operation: set.encode(), moment: Moment::default(), in_order: false };
+    let call =
+        Call { operation: set.encode(), moment: Moment::default(), in_order: false, ticket: None };
     let mut output = Output::default();
-    shard.dispatch(cluster.now, Asker::Peer(peer, 7), call, &mut output);
+    shard.feed(cluster.now, StrongInput::Call(Asker::Peer(peer, 7), call), &mut output);
     shard.finish(cluster.now, &mut output);
     let is_outcome = |send: &crate::protocol::wire::boundary::Send| matches!(&send.envelope.message, Message::Strong(word) if matches!(**word, StrongMessage::Forwarded { .. }));
     assert!(!output.append.records.is_empty() && !output.send.iter().any(is_outcome));
@@ -171,10 +172,10 @@ fn many_writes_at_once_are_done_in_their_order() {
 fn what_was_passed_to_the_wrong_member_goes_on() {
     let mut cluster = Cluster::new(5, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
-    let votes = |at: &usize| cluster.shard(*at).strong.standing.voter.is_some();
+    let votes = |at: &usize| cluster.shard(*at).standing().voter.is_some();
     let outside: Vec<_> = (0..5).filter(|at| !votes(at)).collect();
     let [at, other] = outside[..] else { panic!("{outside:?}") };
-    let ledger = &mut cluster.shards[at].as_mut().unwrap().strong.standing.ledger;
+    let ledger = &mut cluster.shards[at].as_mut().unwrap().standing_mut().ledger;
     (ledger.voter_set, ledger.slot) = ([(Voter(901), Cluster::id(other))].into(), 0);
     for token in push_at_once(&mut cluster, at) {
         let reply = cluster.answer(token);
@@ -189,7 +190,7 @@ fn what_was_passed_to_the_wrong_member_goes_on() {
 fn a_read_between_writes_stays_there() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
-    let voters = [0, 3].map(|at| cluster.shard(at).strong.standing.voter.is_some());
+    let voters = [0, 3].map(|at| cluster.shard(at).standing().voter.is_some());
     assert_eq!(voters, [true, false]);
     let moment = Moment { wall: WallTime(5), dice: 0 };
     for at in [0, 3] {
@@ -219,7 +220,7 @@ fn a_read_between_writes_stays_there() {
 fn who_does_not_vote_needs_one_voter() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
-    let votes = |at: &usize| cluster.shard(*at).strong.standing.voter.is_some();
+    let votes = |at: &usize| cluster.shard(*at).standing().voter.is_some();
     let (voters, others): (Vec<_>, Vec<_>) = (0..4).partition(votes);
     let ([first, second, third], [other]) = (&voters[..], &others[..]) else {
         panic!("{voters:?}")
@@ -240,7 +241,7 @@ fn who_does_not_vote_needs_one_voter() {
 fn what_waits_behind_an_unknown_outcome_is_not_done() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
-    let voters = [0, 3].map(|at| cluster.shard(at).strong.standing.voter.is_some());
+    let voters = [0, 3].map(|at| cluster.shard(at).standing().voter.is_some());
     assert_eq!(voters, [true, false]);
     for at in [0, 3] {
         cluster.on_words(move |from, _, word| match word {
@@ -346,10 +347,10 @@ fn refusing_very_many_requests_is_cheap() {
     (0..WAITING_MAX as u64).for_each(|token| ask(&mut cluster, &mut output, token));
     assert!(output.reply.is_empty(), "all are held");
     for look in 0..3 {
-        let before = cluster.shard(0).strong.requests.counts;
+        let before = cluster.shard(0).strong().requests.counts;
         (0..10_000).for_each(|token| ask(&mut cluster, &mut output, 1 << 20 | token));
         assert!(output.reply.drain(..).all(|(_, reply)| reply == Reply::Refused(Refusal::Busy)));
-        assert_eq!(cluster.shard(0).strong.requests.counts, before + 1, "look {look}");
+        assert_eq!(cluster.shard(0).strong().requests.counts, before + 1, "look {look}");
         cluster.now = cluster.now + LOOK_INTERVAL;
     }
     cluster.carry_out(0, output);
@@ -368,7 +369,7 @@ fn the_log_forgets_what_is_done() {
     let mut cluster = Cluster::new(3, strong);
     let remembered = |cluster: &Cluster| {
         let of = |shard: &Option<Shard>| {
-            shard.as_ref().unwrap().strong.log.group().unwrap().core().len()
+            shard.as_ref().unwrap().strong().log.group().unwrap().core().len()
         };
         cluster.shards.iter().map(of).max().unwrap()
     };
@@ -390,7 +391,7 @@ fn a_read_does_not_wait_for_what_nobody_drives() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
     cluster.pass(Duration::from_secs(1));
-    let primary = (0..3).find(|at| cluster.shard(*at).view().is_primary()).unwrap();
+    let primary = (0..3).find(|at| cluster.shard(*at).is_primary()).unwrap();
     cluster
         .lose(move |from, _, word| from == primary && matches!(word, StrongMessage::Core { .. }));
     cluster.set(primary, "k", "2");

@@ -18,10 +18,11 @@ fn all_voters_resync() {
         cluster.ask(at, Request::Rebuild);
         cluster.until("it is filled", |cluster| !cluster.shard(at).is_filling());
     }
-    assert!(!cluster.shards.iter().flatten().any(|it| it.view().follows()));
+    assert!(!cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some()));
     cluster.let_go();
-    cluster
-        .until("a voter", |cluster| cluster.shards.iter().flatten().any(|it| it.view().follows()));
+    cluster.until("a voter", |cluster| {
+        cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())
+    });
     cluster.write(1, "k", "2");
     cluster.converge();
     (0..3).for_each(|at| assert_eq!(cluster.value(at, "k").as_deref(), Some("2")));
@@ -75,10 +76,10 @@ fn a_fenced_member_resyncs() {
     cluster.lose(|from, _, word| from == 2 && matches!(word, StrongMessage::Fenced { .. }));
     cluster.write(0, "k", "v");
     let wish = cluster.wish(1, Mode::Strong, &[]);
-    cluster.until("the fence", |cluster| cluster.shard(0).view().is_fenced());
+    cluster.until("the fence", |cluster| cluster.shard(0).strong_view().is_fenced());
     cluster.ask(0, Request::Rebuild);
     cluster.pass(Duration::from_millis(500));
-    assert!(cluster.shard(0).view().is_fenced());
+    assert!(cluster.shard(0).strong_view().is_fenced());
     cluster.let_go();
     cluster.switched(wish);
     cluster.until("it is filled", |cluster| !cluster.shard(0).is_filling());

@@ -28,7 +28,7 @@ fn write_within(cluster: &mut Cluster, at: usize, value: &str, limit: Duration) 
 }
 
 fn primary(cluster: &Cluster) -> usize {
-    (0..3).find(|at| cluster.shard(*at).view().is_primary()).unwrap()
+    (0..3).find(|at| cluster.shard(*at).is_primary()).unwrap()
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn a_silent_primary_is_replaced_after_one_slow_write() {
             (0..10).for_each(|at| cluster.write(at % nodes, "key", "slow"));
             set_latency(&mut cluster, LAN);
             cluster.pass(4 * LATENCY);
-            let lost = (0..nodes).find(|at| cluster.shard(*at).view().is_primary()).unwrap();
+            let lost = (0..nodes).find(|at| cluster.shard(*at).is_primary()).unwrap();
             cluster.shards[lost] = None;
             write_within(&mut cluster, (lost + writer) % nodes, "at once", 300 * LAN);
             cluster.pass(1_200 * LAN);

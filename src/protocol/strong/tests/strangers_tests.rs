@@ -108,7 +108,7 @@ fn a_copied_directory_does_not_vote_as_before() {
     cluster.write(0, "k", "copied");
     cluster.pass(Duration::from_secs(1));
     let copy = cluster.disks[2].clone();
-    let before = cluster.shard(2).strong.standing.voter;
+    let before = cluster.shard(2).standing().voter;
     for number in 0..20 {
         cluster.write(number % 3, "k", &number.to_string());
     }
@@ -116,7 +116,7 @@ fn a_copied_directory_does_not_vote_as_before() {
     cluster.disks[2] = copy;
     cluster.start(2);
     cluster.pass(Duration::from_secs(10));
-    assert_ne!(cluster.shard(2).strong.standing.voter, before);
+    assert_ne!(cluster.shard(2).standing().voter, before);
     assert!(cluster.status()[2].following);
     assert!(cluster.events.iter().any(|(_, event)| *event == StrongEvent::Forgot));
     cluster.stop(0);
@@ -130,7 +130,7 @@ fn a_message_of_the_log_counts_from_its_sender_only() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
     cluster.pass(Duration::from_secs(2));
-    let primary = (0..3).find(|at| cluster.shard(*at).view().is_primary()).unwrap();
+    let primary = (0..3).find(|at| cluster.shard(*at).is_primary()).unwrap();
     cluster.on_words(|_, _, _| Passing::Waits);
     cluster.set(primary, "k", "2");
     let (_, to, frame) = cluster.waiting[0].clone();
@@ -139,8 +139,8 @@ fn a_message_of_the_log_counts_from_its_sender_only() {
     let mut message = crate::protocol::wire::codec::decode(&frame).unwrap().message;
     let Message::Strong(word) = &mut message else { panic!("no word") };
     let StrongMessage::Core { from, .. } = &mut **word else { panic!("not of the log") };
-    *from = (cluster.shard(forger).strong.standing.voter.unwrap(), 0);
-    let mark = |cluster: &Cluster| cluster.shard(at).strong.log.group().unwrap().mark();
+    *from = (cluster.shard(forger).standing().voter.unwrap(), 0);
+    let mark = |cluster: &Cluster| cluster.shard(at).strong().log.group().unwrap().mark();
     let (before, forged) = (mark(&cluster), cluster.shard(forger).wrap(message));
     cluster.handle(at, Input::Message(Cluster::id(forger), forged));
     assert_eq!(mark(&cluster), before);

@@ -26,10 +26,10 @@ fn a_straggler_comes_too_late() {
 #[test]
 fn a_huge_counter_does_not_beat_a_later_epoch() {
     let mut cluster = Cluster::new(3, plain);
-    cluster.shards[1].as_mut().unwrap().state.reach(Lamport(1 << 43));
+    cluster.shards[1].as_mut().unwrap().state_mut().reach(Lamport(1 << 43));
     cluster.write(1, "k", "huge");
     cluster.converge();
-    cluster.shards[2].as_mut().unwrap().state.reach(Lamport(1 << 20));
+    cluster.shards[2].as_mut().unwrap().state_mut().reach(Lamport(1 << 20));
     assert_eq!(cluster.switch(2, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     cluster.write(0, "k", "strong");
     cluster.assert_all_show("k", "strong");
@@ -51,7 +51,7 @@ fn different_fingerprints_give_a_switch_up() {
         for at in spoilt {
             let rotten = format!("rotten {at}");
             let shard = cluster.shards[*at].as_mut().unwrap();
-            shard.state.store_mut().spoil(b"k", Some(rotten.as_bytes()));
+            shard.state_mut().store_mut().spoil(b"k", Some(rotten.as_bytes()));
         }
         let switched = cluster.switch(2, Mode::Strong, &[]);
         if spoilt.len() == 2 {
@@ -125,7 +125,7 @@ fn a_member_that_joins_during_a_switch_holds_its_writes() {
         cluster.status().iter().take(4).all(|it| it.posture == Posture::Held)
     });
     // It meets only one that does not vote and knows of the switch by its fence.
-    let learner = (0..4).find(|at| cluster.shard(*at).strong.standing.voter.is_none()).unwrap();
+    let learner = (0..4).find(|at| cluster.shard(*at).standing().voter.is_none()).unwrap();
     cluster.cut.extend((0..4).filter(|at| *at != learner).map(|at| (at, 4)));
     cluster.start(4);
     cluster.pass(Duration::from_millis(20));
@@ -188,7 +188,7 @@ fn who_is_left_out_of_a_switch_that_is_given_up_stays_a_member() {
     cluster.write(3, "k", "old");
     cluster.converge();
     let out = Cluster::id(3);
-    let is_active = |cluster: &Cluster, at| cluster.shard(at).roster.active(out).is_some();
+    let is_active = |cluster: &Cluster, at| cluster.shard(at).roster().active(out).is_some();
     (0..3).for_each(|other| cluster.set_cut(3, other, true));
     cluster.write(3, "k", "meanwhile");
     cluster.on_drained(Passing::Lost);
@@ -268,8 +268,8 @@ fn only_the_same_wish_joins_a_switch() {
 fn nobody_speaks_for_another_voter() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
-    let voter = cluster.shard(2).strong.standing.voter.unwrap();
-    let to = cluster.shard(0).strong.standing.voter.unwrap();
+    let voter = cluster.shard(2).standing().voter.unwrap();
+    let to = cluster.shard(0).standing().voter.unwrap();
     let from = (voter, 1 << 40);
     let bytes = Bytes::from_static(b"rubbish");
     for word in [
@@ -282,7 +282,7 @@ fn nobody_speaks_for_another_voter() {
     cluster.set_cut(0, 2, true);
     cluster.set_cut(0, 2, false);
     cluster.pass(Duration::from_secs(2));
-    assert_eq!(cluster.shard(2).strong.standing.voter, Some(voter));
+    assert_eq!(cluster.shard(2).standing().voter, Some(voter));
     assert!(cluster.status()[0].voters.iter().all(|it| it.applied < Some(1 << 40)));
     cluster.write(2, "k", "2");
 }
@@ -409,7 +409,7 @@ fn a_switch_is_given_up_early_for_the_dead() {
     cluster.found_group(Mode::Eventual);
     cluster.shards[2] = None;
     let (wish, began) = (cluster.wish(0, Mode::Strong, &[]), cluster.now);
-    cluster.until("fences", |cluster| (0..2).all(|at| cluster.shard(at).view().is_fenced()));
+    cluster.until("fences", |cluster| (0..2).all(|at| cluster.shard(at).strong_view().is_fenced()));
     (0..2).for_each(|at| cluster.handle(at, Input::PeerDown(Cluster::id(2))));
     let nodes = vec![Cluster::id(2)];
     assert_eq!(cluster.switched(wish), Switched::Aborted { epoch: Epoch(4), nodes });
@@ -462,8 +462,13 @@ fn how_many_vote_is_changed_while_the_cluster_runs() {
 fn rubbish_is_passed_over() {
     let mut cluster = Cluster::new(3, strong);
     cluster.write(0, "k", "1");
-    let call = Call { operation: b"\xff\xff".to_vec(), moment: Moment::default(), in_order: false };
-    let to = cluster.shard(0).strong.standing.voter.unwrap();
+    let call = Call {
+        operation: b"\xff\xff".to_vec(),
+        moment: Moment::default(),
+        in_order: false,
+        ticket: None,
+    };
+    let to = cluster.shard(0).standing().voter.unwrap();
     let from = (Voter(77), 9);
     for word in [
         StrongMessage::Core { to, from, applied: 1 << 60, bytes: Bytes::from_static(b"rubbish") },
@@ -524,7 +529,7 @@ fn a_group_that_was_taken_back_is_no_obstacle() {
         let refused = cluster.switch(0, Mode::Strong, &[]);
         assert_eq!(refused, Switched::Unreachable { nodes: vec![Cluster::id(2)] });
         cluster.let_go();
-        assert!(cluster.shard(1).strong.standing.initial_config.is_some());
+        assert!(cluster.shard(1).standing().initial_config.is_some());
         let done = cluster.switch(next, Mode::Strong, &[]);
         assert_eq!(done, Switched::Done { epoch: Epoch(1) });
     }

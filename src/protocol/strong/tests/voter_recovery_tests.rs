@@ -18,7 +18,7 @@ fn two(mode: Mode) -> (Cluster, usize) {
 }
 
 fn with_only_voter(cluster: Cluster) -> (Cluster, usize) {
-    let voter_set = &cluster.shard(0).strong.ledger().voter_set;
+    let voter_set = &cluster.shard(0).ledger().voter_set;
     assert_eq!(voter_set.len(), 1);
     let voter = voter_set.values().next().unwrap().0 as usize - 1;
     (cluster, voter)
@@ -31,13 +31,14 @@ fn all_is_well(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) {
 
 /// All is well again: everybody writes and reads what was acknowledged, and the mode can be switched.
 fn all_is_well_but_orphans(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) {
-    cluster
-        .until("a voter", |cluster| cluster.shards.iter().flatten().any(|it| it.view().follows()));
+    cluster.until("a voter", |cluster| {
+        cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())
+    });
     cluster.until("everybody knows", |cluster| {
-        cluster.shards.iter().flatten().all(|it| it.state.epoch() > old_epoch && !it.is_filling())
+        cluster.shards.iter().flatten().all(|it| it.state().epoch() > old_epoch && !it.is_filling())
     });
     for at in 0..cluster.shards.len() {
-        assert_eq!(cluster.shard(at).strong.ledger().mode(), mode);
+        assert_eq!(cluster.shard(at).ledger().mode(), mode);
         for (key, value) in [("old", "1"), ("k0", "18"), ("k1", "19"), ("k2", "17")] {
             assert_eq!(cluster.value(at, key).as_deref(), Some(value), "{key} at {at}");
         }
@@ -56,7 +57,7 @@ fn all_is_well_but_orphans(cluster: &mut Cluster, mode: Mode, old_epoch: Epoch) 
 }
 
 fn epoch(cluster: &Cluster) -> Epoch {
-    cluster.shards.iter().flatten().map(|shard| shard.state.epoch()).max().unwrap()
+    cluster.shards.iter().flatten().map(|shard| shard.state().epoch()).max().unwrap()
 }
 
 /// Its disk is gone.
@@ -177,17 +178,17 @@ fn all_members_have_to_be_asked() {
             *event == StrongEvent::Bereft { nodes: vec![Cluster::id(away)] }
         };
         assert!(cluster.events.iter().any(names));
-        assert!(!cluster.shard(voter).view().follows());
+        assert!(!cluster.shard(voter).strong_status().applied.is_some());
         if mode == Mode::Eventual {
             cluster.write(other, "k", "2");
-            assert!(!cluster.shard(other).view().is_fenced());
+            assert!(!cluster.shard(other).strong_view().is_fenced());
         }
         match retires {
             true => drop(cluster.ask(voter, Request::Retire { node: Cluster::id(away) })),
             false => cluster.start(away),
         }
         cluster.until("a voter", |cluster| {
-            cluster.shards.iter().flatten().any(|it| it.view().follows())
+            cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())
         });
         cluster.write(other, "k", "3");
         assert!(epoch(&cluster) > before);
@@ -217,7 +218,7 @@ fn a_member_is_away_while_the_voter_fills_itself() {
         assert_eq!(cluster.shard(voter).orphans().count(), 0);
         cluster.start(away);
         cluster.until("a voter", |cluster| {
-            cluster.shards.iter().flatten().any(|it| it.view().follows())
+            cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())
         });
         cluster.converge();
         for at in 0..3 {
@@ -267,13 +268,14 @@ fn who_has_consented_loses_its_disk() {
     });
     cluster.start(voter);
     cluster.start(late);
-    cluster.until("consent", |cluster| cluster.shard(late).view().is_fenced());
+    cluster.until("consent", |cluster| cluster.shard(late).strong_view().is_fenced());
     cluster.pass(Duration::from_secs(1));
     cluster.restart_empty(late);
     cluster.let_go();
     cluster.set_cut(other, late, false);
-    cluster
-        .until("a voter", |cluster| cluster.shards.iter().flatten().any(|it| it.view().follows()));
+    cluster.until("a voter", |cluster| {
+        cluster.shards.iter().flatten().any(|it| it.strong_status().applied.is_some())
+    });
     cluster.converge();
     assert_eq!(cluster.value(late, "k").as_deref(), Some("1"));
 }
@@ -290,7 +292,7 @@ fn set_halves_apart(cluster: &mut Cluster, apart: bool) {
 fn grown() -> (Cluster, usize, usize) {
     let mut cluster = Cluster::of(4, 2, |config| config.voters = 3);
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
-    let voter = cluster.shard(0).strong.ledger().voter_set.values().next().unwrap().0 as usize - 1;
+    let voter = cluster.shard(0).ledger().voter_set.values().next().unwrap().0 as usize - 1;
     let stale = 1 - voter;
     cluster.converge();
     cluster.stop(stale);
@@ -299,8 +301,9 @@ fn grown() -> (Cluster, usize, usize) {
     cluster.until("three voters", |cluster| {
         let votes_of_three = |at: &usize| {
             let shard = cluster.shard(*at);
-            let slot = shard.strong.ledger().slot;
-            let group = shard.strong.log.group().filter(|_| shard.view().follows());
+            let slot = shard.ledger().slot;
+            let group =
+                shard.strong().log.group().filter(|_| shard.strong_status().applied.is_some());
             group.is_some_and(|group| group.orders(slot).all(|voters| voters.len() == 3))
         };
         [2, 3].iter().all(votes_of_three)
@@ -317,7 +320,8 @@ fn who_knows_of_another_voter_does_not_take_the_new_group_over() {
     cluster.write(2, "k", "acknowledged");
     cluster.restart_empty(voter);
     cluster.start(stale);
-    cluster.until("another group", |cluster| cluster.shard(voter).view().follows());
+    cluster
+        .until("another group", |cluster| cluster.shard(voter).strong_status().applied.is_some());
     set_halves_apart(&mut cluster, false);
     cluster.pass(Duration::from_secs(5));
     for at in [2, 3] {
@@ -339,7 +343,7 @@ fn a_succession_that_is_given_up_ends_the_fences() {
     cluster.start(voter);
     cluster.start(stale);
     cluster.until("fences", |cluster| {
-        [voter, stale].iter().all(|at| cluster.shard(*at).view().is_fenced())
+        [voter, stale].iter().all(|at| cluster.shard(*at).strong_view().is_fenced())
     });
     set_halves_apart(&mut cluster, false);
     cluster.let_go();
@@ -361,7 +365,7 @@ fn one_that_is_alone_goes_on() {
         (0..20).for_each(|number| cluster.write(0, &format!("k{number}"), "1"));
         cluster.stop(0);
         cluster.salvage(0);
-        cluster.until("a voter", |cluster| cluster.shard(0).view().follows());
+        cluster.until("a voter", |cluster| cluster.shard(0).strong_status().applied.is_some());
         cluster.write(0, "later", "1");
         let kept = cluster.shard(0).store().keys_live();
         assert!((16..=20).contains(&kept), "{kept}");

@@ -12,14 +12,14 @@ use crate::protocol::wire::record;
 use crate::protocol::wire::record::{Append, Record};
 
 fn voter_set(cluster: &Cluster, at: usize) -> usize {
-    cluster.shard(at).strong.ledger().voter_set.len()
+    cluster.shard(at).ledger().voter_set.len()
 }
 
 fn propose_voter(cluster: &mut Cluster, at: usize, voter: Voter, node: Option<NodeId>) {
     let (now, shard) = (cluster.now, cluster.shards[at].as_mut().unwrap());
-    let after = shard.strong.ledger().reconfigurations;
+    let after = shard.ledger().reconfigurations;
     let entry = Entry::Seats { changes: vec![(voter, node)], after };
-    assert!(shard.strong.log.propose_entry(now, &entry));
+    assert!(shard.strong_mut().log.propose_entry(now, &entry));
     cluster.handle(at, Input::Wake(WallTime(0)));
 }
 
@@ -43,7 +43,7 @@ fn nobody_is_told_of_half_a_slot() {
     cluster.write(0, "k", "1");
     let (now, node) = (cluster.now, Cluster::id(2));
     let shard = cluster.shards[0].as_mut().unwrap();
-    let ledger = shard.strong.ledger();
+    let ledger = shard.ledger();
     let (old, new, slot) = (ledger.voter_of(node).unwrap(), Voter(901), ledger.slot);
     let after = ledger.reconfigurations;
     let entries = [
@@ -52,15 +52,17 @@ fn nobody_is_told_of_half_a_slot() {
     ];
     let entries = entries.iter().map(|entry| entry.encode().into()).collect();
     let mut output = Output::default();
-    shard.apply_slot(now, slot, entries, &mut output);
-    let voter_set = shard.strong.ledger().voter_set.clone();
+    shard.feed(now, StrongInput::Decided(slot, entries), &mut output);
+    let voter_set = shard.ledger().voter_set.clone();
     assert!(voter_set.get(&new) == Some(&node) && !voter_set.contains_key(&old), "{voter_set:?}");
     let told = voters_told(&output);
     assert_eq!(told.len(), 2, "{told:?}");
     assert!(told.iter().all(|(_, told)| *told == voter_set), "{told:?}, {voter_set:?}");
     // Whoever asks for a seat that it has was not told of it, or did not hear it.
     let mut output = Output::default();
-    shard.step(now, &mut output, |it, cx| it.voters.receive_candidate(cx, node, new));
+    let from =
+        Remote { peer: node, origin: crate::protocol::id::Origin(0), epoch: shard.state().epoch() };
+    shard.feed(now, StrongInput::Message(from, StrongMessage::Seat { voter: new }), &mut output);
     assert_eq!(voters_told(&output), [(node, voter_set)]);
 }
 
@@ -69,14 +71,14 @@ fn nobody_is_told_of_half_a_slot() {
 fn seats_at_the_same_time_are_not_too_many() {
     let mut cluster = Cluster::new(5, strong);
     cluster.write(0, "k", "1");
-    let gone = *cluster.shard(0).strong.ledger().voter_set.keys().next_back().unwrap();
+    let gone = *cluster.shard(0).ledger().voter_set.keys().next_back().unwrap();
     let by = (0..5).find(|at| {
-        let voter = cluster.shard(*at).strong.standing.voter;
+        let voter = cluster.shard(*at).standing().voter;
         voter.is_some() && voter != Some(gone)
     });
     let by = by.unwrap();
     let outside: Vec<_> =
-        (0..5).filter(|at| cluster.shard(*at).strong.standing.voter.is_none()).collect();
+        (0..5).filter(|at| cluster.shard(*at).standing().voter.is_none()).collect();
     propose_voter(&mut cluster, by, gone, None);
     cluster.pass(Duration::from_millis(5));
     for (number, at) in (901..).zip(&outside) {
@@ -101,10 +103,10 @@ fn who_votes_no_longer_is_needed_until_the_others_have_come_past_its_slots() {
     let order = SwitchOrder { voters: Some(3), ..SwitchOrder::to(Mode::Strong) };
     let wish = cluster.ask(0, Request::Switch(&order));
     assert_eq!(cluster.switched(wish), Switched::Already { epoch: Epoch(1) });
-    let votes = |cluster: &Cluster| voters::votes_alone(*cluster.shard(0).view()).len();
+    let votes = |cluster: &Cluster| voters::votes_alone(cluster.shard(0).strong_view()).len();
     cluster.until("three to vote", |cluster| votes(cluster) == 3);
     let shard = cluster.shards[0].as_mut().unwrap();
-    let strong = &mut shard.strong;
+    let strong = &mut shard.strong();
     let group = strong.log.group().unwrap();
     let (own, since) = (group.voter(), group.since(strong.standing.ledger.slot));
     assert!(since > 0);
@@ -112,7 +114,7 @@ fn who_votes_no_longer_is_needed_until_the_others_have_come_past_its_slots() {
         strong.standing.ledger.voter_set.keys().copied().filter(|voter| *voter != own).collect();
     for (applied, wanted) in [([since - 1; 2], 0), ([since - 1, since], 3), ([since; 2], 3)] {
         for (voter, applied) in others.iter().zip(applied) {
-            cluster.shards[0].as_mut().unwrap().strong.log.set_applied(*voter, applied);
+            cluster.shards[0].as_mut().unwrap().strong_mut().log.set_applied(*voter, applied);
         }
         assert_eq!(votes(&cluster), wanted, "{applied:?}");
     }
@@ -129,7 +131,8 @@ fn the_seat_of_who_stays_away_goes_to_another() {
         cluster.start(new);
         cluster.until("somebody else to vote", |cluster| {
             let shard = cluster.shard(new);
-            shard.view().follows() && shard.strong.log.hears_what_it_puts(&shard.strong.standing)
+            shard.strong_status().applied.is_some()
+                && shard.strong().log.hears_what_it_puts(&shard.standing())
         });
         cluster.write(new, "k", &new.to_string());
     }
@@ -215,13 +218,13 @@ fn what_is_proposed_again_counts_once() {
     cluster.until("five to vote", |cluster| voter_set(cluster, 0) == 5);
     cluster.write(0, "k", "1");
     let shard = cluster.shards[0].as_mut().unwrap();
-    let (now, ledger) = (cluster.now, shard.strong.ledger());
+    let (now, ledger) = (cluster.now, shard.ledger());
     let voters: Vec<Voter> = ledger.voter_set.keys().copied().collect();
     let (slot, after) = (ledger.slot, ledger.reconfigurations);
     let leaves = |voter: &Voter| Entry::Seats { changes: vec![(*voter, None)], after };
     let entries = voters[1..].iter().map(|voter| leaves(voter).encode().into()).collect();
-    shard.apply_slot(now, slot, entries, &mut Output::default());
-    assert_eq!(shard.strong.ledger().voter_set.len(), 4);
+    shard.feed(now, StrongInput::Decided(slot, entries), &mut Output::default());
+    assert_eq!(shard.ledger().voter_set.len(), 4);
 }
 
 /// A seat beyond an odd number is given up.
@@ -232,8 +235,8 @@ fn a_seat_that_is_too_many_is_given_up() {
     cluster.pass(Duration::from_millis(100));
     assert_eq!(cluster.switch(0, Mode::Strong, &[]), Switched::Done { epoch: Epoch(1) });
     assert_eq!(voter_set(&cluster, 0), 3);
-    let by = (0..4).find(|at| cluster.shard(*at).strong.standing.voter.is_some()).unwrap();
-    let other = (0..4).find(|at| cluster.shard(*at).strong.standing.voter.is_none()).unwrap();
+    let by = (0..4).find(|at| cluster.shard(*at).standing().voter.is_some()).unwrap();
+    let other = (0..4).find(|at| cluster.shard(*at).standing().voter.is_none()).unwrap();
     let node = Some(Cluster::id(other));
     propose_voter(&mut cluster, by, Voter(901), node);
     cluster.pass(Duration::from_millis(20));
@@ -251,13 +254,13 @@ fn seats_stay_as_they_are_during_a_switch() {
     let mut cluster = Cluster::new(4, |config| config.voters = 4);
     cluster.found_group(Mode::Eventual);
     cluster.on_drained(Passing::Waits);
-    let before = cluster.shard(0).strong.ledger().voter_set.clone();
+    let before = cluster.shard(0).ledger().voter_set.clone();
     let wish = cluster.wish(0, Mode::Strong, &[]);
     cluster.until("the drain", |cluster| !cluster.waiting.is_empty());
     let (voter, by) = (*before.keys().next().unwrap(), 0);
     propose_voter(&mut cluster, by, voter, None);
     cluster.pass(Duration::from_millis(50));
-    assert_eq!(cluster.shard(0).strong.ledger().voter_set, before);
+    assert_eq!(cluster.shard(0).ledger().voter_set, before);
     cluster.let_go();
     assert_eq!(cluster.switched(wish), Switched::Done { epoch: Epoch(3) });
 }
@@ -271,19 +274,19 @@ fn the_records_of_a_voter_that_does_not_follow_are_bounded() {
     cluster.lose(|_, to, word| to == 2 && matches!(word, StrongMessage::Install(_)));
     let mut output = Output::default();
     let shard = cluster.shards[2].as_mut().unwrap();
-    shard.strong.log.stop_following(&shard.state, &mut shard.strong.standing, &mut output);
+    shard.feed(shard.state().now(), StrongInput::StopFollowing, &mut output);
     cluster.disks[2].push(output.append.records);
     let value = "v".repeat(500_000);
     let mut most = 0;
     for number in 0..120 {
         cluster.write(number % 2, &format!("k{}", number % 7), &value);
-        let group = cluster.shard(2).strong.log.group().unwrap();
+        let group = cluster.shard(2).strong().log.group().unwrap();
         most = most.max(group.records_bytes());
     }
     assert!(most > CUT_BYTES && most < RECORDS_BYTES_MAX + (4 << 20), "{most} bytes");
     cluster.let_go();
     cluster.write(1, "k", "2");
-    cluster.until("it follows", |cluster| cluster.shard(2).strong.standing.following);
+    cluster.until("it follows", |cluster| cluster.shard(2).standing().following);
     assert_eq!(cluster.value(2, "k").as_deref(), Some("2"));
     cluster.converge();
 }
@@ -297,7 +300,7 @@ fn the_records_of_the_log_are_exported_in_pieces() {
         cluster.write(0, &format!("k{number}"), &"v".repeat(200_000));
     }
     let shard = cluster.shard(1);
-    let (number, records) = shard.strong.log.group().unwrap().records();
+    let (number, records) = shard.strong().log.group().unwrap().records();
     let mut append = Append::default();
     shard.export_life(&mut append);
     shard.export_head(&mut append);
@@ -311,7 +314,7 @@ fn the_records_of_the_log_are_exported_in_pieces() {
         let journal = journal.iter().map(Vec::as_slice);
         let recovery = Recovery::of(config.hash_seed, pieces.iter().copied().chain(journal));
         let (recovered, _) = recovery.into_shard(config, 9);
-        let (risen_number, risen_records) = &recovered.strong.log.records();
+        let (risen_number, risen_records) = &recovered.strong().log.records();
         assert_eq!((*risen_number, &risen_records[..]), (number, records));
     }
 }
@@ -324,7 +327,7 @@ fn a_checkpoint_of_very_many_bytes_replaces_what_was_before_as_a_whole_or_not_at
     cluster.write(0, "k", "1");
     let value = "v".repeat(15 << 20);
     cluster.pass(Duration::from_secs(1));
-    let primary = (0..3).find(|at| cluster.shard(*at).view().is_primary()).unwrap();
+    let primary = (0..3).find(|at| cluster.shard(*at).is_primary()).unwrap();
     // The backups record several slots before they hear that the first one is decided.
     cluster.on_words(move |_, to, word| match word {
         StrongMessage::Core { bytes, .. }
@@ -345,7 +348,7 @@ fn a_checkpoint_of_very_many_bytes_replaces_what_was_before_as_a_whole_or_not_at
     assert!(bytes_of(at, &unit) > value.len());
     let recovered = |pieces| {
         let recovery = Recovery::of(1, &cluster.disks[at][..pieces]);
-        recovery.into_shard(cluster.shard(at).config().clone(), 9).0.strong.log.records()
+        recovery.into_shard(cluster.shard(at).config().clone(), 9).0.strong().log.records()
     };
     let (before, after) = (recovered(unit.start), recovered(unit.end));
     assert!(after.0 > before.0 && !after.1.starts_with(&before.1));
@@ -378,8 +381,8 @@ fn units(disk: &[Vec<u8>]) -> impl Iterator<Item = Range<usize>> {
 fn who_waits_for_a_seat_does_not_follow() {
     let mut cluster = Cluster::new(4, strong);
     cluster.write(0, "k", "1");
-    let waits = (0..4).find(|at| cluster.shard(*at).strong.standing.voter.is_none()).unwrap();
-    cluster.shards[waits].as_mut().unwrap().strong.standing.voter = Some(Voter(77));
+    let waits = (0..4).find(|at| cluster.shard(*at).standing().voter.is_none()).unwrap();
+    cluster.shards[waits].as_mut().unwrap().standing_mut().voter = Some(Voter(77));
     cluster.events.clear();
     cluster.write(0, "k", "2");
     cluster.pass(Duration::from_secs(3));

@@ -7,7 +7,7 @@ pub(super) fn at_rest(voters: usize) -> (Cluster, [usize; 3]) {
     let mut cluster = Cluster::new(voters, if voters == 5 { strong_with::<5> } else { strong });
     cluster.write(0, "key", "first");
     cluster.pass(Duration::from_secs(2));
-    let primary = (0..voters).find(|at| cluster.shard(*at).view().is_primary()).unwrap();
+    let primary = (0..voters).find(|at| cluster.shard(*at).is_primary()).unwrap();
     (cluster, [0, 1, 2].map(|after| (primary + after) % voters))
 }
 

@@ -13,9 +13,10 @@ use std::time::Duration;
 use super::Voters;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::replica_state::Duty;
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::time::Time;
-use crate::protocol::strong::context::{Context, Effect};
+use crate::protocol::strong::context::{Context, Next};
+use crate::protocol::strong::event::Effect;
 use crate::protocol::wire::ledger::{InitialConfig, Ledger, VOTERS_MAX, Voter};
 use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 use crate::protocol::wire::switch::SwitchOrder;
@@ -49,7 +50,7 @@ impl Voters {
         let initial_config = match cx.standing.initial_config.clone() {
             Some(initial_config) => match initiator_of(&initial_config) {
                 Some(node) if node != cx.state.config().node && members.contains(&node) => {
-                    return cx.then(Effect::SayDurably(
+                    return cx.then(Next::SayDurably(
                         node,
                         StrongMessage::Founded { id: initial_config.id },
                     ));
@@ -89,8 +90,8 @@ impl Voters {
             self.bootstrap = None;
             begin_group(cx, &initial_config);
             // Whoever wished for a switch gets it now.
-            cx.then(Effect::AdvanceSwitch);
-            cx.then(Effect::HandshakeAll);
+            cx.then(Next::AdvanceSwitch);
+            cx.emit(Effect::HandshakeAll);
             return;
         }
         let initial_config = bootstrap.initial_config.clone();
@@ -98,7 +99,7 @@ impl Voters {
         if bootstrap.deadline + slack <= cx.now {
             self.bootstrap = None;
             cancel_bootstrap(cx, &initial_config.id);
-            return cx.then(Effect::FailSwitch(waits_for));
+            return cx.then(Next::FailSwitch(waits_for));
         }
         for node in waits_for {
             cx.say(node, StrongMessage::Found { charter: initial_config.clone() });
@@ -124,7 +125,7 @@ impl Voters {
             None => consent(cx, initial_config),
             Some(id) if id == wanted => {}
             // The handshake tells which group there is.
-            Some(_) if cx.standing.has_group() => return cx.then(Effect::Handshake(peer)),
+            Some(_) if cx.standing.has_group() => return cx.emit(Effect::Handshake(peer)),
             Some(id) => {
                 if let Some(bootstrap) = &self.bootstrap
                     && bootstrap.initial_config.id == id
@@ -140,7 +141,7 @@ impl Voters {
         let id = ours.id;
         let other = initiator_of(ours).filter(|node| wanted != id && *node != peer);
         for to in std::iter::once(peer).chain(other) {
-            cx.then(Effect::SayDurably(to, StrongMessage::Founded { id }));
+            cx.then(Next::SayDurably(to, StrongMessage::Founded { id }));
         }
     }
 
@@ -158,7 +159,7 @@ impl Voters {
         if is_initial_member(&id, cx.state.config().node) {
             match (cx.standing.has_group(), stands) {
                 // It has begun, or was taken back, and the peer has not heard of it.
-                (true, true) => return cx.then(Effect::Handshake(peer)),
+                (true, true) => return cx.emit(Effect::Handshake(peer)),
                 (false, false) => return cx.say(peer, StrongMessage::Unfound { id }),
                 // One of an earlier incarnation.
                 (false, true) => self.found(cx, &SwitchOrder::to(Mode::Strong)),

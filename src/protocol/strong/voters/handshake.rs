@@ -13,7 +13,7 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::majority::majority_of;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::state::clock::Clock;
-use crate::protocol::strong::context::{Context, Effect, View};
+use crate::protocol::strong::context::{Context, Next, View};
 use crate::protocol::strong::history::Verdict;
 use crate::protocol::wire::event::ProtocolViolation;
 use crate::protocol::wire::ledger::{Ledger, Phase, Voter};
@@ -182,9 +182,9 @@ fn adopt(cx: &mut Context<'_>, theirs: Ledger) {
     }
     cx.standing.ledger = theirs;
     if enters {
-        cx.then(Effect::EnterEpoch);
+        cx.then(Next::EnterEpoch);
     }
-    cx.then(Effect::RecordStanding);
+    cx.then(Next::RecordStanding);
 }
 
 /// Whether others have heard more of this voter than it remembers.

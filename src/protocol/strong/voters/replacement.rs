@@ -16,9 +16,10 @@ use super::Voters;
 use super::bootstrap::fresh_voter;
 use super::handshake::votes_alone;
 use super::voter_set::has_vacancy;
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::level::LEVEL_0_3;
-use crate::protocol::model::replica_state::Duty;
-use crate::protocol::strong::context::{Context, Effect, View};
+use crate::protocol::strong::context::{Context, View};
+use crate::protocol::strong::event::Effect;
 use crate::protocol::wire::ledger::{InitialConfig, Phase};
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::strong_message::StrongEvent;
@@ -62,7 +63,7 @@ impl Voters {
         cx.output.append.urgent = true;
         let notice = "most voters are gone: the members that are up choose new ones";
         cx.state.notify(Notice::Info(notice.to_owned()));
-        cx.then(Effect::HandshakeAll);
+        cx.emit(Effect::HandshakeAll);
     }
 
     /// Forgets this member's part in its group, before it enters another.

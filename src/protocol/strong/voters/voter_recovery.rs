@@ -25,12 +25,14 @@ use super::bootstrap::fresh_voter;
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::replica_state::Duty;
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::stamp::{Epoch, Lamport};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::strong::LOOK_INTERVAL;
-use crate::protocol::strong::context::{Answers, Context, Effect, View, join, note_answer};
+use crate::protocol::strong::context::{Answers, Context, Next, View, join, note_answer};
+use crate::protocol::strong::event::Effect;
+use crate::protocol::wire::ledger::Extension;
 use crate::protocol::wire::ledger::{InitialConfig, Ledger, Opened, log_origin};
 use crate::protocol::wire::strong_message::{Proposal, StrongEvent, StrongMessage};
 
@@ -116,10 +118,10 @@ impl Voters {
         let own = cx.state.config().node;
         for node in proposal.members.iter().filter(|node| **node != own) {
             // Durably: who is asked must not hear of the old voter again.
-            cx.then(Effect::SayDurably(*node, StrongMessage::Succeed(proposal.clone())));
+            cx.then(Next::SayDurably(*node, StrongMessage::Succeed(proposal.clone())));
         }
         if have_all_answered {
-            cx.then(Effect::Fetch(proposal.members));
+            cx.then(Next::Fetch(proposal.members));
         }
     }
 
@@ -214,8 +216,8 @@ fn begin_log_alone(cx: &mut Context<'_>, log: Epoch, epoch: Epoch) {
     let origin = log_origin(&id, log);
     let base = Digest(cx.state.vector().clone());
     let (lamport, level) = (cx.state.lamport(), cx.state.level().recorded());
-    let legacy = level.and(old.legacy_epoch());
-    let opened = Opened { epoch: log, base, lamport, origin, count: 0, level, legacy };
+    let extension = Extension::new(level, &old);
+    let opened = Opened { epoch: log, base, lamport, origin, count: 0, extension };
     let standing = &mut *cx.standing;
     standing.ledger = Ledger {
         epoch,
@@ -232,7 +234,7 @@ fn begin_log_alone(cx: &mut Context<'_>, log: Epoch, epoch: Epoch) {
     cx.record_standing();
     cx.output.append.urgent = true;
     cx.output.tell_strong(StrongEvent::Succeeded { epoch });
-    cx.then(Effect::EnterEpoch);
+    cx.then(Next::EnterEpoch);
     cx.log.poll_now(cx.now);
 }
 
@@ -251,7 +253,7 @@ pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposa
     // It has just been seated, and may hold what was decided with its consent.
     let votes = cx.log.group().is_some_and(|it| it.members().contains(&it.voter()));
     if !is_ours || knows_more || votes || proposal.epoch <= ledger.epoch {
-        return cx.then(Effect::RequestHandshake(peer));
+        return cx.emit(Effect::RequestHandshake(peer));
     }
     if standing.voter.is_some() {
         cx.forget_voter(StrongEvent::Unseated);
@@ -259,7 +261,7 @@ pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposa
     cx.be_fenced(proposal.epoch, &proposal.members);
     let (number, held, lamport) =
         (proposal.number, Digest(cx.state.vector().clone()), cx.state.lamport());
-    cx.then(Effect::SayDurably(peer, StrongMessage::Consent { number, held, lamport }));
+    cx.then(Next::SayDurably(peer, StrongMessage::Consent { number, held, lamport }));
 }
 
 /// The fence of a succession ends with it, if another member's ledger shows that there are other voters.

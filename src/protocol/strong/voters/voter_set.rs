@@ -17,9 +17,10 @@ use super::handshake::votes_alone;
 use super::replacement::needs_quorum;
 use crate::protocol::model::config::VOTERS_DEFAULT;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::replica_state::Duty;
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::time::Time;
-use crate::protocol::strong::context::{Context, Effect, View};
+use crate::protocol::strong::context::{Context, Next, View};
+use crate::protocol::strong::event::Effect;
 use crate::protocol::strong::group::Group;
 use crate::protocol::wire::ledger::{Entry, Phase, Voter};
 use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
@@ -156,7 +157,7 @@ impl Voters {
                 Some(true) => {
                     let mut linked: Vec<_> = ledger.voter_set.values().copied().collect();
                     linked.retain(|it| cx.gossip.peers().live(*it).is_some());
-                    linked.into_iter().for_each(|voter| cx.then(Effect::RequestHandshake(voter)));
+                    linked.into_iter().for_each(|voter| cx.emit(Effect::RequestHandshake(voter)));
                 }
                 None => {}
             }
@@ -179,7 +180,7 @@ impl Voters {
             })
             .collect();
         if let Some(node) = cx.state.rng().choice(others) {
-            cx.then(Effect::SayDurably(node, StrongMessage::Seat { voter }));
+            cx.then(Next::SayDurably(node, StrongMessage::Seat { voter }));
         }
     }
 
@@ -240,7 +241,7 @@ impl Voters {
         let ledger = &cx.standing.ledger;
         if ledger.voter_set.get(&voter) == Some(&peer) {
             // It has not heard of it.
-            return cx.then(Effect::Handshake(peer));
+            return cx.emit(Effect::Handshake(peer));
         }
         if !cx.log.follows(cx.standing)
             || ledger.phase != Phase::Settled
@@ -307,7 +308,7 @@ impl Voters {
         cx.log.note_changed();
         self.asked_to_vote = None;
         cx.log.poll_now(cx.now);
-        cx.then(Effect::TellLedger);
+        cx.emit(Effect::HandshakeAll);
     }
 
     /// There should be `wanted` voters from now on, unless that number is no longer `before`.
@@ -320,7 +321,7 @@ impl Voters {
         ledger.wanted = wanted;
         cx.log.note_changed();
         self.asked_to_vote = None;
-        cx.then(Effect::TellLedger);
+        cx.emit(Effect::HandshakeAll);
     }
 }
 
@@ -413,22 +414,23 @@ fn manages_voters(view: View<'_>, members: &[Voter]) -> bool {
     first.map(|(_, node)| *node) == Some(view.state.config().node)
 }
 
-/// Asks the log to make this voter its primary, if the voters are settled and it is up to date. Returns
-/// whether it asked.
-pub(crate) fn claim_primary(cx: &mut Context<'_>) -> bool {
-    let Some(mut members) = cx.log.group().map(Group::members) else { return false };
-    let Some(own) = cx.standing.voter.filter(|own| members.contains(own)) else { return false };
+/// Whether this voter is up to date and the voter set is settled, so that it can ask to be the primary.
+pub(crate) fn may_claim_primary(view: View<'_>) -> bool {
+    let View { log, standing, .. } = view;
+    let mut members = log.group().map(Group::members).unwrap_or_default();
     members.sort_unstable();
-    let ledger = &cx.standing.ledger;
-    let is_settled = ledger.phase == Phase::Settled && members.iter().eq(ledger.voter_set.keys());
-    let is_fit = cx.log.hears_what_it_puts(cx.standing) && !cx.log.is_behind(cx.standing);
-    if !is_settled || !is_fit || !cx.view().has_quorum() {
-        return false;
-    }
-    members.sort_by_key(|voter| *voter != own);
-    cx.log.reconfigure(cx.now, &members);
+    members.iter().eq(standing.ledger.voter_set.keys())
+        && !log.is_behind(standing)
+        && !log.is_primary(standing)
+        && view.has_quorum()
+}
+
+/// Asks the log to put this voter first, which makes it the primary.
+pub(crate) fn claim_primary(cx: &mut Context<'_>) {
+    let mut order = Vec::from_iter(cx.standing.ledger.voter_set.keys().copied());
+    order.sort_by_key(|voter| Some(*voter) != cx.standing.voter);
+    cx.log.reconfigure(cx.now, &order);
     cx.log.poll_now(cx.now);
-    true
 }
 
 /// Whether the log still counts on this member's vote. One that is without a quorum and can be replaced does not.

@@ -13,7 +13,7 @@ use futures_lite::future;
 use super::write::write;
 use super::{RestoreError, SLICE_BYTES, reachable};
 use crate::protocol::id::{NodeId, ShardId};
-use crate::protocol::model::replica_state::Duty;
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::operation::{Keys, Operation};
 use crate::protocol::restore::{self, BackedUp, Restored};
 use crate::protocol::store::Cursor;
@@ -68,7 +68,7 @@ pub(crate) async fn serve(replicas: &Replicas, shard: ShardId, request: Request)
 /// The user keys of a replica from `cursor` on.
 pub(super) fn slice(replica: &Replica, store: StoreId, cursor: &Cursor) -> Result<Slice, String> {
     let entered = replica.enter();
-    if StoreId::of(entered.shard()) != store || !entered.shard().state.may(Duty::Export) {
+    if StoreId::of(entered.shard()) != store || !entered.shard().state().may(Duty::Export) {
         return Err("its replica restarted or began a resync; try again".to_owned());
     }
     let (mut cells, next) = entered.shard().back_up(cursor, SLICE_BYTES);
@@ -79,7 +79,7 @@ pub(super) fn slice(replica: &Replica, store: StoreId, cursor: &Cursor) -> Resul
 }
 
 async fn describe(replica: &Replica, reads_first: bool) -> Described {
-    if reads_first && !replica.is_direct() && replica.enter().shard().view().has_quorum() {
+    if reads_first && !replica.is_direct() && replica.enter().shard().has_quorum() {
         // Without a quorum a backup has what the replicas have applied.
         let _ = timeout(READ_TIME, replica.execute(Operation::Keys(Keys::Size))).await;
     }

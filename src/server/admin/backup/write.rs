@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use super::RestoreError;
 use crate::protocol::restore::{BackedUp, RestoreRefused, Restored};
+use crate::protocol::strong::event::StrongInput;
 use crate::protocol::strong::requests::{Asker, Shape};
 use crate::protocol::strong::{Batch, Refusal};
 use crate::protocol::wire::outcome::{Failure, Outcome};
@@ -64,7 +65,11 @@ async fn push_through_log(
                 return Some(Outcome::failed(Failure::OutOfMemory));
             }
             entered.change(|shard, now, out| {
-                shard.dispatch(now, Asker::Client(token, Shape::Task), part.call(moment), out)
+                shard.feed(
+                    now,
+                    StrongInput::Call(Asker::Client(token, Shape::Task), part.call(moment)),
+                    out,
+                )
             });
             None
         };

@@ -69,7 +69,7 @@ type Group = (Key, Vec<Orphan>);
 impl Apply {
     /// Starts a run. With `overwrites`, orphans also replace newer writes.
     pub(crate) fn new(admin: &Arc<Admin>, overwrites: bool) -> Result<Self, LevelTooLow> {
-        let level = admin.replicas.home.enter().shard().view().wire_level();
+        let level = admin.replicas.home.enter().shard().wire_level();
         if level < LEVEL_0_3 {
             return Err(LevelTooLow(level));
         }
@@ -99,9 +99,9 @@ impl Apply {
     pub(crate) fn finish(self) -> Summary {
         let replicas = self.admin.replicas.data();
         let remaining: usize =
-            replicas.iter().map(|it| it.enter().shard().view().strong.orphans.unapplied()).sum();
+            replicas.iter().map(|it| it.enter().shard().orphan_store().unapplied()).sum();
         let is_early = self.applied + remaining == 0
-            && replicas.iter().any(|it| it.enter().shard().view().may_gain_orphans());
+            && replicas.iter().any(|it| it.enter().shard().may_gain_orphans());
         let error = self.error.or_else(|| is_early.then(|| NOT_CAUGHT_UP.to_owned()));
         Summary { applied: self.applied, remaining, error }
     }
@@ -110,7 +110,7 @@ impl Apply {
         let entered = replica.enter();
         let (mut batch, mut batch_bytes) = (Vec::new(), 0);
         while let Some((key, orphans)) =
-            entered.shard().view().strong.orphans.next_key(self.after.as_ref())
+            entered.shard().orphan_store().next_key(self.after.as_ref())
         {
             let bytes: usize = orphans.clone().map(Orphan::bytes).sum();
             batch_bytes += bytes;
@@ -165,9 +165,7 @@ impl Apply {
 fn dismiss_if_applied(replica: &Replica) -> bool {
     replica.enter().change(|shard, _, output| {
         let count = shard.strong_status().orphans;
-        count > 0
-            && shard.view().strong.orphans.unapplied() == 0
-            && shard.dismiss_orphans(count, output)
+        count > 0 && shard.orphan_store().unapplied() == 0 && shard.dismiss_orphans(count, output)
     })
 }
 

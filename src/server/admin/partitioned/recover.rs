@@ -79,11 +79,10 @@ impl ClusterRecovery<'_> {
     /// Step 1.
     async fn assess(&self) -> Result<(RecoveryPlan, Plans), RecoverError> {
         let survey = self.survey().await.map_err(RecoverError::Blocked)?;
-        let control = self.control().enter().shard().view().plan_forced_recovery(Mode::Strong)?;
+        let control = self.control().enter().shard().plan_forced_recovery(Mode::Strong)?;
         let plans = survey.plan(&self.table(), &BTreeSet::new());
         let plans = plans.map_err(|undecided| RecoverError::Blocked(undecided.to_string()))?;
-        match plans.is_empty() && self.control().enter().shard().view().plan_recovery(None).is_err()
-        {
+        match plans.is_empty() && self.control().enter().shard().plan_recovery(None).is_err() {
             true => Err(RecoveryRefused::HasQuorum.into()),
             false => Ok((control, plans)),
         }

@@ -31,7 +31,7 @@ pub(super) fn warning(partition: &Partition) -> Option<String> {
         use NoticeKind::{Forming, Leaving, NodeDown, Unwritable};
         !matches!(notice.kind, Forming | NodeDown | Leaving | Unwritable)
     });
-    let generation = partition.replicas.home.enter().shard().view().generation_warning();
+    let generation = partition.replicas.home.enter().shard().generation_warning();
     let texts = generation.into_iter().chain(warnings.map(|notice| notice.text));
     texts.reduce(|all, next| format!("{all}. Also, {next}"))
 }

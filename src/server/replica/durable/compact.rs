@@ -12,7 +12,7 @@ use futures_lite::FutureExt;
 
 use super::{Durable, alive, tag};
 use crate::protocol::id::Origin;
-use crate::protocol::model::replica_state::Duty;
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::record::Append;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Dot;
@@ -158,7 +158,7 @@ impl Durable {
     /// Nothing comes of it while a replica resyncs: what it has put away for that is in the journal only.
     fn write_snapshot(&self) -> Result<Option<u64>, StorageError> {
         if let Some(replica) =
-            alive(&self.replicas).iter().find(|it| !it.inside().shard.state.may(Duty::Export))
+            alive(&self.replicas).iter().find(|it| !it.inside().shard.state().may(Duty::Export))
         {
             // The other shards keep writing meanwhile.
             if replica.host.layout.is_some() {
@@ -212,7 +212,7 @@ impl Replica {
             append.reuse();
             let slot = self.inside();
             let has_resynced = slot.shard.counters().rebuilds != rebuilds;
-            if !slot.shard.state.may(Duty::Export) || has_resynced || self.host.is_closed() {
+            if !slot.shard.state().may(Duty::Export) || has_resynced || self.host.is_closed() {
                 return Ok(false);
             }
             cursor = slot.shard.export_cells(&from, SLICE_BYTES, &mut append);

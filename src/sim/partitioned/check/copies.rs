@@ -58,7 +58,7 @@ pub(in crate::sim::partitioned) fn mark_dead(
     records: &mut [Record],
 ) {
     for (id, vector) in lost {
-        let of = |shard: &Shard| (shard.vector().clone(), shard.state.fold().cloned());
+        let of = |shard: &Shard| (shard.vector().clone(), shard.state().fold().cloned());
         let others: Vec<_> = (0..world.plan().nodes)
             .filter_map(|at| match world.host(at) {
                 Some(other) => other.shard(id).map(of),
@@ -97,7 +97,7 @@ fn has_or_overwrites(copy: &Shard, write: &Record) -> bool {
     write.written.is_some_and(|(stamp, dot)| {
         let is_register = write.stores().is_some();
         copy.vector().contains(dot)
-            || copy.state.fold_holds(dot)
+            || copy.state().fold_holds(dot)
             || is_register && shown.is_some_and(|(later, _)| later > stamp)
     })
 }

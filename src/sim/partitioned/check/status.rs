@@ -104,7 +104,7 @@ fn tolerance(
     let statuses = || copies.iter().map(|shard| shard.strong_status());
     let is_held = |node: NodeId| placement.role(node).is_some();
     if statuses().any(|status| status.mode == Mode::Strong) {
-        let voting = copies.iter().filter(|shard| shard.view().votes(shard.config().node)).count();
+        let voting = copies.iter().filter(|shard| shard.votes(shard.config().node)).count();
         if voting < (wanted - 1) | 1 {
             return Err(format!("has {voting} voters"));
         }

@@ -1,35 +1,39 @@
 //! Questions about the members, start-up and this replica's own data.
 
-use super::ReplicaView;
-use crate::protocol::lifecycle::startup::{Startup, StartupView, Unready};
+use super::Shard;
+use crate::protocol::lifecycle::startup::{Launch, Startup, StartupView, Unready};
 use crate::protocol::model::id::{NodeId, Origin, ShardId};
+use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::level::LEVEL_0_3;
-use crate::protocol::model::replica_state::{Duty, ReplicaState};
 use crate::protocol::model::time::Time;
 use crate::protocol::state::why::Writer;
-use crate::protocol::strong::mode;
-use crate::protocol::strong::{Posture, voters};
+use crate::protocol::strong::{mode, voters};
 use crate::protocol::wire::declaration::Declaration;
 use crate::protocol::wire::member::{Handshake, State};
 
-impl ReplicaView<'_> {
-    /// The peers that are up.
-    pub(crate) fn peers(self) -> impl Iterator<Item = NodeId> {
-        self.gossip.peers().ids().filter(move |peer| !self.is_foreign(*peer))
+impl Shard {
+    /// How the operator started this node.
+    pub(crate) fn launched(&self) -> Option<&Launch> {
+        self.view().launched()
+    }
+
+    /// Whether writes go both ways between a member and this one.
+    pub(crate) fn is_open_to(&self, node: NodeId) -> bool {
+        self.view().is_open_to(node)
     }
 
     /// Whether a peer belongs to another generation.
-    pub(crate) fn is_foreign(self, peer: NodeId) -> bool {
-        self.strong.control.generations.is_foreign(peer)
+    pub(crate) fn is_foreign(&self, peer: NodeId) -> bool {
+        self.strong.generations().is_foreign(peer)
     }
 
     /// Whether `is_in` holds for most of the members that count towards majorities.
-    pub(crate) fn is_majority(self, is_in: impl Fn(NodeId) -> bool) -> bool {
+    pub(crate) fn is_majority(&self, is_in: impl Fn(NodeId) -> bool) -> bool {
         self.roster.is_majority(&[], is_in)
     }
 
     /// The members that have set orphans aside, and how many.
-    pub(crate) fn orphans_by_member(self) -> impl Iterator<Item = (NodeId, usize)> {
+    pub(crate) fn orphans_by_member(&self) -> impl Iterator<Item = (NodeId, usize)> {
         let staying = self.roster.members().filter(|(_, member)| member.state != State::Left);
         staying.filter_map(move |(node, _)| {
             Some((node, self.roster.declaration(node)?.orphans?.get()))
@@ -37,13 +41,13 @@ impl ReplicaView<'_> {
     }
 
     /// The active members that stopped in order and are not linked.
-    pub(crate) fn resting(self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn resting(&self) -> impl Iterator<Item = NodeId> {
         let members = self.roster.actives().map(|(node, _)| node);
-        members.filter(move |it| self.roster.rests(*it) && !self.gossip.is_linked(self.state, *it))
+        members.filter(move |it| self.roster.rests(*it) && !self.gossip.is_linked(&self.state, *it))
     }
 
     /// Who writes under an origin.
-    pub(crate) fn writer_of(self, origin: Origin) -> Writer {
+    pub(crate) fn writer_of(&self, origin: Origin) -> Writer {
         let config = self.state.config();
         if origin == config.origin {
             return Writer { origin, node: Some((config.node, config.name.clone())) };
@@ -54,43 +58,43 @@ impl ReplicaView<'_> {
 
     /// The cluster's wire level. Use a message or log operation of level N only if this is at least N.
     #[inline]
-    pub(crate) fn wire_level(self) -> u8 {
+    pub(crate) fn wire_level(&self) -> u8 {
         self.state.level().get()
     }
 
     /// The highest wire level of each other active member, whether it is up or down.
-    pub(crate) fn member_levels(self) -> impl Iterator<Item = (NodeId, u8)> {
+    pub(crate) fn member_levels(&self) -> impl Iterator<Item = (NodeId, u8)> {
         let others =
             self.roster.actives().filter(move |(node, _)| *node != self.state.config().node);
         others.map(move |(node, _)| (node, self.roster.levels(node).max))
     }
 
     /// Whether the roster is complete: this node has caught up with its cluster, or expects none.
-    pub(crate) fn knows_all_members(self, now: Time) -> bool {
+    pub(crate) fn knows_all_members(&self, now: Time) -> bool {
         let expects_none = self.launched().is_some() && self.state.config().alone_after.is_some();
         // A switch names all members, and its epoch keeps the level at which it begins.
         let is_listed = |node: &NodeId| self.roster.active(*node).is_some();
         let is_switching = self.launched().is_some()
-            && self.is_fenced()
-            && self.standing.fenced_with.iter().all(is_listed);
-        (self.has_joined() || is_switching || expects_none && self.unready(now).is_none())
+            && self.view().is_fenced()
+            && self.standing().fenced_with.iter().all(is_listed);
+        (self.view().has_joined() || is_switching || expects_none && self.unready(now).is_none())
             && self.state.may(Duty::Membership)
             && !self.roster.is_leaving()
     }
 
     /// What this node's roster entry declares.
-    pub(crate) fn declaration(self) -> Option<Declaration> {
+    pub(crate) fn declaration(&self) -> Option<Declaration> {
         let launch = self.launched()?;
         let (site, dialect) = (Some(launch.site), launch.dialect.cloned());
         Some(self.roster.declare(Declaration {
             site,
             dialect,
-            ..mode::flag_declaration(self.view)
+            ..mode::flag_declaration(self.view())
         }))
     }
 
     /// Whether this node has forgotten deletes, has never had a peer, and shares no history with a peer's cluster.
-    pub(crate) fn is_stranger_to(self, handshake: &Handshake) -> bool {
+    pub(crate) fn is_stranger_to(&self, handshake: &Handshake) -> bool {
         !self.state.horizon().is_empty()
             && handshake.rank.members > 1
             && !handshake.filling
@@ -103,17 +107,17 @@ impl ReplicaView<'_> {
     }
 
     /// Says why start-up has not finished.
-    pub(crate) fn unready(self, now: Time) -> Option<Unready> {
-        let startup = self.startup.filter(|startup| !startup.is_ready())?;
+    pub(crate) fn unready(&self, now: Time) -> Option<Unready> {
+        let startup = self.startup.as_ref().filter(|startup| !startup.is_ready())?;
         startup.unready(now, &self.startup_view())
     }
 
     /// Whether start-up has work to do.
-    pub(crate) fn is_starting(self) -> bool {
-        self.startup.is_some_and(|it| it.is_starting(self.peers().next().is_some()))
+    pub(crate) fn is_starting(&self) -> bool {
+        self.startup.as_ref().is_some_and(|it| it.is_starting(self.peers().next().is_some()))
     }
 
-    pub(crate) fn startup_view(self) -> StartupView {
+    pub(crate) fn startup_view(&self) -> StartupView {
         let members = self.roster.actives().map(|(node, _)| node);
         StartupView {
             has_peer: self.peers().next().is_some(),
@@ -124,40 +128,34 @@ impl ReplicaView<'_> {
             is_durable: self.state.keeps_records(),
             is_catching_up: self.state.integrity().is_resyncing()
                 || self.gossip.source().is_some()
-                || self.gossip.missing_dots(self.state) > 0,
+                || self.gossip.missing_dots(&self.state) > 0,
             owes_vote: self.owes_vote(),
             is_strong: self.has_log(),
-            is_switch_due: self
-                .strong
-                .control
-                .switch
-                .is_switch_due(self.view, &self.strong.control.voters),
+            is_switch_due: self.strong.switch().is_switch_due(self.view(), self.strong.voters()),
             awaits_strong: self.awaits_strong(),
         }
     }
 
     /// Whether this member has yet to learn if it was left out of a switch, or which of its writes are orphans.
-    pub(crate) fn may_gain_orphans(self) -> bool {
-        let is_unmet = !self.has_joined() && self.roster.actives().count() > 1;
+    pub(crate) fn may_gain_orphans(&self) -> bool {
+        let is_unmet = !self.view().has_joined() && self.roster.actives().count() > 1;
         self.is_resync_pending() || is_unmet
     }
 
     /// Whether a resync or a join is under way or due, or late writes have yet to merge.
-    pub(crate) fn is_resync_pending(self) -> bool {
+    pub(crate) fn is_resync_pending(&self) -> bool {
         self.state.integrity().is_resyncing()
-            || self.standing.left_out
+            || self.standing().left_out
             || self.gossip.source().is_some()
-            || self.standing.has_late_writes
+            || self.standing().has_late_writes
     }
 
-    pub(crate) fn may_evict(self) -> bool {
-        self.state.store().reader().replica_state().get() == ReplicaState::Serving
-            && self.posture() != Posture::Held
-            && self.reaches_voters()
+    pub(crate) fn may_evict(&self) -> bool {
+        self.replica_state().is_current() && self.service().is_serving() && self.reaches_voters()
     }
 
-    pub(crate) fn leads_folds(self) -> bool {
-        let (own, ledger) = (self.state.config().node, self.strong.ledger());
+    pub(crate) fn leads_folds(&self) -> bool {
+        let (own, ledger) = (self.state.config().node, self.ledger());
         // A member that has left is still handing over its writes.
         let has_left = |peer| self.roster.member(peer).is_some_and(|it| it.state == State::Left);
         self.wire_level() >= LEVEL_0_3
@@ -167,24 +165,14 @@ impl ReplicaView<'_> {
             && ledger.is_ready(self.state.vector())
             && self.state.may(Duty::Upkeep)
             && !(self.roster.is_leaving() || self.gossip.source().is_some())
-            && !(self.is_switching() || self.is_recovering() || self.standing.is_superseded())
-    }
-
-    /// Whether strong mode began without the fold that this node has applied.
-    pub(crate) fn has_void_fold(self) -> bool {
-        let (Some(fold), Some(opened)) = (self.state.fold(), &self.strong.ledger().opened) else {
-            return false;
-        };
-        fold.terms.epoch < opened.epoch
-            && opened.base.0.floor() <= fold.floor().0
-            && !opened.base.0.contains(fold.terms.marker)
+            && !(self.is_switching() || self.is_recovering() || self.standing().is_superseded())
     }
 
     /// The latest member that this node replaces, whose flag it takes over, and all members to retire.
-    pub(crate) fn predecessors(self, startup: &Startup) -> (Option<NodeId>, Vec<NodeId>) {
+    pub(crate) fn predecessors(&self, startup: &Startup) -> (Option<NodeId>, Vec<NodeId>) {
         let mut nodes = self.roster.predecessors(
-            self.state,
-            self.gossip,
+            &self.state,
+            &self.gossip,
             startup.launch().site,
             startup.is_new(),
         );
@@ -199,13 +187,13 @@ impl ReplicaView<'_> {
             && !keeps_absent
             && startup.is_new()
             && self.has_log()
-            && voters::links_most_voters(self.view)
+            && voters::links_most_voters(self.view())
         {
             // Whatever its name, a newcomer takes the place of a voter that is down. In strong mode that
             // voter accepts no writes on its own.
             let mut members = self.roster.actives().map(|(node, _)| node);
             nodes.extend(members.find(|it| {
-                self.votes(*it) && !self.gossip.is_linked(self.state, *it) && !startup.has_met(*it)
+                self.votes(*it) && !self.gossip.is_linked(&self.state, *it) && !startup.has_met(*it)
             }));
         }
         (latest, nodes)

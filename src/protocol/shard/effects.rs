@@ -1,0 +1,57 @@
+//! Passes inputs to strong mode, and carries out the effects that it returns.
+
+use super::Shard;
+use crate::protocol::lifecycle::write_path::WritePath;
+use crate::protocol::model::replica_state::ServiceState;
+use crate::protocol::model::time::Time;
+use crate::protocol::strong::event::{Effect, Env, StrongInput};
+use crate::protocol::strong::generation::RecoveryPlan;
+use crate::protocol::strong::voters;
+use crate::protocol::wire::boundary::Output;
+
+impl Shard {
+    pub(crate) fn feed(&mut self, now: Time, input: StrongInput<'_>, output: &mut Output) {
+        let Self { strong, state, gossip, roster, expiry, collection, waiters, startup, .. } = self;
+        let writer = WritePath { state, gossip, roster, expiry, collection, waiters };
+        for effect in strong.handle(Env { now, writer, startup: startup.as_ref(), output }, input) {
+            self.carry_out(now, effect, output);
+        }
+    }
+
+    fn carry_out(&mut self, now: Time, effect: Effect, output: &mut Output) {
+        match effect {
+            Effect::Handshake(peer) => self.handshake(now, peer, false, output),
+            Effect::RequestHandshake(peer) => self.request_handshake(now, peer, output),
+            Effect::HandshakeAll => self.handshake_all(now, output),
+            Effect::Resync(why, source) => _ = self.begin_resync(now, why, source, output),
+            Effect::JoinAlone => self.join(now, None, output),
+            Effect::DiffersFrom(voter) => self.differ_from_voter(now, voter, output),
+            Effect::Retire { node, may_return } => _ = self.retire(now, node, may_return, output),
+            Effect::DeclareFlag => {
+                let own = self.config().node;
+                let is_enrolled = self.roster.active(own) == Some(self.config().origin);
+                if is_enrolled && self.roster.declaration(own) != self.declaration().as_ref() {
+                    self.enroll_self(now, output);
+                }
+            }
+            Effect::Resume(step) => self.feed(now, StrongInput::Resume(step), output),
+        }
+    }
+
+    /// Asks to become the primary of strong mode, unless this node is that. Returns whether it asked.
+    pub(in crate::protocol) fn claim_primary(&mut self, now: Time, output: &mut Output) -> bool {
+        self.state.set_now(now);
+        let may_claim =
+            self.service() == ServiceState::Propose && voters::may_claim_primary(self.view());
+        if may_claim {
+            self.feed(now, StrongInput::ClaimPrimary, output);
+        }
+        may_claim
+    }
+
+    /// Continues as a new generation with the reachable peers, by a plan that was just made.
+    pub(crate) fn begin_recovery(&mut self, now: Time, plan: &RecoveryPlan, output: &mut Output) {
+        self.feed(now, StrongInput::Recover(plan), output);
+        self.settle(now, output);
+    }
+}

@@ -1,0 +1,128 @@
+//! What the server, the simulator and a partitioned cluster's agents read and set, apart from inputs.
+
+use std::collections::BTreeSet;
+
+use super::Shard;
+use crate::protocol::gossip::Gossip;
+use crate::protocol::gossip::overlay::Overlay;
+use crate::protocol::lifecycle::eviction::Eviction;
+use crate::protocol::lifecycle::roster::Roster;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::stamp::Dot;
+use crate::protocol::model::time::Time;
+use crate::protocol::state::Replicated;
+use crate::protocol::strong::event::StrongInput;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::notice::Notice;
+
+impl Shard {
+    /// The data, with its version vector and clocks.
+    pub(crate) fn state(&self) -> &Replicated {
+        &self.state
+    }
+
+    pub(crate) fn roster(&self) -> &Roster {
+        &self.roster
+    }
+
+    pub(crate) fn gossip(&self) -> &Gossip {
+        &self.gossip
+    }
+
+    /// The memory that is kept for retired members.
+    pub(crate) fn backlog_bytes(&self) -> usize {
+        self.backlog.bytes(&self.state, &self.roster)
+    }
+
+    /// The limit of that.
+    pub(crate) fn backlog_size(&self) -> usize {
+        self.backlog.size(&self.state)
+    }
+
+    /// Notes what the node's other replicas keep for retired members.
+    pub(crate) fn share_backlog(&mut self, other_bytes: usize) {
+        self.backlog.set_other_bytes(other_bytes);
+    }
+
+    pub(crate) fn eviction(&self) -> &Eviction {
+        &self.eviction
+    }
+
+    pub(crate) fn use_overlay(&mut self, overlay: Overlay) {
+        self.gossip.use_overlay(overlay);
+    }
+
+    /// Links a simulated node with all others at once.
+    #[cfg(feature = "cli")]
+    pub(crate) fn assume_links(
+        &mut self,
+        ids: std::sync::Arc<Vec<NodeId>>,
+        round_trip: std::time::Duration,
+    ) {
+        self.gossip.assume_links(&mut self.state, ids, round_trip);
+    }
+
+    /// Names the members that are to give up their votes.
+    pub(crate) fn set_abstaining(
+        &mut self,
+        now: Time,
+        members: BTreeSet<NodeId>,
+        output: &mut Output,
+    ) {
+        if self.roster.abstaining != members {
+            self.roster.abstaining = members;
+            self.feed(now, StrongInput::PollSoon, output);
+        }
+    }
+
+    pub(crate) fn set_now(&mut self, now: Time) {
+        self.state.set_now(now);
+    }
+
+    pub(crate) fn notify(&mut self, notice: Notice) {
+        self.state.notify(notice);
+    }
+
+    pub(crate) fn take_notices(&mut self) -> Vec<Notice> {
+        self.state.take_notices()
+    }
+
+    /// Follows a wire level that was decided elsewhere.
+    pub(crate) fn raise_level(&mut self, level: u8) {
+        self.state.raise_level(level);
+    }
+
+    /// The late writes that were just left to gossip.
+    pub(crate) fn take_released(&mut self) -> Vec<Dot> {
+        self.strong.take_released()
+    }
+}
+
+/// For tests that damage a replica.
+#[cfg(test)]
+impl Shard {
+    pub(crate) fn state_mut(&mut self) -> &mut Replicated {
+        &mut self.state
+    }
+
+
+    pub(crate) fn roster_mut(&mut self) -> &mut Roster {
+        &mut self.roster
+    }
+
+    pub(crate) fn backlog_mut(&mut self) -> &mut super::Backlog {
+        &mut self.backlog
+    }
+
+    pub(crate) fn strong_mut(&mut self) -> &mut super::Strong {
+        &mut self.strong
+    }
+
+    pub(crate) fn strong(&self) -> &super::Strong {
+        &self.strong
+    }
+
+    pub(crate) fn expiry(&self) -> &super::Expiry {
+        &self.expiry
+    }
+}

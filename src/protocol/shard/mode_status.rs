@@ -1,0 +1,226 @@
+//! Questions about the mode, the log and the voters.
+
+use super::Shard;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::lifecycle::expiry::LogView;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::replica_state::ServiceState;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::time::Time;
+use crate::protocol::store::Fingerprint;
+use crate::protocol::strong::generation::{BackupSource, RecoveryPlan, RecoveryRefused};
+use crate::protocol::strong::{LogRecords, StrongStatus};
+use crate::protocol::strong::{Posture, mode, voters};
+use crate::protocol::wire::ledger::Ledger;
+use crate::protocol::wire::record::Append;
+use crate::protocol::wire::standing::Standing;
+
+impl Shard {
+    /// The service state as of now. [`Self::replica_state`] has that of the last input, and costs less.
+    pub(crate) fn service(&self) -> ServiceState {
+        self.strong.service(self.view())
+    }
+
+    /// How requests are answered here now.
+    pub fn posture(&self) -> Posture {
+        self.service().into()
+    }
+
+    /// How writes are ordered.
+    pub fn mode(&self) -> Mode {
+        self.strong.mode(self.view())
+    }
+
+    /// How the log and the mode stand here.
+    pub fn strong_status(&self) -> StrongStatus {
+        self.strong.status(self.view())
+    }
+
+    /// How far this voter has applied the log of a strong epoch, and the fingerprint of clients' cells
+    /// then, but for keys that are over by the log's time: it is the same at every voter.
+    pub fn log_point(&self) -> Option<(Epoch, u64, Fingerprint)> {
+        self.strong.log().point(&self.state, self.strong.standing())
+    }
+
+    /// Records what is known of the log and the mode, for a snapshot, but for the orphans; answers the log's
+    /// own records of this moment, to be added to it later.
+    pub fn export_strong(&self, append: &mut Append) -> LogRecords {
+        self.strong.log().export(self.strong.standing(), append)
+    }
+
+    /// Whether what clients ask can be done, as far as links tell: who does not vote needs one voter only.
+    pub fn reaches_voters(&self) -> bool {
+        self.strong.reaches_voters(self.view())
+    }
+
+    /// Whether this member answers nobody until strong mode begins.
+    pub fn awaits_strong(&self) -> bool {
+        self.strong.switch().awaits_strong(self.view())
+    }
+
+    /// The members that have gone for good and whose votes the log counts on all the same, as too few voters are up to
+    /// give their seats up.
+    pub fn votes_of_gone(&self) -> Vec<NodeId> {
+        voters::votes_of_gone(self.view())
+    }
+
+    /// Whether two members vote, or are about to: see `surplus_voter`.
+    pub fn has_two_voters(&self) -> bool {
+        voters::has_two_voters(self.view())
+    }
+
+    /// Whether the log still counts on this member's vote.
+    pub fn has_vote(&self) -> bool {
+        voters::has_vote(self.view())
+    }
+
+    /// The other voters that are away, if without this one too few would be up to decide anything.
+    pub fn voters_missed(&self) -> Vec<NodeId> {
+        voters::voters_missed(self.view())
+    }
+
+    /// This member's vote, fence and copy of the ledger.
+    pub(crate) fn standing(&self) -> &Standing {
+        self.strong.standing()
+    }
+
+    pub(crate) fn ledger(&self) -> &Ledger {
+        &self.standing().ledger
+    }
+
+    /// Whether a member votes.
+    pub(crate) fn votes(&self, node: NodeId) -> bool {
+        self.view().votes(node)
+    }
+
+    /// Whether a majority of the voters is linked.
+    pub(crate) fn has_quorum(&self) -> bool {
+        self.view().has_quorum()
+    }
+
+    /// Whether a recovery is still merging the survivors' data.
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.view().is_recovering()
+    }
+
+    pub(crate) fn last_strong_epoch(&self) -> Option<Epoch> {
+        self.view().last_strong_epoch()
+    }
+
+    /// The mode to tell people: a changed flag already holds requests, but has not switched the cluster yet.
+    pub(crate) fn reported_mode(&self) -> Mode {
+        if mode::is_flag_pending(self.view()) { self.ledger().mode() } else { self.mode() }
+    }
+
+    /// Whether this voter is the primary, as far as it knows.
+    pub(crate) fn is_primary(&self) -> bool {
+        self.strong.log().is_primary(self.standing())
+    }
+
+    /// Whether a log writes for clients in this epoch.
+    pub(crate) fn has_log(&self) -> bool {
+        self.standing().has_log()
+    }
+
+    /// Why this shard has stopped and what to do, if it has.
+    pub(crate) fn halted(&self) -> Option<&str> {
+        self.strong.log().halted()
+    }
+
+    /// Whether the cluster was recovered without this node.
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.standing().is_superseded()
+    }
+
+    /// Whether a fenced member takes what a peer sends.
+    pub(crate) fn fence_admits(&self, peer: NodeId) -> bool {
+        let standing = self.standing();
+        standing.fenced <= self.state.epoch() || standing.fenced_with.contains(&peer)
+    }
+
+    /// Says what a switch requested by flag waits for, and what the operator can do.
+    pub(crate) fn flag_waits_for(&self) -> Option<String> {
+        self.strong.switch().flag_waits_for(self.view())
+    }
+
+    /// Whether this node holds requests for a switch that restarting more members would not bring about.
+    pub(crate) fn is_flag_blocked(&self) -> bool {
+        self.strong.switch().is_flag_blocked(self.view())
+    }
+
+    /// Warns of a flag that disagrees with the cluster and will not switch it.
+    pub(crate) fn flag_warning(&self) -> Option<String> {
+        self.strong.switch().flag_warning(self.view())
+    }
+
+    pub(crate) fn is_switching(&self) -> bool {
+        mode::is_switching(self.view(), self.strong.voters())
+    }
+
+    /// Whether strong mode tolerates fewer failures than its members allow.
+    pub(crate) fn is_short_of_voters(&self) -> bool {
+        voters::is_short_of_voters(self.view())
+    }
+
+    /// Whether stopping now would interrupt a change of the voters.
+    pub(crate) fn is_changing_voters(&self, now: Time) -> bool {
+        self.strong.voters().is_changing_voters(self.view(), now)
+    }
+
+    pub(crate) fn owes_vote(&self) -> bool {
+        self.strong.voters().owes_vote(self.view())
+    }
+
+    /// What a backup records about this node.
+    pub(crate) fn backup_source(&self) -> BackupSource {
+        self.strong.generations().backup_source(self.view(), self.service())
+    }
+
+    /// The node that runs the recovery, if one is running.
+    pub(crate) fn recovery_coordinator(&self) -> Option<NodeId> {
+        self.standing().lineage.merging.as_ref().map(|it| it.coordinator)
+    }
+
+    /// What the operator has to do about nodes of different generations.
+    pub(crate) fn generation_warning(&self) -> Option<String> {
+        self.strong.generations().generation_warning(self.view())
+    }
+
+    /// Whether most voters are reachable and able to vote; without voters, most members.
+    pub(crate) fn has_working_majority(&self) -> bool {
+        self.strong.generations().has_working_majority(self.view())
+    }
+
+    /// What a quorum-loss recovery would do now.
+    pub(crate) fn plan_recovery(&self, to: Option<Mode>) -> Result<RecoveryPlan, RecoveryRefused> {
+        self.strong.generations().plan_recovery(self.view(), to, self.mode(), false)
+    }
+
+    /// The same whether or not this shard has a majority, as part of a partitioned cluster's recovery.
+    pub(crate) fn plan_forced_recovery(&self, to: Mode) -> Result<RecoveryPlan, RecoveryRefused> {
+        self.strong.generations().plan_recovery(self.view(), Some(to), to, true)
+    }
+
+    /// The epoch in which this generation began.
+    pub(crate) fn generation_epoch(&self) -> Epoch {
+        self.standing().lineage.generation.epoch
+    }
+
+    pub(crate) fn log_view(&self, now: Time) -> LogView {
+        let others = self
+            .roster
+            .actives()
+            .map(|(node, _)| node)
+            .filter(|node| *node != self.state.config().node);
+        LogView {
+            other_voters: self.has_log().then(|| others.filter(|node| self.votes(*node)).collect()),
+            wall: self.strong.log().wall(self.standing()),
+            rewinds: self
+                .strong
+                .log()
+                .clocks_behind_log(&self.state, self.standing(), now)
+                .is_some(),
+            is_fenced: self.view().is_fenced(),
+        }
+    }
+}

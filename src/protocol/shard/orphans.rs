@@ -1,0 +1,58 @@
+//! The writes that this replica has set aside.
+
+use super::Shard;
+use crate::protocol::model::stamp::Dot;
+use crate::protocol::strong::event::StrongInput;
+use crate::protocol::strong::orphans::Orphans;
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::orphan::Orphan;
+use crate::protocol::wire::record::Append;
+
+impl Shard {
+    pub(crate) fn orphan_store(&self) -> &Orphans {
+        self.strong.orphans()
+    }
+
+    /// The orphans that this member keeps, in the order of their dots.
+    pub fn orphans(&self) -> impl Iterator<Item = &Orphan> {
+        self.strong.orphans().iter()
+    }
+
+    /// The same from one dot on.
+    pub fn orphans_from(&self, from: Dot) -> impl Iterator<Item = &Orphan> {
+        self.strong.orphans().iter_from(from)
+    }
+
+    /// About how many bytes the orphans take in a snapshot.
+    pub fn orphan_bytes(&self) -> usize {
+        self.strong.orphans().bytes()
+    }
+
+    /// About how much memory the cells and the orphans take.
+    pub fn memory_bytes(&self) -> usize {
+        self.state.memory_bytes()
+    }
+
+    /// Records orphans for a snapshot, about `bytes_max` bytes of them, from one on; answers where to go on,
+    /// or `None` at the end. What is kept or decided between two calls is in the records that the shard
+    /// appends, and those are to be applied after these.
+    pub fn export_orphans(&self, from: Dot, bytes_max: usize, append: &mut Append) -> Option<Dot> {
+        self.strong.orphans().export(from, bytes_max, append)
+    }
+
+    /// Forgets the orphans, as somebody has looked after so many; says whether it did, as more may have come since.
+    pub fn dismiss_orphans(&mut self, count: usize, output: &mut Output) -> bool {
+        let are_all = self.strong.orphans().count() == count;
+        if are_all {
+            self.feed(self.state.now(), StrongInput::DismissOrphans, output);
+        }
+        output.wake = self.next_wake();
+        are_all
+    }
+
+    /// Records that these orphans were applied.
+    pub(crate) fn mark_orphans_adopted(&mut self, dots: &[Dot], output: &mut Output) {
+        self.feed(self.state.now(), StrongInput::OrphansApplied(dots), output);
+        output.wake = self.next_wake();
+    }
+}

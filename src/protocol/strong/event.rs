@@ -1,0 +1,137 @@
+//! The boundary of [`Strong`](super::Strong): what it is told, what it may touch, and what it asks of the shard.
+
+use super::generation::RecoveryPlan;
+use crate::protocol::command::operation::{Mode, Moment};
+use crate::protocol::command::task::Task;
+use crate::protocol::lifecycle::startup::Startup;
+use crate::protocol::lifecycle::write_path::WritePath;
+use crate::protocol::model::cell::Stamped;
+use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::stamp::{Dot, Epoch};
+use crate::protocol::model::time::Time;
+use crate::protocol::strong::requests::Asker;
+use crate::protocol::wire::boundary::{Output, Request};
+use crate::protocol::wire::event::Distrust;
+use crate::protocol::wire::ledger::Call;
+use crate::protocol::wire::member::Handshake;
+use crate::protocol::wire::outcome::Token;
+use crate::protocol::wire::strong_message::StrongMessage;
+use crate::protocol::wire::switch::SwitchOrder;
+
+/// The lower parts of the replica, lent for one input.
+pub(crate) struct Env<'a> {
+    pub(crate) now: Time,
+    pub(crate) writer: WritePath<'a>,
+    pub(crate) startup: Option<&'a Startup>,
+    pub(crate) output: &'a mut Output,
+}
+
+/// A peer that has sent a message, with its origin and epoch at that time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Remote {
+    pub(crate) peer: NodeId,
+    pub(crate) origin: Origin,
+    pub(crate) epoch: Epoch,
+}
+
+/// Something that has happened.
+pub(crate) enum StrongInput<'a> {
+    /// A client's task that the shard does not answer locally. `in_order`: a read must follow the writes before it.
+    Task {
+        token: Token,
+        task: &'a Task<'a>,
+        moment: Moment,
+        in_order: bool,
+    },
+    /// The same for a request of the released API.
+    Request(Token, &'a Request<'a>),
+    /// An encoded operation.
+    Call(Asker, Call),
+    /// An operator asks for a mode.
+    Switch(Token, &'a SwitchOrder),
+
+    Message(Remote, StrongMessage),
+    /// The first step of a handshake: compare the generations.
+    PeerGeneration(Remote, &'a Handshake),
+    /// The second step, within one generation: compare the voter sets and ledgers.
+    PeerLedger(Remote, &'a Handshake),
+    /// The last step: the link is open.
+    PeerData(Remote, &'a Handshake),
+    /// A delta has shown that a peer is further in the log.
+    PeerAhead,
+    /// A link has come up, or has a new round-trip time.
+    LinkUp,
+    LinkDown(NodeId),
+
+    /// Follows every other input of the shard: runs the log and releases held requests.
+    Settle,
+    /// The poll timer is due.
+    Poll,
+    /// Sets that timer to now, because the members may have changed.
+    PollSoon,
+    /// The output is about to be carried out: proposes or forwards the requests that have gathered.
+    Flush,
+    /// Sends the decisions that batching holds back.
+    SendDecisions,
+    /// The records up to this token are durable.
+    Durable(u64),
+    /// Whether the disk refuses writes.
+    Unwritable(bool),
+    ClockSetBack,
+    /// A slot to apply as if the log had decided it.
+    #[cfg(test)]
+    Decided(u64, Vec<bytes::Bytes>),
+
+    /// The node has its flags.
+    Launched,
+    /// A new node has the roster, and knows which member it replaces.
+    Replaces(Option<NodeId>),
+    /// The cells are about to be replaced, so this voter can no longer apply the log to them.
+    StopFollowing,
+    /// A join has ended, and has set these cells aside.
+    Joined(Vec<Stamped>),
+    OrphansApplied(&'a [Dot]),
+    DismissOrphans,
+    /// The members of the backed-up cluster have been retired.
+    RosterRenewed,
+    /// A data shard needs this many voters for its copies.
+    RequireVoters(usize),
+    ClaimPrimary,
+
+    /// An operator begins a quorum-loss recovery.
+    Recover(&'a RecoveryPlan),
+    /// Continues a recovery after the effects that it needed.
+    Resume(RecoveryStep),
+}
+
+/// What is left of a recovery's step.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) enum RecoveryStep {
+    EnterGeneration,
+    BeginLog(Mode),
+}
+
+/// Work for the shard, which does it in order after the input.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) enum Effect {
+    /// Send a handshake.
+    Handshake(NodeId),
+    /// Ask for a handshake, unless that has just been done.
+    RequestHandshake(NodeId),
+    /// Exchange handshakes with all peers, which tells them the ledger.
+    HandshakeAll,
+    /// Begin a resync, from this peer if possible.
+    Resync(Distrust, Option<NodeId>),
+    /// End a resync with the data that is here.
+    JoinAlone,
+    /// This voter has the same dots but other cells.
+    DiffersFrom(NodeId),
+    Retire {
+        node: NodeId,
+        may_return: bool,
+    },
+    /// Bring the flag in this node's roster entry up to date.
+    DeclareFlag,
+    /// Pass [`StrongInput::Resume`].
+    Resume(RecoveryStep),
+}

@@ -1,0 +1,233 @@
+//! The requests that a member has forwarded, until their outcome is certain.
+//!
+//! If a voter stays silent, its requests go to the next one as well. Reads can be repeated, and a write carries a
+//! [`Ticket`], so the log applies it once. The first reply counts. A refusal counts only if every voter that was asked
+//! has refused, because any other may still have the write applied.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use smallvec::{SmallVec, smallvec};
+
+use super::{Asker, PATIENCE, Shape, writes};
+use crate::protocol::gossip::Peers;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::level::LEVEL_0_5;
+use crate::protocol::model::time::Time;
+use crate::protocol::state::Replicated;
+use crate::protocol::wire::compat::Relayed;
+use crate::protocol::wire::ledger::Call;
+use crate::protocol::wire::outcome::Refusal;
+use crate::protocol::wire::ticket::Ticket;
+
+/// The least silence after which another voter is asked: twice what a voter gives the primary.
+const SILENCE_MIN: Duration = Duration::from_millis(50);
+
+/// The time added for each byte in flight, so that large values are not sent twice over a slow link.
+const TIME_PER_BYTE: Duration = Duration::from_nanos(400);
+
+#[derive(Debug, Default)]
+pub(super) struct InFlight {
+    /// By the number under which they were sent.
+    requests: BTreeMap<u64, Forwarded>,
+    bytes: usize,
+    last_number: u64,
+    last_ticket: u64,
+    /// The voter that was asked last, and since when it has been silent.
+    target: Option<(NodeId, Time)>,
+    /// How long voters have recently taken to reply. It rises at once and falls slowly.
+    usual_silence: Duration,
+}
+
+#[derive(Debug)]
+struct Forwarded {
+    asker: Asker,
+    call: Call,
+    writes: bool,
+    /// The number of the first request in its message. Requests keep their order only within one message.
+    message: u64,
+    deadline: Time,
+    /// The voters that it was sent to, and what each has made of it.
+    attempts: SmallVec<[(NodeId, Attempt); 1]>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Attempt {
+    Open,
+    /// The voter has not applied it, and never will.
+    Refused,
+    /// The link has ended, or the voter does not know the outcome.
+    Lost,
+}
+
+impl Forwarded {
+    fn has(&self, attempt: Attempt) -> bool {
+        self.attempts.iter().any(|(_, it)| *it == attempt)
+    }
+
+    /// Late writes have retries of their own.
+    fn may_go_to(&self, voter: NodeId) -> bool {
+        (self.call.ticket.is_some() || !self.writes && !self.call.in_order)
+            && self.attempts.iter().all(|(it, _)| *it != voter)
+    }
+
+    /// Returns false if no reply of this voter is awaited.
+    fn end_attempt(&mut self, voter: NodeId, end: Attempt) -> bool {
+        self.attempts
+            .iter_mut()
+            .find(|it| **it == (voter, Attempt::Open))
+            .map(|it| it.1 = end)
+            .is_some()
+    }
+}
+
+impl InFlight {
+    pub(super) fn is_empty(&self) -> bool {
+        self.requests.is_empty()
+    }
+
+    /// The number of requests, and their bytes.
+    pub(super) fn size(&self) -> (usize, usize) {
+        (self.requests.len(), self.bytes)
+    }
+
+    /// The voter that is working on requests now.
+    pub(super) fn target(&self) -> Option<NodeId> {
+        self.target.filter(|_| !self.is_empty()).map(|(voter, _)| voter)
+    }
+
+    /// Numbers requests for one message to `voter`.
+    pub(super) fn send(
+        &mut self,
+        state: &mut Replicated,
+        now: Time,
+        voter: NodeId,
+        requests: Vec<(Asker, Call)>,
+    ) -> Vec<(u64, Call)> {
+        if self.last_number == 0 {
+            // A late reply to an earlier run of this node must match no request.
+            self.last_number = state.rng().u64(1..1 << 62);
+        }
+        if self.target() != Some(voter) {
+            self.target = Some((voter, now));
+        }
+        let (config, message) = (state.config(), self.last_number + 1);
+        let mut ticket = Ticket {
+            epoch: state.epoch(),
+            sender: (config.node.0 ^ config.node.0 >> 64) as u64,
+            incarnation: config.incarnation,
+            number: self.last_ticket,
+            oldest: self
+                .requests
+                .values()
+                .find_map(|it| it.call.ticket)
+                .map_or(self.last_ticket + 1, |it| it.number),
+        };
+        let has_tickets = state.level().get() >= LEVEL_0_5 && state.epoch().is_strong();
+        let numbered = (message..).zip(requests).map(|(number, (asker, mut call))| {
+            let writes = writes(&call);
+            // A read between two writes must not run again after the second.
+            let needs_ticket = has_tickets
+                && (writes || call.in_order)
+                && !matches!(asker, Asker::Client(_, Shape::Late));
+            ticket.number += u64::from(needs_ticket);
+            call.ticket = needs_ticket.then_some(ticket);
+            (self.last_number, self.last_ticket) = (number, ticket.number);
+            self.bytes += call.operation.len();
+            let (deadline, attempts) = (now + PATIENCE, smallvec![(voter, Attempt::Open)]);
+            self.requests.insert(
+                number,
+                Forwarded { asker, call: call.clone(), writes, message, deadline, attempts },
+            );
+            (number, call)
+        });
+        numbered.collect()
+    }
+
+    /// When the target counts as silent.
+    pub(super) fn silent_at(&self, peers: &Peers) -> Option<Time> {
+        let (voter, since) = self.target.filter(|_| !self.is_empty())?;
+        let round_trip = peers.live(voter).map(|link| link.round_trip).unwrap_or_default();
+        let transfer = TIME_PER_BYTE * u32::try_from(self.bytes).unwrap_or(u32::MAX);
+        Some(since + (SILENCE_MIN + 4 * round_trip).max(2 * self.usual_silence) + transfer)
+    }
+
+    /// Whether any request has no voter left that could reply.
+    pub(super) fn has_stranded(&self) -> bool {
+        self.requests.values().any(|it| !it.has(Attempt::Open))
+    }
+
+    /// Picks the first of `voters` that some request has not been sent to. Returns it, with the messages for it.
+    pub(super) fn resend(
+        &mut self,
+        now: Time,
+        voters: &[NodeId],
+    ) -> Option<(NodeId, impl Iterator<Item = Vec<(u64, Call)>> + use<>)> {
+        self.target.iter_mut().for_each(|(_, since)| *since = now);
+        let voter = self
+            .requests
+            .values()
+            .find_map(|it| voters.iter().copied().find(|voter| it.may_go_to(*voter)))?;
+        self.target = Some((voter, now));
+        let mut messages = BTreeMap::<_, Vec<_>>::new();
+        for (number, request) in self.requests.iter_mut().filter(|(_, it)| it.may_go_to(voter)) {
+            request.attempts.push((voter, Attempt::Open));
+            messages.entry(request.message).or_default().push((*number, request.call.clone()));
+        }
+        Some((voter, messages.into_values()))
+    }
+
+    /// Takes a voter's reply. Returns who waits for it, if it settles the request.
+    pub(super) fn receive(
+        &mut self,
+        now: Time,
+        voter: NodeId,
+        number: u64,
+        reply: &Relayed,
+    ) -> Option<Asker> {
+        let request = self.requests.get_mut(&number)?;
+        let end = if *reply == Relayed::Refused(Refusal::Unknown) {
+            Attempt::Lost
+        } else {
+            Attempt::Refused
+        };
+        let is_settled = request.end_attempt(voter, end)
+            && (matches!(reply, Relayed::Executed { .. })
+                || !request.has(Attempt::Open) && !(request.writes && request.has(Attempt::Lost)));
+        if !is_settled {
+            return None;
+        }
+        if let Some((_, since)) = self.target.as_mut().filter(|(_, since)| *since < now) {
+            // The first voter was only slow if it replies after all, so the whole wait counts.
+            let was_slow = request.attempts.len() > 1 && request.attempts[0].0 == voter;
+            let silence =
+                if was_slow { (now + PATIENCE).since(request.deadline) } else { now.since(*since) };
+            (self.usual_silence, *since) = (silence.max(self.usual_silence * 7 / 8), now);
+        }
+        self.bytes -= request.call.operation.len();
+        self.requests.remove(&number).map(|it| it.asker)
+    }
+
+    pub(super) fn lose(&mut self, voter: NodeId) {
+        self.requests.values_mut().for_each(|it| _ = it.end_attempt(voter, Attempt::Lost));
+    }
+
+    /// Whether a request has waited for [`SILENCE_MIN`] or more at a voter other than the target, whose replies
+    /// would hide that.
+    pub(super) fn has_left_behind(&self, now: Time) -> bool {
+        let oldest =
+            self.requests.values().next().filter(|it| it.deadline + SILENCE_MIN <= now + PATIENCE);
+        oldest.zip(self.target()).is_some_and(|(it, target)| it.may_go_to(target))
+    }
+
+    /// Removes the requests that are stranded or overdue. Returns who waits for each, and whether it may have written.
+    pub(super) fn give_up(&mut self, now: Time, slack: Duration) -> Vec<(Asker, bool)> {
+        let hopeless = self
+            .requests
+            .extract_if(.., |_, it| !it.has(Attempt::Open) || it.deadline + slack <= now);
+        hopeless
+            .inspect(|(_, it)| self.bytes -= it.call.operation.len())
+            .map(|(_, it)| (it.asker, it.writes))
+            .collect()
+    }
+}

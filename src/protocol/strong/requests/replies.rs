@@ -1,0 +1,42 @@
+//! The replies to forwarded writes, which a voter keeps in case their sender repeats them.
+
+use std::collections::BTreeMap;
+
+use crate::protocol::wire::outcome::{Outcome, Refusal};
+use crate::protocol::wire::ticket::Ticket;
+
+/// Beyond this size, all replies are dropped.
+const BYTES_MAX: usize = 32 << 20;
+
+/// By sender, incarnation and number.
+#[derive(Debug, Default)]
+pub(crate) struct Replies {
+    kept: BTreeMap<(u64, u64, u64), Outcome>,
+    bytes: usize,
+}
+
+impl Replies {
+    /// Keeps a reply, and drops those that its sender no longer waits for.
+    pub(crate) fn keep(&mut self, ticket: Ticket, outcome: &Outcome) {
+        let Ticket { sender, incarnation, number, oldest, .. } = ticket;
+        let received =
+            self.kept.extract_if((sender, 0, 0)..(sender, incarnation, oldest), |_, _| true);
+        self.bytes -= received.map(|(_, it)| size(&it)).sum::<usize>();
+        self.bytes += size(outcome);
+        match self.bytes <= BYTES_MAX {
+            true => _ = self.kept.insert((sender, incarnation, number), outcome.clone()),
+            false => *self = Self::default(),
+        }
+    }
+
+    /// The reply to a write that was applied before. It is unknown after a restart.
+    pub(crate) fn recall(&self, ticket: Ticket) -> Outcome {
+        let kept = self.kept.get(&(ticket.sender, ticket.incarnation, ticket.number));
+        kept.cloned().unwrap_or_else(|| Outcome::failed(Refusal::Unknown))
+    }
+}
+
+fn size(outcome: &Outcome) -> usize {
+    let effects = outcome.effects.as_ref().map_or(0, |it| crate::msgpack::encode(it).len());
+    2 * size_of::<Outcome>() + outcome.answer.as_ref().map_or(0, |it| it.bytes()) + effects
+}

@@ -1,0 +1,86 @@
+//! Derives a replica's [`ServiceState`]. The first condition that holds decides.
+
+use super::mode::Switch;
+use crate::protocol::model::replica_state::{ServiceState, Wait};
+use crate::protocol::strong::context::View;
+use crate::protocol::wire::ledger::Phase;
+
+/// How requests are answered now, without the reason for a wait.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[repr(u8)]
+pub enum Posture {
+    /// At once.
+    Direct,
+    /// Not now.
+    Held,
+    /// Through the log.
+    Log,
+    /// By a voter.
+    Forward,
+}
+
+/// [`Posture`] is the released form. Nothing decides by it.
+impl From<ServiceState> for Posture {
+    fn from(service: ServiceState) -> Self {
+        match service {
+            ServiceState::Local => Self::Direct,
+            ServiceState::Propose => Self::Log,
+            ServiceState::Forward => Self::Forward,
+            ServiceState::Wait(_) | ServiceState::Halted => Self::Held,
+        }
+    }
+}
+
+pub(super) fn state(view: View<'_>, switch: &Switch) -> ServiceState {
+    let View { standing, log, .. } = view;
+    let ledger = &standing.ledger;
+    let wait = if log.halted().is_some() {
+        return ServiceState::Halted;
+    } else if standing.is_superseded() {
+        Wait::Superseded
+    } else if switch.is_mode_unknown() && !standing.has_log() && !switch.awaits_strong(view) {
+        Wait::UnknownMode
+    } else if standing.fenced > ledger.epoch || ledger.phase != Phase::Settled {
+        Wait::Switch
+    } else if standing.has_late_writes {
+        Wait::LateWrites
+    } else if standing.has_log() {
+        return in_strong_mode(view);
+    } else {
+        return in_eventual_mode(view, switch);
+    };
+    ServiceState::Wait(wait)
+}
+
+fn in_strong_mode(View { standing, log, .. }: View<'_>) -> ServiceState {
+    let is_voter = standing.is_voter_in(&standing.ledger);
+    let is_only_voter = is_voter && standing.ledger.voter_set.len() == 1;
+    let has_restarted = log.group().is_none() && standing.is_confirmed && standing.following;
+    if is_voter && log.lacks_voters(standing) {
+        ServiceState::Wait(Wait::MoreVoters)
+    } else if standing.following && log.hears_what_it_puts(standing) {
+        ServiceState::Propose
+    } else if is_only_voter || has_restarted {
+        ServiceState::Wait(Wait::OwnVote)
+    } else {
+        ServiceState::Forward
+    }
+}
+
+fn in_eventual_mode(view: View<'_>, switch: &Switch) -> ServiceState {
+    let View { state, standing, log, .. } = view;
+    // The deletes that finish a flush are among the log's last writes, and could undo a new write.
+    if !standing.ledger.is_ready(state.vector()) || state.store().is_flushing() {
+        ServiceState::Wait(Wait::StrongWrites)
+    } else if state.integrity().is_damaged()
+        && standing.initial_config.is_some()
+        && !log.follows(standing)
+    {
+        // The lost part of the journal may have recorded a switch.
+        ServiceState::Wait(Wait::Repair)
+    } else if switch.awaits_strong(view) {
+        ServiceState::Wait(Wait::StrongStart)
+    } else {
+        ServiceState::Local
+    }
+}

@@ -1,0 +1,117 @@
+//! Questions that the shard asks about the log and the mode. None changes anything.
+
+use super::{Strong, StrongStatus, mode, service, voters};
+use crate::protocol::command::operation::Mode;
+use crate::protocol::gossip::Gossip;
+use crate::protocol::lifecycle::roster::Roster;
+use crate::protocol::lifecycle::startup::Startup;
+use crate::protocol::model::replica_state::ServiceState;
+use crate::protocol::model::time::Time;
+use crate::protocol::state::Replicated;
+use crate::protocol::strong::context::View;
+use crate::protocol::strong::generation::Generations;
+use crate::protocol::strong::log::Log;
+use crate::protocol::strong::orphans::Orphans;
+use crate::protocol::strong::requests::Requests;
+use crate::protocol::wire::standing::Standing;
+
+impl Strong {
+    /// Adds this component's state to the lower parts, for the questions that need both.
+    pub(crate) fn view<'a>(
+        &'a self,
+        state: &'a Replicated,
+        gossip: &'a Gossip,
+        roster: &'a Roster,
+        startup: Option<&'a Startup>,
+    ) -> View<'a> {
+        View { state, gossip, roster, startup, standing: &self.standing, log: &self.log }
+    }
+
+    pub(crate) fn standing(&self) -> &Standing {
+        &self.standing
+    }
+
+    pub(crate) fn log(&self) -> &Log {
+        &self.log
+    }
+
+    pub(crate) fn orphans(&self) -> &Orphans {
+        &self.orphans
+    }
+
+    pub(crate) fn switch(&self) -> &mode::Switch {
+        &self.control.switch
+    }
+
+    pub(crate) fn voters(&self) -> &voters::Voters {
+        &self.control.voters
+    }
+
+    pub(crate) fn generations(&self) -> &Generations {
+        &self.control.generations
+    }
+
+    pub(crate) fn service(&self, view: View<'_>) -> ServiceState {
+        service::state(view, self.switch())
+    }
+
+    /// The mode in which the next request will run.
+    pub(crate) fn mode(&self, view: View<'_>) -> Mode {
+        if self.switch().awaits_strong(view) { Mode::Strong } else { self.standing.ledger.mode() }
+    }
+
+    pub(crate) fn reaches_voters(&self, view: View<'_>) -> bool {
+        reaches_voters(view, self.service(view), &self.requests)
+    }
+
+    /// Whether requests or replies have gathered for the next flush.
+    pub(crate) fn needs_flush(&self) -> bool {
+        !self.requests.is_idle()
+    }
+
+    pub(crate) fn is_poll_due(&self, now: Time) -> bool {
+        self.log.halted().is_none() && self.log.next_poll().is_some_and(|at| at <= now)
+    }
+
+    /// When the next timer is due.
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        self.log.deadline().into_iter().chain(self.switch().deadline()).min()
+    }
+
+    /// How the log and the mode stand here.
+    pub(crate) fn status(&self, view: View<'_>) -> StrongStatus {
+        let (standing, switch, voters) = (&self.standing, self.switch(), self.voters());
+        let ledger = &standing.ledger;
+        let (written, held) = Log::cell_counts(view.state, standing);
+        StrongStatus {
+            mode: self.mode(view),
+            epoch: ledger.epoch.0,
+            posture: self.service(view).into(),
+            switching: mode::is_switching(view, voters),
+            waiting_for: switch.waits_for(view, voters),
+            is_awaited: switch.is_awaited(view, voters),
+            missing_to_start: switch.missing_to_start(view, voters),
+            primary: self.log.primary_node(standing),
+            voters: self.log.voter_statuses(view.state, view.gossip.peers(), standing),
+            voter: standing.voter,
+            following: standing.following,
+            applied: self.log.follows(standing).then_some(ledger.slot),
+            committed: self.log.committed(standing),
+            written,
+            held,
+            orphans: self.orphans.count(),
+        }
+    }
+}
+
+/// Whether the links suffice to serve requests. A member that forwards needs only one voter.
+pub(super) fn reaches_voters(view: View<'_>, service: ServiceState, requests: &Requests) -> bool {
+    match service {
+        _ if view.standing.is_superseded() || view.is_recovering() => false,
+        ServiceState::Local => true,
+        ServiceState::Forward => !requests
+            .ranked_voters(view.state, view.gossip.peers(), view.standing, view.log)
+            .is_empty(),
+        _ => !view.standing.has_group() || view.has_quorum(),
+    }
+}

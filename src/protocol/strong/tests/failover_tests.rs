@@ -1,0 +1,72 @@
+//! The clients of a member that does not vote, while a voter fails.
+
+use super::*;
+
+/// Returns the cluster, the member that does not vote, and the voters.
+fn cluster() -> (Cluster, usize, Vec<usize>) {
+    let mut cluster = Cluster::new(4, strong_with::<3>);
+    cluster.converge_after(Duration::from_secs(3));
+    let (voters, others): (Vec<_>, Vec<_>) = (0..4).partition(|at| cluster.shard(*at).has_vote());
+    (cluster, others[0], voters)
+}
+
+/// The longest that one of several increments takes.
+fn pause(cluster: &mut Cluster, at: usize, counts: std::ops::Range<i64>) -> Duration {
+    let pauses = counts.map(|count| {
+        let began = cluster.now;
+        assert_eq!(cluster.run(at, 0, "incr|n"), Answer::Integer(count));
+        cluster.now.since(began)
+    });
+    pauses.max().unwrap()
+}
+
+#[test]
+fn a_silent_voter_costs_no_error_and_its_late_copy_is_not_applied() {
+    for (position, proposes) in (0..3).flat_map(|it| [(it, false), (it, true)]) {
+        let (mut cluster, client, voters) = cluster();
+        let silent = voters[position];
+        pause(&mut cluster, client, 1..4);
+        cluster.on_words(move |from, to, word| {
+            let is_held = match proposes {
+                true => from == silent && matches!(word, StrongMessage::Forwarded { .. }),
+                false => from == silent || to == silent,
+            };
+            if is_held { Passing::Waits } else { Passing::Arrives }
+        });
+        let longest = pause(&mut cluster, client, 4..8);
+        assert!(longest <= Duration::from_millis(300), "{longest:?}");
+        voters.iter().filter(|it| **it != silent).for_each(|it| cluster.restart(*it));
+        cluster.let_go();
+        cluster.converge_after(Duration::from_secs(3));
+        cluster.assert_all_show("n", "7");
+    }
+}
+
+#[test]
+fn a_write_goes_on_when_the_link_to_its_voter_ends() {
+    for position in 0..3 {
+        let (mut cluster, client, voters) = cluster();
+        let token = cluster.set(client, "k", "v");
+        cluster.stop(voters[position]);
+        let reply = cluster.answer(token);
+        assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
+        assert_eq!(cluster.value(client, "k").as_deref(), Some("v"));
+    }
+}
+
+#[test]
+fn a_copy_that_arrives_after_a_switch_is_not_applied() {
+    for position in 0..3 {
+        let (mut cluster, client, voters) = cluster();
+        let slow = voters[position];
+        cluster.on_words(move |_, to, word| match word {
+            StrongMessage::Forward { .. } if to == slow => Passing::Waits,
+            _ => Passing::Arrives,
+        });
+        pause(&mut cluster, client, 1..2);
+        cluster.switch(slow, crate::protocol::command::operation::Mode::Eventual, &[]);
+        cluster.let_go();
+        cluster.converge_after(Duration::from_secs(3));
+        cluster.assert_all_show("n", "1");
+    }
+}

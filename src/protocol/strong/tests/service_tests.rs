@@ -1,0 +1,131 @@
+//! Every reason for a wait is reached, and a client is told it.
+
+use super::*;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::replica_state::{Need, ServiceState, Wait};
+use crate::protocol::strong::requests::{Asker, Shape};
+use crate::protocol::wire::ledger::Call;
+
+/// The node that waits.
+const AT: usize = 3;
+
+fn isolate(cluster: &mut Cluster, is_cut: bool) {
+    (0..AT).for_each(|other| cluster.set_cut(AT, other, is_cut));
+}
+
+fn lose_deltas(cluster: &mut Cluster) {
+    cluster.network = Box::new(|_, _, envelope| match envelope.message {
+        Message::Delta { .. } => Passing::Lost,
+        _ => Passing::Arrives,
+    });
+}
+
+/// Returns a cluster and its node that waits for this reason.
+fn reach(wait: Wait) -> (Cluster, usize) {
+    let mut cluster = Cluster::new(4, |config| config.voters = 3);
+    cluster.converge();
+    match wait {
+        Wait::UnknownMode => {
+            return (
+                Cluster::of(2, 1, |config| config.hesitates = Some(Duration::from_secs(60))),
+                0,
+            );
+        }
+        Wait::StrongStart => return (Cluster::of(3, 1, strong), 0),
+        Wait::Switch => {
+            cluster.on_drained(Passing::Waits);
+            cluster.wish(0, Mode::Strong, &[]);
+            cluster.until("the fence", |it| it.shard(AT).strong_view().is_fenced());
+            isolate(&mut cluster, true);
+        }
+        Wait::LateWrites => {
+            isolate(&mut cluster, true);
+            cluster.write(AT, "k", "late");
+            cluster.switch(0, Mode::Strong, &[AT]);
+            lose_deltas(&mut cluster);
+            isolate(&mut cluster, false);
+        }
+        Wait::MoreVoters => {
+            cluster.found_group(Mode::Strong);
+            cluster.step(0, |shard, now, output| {
+                shard.feed(now, StrongInput::RequireVoters(4), output)
+            });
+            return (cluster, 0);
+        }
+        Wait::OwnVote => {
+            cluster.found_group(Mode::Strong);
+            (1..=AT).for_each(|other| cluster.stop(other));
+            cluster.restart(0);
+            return (cluster, 0);
+        }
+        Wait::StrongWrites => {
+            cluster.found_group(Mode::Strong);
+            isolate(&mut cluster, true);
+            cluster.write(0, "k", "strong");
+            cluster.switch(0, Mode::Eventual, &[]);
+            lose_deltas(&mut cluster);
+            isolate(&mut cluster, false);
+        }
+        Wait::Repair => {
+            cluster.found_group(Mode::Eventual);
+            cluster.converge();
+            isolate(&mut cluster, true);
+            cluster.stop(AT);
+            cluster.salvage(AT);
+        }
+        Wait::Superseded => {
+            cluster.found_group(Mode::Strong);
+            cluster.write(AT, "k", "old");
+            cluster.converge();
+            (1..=AT).for_each(|other| cluster.stop(other));
+            cluster.step(0, |shard, now, output| {
+                shard.begin_recovery(now, &shard.plan_recovery(None).unwrap(), output)
+            });
+            cluster.pass(Duration::from_secs(5));
+            cluster.start(AT);
+        }
+        Wait::CatchUp => {
+            lose_deltas(&mut cluster);
+            cluster.ask(AT, Request::Rebuild);
+        }
+    }
+    (cluster, AT)
+}
+
+#[test]
+fn every_wait_is_reached_and_explained() {
+    for wait in Wait::ALL {
+        let (mut cluster, at) = reach(wait);
+        cluster.pass(Duration::from_secs(1));
+        assert_eq!(cluster.shard(at).replica_state().admit(Need::Value), ServiceState::Wait(wait));
+        let (code, cause, remedy) = match wait {
+            Wait::Superseded => ("NOQUORUM", "recovered without this node", "start it empty"),
+            Wait::UnknownMode => ("NOQUORUM", "confirm the mode", "goes on in a few seconds"),
+            Wait::Switch => ("NOQUORUM", "a mode switch to end", "recover --dry-run"),
+            Wait::LateWrites => ("SWITCHING", "missed a mode switch", "keep it connected"),
+            Wait::MoreVoters => ("SWITCHING", "enough copies", "quorumor shards"),
+            Wait::OwnVote => ("NOQUORUM", "its vote to count", "recover --dry-run"),
+            Wait::StrongWrites => ("SWITCHING", "last writes of strong mode", "connect it"),
+            Wait::Repair => ("NOQUORUM", "journal was damaged", "healthy member"),
+            Wait::StrongStart => ("NOQUORUM", "strong mode to begin", "quorumor mode eventual"),
+            // The listener holds these requests, and adds its own code.
+            Wait::CatchUp => ("", "fetching from its peers", "use another node"),
+        };
+        let text = if code.is_empty() { wait.to_string() } else { refusal(&mut cluster, at) };
+        assert!(
+            text.starts_with(code) && text.contains(cause) && text.contains(remedy),
+            "{wait:?}: {text}"
+        );
+    }
+}
+
+/// The error that a client gets in the end.
+fn refusal(cluster: &mut Cluster, at: usize) -> String {
+    let call =
+        StrongInput::Call(Asker::Client(Token(1 << 40), Shape::Task), Call::tick(WallTime(0)));
+    let (now, shard, output) =
+        (cluster.now, cluster.shards[at].as_mut().unwrap(), &mut Output::default());
+    shard.feed(now, call, output);
+    shard.feed(now + Duration::from_secs(21), StrongInput::Poll, output);
+    shard.answered().pop().unwrap().1.answer.unwrap_err().to_string()
+}

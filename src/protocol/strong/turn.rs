@@ -1,0 +1,254 @@
+//! Handles one input, by passing it between the parts of strong mode.
+
+mod clients;
+mod messages;
+mod recovery;
+mod slots;
+mod timers;
+
+use super::{Strong, mode, service, voters};
+use crate::protocol::gossip::Gossip;
+use crate::protocol::lifecycle::expiry::Expiry;
+use crate::protocol::lifecycle::roster::Roster;
+use crate::protocol::lifecycle::stability::Collection;
+use crate::protocol::lifecycle::startup::Startup;
+use crate::protocol::lifecycle::write_path::WritePath;
+use crate::protocol::model::replica_state::ServiceState;
+use crate::protocol::model::time::Time;
+use crate::protocol::state::Replicated;
+use crate::protocol::state::waiters::Waiters;
+use crate::protocol::strong::applier::Applier;
+use crate::protocol::strong::context::{Context, Next, View};
+use crate::protocol::strong::control::Control;
+use crate::protocol::strong::event::{Effect, Env, RecoveryStep, StrongInput};
+use crate::protocol::strong::log::Log;
+use crate::protocol::strong::orphans::Orphans;
+use crate::protocol::strong::requests::{Asker, RequestContext, Requests, Shape};
+use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::standing::Standing;
+use crate::protocol::wire::switch::Switched;
+
+/// The parts of [`Strong`] and of its [`Env`], borrowed for one input.
+struct Turn<'a> {
+    standing: &'a mut Standing,
+    log: &'a mut Log,
+    requests: &'a mut Requests,
+    control: &'a mut Control,
+    orphans: &'a mut Orphans,
+
+    now: Time,
+    state: &'a mut Replicated,
+    gossip: &'a mut Gossip,
+    roster: &'a mut Roster,
+    expiry: &'a mut Expiry,
+    collection: &'a Collection,
+    waiters: &'a mut Waiters,
+    startup: Option<&'a Startup>,
+    output: &'a mut Output,
+
+    effects: Vec<Effect>,
+}
+
+impl Strong {
+    /// Takes one input. Records, messages and replies go to the output, and work for the shard is returned.
+    pub(crate) fn handle(&mut self, env: Env<'_>, input: StrongInput<'_>) -> Vec<Effect> {
+        let Self { standing, log, requests, control, orphans } = self;
+        let Env { now, writer, startup, output } = env;
+        let WritePath { state, gossip, roster, expiry, collection, waiters } = writer;
+        let mut turn = Turn {
+            standing,
+            log,
+            requests,
+            control,
+            orphans,
+            now,
+            state,
+            gossip,
+            roster,
+            expiry,
+            collection,
+            waiters,
+            startup,
+            output,
+            effects: Vec::new(),
+        };
+        turn.handle(input);
+        if turn.effects.contains(&Effect::HandshakeAll) {
+            // Voters learn of a new ledger only from the log, and refuse writes of an epoch that they do not know.
+            turn.log.tell_decisions(turn.state, now, turn.output);
+            turn.effects.dedup();
+        }
+        turn.effects
+    }
+}
+
+impl Turn<'_> {
+    fn handle(&mut self, input: StrongInput<'_>) {
+        use StrongInput as In;
+        match input {
+            In::Task { token, task, moment, in_order } => {
+                let asker = Asker::Client(token, Shape::Task);
+                if let Some(call) =
+                    self.requests.call_of(self.state, asker, task, moment, in_order, self.output)
+                {
+                    self.dispatch(asker, call);
+                }
+            }
+            In::Request(token, request) => {
+                if let Some((asker, call)) =
+                    self.requests.intake(self.state, token, request, self.output)
+                {
+                    self.dispatch(asker, call);
+                }
+            }
+            In::Call(asker, call) => self.dispatch(asker, call),
+            In::Switch(token, order) => {
+                if order.voters.is_some() && !order.dry_run {
+                    self.roster.fix_voters();
+                    self.log.poll_now(self.now);
+                }
+                self.step(|it, cx| it.switch.request(cx, token, order));
+            }
+
+            In::Message(from, message) => self.receive(from, message),
+            In::PeerGeneration(from, handshake) => self.meet_generation(from, handshake),
+            In::PeerLedger(from, handshake) => self.meet_ledger(from, handshake),
+            In::PeerData(from, handshake) => {
+                self.step(|it, cx| it.late.note_handshake(cx, from.peer, handshake))
+            }
+            In::PeerAhead => self.log.hear_of_slots(self.standing, self.standing.ledger.slot + 1),
+            In::LinkUp => self.log.retime(self.gossip.peers(), self.standing),
+            In::LinkDown(peer) => {
+                self.with_requests(|requests, cx| requests.lost_peer(cx, peer));
+                self.handle(In::PollSoon);
+            }
+
+            In::Settle => self.settle(),
+            In::Poll => self.poll(),
+            In::PollSoon if self.standing.has_group() => self.log.poll_now(self.now),
+            In::PollSoon => {}
+            In::Flush => self.propose_all(),
+            In::SendDecisions => self.log.tell_decisions(self.state, self.now, self.output),
+            In::Durable(token) => self.note_durable(token),
+            In::Unwritable(is_unwritable) => self.requests.set_unwritable(is_unwritable),
+            #[cfg(test)]
+            In::Decided(slot, entries) => self.apply_slot(slot, entries),
+            In::ClockSetBack => self.log.report_clock(),
+
+            In::Launched => self.step(|it, cx| it.switch.store_flag(cx)),
+            In::Replaces(member) => self.step(|_, cx| mode::inherit_flag(cx, member)),
+            In::StopFollowing => self.log.stop_following(self.state, self.standing, self.output),
+            In::Joined(orphans) => {
+                self.orphans.keep_all(self.state, orphans, self.output);
+                if self.standing.rejoin() {
+                    self.state.record_standing(self.standing, self.output);
+                }
+                self.control.late.track_joined(self.state, self.standing);
+            }
+            In::OrphansApplied(dots) => {
+                dots.iter().for_each(|dot| self.orphans.mark_adopted(self.state, *dot, self.output))
+            }
+            In::DismissOrphans => self.orphans.dismiss_all(self.state, self.output),
+            In::RosterRenewed => {
+                self.standing.renew_roster();
+                self.state.record_standing(self.standing, self.output);
+            }
+            In::RequireVoters(count) => self.log.require_voters(self.standing, count),
+            In::ClaimPrimary => self.step(|_, cx| voters::claim_primary(cx)),
+
+            In::Recover(plan) => {
+                let lineage = self.step(|it, cx| it.generations.fork(cx, plan));
+                self.join_generation(lineage);
+            }
+            In::Resume(RecoveryStep::EnterGeneration) => self.enter_generation(),
+            In::Resume(RecoveryStep::BeginLog(mode)) => self.begin_recovered_log(mode),
+        }
+    }
+
+    fn view(&self) -> View<'_> {
+        let Self { state, gossip, roster, startup, standing, log, .. } = self;
+        View { state, gossip, roster, startup: *startup, standing, log }
+    }
+
+    fn service(&self) -> ServiceState {
+        service::state(self.view(), &self.control.switch)
+    }
+
+    /// Runs one step of a part of [`Control`], and then the work that it has queued.
+    fn step<T>(&mut self, step: impl FnOnce(&mut Control, &mut Context<'_>) -> T) -> T {
+        let (now, startup, next) = (self.now, self.startup, Vec::new());
+        let Self {
+            state, gossip, roster, standing, log, requests, control, output, effects, ..
+        } = self;
+        let mut cx = Context {
+            now,
+            state,
+            gossip,
+            roster,
+            startup,
+            standing,
+            log,
+            requests,
+            output,
+            next,
+            effects,
+        };
+        let result = step(control, &mut cx);
+        for next in cx.next {
+            self.follow_up(next);
+        }
+        result
+    }
+
+    fn follow_up(&mut self, next: Next) {
+        match next {
+            Next::SayDurably(to, message) if self.state.keeps_records() => {
+                self.log.say_durably(self.state, to, message, self.output)
+            }
+            Next::Say(to, message) | Next::SayDurably(to, message) => self.send(to, message),
+            Next::Fetch(members) => self.step(|_, cx| cx.fetch_from(members)),
+            Next::EnterEpoch => self.enter(),
+            Next::RecordStanding => self.state.record_standing(self.standing, self.output),
+            Next::AdvanceSwitch => self.poll_switch(),
+            Next::FailSwitch(nodes) => {
+                self.step(|it, cx| it.switch.answer_requests(cx, Switched::Unreachable { nodes }))
+            }
+        }
+    }
+
+    fn with_requests<T>(
+        &mut self,
+        run: impl FnOnce(&mut Requests, &mut RequestContext<'_>) -> T,
+    ) -> T {
+        let Self { requests, state, gossip, standing, log, now, output, .. } = self;
+        run(
+            requests,
+            &mut RequestContext { state, peers: gossip.peers(), standing, log, now: *now, output },
+        )
+    }
+
+    fn applier(&mut self) -> Applier<'_> {
+        let writer = WritePath {
+            state: self.state,
+            gossip: self.gossip,
+            roster: self.roster,
+            expiry: self.expiry,
+            collection: self.collection,
+            waiters: self.waiters,
+        };
+        Applier {
+            writer,
+            standing: self.standing,
+            log: self.log,
+            requests: self.requests,
+            now: self.now,
+            output: self.output,
+        }
+    }
+
+    /// Writes to the store, outside the log.
+    fn write<T>(&mut self, write: impl FnOnce(&mut WritePath<'_>, &mut Output) -> T) -> T {
+        let Applier { mut writer, output, .. } = self.applier();
+        write(&mut writer, output)
+    }
+}

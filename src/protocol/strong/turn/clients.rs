@@ -1,0 +1,71 @@
+//! Sends requests where the service state says: to the store, the log, a voter or the queue of held requests.
+
+use super::Turn;
+use crate::protocol::command::operation::Refused;
+use crate::protocol::command::task::Task;
+use crate::protocol::strong::mode;
+use crate::protocol::strong::requests::Asker;
+use crate::protocol::wire::ledger::Call;
+use crate::protocol::wire::outcome::Outcome;
+
+impl Turn<'_> {
+    /// Sends a request on its way, by what holds now.
+    pub(super) fn dispatch(&mut self, asker: Asker, call: Call) {
+        let Some(call) = self.requests.admit(self.now, asker, call, self.output) else { return };
+        let service = self.service();
+        if let Some(call) =
+            self.with_requests(|requests, cx| requests.enqueue(cx, service, asker, call))
+        {
+            let outcome = match Task::decode(&call.operation) {
+                Ok(task) => {
+                    self.state.tick(self.now);
+                    let now = self.now;
+                    self.write(|writer, output| writer.operate(now, &task, call.moment, output))
+                }
+                Err(_) => Outcome::answered(Refused::Syntax.into()),
+            };
+            self.requests.answer(asker, outcome, self.output);
+        }
+        self.log.poll_later(self.now);
+    }
+
+    pub(super) fn propose_all(&mut self) {
+        // What was decided at once has made room for what an entry had left over.
+        let mut left = usize::MAX;
+        while self.requests.writes_gathered() < left {
+            left = self.requests.writes_gathered();
+            self.propose_gathered();
+            self.advance_log();
+        }
+        self.with_requests(|requests, cx| requests.send_forwarded(cx));
+        self.schedule_poll();
+    }
+
+    /// Lets go on what was held, in its order, once it may.
+    pub(super) fn release_held(&mut self) {
+        if !self.requests.holds_any() || !self.service().is_serving() {
+            return;
+        }
+        for (_, asker, call) in self.requests.release_held(self.now) {
+            self.dispatch(asker, call);
+        }
+        self.propose_gathered();
+    }
+
+    /// Proposes what has gathered.
+    pub(super) fn propose_gathered(&mut self) {
+        self.with_requests(|requests, cx| requests.propose(cx));
+        let service = self.service();
+        for (asker, call) in self.with_requests(|requests, cx| requests.pass_on(cx, service)) {
+            self.dispatch(asker, call);
+        }
+    }
+
+    /// Answers those who have waited too long.
+    pub(super) fn give_up_requests(&mut self) {
+        let is_awaited = self.control.switch.awaits_strong(self.view())
+            && !mode::is_switching(self.view(), &self.control.voters);
+        let service = self.service();
+        self.with_requests(|requests, cx| requests.give_up(cx, service, is_awaited));
+    }
+}

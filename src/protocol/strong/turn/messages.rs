@@ -1,0 +1,132 @@
+//! Messages and handshakes from peers.
+
+use super::Turn;
+use crate::protocol::model::digest::Digest;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::strong::event::{Effect, Remote};
+use crate::protocol::strong::history::History;
+use crate::protocol::strong::requests::Asker;
+use crate::protocol::strong::voters;
+use crate::protocol::wire::member::Handshake;
+use crate::protocol::wire::strong_message::StrongMessage;
+
+impl Turn<'_> {
+    /// Takes in what a member says.
+    pub(super) fn receive(
+        &mut self,
+
+        Remote { peer, origin, epoch }: Remote,
+        message: StrongMessage,
+    ) {
+        if !self.control.generations.shares_generation(self.view(), peer, epoch) {
+            return;
+        }
+        match message {
+            StrongMessage::Core { to, from, applied, bytes } => {
+                if !self.log.hear_sender(
+                    self.state,
+                    self.standing,
+                    peer,
+                    from.0,
+                    from.1,
+                    applied,
+                    &bytes,
+                ) {
+                    return;
+                }
+                if !self.standing.ledger.voter_set.contains_key(&from.0) {
+                    // It may have lost its seat, of which it is not told by the log.
+                    self.effects.push(Effect::RequestHandshake(peer));
+                }
+                self.log.receive(self.standing, self.now, peer, to, bytes);
+            }
+            StrongMessage::Applied { from, slot, wall, primary }
+                if self.standing.node_of(from.0) == Some(peer) =>
+            {
+                self.log.hear_clock(self.now, peer, wall);
+                self.log.hear_of(self.standing, from.0, from.1, slot);
+                self.log.hear_of_primary(primary);
+            }
+            StrongMessage::Applied { .. } | StrongMessage::Voted { .. } => {
+                self.state.counters_mut().messages_refused += 1
+            }
+            StrongMessage::Ask { to, number } => {
+                self.log.tell_mark(self.state, self.now, peer, to, number, self.output)
+            }
+            StrongMessage::Mark { from, number, mark } => {
+                self.with_requests(|requests, cx| {
+                    requests.receive_mark(cx, peer, from, number, mark)
+                });
+            }
+            StrongMessage::Catch { held: Digest(held) } => self.log.receive_catch(
+                self.state,
+                self.gossip.peers(),
+                self.standing,
+                peer,
+                epoch,
+                &held,
+                self.output,
+            ),
+            StrongMessage::Install(install) => self.receive_install(peer, epoch, *install),
+            StrongMessage::Forward { calls, anew } if self.roster.is_incarnation(peer, origin) => {
+                if anew {
+                    self.requests.stop_returning(peer);
+                }
+                for (number, call) in calls {
+                    if self.requests.takes(peer, origin, number) {
+                        self.dispatch(Asker::Peer(peer, number), call);
+                    }
+                }
+            }
+            StrongMessage::Forwarded { outcomes } => {
+                for (number, outcome) in outcomes {
+                    if self.with_requests(|it, cx| it.receive_outcome(cx, peer, number, outcome)) {
+                        // It knows better who votes.
+                        self.effects.push(Effect::RequestHandshake(peer));
+                    }
+                }
+            }
+            message => self.step(|control, cx| control.receive(cx, peer, message)),
+        }
+    }
+
+    /// Says a word to a member, which may be this one.
+    pub(super) fn send(&mut self, to: NodeId, message: StrongMessage) {
+        match to == self.state.config().node {
+            true => {
+                self.receive(
+                    Remote {
+                        peer: to,
+                        origin: self.state.config().origin,
+                        epoch: self.state.epoch(),
+                    },
+                    message,
+                );
+            }
+            false => self.log.say(self.state, to, message, self.output),
+        }
+    }
+
+    /// Compares the peer's voter set and ledger with this member's. A peer of another cluster is quarantined.
+    pub(super) fn meet_ledger(
+        &mut self,
+        Remote { peer, epoch, .. }: Remote,
+        handshake: &Handshake,
+    ) {
+        let (ours, theirs) = History::pair(self.view(), peer, handshake);
+        let verdict = ours.relate_groups(&theirs, self.state.epoch());
+        let is_member = match handshake.knows.clone() {
+            Some(knows) => {
+                self.log.hear_clock(self.now, peer, knows.wall);
+                self.step(|it, cx| it.voters.receive_knows(cx, peer, epoch, *knows, verdict))
+            }
+            None => self.step(|_, cx| voters::reach_epoch(cx, epoch)),
+        };
+        if is_member {
+            if handshake.direct {
+                self.control.switch.confirm_mode();
+            }
+            self.step(|it, cx| it.switch.hear_of_start(cx, peer, handshake.start));
+        }
+    }
+}

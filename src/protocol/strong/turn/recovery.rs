@@ -1,0 +1,99 @@
+//! Changes the generation: by a quorum-loss recovery here, or by meeting a peer that has made one.
+//!
+//! A step that needs the shard halfway has two functions. Its records are held in between, so that they are durable together.
+
+use super::Turn;
+use crate::protocol::command::flush;
+use crate::protocol::command::operation::Mode;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::strong::control::Control;
+use crate::protocol::strong::event::{Effect, RecoveryStep, Remote};
+use crate::protocol::strong::history::{History, Relation};
+use crate::protocol::strong::voters;
+use crate::protocol::wire::event::Distrust;
+use crate::protocol::wire::lineage::Lineage;
+use crate::protocol::wire::member::Handshake;
+
+impl Turn<'_> {
+    /// Compares generations in a handshake.
+    pub(super) fn meet_generation(
+        &mut self,
+        Remote { peer, epoch, .. }: Remote,
+        handshake: &Handshake,
+    ) {
+        let knows = handshake.knows.as_deref();
+        let (ours, theirs) = History::pair(self.view(), peer, handshake);
+        let (mut relation, superseded_by) = (ours.relate(&theirs), ours.superseded_by(&theirs));
+        if relation == Relation::Join {
+            let theirs = knows.map(|knows| knows.lineage.clone()).unwrap_or_default();
+            self.join_generation(Lineage::new(theirs.generation, theirs.merging));
+            relation = Relation::Same;
+        } else if let Some(by) = superseded_by.filter(|_| !self.standing.is_superseded()) {
+            self.standing.supersede(by);
+            self.announce_standing();
+        }
+        if relation == Relation::Same && knows.is_some_and(|knows| knows.ledger.is_some()) {
+            self.step(Control::end_merging);
+        }
+        self.step(|it, cx| it.generations.note_handshake(cx, peer, epoch, handshake, relation));
+    }
+
+    /// Step 1 of a recovery: leaves the old log.
+    pub(super) fn join_generation(&mut self, lineage: Lineage) {
+        self.step(|it, cx| it.generations.join(cx, lineage));
+        let Some(merging) = self.standing.lineage.merging.clone() else {
+            return self.announce_standing();
+        };
+        self.output.append.hold();
+        self.step(|it, cx| it.reset(cx, merging.wanted));
+        if merging.coordinator != self.state.config().node {
+            return self.enter_generation();
+        }
+        // A damaged or resyncing coordinator has no source left, so its own data is all there is.
+        if self.state.integrity().is_damaged() {
+            self.effects.push(Effect::Resync(Distrust::Asked, None));
+        }
+        self.effects.extend([Effect::JoinAlone, Effect::Resume(RecoveryStep::EnterGeneration)]);
+    }
+
+    /// The rest of step 1: takes no more writes until the new log begins.
+    pub(super) fn enter_generation(&mut self) {
+        let Lineage { generation, merging, .. } = self.standing.lineage.clone();
+        if let Some(merging) = merging {
+            self.step(|_, cx| cx.be_fenced(Epoch(generation.epoch.0 | 1), &merging.survivors));
+            self.enter();
+        }
+        self.announce_standing();
+        self.output.append.release();
+    }
+
+    /// Step 2, at the coordinator: merges the survivors' data, and then retires the other members.
+    pub(super) fn poll_recovery(&mut self) {
+        let Some(mode) = self.step(|it, cx| it.generations.merge_survivors(cx)) else { return };
+        self.output.append.hold();
+        // Only a log can delete the keys of an unfinished flush while clients write.
+        let now = self.now;
+        for cells in flush::remainder(self.state.store(), self.standing.ledger.wall) {
+            for slice in cells.chunks(flush::AT_ONCE_MAX) {
+                self.write(|writer, output| writer.write_own(now, slice, output));
+            }
+        }
+        for node in self.control.generations.left_behind(self.view()) {
+            self.effects.push(Effect::Retire { node, may_return: false });
+        }
+        self.effects.push(Effect::Resume(RecoveryStep::BeginLog(mode)));
+    }
+
+    /// Step 3: begins the new log.
+    pub(super) fn begin_recovered_log(&mut self, mode: Mode) {
+        self.step(Control::end_merging);
+        self.step(|_, cx| voters::begin_recovered_log(cx, mode));
+        self.output.append.release();
+    }
+
+    fn announce_standing(&mut self) {
+        self.state.record_standing(self.standing, self.output);
+        self.output.append.urgent = true;
+        self.effects.push(Effect::HandshakeAll);
+    }
+}

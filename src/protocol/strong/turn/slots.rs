@@ -1,0 +1,234 @@
+//! Runs the log, and applies the slots that it decides.
+
+use bytes::Bytes;
+use std::collections::VecDeque;
+
+use super::Turn;
+use crate::protocol::model::cell::{CellWrite, Seen};
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::integrity::Duty;
+use crate::protocol::model::stamp::Epoch;
+use crate::protocol::strong::event::Effect;
+use crate::protocol::strong::group::Done;
+use crate::protocol::strong::late;
+use crate::protocol::strong::log::{Action, Base, Installed, Log};
+use crate::protocol::wire::chunk::Chunk;
+use crate::protocol::wire::event::Distrust;
+use crate::protocol::wire::ledger::Entry;
+use crate::protocol::wire::notice::Notice;
+use crate::protocol::wire::strong_message::{Install, StrongEvent};
+
+impl Turn<'_> {
+    /// Does what the log wants done.
+    pub(super) fn advance_log(&mut self) {
+        if self.log.group().is_none() {
+            return;
+        }
+        self.log.wake(self.state, self.now, self.output);
+        let mut todo = VecDeque::new();
+        loop {
+            todo.extend(self.log.take_work());
+            let Some(done) = todo.pop_front() else {
+                if !self.log.cut(self.gossip.peers(), self.standing, self.now)
+                    && !self.with_requests(|requests, cx| requests.hasten_reconfiguration(cx))
+                {
+                    return self.with_requests(|requests, cx| requests.settle_question(cx));
+                }
+                continue;
+            };
+            self.carry_out(done, &mut todo);
+        }
+    }
+
+    pub(super) fn carry_out(&mut self, done: Done, todo: &mut VecDeque<Done>) {
+        if self.log.halted().is_some() && !matches!(done, Done::Persist { .. } | Done::Send(..)) {
+            return;
+        }
+        match done {
+            Done::Send(to, bytes) => self.log.send(
+                self.state,
+                self.gossip.peers(),
+                self.standing,
+                self.now,
+                to,
+                bytes,
+                self.output,
+            ),
+            Done::Persist { number, replace, awaited, records } => {
+                todo.extend(self.log.persist(
+                    self.state,
+                    self.now,
+                    number,
+                    replace,
+                    awaited,
+                    &records,
+                    self.output,
+                ));
+            }
+            Done::Commit { slot, entries } => {
+                if let Some(entries) = self.log.commit(self.standing, self.now, slot, entries) {
+                    self.apply_slot(slot, entries);
+                }
+            }
+            Done::Lacks => self.log.stop_following(self.state, self.standing, self.output),
+            Done::Reconfigured(voters) => {
+                let nodes = voters.iter().filter_map(|voter| self.standing.node_of(*voter));
+                self.output.tell_strong(StrongEvent::Seated { nodes: nodes.collect() });
+                self.with_requests(|requests, cx| requests.ask_voters(cx));
+            }
+        }
+    }
+
+    pub(super) fn apply_slot(&mut self, slot: u64, entries: Vec<Bytes>) {
+        let Some(entries) =
+            self.log.begin_slot(self.state, self.standing, self.now, slot, &entries, self.output)
+        else {
+            return;
+        };
+        for (entry, mut operations) in entries {
+            self.apply_entry(entry, &mut operations);
+            if !self.log.follows(self.standing) {
+                break;
+            }
+        }
+        self.log.end_slot(self.state, self.standing, slot, self.output);
+    }
+
+    pub(super) fn apply_entry(&mut self, entry: Entry<'_>, operations: &mut [Action<'_>]) {
+        match entry {
+            Entry::Rewind(rewind) => self.applier().apply_rewind(rewind),
+            Entry::Calls { by, number, epoch, mut calls, rewinds } => {
+                Log::follow_rewinds(self.standing, rewinds, &mut calls);
+                let undone = self.applier().apply_calls(by, number, epoch, calls, operations);
+                if !undone.is_empty() {
+                    // They go before those that came after them.
+                    let later = self.requests.take_writes();
+                    undone.into_iter().for_each(|(asker, call)| self.dispatch(asker, call));
+                    self.requests.put_back_writes(later);
+                }
+            }
+            Entry::Open { .. } => self.apply_open(entry),
+            Entry::Relax { epoch } => {
+                if self.applier().apply_relax(epoch) {
+                    self.enter();
+                }
+            }
+            Entry::Adopt { stamp, dot, cell } => {
+                if Log::adopts(self.state, self.standing, stamp, dot, &cell) {
+                    self.applier().write_log([CellWrite { seen: Seen::default(), ..cell }]);
+                }
+            }
+            entry => self.step(|control, cx| control.apply(cx, entry)),
+        }
+    }
+
+    pub(super) fn apply_open(&mut self, entry: Entry<'_>) {
+        let Some((held, without)) = self.log.open(self.state, self.roster, self.standing, entry)
+        else {
+            return;
+        };
+        self.enter();
+        let has_more = self.standing.has_late_writes || self.standing.left_out;
+        if held != Base::Held || has_more {
+            self.log.stop_following(self.state, self.standing, self.output);
+        }
+        if held == Base::Differs && !has_more {
+            self.effects.push(Effect::Resync(Distrust::Differs, None));
+        }
+        // Every voter retires the members that were left out, since any may fail. A later incarnation is not meant.
+        if !self.state.may(Duty::Membership) {
+            return;
+        }
+        if !without.is_empty() {
+            let names = without.iter().map(|(node, _)| self.roster.describe_member(*node));
+            self.state.notify(Notice::Warning(format!(
+                "strong mode began without {}. A member that was left out rejoins by itself, with \
+                 the writes that only it held",
+                names.collect::<Vec<_>>().join(", ")
+            )));
+        }
+        for (node, instance) in &without {
+            let member = self.roster.member(*node);
+            if member.is_some_and(|member| member.incarnation <= *instance) {
+                self.effects.push(Effect::Retire { node: *node, may_return: true });
+            }
+        }
+    }
+
+    pub(super) fn receive_install(&mut self, peer: NodeId, epoch: Epoch, install: Install) {
+        let Install { ledger, core, chunk, fingerprint } = install;
+        let Chunk { writes, captured: Some(captured), .. } = chunk else { return };
+        if !self.log.accepts_install(self.state, self.standing, epoch, &ledger, &captured.vector)
+            || self.state.judge_capture(&captured).is_err()
+            || captured.vector.marker() != self.state.vector().marker()
+        {
+            return;
+        }
+        self.output.append.hold();
+        for write in writes {
+            if self.state.judge(&write).is_err() {
+                return self.output.append.release();
+            }
+            self.state.reach(write.stamp.lamport);
+            self.write(|writer, output| writer.merge(write, output));
+        }
+        self.state.hold(&captured.vector, self.output);
+        let installed = self.log.install(
+            self.state,
+            self.standing,
+            self.now,
+            ledger,
+            core,
+            fingerprint,
+            self.output,
+        );
+        self.output.append.release();
+        if installed == Installed::Differs {
+            return self.effects.push(Effect::DiffersFrom(peer));
+        }
+        self.gossip.forget_difference(peer);
+        if installed == Installed::Follows {
+            self.go_on_following();
+        }
+    }
+
+    /// Applies what has been decided meanwhile.
+    pub(super) fn go_on_following(&mut self) {
+        // What wishes were to hear of may be among the slots that are passed over.
+        self.control.switch.ask_again();
+
+        while let Some((slot, entries)) =
+            self.log.next_pending(self.state, self.standing, self.output)
+        {
+            self.apply_slot(slot, entries);
+        }
+        self.advance_log();
+    }
+
+    /// Sends the messages and does the work that waited for a sync.
+    pub(super) fn note_durable(&mut self, token: u64) {
+        while let Some((to, message)) = self.log.take_gated(token) {
+            self.send(to, message);
+        }
+        let mut todo = VecDeque::from(self.log.note_durable(self.now, token));
+        while let Some(done) = todo.pop_front() {
+            self.carry_out(done, &mut todo);
+        }
+    }
+
+    /// Enters the epoch that the ledger names.
+    pub(super) fn enter(&mut self) {
+        late::find(self.state, self.standing);
+        self.control.late.track(self.state, self.standing);
+        if self.standing.has_late_writes {
+            self.gossip.stop_giving();
+        }
+        self.log.enter(self.state, self.standing, self.output);
+        self.step(|it, cx| it.switch.end_epoch(cx));
+        self.step(|_, cx| late::resync_if_needed(cx));
+        self.gossip.drop_exchanges();
+        self.gossip.give_up_repair();
+        self.effects.push(Effect::HandshakeAll);
+        self.release_held();
+    }
+}

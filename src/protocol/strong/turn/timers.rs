@@ -1,0 +1,117 @@
+//! Work that follows every input, and work that is polled while something waits.
+
+use super::Turn;
+#[cfg(test)]
+use crate::protocol::state::Careless;
+use crate::protocol::strong::event::Effect;
+use crate::protocol::strong::requests::{Asker, Shape};
+use crate::protocol::strong::{late, mode, status};
+use crate::protocol::wire::ledger::Call;
+use crate::protocol::wire::outcome::Token;
+
+impl Turn<'_> {
+    pub(super) fn settle(&mut self) {
+        if self.log.halted().is_some() {
+            // Requests that were under way time out as usual.
+            self.give_up_requests();
+            self.log.cancel_poll();
+            if self.requests.waits() {
+                self.log.poll_later(self.now);
+            }
+            return;
+        }
+        self.step(|_, cx| late::resync_if_needed(cx));
+        let entropy = self.view().launched().map(|launch| launch.entropy).unwrap_or_default();
+        self.log.begin_voting(self.state, self.gossip.peers(), self.standing, self.now, entropy);
+        self.advance_log();
+        self.log.settle_batching(self.state, self.now, self.output);
+        self.control.switch.tick(self.now);
+        if self.standing.has_late_writes
+            && let Some(batch) = self.step(|it, cx| it.late.advance(cx))
+        {
+            self.dispatch(Asker::Client(Token::default(), Shape::Late), batch);
+        }
+        self.release_held();
+        self.schedule_poll();
+    }
+
+    /// Sets the poll timer if anything waits.
+    pub(super) fn schedule_poll(&mut self) {
+        let has_peer = || self.control.generations.peers(self.view()).next().is_some();
+        if self.log.next_poll().is_none()
+            && (self.requests.waits()
+                || self.control.waits(self.view())
+                || self.startup.is_some_and(|it| it.is_starting(has_peer()))
+                || self.log.waits(self.state, self.standing))
+        {
+            self.log.poll_later(self.now);
+        }
+    }
+
+    /// Retries and times out all that waits.
+    pub(super) fn poll(&mut self) {
+        self.log.cancel_poll();
+        #[cfg(test)]
+        if self.state.is_careless(Careless::GoesOnAlone) {
+            self.log.go_on_alone(self.state, self.gossip.peers(), self.standing, self.now);
+        }
+        self.log.retime(self.gossip.peers(), self.standing);
+        self.log.hurry(self.state, self.output);
+        self.give_up_requests();
+        if self.step(|it, cx| it.switch.update_request(cx)) {
+            self.effects.push(Effect::DeclareFlag);
+            self.step(|it, cx| it.switch.request_switch(cx));
+        }
+        self.step(|it, cx| it.voters.poll_bootstrap(cx));
+        self.step(|it, cx| it.voters.poll_voter_recovery(cx));
+        self.poll_recovery();
+        self.poll_switch();
+        self.step(|it, cx| it.switch.look_at_fence(cx));
+
+        if self.log.poll_state(self.state, self.gossip, self.standing, self.now, self.output) {
+            self.go_on_following();
+        }
+        self.with_requests(|requests, cx| requests.catch_up(cx));
+        self.with_requests(|requests, cx| requests.ask_marks_again(cx));
+        self.step(|it, cx| it.voters.poll_voter_set(cx));
+        self.log.tell_applied(
+            self.state,
+            self.gossip.peers(),
+            self.standing,
+            self.now,
+            self.output,
+        );
+        let service = self.service();
+
+        if let Some(rewound) =
+            self.log.poll_time(self.state, self.roster, self.standing, self.now, service)
+        {
+            self.dispatch(Asker::Nobody, Call::tick(rewound));
+        }
+
+        self.log.refresh_primary();
+        self.log.take_over(self.state, self.gossip.peers(), self.standing, self.now);
+        self.with_requests(|requests, cx| requests.send_forwarded(cx));
+        self.advance_log();
+        self.schedule_poll();
+    }
+
+    /// Goes on with switch requests, and with a switch that is under way.
+    pub(super) fn poll_switch(&mut self) {
+        self.step(|it, cx| it.switch.begin_strong(cx, &it.voters));
+        let mut stays = Vec::new();
+        for mut request in self.control.switch.take_requests() {
+            let reaches_voters = status::reaches_voters(self.view(), self.service(), self.requests);
+            let outcome = self.step(|it, cx| {
+                it.switch.consider(cx, &mut it.voters, &mut request, reaches_voters)
+            });
+            stays.extend(self.step(|_, cx| mode::conclude(cx, request, outcome)));
+        }
+        self.control.switch.put_back(stays);
+        // Each step must see this node's own answer to the one before.
+        if let Some(members) = self.step(|it, cx| it.switch.drive(cx)) {
+            self.step(|it, cx| it.switch.drain(cx, &members));
+            self.step(|it, cx| it.switch.open(cx));
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! The identity of a forwarded write, and the log's record of those that it has applied. Wire level 24.
+//!
+//! A member may send one write through several voters, and a voter that wakes from sleep may propose it days later.
+//! The record is part of the ledger, so all voters skip the same copies, also after a restart.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::model::stamp::Epoch;
+
+/// How many senders one epoch remembers. Beyond that, the one that has been idle longest is forgotten.
+const SENDERS_MAX: usize = 2_048;
+
+/// Names one forwarded write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Ticket {
+    /// Only the log of this epoch may apply the write.
+    pub(crate) epoch: Epoch,
+    /// The sender's node id, folded into 64 bits.
+    pub(crate) sender: u64,
+    pub(crate) incarnation: u64,
+    /// Counts the sender's writes, from 1.
+    pub(crate) number: u64,
+    /// The sender no longer waits for any write below this number.
+    pub(crate) oldest: u64,
+}
+
+/// Which writes of one sender must not be applied any more.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Session {
+    incarnation: u64,
+    /// All below this number.
+    next: u64,
+    /// And these, in order, which have overtaken an earlier one.
+    ahead: Vec<u64>,
+    /// The slot of the last change.
+    slot: u64,
+}
+
+/// The sessions of one strong epoch, by sender.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Sessions(BTreeMap<u64, Session>);
+
+impl Sessions {
+    /// Uses up a ticket at `slot`. Returns false if the write was applied before, or its sender has given it up.
+    pub(crate) fn redeem(&mut self, ticket: Ticket, slot: u64) -> bool {
+        let session = self.0.entry(ticket.sender).or_default();
+        if ticket.incarnation > session.incarnation {
+            *session = Session { incarnation: ticket.incarnation, ..Session::default() };
+        }
+        let is_open = ticket.incarnation == session.incarnation && ticket.number >= session.next;
+        let (true, Err(at)) = (is_open, session.ahead.binary_search(&ticket.number)) else {
+            return false;
+        };
+        session.ahead.insert(at, ticket.number);
+        (session.next, session.slot) = (session.next.max(ticket.oldest), slot);
+        let mut closed = 0;
+        while let Some(number) = session.ahead.get(closed).filter(|it| **it <= session.next) {
+            (session.next, closed) = (session.next.max(number.saturating_add(1)), closed + 1);
+        }
+        session.ahead.drain(..closed);
+        self.trim();
+        true
+    }
+
+    /// The sessions that `slot` has changed, for the journal.
+    pub(crate) fn changed_at(&self, slot: u64) -> Self {
+        Self(
+            self.0
+                .iter()
+                .filter(|(_, it)| it.slot == slot)
+                .map(|(sender, it)| (*sender, it.clone()))
+                .collect(),
+        )
+    }
+
+    /// Replays such changes.
+    pub(crate) fn update(&mut self, changed: Self) {
+        self.0.extend(changed.0);
+        self.trim();
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn trim(&mut self) {
+        while self.0.len() > SENDERS_MAX
+            && let Some((&idle, _)) = self.0.iter().min_by_key(|(_, it)| it.slot)
+        {
+            self.0.remove(&idle);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ticket_is_redeemed_once_and_the_journal_keeps_that() {
+        for seed in 0..200 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let (mut sessions, mut replayed, mut applied) =
+                (Sessions::default(), Sessions::default(), Vec::<Ticket>::new());
+            for slot in 1..80 {
+                let number = slot / 4 + rng.u64(1..8);
+                let (sender, incarnation) = (rng.u64(..2), (slot + rng.u64(..10)) / 40);
+                let ticket = Ticket {
+                    epoch: Epoch(1),
+                    sender,
+                    incarnation,
+                    number,
+                    oldest: number.saturating_sub(rng.u64(..9)),
+                };
+                let excludes = |it: &Ticket| {
+                    it.sender == sender
+                        && (it.incarnation > incarnation
+                            || it.incarnation == incarnation
+                                && (it.number == number || it.oldest > number))
+                };
+                let is_new = !applied.iter().any(excludes);
+                assert_eq!(sessions.redeem(ticket, slot), is_new, "seed {seed}");
+                applied.extend(is_new.then_some(ticket));
+                replayed.update(sessions.changed_at(slot));
+                assert_eq!(replayed, sessions);
+            }
+        }
+    }
+}
