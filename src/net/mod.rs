@@ -193,6 +193,17 @@ impl Drop for Guard {
     }
 }
 
+/// Which peers a node links with.
+pub(crate) struct PeerPolicy<'a> {
+    /// The lowest wire level. The highest is [`NetConfig::version`].
+    pub(crate) level_min: u8,
+    pub(crate) layout: Option<Layout>,
+    pub(crate) second_secret: Option<&'a Secret>,
+    pub(crate) membership: Membership,
+    /// Accepts peers whatever `membership` says.
+    pub(crate) merges: bool,
+}
+
 impl Net {
     /// Opens the socket and starts to accept peers. `handler` hears everything from then on.
     ///
@@ -212,24 +223,22 @@ impl Net {
         second_secret: Option<&Secret>,
         handler: Handler,
     ) -> Result<Self, NetError> {
-        let level = config.version;
+        let level_min = config.version;
         let membership = Membership { has_data: true, ..Membership::default() };
-        Self::open(config, level, None, second_secret, membership, false, false, handler)
+        let policy =
+            PeerPolicy { level_min, layout: None, second_secret, membership, merges: false };
+        Self::open(config, policy, false, handler)
     }
 
-    /// Like [`Net::bind_with`], for the wire levels from `level_min` to `config.version` and
-    /// peers with this `layout`. With `allow_faults`, link faults can be set later. With `merges`,
-    /// peers are accepted whatever `membership` says.
+    /// Like [`Net::bind_with`], for the peers that `policy` allows. With `allow_faults`, link
+    /// faults can be set later.
     pub(crate) fn open(
         config: NetConfig,
-        level_min: u8,
-        layout: Option<Layout>,
-        second_secret: Option<&Secret>,
-        membership: Membership,
-        merges: bool,
+        policy: PeerPolicy<'_>,
         allow_faults: bool,
         handler: Handler,
     ) -> Result<Self, NetError> {
+        let PeerPolicy { level_min, layout, second_secret, membership, merges } = policy;
         boundary::check_config(&config)?;
         let address = config.listen;
         let listen_error = |source: io::Error| match source.kind() {

@@ -19,7 +19,7 @@ mod repair;
 mod round;
 
 pub(crate) use peers::Peers;
-pub(crate) use round::{INLINE_RANGES_MAX, load_of};
+pub(crate) use round::{INLINE_RANGES_MAX, Opening, PeerRound, load_of};
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;

@@ -47,6 +47,21 @@ fn name_and_value_bytes(cell: &CellWrite) -> u64 {
 /// again or gives up.
 const ASKED_MAX: usize = 4_096;
 
+/// A round with one peer.
+#[derive(Clone, Copy)]
+pub(crate) struct PeerRound {
+    pub(crate) peer: NodeId,
+    pub(crate) round: RoundId,
+}
+
+/// What a peer says when it opens a round.
+pub(crate) struct Opening {
+    pub(crate) hash: DigestHash,
+    pub(crate) fingerprint: Fingerprint,
+    pub(crate) digest: Option<Digest>,
+    pub(crate) interest: Interest,
+}
+
 /// A delta of which all chunks have come.
 pub(crate) struct Completed {
     peer: NodeId,
@@ -95,17 +110,12 @@ impl Gossip {
     }
 
     /// Answers the opening of a round. Returns whether the peer holds the same writes but other cells.
-    #[allow(clippy::too_many_arguments, reason = "the fields of one message")]
     pub(crate) fn receive_open(
         &mut self,
         state: &mut Replicated,
         now: Time,
-        peer: NodeId,
-        round: RoundId,
-        hash: DigestHash,
-        fingerprint: Fingerprint,
-        digest: Option<Digest>,
-        interest: Interest,
+        with @ PeerRound { peer, round }: PeerRound,
+        Opening { hash, fingerprint, digest, interest }: Opening,
         output: &mut Output,
     ) -> bool {
         let ours = state.summary();
@@ -120,7 +130,7 @@ impl Gossip {
             return ours.1 != fingerprint;
         }
         match digest {
-            Some(digest) => self.receive_digest(state, now, peer, round, digest, interest, output),
+            Some(digest) => self.receive_digest(state, now, with, digest, interest, output),
             None => {
                 // The opener's wishes, seen from here.
                 let asks = self.exchanges.may_ask(peer, now);
@@ -170,8 +180,7 @@ impl Gossip {
         &mut self,
         state: &mut Replicated,
         now: Time,
-        peer: NodeId,
-        round: RoundId,
+        with @ PeerRound { peer, round }: PeerRound,
         Digest(theirs): Digest,
         interest: Interest,
         output: &mut Output,
@@ -186,7 +195,7 @@ impl Gossip {
         // "Give" needs our digest, and only where the peer has something that we lack.
         let lacks = !state.vector().covers(&theirs) && self.exchanges.may_ask(peer, now);
         let tells = interest.give && lacks;
-        if interest.take && self.send_delta(state, now, peer, round, &theirs, tells, output) {
+        if interest.take && self.send_delta(state, now, with, &theirs, tells, output) {
             return;
         }
         if tells {
@@ -200,8 +209,7 @@ impl Gossip {
         &mut self,
         state: &mut Replicated,
         now: Time,
-        peer: NodeId,
-        round: RoundId,
+        PeerRound { peer, round }: PeerRound,
         theirs: &VersionVector,
         tells: bool,
         output: &mut Output,
@@ -360,8 +368,7 @@ impl Gossip {
     pub(crate) fn follow_chunk(
         &mut self,
         state: &Replicated,
-        peer: NodeId,
-        round: RoundId,
+        PeerRound { peer, round }: PeerRound,
         chunk: Chunk,
         load: Load,
         missing: usize,

@@ -342,11 +342,9 @@ impl Expiry {
     fn claim(
         &mut self,
         state: &mut Replicated,
-        gossip: &Gossip,
-        roster: &Roster,
+        ClusterView { gossip, roster, log }: ClusterView<'_>,
         stable: VersionVector,
         claims: Option<&Claims>,
-        log: &LogView,
         output: &mut Output,
     ) -> Option<Claim> {
         let pause = self.claimed.is_some_and(|at| state.now().since(at) < CLAIM_PAUSE)
@@ -528,18 +526,16 @@ impl Expiry {
     pub(crate) fn advance(
         &mut self,
         state: &mut Replicated,
-        gossip: &Gossip,
-        roster: &Roster,
+        cluster @ ClusterView { gossip, roster, .. }: ClusterView<'_>,
         stable: VersionVector,
         ended: bool,
-        log: &LogView,
         output: &mut Output,
     ) -> Option<Claim> {
         let claims = self.claims(state, roster, &stable);
         if ended && let Some(agreed) = self.agreed_by_all(state, claims.as_deref()) {
             self.take_out(state, gossip, Slice { agreed, from: (0, Slot(0)) }, output);
         }
-        self.claim(state, gossip, roster, stable, claims.as_deref(), log, output)
+        self.claim(state, cluster, stable, claims.as_deref(), output)
     }
 
     /// This node's claim was written with `stamp`.
@@ -557,6 +553,14 @@ impl Expiry {
 
 /// Each member's claim, with its stamp.
 type Claims = [(NodeId, Stamp, Claim)];
+
+/// What expiry reads of the links, the members and the log.
+#[derive(Clone, Copy)]
+pub(crate) struct ClusterView<'a> {
+    pub(crate) gossip: &'a Gossip,
+    pub(crate) roster: &'a Roster,
+    pub(crate) log: &'a LogView,
+}
 
 /// What expiry needs to know of the replicated log.
 #[derive(Debug, Default)]

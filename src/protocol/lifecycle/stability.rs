@@ -110,6 +110,13 @@ struct Slice {
     told: bool,
 }
 
+/// A [`Message::Report`], with its sender's incarnation.
+pub(crate) struct Report {
+    pub(crate) origin: Origin,
+    pub(crate) vector: Option<Digest>,
+    pub(crate) wants: Option<DigestHash>,
+}
+
 impl Collection {
     /// Whether a sweep over the tombstones is under way.
     pub(crate) fn is_sweeping(&self) -> bool {
@@ -231,9 +238,7 @@ impl Collection {
         state: &mut Replicated,
         gossip: &mut Gossip,
         peer: NodeId,
-        origin: Origin,
-        vector: Option<Digest>,
-        wants: Option<DigestHash>,
+        Report { origin, vector, wants }: Report,
         output: &mut Output,
     ) {
         if let Some(Digest(vector)) = vector.filter(|it| it.0.marker() == state.vector().marker()) {

@@ -27,14 +27,14 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::protocol::gossip::Gossip;
+use crate::protocol::gossip::{Gossip, Opening, PeerRound};
 use crate::protocol::lifecycle::backlog::Backlog;
 use crate::protocol::lifecycle::eviction::Eviction;
 use crate::protocol::lifecycle::expiry::Expiry;
 use crate::protocol::lifecycle::folding::Folding;
 use crate::protocol::lifecycle::rebuild::{Need, Resync};
 use crate::protocol::lifecycle::roster::Roster;
-use crate::protocol::lifecycle::stability::Collection;
+use crate::protocol::lifecycle::stability::{Collection, Report};
 use crate::protocol::lifecycle::startup::Startup;
 use crate::protocol::lifecycle::sweep::Sweep;
 use crate::protocol::lifecycle::write_path::WritePath;
@@ -386,13 +386,12 @@ impl Shard {
             }
             Message::Report { .. } if self.roster.active(peer) != Some(origin) => {}
             Message::Report { vector, wants } => {
+                let report = Report { origin, vector, wants };
                 self.collection.receive_report(
                     &mut self.state,
                     &mut self.gossip,
                     peer,
-                    origin,
-                    vector,
-                    wants,
+                    report,
                     output,
                 );
             }
@@ -402,30 +401,15 @@ impl Shard {
                 self.writer().receive_push(now, peer, writes, relay, has_log, output);
             }
             Message::Open { round, hash, fingerprint, digest, wish: interest } => {
-                if self.gossip.receive_open(
-                    &mut self.state,
-                    now,
-                    peer,
-                    round,
-                    hash,
-                    fingerprint,
-                    digest,
-                    interest,
-                    output,
-                ) {
+                let with = PeerRound { peer, round };
+                let opening = Opening { hash, fingerprint, digest, interest };
+                if self.gossip.receive_open(&mut self.state, now, with, opening, output) {
                     self.differ(now, peer, hash, output);
                 }
             }
             Message::Digest { round, digest, wish: interest } => {
-                self.gossip.receive_digest(
-                    &mut self.state,
-                    now,
-                    peer,
-                    round,
-                    digest,
-                    interest,
-                    output,
-                );
+                let with = PeerRound { peer, round };
+                self.gossip.receive_digest(&mut self.state, now, with, digest, interest, output);
             }
             Message::Delta { round, chunk, digest } => {
                 self.receive_delta(now, peer, round, chunk, digest, output);

@@ -32,8 +32,8 @@ use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::{Recording, Recovered, Replicated, hold_beaten, incarnation_after};
-use crate::protocol::store::Store;
 use crate::protocol::store::prefetch::GROUP;
+use crate::protocol::store::{NewCell, Store};
 use crate::protocol::strong::Strong;
 use crate::protocol::strong::event::StrongInput;
 use crate::protocol::strong::late::holds_orphans;
@@ -203,7 +203,7 @@ impl Recovery {
                 let Recorded { stamp, seq, cell: CellWrite { key, field, content, seen }, .. } =
                     cell;
                 let is_last = !matches!(next, Some(Record::Cell(next)) if next.cell.key == key);
-                self.store.merge_cell(&key, &field, stamp, seq, content, seen, is_last);
+                self.store.merge_cell(&key, &field, NewCell { stamp, seq, content, seen }, is_last);
             }
             Record::Lost(cell) => {
                 self.hold(&cell);

@@ -1,8 +1,8 @@
 //! Receiving deltas and full copies, and what follows if a peer has other cells.
 
 use super::Shard;
-use crate::protocol::gossip::load_of;
 use crate::protocol::gossip::overlay::Carrier;
+use crate::protocol::gossip::{PeerRound, load_of};
 use crate::protocol::lifecycle::join::Peer;
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::digest::{Digest, DigestHash};
@@ -44,19 +44,12 @@ impl Shard {
             return;
         };
         let missing = merged.iter().filter(|merge| **merge != Merge::Known).count();
+        let with = PeerRound { peer, round };
         if let Some(digest) = digest {
-            self.gossip.receive_digest(
-                &mut self.state,
-                now,
-                peer,
-                round,
-                digest,
-                Interest { take: true, give: false },
-                output,
-            );
+            let interest = Interest { take: true, give: false };
+            self.gossip.receive_digest(&mut self.state, now, with, digest, interest, output);
         }
-        let complete =
-            self.gossip.follow_chunk(&self.state, peer, round, chunk, load, missing, output);
+        let complete = self.gossip.follow_chunk(&self.state, with, chunk, load, missing, output);
         self.gossip.note_refused(peer, round, &refused);
         if let Some((captured, delta)) = complete {
             let unapplied =
@@ -103,8 +96,8 @@ impl Shard {
         let streamed = copy.add(&self.state, writes);
         self.publish_state();
         self.writer().take_in(peer, Carrier::Round, streamed, false, output);
-        let complete =
-            self.gossip.follow_chunk(&self.state, peer, round, chunk, load, count, output);
+        let with = PeerRound { peer, round };
+        let complete = self.gossip.follow_chunk(&self.state, with, chunk, load, count, output);
         let Some((captured, delta)) = complete else { return };
         let copy = self.resync.take_copy();
         if self.gossip.trusts(&mut self.state, peer, &captured, output) {

@@ -1,6 +1,7 @@
 //! Background work: clocks, tombstone collection, expiry, folding and the backlog.
 
 use super::Shard;
+use crate::protocol::lifecycle::expiry::ClusterView;
 use crate::protocol::lifecycle::folding::Needed;
 use crate::protocol::lifecycle::folding::Step;
 use crate::protocol::lifecycle::stability::{Collection, CollectionStatus};
@@ -151,15 +152,8 @@ impl Shard {
         self.state.make_reportable(output);
         let Some(stable) = self.collection.stable(&self.state, &self.roster) else { return };
         let log = self.log_view(now);
-        if let Some(claim) = self.expiry.advance(
-            &mut self.state,
-            &self.gossip,
-            &self.roster,
-            stable,
-            ended,
-            &log,
-            output,
-        ) {
+        let cluster = ClusterView { gossip: &self.gossip, roster: &self.roster, log: &log };
+        if let Some(claim) = self.expiry.advance(&mut self.state, cluster, stable, ended, output) {
             self.writer().make_claim(now, claim, output);
         }
     }

@@ -191,6 +191,14 @@ struct Books {
     garbage: Vec<Cells>,
 }
 
+/// A cell to merge, without its name. It is the `seq`-th of its origin.
+pub(super) struct NewCell {
+    pub(super) stamp: Stamp,
+    pub(super) seq: u64,
+    pub(super) content: Content,
+    pub(super) seen: Seen,
+}
+
 impl Store {
     /// An empty store; `hash_seed` guards its map against chosen keys and changes nothing visible.
     pub fn new(hash_seed: u64) -> Self {
@@ -312,7 +320,7 @@ impl Store {
     /// What it displaces is added to `Store::displaced`.
     pub fn merge(&mut self, stamp: Stamp, seq: u64, cell: CellWrite) -> Merged {
         let CellWrite { key, field, content, seen } = cell;
-        self.merge_cell(&key, &field, stamp, seq, content, seen, true)
+        self.merge_cell(&key, &field, NewCell { stamp, seq, content, seen }, true)
     }
 
     /// The same for a cell whose name its caller has a use for. `is_last`: no cell of the same key follows at once.
@@ -320,10 +328,7 @@ impl Store {
         &mut self,
         key: &Key,
         field: &Field,
-        stamp: Stamp,
-        seq: u64,
-        content: Content,
-        seen: Seen,
+        NewCell { stamp, seq, content, seen }: NewCell,
         is_last: bool,
     ) -> Merged {
         if field.is_whole_key()
@@ -334,17 +339,14 @@ impl Store {
         {
             return Merged::Won { lost: Vec::new() };
         }
-        self.merge_unpacked(key, field, stamp, seq, content, seen, is_last)
+        self.merge_unpacked(key, field, NewCell { stamp, seq, content, seen }, is_last)
     }
 
     fn merge_unpacked(
         &mut self,
         key: &Key,
         field: &Field,
-        stamp: Stamp,
-        seq: u64,
-        content: Content,
-        seen: Seen,
+        NewCell { stamp, seq, content, seen }: NewCell,
         is_last: bool,
     ) -> Merged {
         let Self { map, slots, books, reader, provenances, .. } = self;
@@ -402,7 +404,7 @@ impl Store {
     /// Puts a cell back as [`Store::kept`] handed it out.
     pub(super) fn restore(&mut self, kept: KeptCell, is_last: bool) {
         let KeptCell { stamp, seq, cell: CellWrite { key, field, content, seen }, known } = kept;
-        let merged = self.merge_cell(&key, &field, stamp, seq, content, seen, is_last);
+        let merged = self.merge_cell(&key, &field, NewCell { stamp, seq, content, seen }, is_last);
         if matches!(merged, Merged::Won { .. })
             && !known.is_empty()
             && let Some(cell) = self.map.open(&mut self.slots, &key).cell_mut(&field)

@@ -56,6 +56,7 @@ mod tests {
     use crate::protocol::model::cell::{Content, Field, Seen};
     use crate::protocol::model::id::Origin;
     use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
+    use crate::protocol::store::NewCell;
 
     proptest! {
         #[test]
@@ -67,9 +68,10 @@ mod tests {
                 let (key, field) = (Key::from(&[key][..]), Field::whole_key());
                 let stamp = Stamp { epoch: Epoch(0), lamport: Lamport(lamport), origin: Origin(origin) };
                 let content = length.map_or(Content::Tombstone, |length| Content::from(vec![seq as u8; length]));
+                let new = || NewCell { stamp, seq, content: content.clone(), seen: Seen::default() };
                 prop_assert_eq!(
-                    short.merge_cell(&key, &field, stamp, seq, content.clone(), Seen::default(), true),
-                    general.merge_unpacked(&key, &field, stamp, seq, content, Seen::default(), true)
+                    short.merge_cell(&key, &field, new(), true),
+                    general.merge_unpacked(&key, &field, new(), true)
                 );
             }
             let books = |it: &Store| {

@@ -42,19 +42,9 @@ const ENTRY_BYTES_EXTRA: usize = 1024;
 #[derive(Debug)]
 pub(crate) enum Done {
     /// Send to another voter, now.
-    Send(Voter, Bytes),
+    Send(Packet),
     /// Make durable; [`Group::persisted`] follows.
-    Persist {
-        /// The number of the last part of the records; those of the others are right before.
-        number: u64,
-        /// Whether they replace all earlier ones.
-        replace: bool,
-        /// Whether somebody waits for them. Where not, what the log says next may still have to: the library does
-        /// not tell of that, so they must not stay without a sync for long.
-        awaited: bool,
-        /// The records.
-        records: Vec<Bytes>,
-    },
+    Persist(RecordBatch),
     /// Entries are decided; slots come in order.
     Commit {
         /// Where.
@@ -66,6 +56,27 @@ pub(crate) enum Done {
     Lacks,
     /// These vote from now on.
     Reconfigured(Vec<Voter>),
+}
+
+/// A consensus message for another voter.
+#[derive(Debug)]
+pub(crate) struct Packet {
+    pub(crate) to: Voter,
+    pub(crate) bytes: Bytes,
+}
+
+/// Consensus records to append to the journal.
+#[derive(Debug)]
+pub(crate) struct RecordBatch {
+    /// The number of the last part of the records; those of the others are right before.
+    pub(crate) number: u64,
+    /// Whether they replace all earlier ones.
+    pub(crate) replace: bool,
+    /// Whether somebody waits for them. Where not, what the log says next may still have to: the library does
+    /// not tell of that, so they must not stay without a sync for long.
+    pub(crate) awaited: bool,
+    /// The records.
+    pub(crate) records: Vec<Bytes>,
 }
 
 /// Why the log takes nothing now.
@@ -277,7 +288,7 @@ impl Group {
                 break;
             };
             self.durable = number;
-            done.extend(then.into_iter().map(|(to, bytes)| Done::Send(to, bytes)));
+            done.extend(then.into_iter().map(|(to, bytes)| Done::Send(Packet { to, bytes })));
             self.feed(now, Input::Persisted(id));
             self.take(&mut done);
         }
@@ -423,13 +434,15 @@ impl Group {
         let mut actions = std::mem::take(&mut self.actions);
         for action in actions.drain(..) {
             match action {
-                Action::Send(out) => done.push(Done::Send(Voter(out.to.0), out.bytes)),
+                Action::Send(out) => {
+                    done.push(Done::Send(Packet { to: Voter(out.to.0), bytes: out.bytes }))
+                }
                 Action::Persist { id, records, then, replace } => {
                     let awaited = replace || !then.is_empty() || !are_decisions(&records);
                     let then = then.into_iter().map(|out| (Voter(out.to.0), out.bytes)).collect();
                     let number = self.keep(&records, replace);
                     self.waiting.push_back(Unsynced { number, id, then });
-                    done.push(Done::Persist { number, replace, awaited, records });
+                    done.push(Done::Persist(RecordBatch { number, replace, awaited, records }));
                 }
                 Action::Commit { slot, entries } => {
                     self.slots += 1;
@@ -594,7 +607,7 @@ mod tests {
         while !todo.is_empty() {
             for done in std::mem::take(&mut todo) {
                 match done {
-                    Done::Persist { number, replace, records, .. } => {
+                    Done::Persist(RecordBatch { number, replace, records, .. }) => {
                         if replace {
                             disk.1.clear();
                         }
@@ -603,7 +616,7 @@ mod tests {
                         todo.extend(group.persisted(Time::START, number));
                     }
                     Done::Commit { entries, .. } => decided.extend(entries),
-                    Done::Send(to, bytes) => said.push((to, bytes)),
+                    Done::Send(Packet { to, bytes }) => said.push((to, bytes)),
                     _ => {}
                 }
             }

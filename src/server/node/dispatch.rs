@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Parts;
-use crate::net::{self, Lane, Membership, Net, NetError, NetEvent};
+use crate::net::{self, Lane, Membership, Net, NetError, NetEvent, PeerPolicy};
 use crate::protocol::boundary::Input;
 use crate::protocol::codec;
 use crate::protocol::id::NodeId;
@@ -36,16 +36,14 @@ impl Parts {
         };
         let (links, second_secret) =
             (net_config(config, host.levels.max), options.second_secret.as_ref());
-        let net = Net::open(
-            links,
-            level,
-            host.layout,
+        let policy = PeerPolicy {
+            level_min: level,
+            layout: host.layout,
             second_secret,
             membership,
-            options.merge,
-            options.allow_faults,
-            Arc::new(handler),
-        )?;
+            merges: options.merge,
+        };
+        let net = Net::open(links, policy, options.allow_faults, Arc::new(handler))?;
         for peer in &config.peers {
             net.dial(*peer);
         }

@@ -10,9 +10,9 @@ use crate::protocol::model::role;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Merge;
-use crate::protocol::store::Merged;
 use crate::protocol::store::claim::is_claim;
 use crate::protocol::store::flushed::is_mark;
+use crate::protocol::store::{Merged, NewCell};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::Chunk;
 use crate::protocol::wire::event::Event;
@@ -86,7 +86,8 @@ impl WritePath<'_> {
             self.waiters.note(&key);
             let reserved = key.is_reserved().then(|| content.clone());
             let store = self.state.store_mut();
-            let merged = store.merge_cell(&key, &field, stamp, dot.seq, content, seen, is_last);
+            let new = NewCell { stamp, seq: dot.seq, content, seen };
+            let merged = store.merge_cell(&key, &field, new, is_last);
             match (lost, &merged) {
                 (Some(seen), Merged::Ended { .. }) => {
                     append.take_back(mark);

@@ -18,8 +18,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::Log;
 
 use super::role::Voting;
@@ -27,13 +25,13 @@ use crate::protocol::gossip::delta::{Chunk, Outgoing};
 use crate::protocol::gossip::{Gossip, Peers};
 use crate::protocol::model::cell::Write;
 use crate::protocol::model::digest::{Digest, DigestHash};
-use crate::protocol::model::id::{NodeId, Origin};
+use crate::protocol::model::id::Origin;
 use crate::protocol::model::integrity::Duty;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
-use crate::protocol::store::Fingerprint;
+use crate::protocol::strong::event::Remote;
 use crate::protocol::strong::{LOOK_INTERVAL, StrongEvent, StrongMessage};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::chunk::ExchangeId;
@@ -214,8 +212,7 @@ impl Log {
         state: &mut Replicated,
         peers: &Peers,
         standing: &Standing,
-        peer: NodeId,
-        epoch: Epoch,
+        Remote { peer, epoch, .. }: Remote,
         held: &VersionVector,
         output: &mut Output,
     ) {
@@ -296,9 +293,7 @@ impl Log {
         state: &Replicated,
         standing: &mut Standing,
         now: Time,
-        ledger: Ledger,
-        core: Bytes,
-        fingerprint: Option<Fingerprint>,
+        Install { ledger, core, fingerprint, .. }: Install,
         output: &mut Output,
     ) -> Installed {
         let holds = state.store().clients_fingerprint_at(ledger.wall);

@@ -4,8 +4,6 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
-
 use super::Log;
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
@@ -13,7 +11,7 @@ use crate::protocol::model::time::Time;
 #[cfg(test)]
 use crate::protocol::state::Careless;
 use crate::protocol::state::Replicated;
-use crate::protocol::strong::group::{Done, Group, Timing};
+use crate::protocol::strong::group::{Done, Group, RecordBatch, Timing};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::standing::Standing;
@@ -124,16 +122,13 @@ impl Log {
         &mut self,
         state: &mut Replicated,
         now: Time,
-        number: u64,
-        replace: bool,
-        awaited: bool,
-        records: &[Bytes],
+        RecordBatch { number, replace, awaited, records }: RecordBatch,
         output: &mut Output,
     ) -> Vec<Done> {
         if !state.keeps_records() {
             return self.persisted(now, number);
         }
-        Self::record_group(number, replace, records, output);
+        Self::record_group(number, replace, &records, output);
         #[cfg(test)]
         if state.is_careless(Careless::SyncsLate) {
             return self.persisted(now, number);

@@ -8,7 +8,7 @@ use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
-use crate::protocol::strong::group::{Head, Purpose};
+use crate::protocol::strong::group::{Head, Packet, Purpose};
 use crate::protocol::wire::boundary::{Lane, Output, PUSH_BYTES_MAX};
 use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::message::{Message, RoundId};
@@ -62,8 +62,7 @@ impl Log {
         state: &mut Replicated,
         standing: &Standing,
         peer: NodeId,
-        from: Voter,
-        records: u64,
+        (from, records): (Voter, u64),
         applied: u64,
         bytes: &[u8],
     ) -> bool {
@@ -120,8 +119,7 @@ impl Log {
         peers: &Peers,
         standing: &Standing,
         now: Time,
-        to: Voter,
-        bytes: Bytes,
+        Packet { to, bytes }: Packet,
         output: &mut Output,
     ) {
         let (Some(group), Some(node)) = (self.group(), standing.node_of(to)) else { return };

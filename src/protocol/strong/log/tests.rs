@@ -27,16 +27,8 @@ fn a_proposed_entry_is_committed() {
     let (mut work, mut committed) = (log.take_work(), None);
     while let Some(done) = work.pop() {
         match done {
-            Done::Persist { number, replace, awaited, records } => {
-                work.extend(log.persist(
-                    &mut state,
-                    NOW,
-                    number,
-                    replace,
-                    awaited,
-                    &records,
-                    &mut Output::default(),
-                ));
+            Done::Persist(batch) => {
+                work.extend(log.persist(&mut state, NOW, batch, &mut Output::default()));
             }
             Done::Commit { slot, entries } => committed = log.commit(&standing, NOW, slot, entries),
             _ => {}

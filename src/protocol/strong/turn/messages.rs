@@ -15,7 +15,7 @@ impl Turn<'_> {
     pub(super) fn receive(
         &mut self,
 
-        Remote { peer, origin, epoch }: Remote,
+        remote @ Remote { peer, origin, epoch }: Remote,
         message: StrongMessage,
     ) {
         if !self.control.generations.shares_generation(self.view(), peer, epoch) {
@@ -23,15 +23,7 @@ impl Turn<'_> {
         }
         match message {
             StrongMessage::Core { to, from, applied, bytes } => {
-                if !self.log.hear_sender(
-                    self.state,
-                    self.standing,
-                    peer,
-                    from.0,
-                    from.1,
-                    applied,
-                    &bytes,
-                ) {
+                if !self.log.hear_sender(self.state, self.standing, peer, from, applied, &bytes) {
                     return;
                 }
                 if !self.standing.ledger.voter_set.contains_key(&from.0) {
@@ -62,8 +54,7 @@ impl Turn<'_> {
                 self.state,
                 self.gossip.peers(),
                 self.standing,
-                peer,
-                epoch,
+                remote,
                 &held,
                 self.output,
             ),

@@ -12,7 +12,6 @@ use crate::protocol::strong::event::Effect;
 use crate::protocol::strong::group::Done;
 use crate::protocol::strong::late;
 use crate::protocol::strong::log::{Action, Base, Installed, Log};
-use crate::protocol::wire::chunk::Chunk;
 use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::ledger::Entry;
 use crate::protocol::wire::notice::Notice;
@@ -41,29 +40,20 @@ impl Turn<'_> {
     }
 
     pub(super) fn carry_out(&mut self, done: Done, todo: &mut VecDeque<Done>) {
-        if self.log.halted().is_some() && !matches!(done, Done::Persist { .. } | Done::Send(..)) {
+        if self.log.halted().is_some() && !matches!(done, Done::Persist(..) | Done::Send(..)) {
             return;
         }
         match done {
-            Done::Send(to, bytes) => self.log.send(
+            Done::Send(packet) => self.log.send(
                 self.state,
                 self.gossip.peers(),
                 self.standing,
                 self.now,
-                to,
-                bytes,
+                packet,
                 self.output,
             ),
-            Done::Persist { number, replace, awaited, records } => {
-                todo.extend(self.log.persist(
-                    self.state,
-                    self.now,
-                    number,
-                    replace,
-                    awaited,
-                    &records,
-                    self.output,
-                ));
+            Done::Persist(batch) => {
+                todo.extend(self.log.persist(self.state, self.now, batch, self.output));
             }
             Done::Commit { slot, entries } => {
                 if let Some(entries) = self.log.commit(self.standing, self.now, slot, entries) {
@@ -155,10 +145,10 @@ impl Turn<'_> {
         }
     }
 
-    pub(super) fn receive_install(&mut self, peer: NodeId, epoch: Epoch, install: Install) {
-        let Install { ledger, core, chunk, fingerprint } = install;
-        let Chunk { writes, captured: Some(captured), .. } = chunk else { return };
-        if !self.log.accepts_install(self.state, self.standing, epoch, &ledger, &captured.vector)
+    pub(super) fn receive_install(&mut self, peer: NodeId, epoch: Epoch, mut install: Install) {
+        let Some(captured) = install.chunk.captured.take() else { return };
+        let (writes, ledger) = (std::mem::take(&mut install.chunk.writes), &install.ledger);
+        if !self.log.accepts_install(self.state, self.standing, epoch, ledger, &captured.vector)
             || self.state.judge_capture(&captured).is_err()
             || captured.vector.marker() != self.state.vector().marker()
         {
@@ -173,15 +163,7 @@ impl Turn<'_> {
             self.write(|writer, output| writer.merge(write, output));
         }
         self.state.hold(&captured.vector, self.output);
-        let installed = self.log.install(
-            self.state,
-            self.standing,
-            self.now,
-            ledger,
-            core,
-            fingerprint,
-            self.output,
-        );
+        let installed = self.log.install(self.state, self.standing, self.now, install, self.output);
         self.output.append.release();
         if installed == Installed::Differs {
             return self.effects.push(Effect::DiffersFrom(peer));
