@@ -216,10 +216,9 @@ async fn heal(script: &Script) -> Result<(), Error> {
 
 async fn strong(script: &Script) -> Result<(), Error> {
     script.prepare(Mode::Eventual).await?;
-    let ([a, _, c], cluster) = (script.cast()?, script.cluster());
-    let question =
-        format!("In strong mode, {} loses its links. What does it do with a new comment?", c.name);
-    let prediction = script.predict(&question, &["It accepts it", "It refuses it"]).await?;
+    let ([a, b, c], cluster) = (script.cast()?, script.cluster());
+    let question = "In strong mode, a replica is cut off. What does it do with a new comment?";
+    let prediction = script.predict(question, &["It accepts it", "It refuses it"]).await?;
     script
         .next(format!(
             "Delay the links by {}, and comment in eventual mode.",
@@ -233,6 +232,9 @@ async fn strong(script: &Script) -> Result<(), Error> {
     let strong = script.comment(&c, "Written in strong mode").await?;
     script.must_show(&a, &strong).await?;
 
+    // Losing the primary is a later step. On a LAN, only this laptop can be read behind a cut.
+    let is_primary = script.status(&c)?.primary == Some(c.id.to_string());
+    let c = if is_primary && cluster.is_local() { b } else { c };
     script.next(format!("Cut {} off, wait until it notices, and comment there.", c.name)).await?;
     control::cut(cluster, c.id, true).await?;
     let noticed = || async { (!script.status(&c).ok()?.reaches_voters).then_some(()) };

@@ -82,9 +82,10 @@ async function wholeLab(page, device) {
   expect(await next("3. Healing")).toContain(`Seq ${high} replaced seq ${low}`);
   await expect(frame.locator("#logs .gap")).toHaveCount(0);
   const refusing = async (text) => {
-    if (text.startsWith("Reconnect")) await expect(replica(page, "C").locator(".refusal")).toContainText("NOQUORUM");
+    const cut = text.match(/^Reconnect (\w)/)?.[1];
+    if (cut) await expect(replica(page, cut).locator(".refusal")).toContainText("NOQUORUM");
   };
-  expect(await next("4. Strong mode", refusing)).toMatch(/C refuses after .*NOQUORUM/);
+  expect(await next("4. Strong mode", refusing)).toMatch(/[BC] refuses after .*NOQUORUM/);
   await expect(page.locator(".text:visible")).toHaveText(Array(3).fill("The majority goes on"));
   await expect(page.locator(".standing")).toHaveText(Array(3).fill("newest"));
   expect(await next("5. The log")).toMatch(/Round trips until the reply: [1-9]/);

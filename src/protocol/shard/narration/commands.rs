@@ -36,6 +36,8 @@ pub(super) fn of_entries(entries: &[&[u8]]) -> (String, Vec<String>) {
             Entry::Open { .. } => summary = "start strong mode",
             Entry::Abort { .. } => summary = "cancel the switch",
             Entry::Relax { .. } => summary = "end strong mode",
+            // A request for the current mode commits this to check the quorum.
+            Entry::Voters { wanted, before } if wanted == before => {}
             Entry::Seats { .. } | Entry::Voters { .. } => summary = "change the voters",
             Entry::Adopt { .. } => summary = "adopt a late write",
             Entry::Rewind(_) => summary = "set the clock back",

@@ -66,9 +66,10 @@ function slotRows(columns, chosenSlot) {
   for (let number = last - count + 1; number <= last; number++) {
     const cells = [entryCell(columns, number), ...columns.map(({ state }) => statusCell(state, number))];
     // A change of the primary takes dozens of empty slots, which would push the commands out of view.
+    // They share one row, with the marks of the last.
     const isEmpty = number !== chosenSlot && columns.every(({ state }) => (state.slots.get(number)?.summary ?? EMPTY) === EMPTY);
     const above = rows.at(-1);
-    if (isEmpty && above?.isEmpty && cells.every((cell, at) => cell.isEqualNode(above.cells[at]))) above.last = number;
+    if (isEmpty && above?.isEmpty && cells[0].isEqualNode(above.cells[0])) Object.assign(above, { last: number, cells });
     else rows.push({ first: number, last: number, isEmpty, cells });
   }
   return rows.map((row) => {
