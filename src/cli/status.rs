@@ -112,6 +112,7 @@ fn status_text(status: &Value) -> String {
         format!("digest       {}", text("digest")),
         format!("fingerprint  {}", text("fingerprint")),
     ];
+    lines.splice(2..2, holding_texts(status).map(|text| format!("requests     held: {text}")));
     if let Some(strong) = status.get("strong") {
         lines.splice(2..2, strong_text(strong));
     }
@@ -191,6 +192,11 @@ fn status_text(status: &Value) -> String {
     }
     lines.extend(unlinked_text(status));
     lines.join("\n") + "\n"
+}
+
+/// Why the node holds requests.
+pub(super) fn holding_texts(status: &Value) -> impl Iterator<Item = &str> {
+    status["holding"].as_array().into_iter().flatten().filter_map(|it| it["text"].as_str())
 }
 
 /// The peers that were seen and are not linked, each with cause and remedy.

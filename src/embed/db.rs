@@ -20,6 +20,7 @@ use super::watch::Watch;
 use crate::api::http::HttpListener;
 use crate::api::resp::listener::RespListener;
 use crate::protocol::operation::{Keys, Mode, Operation};
+use crate::server::admin::holding;
 use crate::server::{Node, SwitchOptions};
 use crate::task;
 
@@ -131,7 +132,10 @@ impl Db {
     /// # Errors
     /// [`Error::Timeout`] with the reason why the node is not ready.
     pub async fn wait_ready(&self, within: Duration) -> Result<(), Error> {
-        let mut reason = "a majority of the voters does not answer".to_owned();
+        let mut reason = match holding::of(self.node().admin()).pop() {
+            Some(held) => held.text,
+            None => "a majority of the voters does not answer".to_owned(),
+        };
         let ready = async {
             while let Some(why) = self.unready().await {
                 reason = why;

@@ -5,3 +5,4 @@ mod common;
 mod examples;
 mod keys;
 mod mistakes;
+mod waits;

@@ -12,6 +12,7 @@ use super::shared::Caller;
 use super::{bulk, dashboard, faults, metrics};
 use crate::protocol::operation::Mode;
 use crate::protocol::strong::VOTERS_MAX;
+use crate::server::admin::holding;
 use crate::server::{
     AbsentMember, Agreement, Layout, LeaveError, MemberError, MemberState, MemberStatus, Node,
     SwitchOptions, SwitchReport,
@@ -143,7 +144,7 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
         "/health" => text(StatusCode::OK, "ok\n"),
         "/ready" => match node.unready().await {
             None => text(StatusCode::OK, ready(node)),
-            Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
+            Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, with_waits(node, why + "\n")),
         },
         "/status" => super::status::answer(node),
         "/members" => json(StatusCode::OK, &node.members()),
@@ -190,8 +191,20 @@ async fn page(node: &Node, caller: &Caller, request: Request<Incoming>) -> Respo
 fn ready(node: &Node) -> String {
     match node.waits_to_begin() {
         None => "ok\n".to_owned(),
-        Some(whom) => format!("ok, but not serving clients yet: waiting for {whom}\n"),
+        Some(whom) => {
+            with_waits(node, format!("ok, but not serving clients yet: waiting for {whom}\n"))
+        }
     }
+}
+
+/// Adds a line for each reason to hold requests that `body` does not give yet.
+fn with_waits(node: &Node, mut body: String) -> String {
+    for held in holding::of(node.admin()) {
+        if !body.contains(&held.reason.to_string()) {
+            body.extend([&held.text, "\n"]);
+        }
+    }
+    body
 }
 
 /// Who was retired, and what follows.

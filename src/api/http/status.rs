@@ -5,6 +5,7 @@ use hyper::{Response, StatusCode};
 use super::response::{Body, json};
 use crate::net::{RelayedPeer, UnlinkedPeer};
 use crate::server::admin::absence::{self, BacklogStatus, SetAside};
+use crate::server::admin::holding::{self, Holding};
 use crate::server::{Layout, Node, Status, WireStatus};
 
 /// The body of `/status`. [`Status`] is exhaustive, so later additions stand beside it.
@@ -17,6 +18,7 @@ struct FullStatus {
     relayed: Vec<RelayedPeer>,
     backlog: BacklogStatus,
     set_aside: Vec<SetAside>,
+    holding: Vec<Holding>,
     #[serde(skip_serializing_if = "Option::is_none")]
     layout: Option<Layout>,
     resp: Option<RespStatus>,
@@ -34,10 +36,11 @@ pub(super) fn answer(node: &Node) -> Response<Body> {
     let (backlog, set_aside) =
         (absence::backlog(node.replicas()), absence::set_aside(node.replicas()));
     let (unlinked, relayed) = (node.net().unlinked(), node.net().relayed());
+    let holding = holding::of(node.admin());
     let listener = node.redis().redis_listeners().pop();
     let resp = listener.map(|it| RespStatus { address: it.bound_address(), tls: it.has_tls() });
     json(
         StatusCode::OK,
-        &FullStatus { status, wire, unlinked, relayed, backlog, set_aside, layout, resp },
+        &FullStatus { status, wire, unlinked, relayed, backlog, set_aside, holding, layout, resp },
     )
 }

@@ -12,8 +12,9 @@ use crate::protocol::model::replica_state::{ServiceState, Wait};
 use crate::server::placement::Router;
 
 /// The error, with Redis' code, on which client libraries retry.
-pub(super) const LOADING: &str =
-    "LOADING this node is catching up with its peers: try again, or use another node";
+pub(super) fn loading_error() -> String {
+    format!("LOADING this node waits for {}", Wait::CatchUp)
+}
 
 /// How often a held request is tried again.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(10);

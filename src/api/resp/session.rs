@@ -19,7 +19,7 @@ use super::blocking::{self};
 use super::clients::{Card, NAME_BYTES_MAX, valid_name};
 use super::command::{Command, Flags, Recent, Refusal, Variant, Verb, quoting};
 use super::completions::{Completion, Key};
-use super::loading::{Gate, LOADING, LoadingGate};
+use super::loading::{Gate, LoadingGate, loading_error};
 use super::ordered::{Ahead, Gathered};
 use super::own::{self, Awaited};
 use super::parse::{Arguments, Requests, Trust, integer};
@@ -315,7 +315,7 @@ impl Session {
             _ if admission == Gate::Hold => Next::NotYet,
             Ok(command) if admission == Gate::Refuse => {
                 self.transaction.abort(command);
-                replies.error(LOADING);
+                replies.error(loading_error());
                 Next::Go
             }
             Ok(command)

@@ -171,6 +171,7 @@ pub fn run(args: &DoctorArgs) -> Exit {
     findings.push(machine::open_files());
     findings.push(machine::buffers());
     findings.extend(running.as_ref().and_then(Running::consistency));
+    findings.extend(running.iter().flat_map(Running::holding));
     let verdict = findings.iter().map(|finding| finding.health).max().unwrap_or(Health::Ok);
     let report = Report { verdict, findings };
     let text = if args.json { json_text(&report) } else { as_text(&report) };

@@ -13,6 +13,7 @@ use crate::cli::Exit;
 use crate::cli::client::{Credentials, Endpoint, fetch};
 use crate::cli::settings::Settings;
 use crate::cli::settings::parse::Listen;
+use crate::cli::status::holding_texts;
 use crate::cli::stored::Stored;
 use crate::protocol::config::Durability;
 use crate::storage::lock_holder;
@@ -93,6 +94,12 @@ impl Running {
         let peer = self.status["peers"].as_array()?.iter().find(|it| it["address"] == address)?;
         self.status["relayed"].as_array()?.iter().find(|it| it["node"] == peer["node"])?["through"]
             .as_str()
+    }
+
+    /// Reports why the node holds requests.
+    pub(super) fn holding(&self) -> impl Iterator<Item = Finding> {
+        holding_texts(&self.status)
+            .map(|text| Finding::warn("requests", text, "`quorumor status` shows the progress"))
     }
 
     /// Reports a pending switch or a warning.

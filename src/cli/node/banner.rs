@@ -10,7 +10,10 @@ use crate::cli::invite::reachable;
 use crate::cli::settings::{HttpAuth, Settings, YesNo, tls};
 use crate::cli::stored;
 use crate::protocol::config::Durability;
+use crate::protocol::model::replica_state::Wait;
+use crate::protocol::operation::Mode;
 use crate::server::Node;
+use crate::server::admin::holding;
 use crate::system::advice::quoted;
 use crate::text::printable;
 
@@ -115,15 +118,33 @@ fn summary(opened: &Opened, settings: &Settings, is_new: bool) -> String {
     )
 }
 
-/// The mode, and what it takes for the flag to apply if that differs.
+/// The mode, what it takes for the flag to apply if that differs, and why requests wait.
 fn consistency(node: &Node, settings: &Settings) -> String {
     let mode = node.status().consistency;
-    match settings.consistency.filter(|flag| flag.to_string() != mode) {
-        Some(flag) => format!(
-            "{mode} consistency\n  mode   {flag} once a majority of the members have restarted with \
-             a changed --consistency {flag}, or after `quorumor mode {flag}`"
-        ),
+    let flag = settings.consistency.filter(|flag| flag.to_string() != mode);
+    let mut lines = vec![match flag.filter(|flag| requests_switch(node, *flag)) {
+        Some(flag) => format!("switching to {flag} consistency"),
         None => format!("{mode} consistency"),
+    }];
+    if let Some(flag) = flag {
+        lines.push(format!(
+            "  mode   {flag} once a majority of the members have restarted with a changed \
+             --consistency {flag}, or after `quorumor mode {flag}`"
+        ));
+    }
+    // Every ordinary restart passes through these two.
+    let mut held = holding::of(node.admin());
+    held.retain(|it| !matches!(it.reason, Wait::UnknownMode | Wait::OwnVote));
+    lines.extend(held.iter().map(|it| format!("  held   {}", it.text)));
+    lines.join("\n")
+}
+
+/// Whether `flag` is a change. An unchanged flag switches nothing.
+fn requests_switch(node: &Node, flag: Mode) -> bool {
+    let stored = node.router().table();
+    match stored.table.shards.is_empty() {
+        true => node.enter().shard().is_flag_pending(),
+        false => stored.table.flag != Some(flag),
     }
 }
 

@@ -225,7 +225,7 @@ impl Service {
             self.publish_cursor(shard, answer);
         }
         let written = outcome.written.clone();
-        let mut outcome = Relayed::from(outcome);
+        let mut outcome = Relayed::for_router(outcome, shard.wire_level());
         let bytes = outcome.bytes();
         if bytes > FORWARDED_REPLY_BYTES_MAX && caller.node != shard.config().node {
             outcome = Outcome::failed(Failure::ReplyTooLong).with(written).into();

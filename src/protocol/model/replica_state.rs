@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
+use serde::{Deserialize, Serialize};
+
 /// What a replica does with a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ServiceState {
@@ -22,7 +24,10 @@ pub(crate) enum ServiceState {
 }
 
 /// Why a replica holds requests. Each text follows "waits for", and says what ends the wait.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+///
+/// The variants appear in `/status` and on the wire, so their names and order stay.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "kebab-case")]
 pub(crate) enum Wait {
     #[error(
         "an operator, because the cluster was recovered without this node: move its data directory aside and start it empty"
@@ -128,6 +133,14 @@ impl ReplicaState {
             ServiceState::Wait(Wait::CatchUp)
         } else {
             service
+        }
+    }
+
+    /// What a read waits for, if anything.
+    pub(crate) fn wait(self) -> Option<Wait> {
+        match self.admit(Need::Value) {
+            ServiceState::Wait(wait) => Some(wait),
+            _ => None,
         }
     }
 

@@ -148,6 +148,11 @@ impl Shard {
         self.strong.switch().is_flag_blocked(self.view())
     }
 
+    /// Whether this node's flag has changed, and the cluster has yet to follow it.
+    pub(crate) fn is_flag_pending(&self) -> bool {
+        mode::is_flag_pending(self.view())
+    }
+
     /// Warns of a flag that disagrees with the cluster and will not switch it.
     pub(crate) fn flag_warning(&self) -> Option<String> {
         self.strong.switch().flag_warning(self.view())

@@ -42,6 +42,9 @@ pub(crate) enum Failure {
     /// A refusal after a wait, under the refusal's code.
     #[error("{} nothing was changed: this node waits for {}", .0.code(), .1)]
     Waited(Refusal, Wait),
+    /// The same from a shard's replica, which may be on another node.
+    #[error("{} nothing was changed: a replica of shard {} waits for {}", .0.code(), .2, .1)]
+    ShardWaited(Refusal, Wait, ShardId),
     /// Another failure, with its remedy.
     #[error("{0} {1}")]
     Advised(Box<Self>, String),

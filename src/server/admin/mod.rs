@@ -7,6 +7,7 @@ pub(crate) mod absence;
 pub(super) mod backup;
 pub(crate) mod cluster_file;
 pub(super) mod drain;
+pub(crate) mod holding;
 pub(super) mod levels;
 pub(super) mod members;
 pub(super) mod mode;

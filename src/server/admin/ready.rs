@@ -140,9 +140,10 @@ async fn not_serving(replica: Arc<Replica>) -> Option<String> {
 async fn probe_quorum(replica: &Replica) -> Option<String> {
     match timeout(PROBE_TIME, replica.execute(Operation::Keys(Keys::Exists(Vec::new())))).await {
         Ok(outcome) => outcome.answer.err().map(|why| why.to_string()),
-        Err(_) => {
-            Some("a majority of the voters does not answer: see `quorumor status`".to_owned())
-        }
+        Err(_) => Some(match replica.state().wait() {
+            Some(wait) => format!("this node waits for {wait}"),
+            None => "a majority of the voters does not answer: see `quorumor status`".to_owned(),
+        }),
     }
 }
 

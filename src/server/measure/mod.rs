@@ -36,7 +36,7 @@ pub(crate) async fn serve(
         faults::set_link(home, peer, fault).map_err(|error| PeerError::Invalid(error.to_string()))
     };
     Ok(match command {
-        Command::Snapshot => Done::Snapshot(Box::new(snapshot::of(&admin.replicas))),
+        Command::Snapshot => Done::Snapshot(Box::new(snapshot::of(admin))),
         Command::Replicas(_) => Done::Replicas(report::own(&*admin.requests.router)),
         Command::Execute(bytes) => Done::Executed(execute(&admin.requests, &bytes).await?),
         Command::Inspect(key, field) => {

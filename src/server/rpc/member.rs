@@ -169,7 +169,7 @@ pub(crate) struct Snapshot {
     pub(crate) primary: Option<NodeId>,
     pub(crate) voters: Vec<NodeId>,
     pub(crate) has_quorum: bool,
-    /// For whom a switch or the start of strong mode waits, and what to do.
+    /// For whom a switch or the start of strong mode waits, and what to do. From level 24, else why requests wait.
     pub(crate) waits: Option<String>,
     /// Members that are down and keep deleted or expired keys from being collected.
     pub(crate) blockers: Vec<NodeId>,

@@ -95,9 +95,10 @@ pub(super) fn of(all: &[Observed], is_local: bool, diverged: BTreeSet<NodeId>) -
         );
         add("collection-blocked", text, remedy);
     }
-    if let Some(whom) = live().find_map(|it| it.waits.as_ref()) {
+    for what in live().filter_map(|it| it.waits.as_ref()).collect::<BTreeSet<_>>() {
+        let who = at(&|it| it.waits.as_ref() == Some(what)).unwrap_or_default();
         let remedy = "`quorumor status` shows the progress.";
-        add("waiting", format!("Strong mode is waiting for {whom}."), remedy.to_owned());
+        add("waiting", format!("Waiting at {who} for {what}."), remedy.to_owned());
     }
     alerts
 }

@@ -1,0 +1,33 @@
+//! Why a node holds requests, for `status`, `/ready`, `doctor`, the banner and the dashboard.
+
+use serde::Serialize;
+
+use super::Admin;
+use crate::protocol::model::replica_state::Wait;
+
+/// One reason, with the replicas that have it.
+#[derive(Debug, Serialize)]
+pub(crate) struct Holding {
+    pub(crate) reason: Wait,
+    /// Empty without `--shards`.
+    shards: Vec<u64>,
+    /// A sentence for people.
+    pub(crate) text: String,
+}
+
+/// The reasons of the replicas that serve clients.
+pub(crate) fn of(admin: &Admin) -> Vec<Holding> {
+    let serving = admin.requests.router.serving();
+    let holding = |reason| {
+        let mut held = serving.iter().filter(|it| it.state().wait() == Some(reason)).peekable();
+        held.peek()?;
+        let shards: Vec<_> = held.filter(|it| it.is_placed).map(|it| u64::from(it.id.0)).collect();
+        let place = match shards[..] {
+            [] => String::new(),
+            [shard] => format!("in shard {shard}, "),
+            _ => format!("in {} shards, ", shards.len()),
+        };
+        Some(Holding { reason, shards, text: format!("{place}this node waits for {reason}") })
+    };
+    Wait::ALL.into_iter().filter_map(holding).collect()
+}
