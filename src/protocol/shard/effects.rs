@@ -38,7 +38,7 @@ impl Shard {
         }
     }
 
-    /// Asks to become the primary of strong mode, unless this node is that. Returns whether it asked.
+    /// Asks to become the primary, unless this node already is. Returns whether it asked.
     pub(in crate::protocol) fn claim_primary(&mut self, now: Time, output: &mut Output) -> bool {
         self.state.set_now(now);
         let may_claim =

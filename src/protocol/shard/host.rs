@@ -1,4 +1,4 @@
-//! What the server, the simulator and a partitioned cluster's agents read and set, apart from inputs.
+//! Accessors for the server, the simulator and a partitioned cluster's agents.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +34,7 @@ impl Shard {
         self.backlog.bytes(&self.state, &self.roster)
     }
 
-    /// The limit of that.
+    /// The limit of `backlog_bytes`.
     pub(crate) fn backlog_size(&self) -> usize {
         self.backlog.size(&self.state)
     }

@@ -40,13 +40,13 @@ impl Shard {
         })
     }
 
-    /// The active members that stopped in order and are not linked.
+    /// The active members that shut down cleanly and are not linked.
     pub(crate) fn resting(&self) -> impl Iterator<Item = NodeId> {
         let members = self.roster.actives().map(|(node, _)| node);
         members.filter(move |it| self.roster.rests(*it) && !self.gossip.is_linked(&self.state, *it))
     }
 
-    /// Who writes under an origin.
+    /// The node that writes under an origin.
     pub(crate) fn writer_of(&self, origin: Origin) -> Writer {
         let config = self.state.config();
         if origin == config.origin {
@@ -106,7 +106,7 @@ impl Shard {
                 .all(|(origin, _)| self.state.context().last(origin, u64::MAX) == 0)
     }
 
-    /// Says why start-up has not finished.
+    /// The reason why start-up has not finished.
     pub(crate) fn unready(&self, now: Time) -> Option<Unready> {
         let startup = self.startup.as_ref().filter(|startup| !startup.is_ready())?;
         startup.unready(now, &self.startup_view())

@@ -31,35 +31,33 @@ impl Shard {
         self.strong.mode(self.view())
     }
 
-    /// How the log and the mode stand here.
+    /// The status of the log and the mode at this member.
     pub fn strong_status(&self) -> StrongStatus {
         self.strong.status(self.view())
     }
 
-    /// How far this voter has applied the log of a strong epoch, and the fingerprint of clients' cells
-    /// then, but for keys that are over by the log's time: it is the same at every voter.
+    /// This voter's strong epoch, applied slot count and fingerprint of unexpired client data. All voters have the same
+    /// fingerprint at the same slot.
     pub fn log_point(&self) -> Option<(Epoch, u64, Fingerprint)> {
         self.strong.log().point(&self.state, self.strong.standing())
     }
 
-    /// Records what is known of the log and the mode, for a snapshot, but for the orphans; answers the log's
-    /// own records of this moment, to be added to it later.
+    /// Writes the standing to a snapshot, without orphans. Returns the current consensus records, to be added later.
     pub fn export_strong(&self, append: &mut Append) -> LogRecords {
         self.strong.log().export(self.strong.standing(), append)
     }
 
-    /// Whether what clients ask can be done, as far as links tell: who does not vote needs one voter only.
+    /// Whether the links suffice to serve requests. A non-voter needs only one voter.
     pub fn reaches_voters(&self) -> bool {
         self.strong.reaches_voters(self.view())
     }
 
-    /// Whether this member answers nobody until strong mode begins.
+    /// Whether this member holds client requests until strong mode begins.
     pub fn awaits_strong(&self) -> bool {
         self.strong.switch().awaits_strong(self.view())
     }
 
-    /// The members that have gone for good and whose votes the log counts on all the same, as too few voters are up to
-    /// give their seats up.
+    /// The departed members that still count as voters, because too few voters are up to remove them.
     pub fn votes_of_gone(&self) -> Vec<NodeId> {
         voters::votes_of_gone(self.view())
     }
@@ -74,7 +72,7 @@ impl Shard {
         voters::has_vote(self.view())
     }
 
-    /// The other voters that are away, if without this one too few would be up to decide anything.
+    /// The other voters that are down, if stopping this one would lose the quorum.
     pub fn voters_missed(&self) -> Vec<NodeId> {
         voters::voters_missed(self.view())
     }
@@ -88,7 +86,6 @@ impl Shard {
         &self.standing().ledger
     }
 
-    /// Whether a member votes.
     pub(crate) fn votes(&self, node: NodeId) -> bool {
         self.view().votes(node)
     }
@@ -107,7 +104,7 @@ impl Shard {
         self.view().last_strong_epoch()
     }
 
-    /// The mode to tell people: a changed flag already holds requests, but has not switched the cluster yet.
+    /// The mode shown to users. A changed flag holds requests before it has switched the cluster.
     pub(crate) fn reported_mode(&self) -> Mode {
         if mode::is_flag_pending(self.view()) { self.ledger().mode() } else { self.mode() }
     }
@@ -117,7 +114,7 @@ impl Shard {
         self.strong.log().is_primary(self.standing())
     }
 
-    /// Whether a log writes for clients in this epoch.
+    /// Whether client writes go through the log in this epoch.
     pub(crate) fn has_log(&self) -> bool {
         self.standing().has_log()
     }
@@ -132,7 +129,7 @@ impl Shard {
         self.standing().is_superseded()
     }
 
-    /// Whether a fenced member takes what a peer sends.
+    /// Whether this member's fence, if any, admits writes from `peer`.
     pub(crate) fn fence_admits(&self, peer: NodeId) -> bool {
         let standing = self.standing();
         standing.fenced <= self.state.epoch() || standing.fenced_with.contains(&peer)
@@ -196,7 +193,7 @@ impl Shard {
         self.strong.generations().plan_recovery(self.view(), to, self.mode(), false)
     }
 
-    /// The same whether or not this shard has a majority, as part of a partitioned cluster's recovery.
+    /// Plans a recovery even if this shard has a majority, as part of a partitioned cluster's recovery.
     pub(crate) fn plan_forced_recovery(&self, to: Mode) -> Result<RecoveryPlan, RecoveryRefused> {
         self.strong.generations().plan_recovery(self.view(), Some(to), to, true)
     }

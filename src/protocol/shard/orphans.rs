@@ -18,7 +18,7 @@ impl Shard {
         self.strong.orphans().iter()
     }
 
-    /// The same from one dot on.
+    /// The orphans in dot order, starting at `from`.
     pub fn orphans_from(&self, from: Dot) -> impl Iterator<Item = &Orphan> {
         self.strong.orphans().iter_from(from)
     }
@@ -33,14 +33,13 @@ impl Shard {
         self.state.memory_bytes()
     }
 
-    /// Records orphans for a snapshot, about `bytes_max` bytes of them, from one on; answers where to go on,
-    /// or `None` at the end. What is kept or decided between two calls is in the records that the shard
-    /// appends, and those are to be applied after these.
+    /// Writes about `bytes_max` bytes of orphans to a snapshot, starting at `from`. Returns the next dot, or `None` at
+    /// the end. Changes between two calls are in the journal, which must be replayed after the snapshot.
     pub fn export_orphans(&self, from: Dot, bytes_max: usize, append: &mut Append) -> Option<Dot> {
         self.strong.orphans().export(from, bytes_max, append)
     }
 
-    /// Forgets the orphans, as somebody has looked after so many; says whether it did, as more may have come since.
+    /// Forgets the orphans if there are exactly `count`, so that none is dismissed unseen. Returns whether it did.
     pub fn dismiss_orphans(&mut self, count: usize, output: &mut Output) -> bool {
         let are_all = self.strong.orphans().count() == count;
         if are_all {

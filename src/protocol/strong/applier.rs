@@ -31,7 +31,7 @@ pub(crate) struct Applier<'a> {
 }
 
 impl Applier<'_> {
-    /// Applies the calls of an entry, and returns those of this node that were not done.
+    /// Applies the calls of an entry. Returns this node's calls that were not applied.
     pub(crate) fn apply_calls(
         &mut self,
         by: u64,
@@ -48,7 +48,7 @@ impl Applier<'_> {
         let ledger = &self.standing.ledger;
         let is_late = ledger.epoch != epoch || ledger.mode() != Mode::Strong;
         let mut calls = calls.into_iter().zip(operations);
-        // What comes after the end of its epoch is not done.
+        // A call that is decided after its epoch has ended is not applied.
         while !is_late && self.log.has_room_in_slot() {
             let Some((call, operation)) = calls.next() else { break };
             let asker = askers.next();
@@ -77,8 +77,7 @@ impl Applier<'_> {
         outcome
     }
 
-    /// Does what a call asks for. Of one that only reads all voters take the time, and only the one whose
-    /// client waits reads.
+    /// Executes a call. A read advances the log's time at every voter, but runs only where its client waits.
     fn apply_call(&mut self, action: &mut Action<'_>, moment: Moment, is_asked: bool) -> Outcome {
         let Some((origin, moment)) = self.log.begin_call(self.writer.state, self.standing, moment)
         else {
@@ -161,7 +160,7 @@ impl Applier<'_> {
         true
     }
 
-    /// Makes writes of the log: one, unless that would be longer than members take.
+    /// Writes cells under the log's origin, split into several writes if they exceed the size limit.
     pub(crate) fn write_log(
         &mut self,
         cells: impl IntoIterator<Item = CellWrite>,
@@ -179,7 +178,7 @@ impl Applier<'_> {
         written
     }
 
-    /// Sends a write of the replicated log to those who do not vote, if this voter is the primary.
+    /// Pushes a write of the log to the non-voters, if this voter is the primary.
     fn push_log(&mut self, write: &Write) {
         if !self.writer.state.config().eager || !self.log.is_primary(self.standing) {
             return;

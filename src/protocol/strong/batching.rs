@@ -1,17 +1,16 @@
-//! A primary that is busy asks no more voters than it needs, and tells decisions to those who wait for them.
+//! A busy primary contacts only a majority, and delays decisions that no client awaits.
 //!
-//! The log's library asks all voters to record each slot, and tells each decision to all at once. Among three that is
-//! six packets and three syncs, of which a write waits for two each. So while one slot follows right upon the other:
-//! - only the *quorum* is asked: the backups whose replies decided the slot before. The requests to the others are held
-//!   back, and dropped once the slot is decided;
-//! - a decision leaves at once for backups whose clients have lately written or read. For the others it goes along
-//!   with whatever they are told next.
+//! The library asks every voter to record each slot, and broadcasts each decision. With 3 voters that takes 6 packets
+//! and 3 syncs, although a write needs only 2 of each. So while slots run back to back:
+//! - The primary asks only the *quorum*: the backups whose replies decided the previous slot. It delays the other
+//!   requests, and drops them once the slot is decided.
+//! - It sends a decision at once to backups with recently active clients. The others get it with their next message.
 //!
-//! What must stay true:
-//! - Messages are only delayed or dropped, as a network may do: nothing here bears on what is decided.
-//! - Nothing is held back for longer than [`HELD_MAX`]. That is what a backup of the quorum costs when it fails, once:
-//!   after a slot that took so long all are asked again, and so always where links or disks are that slow.
-//! - No decision is dropped. Those that die with the primary are recorded at the quorum, and are learned from there.
+//! Invariants:
+//! - Messages are only delayed or dropped, as by a network, so safety is unaffected.
+//! - No delay exceeds [`HELD_MAX`]. A failure in the quorum costs that delay once, because the primary asks all backups
+//!   after such a slow slot. With slow links or disks it therefore always asks all.
+//! - No decision is dropped. If the primary dies with unsent decisions, the voters recover them from the quorum.
 //!
 //! Source: Moraru, Andersen and Kaminsky 2013, "There Is More Consensus in Egalitarian Parliaments", on thriftiness.
 
@@ -23,51 +22,48 @@ use super::group::Purpose;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::time::Time;
 
-/// How long a message is held back at the most: longer than a slot takes on a LAN, and a fraction of the time after
-/// which a backup takes over.
+/// The longest delay of a message: more than a slot takes on a LAN, and well below the takeover timeout.
 pub(super) const HELD_MAX: Duration = Duration::from_millis(5);
 
-/// How many bytes of decisions are held back for one backup: with more, a packet of their own costs little beside them.
+/// The most bytes of delayed decisions per backup. Beyond this, an extra packet costs comparatively little.
 const HELD_BYTES_MAX: usize = 16 << 10;
 
-/// A slot follows right upon another if it begins so soon after that is decided: a client on a LAN has been answered
-/// by then, and has written again.
+/// The longest gap between back-to-back slots: time for a LAN client to get its reply and write again.
 const PAUSE_MAX: Duration = Duration::from_millis(1);
 
-/// So many slots in a row make a primary busy: writes that come at random hardly ever do, unless they are thousands a
-/// second.
+/// The back-to-back slots that make a primary busy. Random arrivals rarely reach this below thousands per second.
 pub(super) const BUSY_SLOTS: u32 = 16;
 
-/// For one in so many slots all are asked: another backup may have become the faster one.
+/// The interval, in slots, at which all backups are asked, because another one may have become faster.
 pub(super) const PROBE_SLOTS: u64 = 128;
 
-/// For how long a backup is taken to have clients that wait, after it has asked for anything on their behalf.
+/// How long a backup counts as having waiting clients after its last request for them.
 const AWAITED_TIME: Duration = Duration::from_millis(100);
 
-/// What a primary holds back, and what it judges that by.
+/// The primary's delayed messages, and the timing of recent slots.
 #[derive(Debug, Default)]
 pub(super) struct Batching {
     /// The slot that is under way, and when it began.
     slot: Option<(u64, Time)>,
-    /// When the one before was decided.
+    /// When the previous slot was decided.
     decided: Option<Time>,
-    /// Whether that took longer than anything is held back.
+    /// Whether the previous slot took `HELD_MAX` or longer.
     was_slow: bool,
-    /// How many slots have followed right upon each other.
+    /// The number of back-to-back slots.
     streak: u32,
-    /// Those that vote on the last slot, and for a moment those that did before.
+    /// The backups of the latest slot, and briefly those of earlier slots.
     backups: BTreeMap<NodeId, Backup>,
 }
 
 #[derive(Debug, Default)]
 struct Backup {
-    /// The last slot that it has replied to before that was decided.
+    /// The last slot for which this backup's reply arrived before the decision.
     replied: Option<u64>,
-    /// Until when somebody is taken to wait for it to apply what is decided.
+    /// Until when this backup counts as having waiting clients.
     awaited_until: Time,
     /// The request for the slot that is under way, and when it is due.
     request: Option<(Time, StrongMessage)>,
-    /// The same of decisions.
+    /// The delayed decisions, and when each is due.
     decisions: Vec<(Time, StrongMessage)>,
 }
 
@@ -76,7 +72,7 @@ impl Backup {
         self.decisions.first().into_iter().chain(&self.request).map(|(due, _)| *due).min()
     }
 
-    /// Whether it is of the quorum for this slot.
+    /// Whether this backup is in the quorum for `slot`.
     fn is_needed(&self, slot: u64) -> bool {
         self.replied == slot.checked_sub(1)
     }
@@ -93,7 +89,7 @@ impl Backup {
 }
 
 impl Batching {
-    /// Takes note of a message of the log that has come.
+    /// Notes an incoming consensus message.
     pub(super) fn hear(&mut self, now: Time, from: NodeId, purpose: Purpose) {
         match purpose {
             Purpose::Reply(slot) if self.is_under_way(slot) => {
@@ -104,19 +100,19 @@ impl Batching {
         }
     }
 
-    /// Somebody waits for a backup to apply what is decided.
+    /// Notes that a client waits for this backup to apply decisions.
     pub(super) fn attend(&mut self, now: Time, backup: NodeId) {
         self.backups.entry(backup).and_modify(|backup| backup.awaited_until = now + AWAITED_TIME);
     }
 
-    /// Somebody waits for all backups.
+    /// Notes that clients wait at all backups.
     pub(super) fn attend_all(&mut self, now: Time) {
         for backup in self.backups.values_mut() {
             backup.awaited_until = now + AWAITED_TIME;
         }
     }
 
-    /// A slot is decided: nobody has to be asked for it any more.
+    /// Notes a decision, and drops the delayed requests for its slot.
     pub(super) fn decide(&mut self, now: Time, slot: u64) {
         if let Some((_, began)) = self.slot.take_if(|(under_way, _)| *under_way <= slot) {
             (self.decided, self.was_slow) = (Some(now), now.since(began) >= HELD_MAX);
@@ -133,15 +129,15 @@ impl Batching {
         held.into_iter().flatten().map(|(_, message)| message)
     }
 
-    /// When something has been held back for long enough.
+    /// When the first delayed message is due.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.backups.values().filter_map(Backup::deadline).min()
     }
 
-    /// Takes a request, and hands back what is to be said now; `Log::say` sends older decisions before it.
+    /// Delays a request, or returns the messages to send now. `Log::say` sends older decisions first.
     ///
-    /// It overtakes the decision right before it, which the backup then applies while its disk syncs. No more than
-    /// that one: the library would take the backup to be behind, and fetch what is already on its way.
+    /// The request overtakes the latest decision, which the backup then applies while its disk syncs. If it overtook
+    /// more, the library would consider the backup behind, and fetch decisions that are already in transit.
     pub(super) fn request(
         &mut self,
         now: Time,
@@ -161,7 +157,7 @@ impl Batching {
         [Some(message), backup.decisions.pop().map(|(_, decision)| decision)]
     }
 
-    /// Takes a decision, and hands it back if it is to be sent now.
+    /// Delays a decision, or returns it to be sent now.
     pub(super) fn decision(
         &mut self,
         now: Time,
@@ -187,7 +183,7 @@ impl Batching {
         });
     }
 
-    /// Takes the requests that are due, and all decisions for whom anything is due or somebody waits.
+    /// Takes the due requests, and the decisions of each backup that has a due message or waiting clients.
     pub(super) fn release(&mut self, now: Time) -> Vec<(NodeId, StrongMessage)> {
         let mut released = Vec::new();
         for (to, backup) in &mut self.backups {

@@ -22,7 +22,7 @@ use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::standing::Standing;
 use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
-/// Read access to the lower parts.
+/// Read access to the replica's data, links, roster and log.
 #[derive(Clone, Copy)]
 pub(crate) struct View<'a> {
     pub(crate) state: &'a Replicated,
@@ -33,7 +33,7 @@ pub(crate) struct View<'a> {
     pub(super) log: &'a Log,
 }
 
-/// Write access to the lower parts, for one step.
+/// Access to the replica's components for one step that changes them.
 pub(crate) struct Context<'a> {
     pub(crate) now: Time,
     pub(crate) state: &'a mut Replicated,
@@ -53,23 +53,23 @@ pub(crate) struct Context<'a> {
 pub(super) enum Next {
     /// Send a message to a member, which may be this one.
     Say(NodeId, StrongMessage),
-    /// The same, once all records so far are durable.
+    /// Like `Say`, once all records so far are durable.
     SayDurably(NodeId, StrongMessage),
     /// Open rounds with these members.
     Fetch(Vec<NodeId>),
     /// Begin the epoch that the ledger names.
     EnterEpoch,
     RecordStanding,
-    /// Go on with the switch requests that wait.
+    /// Advance the pending switch requests.
     AdvanceSwitch,
     /// Refuse the switch requests that wait, as these members are unreachable.
     FailSwitch(Vec<NodeId>),
 }
 
-/// What fenced members hold, and their counters.
+/// The version vector and Lamport counter that each fenced member has reported.
 pub(crate) type Answers = BTreeMap<NodeId, (VersionVector, Lamport)>;
 
-/// Adds an answer. Those from before a fold are asked for again.
+/// Adds an answer. Drops answers from before a fold, so that they are requested again.
 pub(crate) fn note_answer(
     answers: &mut Answers,
     peer: NodeId,
@@ -81,7 +81,7 @@ pub(crate) fn note_answer(
     answers.retain(|_, (held, _)| held.is_empty() || Some(held.floor()) == floor);
 }
 
-/// What all of them hold together, and the greatest counter.
+/// The union of the reported vectors, and the greatest counter.
 pub(crate) fn join(answers: &Answers) -> (VersionVector, Lamport) {
     let (mut base, mut lamport) = (VersionVector::default(), Lamport(0));
     for (held, theirs) in answers.values() {
@@ -91,7 +91,7 @@ pub(crate) fn join(answers: &Answers) -> (VersionVector, Lamport) {
     (base, lamport)
 }
 
-/// From how many members an initiator fetches at once.
+/// The most members from which an initiator fetches at once.
 const FETCHED_FROM_MAX: usize = 16;
 
 impl<'a> View<'a> {
@@ -105,7 +105,7 @@ impl<'a> View<'a> {
         self.startup.is_some_and(Startup::has_joined)
     }
 
-    /// The active members, and this one, but for those that are left out.
+    /// The active members and this node, except those in `without`.
     pub(crate) fn members_without(self, without: &[NodeId]) -> Vec<NodeId> {
         let members = self.roster.actives().map(|(node, _)| node).chain([self.state.config().node]);
         let members: BTreeSet<_> = members.filter(|node| !without.contains(node)).collect();
@@ -128,22 +128,21 @@ impl<'a> View<'a> {
         self.gossip.peers().live(peer).is_some_and(|link| link.filling)
     }
 
-    /// Whether a member votes.
     pub(crate) fn votes(self, node: NodeId) -> bool {
         self.standing.ledger.voter_of(node).is_some()
     }
 
-    /// Whether a majority of the voters can be reached, as far as links tell.
+    /// Whether this node has links to a majority of the voters.
     pub(crate) fn has_quorum(self) -> bool {
         self.log.has_quorum(self.state, self.gossip.peers(), self.standing)
     }
 
-    /// Whether this member was the only voter, as far as it knows, and cannot go on as that.
+    /// Whether this member was the only voter, as far as it knows, and can no longer vote.
     pub(crate) fn has_lost_only_vote(self) -> bool {
         self.standing.has_lost_only_vote(self.state.config().node)
     }
 
-    /// This node's place among the voters, if it has lost that voter's records.
+    /// This node's voter id, if it has lost that voter's records.
     pub(crate) fn lost_vote(self) -> Option<Voter> {
         let voter_id = self.standing.ledger.voter_of(self.state.config().node);
         voter_id.filter(|voter_id| Some(*voter_id) != self.standing.voter)
@@ -193,20 +192,20 @@ impl Context<'_> {
         self.log.say(self.state, to, message, self.output);
     }
 
-    /// Never speaks under its number again, and tells why.
+    /// Gives up this node's voter id for good, and emits `why`.
     pub(crate) fn forget_voter(&mut self, why: StrongEvent) {
         self.requests.reopen_question();
         self.log.forget_voter(self.state, self.standing, why, self.output);
     }
 
-    /// Makes no more writes of its own until this epoch has begun.
+    /// Stops this member's own writes until `epoch` has begun.
     pub(crate) fn be_fenced(&mut self, epoch: Epoch, members: &[NodeId]) {
         if self.standing.fenced != epoch || self.standing.fenced_with != members {
             self.standing.fence(epoch, members);
             // The next base is all that the fenced members hold.
             self.standing.withhold(false);
             self.state.store_mut().set_late(None);
-            // What it tells of its cells from now on must stay true.
+            // A repair would change cells after this member has reported them.
             self.gossip.give_up_repair();
             self.record_standing();
             self.output.tell_strong(StrongEvent::Fenced { epoch });

@@ -1,4 +1,4 @@
-//! The components that change who votes, which mode holds and which generation a replica belongs to.
+//! The components that change the voter set, the mode and the generation.
 
 use crate::protocol::model::digest::Digest;
 use crate::protocol::model::id::NodeId;
@@ -13,7 +13,7 @@ use crate::protocol::wire::ledger::{Entry, Phase};
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
-/// What is under way of those changes. Their results are in the ledger.
+/// The changes in progress. Their results are in the ledger.
 #[derive(Debug, Default)]
 pub(crate) struct Control {
     pub(crate) voters: Voters,
@@ -98,7 +98,7 @@ impl Control {
         }
     }
 
-    /// Forgets the voter set and the log, as a recovery begins that wants so many voters.
+    /// Forgets the voter set and the log at the start of a recovery. `wanted` is the target number of voters.
     pub(crate) fn reset(&mut self, cx: &mut Context<'_>, wanted: u32) {
         if cx.standing.voter.is_some() {
             cx.forget_voter(StrongEvent::Unseated);

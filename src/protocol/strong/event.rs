@@ -1,4 +1,4 @@
-//! The boundary of [`Strong`](super::Strong): what it is told, what it may touch, and what it asks of the shard.
+//! The interface of [`Strong`](super::Strong): its inputs, the components that it borrows, and its effects.
 
 use super::generation::RecoveryPlan;
 use crate::protocol::command::operation::{Mode, Moment};
@@ -18,7 +18,7 @@ use crate::protocol::wire::outcome::Token;
 use crate::protocol::wire::strong_message::StrongMessage;
 use crate::protocol::wire::switch::SwitchOrder;
 
-/// The lower parts of the replica, lent for one input.
+/// The replica's other components, borrowed for one input.
 pub(crate) struct Env<'a> {
     pub(crate) now: Time,
     pub(crate) writer: WritePath<'a>,
@@ -34,7 +34,7 @@ pub(crate) struct Remote {
     pub(crate) epoch: Epoch,
 }
 
-/// Something that has happened.
+/// An event or request for strong mode to handle.
 pub(crate) enum StrongInput<'a> {
     /// A client's task that the shard does not answer locally. `in_order`: a read must follow the writes before it.
     Task {
@@ -43,7 +43,7 @@ pub(crate) enum StrongInput<'a> {
         moment: Moment,
         in_order: bool,
     },
-    /// The same for a request of the released API.
+    /// Like `Task`, for a request of the released API.
     Request(Token, &'a Request<'a>),
     /// An encoded operation.
     Call(Asker, Call),
@@ -67,7 +67,7 @@ pub(crate) enum StrongInput<'a> {
     Settle,
     /// The poll timer is due.
     Poll,
-    /// Sets that timer to now, because the members may have changed.
+    /// Makes the poll timer due now, because the members may have changed.
     PollSoon,
     /// The output is about to be carried out: proposes or forwards the requests that have gathered.
     Flush,
@@ -82,7 +82,7 @@ pub(crate) enum StrongInput<'a> {
     #[cfg(test)]
     Decided(u64, Vec<bytes::Bytes>),
 
-    /// The node has its flags.
+    /// The node's start-up flags are now known.
     Launched,
     /// A new node has the roster, and knows which member it replaces.
     Replaces(Option<NodeId>),
@@ -104,7 +104,7 @@ pub(crate) enum StrongInput<'a> {
     Resume(RecoveryStep),
 }
 
-/// What is left of a recovery's step.
+/// The part of a recovery step that runs after the shard has carried out its effects.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum RecoveryStep {
     EnterGeneration,
@@ -124,7 +124,7 @@ pub(crate) enum Effect {
     Resync(Distrust, Option<NodeId>),
     /// End a resync with the data that is here.
     JoinAlone,
-    /// This voter has the same dots but other cells.
+    /// The named voter holds different cells under the same dots.
     DiffersFrom(NodeId),
     Retire {
         node: NodeId,

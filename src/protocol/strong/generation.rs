@@ -59,15 +59,15 @@ struct Seen {
     is_superseded: bool,
     number: u32,
     epoch: Epoch,
-    /// The peer's place among the voters, if it has lost that voter's records.
+    /// The peer's voter id, if it has lost that voter's records.
     lost_vote: Option<Voter>,
     /// What the peer held once it had joined the running recovery.
     held: Option<VersionVector>,
 }
 
 impl BackupSource {
-    /// Records the generation of a directory that is made of the backup. `id` is random; `epoch` is
-    /// the latest of any cell, which is all that a backup of version 0.1.0 tells of the mode.
+    /// Records the generation of a directory restored from the backup. `id` is random. `epoch` is the latest epoch of
+    /// any cell, the only sign of the mode in a 0.1.0 backup.
     pub(crate) fn fork(&self, id: u64, epoch: Epoch, held: &VersionVector, append: &mut Append) {
         let epoch = epoch.max(self.epoch);
         let (kind, epoch) = match !epoch.is_strong() && !self.is_switching {

@@ -1,22 +1,17 @@
-//! The replicated log: consensus among the voters, behind this one file.
+//! Wraps the consensus library `quepaxa`.
 //!
-//! The crate `quepaxa` is the log: a value without clock, socket or file, as a shard is. It says what
-//! to make durable, what to send once that is so, and which entries are decided, in one order at every
-//! voter. This file is the only one that names it. Everybody else sees a [`Group`] that is driven by
-//! calls and leaves what is to be done as [`Done`] values.
+//! Like the shard, the library does no I/O. It outputs records to persist, messages to send, and decided entries in log
+//! order. Only this module uses it. Other code calls a [`Group`] and carries out the resulting [`Done`] values.
 //!
-//! What must stay true:
-//! - the library's records and messages pass through unchanged, and only the library counts votes;
-//! - a message that speaks of records leaves only when they are durable: [`Group::persisted`];
-//! - records are handed back after a restart in the order in which they were made, from the last
-//!   checkpoint on, and are numbered by their parts, so that those which stand twice in a journal and a
-//!   snapshot of it count once;
-//! - a voter whose records are gone, have holes or are known to be older than what others have heard from
-//!   it never speaks under its number again: it could contradict itself. It is added again under a new
-//!   voter id (`voter_set`).
+//! Invariants:
+//! - The library's records and messages pass through unchanged, and only the library counts votes.
+//! - A message that depends on records is sent only once they are durable: [`Group::persisted`].
+//! - A restart replays the records in order from the last checkpoint. Their parts are numbered, so a part that is in
+//!   both the journal and a snapshot counts once.
+//! - A voter whose records are lost, have gaps or are older than its peers have seen never uses its voter id again,
+//!   because it could contradict itself. It rejoins under a new id (`voter_set`).
 //!
-//! Sources: Tennage et al. 2023, "QuePaxa: Escaping the Tyranny of Timeouts in Consensus", SOSP; the
-//! crate's guide.
+//! Sources: Tennage et al. 2023, "QuePaxa: Escaping the Tyranny of Timeouts in Consensus", SOSP; the crate's guide.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -35,43 +30,43 @@ pub(crate) use timing::Timing;
 mod format;
 mod timing;
 
-/// What an entry takes in a slot beside its own bytes, with room to spare.
+/// An upper bound on an entry's overhead in a slot.
 const ENTRY_BYTES_EXTRA: usize = 1024;
 
-/// What the log wants done.
+/// An action that the caller must carry out for the library.
 #[derive(Debug)]
 pub(crate) enum Done {
     /// Send to another voter, now.
     Send(Voter, Bytes),
     /// Make durable; [`Group::persisted`] follows.
     Persist {
-        /// The number of the last part of the records; those of the others are right before.
+        /// The number of the records' last part. Parts are numbered consecutively.
         number: u64,
         /// Whether they replace all earlier ones.
         replace: bool,
-        /// Whether somebody waits for them. Where not, what the log says next may still have to: the library does
-        /// not tell of that, so they must not stay without a sync for long.
+        /// Whether the sync is urgent. Other records also need one soon, because the library may hold its next message
+        /// for them without notice.
         awaited: bool,
-        /// The records.
+        /// The encoded consensus records.
         records: Vec<Bytes>,
     },
     /// Entries are decided; slots come in order.
     Commit {
-        /// Where.
+        /// The position in the log.
         slot: u64,
         /// The entries, as they were proposed.
         entries: Vec<Bytes>,
     },
-    /// Others have dropped what this voter lacks: it needs their state.
+    /// The others have truncated slots that this voter lacks, so it needs a state transfer.
     Lacks,
-    /// These vote from now on.
+    /// The new voter set.
     Reconfigured(Vec<Voter>),
 }
 
-/// Why the log takes nothing now.
+/// Why the log refuses a proposal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Refused {
-    /// Too much is under way.
+    /// Too many proposals, or a reconfiguration, are pending.
     Busy,
     /// An entry is too long.
     TooLarge,
@@ -82,9 +77,9 @@ pub(crate) enum Refused {
 /// Records that are not known to be durable.
 struct Unsynced {
     number: u64,
-    /// The library's name for them.
+    /// The library's id for these records.
     id: PersistId,
-    /// What may be sent then.
+    /// The messages to send once they are durable.
     then: Vec<(Voter, Bytes)>,
 }
 
@@ -93,13 +88,12 @@ pub(crate) struct Group {
     replica: Replica,
     /// The links at the start, which fix the depth of the pipeline.
     pub(crate) timing: Timing,
-    /// How much later than it asks the library is woken, because the links are slow.
+    /// The delay added to the library's timers on slow links.
     lag: Duration,
     voter: Voter,
     actions: Vec<Action>,
-    /// The last request that came before this voter was so far, and its slot.
+    /// The last request that arrived too far ahead of this voter's log, with its slot.
     early: Option<(u64, Bytes)>,
-    /// What waits for the disk.
     waiting: VecDeque<Unsynced>,
     /// The number of the last record.
     number: u64,
@@ -107,15 +101,14 @@ pub(crate) struct Group {
     durable: u64,
     /// The records since the last checkpoint.
     records: Vec<Bytes>,
-    /// Their length.
     records_bytes: usize,
     /// Slots since the last checkpoint.
     slots: u64,
-    /// The first slot after all that the records tell of.
+    /// One past the highest slot that this voter has recorded.
     mark: u64,
-    /// The orders of voters, each with the first slot that it holds for.
+    /// The configurations, each with its first slot. An *order* lists a configuration's voters, primary first.
     orders: Vec<(u64, Vec<Voter>)>,
-    /// Whether this voter has been in one of them, and may still be needed for slots that it voted on.
+    /// Whether this voter has been in a configuration, and may still be needed for slots that it voted on.
     is_needed: bool,
 }
 
@@ -132,11 +125,10 @@ fn refused(error: Error) -> Refused {
 }
 
 impl Group {
-    /// The voter `voter` of the group that `initial_config` founds, with the records it has left, of which
-    /// the last has this number. `seed` is fresh.
+    /// Starts `voter` from its stored records, of which the last has `number`. `seed` must be fresh.
     ///
     /// # Errors
-    /// When the records are not those of such a voter.
+    /// When the records do not belong to this voter and group.
     pub(crate) fn new(
         initial_config: &InitialConfig,
         voter: Voter,
@@ -180,7 +172,6 @@ impl Group {
         })
     }
 
-    /// Which voter this is.
     pub(crate) fn voter(&self) -> Voter {
         self.voter
     }
@@ -207,7 +198,7 @@ impl Group {
         self.records_bytes
     }
 
-    /// The number of slots that were handed out as decided.
+    /// The number of decided slots that the library has delivered.
     pub(crate) fn decided(&self) -> u64 {
         self.replica.emitted_index()
     }
@@ -217,19 +208,19 @@ impl Group {
         self.replica.commit_index()
     }
 
-    /// Puts an entry into the line for the log.
+    /// Queues an entry for the log.
     pub(crate) fn propose(&mut self, now: Time, entry: Bytes) -> Result<(), Refused> {
         let result = self.replica.propose(at(now), entry).map(drop).map_err(refused);
         self.drain();
         result
     }
 
-    /// The first slot after all of which this voter has recorded anything.
+    /// One past the highest slot that this voter has recorded.
     pub(crate) fn mark(&self) -> u64 {
         self.mark.max(self.replica.commit_index())
     }
 
-    /// Who votes on `slot`, and on later ones as far as that is known already.
+    /// The configuration of `slot`, followed by the known later ones.
     pub(crate) fn orders(&self, slot: u64) -> impl Iterator<Item = &[Voter]> {
         self.orders[self.holds(slot)..].iter().map(|(_, voters)| &voters[..])
     }
@@ -239,20 +230,20 @@ impl Group {
         self.orders[self.holds(slot)].0
     }
 
-    /// Which of the orders holds for `slot`.
+    /// The index of the configuration of `slot`.
     fn holds(&self, slot: u64) -> usize {
         self.orders.iter().rposition(|(from, _)| *from <= slot).unwrap_or(0)
     }
 
-    /// Whether this voter has a say on `slot`.
+    /// Whether this voter is in the configuration of `slot`.
     pub(crate) fn votes_on(&self, slot: u64) -> bool {
         self.orders(slot).next().is_some_and(|voters| voters.contains(&self.voter))
     }
 
-    /// Takes in a message of another voter.
+    /// Handles a message from another voter.
     ///
-    /// A request that is too far ahead has the library catch up, and is dropped. Whoever takes over from a dead primary
-    /// would wait until it asks again; so the request is handed in once more when this voter is so far.
+    /// The library drops a request that is too far ahead, and catches up. The request is replayed afterwards, so that a
+    /// voter taking over from a dead primary need not wait to retransmit.
     pub(crate) fn receive(&mut self, now: Time, bytes: Bytes) {
         if let Purpose::Request(slot) | Purpose::SlowRequest(slot) = Purpose::of(&bytes)
             && slot >= self.committed() + self.timing.slots_recorded()
@@ -284,11 +275,10 @@ impl Group {
         done
     }
 
-    /// When the clock matters next.
+    /// When the library's next timer is due.
     ///
-    /// Whoever the log has not taken in yet yields to those that vote. They do not believe it when it says what
-    /// is decided, and if it was always the first to drive what has stalled, they would never come to do anything
-    /// else.
+    /// A joining voter waits longer than the configured voters. They do not accept its decisions, so they would make no
+    /// progress if it always retried a stalled slot first.
     pub(crate) fn deadline(&self) -> Option<Time> {
         let deadline =
             self.replica.next_deadline().map(|deadline| Time::from_nanos(deadline.0) + self.lag);
@@ -309,7 +299,7 @@ impl Group {
         self.lag = current.lag();
     }
 
-    /// Lets time pass.
+    /// Fires the timers that are due.
     pub(crate) fn wake(&mut self, now: Time) {
         // It fails only if actions were left behind, which `take` never does.
         let result = self.replica.handle_timeout(at(now));
@@ -317,7 +307,7 @@ impl Group {
         self.drain();
     }
 
-    /// Proposes that these vote from now on, with the first as primary.
+    /// Proposes a new voter set, with the first voter as primary.
     pub(crate) fn reconfigure(&mut self, now: Time, voters: &[Voter]) -> Result<(), Refused> {
         let voters: Vec<_> = voters.iter().map(|voter| NodeId(voter.0)).collect();
         let result = self.replica.propose_reconfiguration(at(now), voters.clone(), voters);
@@ -325,23 +315,22 @@ impl Group {
         result.map(drop).map_err(refused)
     }
 
-    /// How many slots have been handed out since the last checkpoint.
+    /// The number of slots delivered since the last checkpoint.
     pub(crate) fn slots_kept(&self) -> u64 {
         self.slots
     }
 
-    /// Whether enough has come since the last checkpoint to make another.
+    /// Whether the log has grown enough for another checkpoint.
     pub(crate) fn is_long(&self, slots_max: u64, bytes_max: usize) -> bool {
         self.slots >= slots_max || self.slots > 0 && self.records_bytes >= bytes_max
     }
 
-    /// The state of the log itself, as of the last slot handed out.
+    /// The library's state as of the last delivered slot.
     pub(crate) fn core(&self) -> Bytes {
         self.replica.core_state()
     }
 
-    /// Drops all slots that were handed out: their effects are recorded before what this leaves to be
-    /// recorded.
+    /// Truncates all delivered slots. Their effects precede the resulting checkpoint in the journal.
     pub(crate) fn cut(&mut self, now: Time) {
         let core = self.replica.core_state();
         self.slots = 0;
@@ -352,8 +341,8 @@ impl Group {
         }
     }
 
-    /// Goes on from another voter's state before `slot`; says whether that was needed. An error says
-    /// that it does not belong to this log.
+    /// Installs another voter's state from just before `slot`. Returns whether it was needed, or an error if it belongs
+    /// to another log.
     pub(crate) fn install(&mut self, now: Time, slot: u64, core: Bytes) -> Result<bool, Refused> {
         let Some(through) = slot.checked_sub(1) else { return Ok(false) };
         let result = self.replica.install_snapshot(at(now), Slot(through), core);
@@ -362,9 +351,9 @@ impl Group {
         result.map_err(refused)
     }
 
-    /// Whom the others forward to, as far as this voter knows.
+    /// The primary, as far as this voter knows.
     ///
-    /// The library does not tell; it is read from its state, whose format the pinned version fixes.
+    /// The library has no call for this, so it is parsed from the state, whose format the pinned version fixes.
     pub(crate) fn primary(&self) -> Option<Voter> {
         orders(&self.core())?
             .into_iter()
@@ -375,18 +364,17 @@ impl Group {
             .copied()
     }
 
-    /// Who votes, or is about to.
+    /// The voters of the latest configuration, which may not be in effect yet.
     pub(crate) fn members(&self) -> Vec<Voter> {
         orders(&self.core()).and_then(|mut orders| orders.pop()).unwrap_or_default().1
     }
 
-    /// Whether the others count on this voter: it votes, is about to, or did so on slots that too few of those
-    /// who vote now know to be decided.
+    /// Whether this voter votes, is about to, or voted on slots whose decision too few current voters know.
     pub(crate) fn is_needed(&self) -> bool {
         self.is_needed
     }
 
-    /// Keeps new records behind the others or in their place; answers the number of their last part.
+    /// Appends records, or replaces all earlier ones. Returns the number of their last part.
     fn keep(&mut self, records: &[Bytes], replace: bool) -> u64 {
         if replace {
             self.records.clear();
@@ -400,7 +388,7 @@ impl Group {
     }
 
     fn learn_orders(&mut self) {
-        // There is always one, and it could be read at the start.
+        // `new` has checked that the state is readable and has a configuration.
         if let Some(orders) = orders(&self.core()) {
             self.is_needed |= orders.iter().any(|(_, voters)| voters.contains(&self.voter));
             self.orders = orders;
@@ -413,12 +401,12 @@ impl Group {
         self.drain();
     }
 
-    /// Takes what a call has left: the library takes no other call before.
+    /// Collects the library's actions, which it requires before the next call.
     fn drain(&mut self) {
         self.replica.poll_actions(&mut self.actions);
     }
 
-    /// Takes what is to be done after a call.
+    /// Moves the pending actions to `done`.
     pub(crate) fn take(&mut self, done: &mut Vec<Done>) {
         let mut actions = std::mem::take(&mut self.actions);
         for action in actions.drain(..) {
@@ -444,7 +432,7 @@ impl Group {
                     ));
                 }
                 Action::Retired { .. } => self.is_needed = false,
-                // What became of a proposal is seen from the entries themselves.
+                // The decided entries already show the outcome of a proposal.
                 _ => {}
             }
         }

@@ -41,12 +41,12 @@ pub(crate) enum Relation {
     Foreign,
 }
 
-/// What a member does about another voter group than its own.
+/// How a member reacts to a peer with a different voter group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
     Keep,
     Adopt,
-    /// It adopts the group that its own only voter has begun.
+    /// Adopt the group that this member's sole voter has begun.
     Succeeded,
     /// Both have a history that the other lacks.
     Part,
@@ -102,7 +102,7 @@ impl<'a> History<'a> {
             return Some(Verdict::Keep);
         }
         let ledger = self.ledger.filter(|_| ours.id != theirs.id)?;
-        // The new group's initiator was the only voter by all that is known here, so nobody has gone on without it.
+        // If the new group's initiator was the only known voter, the old group cannot have continued without it.
         let initiator = theirs.voters.values().next();
         let was_alone = ledger.voter_set.values().all(|node| Some(node) == initiator);
         Some(match theirs.succeeds.contains(&ours.id) && was_alone && their_ledger.epoch > epoch {

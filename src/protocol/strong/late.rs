@@ -1,15 +1,15 @@
-//! Late writes: those of a member that a switch to strong mode went on without.
+//! Late writes: the writes of a member that was left out of a switch to strong mode.
 //!
 //! A late write keeps its dot and stamp, and merges like any other. The mode decides only when:
 //!
-//! 1. The member finds them as it enters the epoch ([`find`]). From then on it holds its clients, gives nothing to its
-//!    peers and does not follow the log.
-//! 2. It catches up by gossip. Late writes that conflict lose here, by their stamps.
+//! 1. The member finds its late writes as it enters the epoch ([`find`]). It then holds client requests, sends no data
+//!    to its peers and does not follow the log.
+//! 2. It catches up by gossip. Conflicting late writes lose here, by their stamps.
 //! 3. In strong mode it sends the rest through the log, one [`LateBatch`] at a time.
-//! 4. It gives and serves again. In eventual mode, gossip now spreads the late writes.
+//! 4. It gossips and serves again. In eventual mode, gossip now spreads the late writes.
 //!
 //! Every step can be repeated, also by another member with the same writes, because a replica merges each dot once.
-//! Data that cannot merge takes a resync first, which sets it aside (`lifecycle::join::verdict`).
+//! Data that cannot merge is first set aside by a resync (`lifecycle::join::verdict`).
 
 mod batch;
 
@@ -35,11 +35,11 @@ use batch::{BATCH_BYTES, SLOW_BATCH_BYTES, TEARS_STREAM, is_late, tears_stream};
 /// The pause after a batch has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// How far this member has come with its late writes. The store knows their dots, and the standing that there are any.
+/// The progress of merging this member's late writes. The store has their dots, and the standing a durable flag.
 #[derive(Debug, Default)]
 pub(crate) struct LateWrites {
-    /// A peer, and what it held once it knew this member again. That includes every tombstone that a voter may collect
-    /// without waiting for this member.
+    /// A peer, and its vector after it readmitted this member. The vector covers every tombstone that a voter may
+    /// collect without waiting for this member.
     target: Option<(NodeId, VersionVector)>,
     has_checked_streams: bool,
     /// The dots of the batch that is under way.
@@ -109,7 +109,7 @@ impl LateWrites {
         *self = Self { sent: self.sent.take(), ..Self::default() };
     }
 
-    /// The same after a join, which has set aside the writes that would tear a stream.
+    /// Like `track`, after a join, which has set aside the writes that would tear a stream.
     pub(crate) fn track_joined(&mut self, state: &mut Replicated, standing: &Standing) {
         self.track(state, standing);
         self.has_checked_streams = true;

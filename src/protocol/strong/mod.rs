@@ -1,37 +1,36 @@
 //! Strong mode: a primary, a replicated log, and the switch between the modes.
 //!
-//! # State machine replication
-//! Some members are *voters*. They agree on one log (`log`), whose entries are clients' operations
-//! with everything decided that is not deterministic, and apply it in order (`apply`) by the same
-//! function that eventual mode uses. What an operation writes is an ordinary write under the log's own
-//! origin, so the other members get it by push, digest and delta like any other write. They pass their
-//! clients' operations to a voter (`requests`). A primary that is busy saves messages and syncs (`batching`).
+//! Some members are *voters*. They agree on a log of client operations, each with its time and random seed fixed, and
+//! apply it with the same code as eventual mode. The results are ordinary writes under the log's own origin. Non-voters
+//! get them by gossip, and forward their clients' requests to a voter. Reads are linearizable at every member.
 //!
-//! A voter takes the log's writes from the log only: an operation decides by what its keys hold, and
-//! that must be the same at every voter. If others have dropped the entries it lacks, it stops
-//! *following*, takes writes as everybody does, and goes on from another voter's state (`catching_up`).
+//! A voter that *follows* the log takes these writes only from the log, because an operation must see the same data at
+//! every voter. If the entries that it lacks were truncated, it stops following until a state transfer.
 //!
-//! # Reads
-//! A voter that has asked a majority how far the log is, and has applied as much, answers by what it
-//! holds: no client, at any member, reads older than an acknowledged write. The time by which keys
-//! expire is that of the log.
+//! The first switch bootstraps the voter group, which remains in eventual mode to decide switches. The *ledger* holds
+//! the decided epoch and voter set; non-voters and lagging voters learn it from handshakes. A member's *standing* is
+//! its durable copy of the ledger, with its own vote and fence.
 //!
-//! # The mode
-//! The group is bootstrapped by the first switch (`bootstrap`) and stays in eventual mode, where it
-//! decides nothing but switches. The ledger (`ledger`) says which epoch holds; members that do not
-//! vote, or lag behind, learn it from handshakes (`handshake`). How a switch goes is told in `switch`.
+//! # Files
+//! - `event`, `status`, `service`: inputs and effects, read-only queries, and the service state.
+//! - `turn`: routes one input between the parts below.
+//! - `requests`: proposing, forwarding and holding requests; reads.
+//! - `log`, `group`, `batching`: the log, the consensus library's wrapper, and a busy primary's savings.
+//! - `applier`, `restoring`: turning decided calls and backups into writes.
+//! - `control`, `context`: the owner of `mode`, `voters`, `generation` and `late`, and their access to the replica.
+//! - `mode`, `voters`: the mode switch; bootstrapping, changing and recovering the voter set.
+//! - `generation`, `history`: quorum-loss recovery, and comparing forked histories.
+//! - `late`, `orphans`: writes that missed a switch, and writes that cannot merge.
 //!
-//! A group whose only voter has lost what it knew is followed by another one (`voter_recovery`).
+//! # Invariants
+//! - A *fenced* member acknowledges no write in an eventual epoch. A strong epoch opens only when every member is
+//!   fenced or explicitly left out. The fenced members' writes form the *base*, which a majority of voters holds
+//!   durably.
+//! - In strong mode, an earlier write outside the base takes effect only at a slot of the log.
+//! - A member that serves locally is not fenced, so no strong epoch that includes it has begun.
 //!
-//! # What must stay true
-//! - No write of a client is acknowledged in an eventual epoch by a member that is *fenced*, and no
-//!   strong epoch opens before all members are fenced, but for those left out by name. What they had
-//!   acknowledged by then is in the base, which a majority of the voters hold durably.
-//! - In strong mode, a write of an earlier epoch that is not in the base takes effect only at a slot of the log (`late`).
-//! - Whoever answers past the log is not fenced, so the next strong epoch has not begun.
-//!
-//! Sources: Schneider 1990, "Implementing Fault-Tolerant Services Using the State Machine Approach";
-//! Liskov and Cowling 2012, "Viewstamped Replication Revisited", for views and recovery.
+//! Sources: Schneider 1990, "Implementing Fault-Tolerant Services Using the State Machine Approach"; Liskov and Cowling
+//! 2012, "Viewstamped Replication Revisited", for views and recovery.
 
 mod applier;
 mod batching;
@@ -87,7 +86,7 @@ pub use InitialConfig as Charter;
 #[deprecated(note = "renamed to `StrongMessage`")]
 pub use StrongMessage as Word;
 
-/// How often is looked at what waits: a few times within the time that a client should not notice.
+/// The poll interval for pending work: a fraction of the delay that a client would notice.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The log and the mode at one member. [`Strong::handle`] changes it, and `status` answers questions about it.

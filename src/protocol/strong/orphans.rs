@@ -23,7 +23,7 @@ use crate::protocol::wire::orphan::Orphan;
 use crate::protocol::wire::outcome::{Failure, Refusal};
 use crate::protocol::wire::record::Append;
 
-/// About what it takes in memory beyond that, with what finds those that belong together.
+/// The approximate memory overhead of an orphan, including its index entry.
 const ORPHAN_MEMORY_EXTRA: usize = 340;
 
 /// The size of a batch, unless one key is larger. Clients' writes wait behind it in the log.
@@ -36,13 +36,13 @@ const DOT_MAX: Dot = Dot { origin: Origin(u64::MAX), seq: u64::MAX };
 #[derive(Debug, Default)]
 pub(crate) struct Orphans {
     kept: BTreeMap<Dot, Orphan>,
-    /// What these come to in records.
+    /// The size of their journal records.
     bytes: usize,
     /// Those that were not applied, by key.
     aside: BTreeSet<(Key, Dot)>,
 }
 
-/// The orphans of one key, as the step that applies them takes them at this wire level.
+/// Converts one key's orphans into the argument of the step that applies them, for wire level `level`.
 pub(crate) fn orphaned_key<'a>(key: &'a Key, orphans: &[Orphan], level: u8) -> OrphanedKey<'a> {
     let cells = orphans.iter().map(|it| (it.stamp, it.cell.field.clone(), it.cell.content.clone()));
     let history = (level >= LEVEL_0_4).then(|| {
@@ -64,7 +64,7 @@ pub(crate) fn is_too_large(failure: &Failure) -> bool {
 }
 
 impl Orphans {
-    /// Keeps one, in place of an earlier record of it.
+    /// Inserts an orphan, replacing any with the same dot.
     pub(crate) fn keep(&mut self, orphan: Orphan) {
         self.remove(orphan.dot);
         self.aside.extend((!orphan.adopted).then(|| (orphan.cell.key.clone(), orphan.dot)));
@@ -87,7 +87,7 @@ impl Orphans {
         self.aside.len()
     }
 
-    /// The first key behind `after` that has such orphans, and those orphans.
+    /// The first key after `after` with unapplied orphans, and those orphans.
     pub(crate) fn next_key<'a>(
         &'a self,
         after: Option<&Key>,
@@ -102,7 +102,7 @@ impl Orphans {
         self.kept.values()
     }
 
-    /// The same from one dot on.
+    /// The orphans in dot order, starting at `from`.
     pub(crate) fn iter_from(&self, from: Dot) -> impl Iterator<Item = &Orphan> {
         self.kept.range(from..).map(|(_, orphan)| orphan)
     }
@@ -134,7 +134,7 @@ impl Orphans {
         }
     }
 
-    /// Keeps and records one. There may be very many at once, which need not be durable together.
+    /// Keeps and records an orphan. A join may produce very many, so they are not recorded atomically.
     fn record(&mut self, state: &mut Replicated, orphan: Orphan, output: &mut Output) {
         if state.keeps_records() {
             output.append.go_on();
@@ -152,7 +152,6 @@ impl Orphans {
         }
     }
 
-    /// Forgets all orphans.
     pub(super) fn dismiss_all(&mut self, state: &mut Replicated, output: &mut Output) {
         if std::mem::take(self).count() > 0 && state.keeps_records() {
             output.append.dismissed();
@@ -160,9 +159,8 @@ impl Orphans {
         state.charge_orphans(0);
     }
 
-    /// Records orphans for a snapshot, about `bytes_max` bytes of them, from one on; answers where to go on,
-    /// or `None` at the end. What is kept or decided between two calls is in the records that the shard
-    /// appends, and those are to be applied after these.
+    /// Writes about `bytes_max` bytes of orphans to a snapshot, starting at `from`. Returns the next dot, or `None` at
+    /// the end. Changes between two calls are in the journal, which must be replayed after the snapshot.
     pub(crate) fn export(&self, from: Dot, bytes_max: usize, append: &mut Append) -> Option<Dot> {
         let mut bytes = 0;
         for orphan in self.iter_from(from) {

@@ -1,15 +1,14 @@
-//! Clients' requests that are not answered at once: through the log, by a voter, or later.
+//! Client requests that wait for the log, for a voter, or for the replica to serve again.
 //!
-//! Requests that come while one output is shared gather, and are proposed together: one entry of the
-//! log carries them all, and one question to a majority serves all reads but those behind writes of the
-//! same client. A member that does not vote forwards them to a voter (`passing`, `in_flight`).
-//! What waits is bounded in number, bytes and time.
+//! Requests that share an output are batched. One log entry carries the writes, and one query to a majority serves the
+//! reads, except reads that follow a write of the same client. A non-voter forwards requests to a voter (`passing`,
+//! `in_flight`, `replies`). The queues are bounded in count, bytes and time.
 //!
-//! What an entry, or a message to a voter, has no room for waits until it is decided, so that it is done behind
-//! it. If that takes too long it is refused, as nothing was done of it: what went before may still be decided.
+//! Requests that overflow an entry or a forwarded message wait for its outcome, to keep their order. If it times out,
+//! they are refused without effect, because the earlier requests may still be decided.
 //!
-//! A request that comes while a switch is under way is held, and goes on in whatever mode follows. One
-//! that the log decides after its epoch has ended is not applied, and goes on likewise.
+//! A request that arrives during a switch is held, and runs in the mode that follows. So does a request that the log
+//! decides after its epoch has ended.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -47,25 +46,23 @@ mod replies;
 #[cfg(test)]
 mod tests;
 
-/// How long a request waits until the client is told that its outcome is not known, or that there is
-/// no quorum: longer than any failure of a minority takes.
+/// The timeout after which a request fails with an unknown outcome or no quorum. It outlasts any minority failure.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
 
-/// How many round trips that may take on slow links: forwarding, the wait for a takeover, and a contested slot.
+/// The round trips added to timeouts on slow links: for forwarding, a takeover and a contested slot.
 const ROUND_TRIPS_MAX: u32 = 10;
 
 /// How long a request waits for the end of a switch.
 const HELD_PATIENCE: Duration = Duration::from_secs(20);
 
-/// The most bytes of one entry that is made of several requests: enough to make a sync cheap, few
-/// enough that the next entry need not wait for it.
+/// The size limit of a batched entry: large enough to amortise a sync, small enough not to delay the next entry.
 const ENTRY_BYTES: usize = 1 << 20;
 
-/// How many entries of one voter may be under way before what comes gathers for the next one: enough that a write
-/// reaches the primary before the next slot begins, and few messages.
+/// The most entries in flight per voter; further requests are batched. Enough for a write to reach the primary before
+/// the next slot begins, with few messages.
 const ENTRIES_IN_FLIGHT_MAX: usize = 16;
 
-/// The same once they have [`ENTRY_BYTES`] together: so many of the longest fit into the queue of a link.
+/// The limit once the entries total [`ENTRY_BYTES`]. A link's queue holds this many maximal entries.
 const LARGE_ENTRIES_IN_FLIGHT_MAX: usize = 4;
 
 /// The most requests that wait at one member.
@@ -74,21 +71,21 @@ pub(crate) const WAITING_MAX: usize = 262_144;
 /// The most bytes of requests that wait at one member.
 const WAITING_BYTES_MAX: usize = 256 << 20;
 
-/// How many numbers of requests are remembered of each member: more than are ever under way.
+/// The request numbers remembered per member: more than are ever in flight.
 const TAKEN_MAX: usize = 8_192;
 
-/// Who waits for an answer.
+/// The recipient of a request's outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Asker {
     /// A client here.
     Client(Token, Shape),
-    /// A member that has passed it on, under its number.
+    /// The member that forwarded the request, and its request number.
     Peer(NodeId, u64),
-    /// Nobody: it was proposed for the sake of its time.
+    /// An internal request, such as a clock tick or an eviction.
     Nobody,
 }
 
-/// What a client's answer looks like.
+/// The form of a client's reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Shape {
     /// An outcome, for [`Requests::answered`].
@@ -101,7 +98,7 @@ pub(crate) enum Shape {
     Late,
 }
 
-/// The lower parts that requests are served with.
+/// The components that `Requests` borrows.
 pub(crate) struct RequestContext<'a> {
     pub(crate) state: &'a mut Replicated,
     pub(crate) peers: &'a Peers,
@@ -114,14 +111,14 @@ pub(crate) struct RequestContext<'a> {
 /// Requests that wait for the same thing.
 pub(crate) type Waiting = Vec<(Asker, Call)>;
 
-/// About how many bytes each of these takes.
+/// The approximate encoded size of each call.
 fn sizes(waiting: &[(Asker, Call)]) -> impl Iterator<Item = usize> {
     waiting
         .iter()
         .map(|(_, call)| call.operation.len() + if call.ticket.is_some() { 72 } else { 32 })
 }
 
-/// How many of such sizes fit into one entry, or one word: all that came together, if they can.
+/// How many leading items fit into one entry or message; at least 1.
 fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
     let mut bytes = 0;
     let fit = sizes.take_while(|size| {
@@ -131,34 +128,34 @@ fn fitting(sizes: impl Iterator<Item = usize>) -> usize {
     fit.count().max(1)
 }
 
-/// What waits.
+/// The pending requests at one member.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     late: Option<Outcome>,
     writes: Waiting,
-    /// Whether they are what an entry had no room for.
+    /// Whether `writes` overflowed the previous entry.
     writes_left: bool,
     reads: Waiting,
     passing: Waiting,
-    /// Whether they are what a message to a voter had no room for.
+    /// Whether `passing` overflowed the previous forwarded message.
     passing_left: bool,
     held: VecDeque<(Time, Asker, Call)>,
     /// Entries of this voter that are not decided.
     proposed: BTreeMap<u64, Proposed>,
     question: Option<Question>,
-    /// What was passed to voters.
+    /// Forwarded requests that await a reply.
     passed: in_flight::InFlight,
     pub(super) replies: replies::Replies,
-    /// What was given back, and who has done so since the last of it went out.
+    /// Requests that voters returned unexecuted. `returned_by` has the voters that await an acknowledgement of that.
     returned: BTreeMap<u64, (Asker, Call)>,
     returned_by: BTreeSet<NodeId>,
-    /// Since when all that voters were asked for was given back.
+    /// Since when voters have returned every request.
     returned_since: Option<Time>,
-    /// Voters that had too much to do, or are not so far yet, and until when others are asked rather.
+    /// Busy, lagging or silent voters, and until when to avoid each.
     refusing: BTreeMap<NodeId, Time>,
     outcomes: BTreeMap<NodeId, Vec<(u64, Relayed)>>,
     answered: Answered,
-    /// What members have passed on lately: none of it is done twice.
+    /// Each member's recently forwarded requests, to drop duplicates.
     taken: BTreeMap<NodeId, (Origin, Taken)>,
     /// Whether this node cannot store writes, and so could not learn their outcome.
     is_unwritable: bool,
@@ -166,19 +163,19 @@ pub(crate) struct Requests {
 
     waiting: usize,
     waiting_bytes: usize,
-    /// When that was last counted, and how often it was.
+    /// When `waiting` and `waiting_bytes` were last recounted.
     counted: Option<Time>,
     #[cfg(test)]
     pub(crate) counts: usize,
 }
 
-/// The numbers of requests that one member has passed on.
+/// The numbers of the requests that one member has forwarded.
 #[derive(Debug, Default)]
 struct Taken {
     numbers: BTreeSet<u64>,
-    /// All up to this one are forgotten, and not taken any more.
+    /// Numbers up to this one are forgotten, and count as duplicates.
     forgotten: u64,
-    /// Whether what comes is given back until the member has heard of that.
+    /// Whether the member's requests are returned until it acknowledges the first return.
     returns: bool,
 }
 
@@ -205,7 +202,7 @@ struct Proposed {
 }
 
 impl Requests {
-    /// Whether nothing has gathered.
+    /// Whether no request or reply is queued for sending.
     pub(crate) fn is_idle(&self) -> bool {
         self.writes.is_empty()
             && self.reads.is_empty()
@@ -214,7 +211,6 @@ impl Requests {
             && self.outcomes.is_empty()
     }
 
-    /// How many writes have gathered.
     pub(crate) fn writes_gathered(&self) -> usize {
         self.writes.len()
     }
@@ -224,7 +220,7 @@ impl Requests {
         self.proposed.is_empty()
     }
 
-    /// Whether anybody waits.
+    /// Whether any request is pending.
     pub(crate) fn waits(&self) -> bool {
         !self.writes.is_empty()
             || !self.reads.is_empty()
@@ -235,7 +231,7 @@ impl Requests {
             || !self.returned.is_empty()
     }
 
-    /// Whether a request of a member's incarnation was not taken before.
+    /// Notes a forwarded request. Returns false for a duplicate.
     pub(crate) fn takes(&mut self, peer: NodeId, incarnation: Origin, number: u64) -> bool {
         let (of, taken) = self.taken.entry(peer).or_insert((incarnation, Taken::default()));
         if *of != incarnation {
@@ -244,7 +240,7 @@ impl Requests {
         taken.take(number)
     }
 
-    /// Whether what a member passes on is given back.
+    /// Whether this member currently returns the requests of `peer`.
     fn returns(&self, peer: NodeId) -> bool {
         self.taken.get(&peer).is_some_and(|(_, taken)| taken.returns)
     }
@@ -258,12 +254,12 @@ impl Requests {
         }
     }
 
-    /// Asks again for the reads that wait: what was answered to a former voter counts for nobody else.
+    /// Requeues the waiting reads, because replies to a former voter id no longer count.
     pub(crate) fn reopen_question(&mut self) {
         self.reads.extend(self.question.take().into_iter().flat_map(|it| it.reads));
     }
 
-    /// Who waits for this entry.
+    /// Removes a proposed entry, and returns its askers.
     pub(crate) fn decided(&mut self, number: u64) -> Option<Vec<Asker>> {
         self.proposed.remove(&number).map(|entry| entry.askers)
     }
@@ -333,12 +329,12 @@ impl Requests {
         })
     }
 
-    /// Has other members' writes given back, so that another voter takes them, while this node cannot store any.
+    /// While set, forwarded writes are returned, so that a voter with a working disk takes them.
     pub(crate) fn set_unwritable(&mut self, is_unwritable: bool) {
         self.is_unwritable = is_unwritable;
     }
 
-    /// Counts a call as waiting and returns it, unless it is refused or given back.
+    /// Counts a call as waiting. Returns `None` if it is refused or sent back.
     pub(crate) fn admit(
         &mut self,
         now: Time,
@@ -358,7 +354,7 @@ impl Requests {
             return None;
         }
         if self.waiting >= most || self.waiting_bytes >= most_bytes {
-            // Not for each that is refused: there may be very many of both.
+            // Recounting for every refusal would be too slow with full queues.
             if self.counted.is_none_or(|at| now.since(at) >= LOOK_INTERVAL) {
                 self.count_waiting(now);
             }
@@ -372,7 +368,7 @@ impl Requests {
         Some(call)
     }
 
-    /// Queues a call by the service. Returns it if it is to be executed here at once.
+    /// Queues a call as the service state requires. Returns the call if it is to run locally now.
     pub(crate) fn enqueue(
         &mut self,
         cx: &mut RequestContext<'_>,
@@ -406,7 +402,7 @@ impl Requests {
             {
                 self.send_elsewhere(asker, call)
             }
-            // A shard may wait for the sender as a voter, which it becomes only after this.
+            // The sender may be the missing voter, and can vote only after its late writes have merged.
             ServiceState::Wait(Wait::MoreVoters)
                 if cx.log.follows(cx.standing) && LateBatch::decode(&call.operation).is_some() =>
             {
@@ -430,7 +426,7 @@ impl Requests {
         None
     }
 
-    /// Counts again what waits, as answers are not counted one by one.
+    /// Recounts the waiting requests, because replies do not decrement the counters.
     fn count_waiting(&mut self, now: Time) {
         self.counted = Some(now);
         #[cfg(test)]
@@ -456,7 +452,7 @@ impl Requests {
             + self.passed.size().1;
     }
 
-    /// Answers whoever waits.
+    /// Delivers an outcome to its asker.
     pub(crate) fn answer(&mut self, asker: Asker, outcome: Outcome, output: &mut Output) {
         match asker {
             Asker::Client(token, Shape::Task) => self.answered.push((token, outcome)),
@@ -481,12 +477,11 @@ impl Requests {
         &mut self.answered
     }
 
-    /// Proposes the writes that have gathered, and asks on behalf of the reads.
+    /// Proposes the queued writes, and starts a query for the queued reads.
     pub(crate) fn propose(&mut self, cx: &mut RequestContext<'_>) {
         let depth = cx.log.pipeline_depth(cx.peers, cx.standing);
-        // What comes while entries are under way gathers: the fewer they are, the less each costs. Two of
-        // them may be decided in any order, so what one leaves over waits until it is decided: a client
-        // that sends many writes at once sees them done in their order.
+        // Limiting the entries in flight makes batches larger. Entries may be decided in any order, so one entry's
+        // overflow waits for its decision. That keeps a client's pipelined writes in order.
         if !self.writes.is_empty() && self.proposed.len() < self.in_flight_max(depth) {
             let count = fitting(sizes(&self.writes));
             let rest = self.writes.split_off(count);
@@ -503,8 +498,7 @@ impl Requests {
         self.ask_marks(cx);
     }
 
-    /// Proposes an empty entry while a change of the voters waits for slots to pass, of which the primary drives
-    /// one at a time. Returns whether it did.
+    /// Proposes an empty entry, one at a time, until a reconfiguration takes effect. Returns whether it proposed one.
     pub(crate) fn hasten_reconfiguration(&mut self, cx: &mut RequestContext<'_>) -> bool {
         let is_due = cx.log.awaits_reconfiguration(cx.standing) && self.is_answered();
         if is_due {
@@ -551,13 +545,13 @@ impl Requests {
                     .insert(number, Proposed { deadline: cx.now + PATIENCE, bytes, askers });
                 return;
             }
-            // It votes no longer.
+            // This member no longer votes.
             Err(group::Refused::Stopped) => {
                 let calls = askers.into_iter().zip(calls);
                 if self.proposed.is_empty() {
                     return calls.for_each(|(asker, call)| self.send_elsewhere(asker, call));
                 }
-                // What went before may still be decided.
+                // Earlier entries may still be decided, so these calls wait.
                 self.writes.splice(..0, calls);
                 self.writes_left = true;
                 return;
@@ -570,7 +564,7 @@ impl Requests {
         }
     }
 
-    /// Answers writes by what they would do now, which is wrong.
+    /// A deliberate bug for tests: replies to writes before they are decided.
     #[cfg(test)]
     fn answer_early(
         &mut self,
@@ -598,7 +592,7 @@ impl Requests {
         }
     }
 
-    /// Answers those who have waited too long. `is_awaited`: strong mode is to begin, and no switch has.
+    /// Fails the requests that have timed out. `is_awaited`: strong mode is pending, and no switch has begun.
     pub(crate) fn give_up(
         &mut self,
         cx: &mut RequestContext<'_>,
@@ -614,7 +608,7 @@ impl Requests {
             let gathered = self.writes.drain(..).chain(self.reads.drain(..));
             refused.extend(gathered.map(|(asker, _)| (asker, Refusal::NoQuorum)));
         }
-        // A switch ends by itself; a member that is missing has perhaps not been started.
+        // Only a switch gets the long timeout, because it ends by itself. A missing member may never start.
         let (early, refusal) = match (is_awaited, has_quorum || is_switching) {
             (false, true) if cx.standing.has_late_writes => {
                 (HELD_PATIENCE - PATIENCE, Refusal::Switching)
@@ -664,7 +658,7 @@ impl Requests {
         self.writes.extend(writes);
     }
 
-    /// Whether any request waits for the end of a switch.
+    /// Whether any request is held by a `Wait` state.
     pub(crate) fn holds_any(&self) -> bool {
         !self.held.is_empty()
     }
@@ -672,7 +666,7 @@ impl Requests {
     /// Takes the held requests, in their order.
     pub(crate) fn release_held(&mut self, now: Time) -> VecDeque<(Time, Asker, Call)> {
         let held = std::mem::take(&mut self.held);
-        // They are counted once more as they go on.
+        // Dispatching will count them again.
         self.count_waiting(now);
         held
     }
@@ -683,8 +677,7 @@ fn writes(call: &Call) -> bool {
     Task::decode(&call.operation).map_or(true, |task| task.step.is_write())
 }
 
-/// Whether a request has to be an entry of the log: it writes, or comes behind writes, or it reads what may have
-/// ended, and the log decides the time.
+/// Whether a call needs a log entry: it writes, must follow earlier writes, or depends on the log's time.
 fn goes_through_the_log(state: &Replicated, call: &Call) -> bool {
     // In the log an undecodable call would halt every voter. The read path refuses it.
     let Ok(Task { context, step }) = Task::decode(&call.operation) else {

@@ -132,7 +132,7 @@ impl Batch {
         Answer::Bulk(msgpack::encode(counts))
     }
 
-    /// What became of a batch; `None` if strong mode ended before it was applied.
+    /// Decodes a batch's result; `None` if strong mode ended before it was applied.
     pub(crate) fn outcome(answer: &Answer) -> Option<Restored> {
         let Answer::Bulk(bytes) = answer else { return None };
         msgpack::decode(bytes).ok()

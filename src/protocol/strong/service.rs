@@ -9,9 +9,9 @@ use crate::protocol::wire::ledger::Phase;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Posture {
-    /// At once.
+    /// From the local copy.
     Direct,
-    /// Not now.
+    /// Held or refused.
     Held,
     /// Through the log.
     Log,
@@ -19,7 +19,7 @@ pub enum Posture {
     Forward,
 }
 
-/// [`Posture`] is the released form. Nothing decides by it.
+/// [`Posture`] exists only for the released API.
 impl From<ServiceState> for Posture {
     fn from(service: ServiceState) -> Self {
         match service {

@@ -1,4 +1,4 @@
-//! Questions that the shard asks about the log and the mode. None changes anything.
+//! Read-only queries about the log and the mode.
 
 use super::{Strong, StrongStatus, mode, service, voters};
 use crate::protocol::command::operation::Mode;
@@ -16,7 +16,7 @@ use crate::protocol::strong::requests::Requests;
 use crate::protocol::wire::standing::Standing;
 
 impl Strong {
-    /// Adds this component's state to the lower parts, for the questions that need both.
+    /// Combines this component's state with the replica's other components, for queries that need both.
     pub(crate) fn view<'a>(
         &'a self,
         state: &'a Replicated,
@@ -78,7 +78,7 @@ impl Strong {
         self.log.deadline().into_iter().chain(self.switch().deadline()).min()
     }
 
-    /// How the log and the mode stand here.
+    /// The status of the log and the mode at this member.
     pub(crate) fn status(&self, view: View<'_>) -> StrongStatus {
         let (standing, switch, voters) = (&self.standing, self.switch(), self.voters());
         let ledger = &standing.ledger;

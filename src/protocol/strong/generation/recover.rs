@@ -64,8 +64,7 @@ pub(super) fn epoch_after(epoch: Epoch) -> Epoch {
 }
 
 impl Generations {
-    /// What a recovery would do now, in mode `to` or else the `current` one. Unless it `is_forced`, it
-    /// needs a lost majority.
+    /// Plans a recovery into mode `to`, by default `current`. Requires a lost majority unless `is_forced`.
     pub(crate) fn plan_recovery(
         &self,
         view: View<'_>,

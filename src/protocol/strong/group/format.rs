@@ -1,57 +1,55 @@
-//! Reads what the consensus library has no public call for, from its messages, records and state. Nothing here
-//! changes what the library writes or sends.
+//! Parses the consensus library's messages, records and state, for facts that it has no public call for. Nothing here
+//! changes the library's output.
 //!
-//! Its pinned version fixes these formats, and the tests of `group` hold them against what it really writes. Numbers are
-//! little-endian. What does not have the expected form is nothing to us, and is left for the library to judge.
+//! The pinned version fixes these formats, and the tests of `group` check them against real output. Numbers are
+//! little-endian. Malformed input is left for the library to reject.
 
 use bytes::Bytes;
 
 use super::Voter;
 
-/// What begins a record of the library: its sign, the format, and the kind. It does not tell what is in its
-/// records; that is read from them, as with `orders`.
+/// The prefix of a decision record: magic, format version and kind.
 const DECIDED: &[u8] = b"QR\x01\x04";
 
-/// The same of what a voter has taken note of for a slot that is not decided.
+/// The prefix of a record of proposals for an undecided slot.
 const RECORDED: &[u8] = b"QR\x01\x06";
 
-/// The same of a record that 0.1.0 wrote in place of a decision: the slot is decided as it was recorded.
+/// The prefix of the abridged decision that 0.1.0 wrote. It means that the recorded proposal was decided.
 const AS_RECORDED: &[u8] = b"QR\x01\xff";
 
-/// Where the first proposal begins in what is [`RECORDED`]: behind the slot, the step and a tag.
+/// The offset of the first proposal in a [`RECORDED`] record: after the slot, the step and a tag.
 const PROPOSAL_AT: usize = RECORDED.len() + 8 + 4 + 1;
 
-/// How far before an abridged record the other may be: those of the neighbouring slots come in between. Part of the format.
+/// How many records before an abridged decision its proposal may be, as slots interleave. Part of the format.
 const LOOK_BACK_RECORDS: usize = 8;
 
-/// What stands before the slot in a message: sign, format and kind; cluster and epoch; sender, receiver, and how far the
-/// sender is.
+/// The offset of the slot in a message: after magic, format, kind, cluster, epoch, sender, receiver and progress.
 const HEAD_BYTES: usize = 4 + 24 + 16;
 
 /// The step that every slot begins with.
 const FIRST_STEP: &[u8] = &4u32.to_le_bytes();
 
-/// What a proposal of the primary begins with.
+/// The prefix of the primary's proposals.
 const PRIMARY_PRIORITY: &[u8] = &u64::MAX.to_le_bytes();
 
 /// What a message of the log is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
-    /// The primary asks for a slot to be recorded, in the step in which the replies of any majority decide it.
+    /// The fast path: the primary asks voters to record a slot, and any majority of replies decides it.
     Request(u64),
-    /// Any voter asks for that in another step, or without the primary's priority.
+    /// The slow path: a request in a later step, or without the primary's priority.
     SlowRequest(u64),
     /// Answers a request for a slot.
     Reply(u64),
-    /// Tells what a slot holds.
+    /// Announces a slot's decided value.
     Decision(u64),
     /// A backup hands entries to the primary.
     Forward,
     /// A voter asks for the decided slots that it lacks.
     CatchUp,
-    /// Answers that with several of them.
+    /// The reply to `CatchUp`.
     Decisions,
-    /// Anything else, and what is no message.
+    /// Any other message, or malformed bytes.
     Other,
 }
 
@@ -61,19 +59,18 @@ impl Purpose {
     }
 }
 
-/// What a message of the log begins with.
+/// The header of a consensus message.
 pub(crate) struct Head {
-    /// Whom the library takes it to come from.
+    /// The sender that the library will see.
     pub(crate) from: Voter,
     purpose: Purpose,
 }
 
 impl Head {
-    /// The library does not tell; it is read from the message, whose format the pinned version fixes. None if it is
-    /// no message.
+    /// Parses the header. Returns `None` if it is malformed.
     pub(crate) fn of(message: &[u8]) -> Option<Self> {
         let (kind, rest) = message.strip_prefix(b"QP\x01")?.split_first()?;
-        // Behind cluster and epoch.
+        // Skips the cluster and the epoch.
         let from = rest.get(16 + 8..)?.first_chunk()?;
         let slot = message.get(HEAD_BYTES..)?.first_chunk().copied().map(u64::from_le_bytes);
         let purpose = match (kind, slot) {
@@ -96,13 +93,13 @@ fn is_fast(request: &[u8]) -> bool {
     proposal.is_some_and(|proposal| proposal.starts_with(PRIMARY_PRIORITY))
 }
 
-/// Whether records tell nothing but what is decided. A majority has made that durable before, so that a
-/// voter which loses them learns it again; one that votes alone decides the same again.
+/// Whether all records are decisions. Losing one is safe: a majority has stored the proposal, so the voter learns the
+/// decision again. A sole voter decides the same value again.
 pub(super) fn are_decisions(records: &[Bytes]) -> bool {
     records.iter().all(|record| record.starts_with(DECIDED))
 }
 
-/// The first slot after all that these records tell of.
+/// One past the highest slot in these records.
 pub(super) fn mark_of(records: &[Bytes]) -> u64 {
     let slot = |record: &Bytes| slot_of(record, DECIDED).or_else(|| slot_of(record, RECORDED));
     records.iter().filter_map(slot).max().map_or(0, |slot| slot.saturating_add(1))
@@ -119,14 +116,14 @@ fn sealed(parts: &[&[u8]]) -> Bytes {
     [parts, &[&checksum.to_le_bytes()]].concat().concat().into()
 }
 
-/// Restores the decision behind an [`AS_RECORDED`] record. What cannot be made whole is left for the library to refuse.
+/// Expands an [`AS_RECORDED`] record into a full decision. On failure the library gets it unchanged, and rejects it.
 pub(super) fn unabridge(record: &Bytes, before: &[Bytes]) -> Bytes {
     let whole =
         |slot: u64| Some(sealed(&[DECIDED, &slot.to_le_bytes(), proposal_recorded(slot, before)?]));
     slot_of(record, AS_RECORDED).and_then(whole).unwrap_or_else(|| record.clone())
 }
 
-/// The proposal that the last few records have for a slot, if there was only one; else bytes that are no proposal.
+/// The proposal for `slot` in the last few records. If the slot had several, the result is not a valid proposal.
 fn proposal_recorded(slot: u64, records: &[Bytes]) -> Option<&[u8]> {
     let mut last = records.iter().rev().take(LOOK_BACK_RECORDS);
     let record = last.find(|record| slot_of(record, RECORDED) == Some(slot))?;
@@ -134,7 +131,7 @@ fn proposal_recorded(slot: u64, records: &[Bytes]) -> Option<&[u8]> {
     record.get(PROPOSAL_AT..record.len() - 2 - 4)
 }
 
-/// The orders of voters in an encoded state, each with the first slot that it holds for.
+/// The configurations in an encoded state, each with its first slot.
 pub(super) fn orders(core: &[u8]) -> Option<Vec<(u64, Vec<Voter>)>> {
     let mut rest = core;
     let mut skip = |count: usize| -> Option<&[u8]> {

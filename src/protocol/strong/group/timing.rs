@@ -15,14 +15,14 @@ const HEDGE_MIN: Duration = Duration::from_millis(25);
 /// The longest such time on a LAN.
 const HEDGE_MAX: Duration = Duration::from_millis(200);
 
-/// How much later a voter acts that the log has not taken in yet, on a LAN. At most four of nine voters are down,
-/// and each waits one hedge longer than the one before, so by then one has driven what stalled.
+/// The extra delay of a joining voter on a LAN. At most 4 of 9 voters are down, and each waits one hedge longer than
+/// the previous one, so by then a voter has retried a stalled slot.
 pub(super) const OUTSIDER_PAUSE: Duration = HEDGE_MAX.saturating_mul(5);
 
 /// From this round trip on, slots are pipelined. On a LAN that is no faster and takes a third more CPU.
 const PIPELINE_FROM: Duration = Duration::from_millis(50);
 
-/// One slot per so much of the round trip: a deeper pipeline would only make batches smaller.
+/// The round-trip time per pipelined slot. A deeper pipeline would only make batches smaller.
 const SLOT_INTERVAL: Duration = Duration::from_millis(3);
 
 /// The deepest pipeline that the library allows.

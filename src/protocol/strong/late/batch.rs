@@ -28,7 +28,7 @@ const TAG: u8 = 0xc3;
 /// often part a transaction from the later write that has replaced one of its cells.
 pub(super) const BATCH_BYTES: usize = 1 << 20;
 
-/// The same after a batch has timed out.
+/// The size limit after a batch has timed out.
 pub(super) const SLOW_BATCH_BYTES: usize = 64 << 10;
 
 /// A larger write is split between its cells, so that it fits into entries.
@@ -74,7 +74,7 @@ impl LateBatch {
             if batch.writes.last().is_some_and(|last| bytes > room(last)) {
                 break;
             }
-            // A cell that has lost its value to an expiry travels with that, as in a delta.
+            // An expired cell is sent with the cell that marks its expiry, as in a delta.
             if let Some(end) =
                 store.end_over(dot).filter(|end| late.contains(*end) && ends.insert(*end))
                 && let Some((stamp, cell)) =
@@ -113,7 +113,7 @@ impl LateBatch {
         let cells =
             || self.writes.iter().flat_map(|it| it.cells.iter().map(|cell| (it.stamp, cell)));
         let are_late = cells().all(|(stamp, cell)| is_late(ledger, stamp, cell));
-        // A running flush would take the late keys for ones that it has hidden.
+        // A running flush would mistake the late keys for flushed ones.
         if !are_late || !ledger.merges_late_writes() || store.is_flushing() {
             return Some(NOT_NOW);
         }
@@ -133,7 +133,7 @@ impl LateBatch {
     }
 }
 
-/// Counts the cells that lose to a later epoch. The store takes such a winner to have seen them.
+/// Counts the cells that lose to a later epoch. The store would not, as it assumes that the winner saw them.
 fn count_conflicts(state: &mut Replicated, write: &Write, output: &mut Output) {
     for (seq, cell) in (write.seq..).zip(&write.cells) {
         if !state.context().contains(Dot { seq, ..write.dot() })

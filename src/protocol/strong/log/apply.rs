@@ -1,8 +1,8 @@
-//! Applying the log: every voter does the same, in the same order, to the same state.
+//! Applies the log deterministically at every voter.
 //!
-//! What an entry does depends on the entry, those before it in its slot, the ledger and the cells, and on
-//! nothing else. A voter that cannot decode all of a slot applies none of it and halts. The cells of a slot and
-//! the note that it was applied are recorded as one piece.
+//! An entry's effect depends only on the entry, the earlier entries of its slot, the ledger and the cells. A voter that
+//! cannot decode all of a slot applies none of it and halts. A slot's cells and its applied marker are recorded
+//! atomically.
 
 use std::collections::VecDeque;
 use std::iter::Peekable;
@@ -31,15 +31,14 @@ use crate::protocol::wire::ledger::{Call, CallRef, Entry, Opened, Phase, log_ori
 use crate::protocol::wire::outcome::Outcome;
 use crate::protocol::wire::standing::Standing;
 
-/// How many decided slots a voter that does not follow keeps until it can go on with them.
+/// The most decided slots that a voter buffers while it does not follow the log.
 const PENDING_SLOTS_MAX: usize = 4_096;
 
-/// And how many bytes of them.
+/// The size limit of that buffer.
 const PENDING_BYTES_MAX: usize = 64 << 20;
 
-/// How many bytes the operations of one slot may write before the rest waits for another one: a few dozen bytes
-/// can ask for a value of the longest kind, so an entry could ask for more than any memory. And what takes longer
-/// to write than clients wait has to be answered in parts.
+/// The bytes that a slot may write before its remaining calls move to a later slot. A tiny call can create a maximal
+/// value, so one entry could otherwise exhaust memory or outlast the clients' timeout.
 const SLOT_WRITES_BYTES_MAX: usize = 64 << 20;
 
 /// What a voter holds of the base when a strong epoch opens.
@@ -51,7 +50,7 @@ pub(crate) enum Base {
     Differs,
 }
 
-/// What a call asks for.
+/// A decoded call.
 pub(crate) enum Action<'a> {
     Operate(Task<'a>),
     Restore(Batch),
@@ -59,7 +58,7 @@ pub(crate) enum Action<'a> {
 }
 
 impl Action<'_> {
-    /// Its call, complete without the rest of its entry.
+    /// The call with its script code restored, so that it is valid outside its entry.
     pub(crate) fn alone(&self, call: CallRef<'_>) -> Call {
         match self {
             Self::Operate(task) if task.step.has_script() => {
@@ -95,7 +94,7 @@ impl Log {
         self.batching.decide(now, slot);
         let next = standing.ledger.slot;
         if slot < next && self.applier.pending.is_empty() {
-            // A start hands out again what was applied before it.
+            // After a restart, the library delivers applied slots again.
             return None;
         }
         if !self.follows(standing) || slot != next {
@@ -106,7 +105,7 @@ impl Log {
             if self.applier.pending.len() >= PENDING_SLOTS_MAX
                 || self.applier.pending_bytes > PENDING_BYTES_MAX
             {
-                // It goes on from a later state of another voter.
+                // This voter will need a state transfer from a later slot.
                 self.applier.pending.clear();
                 self.applier.pending_bytes = 0;
             }
@@ -203,7 +202,7 @@ impl Log {
         true
     }
 
-    /// Applies [`Entry::Open`]. If the epoch opens, returns what this voter holds and who is left out.
+    /// Applies [`Entry::Open`]. If the epoch opens, returns the state of this voter's base and the members left out.
     pub(crate) fn open(
         &mut self,
         state: &mut Replicated,
@@ -232,8 +231,8 @@ impl Log {
         let ledger = &mut standing.ledger;
         (ledger.epoch, ledger.phase) = (epoch, Phase::Settled);
         ledger.opened = Some(opened);
-        // What was forgotten by then is over for the log as well. The time of the last strong epoch
-        // does not carry over: the clocks may have been set back since.
+        // Keys that may have been purged must count as expired in the log too. The time of the last strong epoch does
+        // not carry over, because the clocks may have been set back.
         standing.ledger.wall = roster.purgeable_until(state);
         self.log_time = LogTime::default();
         Some((held, without))
@@ -271,7 +270,7 @@ impl Log {
         let knew = |there: &Dot| {
             there.origin == dot.origin && there.seq < dot.seq || cell.seen.contains(*there)
         };
-        // What has expired may have been forgotten by one voter and not by another.
+        // Voters purge expired keys at different times.
         let shows = state.store().reader().contains(&cell.key, ledger.wall);
         is_orphan && shows && live.iter().all(knew)
     }
@@ -310,7 +309,7 @@ impl Log {
         output: &mut Output,
     ) {
         if !self.follows(standing) {
-            // It could not be applied here: this voter goes on from another's state.
+            // The slot could not be applied, so this voter needs a state transfer.
             standing.ledger.slot = slot;
         }
         match std::mem::take(&mut self.applier.changed) {
@@ -351,7 +350,7 @@ impl Log {
     }
 }
 
-/// Decodes an entry and the operations of its calls, or says what is unreadable.
+/// Decodes an entry and its calls. The error names the unreadable part.
 fn decode(bytes: &[u8]) -> Result<(Entry<'_>, Vec<Action<'_>>), String> {
     let entry = Entry::decode(bytes).ok_or("an entry that this version cannot decode")?;
     let calls = if let Entry::Calls { calls, .. } = &entry { &calls[..] } else { &[] };

@@ -1,20 +1,16 @@
-//! How a voter that lacks part of the log goes on from another voter's state.
+//! State transfer to a voter that lacks part of the log, like Raft's InstallSnapshot.
 //!
-//! Such a voter does not *follow*: it takes the log's writes from anybody, as members do that do not
-//! vote. Once it lacks little, another voter sends it the rest in one piece, with the ledger and the
-//! state of the log of the same instant. From then on it holds exactly what that voter held there, and
-//! follows again.
+//! Such a voter stops *following* the log, and gets the log's writes by gossip like a non-voter. Once it lacks little,
+//! another voter sends the remaining cells, the ledger and the consensus state of one instant in one message. The
+//! receiver then holds exactly the sender's state, and follows again.
 //!
-//! Where no voter follows any more nobody can send that, as when all of them have resynced at once. Who
-//! then holds exactly what the log had written by the slot to which its ledger has come, and waits in vain,
-//! goes on from there by itself, and helps the others.
+//! If no voter follows, as after all have resynced at once, there is no sender. After a timeout, a voter whose cells
+//! exactly match its ledger's slot resumes from its own state, and then helps the others.
 //!
-//! What must stay true:
-//! - while it does not follow it applies nothing and answers nothing;
-//! - what it holds of the log must not be more than what it is sent: it would be ahead of the slot from
-//!   which it goes on. So nobody who has less answers;
-//! - a voter that follows drops the log's writes that others send, and does not take their word for
-//!   holding any.
+//! Invariants:
+//! - A voter that does not follow applies no entry and executes no request.
+//! - The sender holds at least the receiver's log writes. Otherwise the receiver would be ahead of its slot.
+//! - A following voter ignores the log's writes and dots in gossip.
 
 use std::time::Duration;
 
@@ -42,14 +38,13 @@ use crate::protocol::wire::message::RoundId;
 use crate::protocol::wire::standing::Standing;
 use crate::protocol::wire::strong_message::Install;
 
-/// The most bytes of cells that are sent along with a voter's state: what is more goes ahead of it by
-/// rounds.
+/// The most bytes of cells in a state transfer. Gossip rounds close a larger gap first.
 const REST_BYTES_MAX: usize = 4 << 20;
 
-/// How long a voter waits for another's state before it looks whether its own will do.
+/// How long a voter waits for a state transfer before it tries its own state.
 const STATE_PATIENCE: Duration = Duration::from_secs(2);
 
-/// What became of another voter's state.
+/// The result of a state transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Installed {
     Follows,
@@ -58,7 +53,7 @@ pub(crate) enum Installed {
     Refused,
 }
 
-/// How this member gets and checks the state that the log goes on from.
+/// The timers of a voter that waits for a state transfer.
 #[derive(Debug, Default)]
 pub(super) struct CatchUp {
     /// When this voter last asked for another's state.
@@ -68,12 +63,12 @@ pub(super) struct CatchUp {
 }
 
 impl Log {
-    /// The origin of the present epoch's log, if there is one or was one last.
+    /// The log's origin in the current or last strong epoch.
     pub(super) fn origin(standing: &Standing) -> Option<Origin> {
         standing.ledger.opened.as_ref().map(|opened| opened.origin)
     }
 
-    /// This voter cannot apply what comes next: it has to go on from another's state.
+    /// Stops applying the log until a state transfer.
     pub(crate) fn stop_following(
         &mut self,
         state: &Replicated,
@@ -124,7 +119,7 @@ impl Log {
         missing
     }
 
-    /// Asks for another voter's state, if this one needs it. Returns true if it follows again with its own.
+    /// Requests a state transfer if needed. Returns true if this voter resumes from its own state instead.
     pub(crate) fn poll_state(
         &mut self,
         state: &mut Replicated,
@@ -134,7 +129,7 @@ impl Log {
         output: &mut Output,
     ) -> bool {
         let holds_more = standing.left_out || !state.may(Duty::Consensus);
-        // Without a seat the log would tell it nothing more, and it would take itself for up to date.
+        // A removed voter gets no more slots, and would wrongly consider itself current.
         let is_voter_in = standing.is_voter_in(&standing.ledger);
         let holds_its_slot = !standing.following && self.holds_its_slot(state, standing);
         let Some(Voting { catch_up, .. }) = self.role.voting_mut() else { return false };
@@ -179,21 +174,20 @@ impl Log {
         false
     }
 
-    /// Whether the cells are what the log and its base had made of them by the slot that the ledger names, and
-    /// the slots after it are at hand or still to come.
+    /// Whether the cells exactly match the log at the ledger's slot, and no later slot has been missed.
     fn holds_its_slot(&self, state: &Replicated, standing: &Standing) -> bool {
         let Ledger { opened, slot, .. } = &standing.ledger;
         let is_exact = opened.as_ref().is_none_or(|opened| {
             let log = state.vector().origin(opened.origin);
             let held = log.map_or((0, 0), |log| (log.dense(), log.last()));
-            // A ledger that names no slot is one whose slots were forgotten.
+            // Slot 0 means that the ledger's position was forgotten.
             let is_known = *slot > 0;
             is_known && held == (opened.count, opened.count) && state.vector().spans(&opened.base.0)
         });
         is_exact && self.can_go_on_at(*slot)
     }
 
-    /// Whether the log brings `slot` next, or has brought it.
+    /// Whether `slot` is buffered, or has yet to be delivered.
     fn can_go_on_at(&self, slot: u64) -> bool {
         let decided = self.group().map(|group| group.decided());
         let next = self.applier.pending.iter().map(|(slot, _)| *slot).find(|it| *it >= slot);
@@ -253,7 +247,7 @@ impl Log {
                 captured: Some(captured),
             }),
         };
-        // More than one part: rounds bring it nearer first.
+        // If the gap needs several chunks, gossip rounds narrow it first.
         let Some(chunk) = chunk.filter(|chunk| chunk.captured.is_some()) else { return };
         let fingerprint = self.point(state, standing).map(|(_, _, fingerprint)| fingerprint);
         let install = Install { ledger: ledger.clone(), core: group.core(), chunk, fingerprint };
@@ -303,8 +297,7 @@ impl Log {
     ) -> Installed {
         let holds = state.store().clients_fingerprint_at(ledger.wall);
         if fingerprint.is_some_and(|theirs| theirs != holds) {
-            // One of the two has had other cells under the same dots all along. This one has not waited in vain, and
-            // does not go on with what it has.
+            // The two voters have diverged. Restart the timeout, so that this one does not resume from suspect data.
             if let Some(voting) = self.role.voting_mut() {
                 voting.catch_up.lags_since = None;
             }

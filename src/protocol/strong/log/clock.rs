@@ -1,10 +1,9 @@
-//! The time of the log, by which keys end in strong mode.
+//! The log's time, by which keys expire in strong mode.
 //!
-//! An entry carries its time, and the log's time is the latest that an entry had, but see `rewind`. The
-//! clock of one node must not decide it, as one that is years ahead would end all that has a deadline. So
-//! voters tell each other the time, and whoever proposes an entry gives it the time that the clocks of a
-//! majority of the voters show by then, or have passed: one wrong clock among three does nothing. Between
-//! two messages of a voter its clock is reckoned to go on as this node's does.
+//! The log's time is the latest time of any entry (but see `rewind`). No single clock may set it, because a clock that
+//! is years ahead would expire every key with a TTL. So voters exchange clock readings, and a proposer uses the latest
+//! time that a majority has reached. One wrong clock among three has no effect. Between readings, a node extrapolates
+//! with its monotonic clock.
 
 use std::collections::BTreeMap;
 
@@ -25,19 +24,19 @@ pub(super) fn extrapolate((wall, at): (WallTime, Time), now: Time) -> WallTime {
     WallTime(wall.0.saturating_add(since))
 }
 
-/// What the clocks of other members showed, and when they said so.
+/// The other members' last clock readings, and when each arrived.
 #[derive(Debug, Default)]
 pub(super) struct Clocks(BTreeMap<NodeId, (WallTime, Time)>);
 
 impl Clocks {
-    /// Takes note of what a member's clock shows; zero says that it does not know.
+    /// Stores a member's clock reading. Zero means unknown.
     pub(super) fn hear(&mut self, now: Time, node: NodeId, wall: WallTime) {
         if wall > WallTime(0) && (self.0.len() < HEARD_MAX || self.0.contains_key(&node)) {
             self.0.insert(node, (wall, now));
         }
     }
 
-    /// What a member's clock shows by now.
+    /// A member's clock, extrapolated to `now`.
     fn show(&self, now: Time, node: NodeId) -> Option<WallTime> {
         self.0.get(&node).map(|reading| extrapolate(*reading, now))
     }
@@ -56,7 +55,7 @@ impl Log {
         self.clocks.hear(now, peer, wall);
     }
 
-    /// What another member's clock shows, if it has said.
+    /// A member's clock, extrapolated to `now`.
     pub(crate) fn clock_of(&self, now: Time, node: NodeId) -> Option<WallTime> {
         self.clocks.show(now, node)
     }
@@ -73,7 +72,7 @@ impl Log {
         clocks
     }
 
-    /// The time that the clocks of a majority of the voters have come to, as far as is known.
+    /// The latest time that a majority of the voters' clocks is known to have reached.
     fn voters_time(&self, state: &Replicated, standing: &Standing, now: Time) -> Option<WallTime> {
         self.voters_clocks(state, standing, now).get(standing.ledger.majority() - 1).copied()
     }
@@ -99,8 +98,7 @@ impl Log {
         self.progress.told = (u64::MAX, None);
     }
 
-    /// Calls with the time that is right for an entry that is proposed now; their own, that of the nodes
-    /// where they were asked for, if too little is known.
+    /// Sets the calls' time for a proposal. If too few clocks are known, each keeps the time of its client's node.
     pub(crate) fn timed(
         &self,
         state: &Replicated,

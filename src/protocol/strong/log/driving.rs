@@ -1,4 +1,4 @@
-//! Driving the log: what it wants sent, recorded and applied is done, and it is cut when it has become long.
+//! Runs the consensus library's timers, persists its records and truncates the log.
 //!
 //! Source: the guide of the crate `quepaxa` on driving a replica.
 
@@ -19,28 +19,27 @@ use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::standing::Standing;
 use crate::protocol::wire::strong_message::StrongMessage;
 
-/// How many slots may pass until the log is cut: as many as a voter can be away without having to be
-/// filled from another's state.
+/// The slots between truncations, and so the most that a voter can miss without a state transfer.
 const CUT_SLOTS: u64 = 4_096;
 
-/// How many bytes of records may come until the log is cut.
+/// The bytes of records that trigger a truncation.
 pub(crate) const CUT_BYTES: usize = 16 << 20;
 
-/// The same while a voter that can be reached has yet to apply most of them.
+/// Replaces `CUT_BYTES` while a reachable voter has yet to apply most of the log.
 const KEPT_BYTES_MAX: usize = 4 * CUT_BYTES;
 
-/// How many bytes of records a voter may have that does not follow, and so cannot cut its log. With more it
-/// takes no part until it follows again: twice what a voter that follows comes to have.
+/// The most bytes of records at a voter that does not follow, and so cannot truncate. Beyond this, it stops
+/// participating until it follows again. Twice the limit of a following voter.
 pub(crate) const RECORDS_BYTES_MAX: usize = 2 * KEPT_BYTES_MAX;
 
-/// What waits for the disk.
+/// The records and messages that wait for a sync.
 #[derive(Debug, Default)]
 pub(super) struct Syncs {
     /// Tokens of records that are being made durable, with the record's number.
     pub(super) persisting: VecDeque<(u64, u64)>,
-    /// Whether no sync has been asked for the last of them yet.
+    /// Whether the latest records still need a sync to be requested.
     pub(super) unhurried: bool,
-    /// What is said to members once what was recorded is durable.
+    /// Messages to send after the sync with their token.
     pub(super) gated: VecDeque<(u64, NodeId, StrongMessage)>,
 }
 
@@ -66,16 +65,16 @@ impl Log {
         is_pipelined.then(|| Self::link_timing(peers, standing).slots_in_flight() as usize)
     }
 
-    /// Has a sync made for records that waited for the next one.
+    /// Requests a sync for records that were appended without one.
     pub(crate) fn hurry(&mut self, state: &mut Replicated, output: &mut Output) {
         if std::mem::take(&mut self.syncs.unhurried) {
             output.append.urgent = true;
-            // Nobody looks at an output without records, unless it is to tell something.
+            // The caller skips an output without records unless it asks for a durability notification.
             state.be_told(output);
         }
     }
 
-    /// Drops what the log need not keep any more; says whether it did.
+    /// Truncates the log if that is due. Returns whether it did.
     pub(crate) fn cut(&mut self, peers: &Peers, standing: &Standing, now: Time) -> bool {
         let follows = self.follows(standing) && self.applier.pending.is_empty();
         let slot = standing.ledger.slot;
@@ -86,7 +85,7 @@ impl Log {
             peers.live(*node).is_some()
                 && applied.is_some_and(|it| it.saturating_add(kept / 2) < slot)
         };
-        // Who lacks most of it would have to be filled from another's state, and large entries come faster than that.
+        // Truncating would force a lagging voter into a state transfer, which cannot keep up with large entries.
         let bytes = match standing.ledger.voter_set.iter().any(is_far) {
             true => KEPT_BYTES_MAX,
             false => CUT_BYTES,
@@ -105,12 +104,12 @@ impl Log {
             && let Some(group) = self.role.group_mut()
         {
             group.wake(now);
-            // This voter may be about to take over, and what it says then waits for all that was recorded.
+            // This voter may be about to take over, and its messages would wait for unsynced records.
             self.hurry(state, output);
         }
     }
 
-    /// Takes what the replica wants done.
+    /// Takes the library's pending actions.
     pub(crate) fn take_work(&mut self) -> Vec<Done> {
         let mut done = Vec::new();
         if let Some(group) = self.role.group_mut() {
@@ -119,7 +118,7 @@ impl Log {
         done
     }
 
-    /// Appends consensus records. Without a journal they count as durable at once, and what follows is returned.
+    /// Appends consensus records. Without a journal they count as durable at once; returns the actions that this frees.
     pub(crate) fn persist(
         &mut self,
         state: &mut Replicated,
@@ -138,7 +137,7 @@ impl Log {
         if state.is_careless(Careless::SyncsLate) {
             return self.persisted(now, number);
         }
-        // The next sync has it as well, and without one `look` asks for it.
+        // Records that are not urgent share the next sync, which the next poll requests at the latest.
         output.append.urgent |= awaited;
         self.syncs.unhurried = !output.append.urgent;
         let token = state.be_told(output);
@@ -159,7 +158,7 @@ impl Log {
         self.syncs.gated.pop_front().map(|(_, to, message)| (to, message))
     }
 
-    /// Records up to those with this token are durable. Returns what follows from that.
+    /// Notes that the records up to `token` are durable. Returns the actions that waited for them.
     pub(crate) fn note_durable(&mut self, now: Time, token: u64) -> Vec<Done> {
         let mut last = None;
         while self.syncs.persisting.front().is_some_and(|(waits, _)| *waits <= token) {

@@ -20,7 +20,7 @@ impl Log {
 
     /// Stops until the next start.
     pub(super) fn halt(&mut self, state: &mut Replicated, cause: &str) {
-        // A snapshot that is taken from now on must still contain them.
+        // Later snapshots must still contain the consensus records.
         let (number, records) = self.role.records();
         let records = (number, records.to_vec());
         let reason = format!(

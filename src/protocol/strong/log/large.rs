@@ -1,28 +1,26 @@
-//! Large messages of the log: its timers stand still while one is on its way.
+//! Pauses the log's timers while a large message is in transit.
 //!
-//! What is not answered the log says again after a while, and what the primary does not get decided other voters
-//! propose as well. Both times are the same for all messages. One of several megabytes takes longer on a link or a
-//! processor under load; it would be sent again and again, by all voters, and nothing would be decided any more.
+//! The retransmission and takeover timeouts do not depend on message size. Under load, a message of several megabytes
+//! exceeds both. All voters would then resend it repeatedly, and no slot would be decided.
 
 use std::time::Duration;
 
 use super::Log;
 use crate::protocol::model::time::Time;
 
-/// From how many bytes on a message is large: smaller ones take a fraction of the shortest time that the log waits.
+/// The size above which a message is large. Smaller ones take a fraction of the shortest timeout.
 const LARGE_BYTES: usize = 256 << 10;
 
-/// How long a byte may take, with its way to the disk: several times as long as on a slow LAN that nobody else uses.
+/// The time allowed to send and store a byte: several times that of a slow, idle LAN.
 const TIME_PER_BYTE: Duration = Duration::from_nanos(400);
 
-/// How long the timers stand still at the most while nothing is decided: the primary may have died. A client waits
-/// longer than that.
+/// The longest pause without a decision, as the primary may have died. It is below the clients' timeout.
 const STILL_MAX: Duration = Duration::from_secs(3);
 
-/// How long the timers run before they stand still once more, if nothing was decided.
+/// How long the timers run between two pauses if no slot was decided.
 const BETWEEN: Duration = Duration::from_millis(500);
 
-/// Until when the log's timers stand still.
+/// A pause of the log's timers.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Still {
     /// Since when nothing has been decided.
@@ -31,7 +29,7 @@ pub(super) struct Still {
 }
 
 impl Log {
-    /// A message of the log is sent or has come.
+    /// Pauses the timers if a sent or received message is large.
     pub(super) fn see_message(&mut self, now: Time, bytes: usize) {
         let Some(voting) = self.role.voting_mut().filter(|_| bytes > LARGE_BYTES) else { return };
         voting.still.take_if(|still| still.until + BETWEEN <= now);
@@ -47,7 +45,7 @@ impl Log {
         }
     }
 
-    /// When the clock matters next to the log.
+    /// When the next consensus timer is due.
     pub(super) fn consensus_deadline(&self) -> Option<Time> {
         Some(self.after_large(self.group()?.deadline()?))
     }

@@ -15,11 +15,11 @@ use crate::protocol::wire::message::{Message, RoundId};
 use crate::protocol::wire::standing::Standing;
 use crate::protocol::wire::strong_message::StrongMessage;
 
-/// How many words may wait for the disk: what is dropped is asked for again.
+/// The most messages that wait for a sync. Further ones are dropped, and peers ask again.
 const GATED_MAX: usize = 1_024;
 
 impl Log {
-    /// Sends a word to a member, behind the decisions that were held back for it.
+    /// Sends a message to a member, after the decisions that were delayed for it.
     pub(crate) fn say(
         &mut self,
         state: &mut Replicated,
@@ -37,7 +37,7 @@ impl Log {
         }
     }
 
-    /// Sends a word once everything recorded so far is durable.
+    /// Sends a message once all records so far are durable.
     pub(crate) fn say_durably(
         &mut self,
         state: &mut Replicated,
@@ -74,7 +74,7 @@ impl Log {
             state.counters_mut().messages_refused += 1;
             return false;
         }
-        // Of one that has been seated since, the log tells.
+        // An unknown sender may be a new voter, which a later slot will announce.
         if node.is_some() {
             self.hear_of(standing, from, records, applied);
         }
@@ -94,15 +94,15 @@ impl Log {
         self.batching.hear(now, peer, Purpose::of(&bytes));
         let follows = self.follows(standing);
         match self.role.group_mut() {
-            // The message is as good as lost: the log waits for this voter, or goes on without it.
+            // Dropped, as if by the network: the others wait for this voter or continue without it.
             Some(group) if !follows && group.records_bytes() > RECORDS_BYTES_MAX => {}
             Some(group) if group.voter() == to => group.receive(now, bytes),
             _ => {}
         }
     }
 
-    /// Tells all backups what is decided, and goes on doing so at once for a while: somebody asks who holds a write, the
-    /// ledger has changed, or this node is about to end.
+    /// Sends all delayed decisions, and delays none for a while. Used when a client waits for copies of a write, the
+    /// ledger has changed, or this node is stopping.
     pub(crate) fn tell_decisions(
         &mut self,
         state: &mut Replicated,
@@ -146,7 +146,7 @@ impl Log {
         words.into_iter().flatten().for_each(|word| self.say(state, node, word, output));
     }
 
-    /// Sends what is not to be held back any longer.
+    /// Sends the delayed messages that are due.
     pub(crate) fn settle_batching(
         &mut self,
         state: &mut Replicated,
@@ -158,7 +158,7 @@ impl Log {
         }
     }
 
-    /// Answers a question.
+    /// Replies to a read query with this voter's mark.
     pub(crate) fn tell_mark(
         &mut self,
         state: &mut Replicated,

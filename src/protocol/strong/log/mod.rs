@@ -1,14 +1,14 @@
 //! The replicated log at one member.
 //!
-//! [`Log`] owns the consensus replica and decides what each entry does. The shard merges the resulting writes
-//! and tells the components above.
+//! [`Log`] owns the consensus replica and decides what each entry does. `strong::applier` merges the resulting writes.
 //!
 //! - `role`, `halt`: whether this member votes.
 //! - `driving`, `recording`: timers, syncs and compaction.
-//! - `messages`, `large`, `progress`: what voters tell each other.
+//! - `messages`, `large`, `progress`: messages between voters.
 //! - `takeover`: replacing a primary that is down.
-//! - `apply`, `catching_up`: applying slots, or going on from another voter's state.
+//! - `apply`, `catching_up`: applying slots, and state transfer.
 //! - `clock`, `rewind`: the time by which keys expire.
+//! - `status`: read-only queries.
 
 mod apply;
 mod catching_up;
@@ -64,10 +64,9 @@ use role::Role;
 pub(crate) struct Log {
     role: Role,
 
-    /// Voters that have greeted since the start: they would have said if this one had forgotten
-    /// anything.
+    /// The voters that have sent a handshake since the start. It would have revealed records that this voter lost.
     peer_hello: BTreeSet<NodeId>,
-    /// When to look next.
+    /// When the next poll is due.
     next: Option<Time>,
     progress: Progress,
     syncs: Syncs,
@@ -84,7 +83,7 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// With the consensus records that a start has found.
+    /// Starts with the consensus records from the journal.
     pub(crate) fn of(recovered: (u64, Vec<Bytes>)) -> Self {
         Self { role: Role::Idle(recovered), ..Self::default() }
     }
@@ -94,7 +93,6 @@ impl Log {
         self.role.voting().map(|it| &it.group)
     }
 
-    /// The number of the last consensus record.
     pub(crate) fn last_record(&self) -> u64 {
         self.role.records().0
     }
@@ -111,14 +109,13 @@ impl Log {
         self.group().is_some() && standing.following
     }
 
-    /// Whether this voter hears what becomes of all that it puts to the log now: not if it is about to vote no
-    /// longer, and not yet if slots are to come that the log does not tell it.
+    /// Whether this voter will learn the outcome of a proposal made now. A joining or leaving voter may not.
     pub(crate) fn hears_what_it_puts(&self, standing: &Standing) -> bool {
         let votes = |group: &Group| group.votes_on(standing.ledger.slot);
         self.group().is_some_and(votes) && standing.is_voter_in(&standing.ledger)
     }
 
-    /// Whether a majority of the voters can be reached, as far as links tell.
+    /// Whether this node has links to a majority of the voters.
     pub(crate) fn has_quorum(
         &self,
         state: &Replicated,
@@ -128,7 +125,7 @@ impl Log {
         let ledger = &standing.ledger;
         let here = |node: NodeId| node == state.config().node || peers.live(node).is_some();
         let up = ledger.voter_set.values().filter(|node| here(**node)).count();
-        // Who has a seat may not be taken in by the log yet, and who has lost its own may still vote.
+        // During a reconfiguration, the ledger's voter set and the library's can differ.
         let may_vote = |voter: &&Voter| standing.node_of(**voter).is_none_or(here);
         let decides =
             |voters: &[Voter]| voters.iter().filter(may_vote).count() >= majority_of(voters.len());
@@ -147,8 +144,8 @@ impl Log {
         self.voters_min = voters_min;
     }
 
-    /// How many of so many members should vote, if `wanted` should at most. An even number survives no more
-    /// failures than one less, but makes one more copy of each write.
+    /// The number of voters for a cluster of `members`, at most `wanted`. An even number tolerates no more failures
+    /// than the odd number below it, but makes one more copy of each write.
     pub(crate) fn voters_among(&self, wanted: usize, members: usize) -> usize {
         let count = wanted.min(members).clamp(1, VOTERS_MAX);
         if count == self.voters_min { count } else { (count - 1) | 1 }
@@ -174,12 +171,12 @@ impl Log {
         self.applier.changed = true;
     }
 
-    /// Has everything that waits polled without delay.
+    /// Makes the poll timer due now.
     pub(crate) fn poll_now(&mut self, now: Time) {
         self.next = Some(now);
     }
 
-    /// Proposes an entry that nobody waits for by itself; says whether it was taken.
+    /// Proposes an entry that no request waits for. Returns whether the library accepted it.
     pub(crate) fn propose_entry(&mut self, now: Time, entry: &Entry<'_>) -> bool {
         self.propose(now, entry.encode()).is_ok()
     }
@@ -189,14 +186,14 @@ impl Log {
         self.role.group_mut().ok_or(Refused::Stopped)?.propose(now, entry.into())
     }
 
-    /// Asks for these voters. It is ignored while another change is under way.
+    /// Proposes a voter set. Does nothing while another change is pending.
     pub(crate) fn reconfigure(&mut self, now: Time, voters: &[Voter]) {
         if let Some(group) = self.role.group_mut() {
             let _ = group.reconfigure(now, voters);
         }
     }
 
-    /// Never speaks under its number again, and tells why.
+    /// Gives up this node's voter id for good, and emits `why`.
     pub(crate) fn forget_voter(
         &mut self,
         state: &Replicated,
@@ -225,12 +222,12 @@ impl Log {
         self.batching = Default::default();
     }
 
-    /// Whether this voter takes the log's writes from the log only: also while it waits to vote again.
+    /// Whether this voter refuses the log's writes from gossip, as it does even while it waits to vote again.
     fn is_bound(standing: &Standing) -> bool {
         standing.voter.is_some() && standing.following
     }
 
-    /// A voter that reaches no other one takes all seats for its own, which is wrong.
+    /// A deliberate bug for tests: an isolated voter makes itself the only voter.
     #[cfg(test)]
     pub(crate) fn go_on_alone(
         &mut self,
@@ -264,7 +261,7 @@ impl Log {
         self.role = Role::vote(group.expect("it has no records"), self.incarnation().unwrap_or(0));
     }
 
-    /// Makes the log of what was recorded, if this member votes and has not begun to.
+    /// Starts the consensus replica from its records, if this member is an idle voter.
     pub(crate) fn begin_voting(
         &mut self,
         state: &mut Replicated,
@@ -278,7 +275,7 @@ impl Log {
         else {
             return;
         };
-        // Who has spoken before waits until enough others have told what they have heard of it.
+        // A restarted voter waits for a majority's handshakes, which would reveal lost records.
         let speaks_again = records.0 > 0;
         if speaks_again && self.peer_hello.len() + 1 < standing.ledger.majority() {
             return;

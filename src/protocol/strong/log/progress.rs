@@ -1,8 +1,8 @@
-//! How far the voters have come in the log, and what a voter does that is behind.
+//! Tracks how many slots each voter has applied.
 //!
-//! They tell each other now and then, and with whatever else they say; and the members that do not vote, so that
-//! these can say how the log stands. Who has missed the end of the log
-//! would not hear of it until somebody writes; it proposes an entry without anything in it then.
+//! Voters report their progress periodically and with every consensus message. Non-voters get the periodic reports for
+//! their status. A voter that missed the last slots would not learn them until the next write, so it proposes an empty
+//! entry.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,27 +15,26 @@ use crate::protocol::strong::{StrongMessage, Voter};
 use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::standing::Standing;
 
-/// How often voters tell each other how far they have come: for people to see, and for those that have missed
-/// the end.
+/// The interval of progress reports, for the status and for voters that missed the last slots.
 const TELL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a voter waits for what others have applied already, if nothing of the log arrives meanwhile.
+/// How long a lagging voter waits without progress before it proposes an empty entry.
 const STUCK_MAX: Duration = Duration::from_millis(100);
 
-/// The most voters of which is remembered what they have said: many times those that there ever are.
+/// The most voters whose reports are kept: far more than any voter set has.
 pub(super) const HEARD_MAX: usize = 256;
 
-/// What is known of how far the voters have come.
+/// The voters' known progress.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// What was heard of voters: the number of their last record, and how far they have come.
+    /// Each voter's last record number and count of applied slots.
     pub(super) heard: BTreeMap<Voter, (u64, u64)>,
-    /// How many slots the other voters were last told to be applied here, and when.
+    /// The count of applied slots that this voter last reported, and when.
     pub(super) told: (u64, Option<Time>),
     pub(super) primary: Option<Voter>,
     /// How many slots others are known to have applied.
     pub(super) ahead: u64,
-    /// How many were applied here when others were known to have more, and since when it is no more.
+    /// The slot at which this voter lags behind the others, and since when.
     pub(super) stuck: Option<(u64, Time)>,
 }
 
@@ -61,21 +60,21 @@ impl Log {
         self.progress.ahead > standing.ledger.slot
     }
 
-    /// A voter names the primary: who does not vote learns it from nobody else.
+    /// Notes the primary that a voter reports. A non-voter has no other source.
     pub(crate) fn hear_of_primary(&mut self, primary: Option<Voter>) {
         if self.group().is_none() {
             self.progress.primary = primary.or(self.progress.primary);
         }
     }
 
-    /// Somebody has applied so many slots.
+    /// Notes that another voter has reached `slots`.
     pub(crate) fn hear_of_slots(&mut self, standing: &Standing, slots: u64) {
         if self.follows(standing) {
             self.progress.ahead = self.progress.ahead.max(slots);
         }
     }
 
-    /// Takes note of how far another voter has come.
+    /// Notes another voter's progress.
     pub(crate) fn hear_of(
         &mut self,
         standing: &Standing,
@@ -88,7 +87,7 @@ impl Log {
         }
         let heard = &mut self.progress.heard;
         if heard.len() >= HEARD_MAX && !heard.contains_key(&voter) {
-            // Of those that voted once nobody needs it any more.
+            // Forget former voters.
             heard.retain(|voter, _| standing.ledger.voter_set.contains_key(voter));
         }
         if heard.len() < HEARD_MAX || heard.contains_key(&voter) {
@@ -114,7 +113,7 @@ impl Log {
         let slot = standing.ledger.slot;
         match self.progress.stuck {
             Some((at, since)) if at == slot => {
-                // One that is under way has the same answers.
+                // A proposal in flight would already bring the missing slots.
                 let stuck_max = STUCK_MAX + peers.slack.times(1, now);
                 if now.since(since) >= stuck_max && is_answered {
                     (self.progress.ahead, self.progress.stuck) = (0, None);
@@ -126,12 +125,12 @@ impl Log {
         false
     }
 
-    /// How many slots this voter has applied: none as long as it lacks the state that they left.
+    /// The number of applied slots, or 0 while this voter does not follow.
     pub(super) fn slots_applied(&self, standing: &Standing) -> u64 {
         if self.follows(standing) { standing.ledger.slot } else { 0 }
     }
 
-    /// Tells the others how far this one has come, if that is news.
+    /// Reports this voter's progress, if it has changed.
     pub(crate) fn tell_applied(
         &mut self,
         state: &mut Replicated,
@@ -143,7 +142,7 @@ impl Log {
         let slot = self.slots_applied(standing);
         let Some(group) = self.group() else { return };
         let (told, at) = self.progress.told;
-        // A new voter is taken in only by one that has heard this, and that one may have restarted since.
+        // A joining voter repeats its report: the voter that adds it needs one, and may have restarted.
         let awaits_vote =
             standing.is_voter_in(&standing.ledger) && !group.votes_on(standing.ledger.slot);
         if told == slot && !awaits_vote || at.is_some_and(|at| now.since(at) < TELL_INTERVAL) {
@@ -166,7 +165,7 @@ impl Log {
         self.progress.primary.is_some() && self.progress.primary == standing.voter
     }
 
-    /// Notes which voter the replica takes for the primary.
+    /// Caches the library's current primary.
     pub(crate) fn refresh_primary(&mut self) {
         if let Some(group) = self.group() {
             self.progress.primary = group.primary();

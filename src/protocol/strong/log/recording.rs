@@ -1,8 +1,7 @@
-//! What of the log and the mode is recorded, so that a start finds it again.
+//! Writes the log's and the mode's state to the journal.
 //!
-//! The *standing* is recorded whole when it changes, which is rare; after every slot only how far the
-//! ledger has come. A slot's cells and that note are durable together or not at all: an operation that
-//! was applied and not noted would be applied twice.
+//! The whole *standing* is recorded when it changes, which is rare. Other slots record only an applied marker. A slot's
+//! cells and its marker are durable atomically, or a restart would apply an operation twice.
 
 use bytes::Bytes;
 
@@ -12,11 +11,10 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::record::Append;
 use crate::protocol::wire::standing::Standing;
 
-/// About how many bytes of the log's records are put into one record here: one of the log's may be much
-/// longer, with three entries in it.
+/// The target size of a journal record of consensus records. One of those, with three entries, may be much larger.
 const PART_BYTES: usize = 1 << 20;
 
-/// The log's own records, shared with the shard: there may be very many bytes of them.
+/// The consensus records for a snapshot. They can be large, so their bytes are shared with the shard.
 #[derive(Debug)]
 pub struct LogRecords {
     number: u64,
@@ -30,8 +28,8 @@ impl LogRecords {
         if *number == 0 {
             return;
         }
-        // Of the parts the last bears the number of all: a snapshot counts whole or not at all, and what
-        // stands in the journal behind it under one of these numbers is in it already.
+        // The last part gets the latest record number. A snapshot is atomic, so replay can skip journal records up to
+        // that number.
         let parts = parts(records);
         let count = parts.len() as u64;
         if count > *number {
@@ -60,15 +58,15 @@ pub(crate) fn parts(records: &[Bytes]) -> Vec<&[Bytes]> {
 }
 
 impl Log {
-    /// Records how far the ledger has come.
+    /// Records the applied marker.
     pub(super) fn record_applied(state: &Replicated, standing: &Standing, output: &mut Output) {
         if state.keeps_records() {
             output.append.applied(standing.applied());
         }
     }
 
-    /// Records what the log wants durable, as one unit: a checkpoint has what all slots under way hold, and
-    /// may be more than the journal takes in one piece, but half of one must not replace what was before.
+    /// Records consensus records atomically. A checkpoint includes all open slots and may span journal frames, and a
+    /// partial one must not replace the earlier records.
     pub(super) fn record_group(number: u64, replace: bool, records: &[Bytes], output: &mut Output) {
         let parts = parts(records);
         let before = number - parts.len() as u64;
@@ -80,8 +78,7 @@ impl Log {
         output.append.release();
     }
 
-    /// Records what is known of the log and the mode, for a snapshot, but for the orphans; answers the log's
-    /// own records of this moment, to be added to it later.
+    /// Writes the standing to a snapshot, without orphans. Returns the current consensus records, to be added later.
     pub(crate) fn export(&self, standing: &Standing, append: &mut Append) -> LogRecords {
         append.standing(standing);
         let (number, records) = self.role.records();

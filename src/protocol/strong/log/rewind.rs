@@ -73,14 +73,14 @@ impl Log {
             time.steady_at = Some(now);
             time.steady_since = Lamport(opened.lamport.0.saturating_add(opened.count));
         }
-        // A running time that was anchored again would lose the latency of every commit.
+        // Re-anchoring while the log is ahead would slow its time by each commit's latency.
         if jumped || !time.is_ahead() {
             time.anchor = Some((ledger.wall, now));
         }
     }
 
-    /// Proposes a rewind if the log has stayed ahead of the clocks. When it first is, returns the time for an
-    /// entry that does nothing.
+    /// Proposes a rewind if the log has stayed ahead of the clocks. On first detection, returns the time for a no-op
+    /// entry.
     pub(crate) fn poll_time(
         &mut self,
         state: &Replicated,

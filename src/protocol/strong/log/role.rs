@@ -19,7 +19,7 @@ pub(super) enum Role {
     Halted((u64, Vec<Bytes>), String),
 }
 
-/// What exists only while this member votes.
+/// The state that only a running voter has.
 #[derive(Debug)]
 pub(super) struct Voting {
     pub(super) group: Group,

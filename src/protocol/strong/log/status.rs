@@ -1,4 +1,4 @@
-//! What a member can say about the log and the mode.
+//! Status queries about the log and the mode.
 
 use super::Log;
 use super::driving::RECORDS_BYTES_MAX;
@@ -17,19 +17,19 @@ use crate::protocol::wire::standing::Standing;
 /// One voter, as seen from a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VoterStatus {
-    /// Its number.
+    /// The voter id.
     pub voter: Voter,
-    /// Where it sits.
+    /// The voter's node.
     pub node: NodeId,
     /// Whether it can be reached.
     pub up: bool,
-    /// Whether it is about to vote: the log has not taken it in yet. Only voters know.
+    /// Whether the voter is still joining the configuration. Only voters know this.
     pub joins: bool,
     /// How many slots it had applied when it was last heard of.
     pub applied: Option<u64>,
 }
 
-/// How the log and the mode stand at a member.
+/// The status of the log and the mode at this member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StrongStatus {
     /// How writes are ordered.
@@ -40,17 +40,17 @@ pub struct StrongStatus {
     pub posture: Posture,
     /// Whether a switch is under way.
     pub switching: bool,
-    /// For whom this member waits: for the switch that it drives, to found a group or to succeed one.
+    /// The members that this one waits for in a switch, a bootstrap or a voter recovery.
     pub waiting_for: Vec<NodeId>,
-    /// Whether strong mode is to begin, as a member was started for that.
+    /// Whether strong mode is pending because of a member's start-up flag.
     pub is_awaited: bool,
-    /// How many members are missing until a cluster that is to start strong does.
+    /// How many more members a new cluster needs to start in strong mode.
     pub missing_to_start: usize,
     /// The voter to which the others forward, as far as this one knows.
     pub primary: Option<NodeId>,
     /// All voters.
     pub voters: Vec<VoterStatus>,
-    /// As whom this member votes.
+    /// This member's voter id.
     pub voter: Option<Voter>,
     /// Whether this voter follows the log.
     pub following: bool,
@@ -67,8 +67,8 @@ pub struct StrongStatus {
 }
 
 impl Log {
-    /// How far this voter has applied the log of a strong epoch, and the fingerprint of clients' cells
-    /// then, but for keys that are over by the log's time: it is the same at every voter.
+    /// This voter's strong epoch, applied slot count and fingerprint of unexpired client data. All voters have the same
+    /// fingerprint at the same slot.
     pub(crate) fn point(
         &self,
         state: &Replicated,
@@ -80,14 +80,13 @@ impl Log {
         counts.then(|| (ledger.epoch, ledger.slot, fingerprint()))
     }
 
-    /// The time that the log has come to, if it writes in this epoch and this voter applies it.
+    /// The log's time, at a following voter in strong mode.
     pub(crate) fn wall(&self, standing: &Standing) -> Option<WallTime> {
         (standing.has_log() && self.follows(standing)).then_some(standing.ledger.wall)
     }
 
-    /// Whether so many voters with other cells show that it is this member that is damaged: more than half of them, or
-    /// all others if it waits for the state of one. If it cannot wait any longer, as it can keep no more of the log,
-    /// those will do that can be reached.
+    /// Whether `count` voters with different cells prove that this member is the damaged one. A majority does. If this
+    /// voter awaits a state transfer, so do all other voters, or all reachable ones once its log is full.
     pub(crate) fn are_against(
         &self,
         state: &Replicated,
@@ -151,7 +150,7 @@ impl Log {
         let Some(opened) = &standing.ledger.opened else { return (0, 0) };
         let cells = state.vector().origin(opened.origin);
         let (last, held) = cells.map_or((0, 0), |cells| (cells.last(), cells.dense()));
-        // Who does not vote hears of the writes before it hears how many there are.
+        // A non-voter receives the writes before it learns their count.
         (opened.count.max(last), held)
     }
 }

@@ -23,7 +23,7 @@ const PAUSE: Duration = Duration::from_secs(30);
 /// How many entries may be proposed while no slot is decided.
 const UNDECIDED_MAX: u32 = 100;
 
-/// An attempt to get past a primary.
+/// An attempt to replace the primary.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Takeover {
     first_slot: u64,
@@ -60,7 +60,7 @@ impl Log {
         let mut orders = self.group().into_iter().flat_map(|group| group.orders(ledger.slot));
         let (voting, is_changing) = (orders.next().unwrap_or_default(), orders.next().is_some());
         drop(orders);
-        // One that the log has yet to take in cannot propose.
+        // A joining voter cannot propose.
         let first_up =
             ledger.voter_set.iter().find(|(voter, node)| voting.contains(voter) && is_up(node));
         let is_due = (standing.has_log() || is_changing)
@@ -93,7 +93,7 @@ impl Log {
         let next_at = takeover.next_at;
         self.poll_by(now, next_at);
         if is_time {
-            // Not under this voter's name, since no request waits for it.
+            // The inverted incarnation keeps this entry from matching a waiting request.
             let (by, epoch, rewinds) = (!incarnation, ledger.epoch, ledger.rewinds);
             self.propose_entry(
                 now,

@@ -20,7 +20,7 @@ use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::outcome::Refusal;
 use crate::protocol::wire::ticket::Ticket;
 
-/// The least silence after which another voter is asked: twice what a voter gives the primary.
+/// The shortest silence before another voter is asked: twice a backup's shortest wait for the primary.
 const SILENCE_MIN: Duration = Duration::from_millis(50);
 
 /// The time added for each byte in flight, so that large values are not sent twice over a slow link.
@@ -47,7 +47,7 @@ struct Forwarded {
     /// The number of the first request in its message. Requests keep their order only within one message.
     message: u64,
     deadline: Time,
-    /// The voters that it was sent to, and what each has made of it.
+    /// The voters that got this request, and the state of each attempt.
     attempts: SmallVec<[(NodeId, Attempt); 1]>,
 }
 
@@ -65,7 +65,7 @@ impl Forwarded {
         self.attempts.iter().any(|(_, it)| *it == attempt)
     }
 
-    /// Late writes have retries of their own.
+    /// Whether the request is safe to repeat and `voter` has not had it. Late writes have retries of their own.
     fn may_go_to(&self, voter: NodeId) -> bool {
         (self.call.ticket.is_some() || !self.writes && !self.call.in_order)
             && self.attempts.iter().all(|(it, _)| *it != voter)
@@ -177,7 +177,7 @@ impl InFlight {
         Some((voter, messages.into_values()))
     }
 
-    /// Takes a voter's reply. Returns who waits for it, if it settles the request.
+    /// Handles a voter's reply. Returns the asker if the reply settles the request.
     pub(super) fn receive(
         &mut self,
         now: Time,
@@ -198,7 +198,7 @@ impl InFlight {
             return None;
         }
         if let Some((_, since)) = self.target.as_mut().filter(|(_, since)| *since < now) {
-            // The first voter was only slow if it replies after all, so the whole wait counts.
+            // A reply from the first voter shows that it was merely slow, so the whole wait counts.
             let was_slow = request.attempts.len() > 1 && request.attempts[0].0 == voter;
             let silence =
                 if was_slow { (now + PATIENCE).since(request.deadline) } else { now.since(*since) };
@@ -212,15 +212,14 @@ impl InFlight {
         self.requests.values_mut().for_each(|it| _ = it.end_attempt(voter, Attempt::Lost));
     }
 
-    /// Whether a request has waited for [`SILENCE_MIN`] or more at a voter other than the target, whose replies
-    /// would hide that.
+    /// Whether the oldest request has waited [`SILENCE_MIN`] at an earlier voter. `silent_at` watches only the target.
     pub(super) fn has_left_behind(&self, now: Time) -> bool {
         let oldest =
             self.requests.values().next().filter(|it| it.deadline + SILENCE_MIN <= now + PATIENCE);
         oldest.zip(self.target()).is_some_and(|(it, target)| it.may_go_to(target))
     }
 
-    /// Removes the requests that are stranded or overdue. Returns who waits for each, and whether it may have written.
+    /// Removes the stranded and overdue requests. Returns each one's asker, and whether it may have written.
     pub(super) fn give_up(&mut self, now: Time, slack: Duration) -> Vec<(Asker, bool)> {
         let hopeless = self
             .requests

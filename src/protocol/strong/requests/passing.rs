@@ -1,4 +1,4 @@
-//! Requests on their way from a member that does not vote to a voter, and back.
+//! Forwards requests from a non-voter to a voter, and carries the replies back.
 
 use std::time::Duration;
 
@@ -17,12 +17,12 @@ use crate::protocol::wire::ledger::{Call, Voter};
 use crate::protocol::wire::standing::Standing;
 use crate::protocol::wire::strong_message::StrongMessage;
 
-/// For how long others are asked rather than a voter that has refused.
+/// How long a voter is avoided after a refusal or silence.
 const REFUSING_TIME: Duration = Duration::from_secs(1);
 
 impl Requests {
-    /// Has a voter do what this member does not: a client's request is passed on, and what was passed on is given
-    /// back, with all that the member sends until it has heard of that.
+    /// Forwards a client's request to a voter, or returns a forwarded request to its sender. The sender's later
+    /// requests are returned too, until it acknowledges the return.
     pub(super) fn send_elsewhere(&mut self, asker: Asker, call: Call) {
         match asker {
             Asker::Client(..) => self.passing.push((asker, call)),
@@ -32,7 +32,7 @@ impl Requests {
                 }
                 self.outcomes.entry(peer).or_default().push((number, Relayed::Returned(call)));
             }
-            // A member that does not vote has a memory limit too. Other entries of its own are the voters' job.
+            // Evictions are forwarded, as a non-voter has a memory limit too. Other internal calls are left to voters.
             Asker::Nobody => {
                 if Task::decode(&call.operation)
                     .is_ok_and(|it| matches!(it.step, Step::Evict { .. }))
@@ -70,8 +70,8 @@ impl Requests {
         voters.into_iter().map(|(_, node)| node).collect()
     }
 
-    /// Puts what was given back before what has come since, and says whether that can be passed on. First all must
-    /// have come back that was sent behind it, and somebody be there who may take it.
+    /// Requeues returned requests ahead of newer ones. Returns false if they must wait, because requests are still in
+    /// flight or the best voter is being avoided.
     fn take_back(&mut self, cx: &mut RequestContext<'_>) -> bool {
         if self.returned.is_empty() {
             if self.passed.is_empty() {
@@ -96,8 +96,8 @@ impl Requests {
         true
     }
 
-    /// Passes on what has gathered. Two words may come in any order, so what one leaves over waits until
-    /// it is answered. Returns the requests that have to be dispatched again.
+    /// Forwards the queued requests. Messages may be reordered, so one message's overflow waits for its replies.
+    /// Returns the requests to dispatch again.
     pub(crate) fn pass_on(
         &mut self,
         cx: &mut RequestContext<'_>,
@@ -112,7 +112,7 @@ impl Requests {
         }
         let sends_late = cx.standing.has_late_writes && cx.standing.has_log();
         if self.passed.is_empty() && service != ServiceState::Forward && !sends_late {
-            // It votes by now, or nobody does.
+            // The service state has changed since these requests were queued.
             self.passing_left = false;
             return std::mem::take(&mut self.passing);
         }
@@ -135,7 +135,7 @@ impl Requests {
         cx.log.say(cx.state, to, StrongMessage::Forward { calls, anew }, cx.output);
     }
 
-    /// Takes the outcome of a request that was passed on. Returns true if it is the first that `peer` gives back.
+    /// Handles the outcome of a forwarded request. Returns true for the first request that `peer` sends back.
     pub(crate) fn receive_outcome(
         &mut self,
         cx: &mut RequestContext<'_>,
@@ -148,7 +148,7 @@ impl Requests {
         if let Relayed::Executed { written: Some((stamp, _)), .. } = &outcome
             && !cx.state.is_runaway(stamp.lamport)
         {
-            // What the client asks for next may be done here, and comes after it.
+            // The client's next write may run locally, and needs a later stamp.
             cx.state.reach(stamp.lamport);
         }
         let is_returned = matches!(outcome, Relayed::Returned(_));
@@ -173,9 +173,9 @@ impl Requests {
         is_first
     }
 
-    /// Tells members what became of what they have passed on.
+    /// Sends the outcomes of forwarded requests to their senders.
     pub(crate) fn send_forwarded(&mut self, cx: &mut RequestContext<'_>) {
-        // What the log decided is durable at a majority; what was done past it is so here, later.
+        // A logged write is already durable at a majority. A local write still needs this node's sync.
         let waits = cx.output.append.awaited && cx.state.config().durability == Durability::Always;
         for (peer, mut outcomes) in std::mem::take(&mut self.outcomes) {
             while !outcomes.is_empty() {
@@ -231,7 +231,7 @@ impl Requests {
         }
     }
 
-    /// A member has heard that its requests were given back, so new ones are taken.
+    /// Accepts a member's requests again, after it has acknowledged their return.
     pub(crate) fn stop_returning(&mut self, peer: NodeId) {
         if let Some((_, taken)) = self.taken.get_mut(&peer) {
             taken.returns = false;

@@ -1,16 +1,14 @@
-//! Reads: a question to a majority of the voters, how far the log is.
+//! Linearizable reads by a quorum query (a *question*), which takes no slot and writes nothing.
 //!
-//! Each voter answers with its *mark*: the first slot after all of which it has recorded anything. A write is
-//! acknowledged when a majority has durably recorded something of its slot, and whatever majority answers has
-//! one of those voters in it. So the slot is below the highest mark, and a voter that has applied all below
-//! that may answer by what it holds. A question takes no slot and writes nothing.
+//! Each voter replies with its *mark*: one past the highest slot that it has recorded. An acknowledged write was
+//! durably recorded by a majority, which intersects the majority that replies. Its slot is therefore below the highest
+//! mark, and a voter that has applied all slots below that mark may read locally.
 //!
-//! Who votes may be changing. All are asked that vote on what is not applied here yet, and a majority of each
-//! order of voters has to answer. An order that is not known here cannot have decided such a write: what began
-//! it was decided by one that is known, and so is below the mark too.
+//! During a reconfiguration, the reader needs a majority of each configuration that has unapplied slots. It cannot miss
+//! an unknown configuration: a known one decided the change, so that slot is below the mark too.
 //!
-//! The log's library has such questions as well. It numbers them like entries, and remembers for ever which of
-//! the numbers were never decided, so that its state would grow with every write after the first read.
+//! The library's own reads are not used. It numbers them like entries and remembers undecided numbers forever, so its
+//! state would grow with every write after the first read.
 //!
 //! Source: the guide of the crate `quepaxa` on reads, and its proof of them.
 
@@ -27,14 +25,14 @@ use crate::protocol::wire::ledger::Voter;
 use crate::protocol::wire::outcome::Outcome;
 use crate::protocol::wire::strong_message::StrongMessage;
 
-/// How long an answer may take until it is asked for again: many round trips of a LAN.
+/// The retransmission interval of a query: many LAN round trips.
 const ASK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A question that is under way, and the reads that wait for it.
+/// A quorum query in flight, and the reads that wait for it.
 #[derive(Debug)]
 pub(super) struct Question {
     number: u64,
-    /// The highest mark that was answered.
+    /// The highest mark received.
     mark: u64,
     answered: BTreeSet<Voter>,
     /// When it was asked last.
@@ -45,15 +43,14 @@ pub(super) struct Question {
 }
 
 impl Requests {
-    /// Asks on behalf of the reads that have gathered; what comes until all of them are answered gathers for the
-    /// next question.
+    /// Starts a query for the queued reads. Reads that arrive meanwhile wait for the next query.
     pub(super) fn ask_marks(&mut self, cx: &mut RequestContext<'_>) {
         if self.question.is_some() || self.reads.is_empty() {
             return;
         }
         let reads = std::mem::take(&mut self.reads);
         let Some(group) = cx.log.group() else {
-            // It votes no longer.
+            // This member no longer votes.
             return reads.into_iter().for_each(|(asker, call)| self.send_elsewhere(asker, call));
         };
         let (mark, answered) = (group.mark(), BTreeSet::from([group.voter()]));
@@ -65,7 +62,7 @@ impl Requests {
         self.settle_question(cx);
     }
 
-    /// Asks those that have not answered for some time.
+    /// Repeats the query to silent voters, if that is due.
     pub(crate) fn ask_marks_again(&mut self, cx: &mut RequestContext<'_>) {
         let question = &self.question;
         let interval = ASK_INTERVAL + cx.peers.slack.times(1, cx.now) / 2;
@@ -107,19 +104,19 @@ impl Requests {
         if let Some(question) = question.filter(|question| question.number == number) {
             question.answered.insert(from);
             question.mark = question.mark.max(mark);
-            // Whoever drives what is below may have failed.
+            // The proposer of a slot below the mark may have failed, so this voter may have to finish it.
             cx.log.hear_of_slots(cx.standing, mark);
             self.settle_question(cx);
         }
     }
 
-    /// Answers the reads that wait for the question, once a majority has answered it and enough is applied.
+    /// Serves the waiting reads once a majority has replied and all slots below the mark are applied.
     pub(crate) fn settle_question(&mut self, cx: &mut RequestContext<'_>) {
         let applied = cx.standing.ledger.slot;
         let (Some(question), Some(group)) = (&self.question, cx.log.group()) else {
             return;
         };
-        // Only then do the orders that the log tells hold for what is applied.
+        // The library's configurations match the applied state only if every delivered slot is applied.
         let is_whole = group.decided() == applied;
         if !is_whole || question.mark > applied || !cx.log.follows(cx.standing) {
             return;
@@ -136,7 +133,7 @@ impl Requests {
         }
     }
 
-    /// Answers by what is here.
+    /// Serves reads from the local store.
     pub(super) fn answer_reads(&mut self, cx: &mut RequestContext<'_>, reads: Waiting) {
         let wall = cx.standing.ledger.wall;
         for (asker, call) in reads {

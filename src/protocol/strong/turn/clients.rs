@@ -9,7 +9,7 @@ use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::outcome::Outcome;
 
 impl Turn<'_> {
-    /// Sends a request on its way, by what holds now.
+    /// Executes, queues or refuses a request, according to the service state.
     pub(super) fn dispatch(&mut self, asker: Asker, call: Call) {
         let Some(call) = self.requests.admit(self.now, asker, call, self.output) else { return };
         let service = self.service();
@@ -30,7 +30,7 @@ impl Turn<'_> {
     }
 
     pub(super) fn propose_all(&mut self) {
-        // What was decided at once has made room for what an entry had left over.
+        // An entry that is decided at once lets its overflow be proposed in the same flush.
         let mut left = usize::MAX;
         while self.requests.writes_gathered() < left {
             left = self.requests.writes_gathered();
@@ -41,7 +41,7 @@ impl Turn<'_> {
         self.schedule_poll();
     }
 
-    /// Lets go on what was held, in its order, once it may.
+    /// Dispatches the held requests in order, once the replica serves again.
     pub(super) fn release_held(&mut self) {
         if !self.requests.holds_any() || !self.service().is_serving() {
             return;
@@ -52,7 +52,7 @@ impl Turn<'_> {
         self.propose_gathered();
     }
 
-    /// Proposes what has gathered.
+    /// Proposes or forwards the queued requests.
     pub(super) fn propose_gathered(&mut self) {
         self.with_requests(|requests, cx| requests.propose(cx));
         let service = self.service();
@@ -61,7 +61,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Answers those who have waited too long.
+    /// Fails the requests that have timed out.
     pub(super) fn give_up_requests(&mut self) {
         let is_awaited = self.control.switch.awaits_strong(self.view())
             && !mode::is_switching(self.view(), &self.control.voters);

@@ -11,7 +11,7 @@ use crate::protocol::wire::member::Handshake;
 use crate::protocol::wire::strong_message::StrongMessage;
 
 impl Turn<'_> {
-    /// Takes in what a member says.
+    /// Handles a member's message.
     pub(super) fn receive(
         &mut self,
 
@@ -35,7 +35,7 @@ impl Turn<'_> {
                     return;
                 }
                 if !self.standing.ledger.voter_set.contains_key(&from.0) {
-                    // It may have lost its seat, of which it is not told by the log.
+                    // The sender may be a removed voter, which learns of its removal only by handshake.
                     self.effects.push(Effect::RequestHandshake(peer));
                 }
                 self.log.receive(self.standing, self.now, peer, to, bytes);
@@ -81,7 +81,7 @@ impl Turn<'_> {
             StrongMessage::Forwarded { outcomes } => {
                 for (number, outcome) in outcomes {
                     if self.with_requests(|it, cx| it.receive_outcome(cx, peer, number, outcome)) {
-                        // It knows better who votes.
+                        // The peer may know a newer voter set.
                         self.effects.push(Effect::RequestHandshake(peer));
                     }
                 }
@@ -90,7 +90,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Says a word to a member, which may be this one.
+    /// Sends a message to a member, which may be this one.
     pub(super) fn send(&mut self, to: NodeId, message: StrongMessage) {
         match to == self.state.config().node {
             true => {

@@ -19,7 +19,7 @@ use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::strong_message::{Install, StrongEvent};
 
 impl Turn<'_> {
-    /// Does what the log wants done.
+    /// Carries out the library's actions until none is left.
     pub(super) fn advance_log(&mut self) {
         if self.log.group().is_none() {
             return;
@@ -101,7 +101,7 @@ impl Turn<'_> {
                 Log::follow_rewinds(self.standing, rewinds, &mut calls);
                 let undone = self.applier().apply_calls(by, number, epoch, calls, operations);
                 if !undone.is_empty() {
-                    // They go before those that came after them.
+                    // Requeue the unapplied calls ahead of newer writes.
                     let later = self.requests.take_writes();
                     undone.into_iter().for_each(|(asker, call)| self.dispatch(asker, call));
                     self.requests.put_back_writes(later);
@@ -135,7 +135,7 @@ impl Turn<'_> {
         if held == Base::Differs && !has_more {
             self.effects.push(Effect::Resync(Distrust::Differs, None));
         }
-        // Every voter retires the members that were left out, since any may fail. A later incarnation is not meant.
+        // Every voter retires the left-out members, since any voter may fail. Later incarnations stay.
         if !self.state.may(Duty::Membership) {
             return;
         }
@@ -192,9 +192,9 @@ impl Turn<'_> {
         }
     }
 
-    /// Applies what has been decided meanwhile.
+    /// Applies the slots that were buffered during a state transfer.
     pub(super) fn go_on_following(&mut self) {
-        // What wishes were to hear of may be among the slots that are passed over.
+        // The skipped slots may have held the outcome of a switch request.
         self.control.switch.ask_again();
 
         while let Some((slot, entries)) =

@@ -48,7 +48,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Retries and times out all that waits.
+    /// Runs the retries and timeouts of all pending work.
     pub(super) fn poll(&mut self) {
         self.log.cancel_poll();
         #[cfg(test)]
@@ -96,7 +96,7 @@ impl Turn<'_> {
         self.schedule_poll();
     }
 
-    /// Goes on with switch requests, and with a switch that is under way.
+    /// Advances the switch requests and any running switch.
     pub(super) fn poll_switch(&mut self) {
         self.step(|it, cx| it.switch.begin_strong(cx, &it.voters));
         let mut stays = Vec::new();
