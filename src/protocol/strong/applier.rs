@@ -63,7 +63,7 @@ impl Applier<'_> {
         askers.zip(calls.map(|(call, action)| action.alone(call))).collect()
     }
 
-    /// Applies a forwarded call, unless another copy has come first. Every voter keeps the reply, as any may get a copy.
+    /// Applies a forwarded call unless it is a duplicate. Every voter keeps the reply, as any may get a retry.
     fn apply_once(&mut self, ticket: Ticket, action: &mut Action<'_>, moment: Moment) -> Outcome {
         let Ledger { opened, slot, .. } = &mut self.standing.ledger;
         let Some(opened) = opened.as_mut().filter(|it| it.epoch == ticket.epoch) else {

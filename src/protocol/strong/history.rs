@@ -1,8 +1,8 @@
 //! Which history a replica belongs to, and how it relates to a peer's.
 //!
 //! A history forks in three ways, each with its own stored form: an operator recovers or restores the cluster
-//! (`Generation::replaced`), the only voter loses its records (`InitialConfig::succeeds`), or voters without a majority are
-//! replaced (`Ledger::replaced`). Only [`History`] compares them, and both ends of a link reach matching results.
+//! (`Generation::replaced`), the only voter loses its records (`InitialConfig::succeeds`), or voters without a majority
+//! are replaced (`Ledger::replaced`). Only [`History`] compares them, and both ends of a link reach matching results.
 
 use std::cmp::Reverse;
 use std::sync::LazyLock;

@@ -68,7 +68,7 @@ pub(crate) fn find(state: &Replicated, standing: &mut Standing) {
     standing.withhold(has_any);
 }
 
-/// Asks for a resync if the last switch went on without cells that cannot merge, or without this replica's fold.
+/// Requests a resync if the last switch left out this replica's fold, or cells that cannot merge.
 pub(super) fn resync_if_needed(cx: &mut Context<'_>) {
     if !cx.standing.left_out
         && let (Some(fold), Some(opened)) = (cx.state.fold(), &cx.standing.ledger.opened)
@@ -208,7 +208,7 @@ impl LateWrites {
     }
 }
 
-/// Whether gossip has brought late writes that a voter lacks, although it is as far in the log.
+/// Whether gossip has brought late writes that the voter `peer` lacks, although it is not behind in the log.
 fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -> bool {
     let ledger = &cx.standing.ledger;
     let Some(opened) = ledger.opened.as_ref().filter(|_| ledger.merges_late_writes()) else {

@@ -1,8 +1,8 @@
 //! The log call that merges late writes, from wire level 24.
 //!
-//! All voters must reach the same data, although they collect tombstones at different times. A tombstone that the sender
-//! lacks is still at every voter, as collection waits for the sender. One that it has seen and forgotten is collected
-//! by every voter before the merge.
+//! All voters must reach the same data, although they collect tombstones at different times. A tombstone that the
+//! sender lacks is still at every voter, as collection waits for the sender. One that it has seen and forgotten is
+//! collected by every voter before the merge.
 
 use std::collections::BTreeSet;
 
@@ -24,8 +24,8 @@ use crate::protocol::wire::ledger::{Call, Ledger};
 /// Starts an encoded batch: MessagePack's `true`, which starts no other call.
 const TAG: u8 = 0xc3;
 
-/// A batch takes no further write beyond this size, because clients' writes wait behind it. A smaller one would more
-/// often part a transaction from the later write that has replaced one of its cells.
+/// The size limit of a batch, because clients' writes wait behind it. A lower limit would more often separate a
+/// transaction from a later write that has replaced one of its cells.
 pub(super) const BATCH_BYTES: usize = 1 << 20;
 
 /// The size limit after a batch has timed out.
@@ -49,7 +49,8 @@ pub(crate) struct LateBatch {
 }
 
 impl LateBatch {
-    /// The oldest late writes by stamp, so that causes merge before their effects. Also returns the dots that they settle.
+    /// The oldest late writes by stamp, so that causes merge before their effects. Also returns the dots that they
+    /// settle.
     pub(super) fn oldest(
         state: &Replicated,
         ledger: &Ledger,

@@ -77,7 +77,7 @@ impl Log {
         self.voters_clocks(state, standing, now).get(standing.ledger.majority() - 1).copied()
     }
 
-    /// The time by the clocks, if this node's and those of a majority are well behind the log.
+    /// The clocks' time, if this node's clock and a majority's are well behind the log's time.
     pub(crate) fn clocks_behind_log(
         &self,
         state: &Replicated,

@@ -58,8 +58,8 @@ impl Log {
         }
     }
 
-    /// How many small entries this voter may have in flight, if its log is pipelined. If only a slow handshake
-    /// made the links look long, that is one, so that writes are still batched.
+    /// The most small entries in flight, if the log is pipelined. It is 1 if the links only seemed slow at the
+    /// handshake, so that writes are still batched.
     pub(crate) fn pipeline_depth(&self, peers: &Peers, standing: &Standing) -> Option<usize> {
         let is_pipelined = self.group()?.timing.slots_in_flight() > 1;
         is_pipelined.then(|| Self::link_timing(peers, standing).slots_in_flight() as usize)

@@ -78,7 +78,7 @@ pub(crate) struct Log {
 
     /// With fewer voters, a write would have fewer copies than a data shard promises. 0 for any other shard.
     voters_min: usize,
-    /// Clients wait while there are fewer voters. It follows `voters_min`, but a node that joins never stops a shard.
+    /// Clients wait while there are fewer voters. Tracks `voters_min`, but a joining node never stops a shard.
     voters_to_serve: usize,
 }
 

@@ -97,8 +97,8 @@ impl Log {
         self.hear_of_slots(standing, applied);
     }
 
-    /// Returns true, once, if others have come further and nothing has arrived for a while. `is_answered`: no
-    /// entry of this voter is under way.
+    /// Returns true, once, if this voter lags and has made no progress for a while. `is_answered`: it has no proposal
+    /// in flight.
     pub(crate) fn is_stuck(
         &mut self,
         peers: &Peers,

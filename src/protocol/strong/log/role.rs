@@ -72,7 +72,7 @@ impl Role {
         }
     }
 
-    /// Stops voting, and keeps these records in place of its own. A halt stays.
+    /// Stops voting and replaces the consensus records. A halted member stays halted.
     pub(super) fn stop(&mut self, records: (u64, Vec<Bytes>)) {
         match self {
             Self::Halted(kept, _) => *kept = records,

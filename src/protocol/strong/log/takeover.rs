@@ -1,8 +1,8 @@
 //! Replacing a primary that is down or silent, whatever the write rate.
 //!
-//! The library demotes a primary after 8 slots without it, with effect 64 slots later. Until then every write
-//! waits for it in vain, and so does a change of the voters, in either mode. One backup therefore fills those slots with
-//! empty entries.
+//! The library demotes a primary after 8 slots without it, with effect 64 slots later. Until then every write waits for
+//! it in vain, and so does a change of the voters, in either mode. One backup therefore fills those slots with empty
+//! entries.
 
 use std::time::Duration;
 
