@@ -173,7 +173,11 @@ fn tracked() -> Vec<String> {
     let ignored = read(".gitignore");
     let entries = fs::read_dir(root()).expect("the root is readable");
     let names = entries.map(|it| it.expect("an entry").file_name().to_string_lossy().into_owned());
-    names.filter(|name| !ignored.lines().any(|line| line.trim_matches('/') == name)).collect()
+    names
+        .filter(|name| {
+            name != ".git" && !ignored.lines().any(|line| line.trim_matches('/') == name)
+        })
+        .collect()
 }
 
 /// Fails with all the complaints at once, so that one run shows all the work.

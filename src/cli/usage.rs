@@ -85,6 +85,17 @@ pub(super) fn without_passwords(mut text: String) -> String {
 
 /// Prints the parser's error or help, and exits.
 pub(super) fn exit(error: &clap::Error) -> ! {
+    // A value such as `-hello` reads as `-h`, and must not pass for a write.
+    let words = arguments();
+    let takes_data = ["set", "get", "del", "watch", "call"].map(OsString::from);
+    let is_plain = matches!(&words[..], [_, _, word] if ["-h", "--help", "-V", "--version"].iter().any(|it| word == it));
+    if error.exit_code() == 0 && !is_plain && words.get(1).is_some_and(|it| takes_data.contains(it))
+    {
+        eprintln!(
+            "{error}\nquorumor: nothing was sent; put -- before a key or value that starts with -"
+        );
+        std::process::exit(2);
+    }
     let text = without_passwords(error.to_string());
     if text == error.to_string() {
         error.exit();

@@ -205,6 +205,20 @@ fn a_refusal_keeps_its_code_unless_the_pipeline_had_an_effect() {
         assert!(replies[0].starts_with(code), "{count} {refused}, {last}: {}", replies[0]);
         assert!(replies[1..].iter().all(|it| !it.starts_with("ERR")), "{count} {refused}, {last}");
     }
+    // With lines of 32 bytes, a read ends exactly between two commands.
+    let [first, read, last] = [("INCR", down), ("GET", down), ("INCR", up)]
+        .map(|(command, key)| format!("{command:<29}{key}\r\n"));
+    client.send((first + &read.repeat(1_100) + &last).as_bytes());
+    assert!(client.reply().unwrap().text().starts_with("ERR CLUSTERDOWN "));
+}
+
+#[test]
+fn a_value_that_reads_as_a_request_for_help_is_refused() {
+    for (line, code) in
+        [("set k -hello", 2), ("call set k -Very", 2), ("del -hello", 2), ("set -h", 0)]
+    {
+        assert_eq!(finish(quorumor().args(line.split(' '))).status.code(), Some(code), "{line}");
+    }
 }
 
 #[test]

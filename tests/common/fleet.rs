@@ -181,8 +181,3 @@ pub(crate) fn await_voters(node: &NodeProcess, count: usize) {
         (voters.len() == count && all_vote).then_some(())
     });
 }
-
-/// The position of the node with this id.
-pub(crate) fn index_of(fleet: &Fleet, id: &serde_json::Value) -> usize {
-    fleet.nodes.iter().position(|node| node.status()["node"] == *id).expect("a node of the fleet")
-}

@@ -18,7 +18,6 @@ pub(crate) mod random_commands;
 pub(crate) mod rerun;
 pub(crate) mod script;
 pub(crate) mod servers;
-pub(crate) mod waiters;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};

@@ -11,13 +11,4 @@ mod common;
 mod harness;
 
 mod basics;
-mod blocking;
-mod discovery;
-mod failures;
-mod flush;
-mod import;
-mod links;
-mod machine;
-mod memory;
-mod scan;
 mod scripts;

@@ -435,6 +435,7 @@ impl Connection {
     fn unexecuted(&self) -> Rest {
         match self.next {
             Next::Close | Next::Linger(_) | Next::Leave => Rest::Nothing,
+            Next::Read if self.readable => Rest::Running,
             Next::Read | Next::Ask(_) if self.requests.outstanding() == 0 => Rest::Nothing,
             Next::Read | Next::Execute | Next::Held => Rest::Running,
             Next::Ask(_) | Next::Block | Next::Asked => Rest::Blocked,

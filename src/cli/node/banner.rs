@@ -32,8 +32,9 @@ pub(super) fn text(
     earlier: Option<Earlier>,
 ) -> String {
     // A node that names its peers was meant to be another one.
-    let earlier =
-        earlier.filter(|it| (occasion.is_new || it.is_preferred) && settings.peer.is_empty());
+    let earlier = earlier.filter(|it| {
+        (occasion.is_new || it.is_preferred || settings.data.is_none()) && settings.peer.is_empty()
+    });
     let next = match &earlier {
         _ if occasion.invites => String::new(),
         Some(it) if it.is_preferred && stored::missing_secret(settings).is_none() => {

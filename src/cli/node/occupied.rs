@@ -40,6 +40,11 @@ pub(in crate::cli) fn report(
         let free = others.find(|at| !is_wanted(at) && !is_taken(flag, *at));
         changes.push((flag, free.unwrap_or(SocketAddr::new(address.ip(), 0)).to_string()));
     }
+    if let Some((_, at)) = changes.iter().find(|(flag, _)| *flag == "--http") {
+        text += &format!(
+            "Beside it, commands such as `set` and `get` reach this node with --http {at}.\n"
+        );
+    }
     (!changes.is_empty()).then(|| {
         format!(
             "another node or program has what this node needs:\n{text}Stop it, or start this node beside it:\n  {}",

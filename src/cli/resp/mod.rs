@@ -44,6 +44,10 @@ impl Transport {
         }
         let socket = socket?;
         socket.set_nodelay(true)?;
+        // A blocking command has no timeout, so only this notices a machine that has lost power.
+        let probes =
+            socket2::TcpKeepalive::new().with_time(CONNECT_TIMEOUT).with_interval(CONNECT_TIMEOUT);
+        let _ = socket2::SockRef::from(&socket).set_tcp_keepalive(&probes);
         socket.set_read_timeout(Some(CONNECT_TIMEOUT))?;
         socket.set_write_timeout(Some(REPLY_TIMEOUT))?;
         let stream = match tls {

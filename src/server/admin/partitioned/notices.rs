@@ -92,7 +92,7 @@ pub(super) fn notices(overview: &Overview, reports: &Reports) -> Vec<ShardNotice
 pub(super) fn awaited_to_form(overview: &Overview) -> Option<String> {
     (overview.missing > 0).then(|| {
         let (missing, layout) = (counted(overview.missing, "more node"), overview.layout);
-        format!("{missing} to form the cluster; start each with {layout}")
+        format!("{missing} to form the cluster; start each with --join CODE, or with the secret and {layout}")
     })
 }
 

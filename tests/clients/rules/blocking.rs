@@ -1,13 +1,16 @@
-//! Cases of blocked clients, with the replies that Redis gives.
+//! Blocking commands: a client that waits at a node is served before that node's later commands.
 
-#![allow(clippy::unwrap_used, reason = "a helper that fails ends its test")]
-
+use crate::common::servers::RedisServer;
+use crate::common::{Client, Reply, eventually};
+use crate::harness::Setup;
 use std::net::SocketAddr;
 
-use super::{Client, eventually};
+everywhere!(waiters_come_first, many_waiters_are_served_in_order);
+
+const FLAGS: &[&str] = &["--conditional-writes=local"];
 
 /// Commands are separated by `;`, and `@` is a hash tag that differs between runs.
-pub(crate) struct Case {
+struct Case {
     before: &'static str,
     /// Each waiter's command and its reply, in the order in which they block.
     waiters: &'static [(&'static str, &'static str)],
@@ -24,7 +27,7 @@ const fn case(
     Case { before: "", waiters, commands, replies }
 }
 
-pub(crate) const CASES: &[Case] = &[
+const CASES: &[Case] = &[
     case(&[("BLPOP @l 0", "@l x")], "RPUSH @l x;LPOP @l", "1;nil"),
     case(&[("BRPOP @m @l 0", "@l y")], "RPUSH @l x y;LLEN @l;RPOP @l", "2;1;x"),
     case(&[("BLPOP @l 0", "@l x")], "LPUSH @l x;LPUSH @l y;LPOP @l", "1;1;y"),
@@ -66,7 +69,7 @@ pub(crate) const CASES: &[Case] = &[
     ),
 ];
 
-pub(crate) const STREAM_CASES: &[Case] = &[
+const STREAM_CASES: &[Case] = &[
     Case {
         before: "XGROUP CREATE @s g $ MKSTREAM;XGROUP CREATE @s h $",
         waiters: &[
@@ -80,7 +83,7 @@ pub(crate) const STREAM_CASES: &[Case] = &[
 ];
 
 /// A client that is the `count`-th to block at `server`.
-pub(crate) fn block(server: SocketAddr, command: &str, count: usize) -> Client {
+fn block(server: SocketAddr, command: &str, count: usize) -> Client {
     let mut client = Client::connect(server);
     client.send(format!("{command}\r\n").as_bytes());
     let (mut observer, line) = (Client::connect(server), format!("blocked_clients:{count}\r"));
@@ -88,7 +91,7 @@ pub(crate) fn block(server: SocketAddr, command: &str, count: usize) -> Client {
     client
 }
 
-pub(crate) fn send(server: SocketAddr, commands: &str, is_pipelined: bool) -> String {
+fn send(server: SocketAddr, commands: &str, is_pipelined: bool) -> String {
     let (mut client, mut replies) = (Client::connect(server), Vec::new());
     let lines: Vec<_> = commands.split_terminator(';').map(|it| format!("{it}\r\n")).collect();
     for chunk in lines.chunks(if is_pipelined { usize::MAX } else { 1 }) {
@@ -98,7 +101,7 @@ pub(crate) fn send(server: SocketAddr, commands: &str, is_pipelined: bool) -> St
     replies.join(";")
 }
 
-pub(crate) fn check<'a>(server: SocketAddr, cases: impl Iterator<Item = &'a Case>) {
+fn check<'a>(server: SocketAddr, cases: impl Iterator<Item = &'a Case>) {
     for (number, case) in cases.enumerate() {
         for is_pipelined in [true, false] {
             let tag = format!("{{{number}-{is_pipelined}-{}}}", server.port());
@@ -113,4 +116,46 @@ pub(crate) fn check<'a>(server: SocketAddr, cases: impl Iterator<Item = &'a Case
             }
         }
     }
+}
+
+#[test]
+fn the_cases_are_those_of_redis() {
+    let redis = RedisServer::start(&[]);
+    check(redis.address, CASES.iter().chain(STREAM_CASES));
+}
+
+/// The fourth node has no vote, or forwards. It is checked again with a member switched off.
+fn waiters_come_first(setup: Setup) {
+    let mut fleet = setup.start(4, FLAGS);
+    let streams = if setup.is_strong { STREAM_CASES } else { &[] };
+    check(fleet.nodes[3].resp, CASES.iter().chain(streams));
+    fleet.nodes[1].end();
+    fleet.nodes.remove(1);
+    fleet.await_serving();
+    check(fleet.nodes[0].resp, CASES.iter().chain(streams));
+}
+
+/// More clients wait than one round of attempts takes, and the pushes come from this node and another.
+fn many_waiters_are_served_in_order(setup: Setup) {
+    let fleet = setup.start(2, FLAGS);
+    let server = fleet.nodes[0].resp;
+    let mut waiters: Vec<_> = (1..=70).map(|at| block(server, "BLPOP l 0", at)).collect();
+    let push = |range: std::ops::Range<usize>| {
+        range.fold("RPUSH l".to_owned(), |command, it| format!("{command} {it}"))
+    };
+    assert_eq!(send(server, &format!("{};LPOP l", push(0..40)), true), "40;nil");
+    fleet.nodes[0].ask(&["SET", "{l}served", "1"]);
+    eventually("the pops to reach the other node", || {
+        (send(fleet.nodes[1].resp, "EXISTS {l}served;EXISTS l", true) == "1;0").then_some(())
+    });
+    assert_eq!(send(fleet.nodes[1].resp, &push(40..60), true), "20");
+    let mut await_elements = |range: std::ops::Range<usize>| {
+        for at in range {
+            assert_eq!(waiters[at].reply().unwrap().text(), format!("l {at}"));
+        }
+    };
+    await_elements(0..60);
+    assert_eq!(send(server, &format!("{};BLPOP l 0", push(60..71)), true), "11;l 70");
+    await_elements(60..70);
+    assert_eq!(fleet.nodes[0].ask(&["EXISTS", "l"]), Reply::Integer(0));
 }

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use redis::{Connection, cmd};
 use serde_json::Value;
 
+use crate::common::servers::RedisServer;
 use crate::common::{NodeProcess, Reply, eventually, finish, quorumor};
 use crate::harness::Setup;
 
@@ -32,13 +33,13 @@ fn import(source: SocketAddr, target: SocketAddr, code: i32) -> Value {
 }
 
 fn keys_that_another_node_evicts_fail(setup: Setup) {
-    let source = NodeProcess::start_with("source", &[], &[]);
-    fill(&mut connect(source.resp, 0), 1500, &"v".repeat(2000));
+    let redis = RedisServer::start(&[]);
+    fill(&mut connect(redis.address, 0), 1500, &"v".repeat(2000));
     let fleet = setup.start(3, &["--maxmemory-policy=allkeys-lru"]);
     let limit = ["CONFIG", "SET", "maxmemory", "2000000"];
     assert_eq!(fleet.nodes[2].ask(&limit), Reply::Simple("OK".into()));
 
-    let summary = import(source.resp, fleet.nodes[0].resp, 1);
+    let summary = import(redis.address, fleet.nodes[0].resp, 1);
     let count = |field: &str| summary[field].as_i64().unwrap();
     assert!(count("evicted") > 0 && summary["complete"] == false, "{summary}");
     assert_eq!(count("copied") + count("failed"), 1500);
