@@ -60,6 +60,8 @@ pub(crate) struct Draft {
     pub(super) table: Table,
     /// The cluster's wire level.
     pub(super) level: u8,
+    /// That of the node's control replica.
+    pub(super) incarnation: u64,
     /// How many nodes a shard can ask to vote: those that are up, but at least a majority of its replicas,
     /// unless the cluster has fewer.
     pub(super) nodes: usize,
@@ -79,6 +81,7 @@ pub(crate) struct NodeAgent {
     flag: Option<Mode>,
     is_volatile: bool,
     level: u8,
+    incarnation: u64,
     wall: WallTime,
     /// Where this node's Redis listener is bound.
     pub(crate) redis: Option<SocketAddr>,
@@ -120,6 +123,7 @@ impl NodeAgent {
             flag,
             is_volatile: false,
             level: 0,
+            incarnation: 0,
             wall: WallTime(0),
             redis: None,
             stored: Arc::default(),
@@ -156,6 +160,7 @@ impl NodeAgent {
     pub(crate) fn observe(&mut self, now: Time, control: &Shard) -> bool {
         self.is_volatile = !control.state().keeps_records();
         (self.level, self.wall) = (control.wire_level(), control.state().wall());
+        self.incarnation = control.config().incarnation;
         self.up = control.peers().chain([self.me]).collect();
         let gone = control.members().filter(|(_, member)| member.state != State::Active);
         self.gone = gone.map(|(node, _)| node).collect();
@@ -205,6 +210,7 @@ impl NodeAgent {
         Draft {
             table,
             level: self.level,
+            incarnation: self.incarnation,
             nodes,
             repairable,
             own: None,

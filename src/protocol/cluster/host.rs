@@ -14,6 +14,7 @@ use super::replica::{Event, Fate};
 use super::route::{Route, Routed};
 use super::table::{Stored, Table};
 use crate::protocol::model::id::{NodeId, ShardId};
+use crate::protocol::model::level::LEVEL_0_5;
 use crate::protocol::model::time::Time;
 
 /// A node's data replicas, routes and links.
@@ -66,6 +67,11 @@ pub(crate) fn follow_table(host: &mut impl Host, pass: Pass) -> Draft {
         host.with_route(shard, |route, _| route.follow_own(now, own));
         if fate == Fate::Delete {
             host.delete(shard);
+        }
+    }
+    if draft.level >= LEVEL_0_5 {
+        for shard in host.routed() {
+            host.with_route(shard, |route, _| route.use_tickets(draft.incarnation));
         }
     }
     // After the replicas, so that a route to a local one is not declined.

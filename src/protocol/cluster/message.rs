@@ -10,6 +10,7 @@ use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::outcome::Refusal;
+use crate::protocol::wire::ticket::Ticket;
 
 /// Begins a frame. A replication message has four bytes of checksum and then MessagePack, which never
 /// uses the fifth byte.
@@ -47,6 +48,9 @@ pub(crate) struct Call {
     #[serde(with = "serde_bytes")]
     pub(crate) operation: Vec<u8>,
     pub(crate) kind: CallKind,
+    /// In strong mode, lets the call go to a second replica. Level 24.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ticket: Option<Box<Ticket>>,
 }
 
 /// How a call is ordered in strong mode.

@@ -46,7 +46,7 @@ impl Outbound {
             (false, true) => CallKind::StaleRead,
             (false, false) => CallKind::Read,
         };
-        let call = |task: &Task<'_>| Call { operation: task.encode(false), kind };
+        let call = |task: &Task<'_>| Call { operation: task.encode(false), kind, ticket: None };
         match split(self.layout, task, random) {
             Split::Refused(failure) => return Some(Outcome::failed(failure)),
             Split::One(shard) => self.push(client, shard, call(task), Asker { token, part: None }),

@@ -17,6 +17,7 @@ use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::time::Time;
 use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::outcome::{Failure, Outcome, Refusal};
+use crate::protocol::wire::ticket::Ticket;
 
 /// How long a batch looks for a replica that takes it.
 const SEARCH_TIME: Duration = Duration::from_secs(5);
@@ -90,6 +91,9 @@ pub(crate) struct Route<T> {
     pending: BTreeMap<u64, Pending<T>>,
     pending_bytes: usize,
     next_id: u64,
+    /// The incarnation in this route's tickets; `None` below level 24.
+    incarnation: Option<u64>,
+    last_ticket: u64,
 }
 
 /// The last write of one origin through this node, and a replica that holds it.
@@ -111,6 +115,11 @@ struct Pending<T> {
     began: Time,
     target: Option<(NodeId, Time)>,
     after: Vec<Dot>,
+    first_ticket: Option<u64>,
+    /// Whether a lost replica may have proposed the calls that have tickets.
+    is_in_doubt: bool,
+    /// How many calls have come back with their tickets unused.
+    returned: usize,
 }
 
 impl<T> Default for Calls<T> {
@@ -166,6 +175,8 @@ impl<T> Route<T> {
             recent: Vec::new(),
             pending: BTreeMap::new(),
             pending_bytes: 0,
+            incarnation: None,
+            last_ticket: 0,
             next_id: u64::from(first_id) << 31,
         }
     }
@@ -219,16 +230,58 @@ impl<T> Route<T> {
     }
 
     /// Takes new calls.
-    pub(crate) fn submit(&mut self, now: Time, calls: Calls<T>, out: &mut Routed<T>) {
-        let Calls { calls, askers, bytes, .. } = calls;
+    pub(crate) fn submit(&mut self, now: Time, mut calls: Calls<T>, out: &mut Routed<T>) {
         if self.pending_bytes > PENDING_BYTES_MAX {
             let refused =
-                askers.into_iter().flatten().map(|it| (it, Outcome::failed(Refusal::Busy)));
+                calls.askers.into_iter().flatten().map(|it| (it, Outcome::failed(Refusal::Busy)));
             return out.replies.extend(refused);
         }
+        if let Some(incarnation) = self.incarnation
+            && self.epoch.is_strong()
+            && self.replicas.len() > 1
+            && self.replicas[0] != self.me
+        {
+            let oldest = self
+                .pending
+                .values()
+                .filter_map(|it| it.first_ticket)
+                .min()
+                .unwrap_or(self.last_ticket + 1);
+            let (epoch, sender) = (self.epoch, !Ticket::sender_of(self.me));
+            for call in calls.calls.iter_mut().filter(|it| !is_independent_read(it)) {
+                self.last_ticket += 1;
+                call.ticket = Some(Box::new(Ticket {
+                    epoch,
+                    sender,
+                    incarnation,
+                    number: self.last_ticket,
+                    oldest,
+                }));
+            }
+        }
+        self.begin(now, calls, false, out);
+    }
+
+    /// Gives strong writes to other nodes a ticket from now on, so that they survive the loss of their replica.
+    pub(super) fn use_tickets(&mut self, incarnation: u64) {
+        self.incarnation = Some(incarnation);
+    }
+
+    fn begin(&mut self, now: Time, calls: Calls<T>, is_in_doubt: bool, out: &mut Routed<T>) {
+        let Calls { calls, askers, bytes, .. } = calls;
         self.pending_bytes += bytes;
-        let (unanswered, calls, after) = (calls.len(), Arc::new(calls), Vec::new());
-        let pending = Pending { calls, askers, unanswered, bytes, began: now, target: None, after };
+        let pending = Pending {
+            unanswered: calls.len(),
+            first_ticket: calls.iter().find_map(|it| Some(it.ticket.as_ref()?.number)),
+            calls: Arc::new(calls),
+            askers,
+            bytes,
+            began: now,
+            target: None,
+            after: Vec::new(),
+            is_in_doubt,
+            returned: 0,
+        };
         self.send(now, pending, out);
     }
 
@@ -245,7 +298,17 @@ impl<T> Route<T> {
         for write in self.recent.iter_mut().filter(|write| pending.after.contains(&write.dot)) {
             write.holder = from;
         }
-        for (index, outcome) in replies {
+        for (index, mut outcome) in replies {
+            if let Relayed::Refused(why) = &mut outcome
+                && pending.calls.get(index as usize).is_some_and(|it| it.ticket.is_some())
+            {
+                if pending.is_in_doubt {
+                    *why = Refusal::Unknown;
+                } else if *why == Ticket::UNUSED {
+                    pending.returned += 1;
+                    continue;
+                }
+            }
             let Some(asker) = pending.askers.get_mut(index as usize).and_then(Option::take) else {
                 continue;
             };
@@ -259,6 +322,10 @@ impl<T> Route<T> {
         }
         match pending.unanswered {
             0 => self.pending_bytes -= pending.bytes,
+            open if open == pending.returned => {
+                Arc::make_mut(&mut pending.calls).iter_mut().for_each(|call| call.ticket = None);
+                self.repeat_only(now, pending, |_| true, Refusal::Busy.into(), out);
+            }
             _ => drop(self.pending.insert(batch, pending)),
         }
     }
@@ -282,7 +349,7 @@ impl<T> Route<T> {
                 self.avoided.insert(from, now);
                 self.pinned.take_if(|pinned| *pinned == from);
                 if self.writable().next().is_none() {
-                    let is_read = |kind| kind != CallKind::Write;
+                    let is_read = |call: &Call| call.kind != CallKind::Write;
                     return self.repeat_only(now, pending, is_read, Failure::Unwritable(why), out);
                 }
             }
@@ -292,14 +359,15 @@ impl<T> Route<T> {
         self.send(now, pending, out);
     }
 
-    /// Gives up the batches at a replica whose link has ended. Call [`Self::update`] first.
+    /// Repeats or gives up the calls at a replica whose link has ended. Call [`Self::update`] first.
     pub(crate) fn unlinked(&mut self, now: Time, peer: NodeId, out: &mut Routed<T>) {
         // What it had not passed on may never come.
         self.recent.retain(|write| write.holder != peer);
         let is_there = |_: &u64, it: &mut Pending<T>| it.target.is_some_and(|(to, _)| to == peer);
         let lost: Vec<_> = self.pending.extract_if(.., is_there).collect();
-        for (_, pending) in lost {
-            let is_harmless = |kind| matches!(kind, CallKind::Read | CallKind::StaleRead);
+        for (_, mut pending) in lost {
+            pending.is_in_doubt = true;
+            let is_harmless = |call: &Call| is_independent_read(call) || call.ticket.is_some();
             self.repeat_only(now, pending, is_harmless, Refusal::Unknown.into(), out);
         }
     }
@@ -330,7 +398,7 @@ impl<T> Route<T> {
         &mut self,
         now: Time,
         pending: Pending<T>,
-        is_repeated: fn(CallKind) -> bool,
+        is_repeated: fn(&Call) -> bool,
         failure: Failure,
         out: &mut Routed<T>,
     ) {
@@ -338,12 +406,19 @@ impl<T> Route<T> {
         let mut repeated = Calls::default();
         for (call, asker) in pending.calls.iter().zip(pending.askers) {
             match asker {
-                Some(asker) if is_repeated(call.kind) => repeated.push(0, call.clone(), asker),
+                Some(asker) if is_repeated(call) => {
+                    repeated.bytes += call.bytes();
+                    repeated.calls.push(call.clone());
+                    repeated.askers.push(Some(asker));
+                }
+                Some(asker) if pending.is_in_doubt && call.ticket.is_some() => {
+                    out.replies.push((asker, Outcome::failed(Refusal::Unknown)))
+                }
                 asker => out.replies.extend(asker.map(|it| (it, Outcome::failed(failure.clone())))),
             }
         }
         if !repeated.calls.is_empty() {
-            self.submit(now, repeated, out);
+            self.begin(now, repeated, pending.is_in_doubt, out);
         }
     }
 
@@ -396,6 +471,10 @@ impl<T> Route<T> {
             }
         }
     }
+}
+
+fn is_independent_read(call: &Call) -> bool {
+    matches!(call.kind, CallKind::Read | CallKind::StaleRead)
 }
 
 #[cfg(test)]

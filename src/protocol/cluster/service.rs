@@ -12,6 +12,7 @@ use crate::protocol::model::cell::VALUE_BYTES_MAX;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_3;
 use crate::protocol::model::replica_state::{ServiceState, Wait};
+use crate::protocol::strong::event::Submission;
 
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
@@ -181,7 +182,7 @@ impl Service {
                 }
                 caller.is_scan =
                     matches!(task.step, task::Step::Operation(Operation::Keys(Keys::Scan { .. })));
-                self.perform(step, caller, &task, call.kind)
+                self.perform(step, caller, &task, call)
             }
             Err(_) => Some(Outcome::answered(Refused::Syntax.into())),
         };
@@ -196,18 +197,25 @@ impl Service {
         step: &mut Step<'_>,
         caller: Caller,
         task: &Task<'_>,
-        kind: CallKind,
+        call: &Call,
     ) -> Option<Outcome> {
+        let (kind, ticket) = (call.kind, call.ticket.as_deref().copied());
         let moment = Moment { wall: step.wall, dice: self.rng.u64(..) };
         if let Some(why) = step.unwritable.filter(|_| task.step.is_write()) {
             return Some(Outcome::failed(Failure::Unwritable(why.to_owned())));
         }
-        if task.is_local_read(step.shard.is_local(), kind == CallKind::StaleRead) {
+        if ticket.is_none()
+            && task.is_local_read(step.shard.is_local(), kind == CallKind::StaleRead)
+        {
             return Some(task.look(step.shard.store(), moment).into());
         }
         self.tokens += 1;
         let (token, in_order) = (Token(TOKEN_MARK | self.tokens), kind == CallKind::OrderedRead);
-        let outcome = step.shard.submit(step.now, token, task, moment, in_order, step.output);
+        let outcome = step.shard.submit_routed(
+            step.now,
+            Submission { token, task, moment, in_order, ticket },
+            step.output,
+        );
         if outcome.is_none() {
             self.open.insert(token, caller);
         }

@@ -20,6 +20,7 @@ use crate::protocol::state::why::Why;
 use crate::protocol::store::Cursor;
 use crate::protocol::store::flushed::is_mark;
 use crate::protocol::strong::event::StrongInput;
+use crate::protocol::strong::event::Submission;
 use crate::protocol::strong::requests::Asker;
 use crate::protocol::wire::boundary::{Output, Reply, Request};
 use crate::protocol::wire::event::Distrust;
@@ -135,6 +136,18 @@ impl Shard {
         in_order: bool,
         output: &mut Output,
     ) -> Option<Outcome> {
+        self.submit_routed(now, Submission { token, task, moment, in_order, ticket: None }, output)
+    }
+
+    /// The same for a task that may have a ticket.
+    #[inline]
+    pub(crate) fn submit_routed(
+        &mut self,
+        now: Time,
+        submission: Submission<'_>,
+        output: &mut Output,
+    ) -> Option<Outcome> {
+        let Submission { token, task, moment, ticket, .. } = submission;
         self.state.set_now(now);
         self.gossip.take_up_pushes(output);
         if self.halted().is_some() {
@@ -144,7 +157,7 @@ impl Shard {
         if let Step::Wait(wait) = &task.step {
             let answered = self.strong.answered();
             self.waiters.add(now, token, task.context.database, wait, answered);
-        } else if self.is_local() {
+        } else if self.is_local() && ticket.is_none() {
             self.state.tick(now);
             self.is_unsettled = true;
             let outcome = self.writer().operate(now, task, moment, output);
@@ -155,7 +168,7 @@ impl Shard {
         {
             return Some(Outcome::failed(Failure::ScriptConflict(conflict)));
         } else {
-            self.feed(now, StrongInput::Task { token, task, moment, in_order }, output);
+            self.feed(now, StrongInput::Task(submission), output);
         }
         let (_, outcome) = self.answered().pop_if(|(of, _)| *of == token)?;
         Some(self.advised(outcome))

@@ -105,7 +105,6 @@ impl Shard {
         &mut self.state
     }
 
-
     pub(crate) fn roster_mut(&mut self) -> &mut Roster {
         &mut self.roster
     }

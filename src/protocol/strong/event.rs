@@ -17,6 +17,7 @@ use crate::protocol::wire::member::Handshake;
 use crate::protocol::wire::outcome::Token;
 use crate::protocol::wire::strong_message::StrongMessage;
 use crate::protocol::wire::switch::SwitchOrder;
+use crate::protocol::wire::ticket::Ticket;
 
 /// The replica's other components, borrowed for one input.
 pub(crate) struct Env<'a> {
@@ -36,13 +37,8 @@ pub(crate) struct Remote {
 
 /// An event or request for strong mode to handle.
 pub(crate) enum StrongInput<'a> {
-    /// A client's task that the shard does not answer locally. `in_order`: a read must follow the writes before it.
-    Task {
-        token: Token,
-        task: &'a Task<'a>,
-        moment: Moment,
-        in_order: bool,
-    },
+    /// A task that the shard does not answer locally.
+    Task(Submission<'a>),
     /// Like `Task`, for a request of the released API.
     Request(Token, &'a Request<'a>),
     /// An encoded operation.
@@ -134,4 +130,16 @@ pub(crate) enum Effect {
     DeclareFlag,
     /// Pass [`StrongInput::Resume`].
     Resume(RecoveryStep),
+}
+
+/// A client's task.
+#[derive(Clone, Copy)]
+pub(crate) struct Submission<'a> {
+    pub(crate) token: Token,
+    pub(crate) task: &'a Task<'a>,
+    pub(crate) moment: Moment,
+    /// Whether a read must follow the writes before it.
+    pub(crate) in_order: bool,
+    /// Set by the router of another node, which may send the task to a second replica.
+    pub(crate) ticket: Option<Ticket>,
 }

@@ -20,11 +20,13 @@ use crate::protocol::state::waiters::Waiters;
 use crate::protocol::strong::applier::Applier;
 use crate::protocol::strong::context::{Context, Next, View};
 use crate::protocol::strong::control::Control;
+use crate::protocol::strong::event::Submission;
 use crate::protocol::strong::event::{Effect, Env, RecoveryStep, StrongInput};
 use crate::protocol::strong::log::Log;
 use crate::protocol::strong::orphans::Orphans;
 use crate::protocol::strong::requests::{Asker, RequestContext, Requests, Shape};
 use crate::protocol::wire::boundary::Output;
+use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::standing::Standing;
 use crate::protocol::wire::switch::Switched;
 
@@ -86,12 +88,12 @@ impl Turn<'_> {
     fn handle(&mut self, input: StrongInput<'_>) {
         use StrongInput as In;
         match input {
-            In::Task { token, task, moment, in_order } => {
+            In::Task(Submission { token, task, moment, in_order, ticket }) => {
                 let asker = Asker::Client(token, Shape::Task);
                 if let Some(call) =
                     self.requests.call_of(self.state, asker, task, moment, in_order, self.output)
                 {
-                    self.dispatch(asker, call);
+                    self.dispatch(asker, Call { ticket, ..call });
                 }
             }
             In::Request(token, request) => {

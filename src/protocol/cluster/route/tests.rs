@@ -21,14 +21,15 @@ impl Story {
 
     fn place(&mut self, serving: &[NodeId], linked: &[NodeId]) {
         let members = serving.iter().map(|node| (*node, Role::Serving)).collect();
-        let placement = Placement { members, is_open: true, ..Placement::default() };
+        let placement =
+            Placement { members, is_open: true, epoch: self.0.epoch, ..Placement::default() };
         self.0.update(NOW, Some(&placement), |node| linked.contains(&node), &mut self.1);
     }
 
     fn submit(&mut self, calls: &[(u64, CallKind)]) {
         let mut all = Calls::default();
         for (at, (client, kind)) in calls.iter().enumerate() {
-            all.push(*client, Call { operation: Vec::new(), kind: *kind }, at);
+            all.push(*client, Call { operation: Vec::new(), kind: *kind, ticket: None }, at);
         }
         self.0.submit(NOW, all, &mut self.1);
     }
@@ -99,4 +100,49 @@ fn a_shard_without_a_live_replica_is_an_error() {
     story.0.tick(NOW + OUTAGE_TIME, &mut story.1);
     assert_eq!(story.1.replies, [(0, Outcome::failed(Failure::ShardDown(ShardId(3))))]);
     assert_eq!(story.0.pending_bytes, 0);
+}
+
+fn strong_story() -> (Story, Batch) {
+    let mut story = Story::new();
+    story.0.epoch = Epoch(1);
+    story.0.use_tickets(5);
+    story.submit(&[(1, CallKind::Write), (1, CallKind::Write)]);
+    let (_, batch) = story.sent();
+    (story, batch)
+}
+
+#[test]
+fn a_strong_write_goes_on_with_its_ticket_and_is_never_reported_as_not_done() {
+    let (mut story, first) = strong_story();
+    story.place(&[A, B], &[B]);
+    story.0.unlinked(NOW, A, &mut story.1);
+    let (to, second) = story.sent();
+    assert!(
+        to == B
+            && second.calls[1].ticket.is_some()
+            && second.calls[1].ticket == first.calls[1].ticket
+    );
+    let replies =
+        vec![(0, Outcome::answered(Answer::Ok).into()), (1, Relayed::Refused(Refusal::NoQuorum))];
+    story.0.replied(NOW, B, second.id, replies, &mut story.1);
+    assert_eq!(
+        story.1.replies,
+        [(0, Outcome::answered(Answer::Ok)), (1, Outcome::failed(Refusal::Unknown))]
+    );
+}
+
+#[test]
+fn a_write_whose_ticket_is_unused_goes_again_behind_the_one_before() {
+    let (mut story, first) = strong_story();
+    story.0.replied(NOW, A, first.id, vec![(1, Relayed::Refused(Ticket::UNUSED))], &mut story.1);
+    assert!(story.1.send.is_empty());
+    story.0.replied(
+        NOW,
+        A,
+        first.id,
+        vec![(0, Outcome::answered(Answer::Ok).into())],
+        &mut story.1,
+    );
+    assert!(matches!(story.sent().1.calls[..], [Call { ticket: None, .. }]));
+    assert_eq!(story.1.replies.len(), 1);
 }

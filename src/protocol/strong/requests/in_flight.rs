@@ -114,7 +114,7 @@ impl InFlight {
         let (config, message) = (state.config(), self.last_number + 1);
         let mut ticket = Ticket {
             epoch: state.epoch(),
-            sender: (config.node.0 ^ config.node.0 >> 64) as u64,
+            sender: Ticket::sender_of(config.node),
             incarnation: config.incarnation,
             number: self.last_ticket,
             oldest: self
@@ -191,9 +191,12 @@ impl InFlight {
         } else {
             Attempt::Refused
         };
-        let is_settled = request.end_attempt(voter, end)
-            && (matches!(reply, Relayed::Executed { .. })
-                || !request.has(Attempt::Open) && !(request.writes && request.has(Attempt::Lost)));
+        let was_open = request.end_attempt(voter, end);
+        let may_apply = request.has(Attempt::Open) || request.writes && request.has(Attempt::Lost);
+        let is_settled = match reply {
+            Relayed::Executed { .. } => request.attempts.iter().any(|(it, _)| *it == voter),
+            _ => was_open && !may_apply,
+        };
         if !is_settled {
             return None;
         }

@@ -16,6 +16,7 @@ use crate::protocol::strong::log::Log;
 use crate::protocol::wire::ledger::{Call, Voter};
 use crate::protocol::wire::standing::Standing;
 use crate::protocol::wire::strong_message::StrongMessage;
+use crate::protocol::wire::ticket::Ticket;
 
 /// How long a voter is avoided after a refusal or silence.
 const REFUSING_TIME: Duration = Duration::from_secs(1);
@@ -25,6 +26,10 @@ impl Requests {
     /// requests are returned too, until it acknowledges the return.
     pub(super) fn send_elsewhere(&mut self, asker: Asker, call: Call) {
         match asker {
+            // A router has sent it, and sends it again without the ticket.
+            Asker::Client(token, _) if call.ticket.is_some() => {
+                self.answered.push((token, Outcome::failed(Ticket::UNUSED)))
+            }
             Asker::Client(..) => self.passing.push((asker, call)),
             Asker::Peer(peer, number) => {
                 if let Some((_, taken)) = self.taken.get_mut(&peer) {
@@ -202,13 +207,14 @@ impl Requests {
     /// Asks another voter if one is silent or lost, and gives up the requests that none has answered in time.
     pub(super) fn fail_over(&mut self, cx: &mut RequestContext<'_>) {
         let is_silent = self.passed.silent_at(cx.peers).is_some_and(|at| at <= cx.now);
-        if is_silent || self.passed.has_stranded() || self.passed.has_left_behind(cx.now) {
-            let silent = self.passed.target().filter(|_| is_silent);
-            let voters = self.ranked_voters(cx.state, cx.peers, cx.standing, cx.log);
-            if let Some((to, messages)) = self.passed.resend(cx.now, &voters) {
-                self.refusing.extend(silent.map(|it| (it, cx.now + REFUSING_TIME)));
-                messages.for_each(|calls| self.forward(cx, to, calls));
-            }
+        let silent = self.passed.target().filter(|_| is_silent);
+        let mut is_due = is_silent || self.passed.has_left_behind(cx.now);
+        while std::mem::take(&mut is_due) || self.passed.has_stranded() {
+            let mut voters = self.ranked_voters(cx.state, cx.peers, cx.standing, cx.log);
+            voters.sort_by_key(|voter| Some(*voter) == silent);
+            let Some((to, messages)) = self.passed.resend(cx.now, &voters) else { break };
+            self.refusing.extend(silent.map(|it| (it, cx.now + REFUSING_TIME)));
+            messages.for_each(|calls| self.forward(cx, to, calls));
         }
         if let Some(at) = self.passed.silent_at(cx.peers) {
             cx.log.poll_by(cx.now, at);

@@ -327,7 +327,7 @@ fn compare_and_set_on_what_is_not_drained() {
 }
 
 /// What a member that is not fenced sends to a fenced one is not taken: the base is closed, and cells beyond
-/// it would make voters differ. What it wrote is kept as orphans.
+/// it would make voters differ. What it wrote merges late.
 #[test]
 fn the_gossip_of_a_straggler_after_the_fence() {
     let mut cluster = Cluster::new(4, |config| config.voters = 3);
@@ -352,10 +352,13 @@ fn the_gossip_of_a_straggler_after_the_fence() {
         let shown = reader.string(b"k", WallTime(0), |value| value.map(<[u8]>::to_vec));
         assert_eq!(shown.as_deref(), Some(&b"old"[..]), "at {at}");
     }
+    // Otherwise its write could merge before the strong one, without a conflict.
+    cluster.set_cut(1, 3, true);
     cluster.let_go();
     assert_eq!(cluster.switched(wish), Switched::Done { epoch: Epoch(1) });
     cluster.write(1, "k", "strong");
     cluster.set_cut(0, 3, false);
+    cluster.set_cut(1, 3, false);
     cluster.set_cut(2, 3, false);
     cluster.converge_after(Duration::from_secs(5));
     cluster.assert_all_show("k", "strong");
