@@ -26,6 +26,7 @@ use crate::protocol::wire::boundary::{Output, Reply, Request};
 use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::outcome::{Answered, Failure, Outcome, Refusal, Token};
+use crate::protocol::wire::ticket::Ticket;
 
 impl Shard {
     /// Answers a request, or takes it in to be answered later; says whether it did the latter.
@@ -166,7 +167,10 @@ impl Shard {
             && task.step.is_write()
             && let Some(conflict) = self.roster.script_conflict(self.wire_level())
         {
-            return Some(Outcome::failed(Failure::ScriptConflict(conflict)));
+            // Only the router knows whether another replica may have run it.
+            return Some(Outcome::failed(
+                ticket.map_or(Failure::ScriptConflict(conflict), |_| Ticket::UNUSED.into()),
+            ));
         } else {
             self.feed(now, StrongInput::Task(submission), output);
         }

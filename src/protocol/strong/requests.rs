@@ -562,6 +562,11 @@ impl Requests {
         for asker in askers {
             self.answer(asker, Outcome::failed(refusal), cx.output);
         }
+        // Another voter may still propose the refused calls, and their overflow must not overtake them.
+        if calls.iter().any(|call| call.ticket.is_some()) && std::mem::take(&mut self.writes_left) {
+            let overflow = self.take_writes();
+            self.refuse_all(overflow, Refusal::Busy, cx.output);
+        }
     }
 
     /// A deliberate bug for tests: replies to writes before they are decided.

@@ -149,7 +149,11 @@ impl InFlight {
         let (voter, since) = self.target.filter(|_| !self.is_empty())?;
         let round_trip = peers.live(voter).map(|link| link.round_trip).unwrap_or_default();
         let transfer = TIME_PER_BYTE * u32::try_from(self.bytes).unwrap_or(u32::MAX);
-        Some(since + (SILENCE_MIN + 4 * round_trip).max(2 * self.usual_silence) + transfer)
+        Some(
+            since
+                + (SILENCE_MIN + 4 * round_trip).max((2 * self.usual_silence).min(PATIENCE / 4))
+                + transfer,
+        )
     }
 
     /// Whether any request has no voter left that could reply.

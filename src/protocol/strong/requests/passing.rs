@@ -158,7 +158,7 @@ impl Requests {
         }
         let is_returned = matches!(outcome, Relayed::Returned(_));
         let until = cx.now + REFUSING_TIME + cx.peers.slack.times(1, cx.now);
-        if is_returned || outcome == Relayed::Refused(Refusal::Busy) {
+        if is_returned || matches!(outcome, Relayed::Refused(Refusal::Busy | Refusal::NoQuorum)) {
             self.refusing.insert(peer, until);
         }
         if !is_returned {

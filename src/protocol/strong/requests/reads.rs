@@ -137,6 +137,13 @@ impl Requests {
     pub(super) fn answer_reads(&mut self, cx: &mut RequestContext<'_>, reads: Waiting) {
         let wall = cx.standing.ledger.wall;
         for (asker, call) in reads {
+            // A slot that was applied since the read arrived may have given its key a TTL.
+            if cx.state.store().first_deadline().is_some()
+                && super::goes_through_the_log(cx.state, &call)
+            {
+                self.writes.push((asker, call));
+                continue;
+            }
             let moment = Moment { wall, ..call.moment };
             let outcome = match Task::decode(&call.operation) {
                 Ok(task) => task.look(cx.state.store(), moment).into(),

@@ -70,3 +70,16 @@ fn a_copy_that_arrives_after_a_switch_is_not_applied() {
         cluster.assert_all_show("n", "1");
     }
 }
+
+#[test]
+fn a_voter_that_wakes_up_reads_no_key_that_has_expired_meanwhile() {
+    let (mut cluster, _, voters) = cluster();
+    let asleep = voters[2];
+    cluster.on_words(move |_, to, _| if to == asleep { Passing::Waits } else { Passing::Arrives });
+    cluster.run(voters[0], 0, "set|k|v|px|100");
+    cluster.pass(Duration::from_millis(700));
+    let token = cluster.get(asleep, "k");
+    cluster.let_go();
+    let reply = cluster.answer(token);
+    assert!(matches!(reply, Reply::Operated { answer: Answer::Nil, .. }), "{reply:?}");
+}

@@ -127,9 +127,12 @@ impl Turn<'_> {
         else {
             return;
         };
+        if held != Base::Held {
+            self.log.stop_following(self.state, self.standing, self.output);
+        }
         self.enter();
         let has_more = self.standing.has_late_writes || self.standing.left_out;
-        if held != Base::Held || has_more {
+        if has_more {
             self.log.stop_following(self.state, self.standing, self.output);
         }
         if held == Base::Differs && !has_more {
