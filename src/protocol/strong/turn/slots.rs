@@ -18,7 +18,7 @@ use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::strong_message::{Install, StrongEvent};
 
 impl Turn<'_> {
-    /// Does what the log wants done.
+    /// Carries out the library's actions until none is left.
     pub(super) fn advance_log(&mut self) {
         if self.log.group().is_none() {
             return;
@@ -91,7 +91,7 @@ impl Turn<'_> {
                 Log::follow_rewinds(self.standing, rewinds, &mut calls);
                 let undone = self.applier().apply_calls(by, number, epoch, calls, operations);
                 if !undone.is_empty() {
-                    // They go before those that came after them.
+                    // Requeue the unapplied calls ahead of newer writes.
                     let later = self.requests.take_writes();
                     undone.into_iter().for_each(|(asker, call)| self.dispatch(asker, call));
                     self.requests.put_back_writes(later);
@@ -117,15 +117,18 @@ impl Turn<'_> {
         else {
             return;
         };
+        if held != Base::Held {
+            self.log.stop_following(self.state, self.standing, self.output);
+        }
         self.enter();
         let has_more = self.standing.has_late_writes || self.standing.left_out;
-        if held != Base::Held || has_more {
+        if has_more {
             self.log.stop_following(self.state, self.standing, self.output);
         }
         if held == Base::Differs && !has_more {
             self.effects.push(Effect::Resync(Distrust::Differs, None));
         }
-        // Every voter retires the members that were left out, since any may fail. A later incarnation is not meant.
+        // Every voter retires the left-out members, since any voter may fail. Later incarnations stay.
         if !self.state.may(Duty::Membership) {
             return;
         }
@@ -174,9 +177,9 @@ impl Turn<'_> {
         }
     }
 
-    /// Applies what has been decided meanwhile.
+    /// Applies the slots that were buffered during a state transfer.
     pub(super) fn go_on_following(&mut self) {
-        // What wishes were to hear of may be among the slots that are passed over.
+        // The skipped slots may have held the outcome of a switch request.
         self.control.switch.ask_again();
 
         while let Some((slot, entries)) =
