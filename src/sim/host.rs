@@ -345,6 +345,7 @@ impl Running<'_> {
         let address = (Ipv4Addr::from_bits(0x0a00_0001 + number as u32), 7400).into();
         Launch {
             site: Site { address, directory: self.plan.has_disks().then_some(number as u64) },
+            started: None,
             flag: None,
             initial_voters: self.setup.layout.map(|layout| layout.replicas()),
             is_placed: false,

@@ -274,6 +274,7 @@ impl NodeAgent {
 
     /// Registers this node, and corrects what the table says of replicas that it does not hold.
     fn report(&self, table: &mut Table, held: &BTreeSet<ShardId>) {
+        planner::note_flag(table, self.me, self.flag, &self.resting);
         let is_late = !table.shards.is_empty() && self.level >= LEVEL_0_4;
         let new_until =
             is_late.then(|| WallTime(self.wall.0.saturating_add(NEWCOMER_TIME.as_millis() as u64)));

@@ -108,6 +108,26 @@ pub(crate) fn follow_flags(table: &mut Table, resting: &BTreeSet<NodeId>) {
     }
 }
 
+/// Notes the flag with which a registered node runs. A restart can bring back the flag that the cluster followed last:
+/// if most nodes have run without it since, it counts as changed again.
+pub(crate) fn note_flag(
+    table: &mut Table,
+    node: NodeId,
+    flag: Option<Mode>,
+    resting: &BTreeSet<NodeId>,
+) {
+    if table.nodes.get(&node).is_none_or(|entry| entry.flag == flag) {
+        return;
+    }
+    let has_it = |node: &NodeId| table.nodes[node].flag == flag;
+    if table.flag == flag
+        && !Tally::of(table.nodes.keys(), |node| resting.contains(node), has_it).switches_mode()
+    {
+        table.flag = None;
+    }
+    table.nodes.entry(node).and_modify(|entry| entry.flag = flag);
+}
+
 /// Begins the moves that are due, using only the nodes that are `up`.
 pub(crate) fn plan(table: &mut Table, layout: Layout, up: &BTreeSet<NodeId>) {
     table.is_durable |=

@@ -27,7 +27,7 @@ pub(crate) struct Template {
 impl Template {
     /// `launch` is that of the control shard.
     pub(crate) fn new(layout: Layout, launch: Launch, clock: Clock, levels: Levels) -> Self {
-        let launch = Launch { is_placed: true, initial_voters: None, ..launch };
+        let launch = Launch { is_placed: true, initial_voters: None, started: None, ..launch };
         Self { layout, launch, clock, levels }
     }
 

@@ -141,6 +141,8 @@ pub(crate) struct Exchanges {
     told: VecDeque<(NodeId, RoundId, DigestHash)>,
     /// Peers that are asked once the delta of several parts is over that comes in.
     postponed: BTreeSet<NodeId>,
+    /// Whether all peers are postponed, because the log is bringing the missing writes.
+    pub(super) is_paused: bool,
     /// Each peer's last complete delta, while some of its dots have yet to come through the log.
     pub(super) deferred: BTreeMap<NodeId, Deferred>,
 }
@@ -231,7 +233,7 @@ impl Exchanges {
 
     /// Whether `peer` may be asked now; if not, it is asked later.
     pub(crate) fn may_ask(&mut self, peer: NodeId, now: Time) -> bool {
-        let may = !self.is_served(now) && !self.is_served_by(peer, now);
+        let may = !self.is_paused && !self.is_served(now) && !self.is_served_by(peer, now);
         if !may {
             self.postponed.insert(peer);
         }

@@ -312,6 +312,18 @@ impl Gossip {
         }
     }
 
+    /// Requests no deltas until [`Self::resume_deltas`]. Peers are still served.
+    pub(crate) fn pause_deltas(&mut self) {
+        self.exchanges.is_paused = true;
+    }
+
+    /// Ends a pause, and asks the peers that it has postponed.
+    pub(crate) fn resume_deltas(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
+        if std::mem::take(&mut self.exchanges.is_paused) {
+            self.ask_postponed(state, now, output);
+        }
+    }
+
     /// Asks those that were not to be asked, as a long delta came in, for what is still missing.
     fn ask_postponed(&mut self, state: &mut Replicated, now: Time, output: &mut Output) {
         if self.exchanges.is_served(now) {

@@ -274,6 +274,11 @@ impl Roster {
         self.declarations.get(&node)
     }
 
+    /// See [`Declaration::since`]. Longer-standing members sort first.
+    pub(crate) fn since(&self, node: NodeId) -> Option<WallTime> {
+        self.declaration(node)?.since
+    }
+
     pub(crate) fn declarations(&self) -> impl Iterator<Item = &Declaration> {
         self.declarations.values()
     }
@@ -456,6 +461,14 @@ impl Roster {
         let [one, other] = [one, other]
             .map(|(node, it)| format!("{} ({})", self.describe_member(node), it.platform));
         Some(format!("{one} and {other} may compute different results. {remedy}"))
+    }
+
+    /// A member's name, if it is known, and its id.
+    pub(crate) fn label(&self, node: NodeId) -> String {
+        match self.member(node) {
+            Some(member) => format!("{} ({node})", member.name.escape_debug()),
+            None => node.to_string(),
+        }
     }
 
     pub(crate) fn describe_member(&self, node: NodeId) -> String {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
-use crate::protocol::model::time::Time;
+use crate::protocol::model::time::{Time, WallTime};
 use crate::protocol::wire::declaration::Dialect;
 use crate::protocol::wire::declaration::Site;
 
@@ -26,6 +26,8 @@ const VOTE_TIME: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Launch {
     pub(crate) site: Site,
+    /// When the process started. `None` where seniority does not decide who votes.
+    pub(crate) started: Option<WallTime>,
     /// The explicit `--consistency`.
     pub(crate) flag: Option<Mode>,
     /// How many members a new strong cluster waits for, if fewer than `Config::voters`.
@@ -219,6 +221,7 @@ mod tests {
             Time::START,
             Launch {
                 site,
+                started: None,
                 flag: None,
                 initial_voters: None,
                 is_placed: false,

@@ -86,7 +86,10 @@ impl Shard {
     pub(crate) fn declaration(&self) -> Option<Declaration> {
         let launch = self.launched()?;
         let (site, dialect) = (Some(launch.site), launch.dialect.cloned());
+        let own = self.state.config().node;
+        let since = self.roster.member(own).map_or(launch.started, |_| self.roster.since(own));
         Some(self.roster.declare(Declaration {
+            since,
             site,
             dialect,
             ..mode::flag_declaration(self.view())

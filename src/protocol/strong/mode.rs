@@ -42,7 +42,7 @@ pub(crate) struct Switch {
 enum Knowledge {
     #[default]
     Known,
-    /// It waits this long for a peer, from its first input on.
+    /// The node waits this long for a peer, counted from its first input.
     Unknown(Duration),
     UnknownUntil(Time),
 }
@@ -131,7 +131,7 @@ mod tests {
         assert_eq!(switch.waits_for(cx.view(), &Voters::default()), [OWN]);
     }
 
-    /// A client whose switch is given up learns which members were in the way.
+    /// The client of an aborted switch learns which members blocked it.
     #[test]
     fn an_aborted_switch_names_the_members_in_the_way() {
         let (mut parts, mut switch) = (preparing(), Switch::default());

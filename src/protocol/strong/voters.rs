@@ -1,7 +1,8 @@
-//! The voter set: who votes in the log, and how that changes.
+//! The voter set and its changes.
 //!
 //! The voters themselves are in the ledger, which is durable. [`Voters`] keeps what is under way.
 //!
+//! - `seniority`: the rule that chooses voters.
 //! - `bootstrap`: bootstrap of the first voter set.
 //! - `replacement`: a new voter set in eventual mode, when most of the old one is gone.
 //! - `voter_set`: adding, replacing and removing voters.
@@ -11,6 +12,7 @@
 mod bootstrap;
 mod handshake;
 mod replacement;
+mod seniority;
 mod voter_recovery;
 mod voter_set;
 
@@ -27,6 +29,7 @@ use voter_recovery::VoterRecovery;
 pub(crate) use handshake::votes_alone;
 pub(crate) use handshake::{knows, reach_epoch};
 pub(crate) use replacement::{is_growing, is_replaceable, needs_quorum};
+pub(crate) use seniority::{choose_voters, fault_tolerance};
 pub(crate) use voter_recovery::{begin_recovered_log, receive_voter_recovery};
 pub(crate) use voter_set::{
     claim_primary, has_two_voters, has_vote, is_short_of_voters, links_most_voters,
@@ -38,18 +41,20 @@ pub(crate) use voter_set::{
 pub(crate) struct Voters {
     bootstrap: Option<Bootstrap>,
     voter_recovery: Option<VoterRecovery>,
-    /// For whom the only voter waits, as it was told last.
+    /// The members that a voter recovery was last reported to wait for.
     lacking: Vec<NodeId>,
     asked_to_vote: Option<Time>,
+    /// Since when this member has left a vacancy to senior members.
+    yields_since: Option<Time>,
     /// Since when all members are here and the voters have no quorum.
     lost_since: Option<Time>,
     /// The voters that cannot be reached, and since when.
     away: BTreeMap<NodeId, Time>,
-    /// When a voter last gave up its seat.
+    /// When a voter was last removed without a replacement.
     removed_at: Option<Time>,
-    /// How many slots had been applied when the seats last changed, as far as that was since the start.
+    /// The slot of the last change of the voter set, or 0 if there was none since this node started.
     reconfigured_at: u64,
-    /// Who votes in the log, by the last handshake of a voter.
+    /// The voters in effect in the consensus library, according to the last handshake from a voter.
     voting: BTreeSet<Voter>,
 }
 
@@ -59,12 +64,12 @@ impl Voters {
         self.bootstrap.is_some()
     }
 
-    /// The members that a bootstrap or a succession waits for.
+    /// The members that a bootstrap or a voter recovery waits for.
     pub(crate) fn waits_for(&self, view: View<'_>) -> Vec<NodeId> {
         self.bootstrap.as_ref().map_or_else(|| self.bereft_waits_for(view), Bootstrap::waits_for)
     }
 
-    /// Forgets what belongs to the old log, as a recovery replaces it.
+    /// Clears the state of the old log when a new one replaces it.
     pub(crate) fn reset(&mut self) {
         (self.bootstrap, self.voter_recovery, self.reconfigured_at) = (None, None, 0);
         self.voting.clear();

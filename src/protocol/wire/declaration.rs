@@ -14,6 +14,7 @@ use super::member::Member;
 use crate::msgpack::{self, DEPTH_MAX};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::stamp::Epoch;
+use crate::protocol::model::time::WallTime;
 
 /// Where a node runs. A node that lost its identity recognizes its predecessor by this.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -38,7 +39,7 @@ pub(crate) struct Dialect {
 #[serde(default)]
 pub(crate) struct Declaration {
     pub(crate) site: Option<Site>,
-    /// The last explicit `--consistency`.
+    /// The `--consistency` of its latest start.
     pub(crate) flag: Option<Mode>,
     /// Its vote for a switch, if the flag changed.
     pub(crate) request: Option<ModeRequest>,
@@ -58,6 +59,9 @@ pub(crate) struct Declaration {
     /// How many orphans its node has set aside.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) orphans: Option<NonZeroUsize>,
+    /// When the process started that first entered it in the roster. `None` if it joined before 0.5.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) since: Option<WallTime>,
 }
 
 /// Encodes the value of a roster cell.

@@ -7,6 +7,7 @@ use super::members::{MemberError, MemberState, MemberStatus, Members};
 use crate::protocol::id::NodeId;
 use crate::protocol::operation::Mode;
 use crate::protocol::shard::Shard;
+use crate::protocol::strong::voters::fault_tolerance;
 use crate::protocol::strong::{Posture, SwitchOrder, Switched};
 use crate::server::replica::advice::{self, ID_DIGITS, name_in, named};
 
@@ -246,6 +247,22 @@ pub(crate) fn absent_members(
 }
 
 impl SwitchReport {
+    /// Adds the voters of strong mode to a successful report, and how many of them may fail.
+    pub(super) fn with_voters(mut self, shard: &Shard) -> Self {
+        if matches!(self.outcome, "done" | "already") {
+            let name = |node: &NodeId| match *node == shard.config().node {
+                true => named(&shard.config().name, *node),
+                false => named(name_in(shard, *node).unwrap_or_default(), *node),
+            };
+            self.voters = shard.ledger().voter_set.values().map(name).collect();
+            self.text += &format!(". Voters now: {}", self.voters.join(", "));
+        }
+        if !self.voters.is_empty() {
+            self.text += &format!(". In strong mode, {}", fault_tolerance(self.voters.len()));
+        }
+        self
+    }
+
     pub(crate) fn of(members: &Members, to: Mode, outcome: Switched) -> Self {
         let members = members.list();
         let named = |nodes: &[NodeId]| -> Vec<String> {

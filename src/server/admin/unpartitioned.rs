@@ -3,6 +3,7 @@
 use super::backup::RestoreError;
 use super::backup::write::write;
 use crate::protocol::cluster::readiness::Readiness;
+use crate::protocol::operation::Mode;
 use crate::protocol::restore::{BackedUp, Restored};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -51,7 +52,11 @@ impl Procedures for SingleShard {
     fn switch<'a>(&'a self, order: &'a SwitchOrder) -> Running<'a, SwitchReport> {
         Box::pin(async move {
             let outcome = self.replicas.home.switch(order).await;
-            SwitchReport::of(&self.members, order.to, outcome)
+            let report = SwitchReport::of(&self.members, order.to, outcome);
+            match order.to {
+                Mode::Strong => report.with_voters(self.replicas.home.enter().shard()),
+                Mode::Eventual => report,
+            }
         })
     }
 

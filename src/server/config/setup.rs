@@ -1,7 +1,7 @@
 //! Turns a node's configuration into that of its shard and its links.
 
 use std::sync::LazyLock;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use twox_hash::XxHash3_64;
 
@@ -20,6 +20,7 @@ use crate::protocol::lifecycle::startup::Launch;
 use crate::protocol::operation::Mode;
 use crate::protocol::roster::Site;
 use crate::protocol::shard::Shard;
+use crate::protocol::time::WallTime;
 use crate::protocol::wire::declaration::Dialect;
 use crate::protocol::wire::level::Levels;
 use crate::system;
@@ -49,9 +50,11 @@ pub(crate) fn launch(
         let path = storage.directory.canonicalize().unwrap_or_else(|_| storage.directory.clone());
         XxHash3_64::oneshot(path.as_os_str().as_encoded_bytes())
     });
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
     Ok(Launch {
         entropy: entropy()?,
         site: Site { address, directory },
+        started: Some(WallTime(u64::try_from(now.as_millis()).unwrap_or(u64::MAX))),
         // The control shard stays strong, and begins as soon as the data shards can.
         flag: options.consistency.filter(|_| layout.is_none()),
         initial_voters: layout.map(Layout::replicas).or(options.initial_voters),

@@ -1,5 +1,6 @@
 //! Follows the placement table: creates and deletes replicas, and writes this node's edits.
 
+use crate::protocol::strong::voters::fault_tolerance;
 use crate::protocol::wire::outcome::Failure;
 use crate::task;
 use std::collections::BTreeSet;
@@ -157,7 +158,20 @@ impl Partition {
         let state = |table: &Table| table.settled_mode().filter(|_| table.is_formed());
         if let Some(mode) = state(table).filter(|_| state(table) != state(before)) {
             log::info!("all {} shards are open, in {mode} mode", table.shards.len());
+            if mode == Mode::Strong {
+                log::info!("in each shard, {}", self.describe_voters());
+            }
         }
+    }
+
+    /// Says how many replicas of a data shard vote, and how many of those may fail.
+    pub(crate) fn describe_voters(&self) -> String {
+        let replicas = self.layout.replicas();
+        let voters = (self.host.config.voters.clamp(1, replicas) - 1) | 1;
+        format!(
+            "the voters are {voters} of {replicas} replicas (see `quorumor shards`), and {}",
+            fault_tolerance(voters)
+        )
     }
 
     /// Names the absent members that a switch to strong mode has stopped waiting for.

@@ -197,6 +197,13 @@ fn session_and_majority_lie_between_the_modes() {
 }
 
 #[test]
+fn a_returning_voter_fetches_the_missed_writes_once() {
+    let report = compare("--simulate --missed 3000 --nodes 5 --consistency strong");
+    let bytes = column(&report, "/catch_up_bytes");
+    assert!(bytes[0] < 1.5 * bytes[1], "returning and new: {bytes:?}");
+}
+
+#[test]
 fn catching_up_costs_what_was_missed() {
     for kind in KINDS {
         let report = compare(&format!(

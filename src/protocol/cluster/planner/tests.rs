@@ -146,6 +146,16 @@ fn a_changed_flag_switches_once_and_only_with_a_majority() {
     settle(&mut table, layout);
     follow_flags(&mut table, &BTreeSet::new());
     assert_eq!(table.mode, Mode::Eventual, "a later command wins over the flag");
+    let mut restart = |node, flag| {
+        note_flag(&mut table, NodeId(node), flag, &BTreeSet::new());
+        follow_flags(&mut table, &BTreeSet::new());
+        table.mode
+    };
+    let strong = Some(Mode::Strong);
+    for (node, flag) in [(0, strong), (2, strong), (0, None), (1, None), (2, None), (0, strong)] {
+        assert_eq!(restart(node, flag), Mode::Eventual);
+    }
+    assert_eq!(restart(1, strong), Mode::Strong, "the previous starts did not have the flag");
 }
 
 #[test]

@@ -130,6 +130,9 @@ impl Log {
             self.see_message(now, bytes.len());
         }
         let purpose = Purpose::of(&bytes);
+        if purpose == Purpose::CatchUp && !self.admits_catch_up(standing, now, node, &bytes) {
+            return;
+        }
         if matches!(purpose, Purpose::SlowRequest(_))
             && self.primary() == Some(to)
             && let Some(voting) = self.role.voting_mut()

@@ -19,6 +19,7 @@ mod large;
 mod messages;
 mod progress;
 mod recording;
+mod replay;
 mod rewind;
 mod role;
 mod status;
@@ -56,6 +57,7 @@ use apply::Applier;
 use clock::Clocks;
 use driving::Syncs;
 use progress::Progress;
+use replay::Replay;
 use rewind::LogTime;
 use role::Role;
 
@@ -70,6 +72,7 @@ pub(crate) struct Log {
     /// When to look next.
     next: Option<Time>,
     progress: Progress,
+    replay: Option<Replay>,
     syncs: Syncs,
     applier: Applier,
 
@@ -220,6 +223,7 @@ impl Log {
     pub(crate) fn reset(&mut self) {
         (self.progress.primary, self.progress.ahead, self.progress.stuck) = (None, 0, None);
         self.progress.heard.clear();
+        self.replay = None;
         self.peer_hello.clear();
         self.syncs.gated.clear();
         self.batching = Default::default();

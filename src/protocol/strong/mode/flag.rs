@@ -1,7 +1,7 @@
 //! Switching the mode by restarting with a changed `--consistency`.
 //!
-//! Each node stores its last explicit flag. A changed flag becomes a request in the node's roster entry, and
-//! when a majority of the members request a mode, one of them asks for the ordinary switch. A switch to
+//! Each node stores the flag of its previous start. A new or different flag becomes a request in the node's roster
+//! entry. When a majority of the members request a mode, one of them asks for the ordinary switch. A switch to
 //! strong mode leaves out the members that stay away.
 //!
 //! A request names the last strong epoch, so any switch ends it for good. `quorumor mode` for the mode that
@@ -48,7 +48,7 @@ impl Switch {
             Obstacle::Contact => {
                 ("contact with a majority of the members".to_owned(), "start the others".to_owned())
             }
-            // One flag begins the first strong epoch.
+            // A single node's flag is enough for the first strong epoch.
             Obstacle::Restarts(_)
                 if self.awaits_first_strong(view)
                     && view.members_without(&[]).iter().all(|it| view.is_open_to(*it)) =>
@@ -63,11 +63,7 @@ impl Switch {
                 format!("`quorumor mode {to}` switches now"),
             ),
             Obstacle::Members(nodes) => {
-                let name = |node: &NodeId| match view.roster.member(*node) {
-                    Some(member) => format!("{} ({node})", member.name.escape_debug()),
-                    None => node.to_string(),
-                };
-                let names: Vec<_> = nodes.iter().map(name).collect();
+                let names: Vec<_> = nodes.iter().map(|node| view.roster.label(*node)).collect();
                 let remedy = match may_leave_out(view, &nodes) {
                     true => format!("a member that is away for {LEAVE_OUT_AFTER:?} is left out"),
                     false => "`quorumor mode strong` shows how to leave them out".to_owned(),
@@ -100,7 +96,10 @@ impl Switch {
     pub(crate) fn store_flag(&mut self, cx: &mut Context<'_>) {
         let flag = flag(cx.view());
         let stored = match cx.standing.flag.clone() {
-            Some(stored) if flag.is_none() || flag == stored.mode => stored,
+            Some(stored) if flag == stored.mode => stored,
+            Some(stored) if flag.is_none() => {
+                StoredFlag { mode: None, change: FlagChange::Settled, ..stored }
+            }
             Some(stored) => StoredFlag { mode: flag, change: FlagChange::Changed, ..stored },
             None => {
                 // A directory with data and no stored flag counts as unchanged.
@@ -113,7 +112,7 @@ impl Switch {
         record_flag(cx, stored);
     }
 
-    /// Whether a switch is under way, or the flags ask for one and nothing is in its way.
+    /// Whether a switch is under way, or the flags request one and nothing blocks it.
     pub(crate) fn is_switch_due(&self, view: View<'_>, voters: &Voters) -> bool {
         is_switching(view, voters)
             || self.obstacle(view).is_none()
@@ -179,7 +178,7 @@ impl Switch {
         }
     }
 
-    /// Makes or ends this node's request. Returns whether this node follows its flag now.
+    /// Opens or closes this node's request. Returns false if the node cannot act on its flag now.
     pub(crate) fn update_request(&mut self, cx: &mut Context<'_>) -> bool {
         if cx.view().launched().is_none()
             || !cx.state.may(Duty::Consensus)
@@ -214,7 +213,7 @@ impl Switch {
         true
     }
 
-    /// Asks for the switch when it is this node's turn.
+    /// Asks for the switch if this node has the smallest id among the linked requesters.
     pub(crate) fn request_switch(&mut self, cx: &mut Context<'_>) {
         self.log_flag_advice(cx);
         let started = *self.starting.polled_since.get_or_insert(cx.now);
@@ -241,9 +240,11 @@ impl Switch {
     }
 }
 
-/// Whether the members that are here may begin strong mode without the `absent` ones. Those cannot do the same.
+/// Whether the reachable members may begin strong mode without the `absent` ones. At most one side of a partition
+/// may.
 ///
-/// A plain majority may consist of members that rested, so it suffices only if the others are too few to switch.
+/// Resting members do not count for the other side, which could thus see a majority too. So a majority that depends
+/// on them suffices only if the absent members are too few to switch.
 fn may_leave_out(view: View<'_>, absent: &[NodeId]) -> bool {
     let here = view.members_without(absent).len();
     match view.roster.is_with_most(view.state, view.gossip, &[]) {
@@ -260,8 +261,7 @@ pub(crate) fn inherit_flag(cx: &mut Context<'_>, predecessor: Option<NodeId>) {
     let before = predecessor.and_then(|node| cx.roster.declaration(node)).cloned();
     update_flag(cx, |stored| {
         stored.change = FlagChange::Settled;
-        let Some(before) = before else { return };
-        stored.mode = stored.mode.or(before.flag);
+        let Some(before) = before.filter(|_| stored.mode.is_some()) else { return };
         stored.change = match stored.mode == before.flag {
             true => before.request.map_or(FlagChange::Settled, FlagChange::Requested),
             false => FlagChange::Changed,
@@ -310,10 +310,9 @@ fn has_changed_to(view: View<'_>, mode: Mode) -> bool {
         && matches!(flag_change(view), FlagChange::Changed | FlagChange::Requested(_))
 }
 
-/// A start without the flag suspends the request.
 fn own_request(view: View<'_>) -> Option<ModeRequest> {
     match flag_change(view) {
-        FlagChange::Requested(request) if flag(view).is_some() => Some(request),
+        FlagChange::Requested(request) => Some(request),
         _ => None,
     }
 }

@@ -12,37 +12,37 @@ use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Epoch;
 use crate::protocol::model::time::Time;
 use crate::protocol::strong::context::{Context, Next, View};
-use crate::protocol::strong::voters::{Voters, is_growing, is_replaceable};
+use crate::protocol::strong::voters::{Voters, choose_voters, is_growing, is_replaceable};
 use crate::protocol::wire::boundary::Reply;
 use crate::protocol::wire::ledger::{Entry, Phase};
 use crate::protocol::wire::outcome::Token;
 use crate::protocol::wire::strong_message::StrongMessage;
 use crate::protocol::wire::switch::{SwitchOrder, Switched};
 
-/// How long whoever wishes for a switch waits for its end.
+/// How long a request waits for the outcome of its switch.
 const REQUEST_PATIENCE: Duration = Duration::from_secs(30);
 
-/// How many round trips that may take on slow links: the first switch also bootstraps the log.
+/// The round trips added to that on slow links. The first switch also bootstraps the log.
 const REQUEST_ROUND_TRIPS: u32 = 14;
 
-/// How long a wish waits for members that have just been linked.
+/// How long a request waits for the handshakes of newly linked members.
 const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(3);
 
-/// How long a switch waits until the voters that replace a lost majority are complete.
+/// How long a switch waits for a replacement group to reach its full size.
 const GROWTH_PATIENCE: Duration = Duration::from_secs(10);
 
-/// How often a wish is passed on again while voters say that something else is under way: for half a second.
+/// How often a request is forwarded again after a voter answers `Underway`: about half a second in all.
 const REFUSED_MAX: u32 = 10;
 
-/// How many wishes may wait at one member.
+/// How many requests may wait at one member.
 const REQUESTS_MAX: usize = 64;
 
-/// Who wishes for a switch.
+/// The source of a switch request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Requester {
     Client(Token),
     Peer(NodeId, u64),
-    /// The configuration.
+    /// This node's own `--consistency`.
     Start,
 }
 
@@ -52,28 +52,28 @@ pub(crate) struct SwitchRequest {
     by: Requester,
     pub(super) order: SwitchOrder,
     deadline: Time,
-    /// The voter it was passed to, under this number.
+    /// The member that the request was forwarded to, and the id of that message.
     passed: Option<(NodeId, u64)>,
-    /// How often a voter has said that something else is under way.
+    /// How often a voter has answered `Underway`.
     refused: u32,
     pub(super) begun: bool,
-    /// What a voter has said came of it, while the epoch has not begun here yet.
+    /// The outcome that a voter has reported, kept until this node enters the new epoch.
     heard: Option<Switched>,
-    /// Whether the mode that it wishes for holds already, as far as is known here.
+    /// The progress of the check that the requested mode is already active.
     claim: Claim,
 }
 
-/// What a member knows of the mode may be old: the log says what holds.
+/// A check through the log that strong mode is still active, since a member's own ledger may be stale.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Claim {
     #[default]
     Unasked,
-    /// By an entry with this number.
+    /// A no-op entry with this number has been proposed.
     Asked(u32),
     Confirmed,
 }
 
-/// The wishes that wait here.
+/// The pending switch requests of this member.
 #[derive(Debug, Default)]
 pub(super) struct SwitchRequests {
     pub(super) waiting: Vec<SwitchRequest>,
@@ -84,6 +84,12 @@ impl SwitchRequest {
         let claim = Claim::default();
         Self { by, order, deadline, passed: None, refused: 0, begun: false, heard: None, claim }
     }
+
+    fn forward(&mut self, cx: &mut Context<'_>, to: NodeId, order: SwitchOrder) {
+        let id = cx.state.rng().u64(..);
+        self.passed = Some((to, id));
+        cx.say(to, StrongMessage::Switch { id, order });
+    }
 }
 
 impl SwitchRequests {
@@ -93,7 +99,7 @@ impl SwitchRequests {
 }
 
 impl Switch {
-    /// Wishes for a switch; the answer comes later.
+    /// Queues a client's switch request. The answer comes later.
     pub(crate) fn request(&mut self, cx: &mut Context<'_>, token: Token, order: &SwitchOrder) {
         self.add_request(cx, Requester::Client(token), order.clone());
     }
@@ -120,7 +126,7 @@ impl Switch {
         cx.then(Next::AdvanceSwitch);
     }
 
-    /// Answers all wishes alike.
+    /// Answers all pending requests with the same outcome.
     pub(crate) fn answer_requests(&mut self, cx: &mut Context<'_>, outcome: Switched) {
         for request in std::mem::take(&mut self.requests.waiting) {
             answer_requester(cx, request.by, outcome.clone());
@@ -141,7 +147,7 @@ impl Switch {
         };
         let request = waiting.swap_remove(at);
         if outcome == Switched::Underway && request.refused < REFUSED_MAX {
-            // It may be that seats change: the next look passes it on again.
+            // The voter set may be changing. The next poll forwards the request again.
             return waiting.push(SwitchRequest {
                 passed: None,
                 refused: request.refused + 1,
@@ -149,14 +155,14 @@ impl Switch {
             });
         }
         if outcome.epoch() > Some(epoch) {
-            // Whoever hears of it finds it so here.
+            // Delay the answer until this node is in the new epoch, so that the client then sees the new mode.
             return waiting.push(SwitchRequest { heard: Some(outcome), ..request });
         }
         answer_requester(cx, request.by, outcome);
     }
 
-    /// An epoch has begun: the wishes that had begun, or were for it, are answered, others are looked at again.
-    /// If a switch was given up, these members were in the way.
+    /// Answers the requests that the new epoch completes. The others are considered again. If the switch was
+    /// aborted, `in_the_way` names the members that blocked it.
     pub(super) fn requests_end(&mut self, cx: &mut Context<'_>, in_the_way: &[NodeId]) {
         let (epoch, mode) = (cx.standing.ledger.epoch, cx.standing.ledger.mode());
         let is_over = |request: &mut SwitchRequest| match &request.heard {
@@ -174,7 +180,7 @@ impl Switch {
         self.ask_again();
     }
 
-    /// What a wish comes to for the mode that holds.
+    /// Handles a request for the mode that is already active.
     fn keep_mode(
         &mut self,
         cx: &mut Context<'_>,
@@ -202,7 +208,7 @@ impl Switch {
         if is_awaited { Switched::Done { epoch } } else { Switched::Already { epoch } }
     }
 
-    /// Brings a wish on its way; its outcome, if that is known at once.
+    /// Advances a request by one step. Returns its outcome if that is already known.
     pub(crate) fn consider(
         &mut self,
         cx: &mut Context<'_>,
@@ -210,11 +216,11 @@ impl Switch {
         request: &mut SwitchRequest,
         reaches_voters: bool,
     ) -> Option<Switched> {
-        // Whom it was passed to may be gone with it.
+        // A forwarded request may be lost when its receiver goes down.
         request.passed =
             request.passed.filter(|(voter, _)| cx.gossip.peers().live(*voter).is_some());
         if self.is_mode_unknown() && matches!(request.by, Requester::Client(_)) {
-            // Another mode may hold than it seems, and others have a log already.
+            // The cluster may have switched while this node was off, and may already have a log.
             return None;
         }
         let is_asked =
@@ -252,13 +258,21 @@ impl Switch {
         }
         let replaces = to != ledger.mode() && is_replaceable(cx.view());
         if !cx.standing.has_group() || replaces {
+            let usual = if replaces { ledger.wanted as usize } else { cx.state.config().voters };
+            let count = request.order.voters.map_or(usual, |it| it as usize);
+            let chosen = choose_voters(cx.view(), &members, count);
             if request.order.dry_run {
-                let count = request.order.voters.map_or(cx.state.config().voters, |it| it as usize);
-                let voters =
-                    members.iter().copied().take(cx.log.voters_among(count, members.len()));
-                return Some(Switched::Possible { voters: voters.collect(), members });
+                return Some(Switched::Possible { members, voters: chosen });
             }
-            if replaces {
+            // The member that begins a group votes in it, so any other leaves that to the most senior one.
+            if !chosen.contains(&cx.state.config().node)
+                && !matches!(request.by, Requester::Peer(..))
+                && let Some(senior) = chosen.first()
+            {
+                let order =
+                    SwitchOrder { voters: u32::try_from(count).ok(), ..request.order.clone() };
+                request.forward(cx, *senior, order);
+            } else if replaces {
                 voters.replace_group(cx)
             } else {
                 voters.found(cx, &request.order)
@@ -275,7 +289,7 @@ impl Switch {
         }
         if !cx.log.follows(cx.standing) {
             if cx.log.group().is_none() && cx.standing.is_confirmed {
-                // It is about to vote.
+                // This node is about to vote, and can then handle the request itself.
                 return None;
             }
             if matches!(request.by, Requester::Peer(..)) {
@@ -286,13 +300,11 @@ impl Switch {
                 .filter(|node| *node != cx.state.config().node)
                 .find(|it| cx.view().is_open_to(*it));
             let Some(voter) = voter else { return Some(Switched::NoQuorum) };
-            let id = cx.state.rng().u64(..);
-            request.passed = Some((voter, id));
-            cx.say(voter, StrongMessage::Switch { id, order: request.order.clone() });
+            request.forward(cx, voter, request.order.clone());
             return None;
         }
         if is_claim {
-            // It changes nothing, as nobody ever wants so many.
+            // The entry is a no-op, because `before` never matches a real number of voters.
             let number = cx.state.rng().u32(1 << 16..);
             let entry = Entry::Voters { wanted: number, before: number };
             let is_asked = cx.log.propose_entry(cx.now, &entry);
@@ -326,19 +338,19 @@ impl Switch {
         None
     }
 
-    /// Takes the waiting wishes, to consider them one by one.
+    /// Takes the pending requests, to consider them one by one.
     pub(crate) fn take_requests(&mut self) -> Vec<SwitchRequest> {
         std::mem::take(&mut self.requests.waiting)
     }
 
-    /// Lets wishes go on waiting, ahead of those that came since they were taken.
+    /// Requeues requests, ahead of those that have arrived since they were taken.
     pub(crate) fn put_back(&mut self, mut requests: Vec<SwitchRequest>) {
         requests.append(&mut self.requests.waiting);
         self.requests.waiting = requests;
     }
 
-    /// There should be so many voters from now on: the wishes for that go on, and those that asked whether the log
-    /// goes on in this mode.
+    /// The log has decided an `Entry::Voters`. Resumes the requests that waited for this number of voters, or that
+    /// used the entry as their [`Claim`].
     pub(crate) fn voters_decided(&mut self, wanted: u32) {
         for request in &mut self.requests.waiting {
             request.begun &= request.order.voters != Some(wanted);
@@ -348,7 +360,7 @@ impl Switch {
         }
     }
 
-    /// Wishes for the mode that this member was started for.
+    /// Queues a request for the mode that this member was started with.
     pub(super) fn request_start(&mut self, now: Time, order: SwitchOrder) {
         self.requests.waiting.push(SwitchRequest::new(
             Requester::Start,
@@ -357,12 +369,12 @@ impl Switch {
         ));
     }
 
-    /// Somebody has asked to do without strong mode from the start.
+    /// Drops the requests that came from this node's own flag.
     pub(crate) fn forget_start(&mut self) {
         self.requests.waiting.retain(|request| request.by != Requester::Start);
     }
 
-    /// Has the log asked once more which mode holds.
+    /// Makes all requests repeat their [`Claim`].
     pub(crate) fn ask_again(&mut self) {
         self.requests.waiting.iter_mut().for_each(|request| request.claim = Claim::Unasked);
     }
@@ -376,11 +388,11 @@ fn answer_requester(cx: &mut Context<'_>, by: Requester, outcome: Switched) {
     }
 }
 
-/// Whether these members may switch now.
+/// Returns the refusal if these members cannot switch now.
 fn judge_members(view: View<'_>, order: &SwitchOrder, members: &[NodeId]) -> Option<Switched> {
     for node in &order.without {
-        // The primary is no exception: in eventual mode nothing is put to the log that would make
-        // another one the primary, so one that has died would be it for ever.
+        // A dead primary may be left out too. The log is idle in eventual mode, so no takeover would ever replace
+        // it.
         let is_here = view.gossip.peers().live(*node).is_some();
         if *node == view.state.config().node || is_here {
             return Some(Switched::CannotLeaveOut { node: *node });
@@ -393,13 +405,13 @@ fn judge_members(view: View<'_>, order: &SwitchOrder, members: &[NodeId]) -> Opt
     (!nodes.is_empty()).then_some(Switched::Unreachable { nodes })
 }
 
-/// Whether all that is in the way are members that are linked and have not greeted yet.
+/// Whether all the unreachable members are linked and only have yet to finish their handshake.
 fn are_in_hello(view: View<'_>, refused: &Switched) -> bool {
     let Switched::Unreachable { nodes } = refused else { return false };
     nodes.iter().all(|node| view.gossip.peers().live(*node).is_some())
 }
 
-/// Answers a wish that has an outcome or has waited too long. Returns one that goes on waiting.
+/// Answers a request that has an outcome or has timed out. Otherwise returns it.
 pub(crate) fn conclude(
     cx: &mut Context<'_>,
     request: SwitchRequest,

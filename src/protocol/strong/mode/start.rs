@@ -1,13 +1,13 @@
-//! How a new cluster begins: in strong mode, if any of its members was started for that.
+//! The first switch of a new cluster, if any member was started in strong mode.
 //!
-//! Whoever was *awaits* it: it answers no client by itself, and its handshakes say with how many members it would
-//! begin. The others answer by themselves until then, as in any cluster. Once as many members are linked as the least
-//! of these numbers says, whoever named it has the cluster switched, of several the one with the smallest id: two that
-//! begin at once would hold each other up (`bootstrap`). The others consent, and need not have been told anything.
+//! Such a member *awaits* strong mode: it holds client requests, and its handshakes say how many members it needs
+//! to begin. The other members serve in eventual mode meanwhile. The member with the smallest such number requests
+//! the switch once that many are linked. The smallest id breaks a tie, because concurrent bootstraps would delay
+//! each other (`bootstrap`). The other members consent, whatever their own flags say.
 //!
-//! How members were started counts only where nobody has decided about the mode yet. The ledger knows of the last
-//! strong epoch. That somebody asked to do without one, before there was any, is told with every handshake and
-//! stored with the flag. Later changes of the flag are the job of `flag`.
+//! This applies only until the mode has been set once. The ledger records any earlier strong epoch. If an operator
+//! chose eventual mode before there was one, that choice is stored with the flag and sent in every handshake.
+//! `flag` handles later changes of the flag.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,33 +25,33 @@ use crate::protocol::wire::ledger::Phase;
 use crate::protocol::wire::strong_message::StrongEvent;
 use crate::protocol::wire::switch::{Start, SwitchOrder};
 
-/// How long after a first attempt to begin comes the next one.
+/// The pause after the first failed attempt to switch.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How often that pause is doubled, to about ten seconds: where something is in the way, other members hold what
-/// clients ask of them during each attempt.
+/// How often that pause doubles, up to about ten seconds. Failing attempts must be rare, because the other members
+/// hold client requests during each one.
 const RETRY_DOUBLINGS_MAX: u32 = 6;
 
 /// How long a control shard waits for further nodes once it has enough. It needs only as many as there are
 /// replicas, so nodes that start together could otherwise form two clusters.
 const GATHER_TIME: Duration = Duration::from_secs(1);
 
-/// What a member remembers of the start of its cluster.
+/// The state of a switch that the flags request.
 #[derive(Debug, Default)]
 pub(super) struct Starting {
-    /// Whether somebody has asked to do without strong mode.
+    /// Whether an operator chose eventual mode before the first strong epoch.
     pub(super) is_declined: bool,
     /// The advice about the flag that was logged last.
     pub(super) advice: String,
-    /// When the flag was first looked at. A member that has not been linked since is away since then.
+    /// When the flag was first polled. A member that has never been linked counts as away from this time.
     pub(super) polled_since: Option<Time>,
     /// Since when this member awaits strong mode.
     since: Option<Time>,
     /// Since when enough members are linked.
     enough_since: Option<Time>,
-    /// When it last tried to begin, and how often it has.
+    /// The time of the last attempt to switch, and the number of retries.
     tried: Option<(Time, u32)>,
-    /// For whom it waits, as it was told last: how many members are missing, and which cannot be reached.
+    /// The wait that was reported last: how many members are missing, and which are unreachable.
     told: Option<(usize, Vec<NodeId>)>,
 }
 
@@ -63,7 +63,7 @@ impl Starting {
 }
 
 impl Switch {
-    /// Whether this member answers nobody until strong mode begins.
+    /// Whether this member holds all client requests until strong mode begins.
     pub(crate) fn awaits_strong(&self, view: View<'_>) -> bool {
         self.awaits_first_strong(view) || flag_awaits_strong(view)
     }
@@ -73,9 +73,9 @@ impl Switch {
         view.state.config().starts_strong && !is_declined && view.standing.ledger.opened.is_none()
     }
 
-    /// What to tell others of the start.
+    /// The initial mode that this member announces in handshakes.
     pub(crate) fn start(&self, view: View<'_>) -> Start {
-        // Who was told of peers does not begin without any.
+        // A node with configured peers never begins alone.
         let least = if view.state.config().alone_after.is_none() { 2 } else { 1 };
         let voters =
             view.launched().and_then(|it| it.initial_voters).unwrap_or(view.state.config().voters);
@@ -86,7 +86,7 @@ impl Switch {
         }
     }
 
-    /// With how many members strong mode is to begin, and who sees to that; nobody if nobody awaits it.
+    /// How many members strong mode needs, and the member that requests the switch. `None` if no member awaits it.
     fn starter(&self, view: View<'_>, voters: &Voters) -> Option<(usize, NodeId)> {
         let starts = |node: NodeId| match view.gossip.peers().live(node) {
             Some(link) => link.start,
@@ -100,9 +100,9 @@ impl Switch {
         linked(view).into_iter().filter_map(awaits).min().filter(|_| is_open)
     }
 
-    /// Has the cluster switched to strong mode, if that falls to this member and enough others are there.
+    /// Requests the first switch, if that is this member's job and enough members are linked.
     pub(crate) fn begin_strong(&mut self, cx: &mut Context<'_>, voters: &Voters) {
-        // Who lacks much would hold up all others until it has that.
+        // A member that is still fetching a large delta would stall the others during the switch.
         if !self.awaits_first_strong(cx.view())
             || !cx.state.may(Duty::Consensus)
             || cx.gossip.progress().is_some()
@@ -118,7 +118,7 @@ impl Switch {
         }
         let Some((members, starter)) = self.starter(cx.view(), voters) else { return };
         let linked = linked(cx.view()).len();
-        // Others may have begun: two logs could never become one.
+        // Wait for discovery first: peers may already have a log, and two logs can never merge.
         let may_be_alone =
             cx.state.config().alone_after.is_some_and(|pause| cx.now.since(since) >= pause);
         let are_enough = linked >= members && (linked > 1 || may_be_alone);
@@ -151,7 +151,7 @@ impl Switch {
         }
     }
 
-    /// Tells for whom this member waits, if that has changed.
+    /// Reports the members that this one waits for, if they have changed.
     fn tell_start(&mut self, cx: &mut Context<'_>, voters: &Voters) {
         let waits_for =
             (self.missing_to_start(cx.view(), voters), self.start_waits_for(cx.view(), voters));
@@ -163,7 +163,7 @@ impl Switch {
         self.starting.told = Some(waits_for);
     }
 
-    /// Somebody asks for eventual mode: it holds here, and whoever hears of that goes along.
+    /// Records that an operator chose eventual mode, and tells the peers, which adopt the choice.
     pub(super) fn start_eventual(&mut self, cx: &mut Context<'_>, voters: &Voters) {
         if !has_begun(cx.view(), voters) && !self.starting.is_declined {
             self.decline_strong_start(cx);
@@ -171,7 +171,7 @@ impl Switch {
         }
     }
 
-    /// Takes in what a peer knows of the start.
+    /// Adopts an operator's choice of eventual mode from a peer's handshake.
     pub(crate) fn hear_of_start(&mut self, cx: &mut Context<'_>, peer: NodeId, start: Start) {
         if start == Start::Eventual && cx.standing.ledger.opened.is_none() {
             if self.awaits_first_strong(cx.view()) {
@@ -184,7 +184,7 @@ impl Switch {
         }
     }
 
-    /// Whether strong mode is to begin here.
+    /// Whether this member or a linked one awaits the first strong epoch.
     pub(crate) fn is_awaited(&self, view: View<'_>, voters: &Voters) -> bool {
         self.starter(view, voters).is_some()
     }
@@ -195,7 +195,7 @@ impl Switch {
         wanted.saturating_sub(linked(view).len())
     }
 
-    /// The members without which strong mode does not begin.
+    /// The unreachable members that block the first switch.
     pub(super) fn start_waits_for(&self, view: View<'_>, voters: &Voters) -> Vec<NodeId> {
         if !self.is_awaited(view, voters) {
             return Vec::new();
@@ -212,7 +212,7 @@ fn has_begun(view: View<'_>, voters: &Voters) -> bool {
     ledger.opened.is_some() || ledger.phase != Phase::Settled || is_bootstrap
 }
 
-/// The members between which and this one writes go both ways, and this one.
+/// This member and those with which it exchanges writes in both directions.
 fn linked(view: View<'_>) -> BTreeSet<NodeId> {
     let others = view.roster.actives().map(|(node, _)| node);
     others.filter(|node| view.is_open_to(*node)).chain([view.state.config().node]).collect()

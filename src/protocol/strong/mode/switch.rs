@@ -1,28 +1,27 @@
-//! The switch of the mode, in a way that loses nothing that was acknowledged.
+//! The protocol that switches the mode without losing an acknowledged write.
 //!
 //! # Eventual to strong
-//! A voter *drives*. It checks that all members can be reached, and asks the log to *prepare*. Then it
-//! asks every member for its *fence*: from then on the member makes no more writes of its own, durably,
-//! holds what clients ask, and takes writes from fenced members only; it answers with what it holds.
-//! The join of the answers is the *base*. The voters *drain*: they fetch what they lack of it, and say
-//! so when it is durable, with the fingerprint of their cells. Once a majority has, and the
-//! fingerprints agree, the log *opens* the strong epoch.
+//! One voter, the *driver*, checks that all members are reachable and proposes `Prepare`. Then it *fences* every
+//! member. A fenced member durably stops making local writes, holds client requests, accepts writes only from
+//! fenced members, and replies with its version vector. The union of these vectors is the *base*. Next the voters
+//! *drain*: each fetches its missing part of the base, makes it durable, and replies with the fingerprint of its
+//! cells. Once a majority has replied with the same fingerprint, the driver proposes `Open`, which begins the
+//! strong epoch.
 //!
-//! A member that joins meanwhile is in no fence. It holds its requests as soon as it has met anybody, and
-//! the switch is given up if the voter that drives knows of such a member before it opens. It has drained
-//! by then, so it knows of all that any member knew of when it was fenced. What a node has written before
-//! it met anybody is a late write (`late`).
+//! A member that joins meanwhile is not fenced, but holds client requests from its first handshake on. The driver
+//! aborts the switch if it learns of such a member before `Open`. It has drained by then, so its roster has every
+//! member that any fenced member knew of. Writes that a node made before its first handshake are late writes
+//! (`late`).
 //!
 //! A member that is left out by name is retired when the strong epoch begins, not before.
 //!
 //! # Strong to eventual
-//! One entry of the log. A member makes writes of its own once it holds all that the log has written.
+//! This takes one log entry. A member resumes local writes once it holds all of the log's writes.
 //!
 //! # When something fails
-//! If the voter that drives says nothing for a while, another drives: every step can be repeated. If
-//! all takes too long, the log gives the switch up, and the next eventual epoch begins. Whichever of
-//! opening and giving up comes first in the log holds. A member that is cut off while it is fenced
-//! stays so until it hears how it ended.
+//! If the driver is silent for a while, another voter takes over, since every step is idempotent. After a timeout a
+//! voter proposes `Abort`, which begins the next eventual epoch. If both `Open` and `Abort` are proposed, the first
+//! in the log wins. A fenced member that is cut off stays fenced until it learns the outcome.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,25 +38,27 @@ use crate::protocol::store::Fingerprint;
 use crate::protocol::strong::LOOK_INTERVAL;
 use crate::protocol::strong::context::{Answers, Context, Next, View, join, note_answer};
 use crate::protocol::strong::event::Effect;
-use crate::protocol::strong::voters::Voters;
+use crate::protocol::strong::voters::{Voters, fault_tolerance};
 use crate::protocol::wire::ledger::{Entry, Phase};
+use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::standing::Standing;
 use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
-/// After how long without an end another voter drives a switch; twice as long for the next, and so on.
+/// How long the first voter waits before it takes over an unfinished switch. The second waits twice as long, and so
+/// on.
 const TAKEOVER: Duration = Duration::from_secs(3);
 
-/// After how long a switch is given up.
+/// How long a switch may take before it is aborted.
 const PATIENCE: Duration = Duration::from_secs(15);
 
 /// How many round trips a switch may take on slow links: fence, drain and open, and a takeover.
 const ROUND_TRIPS_MAX: u32 = 10;
 
-/// With how many members a voter that drains opens a round at once.
+/// How many members a draining voter fetches from at once.
 const DRAINED_FROM_MAX: usize = 16;
 
-/// How long a member that has not answered may be away before the switch is given up, since clients wait
-/// meanwhile: long enough for a link that has broken to come back.
+/// How long an unfenced member may be away before the switch is aborted. Clients wait meanwhile, so this is just
+/// long enough for a broken link to reconnect.
 const AWAY_PATIENCE: Duration = Duration::from_secs(1);
 
 /// A switch that this voter drives, or watches.
@@ -65,16 +66,16 @@ const AWAY_PATIENCE: Duration = Duration::from_secs(1);
 pub(super) struct Drive {
     epoch: Epoch,
     began: Time,
-    /// From when on this voter drives.
+    /// When this voter starts to drive.
     drives_at: Time,
     answers: Answers,
     stage: Stage,
     proposed: Option<Time>,
-    /// The members for which it is given up, as far as this voter knows.
+    /// The members that caused the abort, as far as this voter knows.
     in_the_way: Option<Vec<NodeId>>,
 }
 
-/// What a fenced member was asked.
+/// A fenced voter's pending drain request, and when it last fetched for it.
 #[derive(Debug, Default)]
 pub(super) struct Fencing {
     drain: Option<(NodeId, Epoch, VersionVector)>,
@@ -106,7 +107,7 @@ impl Fencing {
 }
 
 impl Switch {
-    /// For whom this member waits: for the switch that it drives, to found a group or to succeed one.
+    /// The members that a switch, a bootstrap or a voter recovery is waiting for here.
     pub(crate) fn waits_for(&self, view: View<'_>, voters: &Voters) -> Vec<NodeId> {
         let ledger = &view.standing.ledger;
         let (Phase::Preparing { members, .. }, Some(drive)) = (&ledger.phase, &self.drive) else {
@@ -131,7 +132,7 @@ impl Switch {
         }
     }
 
-    /// Asks for the fences that are missing, or gives the switch up. Returns the members if the switch goes on.
+    /// Requests the missing fences, or aborts the switch. Returns the members if the switch continues.
     pub(crate) fn drive(&mut self, cx: &mut Context<'_>) -> Option<Vec<NodeId>> {
         let Phase::Preparing { members, .. } = cx.standing.ledger.phase.clone() else {
             return None;
@@ -183,8 +184,8 @@ impl Switch {
         Some(members)
     }
 
-    /// Gives the switch up if there are members that it does not cover: what they acknowledge would not
-    /// count. Says whether it did.
+    /// Aborts the switch if it does not cover all members, since the base would miss their acknowledged writes.
+    /// Returns whether it aborted.
     fn give_up_uncovered(&mut self, cx: &mut Context<'_>) -> bool {
         let nodes = uncovered(cx.view());
         if nodes.is_empty() || self.drive.is_none() {
@@ -195,7 +196,7 @@ impl Switch {
         true
     }
 
-    /// Has the log give the switch up, since these members are in the way.
+    /// Proposes to abort the switch, because these members block it.
     fn give_up_switch(&mut self, cx: &mut Context<'_>, nodes: Vec<NodeId>) {
         let Some(drive) = &mut self.drive else { return };
         drive.in_the_way = Some(nodes);
@@ -232,7 +233,7 @@ impl Switch {
         self.drain(cx, &members);
     }
 
-    /// Once all members are fenced, has the voters drain.
+    /// Asks the voters to drain, once all members are fenced.
     pub(crate) fn drain(&mut self, cx: &mut Context<'_>, members: &[NodeId]) {
         let voters: Vec<_> = cx.standing.ledger.voter_set.values().copied().collect();
         let Some(drive) = &mut self.drive else { return };
@@ -278,8 +279,8 @@ impl Switch {
         self.open(cx);
     }
 
-    /// Opens the strong epoch, if a majority has drained and this voter is among them: from then on it
-    /// knows of every member that a fenced one knew of.
+    /// Proposes `Open` once a majority has drained. This voter must be among them, so that it knows every member
+    /// that a fenced member knew of.
     pub(crate) fn open(&mut self, cx: &mut Context<'_>) {
         let majority = cx.standing.ledger.majority();
         let Some(Drive { epoch, stage: Stage::Draining(draining), .. }) = &self.drive else {
@@ -312,7 +313,7 @@ impl Switch {
         self.look_at_fence(cx);
     }
 
-    /// Answers a voter that asked to drain, once all of it is here.
+    /// Fetches the base for a pending drain request, and replies once it is complete.
     pub(crate) fn look_at_fence(&mut self, cx: &mut Context<'_>) {
         let Some((peer, epoch, base)) = &self.fencing.drain else { return };
         let (peer, epoch) = (*peer, *epoch);
@@ -360,13 +361,13 @@ impl Switch {
             in_the_way: None,
         });
         for request in &mut self.requests.waiting {
-            // Of several that were proposed the first has come to pass.
+            // Several switches may have been proposed. Only requests that match the decided one have begun.
             request.begun = request.order.refused_by(ledger).is_none();
         }
         true
     }
 
-    /// Takes note of the members for which a switch was given up, unless it has named others.
+    /// Records the members that caused an abort, unless the driver has already named some.
     pub(crate) fn blame(&mut self, nodes: Vec<NodeId>) {
         if let Some(drive) = &mut self.drive {
             drive.in_the_way.get_or_insert(nodes);
@@ -378,11 +379,17 @@ impl Switch {
         let in_the_way = self.drive.take().and_then(|drive| drive.in_the_way).unwrap_or_default();
         self.fencing = Fencing::default();
         self.requests_end(cx, &in_the_way);
+        if cx.standing.has_log() {
+            let voters = cx.standing.ledger.voter_set.values();
+            let names: Vec<_> = voters.map(|node| cx.roster.label(*node)).collect();
+            let tolerance = fault_tolerance(names.len());
+            cx.state.notify(Notice::Info(format!("voters: {}; {tolerance}", names.join(", "))));
+        }
     }
 }
 
-/// Members that take part and are neither fenced nor left out: they have joined since, or came to be
-/// known here by what others had heard before their fences.
+/// The active members that are neither fenced nor left out. They joined after `Prepare`, or this node learned of
+/// them only while it drained.
 fn uncovered(view: View<'_>) -> Vec<NodeId> {
     let Phase::Preparing { members, without, .. } = &view.standing.ledger.phase else {
         return Vec::new();

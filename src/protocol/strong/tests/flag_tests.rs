@@ -51,7 +51,7 @@ fn an_unchanged_flag_keeps_the_commanded_mode() {
         let mut fleet = Fleet::new(size, Some(flag), false);
         fleet.command(0, mode);
         fleet.check(mode);
-        for flag in [Some(flag), None, Some(flag)] {
+        for flag in [Some(flag), Some(flag), None] {
             fleet.restart_together(flag);
             fleet.check(mode);
             assert_eq!(fleet.shard(1).flag_warning().is_some(), flag.is_some());
@@ -68,4 +68,82 @@ fn voters_grow_from_three_to_five() {
         fleet.check(Strong);
         assert_eq!(fleet.shard(0).strong_status().voters.len(), voters);
     }
+}
+
+/// A flag that the previous start did not have is a change, also while a member is off.
+#[test]
+fn a_flag_counts_again_after_a_start_without_it() {
+    for (flag, mode) in [(Strong, Eventual), (Eventual, Strong)] {
+        let mut fleet = Fleet::new(3, Some(flag), false);
+        fleet.command(0, mode);
+        fleet.restart_together(None);
+        fleet.check(mode);
+        (0..3).for_each(|machine| fleet.stop(machine, false));
+        fleet.flags.fill(Some(flag));
+        (0..2).for_each(|machine| fleet.start(machine));
+        fleet.await_mode(&[0, 1], flag, Duration::from_secs(20));
+    }
+}
+
+/// Machines of which the last is the most senior. Later starts report the opposite order.
+fn last_is_senior(size: u64) -> Fleet {
+    let mut fleet = Fleet::new(0, None, false);
+    fleet.started = (1..=size).rev().collect();
+    (0..size).for_each(|_| fleet.add(None));
+    fleet.check(Eventual);
+    fleet.started.reverse();
+    fleet
+}
+
+/// The machines that vote, as the first one sees it after a while.
+fn voting(fleet: &mut Fleet) -> Vec<usize> {
+    fleet.cluster.pass(Duration::from_secs(10));
+    (0..fleet.nodes.len()).filter(|it| fleet.shard(0).votes(Cluster::id(*it))).collect()
+}
+
+/// Flag and command choose the same voters, also after a restart, and the log output names them.
+#[test]
+fn the_longest_standing_members_vote() {
+    for (size, voters, text) in
+        [(2, &[1][..], "must not fail"), (4, &[1, 2, 3], "1 of 3 voters may fail")]
+    {
+        for flag in [Some(Strong), None] {
+            let mut fleet = last_is_senior(size);
+            fleet.restart_together(flag);
+            if flag.is_none() {
+                fleet.command(0, Strong);
+            }
+            fleet.check(Strong);
+            assert_eq!(voting(&mut fleet), voters);
+            for shard in fleet.cluster.shards.iter_mut().flatten() {
+                assert!(format!("{:?}", shard.take_notices()).contains(text));
+            }
+        }
+    }
+}
+
+/// Seniority also decides a dry run, a vacancy, a smaller voter set and the replacement of a lost one.
+#[test]
+fn every_change_of_the_voters_follows_seniority() {
+    let mut fleet = last_is_senior(6);
+    let ask = |fleet: &mut Fleet, voters, dry_run| {
+        let order = SwitchOrder { voters: Some(voters), dry_run, ..SwitchOrder::to(Strong) };
+        let token = fleet.cluster.ask(0, Request::Switch(&order));
+        fleet.cluster.answer(token)
+    };
+    let Reply::Switched(Switched::Possible { voters, .. }) = ask(&mut fleet, 3, true) else {
+        panic!("refused")
+    };
+    assert_eq!(voters, [5, 4, 3].map(Cluster::id));
+    ask(&mut fleet, 3, false);
+    assert_eq!(voting(&mut fleet), [3, 4, 5]);
+    fleet.stop(4, false);
+    assert_eq!(voting(&mut fleet), [2, 3, 5]);
+    ask(&mut fleet, 1, false);
+    assert_eq!(voting(&mut fleet), [5]);
+    fleet.command(0, Eventual);
+    fleet.cluster.pass(Duration::from_secs(1));
+    fleet.stop(5, false);
+    assert!(matches!(fleet.cluster.switch(0, Strong, &[4, 5]), Switched::Done { .. }));
+    assert_eq!(voting(&mut fleet), [3]);
 }

@@ -11,6 +11,8 @@ pub(super) struct Fleet {
     pub(super) cluster: Cluster,
     pub(super) nodes: Vec<usize>,
     pub(super) flags: Vec<Option<Mode>>,
+    /// The start time that each machine reports, if any.
+    pub(super) started: Vec<u64>,
     in_memory: bool,
     backlog_size: Option<usize>,
     /// Keys written so far; every third was deleted again.
@@ -37,6 +39,7 @@ impl Fleet {
             cluster,
             nodes: Vec::new(),
             flags: Vec::new(),
+            started: Vec::new(),
             in_memory,
             backlog_size,
             keys: 0,
@@ -104,6 +107,7 @@ impl Fleet {
         let site = Site { address, directory: (!self.in_memory).then_some(1) };
         let launch = Launch {
             site,
+            started: self.started.get(machine).copied().map(WallTime),
             flag: self.flags[machine],
             initial_voters: Some(3),
             is_placed: false,

@@ -24,6 +24,9 @@ impl Turn<'_> {
         let entropy = self.view().launched().map(|launch| launch.entropy).unwrap_or_default();
         self.log.begin_voting(self.state, self.gossip.peers(), self.standing, self.now, entropy);
         self.advance_log();
+        if !self.log.is_replaying(self.standing, self.now) {
+            self.gossip.resume_deltas(self.state, self.now, self.output);
+        }
         self.log.settle_batching(self.state, self.now, self.output);
         self.control.switch.tick(self.now);
         if self.standing.has_late_writes

@@ -4,13 +4,14 @@
 //! member consents to one proposal until its initiator cancels it. A refused initiator cancels its own proposal if the
 //! other has the smaller id, so one is left.
 //!
-//! Only the initiator continues a proposal, or one member could cancel what another begins. A member whose earlier consent
-//! is in the way tells that initiator, which continues, repeats the cancellation, or sends a handshake if it has begun.
+//! Only the initiator continues a proposal. Otherwise one member could cancel it while another begins its log. If
+//! an earlier consent blocks a new proposal, the member repeats that consent to the earlier initiator. The
+//! initiator then resumes its proposal, repeats the cancellation, or sends a handshake if the log has begun.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::Voters;
+use super::{Voters, choose_voters};
 use crate::protocol::command::operation::Mode;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::integrity::Duty;
@@ -24,7 +25,7 @@ use crate::protocol::wire::switch::SwitchOrder;
 /// How long members may take to consent.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A group that is about to begin.
+/// A proposed voter set that waits for consents.
 #[derive(Debug)]
 pub(super) struct Bootstrap {
     initial_config: InitialConfig,
@@ -33,20 +34,19 @@ pub(super) struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// Who has not consented yet.
+    /// The members that have not consented yet.
     pub(super) fn waits_for(&self) -> Vec<NodeId> {
         self.waits_for.iter().copied().collect()
     }
 }
 
 impl Voters {
-    /// Begins to found a group among the active members, but for those that the order leaves out.
+    /// Starts a bootstrap among the active members, except those that the order leaves out.
     pub(crate) fn found(&mut self, cx: &mut Context<'_>, order: &SwitchOrder) {
         if self.bootstrap.is_some() || cx.standing.has_group() || cx.view().is_recovering() {
             return;
         }
-        let members: BTreeSet<NodeId> =
-            cx.view().members_without(&order.without).into_iter().collect();
+        let members = cx.view().members_without(&order.without);
         let initial_config = match cx.standing.initial_config.clone() {
             Some(initial_config) => match initiator_of(&initial_config) {
                 Some(node) if node != cx.state.config().node && members.contains(&node) => {
@@ -55,16 +55,18 @@ impl Voters {
                         StrongMessage::Founded { id: initial_config.id },
                     ));
                 }
-                // This node's own of an earlier incarnation, or that of somebody who is gone.
+                // Resume the proposal: this node made it before a restart, or its initiator is gone.
                 _ => initial_config,
             },
             None => {
                 let wanted =
                     order.voters.map_or(cx.state.config().voters, |voters| voters as usize);
-                let count = cx.log.voters_among(wanted, members.len());
-                let own = [cx.state.config().node];
-                let others = members.iter().copied().filter(|node| *node != own[0]);
-                let nodes: Vec<_> = own.into_iter().chain(others).take(count).collect();
+                let mut nodes = choose_voters(cx.view(), &members, wanted);
+                // Members look for the initiator among the voters. It is missing only if their rosters disagree.
+                if !nodes.contains(&cx.state.config().node) {
+                    nodes.pop();
+                    nodes.push(cx.state.config().node);
+                }
                 let mut voters = BTreeMap::new();
                 for node in nodes {
                     voters.insert(fresh_voter(cx, &voters), node);
@@ -81,7 +83,7 @@ impl Voters {
         self.poll_bootstrap(cx);
     }
 
-    /// Asks those who have not consented, and begins when all have.
+    /// Requests the missing consents, and begins the log once all have arrived.
     pub(crate) fn poll_bootstrap(&mut self, cx: &mut Context<'_>) {
         let slack = cx.gossip.peers().slack.times(2, cx.now);
         let Some(bootstrap) = &self.bootstrap else { return };
@@ -89,7 +91,7 @@ impl Voters {
             let initial_config = bootstrap.initial_config.clone();
             self.bootstrap = None;
             begin_group(cx, &initial_config);
-            // Whoever wished for a switch gets it now.
+            // Pending switch requests can proceed now.
             cx.then(Next::AdvanceSwitch);
             cx.emit(Effect::HandshakeAll);
             return;
@@ -124,7 +126,7 @@ impl Voters {
         match ours {
             None => consent(cx, initial_config),
             Some(id) if id == wanted => {}
-            // The handshake tells which group there is.
+            // The handshake tells the peer about the existing group.
             Some(_) if cx.standing.has_group() => return cx.emit(Effect::Handshake(peer)),
             Some(id) => {
                 if let Some(bootstrap) = &self.bootstrap
@@ -158,10 +160,10 @@ impl Voters {
             .is_some_and(|initial_config| initial_config.id == id);
         if is_initial_member(&id, cx.state.config().node) {
             match (cx.standing.has_group(), stands) {
-                // It has begun, or was taken back, and the peer has not heard of it.
+                // The peer has missed that the log began, or that the proposal was cancelled.
                 (true, true) => return cx.emit(Effect::Handshake(peer)),
                 (false, false) => return cx.say(peer, StrongMessage::Unfound { id }),
-                // One of an earlier incarnation.
+                // This node made the proposal before a restart.
                 (false, true) => self.found(cx, &SwitchOrder::to(Mode::Strong)),
                 (true, false) => {}
             }
@@ -173,7 +175,7 @@ impl Voters {
                 self.poll_bootstrap(cx);
             }
         } else if id < bootstrap.initial_config.id {
-            // Whoever wishes for a switch waits for what becomes of the other one.
+            // The rival proposal wins. Pending switch requests wait for its outcome.
             let own = bootstrap.initial_config.id;
             self.bootstrap = None;
             cancel_bootstrap(cx, &own);
@@ -190,14 +192,14 @@ impl Voters {
     }
 }
 
-/// A name for a group: half is drawn at random, the other half says who founds it.
+/// A new group id: 8 random bytes, then 8 that identify the initiator.
 fn fresh_group(cx: &mut Context<'_>) -> [u8; 16] {
     let mut id = initial_member(cx.state.config().node);
     cx.state.rng().fill(&mut id[..8]);
     id
 }
 
-/// A number that no voter has had: drawn at random.
+/// A random voter id that is not in use.
 pub(super) fn fresh_voter(cx: &mut Context<'_>, taken: &BTreeMap<Voter, NodeId>) -> Voter {
     loop {
         let voter = Voter(cx.state.rng().u32(1..));
@@ -216,7 +218,7 @@ fn consent(cx: &mut Context<'_>, initial_config: InitialConfig) {
     cx.output.append.urgent = true;
 }
 
-/// The group begins: all have consented.
+/// Begins the log, after all members have consented.
 pub(super) fn begin_group(cx: &mut Context<'_>, initial_config: &InitialConfig) {
     let voter_set = initial_config.voters.clone();
     let voter = voter_set.iter().find(|(_, node)| **node == cx.state.config().node);
@@ -244,7 +246,7 @@ fn cancel_bootstrap(cx: &mut Context<'_>, id: &[u8; 16]) {
     }
 }
 
-/// The name of a group that this node founds, without what is drawn at random.
+/// The id of a group that `node` initiates, with the random half zeroed.
 fn initial_member(node: NodeId) -> [u8; 16] {
     (node.0 & u128::from(u64::MAX)).to_be_bytes()
 }

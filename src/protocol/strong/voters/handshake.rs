@@ -1,8 +1,7 @@
-//! What handshakes tell of the group and the mode.
+//! The voter set and the mode in handshakes.
 //!
-//! A member that does not vote, or has been away, learns here in which epoch the cluster is. A voter
-//! that follows the log believes the log only. Two groups cannot become one once both have been in use:
-//! such members do not take part with each other.
+//! Non-voters and returning members learn the cluster's epoch from handshakes. A voter that follows the log trusts
+//! only the log. Two groups that have both been in use cannot merge, so their members refuse each other.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +23,7 @@ use crate::protocol::wire::strong_message::{Knows, StrongEvent};
 const CHANGE_SLOTS: u64 = 64;
 
 impl Voters {
-    /// Takes in what a peer tells; says whether it can be taken part with.
+    /// Processes the group and ledger in a peer's handshake. Returns false if the peer belongs to another cluster.
     pub(crate) fn receive_knows(
         &mut self,
         cx: &mut Context<'_>,
@@ -55,13 +54,13 @@ impl Voters {
                 cx.gossip.quarantine(cx.state, peer, ProtocolViolation::Stranger, cx.output);
                 return false;
             }
-            // The peer learns of this group from the handshake that answers.
+            // The peer learns of this group from the reply to its handshake.
             Some(Verdict::Keep) => return true,
             Some(Verdict::Adopt) => self.leave_group(cx),
             None => {}
         }
         if ours != Some(initial_config.id) {
-            // Its own group gives way, or there was none.
+            // Adopt the peer's group: this node had none, or its own has lost the comparison.
             self.bootstrap = None;
             cx.standing.consent(initial_config);
             cx.standing.ledger = Ledger { epoch: cx.state.epoch(), ..Ledger::default() };
@@ -77,7 +76,7 @@ impl Voters {
                 && !theirs.voter_set.contains_key(voter)
         };
         match standing.voter.filter(is_removed) {
-            // The log goes on without this voter, which may never be told so by it.
+            // This voter has been removed, and the log may never deliver that decision to it.
             Some(voter) if !votes.is_empty() && !votes.contains(&voter) => {
                 cx.forget_voter(StrongEvent::Unseated);
             }
@@ -86,6 +85,10 @@ impl Voters {
                 cx.log.stop_following(cx.state, cx.standing, cx.output);
             }
             _ => {}
+        }
+        cx.log.plan_replay(cx.gossip.peers(), cx.standing, cx.now, peer, &theirs);
+        if cx.log.is_replaying(cx.standing, cx.now) {
+            cx.gossip.pause_deltas();
         }
         cx.log.hear_of_slots(cx.standing, theirs.slot);
         cx.log.hear_of_primary(primary);
@@ -97,7 +100,7 @@ impl Voters {
     }
 }
 
-/// What to tell a peer.
+/// The group and ledger for a handshake with `peer`.
 pub(crate) fn knows(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
     let initial_config = view.standing.initial_config.clone();
     let lineage = view.standing.lineage.clone();
@@ -116,7 +119,7 @@ pub(crate) fn knows(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
         && standing.fenced > ledger.epoch
         && ledger.phase == Phase::Settled
     {
-        // It does not vote, and knows of the switch by its fence only. Who joins now has to know.
+        // A non-voter knows of the switch only through its fence. A joining peer must learn of it too.
         let members = standing.fenced_with.clone();
         ledger.phase = Phase::Preparing { members, by: Voter(0), without: Vec::new() };
     }
@@ -136,8 +139,8 @@ pub(crate) fn knows(view: View<'_>, peer: NodeId) -> Option<Box<Knows>> {
     }))
 }
 
-/// Who votes from now on, once most of them have applied all slots that others voted on. Until then somebody
-/// who votes no longer may be needed, with its records, to get one of these slots decided again. Nobody if
+/// The current and upcoming voters, once a majority of the current ones has applied all slots of earlier voter
+/// sets. Empty before that, because deciding such a slot again may need a former voter's records. Also empty if
 /// this member does not follow the log.
 pub(crate) fn votes_alone(view: View<'_>) -> BTreeSet<Voter> {
     let slot = view.standing.ledger.slot;
@@ -154,8 +157,8 @@ pub(crate) fn votes_alone(view: View<'_>) -> BTreeSet<Voter> {
     group.orders(slot).flatten().copied().filter(|_| alone).collect()
 }
 
-/// Takes over a peer's epoch, if neither knows of a group: what it has was brought back from a cluster
-/// that has switched.
+/// Adopts a peer's later epoch when neither node has a group. That happens if the peer's data was restored from a
+/// cluster that had switched modes.
 pub(crate) fn reach_epoch(cx: &mut Context<'_>, epoch: Epoch) -> bool {
     let is_eventual = !epoch.is_strong();
     if cx.standing.initial_config.is_none() && epoch > cx.state.epoch() && is_eventual {
@@ -166,7 +169,7 @@ pub(crate) fn reach_epoch(cx: &mut Context<'_>, epoch: Epoch) -> bool {
     true
 }
 
-/// Takes over a ledger that is further than this member's own, unless the log brings it.
+/// Adopts a newer ledger, unless this member gets the changes through the log.
 fn adopt(cx: &mut Context<'_>, theirs: Ledger) {
     let standing = &*cx.standing;
     let ours = &standing.ledger;
@@ -187,7 +190,7 @@ fn adopt(cx: &mut Context<'_>, theirs: Ledger) {
     cx.then(Next::RecordStanding);
 }
 
-/// Whether others have heard more of this voter than it remembers.
+/// Gives up this voter id if a peer has seen records of it that this node has lost.
 fn recall(cx: &mut Context<'_>, heard: Option<(Voter, u64)>) {
     let (Some((voter, heard)), true) = (heard, cx.standing.voter.is_some()) else {
         return;

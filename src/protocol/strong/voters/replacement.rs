@@ -24,10 +24,10 @@ use crate::protocol::wire::ledger::{InitialConfig, Phase};
 use crate::protocol::wire::notice::Notice;
 use crate::protocol::wire::strong_message::StrongEvent;
 
-/// How long retired voters must have denied the quorum: their removal may just be taking effect.
+/// How long the quorum must be lacking because of retired voters. Their removal may be about to take effect.
 const REPLACE_AFTER: Duration = Duration::from_secs(2);
 
-/// How many replaced groups a ledger names. A member of an earlier one is taken for another cluster's.
+/// How many replaced groups a ledger names. A member of an older group is treated as part of another cluster.
 const REPLACED_MAX: usize = 64;
 
 impl Voters {
@@ -36,7 +36,8 @@ impl Voters {
         let view = cx.view();
         let is_lost = is_replaceable(view) && {
             let members = view.members_without(&[]);
-            members[0] == cx.state.config().node && members.iter().all(|it| view.is_open_to(*it))
+            let senior = members.iter().min_by_key(|node| view.roster.since(**node));
+            senior == Some(&cx.state.config().node) && members.iter().all(|it| view.is_open_to(*it))
         };
         self.lost_since = is_lost.then(|| self.lost_since.unwrap_or(cx.now));
         if self.lost_since.is_some_and(|since| cx.now.since(since) >= REPLACE_AFTER) {
@@ -100,7 +101,7 @@ pub(crate) fn is_replaceable(view: View<'_>) -> bool {
         && standing.ledger.voter_set.values().all(|node| view.roster.member(*node).is_some())
 }
 
-/// Whether a replacement group in eventual mode is still taking in voters.
+/// Whether a replacement group in eventual mode is still adding voters.
 pub(crate) fn is_growing(view: View<'_>) -> bool {
     let ledger = &view.standing.ledger;
     !ledger.replaced.is_empty()

@@ -16,7 +16,7 @@
 //! - Writes that only the voter held, and still holds, survive its resync.
 //! - It asks only after it has durably given up its old voter id.
 //!
-//! What nobody holds is lost: a single voter survives no disk failure.
+//! Writes that no member holds are lost: a single voter tolerates no disk failure.
 
 use std::collections::BTreeMap;
 
@@ -36,11 +36,11 @@ use crate::protocol::wire::ledger::Extension;
 use crate::protocol::wire::ledger::{InitialConfig, Ledger, Opened, log_origin};
 use crate::protocol::wire::strong_message::{Proposal, StrongEvent, StrongMessage};
 
-/// The most groups that an initial configuration names as those before it: a handshake has them all. Who has been away for
-/// longer is sent away as a stranger.
+/// How many predecessors an initial configuration names at most, since every handshake carries them all. A member
+/// of an older group is treated as part of another cluster.
 const SUCCEEDED_MAX: usize = 64;
 
-/// A succession that is under way here.
+/// A recovery that this node is running.
 #[derive(Debug)]
 pub(super) struct VoterRecovery {
     proposal: Proposal,
@@ -49,30 +49,30 @@ pub(super) struct VoterRecovery {
 }
 
 impl VoterRecovery {
-    /// Who has not answered yet.
+    /// The members that have not answered yet.
     fn waits_for(&self) -> Vec<NodeId> {
         let members = self.proposal.members.iter().copied();
         members.filter(|node| !self.answers.contains_key(node)).collect()
     }
 }
 
-/// The number of a log that comes after all that a group can have begun of which a member knows this epoch:
-/// the next epoch may have begun where only the voter that was lost knew of it.
+/// A strong epoch later than any that the old group can have begun, given the last known `epoch`. The lost voter
+/// may have begun the next one without telling any member.
 fn log_after(epoch: Epoch) -> Option<Epoch> {
     epoch.0.checked_add(2).map(|later| Epoch(later | 1))
 }
 
-/// The epoch with which a group begins whose log has this number.
+/// The first epoch of a group whose log has the epoch `log`.
 fn begins_at(log: Epoch, mode: Mode) -> Option<Epoch> {
     match mode {
         Mode::Strong => Some(log),
-        // As if strong mode had begun and ended: what members held by then is the base.
+        // Act as if strong mode had begun and ended, so that the members' data is the base.
         Mode::Eventual => log.0.checked_add(1).map(Epoch),
     }
 }
 
 impl Voters {
-    /// For whom a member waits that has lost the only vote.
+    /// The members that this node waits for after it has lost the only vote.
     pub(super) fn bereft_waits_for(&self, view: View<'_>) -> Vec<NodeId> {
         match &self.voter_recovery {
             Some(voter_recovery) => voter_recovery.waits_for(),
@@ -84,7 +84,7 @@ impl Voters {
         }
     }
 
-    /// Goes on with a succession, or begins one.
+    /// Starts or continues a recovery.
     pub(crate) fn poll_voter_recovery(&mut self, cx: &mut Context<'_>) {
         if !cx.view().has_lost_only_vote() || cx.roster.is_leaving() {
             self.voter_recovery = None;
@@ -113,11 +113,11 @@ impl Voters {
             return;
         }
         voter_recovery.asked = Some(cx.now);
-        // Also those that have answered: one may have lost since what it held then.
+        // Ask members that have answered too: they may have lost data since.
         let proposal = voter_recovery.proposal.clone();
         let own = cx.state.config().node;
         for node in proposal.members.iter().filter(|node| **node != own) {
-            // Durably: who is asked must not hear of the old voter again.
+            // Sync first, so that the old voter id cannot reappear after a member has been asked.
             cx.then(Next::SayDurably(*node, StrongMessage::Succeed(proposal.clone())));
         }
         if have_all_answered {
@@ -125,7 +125,7 @@ impl Voters {
         }
     }
 
-    /// Says for whom it waits, once.
+    /// Reports the members that the recovery waits for, if they have changed.
     fn tell_lacking(&mut self, cx: &mut Context<'_>) {
         let nodes = self.bereft_waits_for(cx.view());
         if self.lacking != nodes {
@@ -136,7 +136,7 @@ impl Voters {
         }
     }
 
-    /// Whether the succession that is under way is what these members should be asked for.
+    /// Whether the running proposal still matches the ledger and these members.
     fn proposes_to(&self, view: View<'_>, members: &[NodeId]) -> bool {
         let ledger = &view.standing.ledger;
         self.voter_recovery.as_ref().is_some_and(|voter_recovery| {
@@ -145,8 +145,8 @@ impl Voters {
         })
     }
 
-    /// Begins a succession, if all members can be reached: who is asked makes no more writes until it has
-    /// ended. Says whether it did.
+    /// Starts a recovery, and returns whether it did. All members must be reachable, because each one stops writing
+    /// from the request until the recovery ends.
     fn propose_voter_recovery(&mut self, cx: &mut Context<'_>, members: Vec<NodeId>) -> bool {
         self.voter_recovery = None;
         let ledger = &cx.standing.ledger;
@@ -170,7 +170,7 @@ impl Voters {
         true
     }
 
-    /// Begins the new group: all active members write nothing by themselves, and what they hold is here.
+    /// Begins the new group, once all active members are fenced and this node has their data.
     fn succeed(&mut self, cx: &mut Context<'_>, lamport: Lamport) {
         let Some(VoterRecovery { proposal: Proposal { epoch, .. }, .. }) =
             self.voter_recovery.take()
@@ -182,7 +182,7 @@ impl Voters {
         begin_log_alone(cx, log, epoch);
     }
 
-    /// A member consents, and tells what it holds. Returns whether that was asked for.
+    /// Records a member's consent and version vector. Returns whether they answer the running proposal.
     pub(crate) fn receive_consent(
         &mut self,
         peer: NodeId,
@@ -238,7 +238,7 @@ fn begin_log_alone(cx: &mut Context<'_>, log: Epoch, epoch: Epoch) {
     cx.log.poll_now(cx.now);
 }
 
-/// A member that was the only voter asks for consent.
+/// Handles a recovery proposal from the member that was the only voter.
 pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposal: Proposal) {
     let standing = &*cx.standing;
     let ledger = &standing.ledger;
@@ -250,7 +250,7 @@ pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposa
     let is_ours = standing.initial_config.as_ref().is_some_and(|ours| ours.id == proposal.group);
     let knows_more = (ledger.epoch, ledger.slot) > proposal.after
         || !ledger.voter_set.values().all(|node| *node == peer);
-    // It has just been seated, and may hold what was decided with its consent.
+    // This node may have just become a voter, and may hold decisions that it voted for.
     let votes = cx.log.group().is_some_and(|it| it.members().contains(&it.voter()));
     if !is_ours || knows_more || votes || proposal.epoch <= ledger.epoch {
         return cx.emit(Effect::RequestHandshake(peer));
@@ -264,7 +264,7 @@ pub(crate) fn receive_voter_recovery(cx: &mut Context<'_>, peer: NodeId, proposa
     cx.then(Next::SayDurably(peer, StrongMessage::Consent { number, held, lamport }));
 }
 
-/// The fence of a succession ends with it, if another member's ledger shows that there are other voters.
+/// Lifts a recovery's fence if a peer's ledger shows other voters, since that recovery cannot succeed.
 pub(super) fn lift_fence(cx: &mut Context<'_>, theirs: &Ledger) {
     let standing = &mut *cx.standing;
     let next = standing.ledger.epoch.0.saturating_add(1);

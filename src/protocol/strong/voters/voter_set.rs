@@ -9,6 +9,7 @@
 //! The set grows to the requested number, which is odd, as far as there are members. Without a requested number it also
 //! shrinks to three when the others stay away.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use super::Voters;
@@ -25,16 +26,19 @@ use crate::protocol::strong::group::Group;
 use crate::protocol::wire::ledger::{Entry, Phase, Voter};
 use crate::protocol::wire::strong_message::{StrongEvent, StrongMessage};
 
-/// How often a member asks for a seat.
+/// How often a member asks to become a voter.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a voter that has given up its seat goes on voting: until what it had put to the log is decided, of which
-/// it would not hear afterwards. Its clients would be told that nobody knows the outcome.
+/// How long a removed voter keeps voting, so that its pending proposals are decided first. It would not learn their
+/// outcome afterwards, and its clients would get `-UNKNOWN`.
 const HANDOVER: Duration = Duration::from_millis(100);
 
-/// How long a voter may be out of reach before a member without a seat gets its own. It may never come back: who
-/// has lost its directory is somebody else. If it does, it votes no longer, and may get a seat that becomes free.
+/// How long a voter may be unreachable before a non-voter replaces it. It may never return, since a node that loses
+/// its directory gets a new identity. If it does return, it is a non-voter and may fill a later vacancy.
 const REPLACED_AFTER: Duration = Duration::from_secs(5);
+
+/// How long a member leaves a vacancy to senior members, which may be unable to fill it.
+const YIELD_TIME: Duration = Duration::from_secs(3);
 
 /// How long voters must be away before the set shrinks. After a quicker shutdown, any majority can start again.
 const SHED_AFTER: Duration = Duration::from_secs(10);
@@ -62,7 +66,7 @@ impl Voters {
             || !votes_alone(view).iter().eq(ledger.voter_set.keys())
     }
 
-    /// The seat of a voter that this member has not reached for long.
+    /// A voter that has been unreachable for [`REPLACED_AFTER`].
     fn voter_of_absent(&self, view: View<'_>, now: Time) -> Option<Voter> {
         let away = |node: &NodeId| {
             let since = self.away.get(node);
@@ -72,7 +76,7 @@ impl Voters {
         voter_set.find(|(_, node)| away(node)).map(|(voter, _)| *voter)
     }
 
-    /// The seat of an absent voter that the set can do without, so that it tolerates a failure again.
+    /// An absent voter whose removal helps the set to tolerate a failure again.
     fn voter_to_remove(&self, view: View<'_>, now: Time) -> Option<Voter> {
         let ledger = &view.standing.ledger;
         let is_automatic = view.launched().is_some_and(|it| it.initial_voters.is_some())
@@ -120,7 +124,7 @@ impl Voters {
         self.away = away.map(|node| (*node, since(node))).collect();
     }
 
-    /// Asks for a seat, if there should be one; and sees to changes that are under way.
+    /// Advances changes of the voter set, and asks to become a voter if there is a vacancy.
     pub(crate) fn poll_voter_set(&mut self, cx: &mut Context<'_>) {
         if !cx.standing.has_group()
             || !cx.state.may(Duty::Consensus)
@@ -130,12 +134,16 @@ impl Voters {
         }
         self.replace_lost_group(cx);
         self.see_who_is_away(cx);
+        if self.yields_since.is_some() {
+            cx.log.poll_later(cx.now);
+        }
         let is_recent = |at: Option<Time>, pause| at.is_some_and(|at| cx.now.since(at) < pause);
         if is_recent(self.asked_to_vote, ASK_INTERVAL) || is_recent(self.removed_at, HANDOVER) {
             return;
         }
         self.asked_to_vote = Some(cx.now);
         self.manage_voters(cx);
+        let yields_since = self.yields_since.take().unwrap_or(cx.now);
         if cx.roster.is_leaving() || cx.roster.abstaining.contains(&cx.state.config().node) {
             return;
         }
@@ -150,7 +158,7 @@ impl Voters {
         };
         let room = has_vacancy(cx.view()) || may_replace();
         if own.is_none() && !room {
-            // Somebody else was seated: without a seat the log tells it nothing.
+            // Another member has filled the vacancy, and the log sends nothing to a non-voter.
             match cx.log.group().map(Group::is_needed) {
                 Some(false) => cx.forget_voter(StrongEvent::Unseated),
                 // A handshake says whether the others still need its records.
@@ -162,6 +170,12 @@ impl Voters {
                 None => {}
             }
             return;
+        }
+        if own.is_none() && is_outranked(cx.view()) {
+            self.yields_since = Some(yields_since);
+            if cx.now.since(yields_since) < YIELD_TIME {
+                return cx.log.poll_later(cx.now);
+            }
         }
         let voter = match voter {
             Some(voter) => voter,
@@ -184,7 +198,7 @@ impl Voters {
         }
     }
 
-    /// Has the log take in the voters of the ledger, and gives up seats that are too many.
+    /// Reconfigures the consensus library to match the ledger, and removes surplus voters.
     fn manage_voters(&self, cx: &mut Context<'_>) {
         if !cx.log.follows(cx.standing) || cx.standing.ledger.phase != Phase::Settled {
             return;
@@ -204,8 +218,8 @@ impl Voters {
             ledger.voter_set.len() > voters_wanted(cx.view()) || is_left_even || shed.is_some();
         let gone = voter_of_gone(cx.view()).or(shed);
         let can_decide = cx.view().has_quorum();
-        // Without whoever is taken in nothing may be decided any more: it has to be there, under this number, and to
-        // know of its seat.
+        // The next quorum may depend on the new voter. So it must be up, use this voter id, and have applied the
+        // entry that added it.
         let knows = |voter: &Voter| {
             let heard = cx.log.heard(*voter);
             heard.is_some_and(|(_, applied)| applied >= self.reconfigured_at)
@@ -218,7 +232,7 @@ impl Voters {
                 propose_voters(cx, vec![(voter, None)]);
             }
         } else if members != voter_set {
-            // If a change is under way it is tried again. Those who vote then must be able to decide something.
+            // The new set must have a quorum. If the library is busy with another change, the next poll retries.
             if can_decide {
                 // The first becomes the primary, which drives the next change.
                 let is_down = |voter: &Voter| {
@@ -240,7 +254,7 @@ impl Voters {
     pub(crate) fn receive_candidate(&self, cx: &mut Context<'_>, peer: NodeId, voter: Voter) {
         let ledger = &cx.standing.ledger;
         if ledger.voter_set.get(&voter) == Some(&peer) {
-            // It has not heard of it.
+            // The peer does not know yet that it is a voter.
             return cx.emit(Effect::Handshake(peer));
         }
         if !cx.log.follows(cx.standing)
@@ -253,8 +267,8 @@ impl Voters {
         let mut members = group.members();
         members.sort_unstable();
         if !members.iter().eq(ledger.voter_set.keys()) {
-            // A change is under way. If it is to seat this peer under a number that it has given up, it is taken back;
-            // and if those who are to vote could decide nothing, whose vote still counts keeps it.
+            // A change is under way. Revert it if it adds this peer under an id that the peer has given up, or if
+            // it removes this peer and leaves the new set without a quorum.
             let given_up = ledger.voter_of(peer).filter(|voter| !members.contains(voter));
             if let Some(voter) = given_up {
                 propose_voters(cx, vec![(voter, None)]);
@@ -263,11 +277,12 @@ impl Voters {
             }
             return;
         }
-        // What is proposed while nothing can be decided is done later, when it may be wrong.
+        // Without a quorum the proposal would be decided later, when it may be wrong.
         if !cx.view().has_quorum() {
             return;
         }
-        // One judges who is away, and gives away free seats: where a link is missing others would give them to and fro.
+        // Only the managing voter judges absences and fills vacancies. With a link down, several would undo each
+        // other's changes.
         let manages_voters = manages_voters(cx.view(), &members);
         let away = self.voter_of_absent(cx.view(), cx.now).filter(|_| manages_voters);
         let old = ledger.voter_of(peer).or_else(|| voter_of_gone(cx.view())).or(away);
@@ -276,7 +291,7 @@ impl Voters {
         if !is_member || old.is_none() && !(room && manages_voters) {
             return;
         }
-        // The only voter keeps its seat until another has one, and gives it up then as one too many.
+        // The only voter stays until its successor has been added, and is then removed as surplus.
         let is_only = ledger.voter_set.len() == 1;
         let replaces = old.filter(|_| !is_only && (!room || ledger.voter_of(peer).is_some()));
         let leaves = replaces.map(|voter| (voter, None));
@@ -290,7 +305,7 @@ impl Voters {
         after: u64,
     ) {
         let standing = &mut *cx.standing;
-        // While a switch is under way the majority that drains is that of before.
+        // The voter set must not change during a switch, which counts a majority of it as drained.
         if standing.ledger.phase != Phase::Settled || after != standing.ledger.reconfigurations {
             return;
         }
@@ -301,7 +316,7 @@ impl Voters {
         }
         standing.ledger.reconfigurations += 1;
         cx.standing.confirm_own_vote();
-        // Whose seat another one takes at once is gone, or has forgotten what it had put to the log.
+        // A replaced voter needs no handover: it is gone, or has forgotten its proposals.
         let is_given_up = changes.iter().all(|(_, node)| node.is_none());
         self.removed_at = is_given_up.then_some(cx.now);
         self.reconfigured_at = cx.standing.ledger.slot;
@@ -311,7 +326,7 @@ impl Voters {
         cx.emit(Effect::HandshakeAll);
     }
 
-    /// There should be `wanted` voters from now on, unless that number is no longer `before`.
+    /// Sets the requested number of voters to `wanted`, if it still is `before`.
     pub(crate) fn apply_wanted(&mut self, cx: &mut Context<'_>, wanted: u32, before: u32) {
         cx.log.poll_now(cx.now);
         let ledger = &mut cx.standing.ledger;
@@ -325,13 +340,22 @@ impl Voters {
     }
 }
 
-/// Whether a node is an active member that does not give up its vote.
+/// Whether a node is an active member that does not abstain.
 fn may_vote(view: View<'_>, node: NodeId) -> bool {
     view.roster.active(node).is_some() && !view.roster.abstaining.contains(&node)
 }
 
 fn candidates(view: View<'_>) -> impl Iterator<Item = NodeId> {
     view.roster.actives().map(|(node, _)| node).filter(move |node| may_vote(view, *node))
+}
+
+/// Whether enough senior non-voters are up to fill every vacancy.
+fn is_outranked(view: View<'_>) -> bool {
+    let live = || candidates(view).filter(|node| view.gossip.is_linked(view.state, *node));
+    let vacancies =
+        voters_possible(view).saturating_sub(live().filter(|it| view.votes(*it)).count());
+    let own = view.roster.since(view.state.config().node);
+    live().filter(|it| !view.votes(*it) && view.roster.since(*it) < own).count() >= vacancies.max(1)
 }
 
 /// How many voters there should be now.
@@ -358,12 +382,12 @@ pub(crate) fn links_most_voters(view: View<'_>) -> bool {
         >= ledger.majority()
 }
 
-/// How many of so many members should vote.
+/// How many voters a cluster of this size should have.
 fn voters_among(view: View<'_>, members: usize) -> usize {
     view.log.voters_among(view.standing.ledger.wanted as usize, members)
 }
 
-/// The seats of members that have gone for good.
+/// The voters whose members have left or been retired.
 fn voters_of_gone(view: View<'_>) -> impl Iterator<Item = (Voter, NodeId)> {
     let gone = move |node: &NodeId| {
         view.roster.member(*node).is_some() && view.roster.active(*node).is_none()
@@ -372,15 +396,14 @@ fn voters_of_gone(view: View<'_>) -> impl Iterator<Item = (Voter, NodeId)> {
     voter_set.filter(move |(_, node)| gone(node))
 }
 
-/// A seat to give away: that of a member that has gone, or else of one that abstains.
+/// A voter to replace: a former member, or else one that abstains.
 fn voter_of_gone(view: View<'_>) -> Option<Voter> {
     let abstaining =
         || view.roster.abstaining.iter().find_map(|it| view.standing.ledger.voter_of(*it));
     voters_of_gone(view).next().map(|(voter, _)| voter).or_else(abstaining)
 }
 
-/// The members that have gone for good and whose votes the log counts on all the same, as too few voters are up to
-/// give their seats up.
+/// The former members that still count as voters, because there is no quorum to remove them.
 pub(crate) fn votes_of_gone(view: View<'_>) -> Vec<NodeId> {
     let gone = voters_of_gone(view).filter(|_| needs_quorum(view) && !view.has_quorum());
     gone.map(|(_, node)| node).collect()
@@ -401,10 +424,10 @@ pub(crate) fn has_two_voters(view: View<'_>) -> bool {
     ledger.voter_set.len() > 1 && ledger.wanted > 1 && view.roster.actives().count() == 2
 }
 
-/// Whether this voter is the one that sees to the seats: the first that is up and that the log has taken in, who
-/// leaves only if there is nobody else. If two take themselves for it, the log takes what comes first.
+/// Whether this voter manages the voter set. The manager is the first live voter among the library's `members`,
+/// preferably one that is not leaving. If two act as manager, the first proposal in the log wins.
 fn manages_voters(view: View<'_>, members: &[Voter]) -> bool {
-    // Whoever the log has not taken in may not be able to: it may have come back without that number.
+    // A voter that the library has not added yet cannot manage: it may have restarted without its voter id.
     let is_up =
         |node: NodeId| node == view.state.config().node || view.gossip.peers().live(node).is_some();
     let voter_set = view.standing.ledger.voter_set.iter();
@@ -433,14 +456,14 @@ pub(crate) fn claim_primary(cx: &mut Context<'_>) {
     cx.log.poll_now(cx.now);
 }
 
-/// Whether the log still counts on this member's vote. One that is without a quorum and can be replaced does not.
+/// Whether the log still needs this member's vote. A replaceable group without a quorum needs none.
 pub(crate) fn has_vote(view: View<'_>) -> bool {
     let votes =
         view.votes(view.state.config().node) || view.log.group().is_some_and(Group::is_needed);
     votes && (needs_quorum(view) || view.has_quorum())
 }
 
-/// The other voters that are away, if without this one too few would be up to decide anything.
+/// The absent voters, if the others would have no majority without this one.
 pub(crate) fn voters_missed(view: View<'_>) -> Vec<NodeId> {
     let voter_set = &view.standing.ledger.voter_set;
     let others = voter_set.values().copied().filter(|node| *node != view.state.config().node);
@@ -450,26 +473,26 @@ pub(crate) fn voters_missed(view: View<'_>) -> Vec<NodeId> {
     if suffices || !has_vote(view) || !needs_quorum(view) { Vec::new() } else { away }
 }
 
-/// Puts changes of seats to the log, which count only if no others come before them.
+/// Proposes changes of the voter set. They are ignored if another change is decided first.
 fn propose_voters(cx: &mut Context<'_>, changes: Vec<(Voter, Option<NodeId>)>) {
     let after = cx.standing.ledger.reconfigurations;
     cx.log.propose_entry(cx.now, &Entry::Seats { changes, after });
 }
 
-/// A seat beyond an odd number of them: it makes writes slower and nothing safer. One of somebody who
-/// cannot be reached, else the last one; this member's own only if there is no other. Two are left as they are
-/// unless there should be one, since the other one is a copy.
+/// The voter to remove from a set that is too large or even, which slows writes and adds no safety. An unreachable
+/// backup goes first, then the newest member. Among equals, another backup goes before this node, and the primary
+/// last. Two voters stay unless one was requested, because the second keeps a copy of each write.
 fn surplus_voter(view: View<'_>) -> Option<Voter> {
     let ledger = &view.standing.ledger;
     let voter_set = &ledger.voter_set;
     if voter_set.len() < 3 && ledger.wanted > 1 {
         return None;
     }
-    let mut others = voter_set.iter().filter(|(voter, node)| {
-        **node != view.state.config().node && Some(**voter) != view.log.primary()
-    });
-    let is_down = |(_, node): &(&Voter, &NodeId)| view.gossip.peers().live(**node).is_none();
-    let last = others.clone().next_back();
-    let other = others.find(is_down).or(last).map(|(voter, _)| *voter);
-    other.or_else(|| ledger.voter_of(view.state.config().node))
+    let rank = |(voter, node): &(&Voter, &NodeId)| {
+        let is_own = **node == view.state.config().node;
+        let is_backup = !is_own && Some(**voter) != view.log.primary();
+        let is_down = is_backup && view.gossip.peers().live(**node).is_none();
+        (is_down.then_some(Reverse(**voter)), view.roster.since(**node), is_backup, is_own)
+    };
+    voter_set.iter().max_by_key(rank).map(|(voter, _)| *voter)
 }

@@ -41,6 +41,10 @@ impl Partitioned {
         if !overview.has_quorum {
             return say("no-quorum", TableError::NoQuorum.to_string());
         }
+        let voters = match to {
+            Mode::Strong => format!(". In each shard, {}", self.partition.describe_voters()),
+            Mode::Eventual => String::new(),
+        };
         if overview.mode() != Some(to) {
             if let Some(refusal) = self.refuse_switch(&overview, order).await {
                 return refusal;
@@ -50,7 +54,7 @@ impl Partitioned {
                 members.retain(|node| !order.without.contains(node));
                 let nodes: Vec<_> = members.iter().map(|node| overview.called(*node)).collect();
                 let text = format!(
-                    "the switch is possible in every shard, with {}. Nothing was changed",
+                    "the switch is possible in every shard, with {}. Nothing was changed{voters}",
                     nodes.join(", ")
                 );
                 return SwitchReport { nodes, ..say("possible", text) };
@@ -71,7 +75,7 @@ impl Partitioned {
         match self.await_switch(to, version).await {
             Switched::Done { epoch } => SwitchReport {
                 epoch: Some(epoch.0),
-                ..say("done", format!("{to} mode is active in every shard"))
+                ..say("done", format!("{to} mode is active in every shard{voters}"))
             },
             Switched::Underway => {
                 say("aborted", "another request has switched the mode back".to_owned())

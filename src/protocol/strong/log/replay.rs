@@ -1,0 +1,86 @@
+//! Lets a voter that is far behind fetch the missing slots only once.
+//!
+//! The consensus library asks every voter for them, and may repeat a request as its answer arrives. Anti-entropy would
+//! fetch the same writes from each peer, although a voter takes them only from the log. So for a short time, only one
+//! voter is asked and no deltas are requested. The library treats the dropped requests as lost, and retries.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::Log;
+use crate::protocol::gossip::Peers;
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+use crate::protocol::wire::ledger::Ledger;
+use crate::protocol::wire::standing::Standing;
+
+/// How many slots count as far behind: twice the deepest pipeline.
+const BEHIND_SLOTS_MIN: u64 = 128;
+
+/// How long a replay relies on one voter, on a LAN. That voter may have failed.
+const PATIENCE: Duration = Duration::from_millis(500);
+
+/// A fetch of many missed slots.
+#[derive(Debug)]
+pub(super) struct Replay {
+    /// The slot to reach.
+    target: u64,
+    deadline: Time,
+    /// The peers that are known to be far ahead.
+    sources: BTreeSet<NodeId>,
+    /// The last request that was sent, and its receiver.
+    asked: Option<(NodeId, Bytes)>,
+}
+
+impl Log {
+    /// Begins a replay if a peer's ledger is far ahead of this voter's.
+    pub(crate) fn plan_replay(
+        &mut self,
+        peers: &Peers,
+        standing: &Standing,
+        now: Time,
+        peer: NodeId,
+        theirs: &Ledger,
+    ) {
+        let ours = &standing.ledger;
+        // An unfinished replay stays, so that further handshakes do not extend its deadline.
+        self.replay.take_if(|it| it.target <= ours.slot && it.deadline <= now);
+        let is_far = theirs.slot.saturating_sub(ours.slot) >= BEHIND_SLOTS_MIN;
+        if is_far && Self::is_bound(standing) && standing.has_log() && theirs.epoch == ours.epoch {
+            let deadline = now + PATIENCE + peers.slack.times(6, now);
+            let replay =
+                Replay { target: theirs.slot, deadline, sources: BTreeSet::new(), asked: None };
+            self.replay.get_or_insert(replay).sources.insert(peer);
+        }
+    }
+
+    /// Whether this voter waits for the slots of a replay.
+    pub(crate) fn is_replaying(&self, standing: &Standing, now: Time) -> bool {
+        self.replay.as_ref().is_some_and(|it| {
+            Self::is_bound(standing) && standing.ledger.slot < it.target && now < it.deadline
+        })
+    }
+
+    /// Whether to send the library's request for missing slots.
+    pub(super) fn admits_catch_up(
+        &mut self,
+        standing: &Standing,
+        now: Time,
+        to: NodeId,
+        request: &Bytes,
+    ) -> bool {
+        let is_over = !self.is_replaying(standing, now);
+        let Some(replay) = self.replay.as_mut().filter(|it| now < it.deadline) else { return true };
+        let admits = match &replay.asked {
+            Some((source, last)) if *source == to => last != request,
+            Some(_) => is_over,
+            None => is_over || replay.sources.contains(&to),
+        };
+        if admits && !is_over {
+            replay.asked = Some((to, request.clone()));
+        }
+        admits
+    }
+}
