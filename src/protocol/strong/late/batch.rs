@@ -1,8 +1,8 @@
 //! The log call that merges late writes, from wire level 24.
 //!
-//! All voters must reach the same data, although they collect tombstones at different times. A tombstone that the sender
-//! lacks is still at every voter, as collection waits for the sender. One that it has seen and forgotten is collected
-//! by every voter before the merge.
+//! All voters must reach the same data, although they collect tombstones at different times. A tombstone that the
+//! sender lacks is still at every voter, as collection waits for the sender. One that it has seen and forgotten is
+//! collected by every voter before the merge.
 
 use std::collections::BTreeSet;
 
@@ -24,11 +24,11 @@ use crate::protocol::wire::ledger::{Call, Ledger};
 /// Starts an encoded batch: MessagePack's `true`, which starts no other call.
 const TAG: u8 = 0xc3;
 
-/// A batch takes no further write beyond this size, because clients' writes wait behind it. A smaller one would more
-/// often part a transaction from the later write that has replaced one of its cells.
+/// The size limit of a batch, because clients' writes wait behind it. A lower limit would more often separate a
+/// transaction from a later write that has replaced one of its cells.
 pub(super) const BATCH_BYTES: usize = 1 << 20;
 
-/// The same after a batch has timed out.
+/// The size limit after a batch has timed out.
 pub(super) const SLOW_BATCH_BYTES: usize = 64 << 10;
 
 /// A larger write is split between its cells, so that it fits into entries.
@@ -49,7 +49,8 @@ pub(crate) struct LateBatch {
 }
 
 impl LateBatch {
-    /// The oldest late writes by stamp, so that causes merge before their effects. Also returns the dots that they settle.
+    /// The oldest late writes by stamp, so that causes merge before their effects. Also returns the dots that they
+    /// settle.
     pub(super) fn oldest(
         state: &Replicated,
         ledger: &Ledger,
@@ -74,7 +75,7 @@ impl LateBatch {
             if batch.writes.last().is_some_and(|last| bytes > room(last)) {
                 break;
             }
-            // A cell that has lost its value to an expiry travels with that, as in a delta.
+            // An expired cell is sent with the cell that marks its expiry, as in a delta.
             if let Some(end) =
                 store.end_over(dot).filter(|end| late.contains(*end) && ends.insert(*end))
                 && let Some((stamp, cell)) =
@@ -113,7 +114,7 @@ impl LateBatch {
         let cells =
             || self.writes.iter().flat_map(|it| it.cells.iter().map(|cell| (it.stamp, cell)));
         let are_late = cells().all(|(stamp, cell)| is_late(ledger, stamp, cell));
-        // A running flush would take the late keys for ones that it has hidden.
+        // A running flush would mistake the late keys for flushed ones.
         if !are_late || !ledger.merges_late_writes() || store.is_flushing() {
             return Some(NOT_NOW);
         }
@@ -133,7 +134,7 @@ impl LateBatch {
     }
 }
 
-/// Counts the cells that lose to a later epoch. The store takes such a winner to have seen them.
+/// Counts the cells that lose to a later epoch. The store would not, as it assumes that the winner saw them.
 fn count_conflicts(state: &mut Replicated, write: &Write, output: &mut Output) {
     for (seq, cell) in (write.seq..).zip(&write.cells) {
         if !state.context().contains(Dot { seq, ..write.dot() })

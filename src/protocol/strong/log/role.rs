@@ -19,7 +19,7 @@ pub(super) enum Role {
     Halted((u64, Vec<Bytes>), String),
 }
 
-/// What exists only while this member votes.
+/// The state that only a running voter has.
 #[derive(Debug)]
 pub(super) struct Voting {
     pub(super) group: Group,
@@ -72,7 +72,7 @@ impl Role {
         }
     }
 
-    /// Stops voting, and keeps these records in place of its own. A halt stays.
+    /// Stops voting and replaces the consensus records. A halted member stays halted.
     pub(super) fn stop(&mut self, records: (u64, Vec<Bytes>)) {
         match self {
             Self::Halted(kept, _) => *kept = records,
