@@ -16,8 +16,8 @@ use crate::protocol::model::time::Time;
 use crate::protocol::wire::ledger::Ledger;
 use crate::protocol::wire::standing::Standing;
 
-/// How many slots count as far behind: twice the deepest pipeline.
-const BEHIND_SLOTS_MIN: u64 = 128;
+/// How many slots or written cells count as far behind: twice the deepest pipeline. Under load, few slots hold many cells.
+const BEHIND_MIN: u64 = 128;
 
 /// How long a replay relies on one voter, on a LAN. That voter may have failed.
 const PATIENCE: Duration = Duration::from_millis(500);
@@ -47,7 +47,9 @@ impl Log {
         let ours = &standing.ledger;
         // An unfinished replay stays, so that further handshakes do not extend its deadline.
         self.replay.take_if(|it| it.target <= ours.slot && it.deadline <= now);
-        let is_far = theirs.slot.saturating_sub(ours.slot) >= BEHIND_SLOTS_MIN;
+        let cells = |ledger: &Ledger| ledger.opened.as_ref().map_or(0, |it| it.count);
+        let is_far = theirs.slot.saturating_sub(ours.slot) >= BEHIND_MIN
+            || cells(theirs).saturating_sub(cells(ours)) >= BEHIND_MIN;
         if is_far && Self::is_bound(standing) && standing.has_log() && theirs.epoch == ours.epoch {
             let deadline = now + PATIENCE + peers.slack.times(6, now);
             let replay =
