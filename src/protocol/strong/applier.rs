@@ -77,7 +77,7 @@ impl Applier<'_> {
         outcome
     }
 
-    /// Executes a call. A read advances the log's time at every voter, but runs only where its client waits.
+    /// Executes a call. A read advances the log's time at every voter, but runs only if `is_asked`.
     fn apply_call(&mut self, action: &mut Action<'_>, moment: Moment, is_asked: bool) -> Outcome {
         let Some((origin, moment)) = self.log.begin_call(self.writer.state, self.standing, moment)
         else {

@@ -1,7 +1,7 @@
 //! What the voter set, the mode switch and late writes see of the replica.
 //!
 //! Queries take a [`View`] and changes take a [`Context`]. A step cannot call into another part of strong mode, so it
-//! queues that work as [`Next`]. Work for the shard is an [`Effect`]. Both run after the step has returned.
+//! queues that work as [`Next`]. Work for the shard is an [`Effect`]. `Next` runs after the step, effects after the input.
 
 use std::collections::{BTreeMap, BTreeSet};
 

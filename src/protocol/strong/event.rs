@@ -59,13 +59,13 @@ pub(crate) enum StrongInput<'a> {
     LinkUp,
     LinkDown(NodeId),
 
-    /// Follows every other input of the shard: runs the log and releases held requests.
+    /// Follows each input of the shard, or each batch of requests: runs the log and releases held requests.
     Settle,
     /// The poll timer is due.
     Poll,
     /// Makes the poll timer due now, because the members may have changed.
     PollSoon,
-    /// The output is about to be carried out: proposes or forwards the requests that have gathered.
+    /// Proposes or forwards the queued requests, just before the caller processes the output.
     Flush,
     /// Sends the decisions that batching holds back.
     SendDecisions,

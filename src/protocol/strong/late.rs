@@ -102,7 +102,7 @@ pub(super) fn beyond_base(state: &Replicated, ledger: &Ledger) -> VersionVector 
 }
 
 impl LateWrites {
-    /// Begins at step 2, if the standing says that there are late writes.
+    /// Starts catching up (step 2 above), if the standing says that there are late writes.
     pub(crate) fn track(&mut self, state: &mut Replicated, standing: &Standing) {
         let late = standing.has_late_writes.then(|| beyond_base(state, &standing.ledger));
         state.store_mut().set_late(late);

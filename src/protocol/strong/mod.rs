@@ -15,7 +15,7 @@
 //! - `event`, `status`, `service`: inputs and effects, read-only queries, and the service state.
 //! - `turn`: routes one input between the parts below.
 //! - `requests`: proposing, forwarding and holding requests; reads.
-//! - `log`, `group`, `batching`: the log, the consensus library's wrapper, and a busy primary's savings.
+//! - `log`, `group`, `batching`: the log, the consensus library's wrapper, and how a busy primary sends fewer messages.
 //! - `applier`, `restoring`: turning decided calls and backups into writes.
 //! - `control`, `context`: the owner of `mode`, `voters`, `generation` and `late`, and their access to the replica.
 //! - `mode`, `voters`: the mode switch; bootstrapping, changing and recovering the voter set.

@@ -2,7 +2,7 @@
 //!
 //! They are hidden from reads until an operator applies them (`command::adopt`) or dismisses them.
 //!
-//! They take the room that they had in the store, and count towards the memory limit.
+//! They use as much memory as they did in the store, and count towards the limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};

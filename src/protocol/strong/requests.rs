@@ -58,8 +58,8 @@ const HELD_PATIENCE: Duration = Duration::from_secs(20);
 /// The size limit of a batched entry: large enough to amortise a sync, small enough not to delay the next entry.
 const ENTRY_BYTES: usize = 1 << 20;
 
-/// The most entries in flight per voter; further requests are batched. Enough for a write to reach the primary before
-/// the next slot begins, with few messages.
+/// The most entries in flight per voter; further requests are batched. With fewer, a write could miss the next slot.
+/// More would only add messages.
 const ENTRIES_IN_FLIGHT_MAX: usize = 16;
 
 /// The limit once the entries total [`ENTRY_BYTES`]. A link's queue holds this many maximal entries.
@@ -146,7 +146,7 @@ pub(crate) struct Requests {
     /// Forwarded requests that await a reply.
     passed: in_flight::InFlight,
     pub(super) replies: replies::Replies,
-    /// Requests that voters returned unexecuted. `returned_by` has the voters that await an acknowledgement of that.
+    /// Requests that voters returned unexecuted. Those in `returned_by` return all others until they get `anew`.
     returned: BTreeMap<u64, (Asker, Call)>,
     returned_by: BTreeSet<NodeId>,
     /// Since when voters have returned every request.
@@ -157,7 +157,7 @@ pub(crate) struct Requests {
     answered: Answered,
     /// Each member's recently forwarded requests, to drop duplicates.
     taken: BTreeMap<NodeId, (Origin, Taken)>,
-    /// Whether this node cannot store writes, and so could not learn their outcome.
+    /// Whether this node's disk refuses writes. It then returns forwarded writes to their senders.
     is_unwritable: bool,
     next_entry: u64,
 
@@ -220,7 +220,7 @@ impl Requests {
         self.proposed.is_empty()
     }
 
-    /// Whether any request is pending.
+    /// Whether any request needs the poll timer.
     pub(crate) fn waits(&self) -> bool {
         !self.writes.is_empty()
             || !self.reads.is_empty()
@@ -613,7 +613,7 @@ impl Requests {
             let gathered = self.writes.drain(..).chain(self.reads.drain(..));
             refused.extend(gathered.map(|(asker, _)| (asker, Refusal::NoQuorum)));
         }
-        // Only a switch gets the long timeout, because it ends by itself. A missing member may never start.
+        // The long timeout needs a quorum or a running switch. Otherwise the wait may never end.
         let (early, refusal) = match (is_awaited, has_quorum || is_switching) {
             (false, true) if cx.standing.has_late_writes => {
                 (HELD_PATIENCE - PATIENCE, Refusal::Switching)

@@ -1,8 +1,8 @@
 //! The log call that merges late writes, from wire level 24.
 //!
 //! All voters must reach the same data, although they collect tombstones at different times. A tombstone that the
-//! sender lacks is still at every voter, as collection waits for the sender. One that it has seen and forgotten is
-//! collected by every voter before the merge.
+//! sender lacks is still at every voter, as collection waits for the sender. If the sender has collected a tombstone,
+//! every voter collects it before the merge.
 
 use std::collections::BTreeSet;
 

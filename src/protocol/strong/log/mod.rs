@@ -66,7 +66,7 @@ use role::Role;
 pub(crate) struct Log {
     role: Role,
 
-    /// The voters that have sent a handshake since the start. It would have revealed records that this voter lost.
+    /// The voters that have sent a handshake since the start. A handshake reveals whether this voter has lost records.
     peer_hello: BTreeSet<NodeId>,
     /// When the next poll is due.
     next: Option<Time>,

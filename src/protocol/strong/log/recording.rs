@@ -11,7 +11,7 @@ use crate::protocol::wire::boundary::Output;
 use crate::protocol::wire::record::Append;
 use crate::protocol::wire::standing::Standing;
 
-/// The target size of a journal record of consensus records. One of those, with three entries, may be much larger.
+/// The target size of a journal record of consensus records. A single consensus record may be much larger.
 const PART_BYTES: usize = 1 << 20;
 
 /// The consensus records for a snapshot. They can be large, so their bytes are shared with the shard.

@@ -7,8 +7,8 @@
 //! - moves back the deadlines that were set by the wrong time, so their TTLs keep running. These are
 //!   the ones written since the proposer saw the time jump forward, or since it started.
 //!
-//! A rewind waits until no member claims keys beyond the new time to be purgeable (`expiry`): of
-//! those, one voter may hold what another has purged, and they would delete different keys.
+//! A rewind waits until no member allows purging keys that expire after the new time (`expiry`).
+//! Otherwise one voter could hold a key that another has purged, and they would delete different keys.
 
 use std::time::Duration;
 

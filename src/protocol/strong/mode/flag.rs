@@ -155,7 +155,7 @@ impl Switch {
         }
     }
 
-    /// Whether this node holds requests for a switch that restarting more members would not bring about.
+    /// Whether this node holds client requests for a switch, and restarting more members would not start it.
     pub(crate) fn is_flag_blocked(&self, view: View<'_>) -> bool {
         let mut absent = view.members_without(&[]);
         absent.retain(|node| !view.gossip.is_linked(view.state, *node));

@@ -264,7 +264,7 @@ impl Switch {
             if request.order.dry_run {
                 return Some(Switched::Possible { members, voters: chosen });
             }
-            // The member that begins a group votes in it, so any other leaves that to the most senior one.
+            // A group's initiator must vote in it, so a member that was not chosen asks the most senior one.
             if !chosen.contains(&cx.state.config().node)
                 && !matches!(request.by, Requester::Peer(..))
                 && let Some(senior) = chosen.first()

@@ -1,7 +1,7 @@
 //! The protocol that switches the mode without losing an acknowledged write.
 //!
 //! # Eventual to strong
-//! One voter, the *driver*, checks that all members are reachable and proposes `Prepare`. Then it *fences* every
+//! One voter, the *driver*, checks that all included members are up and proposes `Prepare`. Then it *fences* every
 //! member. A fenced member durably stops making local writes, holds client requests, accepts writes only from
 //! fenced members, and replies with its version vector. The union of these vectors is the *base*. Next the voters
 //! *drain*: each fetches its missing part of the base, makes it durable, and replies with the fingerprint of its

@@ -1,8 +1,8 @@
-//! The requests that a member has forwarded, until their outcome is certain.
+//! The requests that a member has forwarded, until they are answered or given up.
 //!
 //! If a voter stays silent, its requests go to the next one as well. Reads can be repeated, and a write carries a
-//! [`Ticket`], so the log applies it once. The first reply counts. A refusal counts only if every voter that was asked
-//! has refused, because any other may still have the write applied.
+//! [`Ticket`], so the log applies it once. The first result counts. A write is refused only if every voter that was
+//! asked has refused it, because any other may still commit it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -26,7 +26,7 @@ impl Requests {
     /// requests are returned too, until it acknowledges the return.
     pub(super) fn send_elsewhere(&mut self, asker: Asker, call: Call) {
         match asker {
-            // A router has sent it, and sends it again without the ticket.
+            // The ticket is a router's. It retries without one, unless a lost replica may have applied the write.
             Asker::Client(token, _) if call.ticket.is_some() => {
                 self.answered.push((token, Outcome::failed(Ticket::UNUSED)))
             }
@@ -61,7 +61,7 @@ impl Requests {
             let is_avoided = self.refusing.get(node).is_some_and(|until| state.now() < *until);
             // Requests to another voter could overtake those in flight.
             let is_other = is_avoided || self.passed.target() != Some(*node);
-            // A voter drops requests before the handshake, and one that was never heard may not follow the log yet.
+            // A voter drops requests before the handshake, and one that never reported progress may not follow yet.
             Some((
                 (is_avoided, is_other, !(link.takes && link.gives), log.heard(*voter).is_none()),
                 *node,

@@ -29,7 +29,7 @@ impl Replies {
         }
     }
 
-    /// The reply to a write that was applied before. It is unknown after a restart.
+    /// The reply to a write that was applied before. Unknown after a restart, a state transfer or an overflow.
     pub(crate) fn recall(&self, ticket: Ticket) -> Outcome {
         let kept = self.kept.get(&(ticket.sender, ticket.incarnation, ticket.number));
         kept.cloned().unwrap_or_else(|| Outcome::failed(Refusal::Unknown))

@@ -1,7 +1,6 @@
 //! Changes the generation: by a quorum-loss recovery here, or by meeting a peer that has made one.
 //!
-//! A step that needs the shard halfway has two functions. Its records are held in between, so that they are durable
-//! together.
+//! A step that waits for an effect is split into two functions. The records of both are written atomically.
 
 use super::Turn;
 use crate::protocol::command::flush;

@@ -1,6 +1,6 @@
 //! Recovers a cluster whose only voter has lost its records.
 //!
-//! With fewer than three members, one votes. If it loses its records or resyncs, no majority is left to add it again. But it
+//! If a sole voter loses its records or resyncs, no majority is left to add it again. But it
 //! knows that no log can continue without it, so it bootstraps a new voter set that *succeeds* the old one.
 //!
 //! 1. Once every active member is reachable, it fences them and asks what they hold, as a mode switch does. A member that
