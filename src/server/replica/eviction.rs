@@ -119,7 +119,7 @@ impl Evictor {
             .iter()
             .map(|(it, slot)| Contender {
                 eviction: slot.shard.eviction(),
-                state: &slot.shard.state(),
+                state: slot.shard.state(),
                 usage: it.memory_usage(),
             })
             .collect();

@@ -251,5 +251,5 @@ proptest! {
 }
 
 fn has_ended_keys(shard: &crate::protocol::shard::Shard) -> bool {
-    shard.expiry().has_ended_keys(&shard.state())
+    shard.expiry().has_ended_keys(shard.state())
 }

@@ -67,8 +67,8 @@ fn a_minority_retires_nobody_and_names_the_command() {
     cluster.pass(LONG);
     assert_eq!(cluster.shard(0).roster().actives().count(), 3);
     let shard = cluster.shard(0);
-    assert!(shard.store().tombstones() > 0 || shard.expiry().has_ended_keys(&shard.state()));
-    let advice = shard.roster().absence_advice(&shard.state(), &shard.gossip()).unwrap();
+    assert!(shard.store().tombstones() > 0 || shard.expiry().has_ended_keys(shard.state()));
+    let advice = shard.roster().absence_advice(shard.state(), shard.gossip()).unwrap();
     assert!(advice.contains("`quorumor retire ") && advice.contains("1 more"), "{advice}");
 }
 

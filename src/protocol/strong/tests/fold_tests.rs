@@ -344,7 +344,7 @@ fn a_backup_brings_back_what_was_lost_before_a_fold() {
         fleet.run(0, "del|kept");
         if mode == Mode::Strong {
             let mut cells = VecDeque::from(restore::cells(&backup).unwrap());
-            restore::skip_known(&fleet.shard(0).state(), &mut cells, &mut Restored::default());
+            restore::skip_known(fleet.shard(0).state(), &mut cells, &mut Restored::default());
             assert!(
                 cells
                     .iter()

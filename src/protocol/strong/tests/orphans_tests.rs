@@ -172,7 +172,7 @@ fn what_does_not_count_is_found_without_looking_at_everything() {
 }
 
 fn beyond_base(shard: &Shard) -> impl Iterator<Item = Dot> {
-    let dots = late::beyond_base(&shard.state(), shard.ledger());
+    let dots = late::beyond_base(shard.state(), shard.ledger());
     shard.store().all().map(|(_, dot, _)| dot).filter(move |dot| dots.contains(*dot))
 }
 

@@ -178,7 +178,7 @@ fn all_members_have_to_be_asked() {
             *event == StrongEvent::Bereft { nodes: vec![Cluster::id(away)] }
         };
         assert!(cluster.events.iter().any(names));
-        assert!(!cluster.shard(voter).strong_status().applied.is_some());
+        assert!(cluster.shard(voter).strong_status().applied.is_none());
         if mode == Mode::Eventual {
             cluster.write(other, "k", "2");
             assert!(!cluster.shard(other).strong_view().is_fenced());

@@ -132,7 +132,7 @@ fn the_seat_of_who_stays_away_goes_to_another() {
         cluster.until("somebody else to vote", |cluster| {
             let shard = cluster.shard(new);
             shard.strong_status().applied.is_some()
-                && shard.strong().log.hears_what_it_puts(&shard.standing())
+                && shard.strong().log.hears_what_it_puts(shard.standing())
         });
         cluster.write(new, "k", &new.to_string());
     }
