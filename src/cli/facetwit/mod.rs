@@ -73,7 +73,7 @@ pub(super) struct FaceTwitArgs {
     #[arg(long, help_heading = LAN)]
     name: Option<String>,
 
-    /// The cluster's name; groups with different names stay apart [default: quorumor].
+    /// The cluster's name; it keeps groups apart [default: quorumor].
     #[arg(long, help_heading = LAN)]
     cluster: Option<String>,
 
