@@ -44,7 +44,7 @@ fn port(
     };
     match error.kind() {
         io::ErrorKind::AddrInUse => match holder(protocol, address.port()) {
-            Some((process, name)) if name.starts_with("quorumor") => Finding::ok(
+            Some((process, name)) if name == "quorumor" => Finding::ok(
                 check,
                 format!("{address} ({protocol}): in use by a node (process {process})"),
             ),
