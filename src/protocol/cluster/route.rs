@@ -313,7 +313,14 @@ impl<T> Route<T> {
                 continue;
             };
             pending.unanswered -= 1;
-            let outcome = outcome.open(self.shard);
+            let mut outcome = outcome.open(self.shard);
+            // A refusal with a reason also says that nothing was changed, which the lost replica may disprove.
+            if pending.is_in_doubt
+                && pending.calls[index as usize].ticket.is_some()
+                && matches!(outcome.answer, Err(Failure::ShardWaited(..)))
+            {
+                outcome = Outcome::failed(Refusal::Unknown);
+            }
             outcome
                 .last_write()
                 .into_iter()
