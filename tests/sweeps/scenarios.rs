@@ -28,19 +28,6 @@ const SWITCHES_MIN: usize = 1_000;
 /// How many failures are reported in full.
 const FAILURES_TOLD_MAX: usize = 10;
 
-/// Runs with a known fault, which [`an_overwrite_is_not_counted_as_a_conflict`] shows. The sweep does not count them.
-const FALSE_CONFLICTS: [(&str, u64); 2] = [("bulk", 25), ("deletes", 9)];
-
-#[test]
-#[ignore = "fails: a node counts a conflict with a write that the winner had seen"]
-fn an_overwrite_is_not_counted_as_a_conflict() {
-    for (name, seed) in FALSE_CONFLICTS {
-        let scenario = SCENARIOS.iter().find(|it| it.name == name).unwrap();
-        let verdict = trial::run(scenario.plan(seed, None), None);
-        assert_eq!(verdict.fault, None, "{}", verdict.replay());
-    }
-}
-
 fn number_from_environment(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
@@ -151,7 +138,7 @@ fn hold(scenarios: &[Scenario], seeds: u64) -> Vec<Verdict> {
     let seeds = number_from_environment("QUORUMOR_TEST_SEEDS", seeds);
     let first = number_from_environment("QUORUMOR_TEST_SEED_FIRST", 1);
     let mut verdicts = run_all(scenarios, first, seeds);
-    verdicts.retain(|it| !FALSE_CONFLICTS.contains(&(it.scenario.as_str(), it.seed)));
+
     verdicts.sort_by_key(|verdict| (verdict.scenario.clone(), verdict.seed));
     for scenario in scenarios {
         let of = || verdicts.iter().filter(|verdict| verdict.scenario == scenario.name);

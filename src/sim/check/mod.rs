@@ -104,8 +104,9 @@ struct Expected {
     conflicts: Vec<Conflict>,
     /// The node that dies.
     dies: Option<usize>,
-    /// The writes and keys in a chunk of a full copy. They reach the node at once only if it was empty.
-    copied: Vec<(usize, usize)>,
+    /// The writes and keys in a chunk of a full copy, with their dots if those are new to the node. They reach it at
+    /// once only if it was empty.
+    copied: Vec<(usize, usize, Option<Dot>)>,
 }
 
 impl Fault {
@@ -248,8 +249,9 @@ impl Checks {
     /// Tells the oracle what a node did of its own accord.
     fn tell(&mut self, world: &World, node: usize) {
         let Some(shard) = world.shard(node) else { return };
-        for &(number, key) in &self.expected.copied {
-            self.oracle.copied(node, shard, number, key);
+        for &(number, key, new) in &self.expected.copied {
+            let is_merged = new.is_some_and(|dot| shard.vector().contains(dot));
+            self.expected.conflicts.extend(self.oracle.copied(node, number, key, is_merged));
         }
         for event in &world.output().events {
             match event {
@@ -348,8 +350,11 @@ impl Checks {
             };
             let Some(number) = number else { continue };
             if is_copy {
-                let keys = write.cells.iter().map(|cell| (number, self.oracle.number(&cell.key)));
-                self.expected.copied.extend(keys);
+                for (seq, cell) in (write.seq..).zip(&write.cells) {
+                    let new =
+                        Some(Dot { seq, ..write.dot() }).filter(|it| !shard.vector().contains(*it));
+                    self.expected.copied.push((number, self.oracle.number(&cell.key), new));
+                }
                 continue;
             }
             self.expected.writes.push(number);

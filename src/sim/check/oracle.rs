@@ -224,16 +224,16 @@ impl Oracle {
         self.models[node].has_joined && shard.vector().contains(dot)
     }
 
-    /// A cell of a full copy has come. An empty node shows it at once.
-    pub(super) fn copied(&mut self, node: usize, shard: &Shard, number: usize, key: usize) {
+    /// A cell of a full copy has come. A node that began empty merges it at once, which can reveal a conflict.
+    pub(super) fn copied(
+        &mut self,
+        node: usize,
+        number: usize,
+        key: usize,
+        is_merged: bool,
+    ) -> Option<Conflict> {
         self.has_joined = true;
-        if shard
-            .reader()
-            .stamp(&self.keys[key])
-            .is_some_and(|it| it.0 == self.records[number].stamp)
-        {
-            self.reach(node, number, key, true);
-        }
+        is_merged.then(|| self.reach(node, number, key, true))?
     }
 
     /// A node has joined a copy. The model goes on from what it shows, which `vector` and `resurrection` then judge.
