@@ -19,16 +19,20 @@ const SEEDS: u64 = 60;
 /// Whether some seed shows the breach, by one of these checkers, while none of the same seeds does without it.
 fn is_caught(scenario: &str, breach: impl Fn(&mut Setup), nodes: Option<usize>, checkers: &[&str]) {
     let scenario = Scenario::named(scenario).expect("it is one");
+    let mut others = Vec::new();
     for plan in (1..=SEEDS).map(|seed| scenario.plan(seed, nodes)) {
         let mut setup = Setup::trial(&plan);
         breach(&mut setup);
         let world = World::with_setup(plan.clone(), setup, false);
-        let fault = trial::conduct(Judged::new(&world), world, None).fault;
+        let mut judge = Judged::new(&world);
+        judge.mutes_sees = checkers == ["kept"];
+        let fault = trial::conduct(judge, world, None).fault;
+        others.push(fault.as_ref().map(|it| it.checker));
         if fault.is_some_and(|fault| checkers.contains(&fault.checker)) {
             return assert_eq!(trial::run(plan, None).fault, None);
         }
     }
-    panic!("{checkers:?} caught nothing in {SEEDS} seeds");
+    panic!("{checkers:?} caught nothing in {SEEDS} seeds, which ended in {others:?}");
 }
 
 fn careless(careless: Careless) -> impl Fn(&mut Setup) {

@@ -62,6 +62,8 @@ pub(super) struct Judged {
     excluded: BTreeSet<usize>,
     /// The epochs that have begun.
     epochs: BTreeSet<u32>,
+    /// Set only to show that `kept` finds a defect that `sees` would report first.
+    pub(super) mutes_sees: bool,
 }
 
 impl Judged {
@@ -211,7 +213,10 @@ impl Trial<'_, Judged> {
             let what = format!("was set twice where nothing was: {}", listed(&writes));
             return Err(self.fault(node, "kept", what));
         }
-        match record.shown().is_none_or(|shown| self.may_see(record, shown, &writes)) {
+        match record
+            .shown()
+            .is_none_or(|shown| self.judge.mutes_sees || self.may_see(record, shown, &writes))
+        {
             true => Ok(()),
             false => Err(self.fault(node, "sees", format!("{record}, after {}", listed(&writes)))),
         }
