@@ -86,10 +86,13 @@ impl Entry {
         self.fields.iter().flat_map(|fields| fields.ends()).map(|(.., cell)| cell)
     }
 
-    /// The last end that there is a cell of.
-    pub(super) fn last_end(&self) -> WallTime {
+    /// When the key was last written again after an expiry. Later writes carry this time and not their own, so that
+    /// their effect does not depend on whether the end has been collected.
+    pub(super) fn recreated_at(&self) -> WallTime {
         let ends = self.fields.iter().flat_map(|fields| fields.ends());
-        ends.map(|(end, ..)| end).max().unwrap_or_default()
+        ends.map(|(end, _, cell)| end.max(cell.seen().ends()).max(cell.known().ends()))
+            .max()
+            .unwrap_or_default()
     }
 
     /// An end that covers what is not above `floor` and was written by somebody who knew ends up to `known`.

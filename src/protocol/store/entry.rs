@@ -14,7 +14,6 @@ use crate::protocol::model::id::Origin;
 use crate::protocol::model::role;
 use crate::protocol::model::role::{ROLES, Role, role_of};
 use crate::protocol::model::stamp::{Dot, Epoch, Lamport, Stamp};
-use crate::protocol::model::time::WallTime;
 
 /// All that is kept of one key: at least one cell. That of the whole key stands apart because most
 /// keys have no other.
@@ -34,8 +33,7 @@ pub(super) struct Fields {
     /// How many of the adds that show are of members that others have added as well and are not the
     /// first of these.
     adds_again: u32,
-    /// Whether anybody who wrote some of the cells knew that the key had ended before.
-    pub(super) knows_ends: bool,
+
     /// Whether the books list the key as shared.
     pub(super) is_listed: bool,
     /// The sum of the hashes of all live cells of the key, that of the whole key included; kept up to
@@ -129,7 +127,7 @@ impl Fields {
     /// Adds a cell of a name that none has; whether all cells lie in other places now.
     pub(super) fn insert(&mut self, field: Field, cell: Cell, hasher: &FixedState) -> bool {
         self.turn(&field, false, Self::counts(&field, &cell));
-        self.knows_ends |= cell.seen().ends() > WallTime(0);
+
         self.cells.insert(field, cell, hasher)
     }
 
@@ -148,7 +146,7 @@ impl Fields {
     /// Puts a cell in the place of another of the same name.
     pub(super) fn replace(&mut self, field: &[u8], at: At, cell: Cell) {
         let counts = Self::counts(field, &cell);
-        self.knows_ends |= cell.seen().ends() > WallTime(0);
+
         if let Some(old) = self.cells.replace(at, cell) {
             self.turn(field, Self::counts(field, &old), counts);
         }
@@ -203,12 +201,6 @@ impl Entry {
         Self { key, slot, whole: None, fields: None }
     }
 
-    /// Whether anybody who wrote the key, as far as it is kept, knew that it had ended before.
-    pub(super) fn has_ended_before(&self) -> bool {
-        self.fields.as_ref().is_some_and(|fields| fields.knows_ends)
-            || self.whole.as_ref().is_some_and(|whole| whole.seen().ends() > WallTime(0))
-    }
-
     pub(super) fn seen(&self, field: &Field, origin: Origin) -> Seen {
         let mut seen = Seen::default();
         let fields = self.fields.as_ref();
@@ -225,7 +217,7 @@ impl Entry {
             }
         }
         if self.has_ends() {
-            seen.insert_ends(self.last_end());
+            seen.insert_ends(self.recreated_at());
         }
         // Its own earlier writes go without saying.
         seen.forget(Dot { origin, seq: 0 }, &Seen::default());

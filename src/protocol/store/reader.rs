@@ -177,7 +177,7 @@ impl Reader {
         };
         let mut seen = entry.seen(field, writer);
         let ended = |deadline| deadline <= now.0;
-        if entry.has_ended_before() || entry.deadline().is_some_and(ended) {
+        if entry.deadline().is_some_and(ended) {
             seen.insert_ends(now);
         }
         (entry.key.clone(), seen)

@@ -21,7 +21,6 @@ pub(super) const FIELDS_MAX: usize = 16;
 
 /// The flags of a key, above the count of its fields.
 const WHOLE: u8 = 1 << 5;
-const KNOWS_ENDS: u8 = 1 << 6;
 const LISTED: u8 = 1 << 7;
 const COUNT: u8 = WHOLE - 1;
 
@@ -112,7 +111,7 @@ pub(super) fn pack(entry: &Entry, record: &mut Packer) -> bool {
     }
     record.0.clear();
     record.string(&entry.key);
-    let flags = fields.map_or(0, |it| flag(KNOWS_ENDS, it.knows_ends) | flag(LISTED, it.is_listed));
+    let flags = fields.map_or(0, |it| flag(LISTED, it.is_listed));
     record.0.push(count as u8 | flag(WHOLE, entry.whole.is_some()) | flags);
     let mut last = START;
     for (name, cell) in entry.cells() {
@@ -253,8 +252,7 @@ impl<'a> Record<'a> {
                     Some((Field::new(name), cell))
                 })?);
                 fields.sum = Fingerprint(u128::from_le_bytes(cells.rest.array()?));
-                (fields.knows_ends, fields.is_listed) =
-                    (flags & KNOWS_ENDS != 0, flags & LISTED != 0);
+                fields.is_listed = flags & LISTED != 0;
                 entry.fields = Some(fields);
             }
             Some(entry)

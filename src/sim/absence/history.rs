@@ -43,8 +43,6 @@ pub(super) struct Call {
     pub(super) client: usize,
     pub(super) actions: Vec<Action>,
     pub(super) wall: WallTime,
-    /// See [`Request::recalls_expiry`].
-    pub(super) recalls_expiry: bool,
 }
 
 pub(super) struct Write {
@@ -80,8 +78,7 @@ impl History {
     ) -> Result<(), String> {
         view.seen = self.due(&call, &view);
         let request = self.request(&view.seen, stamp, call.wall);
-        let (predicted, effects) =
-            Request { recalls_expiry: call.recalls_expiry, ..request }.run(&call.actions);
+        let (predicted, effects) = request.run(&call.actions);
         let higher = view.seen.iter().copied().find(|at| self.writes[*at].stamp >= stamp);
         let is_needless = effects.is_empty();
         let (replies, is_past_backlog) = (None, false);
@@ -205,7 +202,7 @@ impl History {
 
     fn request(&self, seen: &BTreeSet<usize>, stamp: Stamp, wall: WallTime) -> Request<'_> {
         let seen = seen.iter().flat_map(|at| &self.writes[*at].effects).collect();
-        Request { seen, ranks: &self.ranks, stamp, wall, recalls_expiry: false }
+        Request { seen, ranks: &self.ranks, stamp, wall }
     }
 }
 

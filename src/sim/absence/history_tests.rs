@@ -7,7 +7,7 @@ use crate::protocol::stamp::{Epoch, Lamport, Stamp};
 use crate::protocol::time::WallTime;
 
 fn call(client: usize, line: &str) -> Call {
-    Call { client, actions: vec![Action::parse(line).1], wall: WallTime(1), recalls_expiry: false }
+    Call { client, actions: vec![Action::parse(line).1], wall: WallTime(1) }
 }
 
 impl History {

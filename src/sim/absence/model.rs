@@ -23,7 +23,7 @@ struct Order(Stamp, usize);
 #[derive(Clone, Debug)]
 pub(super) struct Effect {
     order: Order,
-    /// When its writer last knew that the key had expired before, or 0.
+    /// When the key was last written again after an expiry, as its writer saw it, or 0.
     expired_at: WallTime,
     change: Change,
 }
@@ -60,8 +60,6 @@ pub(super) struct Request<'a> {
     /// Higher than all that it has seen.
     pub(super) stamp: Stamp,
     pub(super) wall: WallTime,
-    /// Whether its replica still knows of an earlier expiry. Of a drained key, that may have been collected.
-    pub(super) recalls_expiry: bool,
 }
 
 /// The parts that have a value.
@@ -72,8 +70,8 @@ impl Request<'_> {
     /// Returns the replies and the effects.
     pub(super) fn run(&self, actions: &[Action]) -> (Vec<String>, Vec<Effect>) {
         let (mut replies, mut effects) = (Vec::new(), Vec::<Effect>::new());
-        let known = self.seen.iter().map(|it| it.expired_at).max().unwrap_or_default();
-        let mut expired_at = if self.recalls_expiry && known.0 > 0 { self.wall } else { known };
+        let mut expired_at = self.seen.iter().map(|it| it.expired_at).max().unwrap_or_default();
+
         for action in actions {
             let mut value = Value::merge(self.seen.iter().copied().chain(&effects).collect());
             let mut changes = Vec::new();

@@ -71,7 +71,6 @@ struct Journaled {
     /// What the same step merged after it.
     later: VersionVector,
     has_value: bool,
-    recalls_expiry: bool,
 }
 
 impl Oracle {
@@ -136,7 +135,7 @@ impl Oracle {
         for (key, part) in parts {
             self.note(world, Some(key), format!("node {client}: {}", lines.join("; ")));
             let (positions, actions) = part.into_iter().unzip();
-            let call = Call { client, actions, wall: wall_at(world.now()), recalls_expiry: false };
+            let call = Call { client, actions, wall: wall_at(world.now()) };
             let positions = (lines.len() > 1).then_some(positions);
             self.keys.entry(key.to_owned()).or_default();
             self.open.insert(
@@ -198,7 +197,6 @@ impl Oracle {
                 let write = new.entry((it.stamp, key)).or_default();
                 write.dots.push(dot);
                 write.has_value |= it.cell.content.value().is_some();
-                write.recalls_expiry |= it.cell.seen.ends() > WallTime(0);
             }
         }
         for ((stamp, key), write) in new {
@@ -214,19 +212,24 @@ impl Oracle {
         node: usize,
         key: &str,
         stamp: Stamp,
-        Journaled { dots, later, has_value, recalls_expiry }: Journaled,
+        Journaled { dots, later, has_value }: Journaled,
     ) -> Result<(), String> {
         self.observe_key(world, key);
         let (Some(history), Some(shard)) = (self.keys.get_mut(key), replica(world, node, key))
         else {
             return Ok(());
         };
-        // Past the backlog, a join makes tombstones in place of forgotten ones. The model gives them no effect.
+        // Rule 2 removes what a forgotten delete had seen, and a join does so by a tombstone. The model gives that no
+        // effect, so it must change nothing beyond the delete.
         let log = shard.ledger().opened.as_ref().map(|it| it.origin);
-        if self.may_forget
-            && !has_value
-            && ![Some(shard.config().origin), log].contains(&Some(stamp.origin))
-        {
+        let is_gone = |dot: &Dot| holds(shard, *dot) && shard.store().stamp(*dot).is_none();
+        let is_forgotten = |it: &Write| {
+            (it.deletes() || it.increments() || it.expiries().next().is_some())
+                && it.dots.iter().any(is_gone)
+        };
+        let is_by_join =
+            !has_value && ![Some(shard.config().origin), log].contains(&Some(stamp.origin));
+        if is_by_join && self.may_forget && history.writes.iter().any(is_forgotten) {
             return Ok(());
         }
         let Some(open) = self.open.get_mut(key).filter(|it| !it.has_written) else {
@@ -242,7 +245,7 @@ impl Oracle {
                 .filter(|at| history.writes[**at].dots.iter().any(|dot| holds(shard, *dot))),
         );
         let view = View { node, is_strong: stamp.epoch.is_strong(), seen };
-        let mut call = Call { recalls_expiry, ..open.call.clone() };
+        let mut call = open.call.clone();
         if view.is_strong {
             call.wall = call.wall.max(shard.ledger().wall);
         }

@@ -29,10 +29,10 @@ fn random_histories_match_the_model_sampled() {
     assert!(failed.is_empty(), "the seeds {failed:?} fail");
 }
 
-/// A missed fold under a late delete, and a return to a partitioned cluster that is cut off before the next switch.
+/// A write after a collected expiry, a missed fold under a late delete, and a return that is cut off before a switch.
 #[test]
 fn rare_histories_match_the_model() {
-    for seed in [1_859, 1_885] {
+    for seed in [1_450, 1_859, 1_885] {
         assert_eq!(run(seed, None, None).0.fault, None, "seed {seed}");
     }
 }
