@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::reply::Reply;
 use crate::msgpack;
 use crate::protocol::model::id::{NodeId, ShardId};
 use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::version::VersionVector;
-use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::outcome::Refusal;
 use crate::protocol::wire::ticket::Ticket;
 
@@ -22,7 +22,7 @@ pub(crate) enum Message {
     /// Requests for a replica. If no answer comes, the sender reports their outcome as unknown.
     Batch(Batch),
     /// Answers to some calls of a batch, each with its index.
-    Replies { batch: u64, replies: Vec<(u32, Relayed)> },
+    Replies { batch: u64, replies: Vec<(u32, Reply)> },
     /// Nothing of the batch was or will be executed here.
     Declined { batch: u64, why: Decline },
     /// Asks whether the receiver holds these writes. Repeated until it is confirmed.
@@ -118,7 +118,7 @@ impl Message {
     pub(crate) fn unsynced(self) -> Option<Self> {
         match self {
             Self::Replies { batch, mut replies } => {
-                replies.iter_mut().for_each(|(_, it)| *it = Relayed::Refused(Refusal::Unknown));
+                replies.iter_mut().for_each(|(_, it)| *it = Reply::Refused(Refusal::Unknown));
                 Some(Self::Replies { batch, replies })
             }
             Self::Confirmed { .. } => None,

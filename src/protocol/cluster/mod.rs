@@ -35,6 +35,7 @@ pub(crate) mod planner;
 pub(crate) mod readiness;
 pub(crate) mod recovery;
 pub(crate) mod replica;
+pub(crate) mod reply;
 pub(crate) mod report;
 pub(crate) mod route;
 mod service;

@@ -6,16 +6,20 @@
 //!
 //! Order is kept within a batch. A caller that needs it between batches waits for the first.
 
+mod hedge;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::hedge::Hedge;
 use super::message::{Batch, Call, CallKind, Decline, Message, Outgoing};
+use super::reply::Reply;
 use super::table::Placement;
 use crate::protocol::model::id::{NodeId, ShardId};
+use crate::protocol::model::silence::Silence;
 use crate::protocol::model::stamp::{Dot, Epoch};
 use crate::protocol::model::time::Time;
-use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::outcome::{Failure, Outcome, Refusal};
 use crate::protocol::wire::ticket::Ticket;
 
@@ -94,6 +98,7 @@ pub(crate) struct Route<T> {
     /// The incarnation in this route's tickets; `None` below level 24.
     incarnation: Option<u64>,
     last_ticket: u64,
+    silence: Silence,
 }
 
 /// The last write of one origin through this node, and a replica that holds it.
@@ -120,6 +125,7 @@ struct Pending<T> {
     is_in_doubt: bool,
     /// How many calls have come back with their tickets unused.
     returned: usize,
+    hedge: Hedge,
 }
 
 impl<T> Default for Calls<T> {
@@ -177,19 +183,25 @@ impl<T> Route<T> {
             pending_bytes: 0,
             incarnation: None,
             last_ticket: 0,
+            silence: Silence::default(),
             next_id: u64::from(first_id) << 31,
         }
     }
 
     /// The replica that requests go to now.
     pub(crate) fn target(&self, now: Time) -> Option<NodeId> {
+        self.usable(now).next()
+    }
+
+    /// The replicas that may be asked now, the best first.
+    fn usable(&self, now: Time) -> impl Iterator<Item = NodeId> {
         // Other replicas may lack this node's writes until its own has caught up with the last switch.
         let may_have_late = self.own.as_ref().is_some_and(|own| own.epoch < Some(self.epoch));
-        let is_usable = |node: &NodeId| {
+        let is_usable = move |node: &NodeId| {
             (*node == self.me || !may_have_late)
                 && self.paused.get(node).is_none_or(|until| *until <= now)
         };
-        self.pinned.iter().chain(self.writable()).chain(&self.replicas).copied().find(is_usable)
+        self.pinned.iter().chain(self.writable()).chain(&self.replicas).copied().filter(is_usable)
     }
 
     /// Whether a batch is waiting for a replica, so that [`Self::tick`] should come soon.
@@ -281,6 +293,7 @@ impl<T> Route<T> {
             after: Vec::new(),
             is_in_doubt,
             returned: 0,
+            hedge: Hedge::default(),
         };
         self.send(now, pending, out);
     }
@@ -291,20 +304,20 @@ impl<T> Route<T> {
         now: Time,
         from: NodeId,
         batch: u64,
-        replies: Vec<(u32, Relayed)>,
+        replies: Vec<(u32, Reply)>,
         out: &mut Routed<T>,
     ) {
         let Some(mut pending) = self.take(from, batch) else { return };
         for write in self.recent.iter_mut().filter(|write| pending.after.contains(&write.dot)) {
             write.holder = from;
         }
-        for (index, mut outcome) in replies {
-            if let Relayed::Refused(why) = &mut outcome
-                && pending.calls.get(index as usize).is_some_and(|it| it.ticket.is_some())
-            {
+        self.note_reply(now, from, &pending, &replies);
+        for (index, reply) in replies {
+            let Some(mut reply) = pending.settling(from, index, reply) else { continue };
+            if !reply.is_executed() && pending.calls[index as usize].ticket.is_some() {
                 if pending.is_in_doubt {
-                    *why = Refusal::Unknown;
-                } else if *why == Ticket::UNUSED {
+                    reply = Reply::Refused(Refusal::Unknown);
+                } else if reply == Reply::TicketUnused {
                     pending.returned += 1;
                     continue;
                 }
@@ -313,14 +326,7 @@ impl<T> Route<T> {
                 continue;
             };
             pending.unanswered -= 1;
-            let mut outcome = outcome.open(self.shard);
-            // A refusal with a reason also says that nothing was changed, which the lost replica may disprove.
-            if pending.is_in_doubt
-                && pending.calls[index as usize].ticket.is_some()
-                && matches!(outcome.answer, Err(Failure::ShardWaited(..)))
-            {
-                outcome = Outcome::failed(Refusal::Unknown);
-            }
+            let outcome = reply.open(self.shard);
             outcome
                 .last_write()
                 .into_iter()
@@ -347,6 +353,7 @@ impl<T> Route<T> {
         out: &mut Routed<T>,
     ) {
         let Some(pending) = self.take(from, batch) else { return };
+        let Some(pending) = self.end_attempt(now, from, batch, pending, out) else { return };
         match why {
             Decline::Behind => {
                 let mut holders = self.recent.iter().rev().map(|write| write.holder);
@@ -370,12 +377,12 @@ impl<T> Route<T> {
     pub(crate) fn unlinked(&mut self, now: Time, peer: NodeId, out: &mut Routed<T>) {
         // What it had not passed on may never come.
         self.recent.retain(|write| write.holder != peer);
-        let is_there = |_: &u64, it: &mut Pending<T>| it.target.is_some_and(|(to, _)| to == peer);
+        let is_there = |_: &u64, it: &mut Pending<T>| it.is_at(peer);
         let lost: Vec<_> = self.pending.extract_if(.., is_there).collect();
-        for (_, mut pending) in lost {
+        for (batch, mut pending) in lost {
             pending.is_in_doubt = true;
-            let is_harmless = |call: &Call| is_independent_read(call) || call.ticket.is_some();
-            self.repeat_only(now, pending, is_harmless, Refusal::Unknown.into(), out);
+            let Some(pending) = self.end_attempt(now, peer, batch, pending, out) else { continue };
+            self.repeat_only(now, pending, is_repeatable, Refusal::Unknown.into(), out);
         }
     }
 
@@ -394,6 +401,7 @@ impl<T> Route<T> {
                 None => self.send(now, pending, out),
             }
         }
+        self.hedge(now, out);
     }
 
     fn writable(&self) -> impl Iterator<Item = &NodeId> {
@@ -430,7 +438,7 @@ impl<T> Route<T> {
     }
 
     fn take(&mut self, from: NodeId, batch: u64) -> Option<Pending<T>> {
-        self.pending.get(&batch)?.target.filter(|(to, _)| *to == from)?;
+        self.pending.get(&batch).filter(|it| it.is_at(from))?;
         self.pending.remove(&batch)
     }
 
@@ -441,15 +449,22 @@ impl<T> Route<T> {
         self.next_id += 1;
         pending.target = self.target(now).map(|to| (to, now));
         if let Some((to, _)) = pending.target {
-            let elsewhere = self.recent.iter().filter(|write| write.holder != to);
-            let epoch = elsewhere.clone().map(|write| write.epoch).max().unwrap_or_default();
-            pending.after = elsewhere.map(|write| write.dot).collect();
-            let (id, after, calls) =
-                (self.next_id, pending.after.clone(), Arc::clone(&pending.calls));
-            out.send
-                .push(Outgoing { to, message: Message::Batch(Batch { id, after, epoch, calls }) });
+            let batch = self.batch(self.next_id, to, &pending);
+            pending.after.clone_from(&batch.after);
+            out.send.push(Outgoing { to, message: Message::Batch(batch) });
         }
         self.pending.insert(self.next_id, pending);
+    }
+
+    fn batch(&self, id: u64, to: NodeId, pending: &Pending<T>) -> Batch {
+        let elsewhere = self.recent.iter().filter(|write| write.holder != to);
+        let epoch = elsewhere.clone().map(|write| write.epoch).max().unwrap_or_default();
+        Batch {
+            id,
+            after: elsewhere.map(|write| write.dot).collect(),
+            epoch,
+            calls: Arc::clone(&pending.calls),
+        }
     }
 
     /// The failure of a batch that has looked for a replica long enough.
@@ -478,6 +493,10 @@ impl<T> Route<T> {
             }
         }
     }
+}
+
+fn is_repeatable(call: &Call) -> bool {
+    is_independent_read(call) || call.ticket.is_some()
 }
 
 fn is_independent_read(call: &Call) -> bool {

@@ -14,10 +14,10 @@ use crate::protocol::model::level::LEVEL_0_3;
 use crate::protocol::model::replica_state::{ServiceState, Wait};
 use crate::protocol::strong::event::Submission;
 
+use super::reply::Reply;
 use crate::protocol::model::stamp::Dot;
 use crate::protocol::model::time::Time;
 use crate::protocol::shard::Shard;
-use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::outcome::{Failure, Outcome, Token};
 
 /// Marks this service's tokens among those of the shard's other callers.
@@ -233,10 +233,13 @@ impl Service {
             self.publish_cursor(shard, answer);
         }
         let written = outcome.written.clone();
-        let mut outcome = Relayed::for_router(outcome, shard.wire_level());
+        let mut outcome = Reply::new(outcome, shard.wire_level());
         let bytes = outcome.bytes();
         if bytes > FORWARDED_REPLY_BYTES_MAX && caller.node != shard.config().node {
-            outcome = Outcome::failed(Failure::ReplyTooLong).with(written).into();
+            outcome = Reply::new(
+                Outcome::failed(Failure::ReplyTooLong).with(written),
+                shard.wire_level(),
+            );
         }
         match outbox.last_mut() {
             Some(Outgoing { to, message: Message::Replies { batch, replies } })

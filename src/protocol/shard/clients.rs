@@ -26,7 +26,6 @@ use crate::protocol::wire::boundary::{Output, Reply, Request};
 use crate::protocol::wire::event::Distrust;
 use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::outcome::{Answered, Failure, Outcome, Refusal, Token};
-use crate::protocol::wire::ticket::Ticket;
 
 impl Shard {
     /// Answers a request, or takes it in to be answered later; says whether it did the latter.
@@ -169,7 +168,7 @@ impl Shard {
         {
             // Only the router knows whether another replica may have run it.
             return Some(Outcome::failed(
-                ticket.map_or(Failure::ScriptConflict(conflict), |_| Ticket::UNUSED.into()),
+                ticket.map_or(Failure::ScriptConflict(conflict), |_| Failure::TicketUnused),
             ));
         } else {
             self.feed(now, StrongInput::Task(submission), output);

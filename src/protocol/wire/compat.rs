@@ -9,14 +9,12 @@ use super::outcome::{Failure, Outcome, Refusal, Written};
 use crate::msgpack;
 use crate::protocol::command::operation::{Answer, Refused};
 use crate::protocol::model::id::ShardId;
-use crate::protocol::model::level::LEVEL_0_5;
 use crate::protocol::model::stamp::{Dot, Stamp};
 
 /// What became of a request that another node has passed on.
 ///
 /// The format has no field for effects. If there are any, the answer is a pair of them, as MessagePack in an error,
-/// and the real answer. No command answers pairs that begin with an error. From level 24, such an error alone holds
-/// a refusal and the reason for the wait before it.
+/// and the real answer. No command answers pairs that begin with an error.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Relayed {
     /// It was executed.
@@ -33,17 +31,6 @@ pub enum Relayed {
 }
 
 impl Relayed {
-    /// An outcome for a router at wire `level`, with the reason for a wait if that level can carry it.
-    pub(crate) fn for_router(outcome: Outcome, level: u8) -> Self {
-        match outcome.answer {
-            Err(Failure::Waited(refusal, wait)) if level >= LEVEL_0_5 => {
-                let packed = Answer::Misread(msgpack::encode(&(refusal, wait)));
-                Self::Executed { answer: Answer::Pairs(vec![packed]), written: None }
-            }
-            _ => outcome.into(),
-        }
-    }
-
     /// About how many bytes it takes on the wire.
     pub(crate) fn bytes(&self) -> usize {
         match self {
@@ -60,12 +47,7 @@ impl Relayed {
             Self::Refused(why) => return Outcome::failed(why),
             Self::Returned(_) => return Outcome::failed(Refusal::Busy),
         };
-        if let Answer::Pairs(parts) = &answer
-            && let [Answer::Misread(bytes)] = &parts[..]
-        {
-            let waited = |(refusal, wait)| Failure::ShardWaited(refusal, wait, shard);
-            return Outcome::failed(msgpack::decode(bytes).map_or(Refusal::Unknown.into(), waited));
-        }
+
         let mut effects = None;
         if let Answer::Pairs(parts) = &mut answer
             && let [Answer::Misread(bytes), inner] = &mut parts[..]
@@ -115,16 +97,6 @@ impl Failure {
 mod tests {
     use super::*;
     use crate::protocol::command::context::Effects;
-    use crate::protocol::model::replica_state::Wait;
-
-    #[test]
-    fn the_reason_for_a_wait_is_relayed_from_level_24() {
-        let (refusal, wait, shard) = (Refusal::Switching, Wait::LateWrites, ShardId(3));
-        let at =
-            |level| Relayed::for_router(Outcome::failed(Failure::Waited(refusal, wait)), level);
-        assert_eq!(at(23), Relayed::Refused(refusal));
-        assert_eq!(at(24).open(shard).answer, Err(Failure::ShardWaited(refusal, wait, shard)));
-    }
 
     #[test]
     fn effects_are_relayed_in_the_form_that_0_2_0_reads() {

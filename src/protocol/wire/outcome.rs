@@ -45,6 +45,9 @@ pub(crate) enum Failure {
     /// The same from a shard's replica, which may be on another node.
     #[error("{} nothing was changed: a replica of shard {} waits for {}", .0.code(), .2, .1)]
     ShardWaited(Refusal, Wait, ShardId),
+    /// For a router only: the replica cannot propose the write in its ticket's epoch.
+    #[error("{}", Refusal::Busy)]
+    TicketUnused,
     /// Another failure, with its remedy.
     #[error("{0} {1}")]
     Advised(Box<Self>, String),

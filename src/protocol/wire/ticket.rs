@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::stamp::Epoch;
-use crate::protocol::wire::outcome::Refusal;
 
 /// How many senders one epoch remembers. Beyond that, the one that has been idle longest is forgotten.
 const SENDERS_MAX: usize = 2_048;
@@ -45,9 +44,6 @@ pub(crate) struct Session {
 pub(crate) struct Sessions(BTreeMap<u64, Session>);
 
 impl Ticket {
-    /// What a replica answers a router if it cannot propose a write in the ticket's epoch.
-    pub(crate) const UNUSED: Refusal = Refusal::Later;
-
     /// The sender's name for a node's replica. Its router uses the complement, because each numbers its own writes.
     pub(crate) fn sender_of(node: NodeId) -> u64 {
         (node.0 ^ (node.0 >> 64)) as u64

@@ -20,11 +20,11 @@ use self::watches::{Watch, Watches};
 use super::Replica;
 use crate::lock::Mutex;
 use crate::protocol::cluster::message::{Message as Routed, Outgoing};
+use crate::protocol::cluster::reply::Reply;
 use crate::protocol::id::NodeId;
 use crate::protocol::shard::Shard;
 use crate::protocol::stamp::Dot;
 use crate::protocol::time::Time;
-use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::outcome::Token;
 use crate::server::host::Host;
 use crate::server::rpc::Sampling;
@@ -139,7 +139,7 @@ impl Replica {
             _ => &[],
         });
         let mut dots = replies.filter_map(|(_, outcome)| match outcome {
-            Relayed::Executed { written, .. } => written.map(|(_, dot)| dot),
+            Reply::Executed { written, .. } => written.map(|(_, dot)| dot),
             _ => None,
         });
         self.sample_write(shard, now, dots.next());

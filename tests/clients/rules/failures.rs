@@ -3,6 +3,8 @@
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
+use rustix::process::Signal;
+
 use crate::common::fleet::{Fleet, assert_loaded, command, load, shards};
 use crate::common::needs::tool;
 use crate::common::{NodeProcess, PROGRAM, Reply, eventually, finish, quorumor, succeed};
@@ -111,8 +113,8 @@ fn a_shard_whose_only_copy_was_in_memory_starts_empty() {
 fn an_in_memory_node_that_was_retired_by_mistake_rejoins() {
     for mode in ["--consistency=eventual", "--consistency=strong"] {
         let fleet = in_memory(mode);
-        let (id, pid) = (fleet.nodes[2].status()["node"].clone(), fleet.nodes[2].id().to_string());
-        succeed(Command::new("kill").args(["-STOP", &pid]));
+        let id = fleet.nodes[2].status()["node"].clone();
+        fleet.nodes[2].signal(Signal::STOP);
         eventually("the frozen node to be retired", || {
             let done = command(&fleet.nodes[0], &["retire", id.as_str()?]);
             assert!(!done.stderr.contains("data directory"), "{}", done.stderr);
@@ -122,7 +124,7 @@ fn an_in_memory_node_that_was_retired_by_mistake_rejoins() {
             (shards(&fleet.nodes[0])["at_rest"] == true).then_some(())
         });
         assert_restarted_empty(&fleet);
-        succeed(Command::new("kill").args(["-CONT", &pid]));
+        fleet.nodes[2].signal(Signal::CONT);
         fleet.await_rest();
         fleet.nodes.iter().for_each(|node| assert_loaded(node, 0..300));
     }

@@ -4,9 +4,11 @@ use super::*;
 use crate::protocol::cluster::table::Role;
 use crate::protocol::command::operation::Answer;
 use crate::protocol::model::id::Origin;
+use crate::protocol::model::replica_state::Wait;
 use crate::protocol::model::stamp::{Epoch, Lamport, Stamp};
 
 const NOW: Time = Time::START;
+const DONE: Reply = Reply::Executed { answer: Answer::Ok, written: None };
 const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);
 
@@ -79,7 +81,7 @@ fn a_new_replica_waits_for_recent_writes_or_the_old_one_is_kept() {
         NOW,
         A,
         id,
-        vec![(0, Relayed::Executed { answer: Answer::Ok, written })],
+        vec![(0, Reply::Executed { answer: Answer::Ok, written })],
         &mut story.1,
     );
     story.place(&[B, A], &[A, B]);
@@ -122,8 +124,7 @@ fn a_strong_write_goes_on_with_its_ticket_and_is_never_reported_as_not_done() {
             && second.calls[1].ticket.is_some()
             && second.calls[1].ticket == first.calls[1].ticket
     );
-    let replies =
-        vec![(0, Outcome::answered(Answer::Ok).into()), (1, Relayed::Refused(Refusal::NoQuorum))];
+    let replies = vec![(0, DONE), (1, Reply::Waited(Refusal::Switching, Wait::LateWrites))];
     story.0.replied(NOW, B, second.id, replies, &mut story.1);
     assert_eq!(
         story.1.replies,
@@ -134,15 +135,49 @@ fn a_strong_write_goes_on_with_its_ticket_and_is_never_reported_as_not_done() {
 #[test]
 fn a_write_whose_ticket_is_unused_goes_again_behind_the_one_before() {
     let (mut story, first) = strong_story();
-    story.0.replied(NOW, A, first.id, vec![(1, Relayed::Refused(Ticket::UNUSED))], &mut story.1);
+    story.0.replied(NOW, A, first.id, vec![(1, Reply::TicketUnused)], &mut story.1);
     assert!(story.1.send.is_empty());
-    story.0.replied(
-        NOW,
-        A,
-        first.id,
-        vec![(0, Outcome::answered(Answer::Ok).into())],
-        &mut story.1,
-    );
+    story.0.replied(NOW, A, first.id, vec![(0, DONE)], &mut story.1);
     assert!(matches!(story.sent().1.calls[..], [Call { ticket: None, .. }]));
     assert_eq!(story.1.replies.len(), 1);
+}
+
+/// Every pair of ends of the two attempts, in either order.
+#[test]
+fn a_hedged_write_is_refused_only_if_neither_replica_can_have_applied_it() {
+    const ENDS: [&str; 5] = ["done", "refused", "unknown", "declined", "lost"];
+    let later = NOW + Duration::from_millis(100);
+    for (ends, order) in
+        (0..50).map(|it| ([ENDS[it % 5], ENDS[it / 5 % 5]], [[A, B], [B, A]][it / 25]))
+    {
+        let (mut story, first) = strong_story();
+        story.0.tick(later, &mut story.1);
+        let (to, second) = story.sent();
+        assert_eq!((to, &second.calls[0].ticket), (B, &first.calls[0].ticket));
+        let Story(route, out) = &mut story;
+        for (end, node) in ends.into_iter().zip(order) {
+            let mut reply = |it: Reply| {
+                route.replied(later, node, first.id, vec![(0, it.clone()), (1, it)], out)
+            };
+            match end {
+                "done" => reply(DONE),
+                "refused" => reply(Reply::Refused(Refusal::NoQuorum)),
+                "unknown" => reply(Reply::Refused(Refusal::Unknown)),
+                "declined" => route.declined(later, node, first.id, Decline::Loading, out),
+                _ => route.unlinked(later, node, out),
+            }
+        }
+        let expected = match ENDS.map(|end| ends.contains(&end)) {
+            [true, ..] => Some(Outcome::answered(Answer::Ok)),
+            [_, _, true, ..] | [_, true, .., true] => Some(Outcome::failed(Refusal::Unknown)),
+            [_, true, ..] => Some(Outcome::failed(Refusal::NoQuorum)),
+            _ => None,
+        };
+        assert_eq!(out.send.len(), usize::from(expected.is_none()), "{ends:?}");
+        assert_eq!(
+            out.replies,
+            Vec::from_iter(expected.into_iter().flat_map(|it| [(0, it.clone()), (1, it)])),
+            "{ends:?}"
+        );
+    }
 }

@@ -13,18 +13,13 @@ use super::{Asker, PATIENCE, Shape, writes};
 use crate::protocol::gossip::Peers;
 use crate::protocol::model::id::NodeId;
 use crate::protocol::model::level::LEVEL_0_5;
+use crate::protocol::model::silence::{SILENCE_MIN, Silence};
 use crate::protocol::model::time::Time;
 use crate::protocol::state::Replicated;
 use crate::protocol::wire::compat::Relayed;
 use crate::protocol::wire::ledger::Call;
 use crate::protocol::wire::outcome::Refusal;
 use crate::protocol::wire::ticket::Ticket;
-
-/// The shortest silence before another voter is asked: twice a backup's shortest wait for the primary.
-const SILENCE_MIN: Duration = Duration::from_millis(50);
-
-/// The time added for each byte in flight, so that large values are not sent twice over a slow link.
-const TIME_PER_BYTE: Duration = Duration::from_nanos(400);
 
 #[derive(Debug, Default)]
 pub(super) struct InFlight {
@@ -35,8 +30,7 @@ pub(super) struct InFlight {
     last_ticket: u64,
     /// The voter that was asked last, and since when it has been silent.
     target: Option<(NodeId, Time)>,
-    /// How long voters have recently taken to reply. It rises at once and falls slowly.
-    usual_silence: Duration,
+    silence: Silence,
 }
 
 #[derive(Debug)]
@@ -148,12 +142,7 @@ impl InFlight {
     pub(super) fn silent_at(&self, peers: &Peers) -> Option<Time> {
         let (voter, since) = self.target.filter(|_| !self.is_empty())?;
         let round_trip = peers.live(voter).map(|link| link.round_trip).unwrap_or_default();
-        let transfer = TIME_PER_BYTE * u32::try_from(self.bytes).unwrap_or(u32::MAX);
-        Some(
-            since
-                + (SILENCE_MIN + 4 * round_trip).max((2 * self.usual_silence).min(PATIENCE / 4))
-                + transfer,
-        )
+        Some(since + self.silence.limit(round_trip, self.bytes))
     }
 
     /// Whether any request has no voter left that could reply.
@@ -209,7 +198,8 @@ impl InFlight {
             let was_slow = request.attempts.len() > 1 && request.attempts[0].0 == voter;
             let silence =
                 if was_slow { (now + PATIENCE).since(request.deadline) } else { now.since(*since) };
-            (self.usual_silence, *since) = (silence.max(self.usual_silence * 7 / 8), now);
+            self.silence.observe(silence);
+            *since = now;
         }
         self.bytes -= request.call.operation.len();
         self.requests.remove(&number).map(|it| it.asker)

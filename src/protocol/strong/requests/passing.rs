@@ -14,9 +14,9 @@ use crate::protocol::model::replica_state::ServiceState;
 use crate::protocol::state::Replicated;
 use crate::protocol::strong::log::Log;
 use crate::protocol::wire::ledger::{Call, Voter};
+use crate::protocol::wire::outcome::Failure;
 use crate::protocol::wire::standing::Standing;
 use crate::protocol::wire::strong_message::StrongMessage;
-use crate::protocol::wire::ticket::Ticket;
 
 /// How long a voter is avoided after a refusal or silence.
 const REFUSING_TIME: Duration = Duration::from_secs(1);
@@ -28,7 +28,7 @@ impl Requests {
         match asker {
             // The ticket is a router's. It retries without one, unless a lost replica may have applied the write.
             Asker::Client(token, _) if call.ticket.is_some() => {
-                self.answered.push((token, Outcome::failed(Ticket::UNUSED)))
+                self.answered.push((token, Outcome::failed(Failure::TicketUnused)))
             }
             Asker::Client(..) => self.passing.push((asker, call)),
             Asker::Peer(peer, number) => {
@@ -63,7 +63,7 @@ impl Requests {
             let is_other = is_avoided || self.passed.target() != Some(*node);
             // A voter drops requests before the handshake, and one that never reported progress may not follow yet.
             Some((
-                (is_avoided, is_other, !(link.takes && link.gives), log.heard(*voter).is_none()),
+                (is_avoided, is_other, !link.takes, !link.gives, log.heard(*voter).is_none()),
                 *node,
             ))
         };

@@ -1,0 +1,79 @@
+//! A replica's reply to one routed call.
+
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::command::operation::Answer;
+use crate::protocol::model::id::ShardId;
+use crate::protocol::model::level::LEVEL_0_5;
+use crate::protocol::model::replica_state::Wait;
+use crate::protocol::model::stamp::{Dot, Stamp};
+use crate::protocol::wire::compat::Relayed;
+use crate::protocol::wire::outcome::{Failure, Outcome, Refusal};
+
+/// The first two variants are encoded like those of [`Relayed`], which older nodes read. The others need level 24.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) enum Reply {
+    Executed {
+        answer: Answer,
+        written: Option<(Stamp, Dot)>,
+    },
+    Refused(Refusal),
+    /// A refusal, and what the replica waits for.
+    Waited(Refusal, Wait),
+    /// The replica cannot propose the write in its ticket's epoch.
+    TicketUnused,
+}
+
+impl Reply {
+    pub(crate) fn new(outcome: Outcome, level: u8) -> Self {
+        match outcome.answer {
+            Err(Failure::Waited(refusal, wait)) if level >= LEVEL_0_5 => {
+                Self::Waited(refusal, wait)
+            }
+            Err(Failure::TicketUnused) => Self::TicketUnused,
+            _ => match outcome.into() {
+                Relayed::Executed { answer, written } => Self::Executed { answer, written },
+                Relayed::Refused(why) => Self::Refused(why),
+                Relayed::Returned(_) => Self::Refused(Refusal::Busy),
+            },
+        }
+    }
+
+    pub(super) fn is_executed(&self) -> bool {
+        matches!(self, Self::Executed { .. })
+    }
+
+    /// About how many bytes it takes on the wire.
+    pub(super) fn bytes(&self) -> usize {
+        if let Self::Executed { answer, .. } = self { 64 + answer.bytes() } else { 16 }
+    }
+
+    pub(super) fn open(self, shard: ShardId) -> Outcome {
+        match self {
+            Self::Executed { answer, written } => Relayed::Executed { answer, written }.open(shard),
+            Self::Refused(why) => Outcome::failed(why),
+            Self::Waited(why, wait) => Outcome::failed(Failure::ShardWaited(why, wait, shard)),
+            Self::TicketUnused => Outcome::failed(Refusal::Busy),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::msgpack;
+
+    #[test]
+    fn level_23_gets_the_released_form_and_level_24_the_reason() {
+        let (refusal, wait, shard) = (Refusal::Switching, Wait::LateWrites, ShardId(3));
+        let waited = Outcome::failed(Failure::Waited(refusal, wait));
+        for outcome in [waited.clone(), Outcome::answered(Answer::Integer(7))] {
+            let released = msgpack::encode(&Relayed::from(outcome.clone()));
+            assert_eq!(msgpack::encode(&Reply::new(outcome, 23)), released);
+        }
+        assert_eq!(
+            Reply::new(waited, 24).open(shard).answer,
+            Err(Failure::ShardWaited(refusal, wait, shard))
+        );
+    }
+}

@@ -1,0 +1,121 @@
+//! In strong mode, sends a batch to a second replica while the first is silent.
+//!
+//! Tickets make the log apply each write once. The first result counts. A call is refused only once both replicas
+//! have refused it, because the other may still commit it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{Pending, Route, Routed, is_repeatable};
+use crate::protocol::cluster::message::{Call, Message, Outgoing};
+use crate::protocol::cluster::reply::Reply;
+use crate::protocol::command::task::{Step, Task};
+use crate::protocol::model::id::NodeId;
+use crate::protocol::model::time::Time;
+use crate::protocol::wire::outcome::Refusal;
+
+/// How long a replica is not asked after another has answered for it: about until a dead link ends.
+const SILENT_PAUSE: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+pub(super) struct Hedge {
+    /// A batch is hedged at most once.
+    is_spent: bool,
+    /// The replica that has the batch besides its target.
+    second: Option<NodeId>,
+    /// The calls that only one of the two has refused, by index.
+    refusals: BTreeMap<u32, (NodeId, Reply)>,
+}
+
+impl<T> Pending<T> {
+    pub(super) fn is_at(&self, node: NodeId) -> bool {
+        self.target.is_some_and(|(to, _)| to == node) || self.hedge.second == Some(node)
+    }
+
+    /// Returns the reply if it settles a call.
+    pub(super) fn settling(&mut self, from: NodeId, index: u32, reply: Reply) -> Option<Reply> {
+        self.askers.get(index as usize)?.as_ref()?;
+        if reply.is_executed() || self.hedge.second.is_none() {
+            return Some(reply);
+        }
+        self.is_in_doubt |= reply == Reply::Refused(Refusal::Unknown);
+        if self.hedge.refusals.remove(&index).is_some_and(|(by, _)| by != from) {
+            return Some(reply);
+        }
+        self.hedge.refusals.insert(index, (from, reply));
+        None
+    }
+}
+
+impl<T> Route<T> {
+    /// Hedges the batches that have had no reply at all for too long.
+    pub(super) fn hedge(&mut self, now: Time, out: &mut Routed<T>) {
+        let limit = self.silence.limit(Duration::ZERO, self.pending_bytes);
+        let is_silent = |_: &u64, it: &mut Pending<T>| {
+            self.epoch.is_strong()
+                && !it.hedge.is_spent
+                && (it.unanswered, it.returned) == (it.calls.len(), 0)
+                && it.target.is_some_and(|(to, at)| to != self.me && now.since(at) >= limit)
+        };
+        for (id, mut pending) in Vec::from_iter(self.pending.extract_if(.., is_silent)) {
+            pending.hedge.is_spent = true;
+            let other = self.usable(now).find(|node| !pending.is_at(*node));
+            if let Some(to) =
+                other.filter(|_| pending.calls.iter().all(|it| is_repeatable(it) && !blocks(it)))
+            {
+                pending.hedge.second = Some(to);
+                out.send
+                    .push(Outgoing { to, message: Message::Batch(self.batch(id, to, &pending)) });
+            }
+            self.pending.insert(id, pending);
+        }
+    }
+
+    /// Learns how long writes take, and avoids a replica for which the second one has answered.
+    pub(super) fn note_reply(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        pending: &Pending<T>,
+        replies: &[(u32, Reply)],
+    ) {
+        let Some((first, sent)) = pending.target else { return };
+        if from != first && replies.iter().any(|(_, it)| it.is_executed()) {
+            self.paused.insert(first, now + SILENT_PAUSE);
+            self.paused.remove(&from);
+        } else if from == first && pending.first_ticket.is_some() {
+            self.silence.observe(now.since(sent));
+        }
+    }
+
+    /// Stops waiting for `node`. Returns the batch unless another replica still has it.
+    pub(super) fn end_attempt(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        id: u64,
+        mut pending: Pending<T>,
+        out: &mut Routed<T>,
+    ) -> Option<Pending<T>> {
+        let (Some(second), Some((first, sent))) = (pending.hedge.second.take(), pending.target)
+        else {
+            return Some(pending);
+        };
+        let other = if node == first { second } else { first };
+        let refusals = std::mem::take(&mut pending.hedge.refusals).into_iter();
+        let refusals = Vec::from_iter(
+            refusals.filter_map(|(index, (by, reply))| (by == other).then_some((index, reply))),
+        );
+        pending.target = Some((other, sent));
+        self.pending.insert(id, pending);
+        if !refusals.is_empty() {
+            self.replied(now, other, id, refusals, out);
+        }
+        None
+    }
+}
+
+/// Whether the call waits for a key, so that silence is normal.
+fn blocks(call: &Call) -> bool {
+    Task::decode(&call.operation).is_ok_and(|it| matches!(it.step, Step::Wait(_)))
+}
