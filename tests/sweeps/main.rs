@@ -1,4 +1,5 @@
 //! The protocol in virtual time, over many seeds. These tests need an optimised build, but no result depends on timing.
 
 mod detection;
+mod returns;
 mod scenarios;

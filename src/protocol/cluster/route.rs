@@ -99,6 +99,8 @@ pub(crate) struct Route<T> {
     incarnation: Option<u64>,
     last_ticket: u64,
     silence: Silence,
+    /// Whether a batch had waited half of its time to a hedge at the last tick.
+    hedges_soon: bool,
 }
 
 /// The last write of one origin through this node, and a replica that holds it.
@@ -184,6 +186,7 @@ impl<T> Route<T> {
             incarnation: None,
             last_ticket: 0,
             silence: Silence::default(),
+            hedges_soon: false,
             next_id: u64::from(first_id) << 31,
         }
     }
@@ -206,7 +209,7 @@ impl<T> Route<T> {
 
     /// Whether a batch is waiting for a replica, so that [`Self::tick`] should come soon.
     pub(crate) fn is_searching(&self) -> bool {
-        self.pending.values().any(|pending| pending.target.is_none())
+        self.hedges_soon || self.pending.values().any(|pending| pending.target.is_none())
     }
 
     /// Follows a change of the placement or of the links.

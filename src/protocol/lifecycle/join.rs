@@ -162,6 +162,19 @@ fn holds(state: &Replicated, (stamp, dot, cell): &Stamped) -> bool {
     })
 }
 
+/// Whether this replica has seen every dot that a peer has collected or folded.
+fn has_seen_forgotten(ours: Context<'_>, horizon: &VersionVector, fold: Option<&Fold>) -> bool {
+    let Some(Fold { terms, .. }) = fold else { return ours.covers(horizon) };
+    let has_applied = |marker: Dot| {
+        ours.vector.contains(marker) || ours.fold.is_some_and(|it| it.drops(marker.origin))
+    };
+    let mut collected = horizon.clone();
+    collected.forget(terms.marker.origin);
+    ours.covers(&collected)
+        && (has_applied(terms.marker)
+            || terms.previous.is_none_or(has_applied) && ours.covers(&terms.dropped))
+}
+
 /// Decides what a join changes. Without a `peer`, the replica goes on with what it has.
 pub(crate) fn plan(
     state: &Replicated,
@@ -187,8 +200,7 @@ pub(crate) fn plan(
         cells.entry(cell.key).or_default();
     }
     let origins: BTreeSet<_> = cells.values().flatten().map(|(stamp, ..)| stamp.origin).collect();
-    let is_new = |fold: &Fold| state.vector().marker() != Some(fold.terms.marker);
-    let has_forgotten = !state.context().covers(horizon) || theirs.fold.is_some_and(is_new);
+    let has_forgotten = !has_seen_forgotten(state.context(), horizon, theirs.fold);
     let join = Join { state, trust, theirs, copy: &copy, foreign, is_blind, has_forgotten };
     let mut plan = Plan::default();
     let deleted = cells.into_iter().flat_map(|(key, cells)| join.plan_key(key, cells, &mut plan));

@@ -132,6 +132,9 @@ impl LateWrites {
             cx.gossip.stop_giving();
             cx.record_standing();
         }
+        if cx.standing.has_late_writes && needs_our_copy(cx, peer, theirs) {
+            return resync(cx);
+        }
         if !cx.standing.has_late_writes || !handshake.gives() {
             return;
         }
@@ -220,6 +223,17 @@ fn has_unlogged_writes(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -
         && cx.view().votes(peer)
         && cx.state.vector().without(theirs).origin(opened.origin).is_none()
         && cx.state.store().cells_among(&dots).any(|(stamp, cell)| is_late(ledger, stamp, &cell))
+}
+
+/// Whether the voter `peer` lacks deletes that this member has collected. It would wait for a full copy, which a member
+/// with late writes does not give. A resync of this member turns those deletes into late writes instead.
+fn needs_our_copy(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -> bool {
+    cx.standing.has_log()
+        && !cx.standing.left_out
+        && cx.view().votes(peer)
+        && cx.standing.ledger.opened.as_ref().is_some_and(|it| theirs.spans(&it.base.0))
+        && theirs.fold_order() == cx.state.vector().fold_order()
+        && !theirs.covers(cx.state.horizon())
 }
 
 fn takes_from(cx: &Context<'_>, peer: NodeId) -> bool {

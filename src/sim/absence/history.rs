@@ -54,6 +54,9 @@ pub(super) struct Write {
     pub(super) replies: Option<Vec<String>>,
     /// Whether a replica lacked it after giving up the backlog of its writer.
     pub(super) is_past_backlog: bool,
+    /// Whether it wrote a cell that replaces the whole key. The first write after an expiry needs none once all members
+    /// have confirmed that expiry.
+    pub(super) replaces: bool,
     predicted: Vec<String>,
     effects: Vec<Effect>,
 }
@@ -89,6 +92,7 @@ impl History {
             dots,
             replies,
             is_past_backlog,
+            replaces: true,
             predicted,
             effects,
         });
@@ -201,7 +205,16 @@ impl History {
     }
 
     fn request(&self, seen: &BTreeSet<usize>, stamp: Stamp, wall: WallTime) -> Request<'_> {
-        let seen = seen.iter().flat_map(|at| &self.writes[*at].effects).collect();
+        // A confirmed expiry is final, also where a later write overtakes the one that recreated the key.
+        let overtaken = seen
+            .iter()
+            .flat_map(|at| self.writes[*at].view.seen.difference(seen))
+            .map(|at| &self.writes[*at]);
+        let confirmed = overtaken
+            .filter(|it| !it.replaces)
+            .flat_map(|it| &it.effects)
+            .filter(|it| it.recreates());
+        let seen = seen.iter().flat_map(|at| &self.writes[*at].effects).chain(confirmed).collect();
         Request { seen, ranks: &self.ranks, stamp, wall }
     }
 }

@@ -13,7 +13,7 @@ use super::command::{Action, Contents, text};
 use super::history::{Call, History, View, Write};
 use super::lan::SERVERS;
 use crate::protocol::id::ShardId;
-use crate::protocol::model::role::Role;
+use crate::protocol::model::role::{self, Role};
 use crate::protocol::operation::{Answer, Moment};
 use crate::protocol::record::{self, Record};
 use crate::protocol::shard::Shard;
@@ -48,6 +48,8 @@ pub(super) struct Oracle {
     open: BTreeMap<String, Open>,
     /// Whether a member can be past the backlog. Otherwise, forgetting what it needs is a fault.
     pub(super) may_forget: bool,
+    /// The tombstones that joins have made for forgotten deletes.
+    remade: BTreeSet<Dot>,
     replies_exact: usize,
     /// What happened, with the key that it concerns, if only one.
     pub(super) trace: Vec<(Time, Option<String>, String)>,
@@ -71,6 +73,8 @@ struct Journaled {
     /// What the same step merged after it.
     later: VersionVector,
     has_value: bool,
+    /// Whether it has a cell that replaces the whole key.
+    replaces: bool,
 }
 
 impl Oracle {
@@ -196,6 +200,7 @@ impl Oracle {
                 }
                 let write = new.entry((it.stamp, key)).or_default();
                 write.dots.push(dot);
+                write.replaces |= role::begins(&it.cell.field);
                 write.has_value |= it.cell.content.value().is_some();
             }
         }
@@ -212,7 +217,7 @@ impl Oracle {
         node: usize,
         key: &str,
         stamp: Stamp,
-        Journaled { dots, later, has_value }: Journaled,
+        Journaled { dots, later, has_value, replaces }: Journaled,
     ) -> Result<(), String> {
         self.observe_key(world, key);
         let (Some(history), Some(shard)) = (self.keys.get_mut(key), replica(world, node, key))
@@ -229,7 +234,9 @@ impl Oracle {
         };
         let is_by_join =
             !has_value && ![Some(shard.config().origin), log].contains(&Some(stamp.origin));
-        if is_by_join && self.may_forget && history.writes.iter().any(is_forgotten) {
+        let is_known = dots.iter().all(|dot| self.remade.contains(dot));
+        if is_by_join && (is_known || self.may_forget && history.writes.iter().any(is_forgotten)) {
+            self.remade.extend(dots);
             return Ok(());
         }
         let Some(open) = self.open.get_mut(key).filter(|it| !it.has_written) else {
@@ -261,6 +268,7 @@ impl Oracle {
                 || other.vector().fold_order() > shard.vector().fold_order()
         };
         if let Some(write) = history.writes.last_mut() {
+            write.replaces = replaces;
             write.is_past_backlog = self.may_forget && replicas(world, key).any(has_forgotten);
         }
         self.note(world, Some(key), line);

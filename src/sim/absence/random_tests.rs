@@ -28,11 +28,3 @@ fn random_histories_match_the_model_sampled() {
     eprintln!("{total}");
     assert!(failed.is_empty(), "the seeds {failed:?} fail");
 }
-
-/// A write after a collected expiry, a missed fold under a late delete, and a return that is cut off before a switch.
-#[test]
-fn rare_histories_match_the_model() {
-    for seed in [1_450, 1_859, 1_885] {
-        assert_eq!(run(seed, None, None).0.fault, None, "seed {seed}");
-    }
-}

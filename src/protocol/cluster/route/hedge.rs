@@ -51,13 +51,15 @@ impl<T> Route<T> {
     /// Hedges the batches that have had no reply at all for too long.
     pub(super) fn hedge(&mut self, now: Time, out: &mut Routed<T>) {
         let limit = self.silence.limit(Duration::ZERO, self.pending_bytes);
-        let is_silent = |_: &u64, it: &mut Pending<T>| {
+        let is_silent = |it: &Pending<T>, limit| {
             self.epoch.is_strong()
                 && !it.hedge.is_spent
                 && (it.unanswered, it.returned) == (it.calls.len(), 0)
                 && it.target.is_some_and(|(to, at)| to != self.me && now.since(at) >= limit)
         };
-        for (id, mut pending) in Vec::from_iter(self.pending.extract_if(.., is_silent)) {
+        let due = Vec::from_iter(self.pending.extract_if(.., |_, it| is_silent(it, limit)));
+        self.hedges_soon = self.pending.values().any(|it| is_silent(it, limit / 2));
+        for (id, mut pending) in due {
             pending.hedge.is_spent = true;
             let other = self.usable(now).find(|node| !pending.is_at(*node));
             if let Some(to) =
