@@ -165,14 +165,11 @@ fn holds(state: &Replicated, (stamp, dot, cell): &Stamped) -> bool {
 /// Whether this replica has seen every dot that a peer has collected or folded.
 fn has_seen_forgotten(ours: Context<'_>, horizon: &VersionVector, fold: Option<&Fold>) -> bool {
     let Some(Fold { terms, .. }) = fold else { return ours.covers(horizon) };
-    let has_applied = |marker: Dot| {
-        ours.vector.contains(marker) || ours.fold.is_some_and(|it| it.drops(marker.origin))
-    };
     let mut collected = horizon.clone();
     collected.forget(terms.marker.origin);
     ours.covers(&collected)
-        && (has_applied(terms.marker)
-            || terms.previous.is_none_or(has_applied) && ours.covers(&terms.dropped))
+        && (ours.has_applied(terms.marker)
+            || terms.previous.is_none_or(|it| ours.has_applied(it)) && ours.covers(&terms.dropped))
 }
 
 /// Decides what a join changes. Without a `peer`, the replica goes on with what it has.
@@ -189,11 +186,7 @@ pub(crate) fn plan(
         .map(|marker| copy.fold(state, marker).ok_or(Obstacle::Incomplete))
         .transpose()?;
     let theirs = Context { vector, fold: fold.as_ref() };
-    let follows = |own: &&Fold| {
-        let marker = own.terms.marker;
-        vector.contains(marker) || theirs.fold.is_some_and(|it| it.drops(marker.origin))
-    };
-    let foreign = state.fold().filter(|own| !follows(own));
+    let foreign = state.fold().filter(|own| !theirs.has_applied(own.terms.marker));
     let mut cells = std::mem::take(&mut copy.cells);
     let unshared = state.store().folded_dots(&nothing).without(&copy.shared);
     for (_, cell) in state.store().cells_among(&unshared) {

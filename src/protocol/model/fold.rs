@@ -115,6 +115,11 @@ impl Context<'_> {
         self.vector.contains(dot) || self.fold.is_some_and(|it| it.holds(dot))
     }
 
+    /// Whether the fold with this marker is its own or an earlier one.
+    pub(crate) fn has_applied(self, marker: Dot) -> bool {
+        self.vector.contains(marker) || self.fold.is_some_and(|it| it.drops(marker.origin))
+    }
+
     /// Whether it contains all of `dots`. A marker counts if the fold has replaced it.
     pub(crate) fn covers(self, dots: &VersionVector) -> bool {
         let mut rest = dots.without(self.vector);

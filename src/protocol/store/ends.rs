@@ -2,8 +2,8 @@
 //!
 //! The first write to a key that is past its deadline says so, by a cell that names the deadline (`role`). Several
 //! peers may write it again at the same time, and what each of them has added must stay. So an end covers what is
-//! older, as a deletion of the whole key does, but only what was written before the deadline: a write to a key that
-//! had ended says when it was made ([`Seen::ends`]).
+//! older, as a deletion of the whole key does, but spares writes to a key that was recreated after the deadline. Each
+//! write carries the time of the last recreation that its writer had seen ([`Seen::ends`]).
 //!
 //! What must stay true: what stays does not depend on the order in which it comes. So whatever goes must cover no
 //! more than what it goes for.

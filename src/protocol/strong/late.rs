@@ -140,9 +140,7 @@ impl LateWrites {
         }
         cx.state.store_mut().remove_late(theirs);
         let knows_us = handshake.standing_of(cx.state.config().origin) == Some(Clearance::Active);
-        let has_base =
-            cx.standing.ledger.opened.as_ref().is_some_and(|it| theirs.spans(&it.base.0));
-        if self.target.is_none() && knows_us && has_base && takes_from(cx, peer) {
+        if self.target.is_none() && knows_us && has_base(cx, theirs) && takes_from(cx, peer) {
             self.target = Some((peer, theirs.clone()));
             cx.then(Next::Fetch(vec![peer]));
         }
@@ -231,9 +229,14 @@ fn needs_our_copy(cx: &Context<'_>, peer: NodeId, theirs: &VersionVector) -> boo
     cx.standing.has_log()
         && !cx.standing.left_out
         && cx.view().votes(peer)
-        && cx.standing.ledger.opened.as_ref().is_some_and(|it| theirs.spans(&it.base.0))
+        && has_base(cx, theirs)
         && theirs.fold_order() == cx.state.vector().fold_order()
         && !theirs.covers(cx.state.horizon())
+}
+
+/// Whether a peer holds all that the last strong epoch began with.
+fn has_base(cx: &Context<'_>, theirs: &VersionVector) -> bool {
+    cx.standing.ledger.opened.as_ref().is_some_and(|it| theirs.spans(&it.base.0))
 }
 
 fn takes_from(cx: &Context<'_>, peer: NodeId) -> bool {

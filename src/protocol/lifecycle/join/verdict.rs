@@ -140,10 +140,7 @@ impl<'a> Sides<'a> {
             foreign.filter(|it| role::is_merged(cell) && it.is_known_to(theirs.vector, theirs.fold))
         {
             // The peer has the parts of this sum, or some of them.
-            let has_previous = fold
-                .terms
-                .previous
-                .is_none_or(|it| theirs.contains(it) || self.join.has_dropped(it));
+            let has_previous = fold.terms.previous.is_none_or(|it| theirs.has_applied(it));
             return if has_previous && theirs.covers(&fold.terms.dropped) {
                 Verdict::Void
             } else {
