@@ -56,8 +56,11 @@ fn a_full_cache_evicts_its_oldest_keys_for_writes_to_any_shard(setup: Setup) {
     assert_eq!(info(node, "maxmemory"), LIMIT / 2);
     // Keys without a TTL fill the node, whichever shard holds them.
     assert!(write(node, FIRST, 800..1_600, "") > 0);
+    // Collected tombstones make room again, so each attempt adds a key.
+    let refused = (300..1_000).find(|&n| write(node, LAST, n..n + 1, "") == 1);
+    assert!(refused.is_some(), "a full node took 700 more keys");
     eventually("the last key with a TTL to go", || {
-        (write(node, LAST, 0..1, "") == 1).then_some(())
+        (read(node, FIRST, 0..800) + read(node, LAST, 50..300) == 0).then_some(())
     });
 }
 
