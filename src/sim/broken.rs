@@ -42,6 +42,8 @@ struct Breach {
     /// The most exchanges that the checkers put up with.
     exchanges_max: usize,
     careless: Careless,
+    /// Where the search starts: for a rare breach, at a seed that is known to show it.
+    first_seed: u64,
 }
 
 /// What becomes of a node behind the checkers' back.
@@ -67,6 +69,7 @@ impl Breach {
             fate: Fate::Incarnations,
             exchanges_max: EXCHANGES_MAX,
             careless: Careless::No,
+            first_seed: 1,
         }
     }
 
@@ -106,7 +109,7 @@ impl Breach {
     /// Runs one seed after the other until a checker speaks up in these words.
     fn is_noticed(&self, checker: &str, words: &str) {
         let mut others = BTreeMap::<String, u64>::new();
-        for seed in 1..=SEEDS_MAX {
+        for seed in (self.first_seed..=SEEDS_MAX).chain(1..self.first_seed) {
             let Some(fault) = self.run(seed, true) else { continue };
             if fault.checker == checker && fault.what.contains(words) {
                 assert_eq!(self.run(seed, false), None, "unbroken, seed {seed} passes");
@@ -224,7 +227,12 @@ fn a_superseded_cell_that_is_skipped_makes_nodes_differ_for_ever() {
     let muted = &["vector", "shown", "batch", "conflict", "alarm", "acknowledged"];
     // Unless damage is repaired, which would hide it.
     let careless = Careless::LeavesDamage;
-    let breach = Breach { plan: keep_dying, careless, ..Breach::of("bulk", skip_superseding) };
+    let breach = Breach {
+        plan: keep_dying,
+        careless,
+        first_seed: 279,
+        ..Breach::of("bulk", skip_superseding)
+    };
     breach.muting(muted).is_noticed("same", "differ");
 }
 
@@ -486,7 +494,7 @@ fn a_row_of_an_earlier_life_is_noticed() {
 /// What a member had sent before it had the deletion is on its way while the others collect.
 #[test]
 fn a_vector_that_does_not_cover_the_rows_is_noticed() {
-    let breach = collecting("deletes", Careless::IgnoresRows);
+    let breach = Breach { first_seed: 179, ..collecting("deletes", Careless::IgnoresRows) };
     // A version that the collected deletion had replaced shows again.
     breach.is_noticed("order", " after ");
 }

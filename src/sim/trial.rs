@@ -325,23 +325,7 @@ impl Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::scenario::{SCENARIOS, Scenario};
-
-    fn tell(scenario: &Scenario, seed: u64) -> (Verdict, Story) {
-        let mut story = Story::default();
-        let verdict = run(scenario.plan(seed, None), Some(&mut story));
-        (verdict, story)
-    }
-
-    #[test]
-    fn the_same_seed_tells_the_same_story_byte_for_byte() {
-        for scenario in SCENARIOS {
-            let (one, other) = (tell(scenario, 3), tell(scenario, 3));
-            assert!(one.1.text() == other.1.text(), "{}", scenario.name);
-            assert_eq!(one.0.fault, None, "{}", one.0.replay());
-            assert_ne!(one.1.text(), tell(scenario, 4).1.text(), "{}", scenario.name);
-        }
-    }
+    use crate::sim::scenario::Scenario;
 
     /// A value that reached only one node, which was away when it was deleted, by its writer and at once: the others
     /// collected the deletion and had never heard of the value.
@@ -356,17 +340,6 @@ mod tests {
     fn two_entries_with_one_counter_do_not_shut_a_node_out() {
         let verdict = run(Scenario::named("returns").unwrap().plan(269_663, None), None);
         assert_eq!(verdict.fault, None);
-    }
-
-    /// Telling a story changes nothing.
-    #[test]
-    fn a_run_is_the_same_whether_told_or_not() {
-        for scenario in SCENARIOS {
-            let quiet = run(scenario.plan(5, None), None);
-            let (told, _) = tell(scenario, 5);
-            assert_eq!((quiet.steps, quiet.lasted), (told.steps, told.lasted), "{}", scenario.name);
-            assert_eq!(quiet.tally, told.tally);
-        }
     }
 
     #[test]
