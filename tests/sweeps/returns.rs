@@ -15,6 +15,11 @@ fn rare_histories_match_the_model() {
         ("203987", "increments after a missed fold, within the backlog"),
         ("204159", "a TTL overtakes the write that recreated its key"),
         ("204462", "increments after a fold that a switch left out"),
+        ("300320", "a write to an expired key that is about to be purged"),
+        ("301104", "the side that has forgotten a delete joins a count from before it"),
+        ("302122", "a join purges the key that it writes"),
+        ("302277", "a write with an unknown outcome is decided after its key has expired"),
+        ("302567", "both sides recreate an expired key, and one writes it again"),
     ] {
         let mut simulate = Command::new(env!("CARGO_BIN_EXE_quorumor"));
         let done =

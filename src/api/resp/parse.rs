@@ -459,9 +459,19 @@ fn length_line_slow(input: &[u8], at: usize) -> Result<Option<(usize, usize)>, P
 
 /// A number of one to nine digits and its line end, read in one go; nothing if there is anything
 /// unusual about it. Nine digits cannot overflow.
-#[inline]
+#[inline(always)]
 fn short_number_line(input: &[u8], at: usize) -> Option<(u32, usize)> {
     let rest = input.get(at..)?;
+    match *rest {
+        [ones @ b'0'..=b'9', b'\r', b'\n', ..] => Some((u32::from(ones - b'0'), at + 3)),
+        [tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
+            Some((u32::from(10 * (tens - b'0') + (ones - b'0')), at + 4))
+        }
+        _ => longer_number_line(rest, at),
+    }
+}
+
+fn longer_number_line(rest: &[u8], at: usize) -> Option<(u32, usize)> {
     let mut number = 0_u32;
     for (index, &byte) in rest.iter().take(10).enumerate() {
         let digit = byte.wrapping_sub(b'0');

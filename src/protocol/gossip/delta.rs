@@ -298,6 +298,7 @@ impl Exchanges {
     }
 
     /// Tells the outgoing ones that a write with the dots `by` took the place of `displaced`.
+    #[inline]
     pub(crate) fn displaced(&mut self, displaced: &[Dot], by: RangeInclusive<Dot>) {
         for (_, exchange) in &mut self.outgoing {
             exchange.displaced(displaced, &by);

@@ -26,7 +26,7 @@
 //! in that has not claimed anything yet.
 //!
 //! A write to a purgeable key drops what there is of it first (`Expiry::clear`): then it does not matter whether its writer
-//! still had that or had forgotten it. So who claims that a key is agreed writes it without an end. And once all
+//! still had that or had forgotten it. So who claims that a key is agreed writes a blank end, which covers nothing. And once all
 //! members claim that, its cells are taken out (`Shard::expire`), a bounded number in one waking. It is recorded which
 //! keys were forgotten, so that older records do not bring them back; nobody is told.
 //!

@@ -15,12 +15,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::roster::declared_level;
 use crate::protocol::model::cell::{CellWrite, Content, Key, Stamped, Write};
 use crate::protocol::model::fold::{Context, FOLD_KEY, Fold};
-use crate::protocol::model::id::Origin;
+use crate::protocol::model::id::{NodeId, Origin};
 use crate::protocol::model::level::LEVEL_0_4;
 use crate::protocol::model::role;
 use crate::protocol::model::stamp::{Dot, Lamport, Stamp};
 use crate::protocol::model::version::VersionVector;
 use crate::protocol::state::Replicated;
+use crate::protocol::store::claim::{CLAIMS_KEY, Claim, Purgeable};
 use crate::protocol::wire::ledger::Ledger;
 use verdict::{Sides, Verdict};
 
@@ -75,6 +76,7 @@ pub(crate) enum Obstacle {
 
 /// The peer's side of a join.
 pub(crate) struct Peer<'a> {
+    pub(crate) node: NodeId,
     pub(crate) copy: FullCopy,
     pub(crate) vector: &'a VersionVector,
     pub(crate) horizon: &'a VersionVector,
@@ -92,6 +94,8 @@ struct Join<'a> {
     is_blind: bool,
     /// Whether the peer has forgotten deletes that this replica has not seen.
     has_forgotten: bool,
+    /// The expired keys that the peer drops as soon as they are written.
+    purgeable: Purgeable,
 }
 
 impl Plan {
@@ -141,6 +145,14 @@ impl FullCopy {
         reserved.filter_map(|(.., cell)| declared_level(cell)).max().unwrap_or_default()
     }
 
+    /// A member's claim about expired keys.
+    fn claim(&self, state: &Replicated, node: NodeId) -> Option<Claim> {
+        let own = state.store().cells_of(CLAIMS_KEY);
+        let shared = own.iter().filter(|(_, dot, _)| self.shared.contains(*dot));
+        let mut all = self.cells.get(CLAIMS_KEY).into_iter().flatten().chain(shared);
+        Claim::decode(all.find(|(.., cell)| *cell.field == node.to_bytes())?.2.content.value()?)
+    }
+
     fn fold(&self, state: &Replicated, marker: Dot) -> Option<Fold> {
         let decode = |(.., cell): &Stamped| match &cell.content {
             Content::Value(bytes) => Fold::decode(bytes),
@@ -179,14 +191,19 @@ pub(crate) fn plan(
     peer: Option<Peer<'_>>,
 ) -> Result<Plan, Obstacle> {
     let (nothing, is_blind) = (VersionVector::default(), peer.is_none());
-    let Peer { mut copy, vector, horizon } =
-        peer.unwrap_or(Peer { copy: FullCopy::default(), vector: &nothing, horizon: &nothing });
+    let Peer { node, mut copy, vector, horizon } = peer.unwrap_or(Peer {
+        node: NodeId(0),
+        copy: FullCopy::default(),
+        vector: &nothing,
+        horizon: &nothing,
+    });
     let fold = vector
         .marker()
         .map(|marker| copy.fold(state, marker).ok_or(Obstacle::Incomplete))
         .transpose()?;
     let theirs = Context { vector, fold: fold.as_ref() };
     let foreign = state.fold().filter(|own| !theirs.has_applied(own.terms.marker));
+    let purgeable = copy.claim(state, node).unwrap_or_default().purgeable;
     let mut cells = std::mem::take(&mut copy.cells);
     let unshared = state.store().folded_dots(&nothing).without(&copy.shared);
     for (_, cell) in state.store().cells_among(&unshared) {
@@ -194,7 +211,8 @@ pub(crate) fn plan(
     }
     let origins: BTreeSet<_> = cells.values().flatten().map(|(stamp, ..)| stamp.origin).collect();
     let has_forgotten = !has_seen_forgotten(state.context(), horizon, theirs.fold);
-    let join = Join { state, trust, theirs, copy: &copy, foreign, is_blind, has_forgotten };
+    let join =
+        Join { state, trust, theirs, copy: &copy, foreign, is_blind, has_forgotten, purgeable };
     let mut plan = Plan::default();
     let deleted = cells.into_iter().flat_map(|(key, cells)| join.plan_key(key, cells, &mut plan));
     let tombstones = join.tombstones(deleted.collect());
@@ -256,6 +274,8 @@ impl Join<'_> {
                     .is_some_and(|(of, it)| of == stamp && it.content == Content::Tombstone)
             {
                 emptied.insert(*dot);
+            } else if deletes && sides.has_deleted_part(*stamp, *dot, cell) {
+                plan.orphans.push((*stamp, *dot, cell.clone()));
             } else if !deletes
                 || own.is_some()
                 || !self.state.context().contains(*dot)

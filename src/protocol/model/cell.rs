@@ -178,6 +178,7 @@ impl Write {
     /// same origin, made right before this one, to the same single cell; says whether it did.
     ///
     /// A client that writes one key over and over costs its peers one cell per message.
+    #[inline]
     pub(crate) fn cover(&mut self, earlier: &Self) -> bool {
         let covers = match (&self.cells[..], &earlier.cells[..]) {
             ([new], [old]) => {
@@ -221,6 +222,7 @@ impl Write {
     }
 
     /// About how many bytes the write takes in a message.
+    #[inline]
     pub fn bytes(&self) -> usize {
         WRITE_OVERHEAD_BYTES + self.cells.iter().map(CellWrite::bytes).sum::<usize>()
     }
@@ -257,6 +259,7 @@ impl CellWrite {
     }
 
     /// Whether its name and value are as long as members take.
+    #[inline]
     pub(crate) fn fits(&self) -> bool {
         self.key.len() <= KEY_BYTES_MAX
             && self.field.as_bytes().len() <= KEY_BYTES_MAX
@@ -265,6 +268,7 @@ impl CellWrite {
     }
 
     /// About how many bytes the cell takes in a message.
+    #[inline]
     pub(crate) fn bytes(&self) -> usize {
         12 + self.key.len()
             + self.field.as_bytes().len()

@@ -104,7 +104,7 @@ pub(in crate::protocol) fn flag(flag: u8, is_set: bool) -> u8 {
 pub(in crate::protocol) struct Packer(pub(in crate::protocol) Vec<u8>);
 
 impl Packer {
-    #[inline]
+    #[inline(always)]
     pub(in crate::protocol) fn number(&mut self, mut number: u64) {
         while number >= 0x80 {
             self.0.push(number as u8 | 0x80);
@@ -190,7 +190,7 @@ impl<'a> Packed<'a> {
         Some(*first)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(in crate::protocol) fn number(&mut self) -> Option<u64> {
         let (mut number, mut shift) = (0, 0);
         loop {
@@ -256,14 +256,15 @@ impl<'a> Packed<'a> {
         let seq = expected.seq.wrapping_add(self.number()?);
         let covers = if told & COVERS == 0 { 0 } else { self.number()?.try_into().ok()? };
         let count = if told & COUNT == 0 { 1 } else { self.number()? };
-        let mut cells = Cells::new();
-        for _ in 0..count {
-            cells.push(self.cell(key)?);
-        }
+        let cells = match count {
+            1 => Cells::from_buf([self.cell(key)?]),
+            _ => (0..count).map(|_| self.cell(key)).collect::<Option<_>>()?,
+        };
         let apart = told & APART != 0;
         Some(Write { stamp: Stamp { epoch, lamport, origin }, seq, cells, covers, apart })
     }
 
+    #[inline(always)]
     fn cell(&mut self, last: &mut Option<Key>) -> Option<CellWrite> {
         let told = self.byte()?;
         if told & KEY != 0 {

@@ -91,6 +91,7 @@ pub(crate) struct Place {
 
 impl Role {
     /// The role of a field of a client's key.
+    #[inline(always)]
     pub(crate) fn of(field: &[u8]) -> Self {
         match (field.first(), field.len()) {
             (Some(&DEADLINE), 1) => Self::Deadline,
@@ -140,6 +141,7 @@ pub(crate) struct Sought {
 }
 
 impl Sought {
+    #[inline(always)]
     fn joined<const N: usize>(role: u8, parts: [&[u8]; N]) -> Self {
         let bytes = 1 + parts.iter().map(|part| part.len()).sum::<usize>();
         let mut sought = Self { short: [0; SHORT_BYTES], bytes, long: Vec::new() };
@@ -180,9 +182,17 @@ pub(crate) fn deadline_field() -> Field {
     Field::new(&DEADLINE_NAME)
 }
 
-/// Whether a write to this field of a client's key leaves nothing of what the key showed before.
-pub(crate) fn begins(field: &Field) -> bool {
+/// The deadline of a *blank* end, which covers nothing. It only keeps the time at which its key was recreated.
+pub(crate) const BLANK_END: WallTime = WallTime(0);
+
+/// Whether a write to this field of a client's key leaves nothing of what its writer had of the key.
+pub(crate) fn empties(field: &Field) -> bool {
     field.is_whole_key() || Role::of(field.as_bytes()) == Role::End
+}
+
+/// Whether it also covers older cells that its writer lacked.
+pub(crate) fn begins(field: &Field) -> bool {
+    field.is_whole_key() || empties(field) && end(field) != BLANK_END
 }
 
 /// The field that says that the key has ended at this deadline.
@@ -197,8 +207,17 @@ pub(crate) fn end(field: &[u8]) -> WallTime {
 }
 
 /// The field with what an origin added.
+#[inline]
 pub(crate) fn count_field(origin: Origin) -> Field {
-    joined(COUNT, [&origin.0.to_be_bytes()])
+    Field::new(&count_name(origin))
+}
+
+/// The name of that field.
+#[inline]
+pub(crate) fn count_name(origin: Origin) -> [u8; 1 + ORIGIN_BYTES] {
+    let mut name = [COUNT; 1 + ORIGIN_BYTES];
+    name[1..].copy_from_slice(&origin.0.to_be_bytes());
+    name
 }
 
 /// The name of a *filler*: a cell that uses up a dot and is never stored. No writer has the origin 0.
@@ -267,6 +286,7 @@ pub(crate) fn has_set_prefix(field: &[u8], prefix: &[u8]) -> bool {
 }
 
 /// The member and the adding origin in a field of a set.
+#[inline]
 pub(crate) fn member(field: &[u8]) -> Option<(&[u8], Origin)> {
     let (length, rest) = field.get(1..)?.split_first_chunk::<2>()?;
     let length = usize::from(u16::from_be_bytes(*length));

@@ -93,6 +93,7 @@ impl Intervals {
     }
 
     /// Adds `seq`; says whether it was missing.
+    #[inline]
     pub fn insert(&mut self, seq: u64) -> bool {
         // Nearly every number is the successor of the last.
         if let Some(last) = self.ranges.last_mut()
@@ -329,6 +330,7 @@ impl VersionVector {
     }
 
     /// Adds `dot`; says whether it was missing.
+    #[inline]
     pub fn insert(&mut self, dot: Dot) -> bool {
         self.change(dot.origin, |held| held.insert(dot.seq))
     }
@@ -347,6 +349,7 @@ impl VersionVector {
     }
 
     /// Whether [`RANGES_PUSHED_MAX`] leaves room for a pushed write with these dots of an origin.
+    #[inline]
     pub fn leaves_room_for(&self, origin: Origin, (first, last): (u64, u64)) -> bool {
         match self.origins.get(&origin) {
             Some(held) => held.ranges.len() < RANGES_PUSHED_MAX || !held.splits(first, last),

@@ -104,7 +104,11 @@ impl Shard {
             self.gossip.end_delta(&mut self.state, now, delta, output);
             // Without a horizon, the peer had not heard yet that this node wants a copy.
             if let Some((copy, horizon)) = copy.zip(captured.horizon.as_ref()) {
-                self.join(now, Some(Peer { copy, vector: &captured.vector, horizon }), output);
+                self.join(
+                    now,
+                    Some(Peer { node: peer, copy, vector: &captured.vector, horizon }),
+                    output,
+                );
             }
         }
     }

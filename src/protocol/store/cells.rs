@@ -68,6 +68,7 @@ pub(super) struct At(usize);
 
 impl At {
     /// What the index is to know of it.
+    #[inline]
     pub(super) fn place(self) -> u32 {
         self.0 as u32
     }
@@ -141,6 +142,7 @@ impl Cells {
         many.by_name.find(hash, |_| true)
     }
 
+    #[inline]
     pub(super) fn at_mut(&mut self, At(place): At) -> Option<&mut Cell> {
         match &mut self.0 {
             Form::Few(few) => few.get_mut(place).map(|(_, cell)| cell),
@@ -149,6 +151,7 @@ impl Cells {
     }
 
     /// The cell of this name.
+    #[inline]
     pub(super) fn get(&self, name: &[u8]) -> Option<&Cell> {
         self.placed_at(self.place(name)?.place()).map(|(_, cell)| cell)
     }
@@ -262,6 +265,7 @@ impl Cells {
     }
 
     /// The cell that lies there.
+    #[inline]
     pub(super) fn placed_at(&self, place: u32) -> Option<(&[u8], &Cell)> {
         match &self.0 {
             Form::Few(few) => few.get(place as usize).map(borrowed),
@@ -393,6 +397,7 @@ impl Cells {
 }
 
 /// Where the name is in a sorted vector, or where it would go.
+#[inline]
 fn search(few: &[Named], name: &[u8]) -> Result<usize, usize> {
     few.binary_search_by(|(field, _)| field.as_bytes().cmp(name))
 }

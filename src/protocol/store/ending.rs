@@ -29,9 +29,11 @@ pub(super) struct Before {
 }
 
 impl Before {
+    #[inline]
     pub(super) fn of(entry: &Entry, books: &Books) -> Self {
         let ending = entry.ending();
-        let sum = entry.fields.as_ref().map(|fields| fields.sum);
+        let of_nothing = entry.whole.is_none().then(Fingerprint::default);
+        let sum = entry.fields.as_ref().map(|fields| fields.sum).or(of_nothing);
         Self {
             is_live: entry.is_live(),
             ending,
@@ -43,6 +45,7 @@ impl Before {
 }
 
 impl Entry {
+    #[inline]
     fn ending(&self) -> Option<Ending> {
         let sum = self.fields.as_ref()?.sum;
         Some(Ending {
@@ -116,6 +119,7 @@ impl Books {
         self.deadlines.pass(bound);
     }
 
+    #[inline]
     pub(super) fn bound(&self) -> WallTime {
         self.bounds.values().max().copied().unwrap_or_default()
     }
@@ -155,6 +159,7 @@ impl Store {
     }
 
     /// Up to where deadlines have passed for everybody: what ends before shows nowhere.
+    #[inline]
     pub(crate) fn bound(&self) -> WallTime {
         self.books.bound()
     }
@@ -190,6 +195,13 @@ impl Store {
         purgeable: &Purgeable,
     ) -> Option<Stamp> {
         self.map.get(key)?.purgeable(purgeable)
+    }
+
+    /// Whether a member claims that a key is purgeable, and so drops it before it merges a write to it.
+    pub(crate) fn is_purgeable_at(&self, key: &[u8], member: NodeId) -> bool {
+        self.claims().iter().any(|(node, .., claim)| {
+            *node == member && self.purgeable(key, &claim.purgeable).is_some()
+        })
     }
 
     /// Takes note of which keys all members claim that they are purgeable.

@@ -3,6 +3,7 @@
 //! The figures are measured resident bytes on x86-64 with mimalloc, indexes included.
 
 use super::entry::Entry;
+use super::entry::Fields;
 use super::record;
 use super::version::Cell;
 use crate::protocol::model::role::Role;
@@ -57,8 +58,7 @@ pub(super) fn structure(entry: &Entry) -> usize {
         return 0;
     }
     let is_short = || entry.key.len() + contents(entry) <= record::BYTES_MAX;
-    let is_large = entry.fields.as_ref().is_some_and(|it| it.cells.len() > LARGE_FIELDS);
-    let layout = if is_large {
+    let layout = if entry.fields.as_deref().is_some_and(is_large) {
         // A member has no value, and an element's name is also in an order.
         LARGE_KEY + fields * LARGE_KEY_FIELD - 30 * live(Role::Set) + 25 * live(Role::List)
     } else if fields <= record::FIELDS_MAX && live(Role::Count) == 0 && is_short() {
@@ -67,6 +67,11 @@ pub(super) fn structure(entry: &Entry) -> usize {
         UNPACKED_KEY + fields * UNPACKED_FIELD
     };
     entry.key.len() + layout + live(Role::Deadline) * DEADLINE
+}
+
+#[inline]
+pub(super) fn is_large(fields: &Fields) -> bool {
+    fields.cells.len() > LARGE_FIELDS
 }
 
 fn contents(entry: &Entry) -> usize {

@@ -71,6 +71,8 @@ struct Block {
     /// The homes of those, in their order. Both are empty while `run` gives all homes.
     homes: Vec<Home>,
     run: Run,
+    /// How many numbers are kept: baseline x86-64 has no instruction that counts bits.
+    len: usize,
 }
 
 /// Homes that go up by one with each number of a block.
@@ -124,31 +126,30 @@ impl Block {
     }
 
     fn is_empty(&self) -> bool {
-        self.kept == Bits::default()
-    }
-
-    fn len(&self) -> usize {
-        self.kept.iter().map(|word| word.count_ones() as usize).sum()
+        self.len == 0
     }
 
     /// Keeps a number, or gives it another home.
     fn insert(&mut self, seq: u64, home: Home) {
         let (word, bit) = Self::bit(seq);
         if !(self.homes.is_empty() && self.continues_run(seq, home)) {
-            let at = self.place(seq);
+            let is_last =
+                self.housed[word] < bit && self.housed[word + 1..].iter().all(|it| *it == 0);
+            let at = if is_last { self.homes.len() } else { self.place(seq) };
             match self.homes.get_mut(at) {
                 Some(left) if self.housed[word] & bit != 0 => *left = home,
                 _ => self.homes.insert(at, home),
             }
             self.housed[word] |= bit;
         }
+        self.len += usize::from(self.kept[word] & bit == 0);
         self.kept[word] |= bit;
     }
 
     /// Whether the run gives this home. If not, all homes are stored from now on.
     fn continues_run(&mut self, seq: u64, home: Home) -> bool {
         let (number, first) = self.run.known;
-        match self.len() {
+        match self.len {
             0 => self.run.known = ((seq % BLOCK) as u32, home),
             1 if self.keeps(number.into()) => self.run.is_one_key = home.slot == first.slot,
             _ => {}
@@ -156,7 +157,7 @@ impl Block {
         if self.run.home(seq) == home {
             return true;
         }
-        let mut homes = Vec::with_capacity((self.len() + 1).next_power_of_two());
+        let mut homes = Vec::with_capacity((self.len + 1).next_power_of_two());
         let numbers = (0..).zip(self.kept).flat_map(|(at, word)| {
             ones(word).map(move |bit| at * WORD + u64::from(bit.trailing_zeros()))
         });
@@ -165,21 +166,28 @@ impl Block {
         false
     }
 
+    #[inline(always)]
     fn remove(&mut self, dots: &[Dot]) {
         for (word, bit) in dots.iter().map(|dot| Self::bit(dot.seq)) {
+            self.len -= usize::from(self.kept[word] & bit != 0);
             self.kept[word] &= !bit;
         }
-        if self.homes.len() >= LEFT_MAX && (1..=self.homes.len() / 2).contains(&self.len()) {
+        if self.homes.len() >= LEFT_MAX && (1..=self.homes.len() / 2).contains(&self.len) {
             self.tighten();
         }
     }
 
     /// Drops the homes that were left behind.
     fn tighten(&mut self) {
-        let words = self.housed.iter().zip(&self.kept);
-        let mut stay =
-            words.flat_map(|(housed, kept)| ones(*housed).map(move |bit| kept & bit != 0));
-        self.homes.retain(|_| stay.next() == Some(true));
+        // Without a branch, which would be mispredicted for every other home.
+        let (mut from, mut to) = (0, 0);
+        for (housed, kept) in self.housed.into_iter().zip(self.kept) {
+            for bit in ones(housed) {
+                self.homes[to] = self.homes[from];
+                (from, to) = (from + 1, to + usize::from(kept & bit != 0));
+            }
+        }
+        self.homes.truncate(to);
         self.homes.shrink_to(LEFT_MAX);
         self.housed = self.kept;
     }
@@ -259,7 +267,7 @@ impl Index {
     }
 
     /// Removes many dots; those that follow each other in one block share a lookup.
-    #[inline]
+    #[inline(always)]
     pub(super) fn remove_all(&mut self, dots: &[Dot]) {
         for dots in dots.chunk_by(|one, next| name(*one) == name(*next)) {
             let name = name(dots[0]);

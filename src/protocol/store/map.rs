@@ -131,10 +131,19 @@ impl Map {
         })
     }
 
-    /// The entry of a key with many cells, which is never packed.
-    pub(super) fn large_mut(&self, key: &[u8]) -> Option<MappedRefMut<'_, u8, Partition, Entry>> {
+    /// The entry of a key that is not packed, such as one with many cells.
+    #[inline]
+    pub(super) fn unpacked_mut(
+        &self,
+        key: &[u8],
+    ) -> Option<MappedRefMut<'_, u8, Partition, (Entry, LastUse)>> {
         let (number, hash) = self.locate(key);
-        self.partitions.get_mut(&number)?.try_map(|it| it.unpacked_mut(it.find(hash, key)?)).ok()
+        self.partitions.get_mut(&number)?.try_map(|it| it.place_mut(it.find(hash, key)?)).ok()
+    }
+
+    /// The same without its last use.
+    pub(super) fn large_mut(&self, key: &[u8]) -> Option<MappedRefMut<'_, u8, Partition, Entry>> {
+        Some(self.unpacked_mut(key)?.map(|(entry, _)| entry))
     }
 
     /// The entry of a key; an empty one in the next slot if it has none.

@@ -339,7 +339,10 @@ impl Store {
         {
             return Merged::Won { lost: Vec::new() };
         }
-        self.merge_unpacked(key, field, NewCell { stamp, seq, content, seen }, is_last)
+        match self.merge_next(key, field, NewCell { stamp, seq, content, seen }) {
+            Ok(()) => Merged::Won { lost: Vec::new() },
+            Err(new) => self.merge_unpacked(key, field, new, is_last),
+        }
     }
 
     fn merge_unpacked(
@@ -350,19 +353,20 @@ impl Store {
         is_last: bool,
     ) -> Merged {
         let Self { map, slots, books, reader, provenances, .. } = self;
-        let mut entry = map.open(slots, key);
-        entry.stays_unpacked = !is_last;
-        reader.usage.advance(|| entry.last_use());
-        let before = Before::of(&entry, books);
+        let mut guard = map.open(slots, key);
+        guard.stays_unpacked = !is_last;
+        reader.usage.advance(|| guard.last_use());
+        let entry = &mut *guard;
+        let before = Before::of(entry, books);
         let merged = entry.merge(key, field, provenances.cell(stamp, seq, content, seen), books);
-        books.settle(&mut entry, before);
+        books.settle(entry, before);
         if !key.is_reserved() {
             books.newest = books.newest.max(Some(stamp));
         } else if claim::is_claim(key) {
             let cell = entry.cell(field).and_then(|cell| cell.content.value());
             books.take_bound(field.clone(), cell);
         }
-        drop(entry);
+        drop(guard);
         if flushed::is_mark(key) {
             self.read_marks();
         }
@@ -469,6 +473,14 @@ impl Store {
     /// The first number at or after `from` of `origin` that a kept cell has.
     pub(super) fn next_seq(&self, origin: Origin, from: u64) -> Option<u64> {
         self.books.index.next(origin, from)
+    }
+
+    /// The stamp of an origin's last cell that is kept, up to this dot.
+    pub(super) fn latest_up_to(&self, dot: Dot) -> Option<Stamp> {
+        self.stamp(Dot {
+            seq: self.books.index.previous(dot.origin, dot.seq.checked_add(1)?)?,
+            ..dot
+        })
     }
 
     /// The dots of all cells that are kept of the write with `stamp`, of which `dot` is one.
@@ -705,14 +717,18 @@ fn bytes_of(key: &Key, field: &[u8], cell: &Cell) -> usize {
 /// The hash of one live cell: of its name, its numbers and its value, each hashed with what the one
 /// before gives as the seed.
 fn hash_cell(key: &Key, field: &[u8], cell: &Cell, value: &[u8]) -> u128 {
-    hash_version(key, field, cell.stamp(), cell.dot().seq, value)
+    hash_version(hash_name(key, field), cell.stamp(), cell.dot().seq, value)
 }
 
-fn hash_version(key: &Key, field: &[u8], stamp: Stamp, seq: u64, value: &[u8]) -> u128 {
-    let name = match field.is_empty() {
+#[inline]
+fn hash_name(key: &Key, field: &[u8]) -> u64 {
+    match field.is_empty() {
         true => XxHash3_64::oneshot(key),
         false => XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(key), field),
-    };
+    }
+}
+
+fn hash_version(name: u64, stamp: Stamp, seq: u64, value: &[u8]) -> u128 {
     let mut numbers = [0; 32];
     let parts = [u64::from(stamp.epoch.0), stamp.lamport.0, stamp.origin.0, seq];
     for (at, number) in numbers.chunks_exact_mut(8).zip(parts) {

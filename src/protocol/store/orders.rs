@@ -116,6 +116,7 @@ impl Orders {
 
     /// Those that are made and may have this field, without what nobody reads by any more: keeping it up would cost more than making it
     /// again.
+    #[inline]
     fn made(&mut self, field: &[u8]) -> impl Iterator<Item = (Order, &mut Names)> {
         let slice = self.slices.get_mut().and_then(|all| {
             let at = slice_of(hash_of_field(field)?);

@@ -92,7 +92,7 @@ impl<'a> Stored<'a> {
 }
 
 impl Entries {
-    #[inline]
+    #[inline(always)]
     fn get(&self, handle: Handle) -> Stored<'_> {
         let index = handle.index();
         match handle.slab().map(|slab| &self.slabs[slab]) {
@@ -133,7 +133,7 @@ impl Partition {
         self.entries.handles()
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn get(&self, handle: Handle) -> Stored<'_> {
         self.entries.get(handle)
     }
@@ -141,8 +141,12 @@ impl Partition {
     /// The entry, unless it is packed.
     #[inline]
     pub(super) fn unpacked_mut(&mut self, handle: Handle) -> Option<&mut Entry> {
-        let place = handle.slab().is_none().then(|| handle.index())?;
-        self.entries.unpacked.get_mut(place).map(|(entry, _)| entry)
+        self.place_mut(handle).map(|(entry, _)| entry)
+    }
+
+    #[inline]
+    pub(super) fn place_mut(&mut self, handle: Handle) -> Option<&mut (Entry, LastUse)> {
+        self.entries.unpacked.get_mut(handle.slab().is_none().then(|| handle.index())?)
     }
 
     /// The entry that a key with this hash probably has, found without comparing keys.

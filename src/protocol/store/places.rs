@@ -55,8 +55,9 @@ impl<T> Places<T> {
                 // The first block grows with its use: a small store has many of them.
                 self.blocks.push(Vec::with_capacity(if self.len == 0 { 1 } else { BLOCK }));
             }
-            self.blocks[self.len / BLOCK].push(None);
+            self.blocks[self.len / BLOCK].push(Some(thing));
             self.len += 1;
+            return next;
         }
         self.blocks[next as usize / BLOCK][next as usize % BLOCK] = Some(thing);
         next

@@ -102,6 +102,7 @@ impl Entry {
     }
 
     /// When the key ends, in milliseconds since 1970.
+    #[inline]
     pub(super) fn deadline(&self) -> Option<u64> {
         let fields = self.fields.as_ref()?;
         if fields.live(Role::Deadline) == 0 {
@@ -158,6 +159,7 @@ impl Entry {
 }
 
 impl<'a> Shown<'a> {
+    #[inline]
     pub(in crate::protocol) fn of(entry: Option<&'a Entry>, now: WallTime) -> Self {
         let kind = entry.and_then(|entry| entry.kind(now));
         let (entry, left) = if kind.is_some() { (entry, None) } else { (None, entry) };
@@ -282,7 +284,7 @@ impl<'a> Shown<'a> {
     /// What an origin has added, and from which stamp on.
     pub(in crate::protocol) fn count(&self, origin: Origin) -> Option<(i64, Stamp)> {
         let fields = self.entry?.fields.as_ref()?;
-        let cell = fields.cells().get(role::count_field(origin).as_bytes())?;
+        let cell = fields.cells().get(&role::count_name(origin))?;
         let value = cell.content.value()?;
         Some((role::count_sum(value), role::count_from(value, cell.stamp())))
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use twox_hash::XxHash3_64;
 
+use super::NewCell;
 use super::{Loser, Merged};
 use crate::protocol::model::cell::{Content, Seen};
 use crate::protocol::model::id::Origin;
@@ -92,6 +93,35 @@ impl Cell {
 
     fn of(stamp: Stamp, seq: u64, content: Content, provenance: Arc<Provenance>) -> Self {
         Self { low: (stamp.lamport.0 as u32, seq as u32), content, provenance }
+    }
+
+    /// Whether `new` is a later version by the same writer, and neither knows of another's.
+    #[inline]
+    pub(super) fn is_followed_by(&self, new: &NewCell) -> bool {
+        let Provenance { origin, epoch, high: own, seen, known } = &*self.provenance;
+        (*origin, *epoch, *own) == (new.stamp.origin, new.stamp.epoch, high(new.stamp, new.seq))
+            && [seen, known, &new.seen].iter().all(|it| it.entries().is_empty())
+            && self.stamp() < new.stamp
+            && self.seq() < new.seq
+    }
+
+    /// That later version.
+    #[inline]
+    pub(super) fn followed_by(&self, new: NewCell) -> Self {
+        Self::of(new.stamp, new.seq, new.content, Arc::clone(&self.provenance))
+    }
+
+    /// Keeps the value in the memory of a former one, if that fits and is unshared. The allocator then gets back the block
+    /// that it has just handed out, and its next one is still in the cache.
+    #[inline]
+    pub(super) fn move_into(&mut self, former: Content) {
+        if let (Content::Value(own), Content::Value(mut former)) = (&mut self.content, former)
+            && own.len() == former.len()
+            && let Some(bytes) = Arc::get_mut(&mut former)
+        {
+            bytes.copy_from_slice(own);
+            *own = former;
+        }
     }
 
     fn seq(&self) -> u64 {

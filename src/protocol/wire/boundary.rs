@@ -323,6 +323,7 @@ impl Sender {
     ///
     /// Not to one of an earlier epoch: peers who are still in that one would take this for a write from the future,
     /// and its sender for a liar.
+    #[inline]
     pub(crate) fn push(
         self,
         to: &Arc<[NodeId]>,
@@ -335,7 +336,7 @@ impl Sender {
             send.lane == Lane::Push
                 && send.bytes + more <= PUSH_BYTES_MAX
                 && send.envelope.epoch == self.epoch
-                && send.to == *to
+                && (Arc::ptr_eq(&send.to, to) || send.to == *to)
         };
         for send in output.send.iter_mut().rev().filter(has_room) {
             match &mut send.envelope.message {

@@ -405,6 +405,7 @@ impl Append {
     }
 
     /// To be called before more is added to a unit: goes on in another piece if this one is long.
+    #[inline]
     pub(crate) fn go_on(&mut self) {
         let (begin, spans) = self.unit;
         let piece = self.settled.last().copied().unwrap_or_default().max(begin);
@@ -428,6 +429,7 @@ impl Append {
     }
 
     /// Ends [`Self::hold`].
+    #[inline]
     pub(crate) fn release(&mut self) {
         self.holds -= 1;
         if self.holds > 0 {

@@ -75,6 +75,8 @@ struct Journaled {
     has_value: bool,
     /// Whether it has a cell that replaces the whole key.
     replaces: bool,
+    /// Whether it left nothing of the key, or found nothing.
+    starts: bool,
 }
 
 impl Oracle {
@@ -201,6 +203,7 @@ impl Oracle {
                 let write = new.entry((it.stamp, key)).or_default();
                 write.dots.push(dot);
                 write.replaces |= role::begins(&it.cell.field);
+                write.starts |= role::empties(&it.cell.field) || role::is_filler(&it.cell);
                 write.has_value |= it.cell.content.value().is_some();
             }
         }
@@ -217,7 +220,7 @@ impl Oracle {
         node: usize,
         key: &str,
         stamp: Stamp,
-        Journaled { dots, later, has_value, replaces }: Journaled,
+        Journaled { dots, later, has_value, replaces, starts }: Journaled,
     ) -> Result<(), String> {
         self.observe_key(world, key);
         let (Some(history), Some(shard)) = (self.keys.get_mut(key), replica(world, node, key))
@@ -253,7 +256,8 @@ impl Oracle {
         );
         let view = View { node, is_strong: stamp.epoch.is_strong(), seen };
         let mut call = open.call.clone();
-        if view.is_strong {
+        // A request whose outcome was unknown runs at any time up to the log's, which the same step may have advanced.
+        if view.is_strong && starts {
             call.wall = call.wall.max(shard.ledger().wall);
         }
         let line = format!(
@@ -330,7 +334,7 @@ impl Oracle {
             let Some(history) = self.keys.get_mut(key) else { return };
             let was_exact = history.is_exact();
             if self.may_forget {
-                observe_forgetting(history, shard, wall_at(world.now()));
+                observe_forgetting(history, key, shard, wall_at(world.now()));
             }
             for orphan in shard.orphans().filter(|it| *it.cell.key == *key.as_bytes()) {
                 if !history.justifies_orphan() {
@@ -426,7 +430,7 @@ pub(super) fn contents(shard: &Shard, key: &str, wall: WallTime) -> Contents {
 }
 
 /// Notes whether a replica lacks a write that needs a delete, an expiry or a count that the replica has forgotten.
-fn observe_forgetting(history: &mut History, shard: &Shard, wall: WallTime) {
+fn observe_forgetting(history: &mut History, key: &str, shard: &Shard, wall: WallTime) {
     let seen = history.seen(|dot| holds(shard, dot));
     for late in (0..history.writes.len()).filter(|at| !seen.contains(at)) {
         let writer = id_of(history.writes[late].view.node);
@@ -440,7 +444,11 @@ fn observe_forgetting(history: &mut History, shard: &Shard, wall: WallTime) {
                 (is_folded || shard.horizon().contains(*dot)) && shard.store().stamp(*dot).is_none()
             };
             let is_collected = write.dots.iter().any(is_gone);
-            let is_purged = is_collected && write.expiries().any(|at| at <= wall);
+            // A purgeable key is forgotten in the very step that merges the late write.
+            let is_purged = write.expiries().any(|at| at <= wall)
+                && (is_collected
+                    || late.is_past_backlog
+                        && shard.store().is_purgeable_at(key.as_bytes(), shard.config().node));
             is_concurrent && is_collected && write.deletes()
                 || (is_concurrent || late.is_past_backlog)
                     && (is_purged || is_folded && write.increments())

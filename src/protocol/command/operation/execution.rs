@@ -57,7 +57,6 @@ pub(in crate::protocol::command) struct Savepoint {
     random: Sequence,
     end: WallTime,
     published: usize,
-    begun: usize,
     has_written_reserved: bool,
 }
 
@@ -165,8 +164,8 @@ impl<'a> Execution<'a> {
 
     /// Marks the present state of a staged context. Until [`Execution::release`], replaced cells keep their values.
     pub(in crate::protocol::command) fn savepoint(&mut self) -> Savepoint {
+        self.staging.iter_mut().for_each(|it| it.pin(self.cells.len()));
         Savepoint {
-            begun: self.staging.as_mut().map_or(0, |it| it.pin(self.cells.len())),
             length: self.cells.len(),
             random: self.random.clone(),
             end: self.end,
@@ -177,14 +176,13 @@ impl<'a> Execution<'a> {
 
     /// Undoes everything since a savepoint.
     pub(in crate::protocol::command) fn roll_back(&mut self, to: &Savepoint) {
-        let begun = self.staging.take().map(Staging::into_begun).unwrap_or_default();
+        self.staging = None;
         self.cells.truncate(to.length);
         self.unprepared.retain(|(at, _)| *at < to.length);
         self.effects.published.truncate(to.published);
         (self.random, self.end, self.has_written_reserved) =
             (to.random.clone(), to.end, to.has_written_reserved);
         let mut staging = Staging::new(self.reader, self.origin());
-        begun.iter().take(to.begun).for_each(|key| staging.begin(key, self.now));
         self.cells.iter().enumerate().for_each(|(at, cell)| drop(staging.add(cell, at, self.now)));
         staging.pin(to.length);
         self.staging = Some(staging);
@@ -359,6 +357,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Writes one cell over a version that the operation depends on.
+    #[inline]
     pub(in crate::protocol::command) fn put_over(
         &mut self,
         key: &[u8],
@@ -466,10 +465,12 @@ impl<'a> Execution<'a> {
             }
             Some((_, end)) => {
                 self.end = self.end.max(end);
-                if !self.store.is_some_and(|store| store.is_agreed(&stored)) {
-                    return self.put_quietly(key, role::end_field(end));
-                }
-                self.staging.iter_mut().for_each(|it| it.begin(&Key::from(&*stored), now));
+                // Others may have forgotten an agreed key, and an end would cover what they write.
+                let is_agreed = self.store.is_some_and(|store| store.is_agreed(&stored));
+                return self.put_quietly(
+                    key,
+                    role::end_field(if is_agreed { role::BLANK_END } else { end }),
+                );
             }
             None => {}
         }

@@ -166,7 +166,7 @@ fn set(
     fits(pairs.iter().map(|(name, _)| name))?;
     let last = part::last_of_each(pairs);
     let fields = last.iter().map(|(name, value)| (role::hash_field(name), value));
-    let fields: Vec<_> = fields.collect();
+    let fields: smallvec::SmallVec<[_; 1]> = fields.collect();
     let (new, nothing) = cx.look_for(key, Kind::Hash, |shown| {
         let nothing = shown.kind().is_none();
         let is_new = |field| nothing || shown.value(field).is_none();

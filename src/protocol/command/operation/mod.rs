@@ -239,6 +239,7 @@ impl<'a> From<&'a str> for Argument<'a> {
 
 impl<'a> Operation<'a> {
     /// Whether it may change keys.
+    #[inline]
     pub fn is_write(&self) -> bool {
         match self {
             Self::Keys(operation) => operation.is_write(),
@@ -253,6 +254,7 @@ impl<'a> Operation<'a> {
 
     /// Whether it may take more memory, so that it is refused where there is none. What only takes away,
     /// or changes a deadline, is not: those are the commands that Redis does not mark with `denyoom`.
+    #[inline]
     pub fn may_grow(&self) -> bool {
         match self {
             Self::Keys(operation) => operation.may_grow(),
@@ -266,6 +268,7 @@ impl<'a> Operation<'a> {
     }
 
     /// Why eventual mode refuses it, if it does.
+    #[inline]
     pub fn needs_order(&self) -> Option<Why> {
         match self {
             Self::Keys(operation) => operation.needs_order(),

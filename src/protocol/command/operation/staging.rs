@@ -18,7 +18,6 @@ pub(super) struct Staging<'a> {
     reader: &'a Reader,
     origin: Origin,
     keys: BTreeMap<Key, Staged<'a>>,
-    begun: Vec<Key>,
     /// Cells before this position may be needed again by a rollback.
     pinned: usize,
     /// Held while any key is lent. Declared after `keys`, so that it is dropped after the loans.
@@ -30,8 +29,6 @@ struct Staged<'a> {
     /// Made when the key is first read: most written keys are never read again.
     view: OnceCell<View<'a>>,
     cells: BTreeMap<Field, usize>,
-    /// Whether it had expired, and is written again without a cell that says so.
-    begun: bool,
     existed: bool,
 }
 
@@ -42,14 +39,7 @@ enum View<'a> {
 
 impl<'a> Staging<'a> {
     pub(super) fn new(reader: &'a Reader, origin: Origin) -> Self {
-        Self {
-            reader,
-            origin,
-            keys: BTreeMap::new(),
-            begun: Vec::new(),
-            pinned: 0,
-            lending: OnceCell::new(),
-        }
+        Self { reader, origin, keys: BTreeMap::new(), pinned: 0, lending: OnceCell::new() }
     }
 
     /// The written keys, and whether each existed before.
@@ -69,26 +59,13 @@ impl<'a> Staging<'a> {
         live
     }
 
-    /// Keeps the first `count` cells intact. Returns how many keys were begun so far.
-    pub(super) fn pin(&mut self, count: usize) -> usize {
+    /// Keeps the first `count` cells intact.
+    pub(super) fn pin(&mut self, count: usize) {
         self.pinned = count;
-        self.begun.len()
-    }
-
-    /// The keys that [`Self::begin`] was called with, in order.
-    pub(super) fn into_begun(self) -> Vec<Key> {
-        self.begun
     }
 
     pub(super) fn unpin(&mut self) {
         self.pinned = 0;
-    }
-
-    /// Notes that an expired key starts empty.
-    pub(super) fn begin(&mut self, key: &Key, now: WallTime) {
-        self.begun.push(key.clone());
-        let staged = self.of(key, now);
-        (staged.begun, staged.view) = (true, OnceCell::new());
     }
 
     /// Stages a cell. Returns the replaced cells whose values can be freed.
@@ -96,7 +73,7 @@ impl<'a> Staging<'a> {
         let (origin, pinned, CellWrite { key, field, content, .. }) =
             (self.origin, self.pinned, cell);
         let staged = self.of(key, now);
-        if role::begins(field) && staged.view.get().is_some() {
+        if role::empties(field) && staged.view.get().is_some() {
             staged.view = OnceCell::from(View::Copy(Entry::default()));
         }
         match staged.view.get_mut() {
@@ -127,7 +104,7 @@ impl<'a> Staging<'a> {
     }
 
     fn view(&self, key: &[u8], staged: &Staged<'a>, cells: &[CellWrite]) -> View<'a> {
-        let is_new = staged.begun || staged.cells.keys().any(role::begins);
+        let is_new = staged.cells.keys().any(role::empties);
         // By field, so the whole key's cell comes first.
         let staged =
             staged.cells.iter().map(|(field, at)| (field.clone(), cells[*at].content.clone()));

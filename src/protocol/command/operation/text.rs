@@ -388,7 +388,8 @@ fn count_bits(text: &[u8], bits: Range<usize>) -> usize {
 
 fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
     let (before, counted, nothing, sum_fits) = cx.look_for(key, Kind::Text, |shown| {
-        let before = match (shown.sum(), cx.mode()) {
+        let sum = shown.sum();
+        let before = match (sum, cx.mode()) {
             // Peers may have counted beyond what shows, and from there it goes on.
             (Some(sum), Mode::Eventual) => Some(sum),
             (Some(sum), Mode::Strong) => Some(count_shown(sum).into()),
@@ -396,7 +397,7 @@ fn add(cx: &mut Execution<'_>, key: &[u8], by: i64) -> Result<Answer, Refused> {
         };
         let before = before.ok_or(Refused::NotInteger);
         let nothing = shown.kind().is_none();
-        let sum_fits = shown.sum().map(|sum| i64::try_from(sum).is_ok());
+        let sum_fits = sum.map(|sum| i64::try_from(sum).is_ok());
         (before, shown.count(cx.origin()).filter(|_| !nothing), nothing, sum_fits)
     })?;
     let sum = before? + i128::from(by);

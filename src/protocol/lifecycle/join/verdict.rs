@@ -1,7 +1,7 @@
 //! What a join makes of the cells of one key that only this replica holds.
 //!
 //! These cannot merge by their stamps, and are set aside as orphans:
-//! - An increment of a count that the peer has merged into a sum, or deleted. The count does not say which part is new.
+//! - An increment of a count that the other side has merged into a sum, or deleted. The count does not say which part is new.
 //! - A write to a whole key that would leave only a part of such a sum or of a stream.
 //! - A late write that [`Ledger::can_merge`] refuses.
 
@@ -13,6 +13,7 @@ use crate::protocol::model::cell::{CellWrite, Content, Field, Key, Stamped};
 use crate::protocol::model::level::LEVEL_0_4;
 use crate::protocol::model::role::{self, Role};
 use crate::protocol::model::stamp::{Dot, Stamp};
+use crate::protocol::model::time::WallTime;
 use crate::protocol::wire::ledger::Ledger;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -62,6 +63,13 @@ fn is_stream(cell: &CellWrite) -> bool {
     cell.field.first() == Some(&role::STREAM)
 }
 
+fn has_expired<'c>(mut cells: impl Iterator<Item = &'c Stamped>, by: WallTime) -> bool {
+    let has_passed = |value| role::deadline(value) <= by.0;
+    cells.any(|(.., cell)| {
+        cell.field == role::deadline_field() && cell.content.value().is_some_and(has_passed)
+    })
+}
+
 fn is_live_count(cell: &CellWrite) -> bool {
     role::is_count(cell) && is_live(cell)
 }
@@ -70,10 +78,17 @@ impl<'a> Sides<'a> {
     pub(super) fn new(
         join: &'a Join<'a>,
         key: &'a Key,
-        shared: Vec<Stamped>,
-        only_ours: Vec<Stamped>,
-        only_theirs: Vec<Stamped>,
+        mut shared: Vec<Stamped>,
+        mut only_ours: Vec<Stamped>,
+        mut only_theirs: Vec<Stamped>,
     ) -> Self {
+        // The peer forgets such a key when our writes arrive, so it counts as forgotten now.
+        let is_written =
+            !key.is_reserved() && only_ours.iter().any(|it| !join.theirs.contains(it.1));
+        if is_written && join.is_purgeable(shared.iter().chain(&only_theirs)) {
+            only_ours.append(&mut shared);
+            only_theirs.clear();
+        }
         let new = || only_theirs.iter().filter(|it| !join.state.context().contains(it.1));
         let merged = only_theirs.iter().filter(|(.., cell)| role::is_merged(cell));
         let absorbs = |cell: &&CellWrite| {
@@ -188,8 +203,9 @@ impl<'a> Sides<'a> {
     /// Tombstones for the peer's cells that a left-out replica has deleted, where it has collected the real ones.
     fn forgotten_deletes(&self) -> impl Iterator<Item = Stamped> {
         let Join { state, trust, .. } = self.join;
-        let counts =
-            trust.left_out.is_some() && !trust.is_damaged && !self.has_expired(self.theirs());
+        let counts = trust.left_out.is_some()
+            && !trust.is_damaged
+            && !has_expired(self.theirs(), state.wall());
         let is_deleted = move |(stamp, dot, cell): &&Stamped| {
             counts
                 && is_live(cell)
@@ -208,15 +224,29 @@ impl<'a> Sides<'a> {
         })
     }
 
-    fn has_expired<'c>(&self, mut cells: impl Iterator<Item = &'c Stamped>) -> bool {
-        let has_passed = |value| role::deadline(value) <= self.join.state.wall().0;
-        cells.any(|(.., cell)| {
-            cell.field == role::deadline_field() && cell.content.value().is_some_and(has_passed)
-        })
+    /// Whether a new count of the peer certainly includes increments that this replica has deleted and forgotten.
+    pub(super) fn has_deleted_part(&self, stamp: Stamp, dot: Dot, cell: &CellWrite) -> bool {
+        let (state, first) = (self.join.state, role::floor(Role::Count, stamp, &cell.content));
+        let has_seen_first = || {
+            let seq = state.vector().origin(dot.origin)?.dense();
+            Some(state.store().latest_up_to(Dot { seq, ..dot })? >= first)
+        };
+        is_live_count(cell)
+            && role::owner(&cell.key, &cell.field) == Some(dot.origin)
+            && !state.context().contains(dot)
+            && has_seen_first() == Some(true)
+            && self.only_ours.iter().all(|(.., it)| it.field != cell.field && !role::is_merged(it))
+            && !state.store().would_lose(stamp, dot.seq, cell)
+            && !self.join.theirs.covers(state.horizon())
     }
 }
 
 impl Join<'_> {
+    fn is_purgeable<'c>(&self, mut cells: impl Iterator<Item = &'c Stamped> + Clone) -> bool {
+        has_expired(cells.clone(), self.purgeable.until)
+            && cells.all(|(stamp, dot, _)| self.purgeable.dots.includes(*stamp, *dot))
+    }
+
     fn has_dropped(&self, dot: Dot) -> bool {
         self.theirs.fold.is_some_and(|fold| fold.drops(dot.origin))
     }

@@ -27,6 +27,7 @@ const WHOLE_CELLS_MAX: usize = 1_000;
 
 impl WritePath<'_> {
     /// Marks and merges the cells of a write that are missing.
+    #[inline]
     pub(crate) fn merge(&mut self, write: Write, output: &mut Output) -> Merge {
         match self.state.is_folded_or_reopens(&write) {
             true => Merge::Known,
