@@ -37,6 +37,8 @@ pub(super) struct Syncs {
     pub(super) persisting: VecDeque<(u64, u64)>,
     /// Whether the latest records still need a sync to be requested.
     pub(super) unhurried: bool,
+    /// Whether a voter has asked something since the last requested sync. The reply may wait for those records.
+    pub(super) is_asked: bool,
     /// Messages to send after the sync with their token.
     pub(super) gated: VecDeque<(u64, NodeId, StrongMessage)>,
 }
@@ -63,9 +65,15 @@ impl Log {
         is_pipelined.then(|| Self::link_timing(peers, standing).slots_in_flight() as usize)
     }
 
+    /// Whether a reply may wait for records that were appended without a sync.
+    pub(crate) fn owes_sync(&self) -> bool {
+        self.syncs.unhurried && self.syncs.is_asked
+    }
+
     /// Requests a sync for records that were appended without one.
     pub(crate) fn hurry(&mut self, state: &mut Replicated, output: &mut Output) {
         if std::mem::take(&mut self.syncs.unhurried) {
+            self.syncs.is_asked = false;
             output.append.urgent = true;
             // The caller skips an output without records unless it asks for a durability notification.
             state.be_told(output);
@@ -132,9 +140,10 @@ impl Log {
         if state.is_careless(Careless::SyncsLate) {
             return self.persisted(now, number);
         }
-        // Records that are not urgent share the next sync, which the next poll requests at the latest.
+        // A majority has recorded what was decided, so decisions share the next sync unless somebody asks for them.
         output.append.urgent |= awaited;
         self.syncs.unhurried = !output.append.urgent;
+        self.syncs.is_asked &= self.syncs.unhurried;
         let token = state.be_told(output);
         self.syncs.persisting.push_back((token, number));
         Vec::new()

@@ -90,7 +90,9 @@ impl Log {
         bytes: Bytes,
     ) {
         self.see_message(now, bytes.len());
-        self.batching.hear(now, peer, Purpose::of(&bytes));
+        let purpose = Purpose::of(&bytes);
+        self.batching.hear(now, peer, purpose);
+        self.syncs.is_asked |= !matches!(purpose, Purpose::Reply(_) | Purpose::Decision(_));
         let follows = self.follows(standing);
         match self.role.group_mut() {
             // Dropped, as if by the network: the others wait for this voter or continue without it.

@@ -59,7 +59,9 @@ impl Turn<'_> {
             self.log.go_on_alone(self.state, self.gossip.peers(), self.standing, self.now);
         }
         self.log.retime(self.gossip.peers(), self.standing);
-        self.log.hurry(self.state, self.output);
+        if self.log.owes_sync() || self.requests.waits() {
+            self.log.hurry(self.state, self.output);
+        }
         self.give_up_requests();
         if self.step(|it, cx| it.switch.update_request(cx)) {
             self.effects.push(Effect::DeclareFlag);
